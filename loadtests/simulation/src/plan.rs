@@ -21,6 +21,7 @@ mod strikes;
 #[cfg(test)]
 mod tests;
 mod trigger;
+mod workloads;
 
 use std::ops::Range;
 use std::time::Duration;
@@ -54,8 +55,6 @@ const RESERVE_BYTES: u64 = 512 << 20;
 const SETTLING: Duration = Duration::from_secs(5);
 const QUIET: Duration = Duration::from_secs(3);
 const TIMEOUT: Duration = Duration::from_secs(30);
-/// A turn has three commands and a few reads, which is about the load of one other client.
-const FAMILY_PAUSE: Duration = Duration::from_millis(300);
 /// Makes the random numbers for splits independent of those for the rest of a plan.
 const SPLITS_STREAM: u64 = 0x5711_75ed_0000_0000;
 /// The same for regions.
@@ -186,46 +185,13 @@ impl Plan {
         self
     }
 
-    /// Adds unique values and jobs. They need one cluster, so this one takes the place of clusters that replicate.
-    #[must_use]
-    pub fn with_lifecycle(self) -> Self {
-        Self { lifecycle_pause: Some(Duration::from_millis(150)), replication: None, ..self }
-    }
-
-    /// Adds payers and the provider that they call, also in one cluster.
-    #[must_use]
-    pub fn with_calls(self) -> Self {
-        Self { call_pause: Some(Duration::from_millis(500)), replication: None, ..self }
-    }
-
-    /// Adds a scripted kind that is deployed again and again, also in one cluster.
-    #[must_use]
-    pub fn with_deployments(self) -> Self {
-        Self { deployment_pause: Some(Duration::from_millis(700)), replication: None, ..self }
-    }
-
-    /// Adds families. Clusters that replicate keep them apart, and the first one also gets a restore.
-    #[must_use]
-    pub fn with_families(mut self) -> Self {
-        if let Some(replication) = &mut self.replication {
-            replication.begin_with_restore(Duration::from_millis(self.seed / 10 % 900));
-        }
-        Self { family_pause: Some(FAMILY_PAUSE), ..self }
-    }
-
-    /// Lets shards shift because of load, also in one cluster.
-    #[must_use]
-    pub fn with_shifts(self) -> Self {
-        Self { balances: true, replication: None, ..self }
-    }
-
     /// The plan of a seed with one cluster in one region.
     pub fn without_regions(seed: u64) -> Self {
         let mut plan = Self::without_splits(seed);
         // Seven has no factor in common with ten or three, so shifts meet all clients and faults. Small disks fit only few shards.
         plan.balances = matches!(seed % 7, 2..=4) && seed % 10 != 9;
         // These seeds have no unique values and no calls, so all cost about the same.
-        plan.family_pause = (seed % 3 == 1).then_some(FAMILY_PAUSE);
+        plan.family_pause = (seed % 3 == 1).then_some(workloads::FAMILY_PAUSE);
         // After steps of clocks, service must resume in a limited time, which other faults would use up.
         splits::draw(&mut Draw(SeededRandom::new(seed ^ SPLITS_STREAM)), &mut plan, seed % 10 != 4);
         plan.actions.sort_by_key(|scheduled| scheduled.at);
@@ -270,8 +236,7 @@ impl Plan {
         // Up to 2 %, which leases allow for, though no clock of a computer is that bad.
         let skew = if draw.chance(50) { 20_000 } else { 100 };
         let machines = (0..NODES).map(|_| Machine::draw(&mut draw, apart, skew)).collect();
-        let actions = Self::basic_faults(&mut draw, gateways);
-        let mut beginnings = Vec::new();
+        let (actions, mut beginnings) = (Self::basic_faults(&mut draw, gateways), Vec::new());
         if draw.chance(50) {
             early_stop(&mut draw, &mut beginnings);
         }

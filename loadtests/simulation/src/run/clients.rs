@@ -13,10 +13,7 @@ impl Run<'_> {
     pub(super) fn add_clients(&mut self, begun: Duration) {
         let Plan { transfer_pause, agenda_pause, lifecycle_pause, call_pause, deployment_pause, ending, .. } =
             *self.plan;
-        let Ending { settling, quiet, timeout } = ending;
-        let healed = (begun + self.plan.heal_at + settling).as_nanos() as u64;
-        let end = healed + quiet.as_nanos() as u64;
-        self.record_times(begun, healed);
+        let (timeout, [last, healed, end]) = (ending.timeout, self.record_times(begun));
         let probes_timers = !self.plan.resumed.is_empty();
         let host = self.world.host(CLIENTS).clone();
         let (world, history) = (self.world.clone(), self.history.clone());
@@ -40,7 +37,6 @@ impl Run<'_> {
                 .map(|pause| seams.spawner.spawn(async move { moving.transfer_until(end, pause, timeout).await }));
             let mut scheduling = client(count + 3);
             // It stops with the faults, so that a run seldom has to wait for a timer.
-            let last = healed - settling.as_nanos() as u64;
             let agenda = agenda_pause.map(|pause| {
                 seams.spawner.spawn(async move { scheduling.schedule_until(last, end, pause, timeout).await })
             });
@@ -58,12 +54,7 @@ impl Run<'_> {
                 seams.spawner.spawn(async move { client.use_derived_until(&derived, end).await })
             });
             let sharing = family_pause.map(|pause| {
-                let (mut client, has_feed) = (client(count + 10), derived.is_some());
-                let length = Duration::from_nanos(healed.saturating_sub(host.elapsed_nanos()));
-                seams.spawner.spawn(async move {
-                    client.use_families_for(length, pause, has_feed).await;
-                    client.finish_families(timeout).await;
-                })
+                seams.spawner.spawn(client(count + 10).use_families_until(healed, pause, derived.is_some(), timeout))
             });
             if probes_timers {
                 let probes = client(count + 4).probe_until(end).await;
@@ -92,10 +83,14 @@ impl Run<'_> {
         });
     }
 
-    fn record_times(&self, begun: Duration, healed: u64) {
+    /// Returns when the faults end, when the cluster has settled, and when the clients end, in nanoseconds since the start.
+    fn record_times(&self, begun: Duration) -> [u64; 3] {
+        let (last, Ending { settling, quiet, .. }) = (begun + self.plan.heal_at, self.plan.ending);
+        let times = [last, last + settling, last + settling + quiet].map(|time| time.as_nanos() as u64);
         let mut history = self.history.lock();
         let since_start = |span: &Resumed| Resumed { from: begun + span.from, until: begun + span.until, ..*span };
-        (history.begun, history.healed) = (begun, healed);
+        (history.begun, history.healed) = (begun, times[1]);
         history.resumed = self.plan.resumed.iter().map(since_start).collect();
+        times
     }
 }

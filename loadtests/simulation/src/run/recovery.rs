@@ -30,30 +30,8 @@ const SHIFTING: Duration = Duration::from_secs(4);
 
 impl Run<'_> {
     pub(super) fn lose_and_recover(&mut self, loss: &Loss) -> Result<(), Violation> {
-        let ([opener, sender, operator], gateway) = (HOSTS, cluster::gateway_address(0));
-        let (survivor, how, transfers) = (node_name(loss.survivor), loss.how, loss.transfers);
-        let derived = self.plan.derived.clone();
-        let (has_feed, has_calls) = (derived.is_some(), self.plan.call_pause.is_some());
-        let (deploys, balances) = (self.plan.deployment_pause.is_some(), self.plan.balances);
-        let family_pause = self.plan.family_pause.map(|pause| pause / 4);
-        self.run_client(opener, gateway.clone(), async move |mut client| {
-            client.open_transfer_accounts().await;
-            if let Some(derived) = &derived {
-                client.write_what_survives(derived).await;
-            }
-            if has_calls {
-                client.pay_before_recovery(Fate::Answered).await;
-            }
-            if deploys {
-                client.deploy_what_survives().await;
-            }
-            if let Some(pause) = family_pause {
-                client.use_families_for(FAMILIES, pause, has_feed).await;
-            }
-            if balances {
-                client.read_all_shards(SHIFTING).await;
-            }
-        })?;
+        let ([opener, sender, operator], survivor, how) = (HOSTS, node_name(loss.survivor), loss.how);
+        self.write_what_survives(opener)?;
         self.come_to_rest(RESTING_MAX)?;
         // A node that has never been ready would wait for the lost ones after the recovery.
         let (begun, is_ready) = (self.sim.elapsed(), |report: &NodeReport| report.state == NodeState::Ready);
@@ -71,21 +49,7 @@ impl Run<'_> {
             self.come_to_rest(RESTING_MAX)?;
             self.count("recoveries from before a doubling");
         }
-        self.run_client(sender, gateway, async move |mut client| {
-            if has_feed {
-                client.read_what_is_lost().await;
-            }
-            if has_calls {
-                client.pay_before_recovery(Fate::Lost).await;
-            }
-            if deploys {
-                client.deploy_what_is_lost().await;
-            }
-            if let Some(pause) = family_pause {
-                client.use_families_for(FAMILIES, pause, has_feed).await;
-            }
-            client.send_what_is_lost(transfers).await;
-        })?;
+        self.write_what_is_lost(sender, loss.transfers)?;
         self.step_until(|run| run.scripts.running() == 0)?;
         if self.plan.early_split != Some(EarlySplit::Complete) {
             // The recovery may lose the plan that has the doubling.
@@ -111,6 +75,52 @@ impl Run<'_> {
             self.count("recoveries with a shifted shard");
         }
         Ok(())
+    }
+
+    fn write_what_survives(&mut self, opener: &'static str) -> Result<(), Violation> {
+        let derived = self.plan.derived.clone();
+        let (has_feed, has_calls) = (derived.is_some(), self.plan.call_pause.is_some());
+        let (deploys, balances) = (self.plan.deployment_pause.is_some(), self.plan.balances);
+        let family_pause = self.plan.family_pause.map(|pause| pause / 4);
+        self.run_client(opener, cluster::gateway_address(0), async move |mut client| {
+            client.open_transfer_accounts().await;
+            if let Some(derived) = &derived {
+                client.write_what_survives(derived).await;
+            }
+            if has_calls {
+                client.pay_before_recovery(Fate::Answered).await;
+            }
+            if deploys {
+                client.deploy_what_survives().await;
+            }
+            if let Some(pause) = family_pause {
+                client.use_families_for(FAMILIES, pause, has_feed).await;
+            }
+            if balances {
+                client.read_all_shards(SHIFTING).await;
+            }
+        })
+    }
+
+    fn write_what_is_lost(&mut self, sender: &'static str, transfers: u64) -> Result<(), Violation> {
+        let (has_feed, has_calls) = (self.plan.derived.is_some(), self.plan.call_pause.is_some());
+        let (deploys, family_pause) =
+            (self.plan.deployment_pause.is_some(), self.plan.family_pause.map(|pause| pause / 4));
+        self.run_client(sender, cluster::gateway_address(0), async move |mut client| {
+            if has_feed {
+                client.read_what_is_lost().await;
+            }
+            if has_calls {
+                client.pay_before_recovery(Fate::Lost).await;
+            }
+            if deploys {
+                client.deploy_what_is_lost().await;
+            }
+            if let Some(pause) = family_pause {
+                client.use_families_for(FAMILIES, pause, has_feed).await;
+            }
+            client.send_what_is_lost(transfers).await;
+        })
     }
 
     /// The reports without the replicas of the lost history, which contradict the recovered ones until they are deleted.

@@ -56,6 +56,13 @@ impl Client {
         self.use_families(Shift { pause, has_feed, is_over: &move || host.elapsed() >= end }).await;
     }
 
+    /// The same until the run is `end` nanoseconds old, and then [`Self::finish_families`].
+    pub async fn use_families_until(mut self, end: u64, pause: Duration, has_feed: bool, timeout: Duration) {
+        let length = Duration::from_nanos(end.saturating_sub(self.host.elapsed_nanos()));
+        self.use_families_for(length, pause, has_feed).await;
+        self.finish_families(timeout).await;
+    }
+
     /// Reads the event logs and the rest of the feed, once all users have ended. Waits up to `timeout` for the erasures.
     pub async fn finish_families(&mut self, timeout: Duration) {
         let commands = self.history.lock().families.commands.clone();

@@ -1,0 +1,43 @@
+//! Adds the workloads that only some seeds have to any plan. Pure.
+
+use std::time::Duration;
+
+use super::Plan;
+
+/// A turn has three commands and a few reads, which is about the load of one other client.
+pub(super) const FAMILY_PAUSE: Duration = Duration::from_millis(300);
+
+impl Plan {
+    /// Adds unique values and jobs. They need one cluster, so this one takes the place of clusters that replicate.
+    #[must_use]
+    pub fn with_lifecycle(self) -> Self {
+        Self { lifecycle_pause: Some(Duration::from_millis(150)), replication: None, ..self }
+    }
+
+    /// Adds payers and the provider that they call, also in one cluster.
+    #[must_use]
+    pub fn with_calls(self) -> Self {
+        Self { call_pause: Some(Duration::from_millis(500)), replication: None, ..self }
+    }
+
+    /// Adds a scripted kind that is deployed again and again, also in one cluster.
+    #[must_use]
+    pub fn with_deployments(self) -> Self {
+        Self { deployment_pause: Some(Duration::from_millis(700)), replication: None, ..self }
+    }
+
+    /// Adds families. Clusters that replicate keep them apart, and the first one also gets a restore.
+    #[must_use]
+    pub fn with_families(mut self) -> Self {
+        if let Some(replication) = &mut self.replication {
+            replication.begin_with_restore(Duration::from_millis(self.seed / 10 % 900));
+        }
+        Self { family_pause: Some(FAMILY_PAUSE), ..self }
+    }
+
+    /// Lets shards shift because of load, also in one cluster.
+    #[must_use]
+    pub fn with_shifts(self) -> Self {
+        Self { balances: true, replication: None, ..self }
+    }
+}
