@@ -19,7 +19,7 @@ from shared.manual.tools import pages  # noqa: E402
 
 README_GATEWAY = "http://127.0.0.1:8080"
 # Defaults of parameters, which generated clients send explicitly.
-DEFAULTS = {"consistency": "linearizable", "after": "0", "limit": "100", "wait": "0", "erase": "false"}
+DEFAULTS = {"consistency": "linearizable", "after": "0", "limit": "100", "wait": "0", "erase": "false", "force": "false"}
 # Placeholder in the API page for values that differ between runs.
 ANYTHING = "…"
 
