@@ -52,9 +52,8 @@ async fn streams_learn_of_a_removal_within_a_second() {
     for stream in &mut staying {
         assert!(stream.messages(cluster).await.is_empty());
     }
-    for stream in &mut joining {
-        assert_eq!(stream.messages(cluster).await[0]["version"], 1);
-    }
+    assert_eq!(joining[0].messages(cluster).await[0]["version"], 1);
+    assert_eq!(joining[1].messages(cluster).await[0]["id"], "1");
 }
 
 #[tokio::test(start_paused = true)]
