@@ -169,7 +169,7 @@ impl<N: Nodes> Grpc<N> {
                 metrics.commands.count(outcome, duration);
             }
             Method::Get | Method::List | Method::Query | Method::QueryReferences | Method::Totals => {
-                metrics.reads.count(outcome, duration)
+                metrics.reads.count(outcome, duration);
             }
             _ => {}
         }

@@ -77,8 +77,10 @@ impl Deployment {
     /// Says why the deployment is too large, if it is. Nodes of release 0.2.0 read no compressed one.
     pub fn check_size(&self, has_older_nodes: bool) -> Result<(), String> {
         let plain = self.plain(None).len();
+        if plain <= Self::BYTES_MAX {
+            return Ok(());
+        }
         let limit = match plain {
-            ..=Self::BYTES_MAX => return Ok(()),
             _ if has_older_nodes => "and the limit is 1 MiB until the whole cluster is updated".to_owned(),
             ..=Self::PLAIN_BYTES_MAX => match self.encode().len() {
                 ..=Self::BYTES_MAX => return Ok(()),
