@@ -22,10 +22,11 @@ impl Bundle {
         for part in parts {
             let position = number(part).and_then(|(line, rest)| Some((line, number(rest)?)));
             let (origin, rest) = position.map_or((None, part), |(line, (column, rest))| (self.at(line, column), rest));
-            result += &match origin {
+            let place = match origin {
                 Some(Origin { file, position: Some((line, column)) }) => format!("{file}:{line}:{column}{rest}"),
                 _ => format!("{}{rest}", origin.map_or(Origins::BUNDLE, |origin| origin.file)),
             };
+            result += &place;
         }
         result
     }

@@ -68,7 +68,7 @@ impl Service {
                 None => refuse(reply, Code::Forbidden, NO_READER_BELOW),
                 Some(Error::Store(error)) => refuse_store(&error, reply),
                 Some(_) => {
-                    answer(&owners, ListPage { not_owned: asked, ..ListPage::default() }, no_states, not_hosted, reply)
+                    answer(&owners, ListPage { not_owned: asked, ..ListPage::default() }, no_states, not_hosted, reply);
                 }
             };
             // Also checked first, so that a stranger cannot make the node read a family.

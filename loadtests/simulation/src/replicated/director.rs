@@ -68,7 +68,7 @@ pub(super) async fn direct(stage: &Arc<Stage>) -> Result<(), Violation> {
         director.heal().await;
         Ok(())
     };
-    futures_util::future::try_join3(steps, try_join_all(users), families).await?;
+    futures_util::future::try_join3(steps, try_join_all(users), Box::pin(families)).await?;
     director.finish().await
 }
 

@@ -59,7 +59,7 @@ impl<const DEPTH: usize> Entity for Part<DEPTH> {
 
 async fn forest(resident_bytes_max: usize) -> Stage {
     let registry = Registry::built_in().add(Part::<0>).unwrap().add(Part::<1>).unwrap().add(Part::<2>).unwrap();
-    let stage = Stage::leading_with(Options { registry, resident_bytes_max, ..Options::default() }).await;
+    let stage = Stage::leading_with(Options { resident_bytes_max, registry, ..Options::default() }).await;
     for id in ["a", "b", "a/1", "a/2", "b/1", "a/1/1", "a/2/1", "b/1/1"] {
         let kind = ["tree", "tree.branch", LEAF][id.matches('/').count()];
         assert_eq!(stage.run(Ask::new(kind, id, "grow", "{}")).await.version(), 1);

@@ -38,7 +38,7 @@ fn whole(seen: &Families) -> Vec<Violation> {
     let mut violations = Vec::new();
     for command in seen.commands.iter().filter(|command| seen.logs.contains_key(&command.key)) {
         let (has, mut all) =
-            (written.remove(&command.job.number).unwrap_or_default(), Vec::from_iter(command.writes()));
+            (written.remove(&command.job.number).unwrap_or_default(), command.writes().collect::<Vec<_>>());
         all.sort();
         let is_right = match command.outcome {
             Outcome::Accepted if command.job.rejecter.is_some() => false,
@@ -63,8 +63,11 @@ fn fed(seen: &Families) -> Vec<Violation> {
         if json!(fed) != json!(log) {
             let (fed, logged) =
                 (fed.iter().map(|data| data["number"].as_u64().unwrap_or(0)), log.iter().map(|work| work.number));
-            let what =
-                format!("the reader has {:?} of {key}, and its log {:?}", Vec::from_iter(fed), Vec::from_iter(logged));
+            let what = format!(
+                "the reader has {:?} of {key}, and its log {:?}",
+                fed.collect::<Vec<_>>(),
+                logged.collect::<Vec<_>>()
+            );
             violations.push(Violation::new(FED_ONCE, what));
         }
     }
