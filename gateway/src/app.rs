@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use berth_shared::auth::{self, Guard};
@@ -83,6 +84,7 @@ pub struct Handle {
     docs: String,
     mcp: Option<String>,
     readiness: Readiness,
+    awaits_kinds: Arc<AtomicBool>,
     streams: Streams,
     deployments: Arc<Deployments>,
     clock: clock::Movable,
@@ -128,7 +130,7 @@ async fn begin(
     let operations =
         operations(&config, &connections, &guards, &metrics, (admission, streams.clone()), tracing, &seams);
     warn_of_bypasses(&config.auth, &operations.forward, seams.spawner);
-    let api = api(&config, operations.clone());
+    let (api, awaits_kinds) = (api(&config, operations.clone()), operations.awaits_kinds.clone());
     let access = Access {
         admin: guards.admin.clone(),
         public: guards.public.clone(),
@@ -165,7 +167,20 @@ async fn begin(
         "gateway ready for requests"
     );
     let leave_delay = config.leave_delay.0;
-    Ok(Handle { public, admin, console, docs, mcp, readiness, streams, deployments, clock, seams, leave_delay })
+    Ok(Handle {
+        public,
+        admin,
+        console,
+        docs,
+        mcp,
+        readiness,
+        awaits_kinds,
+        streams,
+        deployments,
+        clock,
+        seams,
+        leave_delay,
+    })
 }
 
 fn operations(
@@ -187,6 +202,7 @@ fn operations(
         callers: Callers::new(config.caller_limits),
         admission,
         rates: config.rate_limit.rates(),
+        awaits_kinds: Arc::new(config.awaits_kinds.into()),
         guard: guards.public.clone(),
         streams,
         body_timeout: config.body_timeout.0,
@@ -360,6 +376,7 @@ impl Handle {
 
     /// Says whether the kinds that [`Config::awaits_kinds`] waits for are served.
     pub fn set_kinds_served(&self, are_served: bool) {
+        self.awaits_kinds.store(false, Ordering::Release);
         self.readiness.set_lacks_kinds(!are_served);
     }
 

@@ -252,6 +252,7 @@ fn api_within(bounds: Bounds, owners: Vec<ShardOwner>, script: AddressedScript) 
         callers: Callers::new(callers::Config::default()),
         admission,
         rates: None,
+        awaits_kinds: Arc::default(),
         guard: guard.into(),
         streams,
         body_timeout: Duration::from_secs(10),
@@ -471,6 +472,9 @@ async fn reads_answer_what_the_node_says() {
     assert_eq!(kinds.json(), json!({"kinds": [{"kind": "cart"}, {"kind": "counter", "commands": {}}]}));
     assert_eq!(ask(&api, "GET", "/v1/kinds/counter", &[], "").await.json(), json!({"kind": "counter", "commands": {}}));
     assert_eq!(ask(&api, "GET", "/v1/kinds/wallet", &[], "").await.code(), "unknown-kind");
+    // No kind is unknown before the first deployment of `--kinds`.
+    api.operations.awaits_kinds.store(true, std::sync::atomic::Ordering::Release);
+    assert_eq!(ask(&api, "GET", "/v1/kinds/wallet", &[], "").await.code(), "unavailable");
 }
 
 #[tokio::test(start_paused = true)]

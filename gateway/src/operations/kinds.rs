@@ -1,5 +1,7 @@
 //! Tells a caller who named an unknown kind which kinds exist.
 
+use std::sync::atomic::Ordering;
+
 use berth_shared::auth::{Principal, Role, Target};
 use berth_shared::problem::Code;
 use berth_shared::protocol::message::Response;
@@ -24,6 +26,10 @@ impl<N: Nodes> Operations<N> {
     pub(crate) async fn with_known_kinds(&self, problem: Problem, principal: &Principal) -> Problem {
         if problem.code() != ProblemCode::Shared(Code::UnknownKind) {
             return problem;
+        }
+        // Clients give up when a kind is unknown.
+        if self.awaits_kinds.load(Ordering::Acquire) {
+            return Problem::given_up(Code::Unavailable).with_detail("the folder of --kinds is not served yet");
         }
         // Boxed, so that the future of every request does not grow.
         match Box::pin(self.kind_names(principal)).await {

@@ -28,6 +28,7 @@ pub(crate) mod wait;
 pub(crate) mod watch;
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use berth_shared::auth::{Guard, Principal};
@@ -80,6 +81,8 @@ pub(crate) struct Operations<N> {
     pub(crate) live_queries: LiveQueries,
     /// Time limit for receiving a body.
     pub(crate) body_timeout: Duration,
+    /// True until the program that embeds the gateway has first tried to deploy its kinds.
+    pub(crate) awaits_kinds: Arc<AtomicBool>,
     pub(crate) seams: Seams,
     pub(crate) tracing: Tracing,
     pub(crate) metrics: Arc<Metrics>,
