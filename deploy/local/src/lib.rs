@@ -179,8 +179,11 @@ fn run(
     let watcher = project.map(|project| Watcher::new(project, &kinds)).transpose()?;
     let options = Options::of(arguments, kinds, settings);
     // Declared before the runtime, so that it outlives all tasks that use it. Dropping it removes the folder, after an error too.
-    let temporary =
-        arguments.ephemeral.then(tempfile::tempdir).transpose().context("cannot create a temporary folder")?;
+    let temporary = arguments
+        .ephemeral
+        .then(|| tempfile::TempDir::with_prefix("berth-"))
+        .transpose()
+        .context("cannot create a temporary folder")?;
     let data = temporary.as_ref().map_or(arguments.data.as_path(), |folder| folder.path());
     staging::check_before_start(data)?;
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().context("cannot start threads")?;

@@ -13,6 +13,7 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 
 use crate::cluster::clock::{Choice, Comparison, NodeClock, Reading, are_near, origin};
+use crate::entity::erased::TIMER_INTERVAL_MIN;
 use crate::links::Links;
 use crate::shard::state::time::{Trust, is_ahead};
 use crate::shard::table::ShardTable;
@@ -75,8 +76,17 @@ pub(crate) async fn follow_step(links: &Links, clock: &NodeClock, seams: &Seams)
     let (now, replicas) = (clock.wall_micros(), links.shard_table.all());
     replicas.iter().for_each(|hosted| hosted.shard.wake_timers());
     for hosted in replicas {
-        while !hosted.shard.first_due_micros().await.is_ok_and(|first| first.is_none_or(|at| at > now)) {
-            seams.spawner.sleep(DUE_INTERVAL).await;
+        let mut until = now;
+        loop {
+            while !hosted.shard.first_due_micros().await.is_ok_and(|first| first.is_none_or(|at| at > until)) {
+                seams.spawner.sleep(DUE_INTERVAL).await;
+            }
+            if hosted.shard.take_overdue_micros().is_none_or(|at| at > now) {
+                break;
+            }
+            // A timer is catching up, and rings again after a pause.
+            seams.spawner.sleep(TIMER_INTERVAL_MIN).await;
+            until = clock.wall_micros();
         }
     }
 }

@@ -88,6 +88,35 @@ async fn a_refused_step_leaves_the_clock_alone() {
     fixture.assert_ends_cleanly().await;
 }
 
+/// The second timer is always due within a moment, so the step must not wait for it.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_step_waits_for_a_timer_that_catches_up() {
+    let folder = tempfile::tempdir().unwrap();
+    let source = r#"
+        import { kind, t } from "berth";
+        const define = (name, next) => kind({
+          name,
+          state: t.object({ at: t.integer(), runs: t.integer() }),
+          initial: { at: 0, runs: 0 },
+          commands: { run: t.object({}) },
+          events: { ran: t.integer() },
+          decide: { run: ({ at }, _, { now }) => ({ events: [{ type: "ran", data: next(at || now, now) }] }) },
+          evolve: { ran: ({ runs }, at) => ({ at, runs: runs + 1 }) },
+          due: ({ at }) => (at === 0 ? null : { at, command: "run" }),
+        });
+        define("daily", (last) => last + 86_400_000);
+        define("ticking", (_, now) => now + 10);
+    "#;
+    fs::write(folder.path().join("jobs.js"), source).unwrap();
+    let fixture = Fixture::start(&["--kinds", folder.path().to_str().unwrap()]).await;
+    let mut gateway = fixture.port("url").await;
+    for kind in ["daily", "ticking"] {
+        assert_eq!(gateway.post(&format!("/v1/entities/{kind}/a/run"), &[JSON], "{}").await.status, 200);
+    }
+    assert_eq!(fixture.advance(json!(4 * DAY_MILLIS)).await.status, 200);
+    assert_eq!(gateway.get("/v1/entities/daily/a").await.json()["state"]["runs"], 5);
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn other_clusters_have_no_movable_clock() {
     let local = Local::shared().await;

@@ -200,7 +200,12 @@ impl Executor {
                 tracing::error!(kind = command.key.kind(), %error, "a kind cannot say when it is due");
                 Undecided::Failed(Code::Internal, "it cannot say when it is due")
             })?;
-            move_timer(timers, &command.key, cause.is_timer(), self.present(time_micros), &mut rows);
+            let now = self.present(time_micros);
+            if let Some(at) = timers.after.map(Timestamp::as_micros).filter(|at| cause.is_timer() && *at <= now) {
+                let mut earliest = self.shard.executor.overdue_micros.lock();
+                *earliest = Some(earliest.map_or(at, |earliest| earliest.min(at)));
+            }
+            move_timer(timers, &command.key, cause.is_timer(), now, &mut rows);
             rows.extend(self.timer_mark(&*command.kind));
         }
         rows.extend(command.sequence_row(&verdict.outcome, version));

@@ -99,12 +99,19 @@ const SWEEP_INTERVAL: Duration = Duration::from_millis(100);
 pub(crate) struct Shared {
     attempts: attempts::Attempts,
     busiest: parking_lot::Mutex<Option<busy::Busiest>>,
+    overdue_micros: parking_lot::Mutex<Option<u64>>,
 }
 
 impl Shard {
     /// The running attempts of the shard's calls.
     pub fn attempts(&self) -> &attempts::Attempts {
         &self.executor.attempts
+    }
+
+    /// A timer that is due again as soon as it has rung must wait a moment. Returns the earliest time that such a timer has asked
+    /// for since the last call.
+    pub fn take_overdue_micros(&self) -> Option<u64> {
+        self.executor.overdue_micros.lock().take()
     }
 }
 
