@@ -192,8 +192,10 @@ impl Problem {
         match &self.code {
             Code::UnknownOutcome => true,
             // Only Berth's own code promises that nothing was applied, whatever the status. A proxy that gives up on a gateway says
-            // the same 503 as one that never reached it. What is left are redirects and refusals before anything is passed on.
-            Code::Other(_) => self.status >= 500 || matches!(self.status, 408 | 409 | 425 | 429),
+            // the same 503 as one that never reached it. The exceptions are redirects and refusals before anything is passed on.
+            Code::Other(_) => {
+                !matches!(self.status, 301 | 302 | 307 | 308 | 400..=407 | 410..=417 | 421 | 422 | 426 | 431)
+            }
             _ => false,
         }
     }

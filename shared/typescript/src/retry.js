@@ -12,6 +12,10 @@ const RETRYABLE = ["overloaded", "unavailable", "unknown-outcome", "in-progress"
 const SETTLED = ["version-mismatch", "rejected", "key-reused", "not-found", "too-large"];
 /** These only say that the attempt that they answer was not applied, although their status may also come from a proxy. */
 const NOT_APPLIED = ["overloaded", "unavailable", "request-timeout", "building", "internal"];
+/** With these, a proxy redirects or refuses a request before passing it on. Browsers show a redirect as 0. */
+const NOT_PASSED_ON = [
+  0, 301, 302, 307, 308, 400, 401, 402, 403, 404, 405, 406, 407, 410, 411, 412, 413, 414, 415, 416, 417, 421, 422, 426, 431,
+];
 /** Browsers silently send a request again if its connection breaks, so a refusal may answer only the second copy. */
 const HIDES_ATTEMPTS = globalThis.location !== undefined;
 
@@ -55,7 +59,7 @@ export class Failure extends Error {
     const { code = "", status, outcome } = this.problem;
     if (HIDES_ATTEMPTS && this.isRetryable) return true;
     if (outcome !== undefined) return outcome !== "not-applied" && outcome !== "settled";
-    return !NOT_APPLIED.includes(code) && (status >= 500 || [408, 409, 425, 429].includes(status));
+    return !NOT_APPLIED.includes(code) && !NOT_PASSED_ON.includes(status);
   }
 
   /** The error for a call that was not applied. */
