@@ -21,7 +21,8 @@ const (
 )
 
 var (
-	namePattern = regexp.MustCompile(`^[a-z][a-z0-9-]*(\.[a-z][a-z0-9-]*)*$`)
+	namePattern    = regexp.MustCompile(`^[a-z][a-z0-9-]*(\.[a-z][a-z0-9-]*)*$`)
+	unsafeInSender = regexp.MustCompile(`[^!-~]|[",;%]`)
 	// A proxy that compresses may add W/ to an ETag, or a suffix such as -gzip.
 	tagPattern = regexp.MustCompile(`"(\d+)(?:\.(\w+))?`)
 )

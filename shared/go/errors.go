@@ -1,6 +1,7 @@
 package berth
 
 import (
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -37,12 +38,12 @@ type Problem struct {
 
 // problemOf reads a document, which may be anything.
 func problemOf(status int, document []byte) *Problem {
-	// A proxy that gives up on a gateway sends the same status as one that never reached it.
-	isTransient := status >= 500 || status == 408 || status == 425 || status == 429
-	assumed := Problem{Status: status, Retry: isTransient, Outcome: "not-applied"}
+	assumed := Problem{Status: status, Retry: status >= 500 || status == 408 || status == 425 || status == 429, Outcome: "unknown"}
 	assumed.Detail = "the answer does not come from a gateway's API; check the client's URL and any proxy"
-	if isTransient || status == 409 {
-		assumed.Outcome = "unknown"
+	switch status {
+	case 301, 302, 307, 308, 400, 401, 402, 403, 404, 405, 406, 407, 410, 411, 412, 413, 414, 415, 416, 417, 421, 422, 426, 431:
+		// With these, a proxy redirects or refuses a request before passing it on. Its other statuses prove nothing.
+		assumed.Outcome = "not-applied"
 	}
 	problem := assumed
 	if json.Unmarshal(document, &problem) != nil {
@@ -96,11 +97,8 @@ type UnknownOutcome struct {
 }
 
 func (e *UnknownOutcome) Error() string {
-	remedy := "the same sequence number"
-	if e.IdempotencyKey != "" {
-		remedy = "the idempotency key " + e.IdempotencyKey
-	}
-	return fmt.Sprintf("berth: the command may have been applied (%v); send it again with %s to get its outcome", e.Err, remedy)
+	remedy := cmp.Or(e.IdempotencyKey, "its sequence number")
+	return fmt.Sprintf("berth: the command may have been applied (%v); to get its outcome, send it again with the same key: %s", e.Err, remedy)
 }
 
 func (e *UnknownOutcome) Unwrap() error { return e.Err }

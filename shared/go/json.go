@@ -5,6 +5,8 @@ import (
 	"encoding/json"
 	"fmt"
 	"reflect"
+	"strings"
+	"time"
 )
 
 // List is a slice that is written as [] if it is nil, because a command's schema would refuse null.
@@ -27,6 +29,50 @@ func (m Map[T]) MarshalJSON() ([]byte, error) {
 		return []byte("{}"), nil
 	}
 	return json.Marshal(map[string]T(m))
+}
+
+// Some sets a command's field that is both optional and nullable. Nil leaves such a field out.
+func Some[T any](value T) **T {
+	pointer := &value
+	return &pointer
+}
+
+// Null sends null in such a field.
+func Null[T any]() **T { return new(*T) }
+
+// TimeText writes a time as bodies and conditions have it: in UTC and with a fixed length, so that texts are in the order of time.
+func TimeText(t time.Time) string { return t.UTC().Format("2006-01-02T15:04:05.000000Z") }
+
+// encode is [json.Marshal] with [TimeText] for each time.
+func encode(value any) ([]byte, error) {
+	data, err := json.Marshal(value)
+	if err != nil {
+		return nil, err
+	}
+	return []byte(strings.NewReplacer(spellings(reflect.ValueOf(value), map[reflect.Value]bool{})...).Replace(string(data))), nil
+}
+
+// spellings has two texts for each time in a value: the JSON that encoding/json writes, and its replacement.
+func spellings(value reflect.Value, seen map[reflect.Value]bool) (pairs []string) {
+	switch kind := value.Kind(); {
+	case (kind == reflect.Pointer || kind == reflect.Interface) && !seen[value]:
+		seen[value] = true
+		return spellings(value.Elem(), seen)
+	case kind == reflect.Slice || kind == reflect.Array || kind == reflect.Map:
+		for _, item := range value.Seq2() {
+			pairs = append(pairs, spellings(item, seen)...)
+		}
+	case kind == reflect.Struct:
+		if t, isTime := value.Interface().(time.Time); isTime {
+			return []string{`"` + t.Format(time.RFC3339Nano) + `"`, `"` + TimeText(t) + `"`}
+		}
+		for _, field := range reflect.VisibleFields(value.Type()) {
+			if item, err := value.FieldByIndexErr(field.Index); err == nil && field.IsExported() && field.Tag.Get("json") != "-" {
+				pairs = append(pairs, spellings(item, seen)...)
+			}
+		}
+	}
+	return pairs
 }
 
 // DecodeEvent serves generated types. It sets the field of T whose "berth" tag is the event's type, if the event has this kind.

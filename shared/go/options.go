@@ -2,8 +2,8 @@ package berth
 
 import (
 	"cmp"
-	"encoding/json"
 	"fmt"
+	"net/url"
 	"strconv"
 	"strings"
 	"time"
@@ -52,7 +52,7 @@ type Condition struct {
 // Where compares a field, such as "address.city" or "@updated", with a value.
 func Where(field string, operator Operator, value any) Condition {
 	// As JSON, the text "123" is never taken for a number.
-	text, err := json.Marshal(value)
+	text, err := encode(value)
 	return Condition{fmt.Sprintf("%s:%s:%s", field, operator, text), err}
 }
 
@@ -99,18 +99,10 @@ func IdempotencyKey(key string) Option {
 // Sequence numbers a command or deletion, so that it takes effect once however late it is repeated. Output counts the commands
 // that are made from one offset. Send an entity's next number only when you know the outcome of the previous one.
 func Sequence(sender string, offset uint64, output uint32) Option {
-	var encoded strings.Builder
-	for _, b := range []byte(sender) {
-		if b < '!' || b > '~' || strings.IndexByte(`",;%`, b) >= 0 {
-			fmt.Fprintf(&encoded, "%%%02X", b)
-		} else {
-			encoded.WriteByte(b)
-		}
-	}
-	numbered := header("Sequence", "Berth-Sequence", fmt.Sprintf("%s;n=%d-%d", &encoded, offset, output))
+	encoded := unsafeInSender.ReplaceAllStringFunc(sender, url.PathEscape)
 	return Option{"Sequence", inWrite, func(c *call) {
 		c.query.Set("sequenced", "true")
-		numbered.apply(c)
+		c.header.Set("Berth-Sequence", fmt.Sprintf("%s;n=%d-%d", encoded, offset, output))
 	}}
 }
 

@@ -69,13 +69,12 @@ type Total struct {
 // Matches yields the entities of all pages of a query.
 func Matches[S any](ctx context.Context, client *Client, kind string, query Query) iter.Seq2[Match[S], error] {
 	return sequence(func(yield func(Match[S]) bool) error {
-		for query, hasWarned := query, false; ; {
+		for query := query; ; {
 			page, err := ReadPage[S](ctx, client, kind, query)
 			if err != nil {
 				return err
 			}
-			if page.Unreadable > 0 && !hasWarned {
-				hasWarned = true
+			if page.Unreadable > 0 {
 				client.config.Logger.Warn("berth: a query may lack entities whose states cannot be read", "kind", kind)
 			}
 			for _, match := range page.Entities {

@@ -4,7 +4,9 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"strings"
 	"testing"
+	"time"
 
 	"berth.invalid/berth"
 	"berth.invalid/berth/berthtest"
@@ -57,6 +59,37 @@ func TestGeneratedTypesRunCommands(t *testing.T) {
 	}
 	if len(titles) != 1 || titles[0] != "Login "+created.ID {
 		t.Errorf("the query finds %v", titles)
+	}
+}
+
+func TestAFieldIsLeftOutOrNullOrSet(t *testing.T) {
+	for wanted, memo := range map[string]**string{"": nil, "null": berth.Null[string](), `"a"`: berth.Some("a")} {
+		var members map[string]json.RawMessage
+		body := must(json.Marshal(NoneDraw{Shape: NoneDrawShape{Path: &NoneDrawShapePath{}}, Memo: memo}))
+		if err := json.Unmarshal(body, &members); err != nil || string(members["memo"]) != wanted {
+			t.Errorf("%s should have the memo %q", body, wanted)
+		}
+	}
+}
+
+func TestTimesCompareAsInstants(t *testing.T) {
+	client, ctx := berthtest.Start(t, "kinds").Client, t.Context()
+	due := time.Date(2030, 1, 1, 12, 0, 0, 0, time.FixedZone("", 9*3600))
+	type dated struct {
+		Due *time.Time `json:"due"`
+	}
+	must(client.Entity("task", "a").Execute(ctx, "plan", map[string]any{"due": due}))
+	must(client.Entity("task", "b").Execute(ctx, "plan", struct{ dated }{dated{&due}}))
+	must(Task(client, "c").Plan(ctx, TaskPlan{Due: berth.TimeText(due)}))
+	later := due.UTC().Add(time.Millisecond)
+	for _, where := range []berth.Condition{berth.Where("due", berth.Lt, later), berth.Where("due", berth.In, []time.Time{due.UTC()})} {
+		var ids []string
+		for match, err := range QueryTask(ctx, client, berth.Query{Where: []berth.Condition{where}}) {
+			ids = append(ids, must(match, err).ID)
+		}
+		if strings.Join(ids, "") != "abc" {
+			t.Errorf("%v finds %v", where, ids)
+		}
 	}
 }
 

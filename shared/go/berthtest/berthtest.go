@@ -34,11 +34,10 @@ type Server struct {
 // the program's own if that is empty. The program is "berth", or what the variable BERTHTEST_PROGRAM names, and gets args too.
 func Start(t testing.TB, kinds string, args ...string) *Server {
 	t.Helper()
-	words := []string{"--fixture"}
 	if kinds != "" {
-		words = append(words, "--kinds", kinds)
+		args = append([]string{"--kinds", kinds}, args...)
 	}
-	command := exec.Command(cmp.Or(os.Getenv("BERTHTEST_PROGRAM"), "berth"), append(words, args...)...)
+	command := exec.Command(cmp.Or(os.Getenv("BERTHTEST_PROGRAM"), "berth"), append([]string{"--fixture"}, args...)...)
 	var log bytes.Buffer
 	output, printed := io.Pipe()
 	command.Stdout, command.Stderr, command.WaitDelay = printed, &log, time.Second

@@ -9,7 +9,7 @@ from . import _calls
 from . import _options as o
 from ._core import Gateways, Operation, Session
 from ._results import Event, Outcome
-from ._runners import http_settings
+from ._runners import Pools
 
 ClientType = TypeVar("ClientType", bound="BaseClient")
 EventType = TypeVar("EventType")
@@ -35,13 +35,13 @@ class BaseClient:
         attempt: seconds that a gateway gets for one attempt.
         trust_env: whether httpx takes proxies and certificates from the environment.
         """
+        o.require("deadline", deadline, float)
+        o.require("attempt", attempt, float)
+        o.require("trust_env", trust_env, bool)
+        o.require("tls", tls, ssl.SSLContext | None)
+        o.require("url", url, Sequence[str])
         self._session = Session(Gateways(o.names(url), token, deadline, attempt))
-        self._settings = http_settings(headers, tls, trust_env)
-        self._owns_connections = True
-        self._connect()
-
-    def _connect(self) -> None:
-        raise NotImplementedError
+        self._pools, self._owns_connections = Pools(headers, tls, trust_env), True
 
     @property
     def session_token(self) -> str | None:
@@ -57,8 +57,11 @@ class BaseClient:
 
 class BaseEntity(Generic[ClientType, EventType]):
     kind: str
+    _client_type: type
 
     def __init__(self, client: ClientType, id: str) -> None:
+        o.require("client", client, self._client_type)
+        o.require("id", id, str)
         self.client, self.id = client, id
         self._prefix: str | None = None
 
@@ -68,6 +71,7 @@ class BaseEntity(Generic[ClientType, EventType]):
     @classmethod
     def new(cls, client: ClientType, prefix: str = "") -> Self:
         """Makes each command create an entity, whose generated id is in the outcome. A child's prefix is its parent's id and a slash."""
+        o.require("prefix", prefix, str)
         entity = cls(client, "")
         entity._prefix = prefix
         return entity

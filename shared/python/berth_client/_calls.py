@@ -1,11 +1,11 @@
-"""The operations with one result, and those that read pages up to an end. No I/O."""
+"""The operations with one result, and queries. No I/O."""
 
 import logging
 import re
 import secrets
 from collections.abc import Mapping
 from dataclasses import replace
-from typing import Any
+from typing import Any, cast
 from urllib.parse import quote
 
 from . import _options as o
@@ -23,6 +23,7 @@ def execute(session: Session, kind: str, id: str, command: str, body: object, op
 
 
 def create(session: Session, kind: str, prefix: str, command: str, body: object, options: o.CommandOptions) -> Operation[Outcome[Any, Any]]:
+    o.require("prefix", prefix, str)
     parameters = [("command", o.name("command", command)), ("prefix", prefix or None)]
     return _command(session, Call("POST", f"/v1/entities/{o.name('kind', kind)}", parameters), body, options)
 
@@ -34,8 +35,8 @@ def _command(session: Session, call: Call, body: object, options: o.CommandOptio
     call = _waiting(session, _write(replace(call, body=None if body is None else o.to_json(body)), options), options)
 
     def parse(head: Head, answer: Any) -> Outcome[Any, Any]:
-        key = call.headers.get("idempotency-key")
-        return Outcome(**_members(head, answer), reply=answer["reply"], replayed=_is_replayed(head), idempotency_key=key)
+        key, replayed = call.headers.get("idempotency-key"), head.headers.get("idempotency-replayed") == "true"
+        return Outcome(**_members(head, answer), reply=answer["reply"], replayed=replayed, idempotency_key=key)
 
     return session.send(call, parse)
 
@@ -46,7 +47,7 @@ def delete(session: Session, kind: str, id: str, options: o.DeleteOptions) -> Op
 
     def parse(head: Head, _: Any) -> Written:
         version, history = _tag(head)
-        return Written(int(version), history, _is_replayed(head), call.headers.get("idempotency-key"))
+        return Written(int(version), history, head.headers.get("idempotency-replayed") == "true", call.headers.get("idempotency-key"))
 
     return session.send(call, parse)
 
@@ -104,15 +105,6 @@ def events(session: Session, kind: str, id: str, options: o.HistoryOptions, wait
     return session.send(replace(_read(f"{o.entity_path(kind, id)}/events", parameters, options), wait=wait), parse)
 
 
-def history(session: Session, kind: str, id: str, options: o.HistoryOptions) -> Stream[Event]:
-    is_last = False
-    while not is_last:
-        page, is_last = yield from events(session, kind, id, options)
-        for event in page:
-            options["after"] = dict(event)
-            yield Emit(event)
-
-
 def query_call(kind: str, options: o.QueryOptions) -> Call:
     o.check(options, o.QueryOptions)
     included = ["state"] * bool(options.get("states")) + o.names(options.get("include"))
@@ -126,11 +118,9 @@ def page(session: Session, kind: str, options: o.QueryOptions) -> Operation[Page
 
 
 def query(session: Session, kind: str, options: o.QueryOptions) -> Stream[Match[Any]]:
-    has_warned = False
     while True:
         found = yield from page(session, kind, options)
-        if found.unreadable and not has_warned:
-            has_warned = True
+        if found.unreadable:
             LOG.warning("a query of %s may lack entities whose states cannot be read", kind)
         for match in found.entities:
             yield Emit(match)
@@ -141,8 +131,7 @@ def query(session: Session, kind: str, options: o.QueryOptions) -> Stream[Match[
 
 def totals_call(kind: str, options: o.TotalsOptions) -> Call:
     o.check(options, o.TotalsOptions)
-    given: Mapping[str, Any] = options
-    fields = [(name, field) for name in ("group", "sum", "min", "max") for field in o.names(given.get(name))]
+    fields = [(name, field) for name in ("group", "sum", "min", "max") for field in o.names(cast(Any, options.get(name)))]
     return _read(f"/v1/totals/{o.name('kind', kind)}", [*o.conditions("where", options.get("where")), *fields], options)
 
 
@@ -176,7 +165,3 @@ def _tag(head: Head) -> tuple[str, str | None]:
     """The version and the history in the ETag. A proxy that compresses may have added `W/` or a suffix such as `-gzip`."""
     found = re.search(r'"(\d+)(?:\.(\w+))?', head.headers.get("etag", ""))
     return (found[1], found[2]) if found else ("", None)
-
-
-def _is_replayed(head: Head) -> bool:
-    return head.headers.get("idempotency-replayed") == "true"

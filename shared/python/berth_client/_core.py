@@ -6,15 +6,16 @@ asyncio, so both clients share every rule.
 
 import json
 import math
+import os
 import random
 import threading
 import time
 from collections.abc import Callable, Generator, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any, Generic, TypeAlias, TypeVar
+from typing import Any, Generic, NamedTuple, TypeAlias, TypeVar
 from urllib.parse import quote, urlencode, urlsplit
 
-from ._errors import Failure, Problem, UnknownOutcome
+from ._errors import Error, Failure, Problem, UnknownOutcome
 from ._options import header
 
 T = TypeVar("T")
@@ -27,29 +28,24 @@ ANSWER_BYTES_MAX = 64 * 1024 * 1024
 FOREIGN = "the answer does not come from a Berth gateway; check the client's URL"
 # What reading JSON of an unexpected form raises.
 MALFORMED = (ValueError, LookupError, TypeError, AttributeError, RecursionError)
+# It guards the tokens of sessions. A fork waits for it, or the child might inherit it locked.
+_LOCK = threading.RLock()
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(before=_LOCK.acquire, after_in_parent=_LOCK.release, after_in_child=_LOCK.release)
 
 
-@dataclass(frozen=True)
-class Sleep:
+class Sleep(NamedTuple):
     seconds: float
 
 
-@dataclass(frozen=True)
-class AskToken:
-    """Gives the function's result, or a `Failure`."""
-
-    function: Callable[[], Any]
-
-
-@dataclass(frozen=True)
-class Open:
-    """Sends a request, and gives a `Head` or a `Failure`."""
+class Open(NamedTuple):
+    """Sends a request, and gives a `Head` or a `Failure`. The fields are the arguments of httpx's `build_request`."""
 
     method: str
     url: str
     headers: Mapping[str, str]
-    body: bytes | None
-    silence_max: float
+    content: bytes | None
+    timeout: float
 
 
 class Read:
@@ -63,13 +59,13 @@ class Emit(Generic[T]):
     item: T
 
 
-Step: TypeAlias = Sleep | AskToken | Open | Read
+# A function is that for the token. The step gives its result, or a `Failure`.
+Step: TypeAlias = Sleep | Callable[[], Any] | Open | Read
 Operation: TypeAlias = Generator[Step, Any, T]
 Stream: TypeAlias = Generator[Step | Emit[T], Any, None]
 
 
-@dataclass(frozen=True)
-class Head:
+class Head(NamedTuple):
     status: int
     headers: Mapping[str, str]
 
@@ -113,8 +109,7 @@ class Retry:
     """The failed attempts of a call, or of a stream since it last worked."""
 
     def __init__(self, gateways: Gateways) -> None:
-        self.attempts, self.is_unknown = 0, False
-        self.unpaused, self.can_renew, self.has_renewed = len(gateways.urls) - 1, callable(gateways.token), False
+        self.attempts, self.is_unknown, self.can_renew, self.has_renewed = 0, False, callable(gateways.token), False
 
     def judge(self, failure: Failure) -> float | None:
         """The pause before the next attempt, or None to give up."""
@@ -126,9 +121,6 @@ class Retry:
         if not failure.retry:
             return None
         self.attempts += 1
-        if failure.problem is None and not failure.is_unknown and self.unpaused > 0:
-            self.unpaused -= 1
-            return 0
         # With full jitter, clients that failed together do not return together.
         ceiling = min(PAUSE_FIRST * 2 ** min(self.attempts - 1, 16), PAUSE_MAX)
         return (failure.problem.retry_after if failure.problem else 0) + random.uniform(0, ceiling)
@@ -141,14 +133,25 @@ class Session:
         self.gateways, self.token = gateways, None if token is None else header("a session token", token)
         # Tokens cannot be merged here, so after overlapping answers only an owner is sure to have all that the session has seen.
         self.is_whole = True
-        self._lock = threading.Lock()
 
     def send(self, call: Call, parse: Callable[[Head, Any], T]) -> Operation[T]:
         """Makes attempts until there is an answer, a refusal that will not change, or no time left."""
         seconds = self.gateways.deadline if call.deadline is None else call.deadline
         if not seconds > 0:
             raise ValueError("deadline must be a positive number of seconds")
-        deadline, retry = time.monotonic() + seconds + call.wait, Retry(self.gateways)
+        try:
+            return (yield from self._attempts(call, time.monotonic() + seconds + call.wait, parse))
+        except BaseException as error:
+            if not call.is_command or isinstance(error, Error | GeneratorExit):
+                raise
+            unknown = UnknownOutcome(call.headers.get("idempotency-key"), repr(error))
+            if isinstance(error, Exception):
+                raise unknown from error
+            # A cancellation or KeyboardInterrupt must stay what it is, or it would not stop the program.
+            raise error from unknown
+
+    def _attempts(self, call: Call, deadline: float, parse: Callable[[Head, Any], T]) -> Operation[T]:
+        retry = Retry(self.gateways)
         while True:
             index = self.gateways.current
             result = yield from self._attempt(call, index, max(deadline - time.monotonic(), 0.001), parse)
@@ -186,10 +189,10 @@ class Session:
         headers = {"accept": "application/json", **more, **call.headers}
         token = self.gateways.token
         if callable(token):
-            token = yield AskToken(token)
+            token = yield token
             if isinstance(token, Failure):
                 return token
-        with self._lock:
+        with _LOCK:
             carried, is_whole = self.token, self.is_whole
         content_type = call.body and "application/json"
         optional = {"authorization": token and f"Bearer {token}", "berth-session": carried, "content-type": content_type}
@@ -201,17 +204,14 @@ class Session:
         head: Head | Failure = yield Open(call.method, url, headers, call.body.encode() if call.body else None, silence_max)
         if isinstance(head, Failure):
             return head
-        self._note(carried, head.headers.get("berth-session"))
+        with _LOCK:
+            if (answered := head.headers.get("berth-session")) not in (None, carried, self.token):
+                self.is_whole &= self.token == carried
+                self.token = answered
         if 200 <= head.status < 300:
             return head
         body = yield from _read_all(ends)
         return body if isinstance(body, Failure) else Failure.of(_problem(head, body))
-
-    def _note(self, carried: str | None, answered: str | None) -> None:
-        with self._lock:
-            if answered not in (None, carried, self.token):
-                self.is_whole &= self.token == carried
-                self.token = answered
 
 
 def _read_all(ends: float) -> Operation[bytearray | Failure]:

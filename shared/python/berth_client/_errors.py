@@ -3,6 +3,9 @@
 from dataclasses import dataclass, field
 from typing import Any, Self
 
+# With these, a proxy redirects or refuses a request before passing it on. Its other statuses prove nothing.
+NOT_PASSED_ON = {301, 302, 307, 308, *range(400, 408), *range(410, 418), 421, 422, 426, 431}
+
 
 @dataclass(frozen=True)
 class Problem:
@@ -29,14 +32,12 @@ class Problem:
     @classmethod
     def of(cls, status: int, document: Any, retry_after: float = 0) -> Self:
         known = document if isinstance(document, dict) else {}
-        # A proxy that gives up on a gateway sends the same status as one that never reached it.
-        is_transient = status >= 500 or status in (408, 425, 429)
         errors = known.get("errors")
         return cls(
             status=status,
             detail=str(known.get("detail", "the answer does not come from a gateway's API; check the client's URL and any proxy")),
-            retry=known.get("retry", is_transient) is True,
-            outcome=str(known.get("outcome", "unknown" if is_transient or status == 409 else "not-applied")),
+            retry=known.get("retry", status >= 500 or status in (408, 425, 429)) is True,
+            outcome=str(known.get("outcome", "not-applied" if status in NOT_PASSED_ON else "unknown")),
             code=str(known.get("code", "")),
             reason=str(known.get("reason", "")),
             trace_id=str(known.get("traceId", "")),

@@ -8,15 +8,15 @@ each partition that reads its next page. The plain client runs them on a thread 
 
 import asyncio
 import contextlib
+import os
 import secrets
 import sys
 import threading
 import time
-from collections.abc import AsyncGenerator, Coroutine, Generator
+import weakref
+from collections.abc import AsyncGenerator, Callable, Coroutine, Generator
 from dataclasses import dataclass, field
-from typing import Any, Self, TypeVar
-
-import httpx
+from typing import Any, TypeVar
 
 from . import _calls
 from . import _options as o
@@ -24,7 +24,7 @@ from ._core import Call, Session
 from ._errors import Error, Problem, Refused
 from ._live import POLL_SECONDS, STALL_PAUSE, outage_pause
 from ._results import Event
-from ._runners import run_async
+from ._runners import AsyncItems, Items, Pools, run_async
 
 T = TypeVar("T")
 
@@ -76,18 +76,20 @@ class GroupPage:
         return time.monotonic() < self._slot.lease_end
 
 
-class AsyncMember:
+class AsyncMember(contextlib.AbstractAsyncContextManager["AsyncMember", None]):
     """Yields pages, at least once each. Tasks keep its lease while you work, so do not block the event loop.
 
     Use it with `async with`, whose end stores the cursors and frees the partitions at once.
     """
 
-    def __init__(self, session: Session, http: httpx.AsyncClient, name: str, options: o.GroupOptions) -> None:
+    def __init__(self, session: Session, pools: Pools, name: str, options: o.GroupOptions) -> None:
+        o.require("name", name, str)
         o.check(options, o.GroupOptions)
         # Its requests overlap, which would send the reads of the user's session to owners.
-        self._session, self._http, self._options = Session(session.gateways), http, options
+        self._session, self._pools, self._options = Session(session.gateways), pools, options
         self._path, self._request = o.entity_path("berth-consumer", name) + "/sync", _calls.feed_request(options)
-        self._name = secrets.token_hex(8)
+        self._name = ""
+        self._iterator: Callable[[], AsyncItems[GroupPage] | None] = lambda: None
         self._readers: dict[_Slot, asyncio.Task[None]] = {}
         self._keeper: asyncio.Task[None] | None = None
         self._delivered: _Slot | None = None
@@ -95,13 +97,22 @@ class AsyncMember:
         self._has_joined = self._is_leaving = False
         self._is_urgent, self._has_news = asyncio.Event(), asyncio.Event()
 
-    async def __aenter__(self) -> Self:
-        return self
-
     async def __aexit__(self, *_: object) -> None:
         await self.close()
 
-    async def __aiter__(self) -> AsyncGenerator[GroupPage, None]:
+    def __aiter__(self) -> AsyncGenerator[GroupPage, None]:
+        if (items := self._iterator()) is None:
+            self._begin()
+            self._iterator = weakref.ref(items := AsyncItems(self._pages()))
+        return items
+
+    def _begin(self) -> None:
+        if self._name:
+            raise RuntimeError("a member can be iterated once; keep its iterator, or call group() again")
+        # Chosen only now, so that processes which were forked earlier are different members.
+        self._name, self._process = secrets.token_hex(8), os.getpid()
+
+    async def _pages(self) -> AsyncGenerator[GroupPage, None]:
         try:
             while page := await self._next():
                 yield page
@@ -113,7 +124,7 @@ class AsyncMember:
         self._is_leaving = True
         self._is_urgent.set()
         self._has_news.set()
-        if self._keeper:
+        if self._keeper and self._keeper.get_loop() is asyncio.get_running_loop():
             await asyncio.wait([self._keeper])
 
     async def _next(self) -> GroupPage | None:
@@ -176,7 +187,7 @@ class AsyncMember:
         deadline = SYNC_DEADLINE if self._has_joined and not leave else None
         call = Call("POST", self._path, headers=headers, body=o.to_json(body), attempt=SYNC_ATTEMPT, deadline=deadline)
         sending = self._session.send(call, lambda _, answer: (answer["reply"]["held"], answer.get("state")))
-        held, state = await run_async(self._http, sending)
+        held, state = await run_async(self._pools, sending)
         self._has_joined = True
         before = {(slot.partition, slot.epoch): slot for slot in self._readers}
         for grant in [] if leave else held:
@@ -205,11 +216,10 @@ class AsyncMember:
         return slot
 
     async def _drop(self, slots: list[_Slot]) -> None:
-        readers = [self._readers.pop(slot) for slot in slots]
-        for slot, reader in zip(slots, readers, strict=True):
+        for slot in slots:
             slot.lease_end = 0
-            reader.cancel()
-        await asyncio.gather(*readers, return_exceptions=True)
+            self._readers[slot].cancel()
+        await asyncio.gather(*map(self._readers.pop, slots), return_exceptions=True)
 
     async def _read(self, slot: _Slot, request: dict[str, Any]) -> None:
         try:
@@ -228,7 +238,7 @@ class AsyncMember:
         slot.idle = (now + IDLE_AFTER, now + POLL_SECONDS + IDLE_AFTER) if is_caught_up else (0, 0)
         try:
             # Gateways allow few requests without a wait at once, and the partitions of a few members would exceed that.
-            page = await run_async(self._http, _calls.feed_page(self._session, request, slot.cursor, POLL_SECONDS if is_caught_up else 1))
+            page = await run_async(self._pools, _calls.feed_page(self._session, request, slot.cursor, POLL_SECONDS if is_caught_up else 1))
         except Error as error:
             if isinstance(error, Refused) and error.problem.resume and self._options.get("accept_history_changes"):
                 slot.page = GroupPage([], slot.partition, error.problem, error.problem.resume, slot)
@@ -250,22 +260,21 @@ class AsyncMember:
         self._has_news.set()
 
 
-class Member:
+class Member(contextlib.AbstractContextManager["Member", None]):
     """Yields pages, at least once each. A thread keeps its lease while you work. The end of the iteration leaves the group."""
 
-    def __init__(self, session: Session, settings: dict[str, Any], name: str, options: o.GroupOptions) -> None:
-        self._member = AsyncMember(session, httpx.AsyncClient(**settings), name, options)
+    def __init__(self, session: Session, pools: Pools, name: str, options: o.GroupOptions) -> None:
+        self._member = AsyncMember(session, pools, name, options)
         self._loop: asyncio.AbstractEventLoop | None = None
-
-    def __enter__(self) -> Self:
-        return self
 
     def __exit__(self, *_: object) -> None:
         self.close()
 
     def __iter__(self) -> Generator[GroupPage, None, None]:
-        if self._loop:
-            raise RuntimeError("a member can be iterated once; call group() again")
+        self._member._begin()
+        return Items(self._pages())
+
+    def _pages(self) -> Generator[GroupPage, None, None]:
         loop = self._loop = asyncio.new_event_loop()
         thread = threading.Thread(target=loop.run_forever, name="berth-group", daemon=True)
         thread.start()
@@ -276,9 +285,11 @@ class Member:
         try:
             while page := run(self._member._next()):
                 yield page
+                if self._member._process != os.getpid():
+                    raise RuntimeError("this member belongs to the parent process; call group() again")
         finally:
-            # While the interpreter ends, the thread no longer runs.
-            if not sys.is_finalizing():
+            # In a forked child, and while the interpreter ends, the thread does not run.
+            if not sys.is_finalizing() and self._member._process == os.getpid():
                 run(self._finish())
                 loop.call_soon_threadsafe(loop.stop)
                 thread.join()
@@ -287,7 +298,7 @@ class Member:
     def close(self) -> None:
         """Ends the iteration, and leaves the group. Another thread or a signal handler may call it."""
         self._member._is_leaving = True
-        if self._loop and (keeper := self._member._keeper):
+        if self._loop and self._member._process == os.getpid() and (keeper := self._member._keeper):
             # The iteration may have closed the loop meanwhile.
             with contextlib.suppress(RuntimeError):
                 self._loop.call_soon_threadsafe(self._member._is_urgent.set)
@@ -296,7 +307,7 @@ class Member:
 
     async def _finish(self) -> None:
         await self._member.close()
-        await self._member._http.aclose()
+        await self._member._pools.get(self._loop).aclose()
         await asyncio.get_running_loop().shutdown_asyncgens()
 
 

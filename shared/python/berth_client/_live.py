@@ -1,20 +1,19 @@
-"""The operations without an end: followed histories, the feed and watches. No I/O.
+"""Histories, the feed and watches. No I/O.
 
-Until its first answer, each fails like any call, so that a wrong address shows. After that it waits through outages of any length,
-and logs them.
+Until its first answer, each fails like any call, so that a wrong address shows. After that, an endless one logs and outlasts outages.
 """
 
 import json
 import time
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, TypeVar
 
 from . import _calls
 from . import _options as o
 from ._calls import LOG
-from ._core import ANSWER_BYTES_MAX, FOREIGN, MALFORMED, Call, Emit, Operation, Read, Retry, Session, Sleep, Stream
+from ._core import ANSWER_BYTES_MAX, FOREIGN, MALFORMED, Call, Emit, Read, Retry, Session, Sleep, Stream
 from ._errors import Error, Failure, Problem, Refused, Unavailable
-from ._results import Event, FeedPage, Page, Totals, Update, members, page_of, totals_of
+from ._results import FeedPage, Update, members
 
 T = TypeVar("T")
 
@@ -35,20 +34,20 @@ def outage_pause(error: Error) -> float:
     return max(error.problem.retry_after if isinstance(error, Refused) else 0, 1)
 
 
-def follow(session: Session, kind: str, id: str, options: o.HistoryOptions) -> Stream[Event]:
-    has_worked, wait = False, 0
-    while True:
+def history(session: Session, kind: str, id: str, options: o.HistoryOptions, follows: bool) -> Stream[Any]:
+    wait, is_last = 0, False
+    while follows or not is_last:
         try:
-            page, _ = yield from _calls.events(session, kind, id, options, wait)
+            page, is_last = yield from _calls.events(session, kind, id, options, wait)
         except Error as error:
             page = []
-            if isinstance(error, Refused) and error.is_absent and o.tag_of(options.get("after", 0))[0] == 0:
+            if follows and isinstance(error, Refused) and error.is_absent and o.tag_of(options.get("after", 0))[0] == 0:
                 yield Sleep(STALL_PAUSE)
-            elif has_worked:
+            elif wait:
                 yield Sleep(outage_pause(error))
             else:
                 raise
-        has_worked, wait = True, POLL_SECONDS
+        wait = POLL_SECONDS if follows else 0
         for event in page:
             options["after"] = dict(event)
             yield Emit(event)
@@ -80,6 +79,8 @@ def feed(session: Session, options: o.FeedOptions) -> Stream[FeedPage]:
 
 
 def watch(session: Session, entities: Iterable[tuple[str, str]]) -> Stream[Update[Any]]:
+    entities = list(entities)
+    o.require("entities", entities, Sequence[tuple[str, str]])
     # What a new stream needs in order to leave out the entities that have not changed.
     versions: dict[tuple[str, str], dict[str, int]] = {(kind, id): {} for kind, id in entities}
 
@@ -99,15 +100,7 @@ def watch(session: Session, entities: Iterable[tuple[str, str]]) -> Stream[Updat
     return _listen(session, call, receive)
 
 
-def watch_query(session: Session, kind: str, options: o.QueryOptions) -> Stream[Page[Any]]:
-    return _results(session, _calls.query_call(kind, options), page_of)
-
-
-def watch_totals(session: Session, kind: str, options: o.TotalsOptions) -> Stream[Totals]:
-    return _results(session, _calls.totals_call(kind, options), totals_of)
-
-
-def _results(session: Session, call: Call, parse: Callable[[Any], T]) -> Stream[T]:
+def results(session: Session, call: Call, parse: Callable[[Any], T]) -> Stream[T]:
     """A new stream begins with the current result, which is left out if it is the last one."""
     last = None
 
@@ -125,7 +118,11 @@ def _listen(session: Session, call: Callable[[], Call], receive: Callable[[Any],
     retry, deadline = Retry(gateways), time.monotonic() + (call().deadline or gateways.deadline)
     while True:
         index = gateways.current
-        failure = yield from _open(session, call(), index)
+        # With the second type, a gateway refuses with a status instead of an empty stream.
+        head = yield from session.open(call(), index, SILENCE_MAX, {"accept": "text/event-stream, application/problem+json"})
+        failure = head if isinstance(head, Failure) else None
+        if not isinstance(head, Failure) and not head.headers.get("content-type", "").startswith("text/event-stream"):
+            failure = Failure(FOREIGN, retry=False)
         parser, pieces = Parser(), 0
         while failure is None:
             piece = yield Read()
@@ -147,14 +144,6 @@ def _listen(session: Session, call: Callable[[], Call], receive: Callable[[Any],
             LOG.warning("opening a stream again after: %s", failure.message)
         gateways.avoid(index)
         yield Sleep(pause)
-
-
-def _open(session: Session, call: Call, index: int) -> Operation[Failure | None]:
-    # With the second type, a gateway refuses with a status instead of an empty stream.
-    head = yield from session.open(call, index, SILENCE_MAX, {"accept": "text/event-stream, application/problem+json"})
-    if isinstance(head, Failure):
-        return head
-    return None if head.headers.get("content-type", "").startswith("text/event-stream") else Failure(FOREIGN, retry=False)
 
 
 def _received(parser: "Parser", piece: bytes, receive: Callable[[Any], T | Failure | None]) -> Iterator[T | Failure]:

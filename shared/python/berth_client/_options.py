@@ -2,10 +2,12 @@
 
 import enum
 import json
+import math
 import re
 from collections.abc import Mapping, Sequence
-from datetime import datetime
-from typing import Any, Final, Literal, Protocol, TypeAlias, TypedDict
+from datetime import UTC, datetime
+from types import UnionType
+from typing import Any, Final, Literal, Protocol, TypeAlias, TypedDict, Union, get_args, get_origin, runtime_checkable
 from urllib.parse import quote
 
 
@@ -17,6 +19,7 @@ ABSENT: Final = Absent.ABSENT
 """Leaves an optional field out of a command. `None` would send null."""
 
 
+@runtime_checkable
 class Versioned(Protocol):
     @property
     def version(self) -> int: ...
@@ -120,6 +123,29 @@ def check(options: Mapping[str, object], known: Any) -> None:
     """Refuses what the TypedDict `known` lacks, because a misspelt key or condition would otherwise be ignored."""
     if unknown := options.keys() - known.__optional_keys__:
         raise TypeError(f"unknown option {min(unknown)!r}; the options are {', '.join(sorted(known.__optional_keys__))}")
+    for option, value in options.items():
+        require(option, value, known.__annotations__[option])
+
+
+def require(argument: str, value: object, hint: Any) -> None:
+    if not _fits(value, hint):
+        wanted = {int: "a whole number from 0", float: "a finite number from 0"}.get(hint, hint.__name__ if type(hint) is type else hint)
+        raise TypeError(f"{argument} must be {wanted}, and not {value!r:.80}")
+
+
+def _fits(value: Any, hint: Any) -> bool:
+    origin, parts = get_origin(hint), get_args(hint)
+    if origin in (Union, UnionType):
+        return any(_fits(value, part) for part in parts)
+    if origin is Literal:
+        return value in parts
+    if origin is tuple:
+        return isinstance(value, tuple) and len(value) == len(parts) and all(map(_fits, value, parts))
+    if origin is Sequence:
+        return isinstance(value, Sequence) and all(_fits(item, parts[0]) for item in value)
+    if hint in (int, float):
+        return isinstance(value, (int, hint)) and not isinstance(value, bool) and 0 <= value < math.inf
+    return isinstance(value, origin or hint)
 
 
 def to_json(value: object) -> str:
@@ -127,13 +153,14 @@ def to_json(value: object) -> str:
 
 
 def time_text(time: object) -> str:
+    """In UTC and with a fixed length, times have the same order as their texts."""
     if isinstance(time, str):
         return time
     if not isinstance(time, datetime):
         raise TypeError(f"a {type(time).__name__} cannot be written as JSON")
     if time.utcoffset() is None:
         raise ValueError(f"the time {time} has no time zone")
-    return time.isoformat()
+    return time.astimezone(UTC).isoformat(timespec="microseconds").replace("+00:00", "Z")
 
 
 def names(given: Sequence[str] | None) -> list[str]:
@@ -153,29 +180,27 @@ def conditions(parameter: str, given: Any) -> list[tuple[str, str]]:
     return written
 
 
-def tag_of(version: Version) -> tuple[int, str | None]:
-    if isinstance(version, int):
-        return version, None
-    number: Any
-    history: Any
-    number, history = (version["version"], version.get("history")) if isinstance(version, Mapping) else (version.version, version.history)
-    return int(number), history
+def tag_of(version: Any) -> tuple[int, str | None]:
+    if isinstance(version, Mapping):
+        require("the member 'version' of if_version or after", version.get("version"), int)
+        return version["version"], version.get("history")
+    return (version, None) if isinstance(version, int) else (version.version, version.history)
 
 
 def name(what: str, text: str) -> str:
-    if not re.fullmatch(r"[a-z][a-z0-9-]*(\.[a-z][a-z0-9-]*)*", text):
+    if not isinstance(text, str) or not re.fullmatch(r"[a-z][a-z0-9-]*(\.[a-z][a-z0-9-]*)*", text):
         raise ValueError(f"{text!r} is not the name of a {what}; use lowercase letters, digits and hyphens")
     return text
 
 
 def entity_path(kind: str, id: str) -> str:
     """A child's id has a segment for each name in its kind. With more or fewer, the path would name something else."""
-    segments = id.split("/") if "." in kind else [id]
+    segments = id.split("/") if "." in name("kind", kind) else [id]
     if len(segments) != (wanted := kind.count(".") + 1):
         raise ValueError(f"an id of the kind {kind} has {wanted} segments, divided by '/', and {id!r} does not")
     if any(segment in ("", ".", "..") for segment in segments):
         raise ValueError(f"the id {id!r} is not allowed, because it or a segment of it is empty, '.' or '..'")
-    return "/".join(["/v1/entities", name("kind", kind), *(quote(segment, safe="") for segment in segments)])
+    return "/".join(["/v1/entities", kind, *(quote(segment, safe="") for segment in segments)])
 
 
 def header(what: str, text: str) -> str:

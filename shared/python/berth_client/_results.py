@@ -132,8 +132,7 @@ def members(item: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def page_of(answer: Mapping[str, Any]) -> Page[Any]:
-    included: dict[tuple[str, str], Update[Any]]
-    included = {(item["kind"], item["id"]): Update(**members(item)) for item in answer.get("included", ())}
+    included = {(item["kind"], item["id"]): Update[Any](**members(item)) for item in answer.get("included", ())}
     found = ({"kind": answer["kind"], **item} for item in answer["entities"])
     matches: list[Match[Any]] = [Match(**members(item), fields=item.get("fields", {}), included=included) for item in found]
     return Page(matches, answer["next"], answer.get("unreadable", 0))

@@ -7,9 +7,10 @@ import sys
 import tempfile
 import threading
 from collections.abc import Sequence
+from contextlib import AbstractContextManager
 from datetime import UTC, datetime, timedelta
 from os import PathLike, fspath
-from typing import IO, Self
+from typing import IO
 
 import httpx
 
@@ -20,7 +21,7 @@ START_SECONDS = 120
 WAIT_SECONDS = 90
 
 
-class Fixture:
+class Fixture(AbstractContextManager["Fixture", None]):
     """A cluster with one node, temporary data and free ports. It stops with `close`, or when this process ends."""
 
     def __init__(
@@ -43,9 +44,6 @@ class Fixture:
         self.url: str = addresses["url"]
         self.admin_url: str = addresses["adminUrl"]
         self.client = Client(self.url, trust_env=False)
-
-    def __enter__(self) -> Self:
-        return self
 
     def __exit__(self, *_: object) -> None:
         self.close()

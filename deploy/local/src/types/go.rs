@@ -123,7 +123,11 @@ impl Writer<'_> {
     fn record(&mut self, fields: &[Field], is_sent: bool) -> String {
         let mut names = Names::default();
         let row = |field: &Field| {
-            let source = self.source(&field.shape, is_sent && field.is_required);
+            let source = match &field.shape {
+                // The outer pointer leaves the field out, and the inner one is null.
+                Shape::Nullable(inner) if is_sent && !field.is_required => format!("**{}", self.source(inner, true)),
+                shape => self.source(shape, is_sent && field.is_required),
+            };
             let (source, option) = if field.is_required { (source, "") } else { (nullable(source), ",omitzero") };
             // Without a comma, this name would hide the field.
             let option = if option.is_empty() && field.name == "-" { "," } else { option };

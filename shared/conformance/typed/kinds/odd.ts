@@ -14,6 +14,7 @@ const drawing = t.object(
     either: t.union([t.string(), t.integer()]),
     colour: t.nullable(t.enum(["red", "dark-red", "Dark Red", ""])),
     note: t.optional(t.string({ description: 'Ends with """ and \\' })),
+    memo: t.optional(t.nullable(t.string())),
     until: t.optional(t.integer()),
     from: t.optional(t.array(t.any())),
     "a-b": t.optional(t.boolean()),

@@ -1,0 +1,151 @@
+"""What Python's processes, event loops, timeouts and loose types can do to a client."""
+
+import asyncio
+import gc
+import multiprocessing
+import socket
+from datetime import UTC, datetime, timedelta, timezone
+
+import httpx
+import pytest
+from berth_client import AsyncClient, Client, Refused, UnknownOutcome
+from berth_client.testing import Fixture
+from kinds import AsyncTally, Tally, Task
+
+pytestmark = pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
+
+
+@pytest.fixture(scope="module")
+def berth():
+    with Fixture("kinds") as fixture:
+        yield fixture
+
+
+def in_children(work, count):
+    children = [multiprocessing.get_context("fork").Process(target=work, args=(i,), daemon=True) for i in range(count)]
+    for child in children:
+        child.start()
+    for child in children:
+        child.join(60)
+        child.kill()
+    assert [child.exitcode for child in children] == [0] * count
+
+
+def test_forked_children_get_their_own_answers(berth):
+    for i in range(4):
+        Tally(berth.client, f"fork{i}").add(by=1)
+
+    def read(i):
+        assert {Tally(berth.client, f"fork{i}").get().id for _ in range(30)} == {f"fork{i}"}
+        berth.client.close()
+
+    in_children(read, 4)
+    assert Tally(berth.client, "fork0").add(by=1).reply == 2
+
+
+def test_a_child_leaves_the_streams_of_its_parent_alone(berth):
+    tally = Tally(berth.client, "streams")
+    tally.add(by=1)
+    with berth.client.group("forks", kinds=["tally"], prefix="streams") as member:
+        updates, pages = tally.watch(), iter(member)
+        next(updates), next(pages).commit()
+
+        def inherit(_):
+            tally.add(by=1)
+            assert next(updates).version == 2
+            with pytest.raises(RuntimeError, match="parent process"):
+                next(pages)
+            member.close()
+
+        in_children(inherit, 1)
+        assert (next(updates).version, next(pages).events[0]["version"]) == (2, 2)
+        pages.close()
+
+
+def test_a_client_serves_one_loop_after_another(berth):
+    tally = AsyncTally(AsyncClient(berth.url, trust_env=False), "loops")
+    assert [asyncio.run(tally.add(by=1)).reply for _ in range(3)] == [1, 2, 3]
+    updates = tally.watch()
+    asyncio.run(anext(updates))
+    with pytest.raises(RuntimeError, match="another event loop"):
+        asyncio.run(anext(updates))
+
+
+@pytest.mark.parametrize("failure", [OSError, KeyboardInterrupt])
+def test_any_failure_of_a_sent_command_has_its_key(berth, monkeypatch, failure):
+    def fail(*_):
+        raise failure
+
+    tally = Tally(berth.client, failure.__name__)
+    updates = tally.watch()
+    with monkeypatch.context() as patch:
+        patch.setattr(httpx.Response, "iter_bytes", fail)
+        with pytest.raises(UnknownOutcome if failure is OSError else failure) as raised:
+            tally.add(by=1)
+        with pytest.raises(failure):
+            next(updates)
+    unknown = raised.value if failure is OSError else raised.value.__cause__
+    assert tally.add(by=1, idempotency_key=unknown.idempotency_key).replayed
+    with pytest.raises(RuntimeError, match="make a new one"):
+        next(updates)
+
+
+def test_a_cancelled_command_has_its_key():
+    async def main(port):
+        async with AsyncClient(f"http://127.0.0.1:{port}", trust_env=False) as client, asyncio.timeout(0.1):
+            await AsyncTally(client, "a").add(by=1, idempotency_key="k")
+
+    with socket.create_server(("127.0.0.1", 0)) as silent, pytest.raises(TimeoutError) as raised:
+        asyncio.run(main(silent.getsockname()[1]))
+    assert raised.value.__cause__.__cause__.idempotency_key == "k"
+
+
+def test_streams_outlast_timeouts(berth):
+    async def main():
+        async with AsyncClient(berth.url, trust_env=False) as client, client.group("slow", kinds=["tally"], prefix="slow") as member:
+            tally = AsyncTally(client, "slow")
+            updates, events, pages = tally.watch(), tally.follow(), aiter(member)
+            await anext(updates)
+            for items in (updates, events, pages):
+                with pytest.raises(TimeoutError):
+                    await asyncio.wait_for(anext(items), 0.1)
+            await tally.add(by=1)
+            assert [(await anext(updates)).version, (await anext(events))["version"], len((await anext(pages)).events)] == [1, 1, 1]
+            assert aiter(member) is pages
+            del items, pages
+            gc.collect()
+            with pytest.raises(RuntimeError, match="iterated once"):
+                aiter(member)
+
+    asyncio.run(asyncio.wait_for(main(), 60))
+
+
+def test_times_compare_as_instants(berth):
+    due = datetime(2030, 1, 1, 12, tzinfo=timezone(timedelta(hours=9)))
+    assert Task(berth.client, "a").plan(due=due).state["due"] == "2030-01-01T03:00:00.000000Z"
+    for operator, time in (("eq", due.astimezone(UTC)), ("lt", due.astimezone(UTC) + timedelta(milliseconds=1))):
+        assert [task.id for task in Task.query(berth.client, where=("due", operator, time))] == ["a"]
+
+
+def test_a_wrong_argument_is_refused_by_name(berth):
+    tally = Tally(berth.client, "wrong")
+    wrong = {"if_version": [None, True, -1, "1", {}], "if_exists": ["false", None], "sequence": [("s", "1")], "until": [("a", "eq", 1, 2)]}
+    for name, values in wrong.items():
+        for value in values:
+            with pytest.raises(TypeError, match=name):
+                tally.add(by=1, **{name: value})
+    mistakes = [
+        ("id", lambda: Tally(berth.client, 17)),
+        ("id", lambda: berth.client.entity("tally", None)),
+        ("client", lambda: AsyncTally(berth.client, "wrong")),
+        ("client", lambda: Tally.query(AsyncClient(berth.url))),
+        ("prefix", lambda: Tally.new(berth.client, None)),
+        ("force", lambda: tally.delete(force="no")),
+        ("entities", lambda: berth.client.watch(("tally", "wrong"))),
+        ("deadline", lambda: Client(berth.url, deadline="5")),
+    ]
+    for name, mistake in mistakes:
+        with pytest.raises(TypeError, match=f"^{name} must be"):
+            mistake()
+    with pytest.raises(Refused, match="not-found"):
+        tally.get()
