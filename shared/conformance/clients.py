@@ -15,8 +15,8 @@ HERE = Path(__file__).resolve().parent
 ROOT = HERE.parents[1]
 # What each client lacks. A scenario that needs it is left out.
 LACKS = {
-    "rust": {"token-function", "watch"},
-    "typescript": {"sequence", "group"},
+    "rust": {"token-function", "watch", "reroute", "slow-answers"},
+    "typescript": {"sequence", "group", "reroute", "slow-answers"},
     "python": {"older-gateways"},
     "python-async": {"older-gateways"},
     "go": {"older-gateways"},

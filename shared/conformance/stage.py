@@ -118,7 +118,11 @@ class Handler(BaseHTTPRequestHandler):
             media, body = "application/json", json.dumps(answer["json"], ensure_ascii=False)
         else:
             media, body = "text/html", answer.get("text", "")
-        self.begin(status, {"content-type": media, "content-length": str(len(body.encode())), **headers})
+        drips = answer.get("dripMs", 0) // 200
+        self.begin(status, {"content-type": media, "content-length": str(drips + len(body.encode())), **headers})
+        for _ in range(drips):
+            self.wfile.write(b" ")
+            play.is_over.wait(0.2)
         self.wfile.write(body.encode())
 
     def stream(self, play: Play, answer: Any) -> None:

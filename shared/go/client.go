@@ -36,7 +36,7 @@ type Config struct {
 	TokenFunc func(context.Context) (string, error)
 	// Deadline limits a call with all its attempts, unless its context ends sooner. The default is 30 seconds.
 	Deadline time.Duration
-	// Attempt is the time that a gateway gets for one attempt. The default is 5 seconds.
+	// Attempt is the time for which a gateway may be silent in one attempt. The default is 5 seconds.
 	Attempt time.Duration
 	// Transport carries the requests, for example with certificates of your own. It must not repeat them.
 	Transport http.RoundTripper
@@ -55,6 +55,8 @@ type gateways struct {
 	http   *http.Client
 	// current is the index of the URL in use.
 	current atomic.Int32
+	// numbering has the kind, id and sender of each running call that has a sequence number.
+	numbering sync.Map
 }
 
 // NewClient checks the settings. Nothing is sent until the first call.
@@ -87,9 +89,6 @@ func NewClient(config Config) (*Client, error) {
 	stay := func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }
 	return &Client{&gateways{config: config, http: &http.Client{Transport: config.Transport, CheckRedirect: stay}}, &session{}}, nil
 }
-
-// Close closes the idle connections. Calls and iterators end with their contexts.
-func (c *Client) Close() { c.http.CloseIdleConnections() }
 
 // Session returns a client with the same connections and a session of its own, such as that of one user. The token is empty, or
 // an earlier result of [Client.SessionToken].
@@ -177,7 +176,7 @@ func (c *call) setBody(body any) {
 	c.require(err == nil, "the body cannot be written as JSON: %v", err)
 }
 
-// parser reads a success and its body. Its error is final.
+// parser reads a success and its body.
 type parser func(*http.Response, []byte) error
 
 // send makes attempts until there is an answer, a refusal that will not change, or no time left.
@@ -188,7 +187,7 @@ func (c *Client) send(ctx context.Context, call *call, parse parser) error {
 	ctx, cancel := context.WithTimeout(ctx, cmp.Or(call.deadline, c.config.Deadline)+call.wait)
 	defer cancel()
 	deadline, _ := ctx.Deadline()
-	retry := c.newRetry()
+	var retry retry
 	for {
 		index := c.current.Load()
 		failed := c.attempt(ctx, call, index, time.Until(deadline), parse)
@@ -199,11 +198,11 @@ func (c *Client) send(ctx context.Context, call *call, parse parser) error {
 		if failed.retry && (failed.problem == nil || failed.problem.Status != 409) && !errors.Is(ctx.Err(), context.Canceled) {
 			c.avoid(index)
 		}
-		if pause, ok := retry.judge(failed); ok && pause < time.Until(deadline) && sleep(ctx, pause) {
+		if pause, ok := retry.judge(failed, &c.config, false); ok && pause < time.Until(deadline) && sleep(ctx, pause) {
 			continue
 		}
 		if ctx.Err() != nil && failed.retry && !errors.Is(failed.cause, ctx.Err()) {
-			failed = &failure{cause: fmt.Errorf("%w after: %v", ctx.Err(), failed.cause)}
+			failed = &failure{cause: fmt.Errorf("%w after: %v", ctx.Err(), failed.cause), retry: true}
 		}
 		if call.isCommand && retry.isUnknown && (failed.problem == nil || failed.problem.Outcome != "settled") {
 			return &UnknownOutcome{call.key, failed.cause}
@@ -214,33 +213,38 @@ func (c *Client) send(ctx context.Context, call *call, parse parser) error {
 
 func (c *Client) attempt(ctx context.Context, call *call, index int32, left time.Duration, parse parser) *failure {
 	attempt := min(cmp.Or(call.attempt, c.config.Attempt), left)
-	ctx, cancel := context.WithTimeout(ctx, attempt+grace+call.wait)
-	defer cancel()
 	more := http.Header{"Accept": {"application/json"}}
 	if call.wait == 0 {
 		more.Set("Prefer", fmt.Sprintf("wait=%.0f", min(max(math.Ceil(attempt.Seconds()), 1), 30)))
 	}
-	response, failed := c.open(ctx, call, index, more)
-	if failed != nil {
-		return failed
-	}
-	body, failed := readAll(response)
-	if failed != nil {
-		return failed
-	}
-	if err := parse(response, body); err != nil {
-		return &failure{cause: fmt.Errorf("the answer does not fit; check the client's URL and the types: %w", err), isUnknown: true}
-	}
-	return nil
+	return c.exchange(ctx, call, index, more, attempt+grace+call.wait, func(response *http.Response) *failure {
+		body, failed := readAll(response)
+		if failed != nil {
+			return failed
+		}
+		if err := parse(response, body); err != nil {
+			return foreign(err)
+		}
+		return nil
+	})
 }
 
-// open sends a request once. It returns a success whose body is still to be read.
-func (c *Client) open(ctx context.Context, call *call, index int32, header http.Header) (*http.Response, *failure) {
+func foreign(err error) *failure {
+	cause := fmt.Errorf("the answer does not fit; check the client's URL and the types: %w", err)
+	return &failure{cause: cause, retry: true, isUnknown: true, isAstray: true}
+}
+
+// exchange sends a request once, and gives a success to read. It gives up when nothing has arrived for the time of patience.
+func (c *Client) exchange(ctx context.Context, call *call, index int32, header http.Header, patience time.Duration, read reader) *failure {
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	silence := time.AfterFunc(patience, func() { cancel(fmt.Errorf("the gateway was silent for %v", patience)) })
+	defer silence.Stop()
 	if ctx.Err() != nil {
-		return nil, &failure{cause: ctx.Err(), retry: true}
+		return &failure{cause: ctx.Err(), retry: true}
 	}
 	if err := c.authorize(ctx, header); err != nil {
-		return nil, &failure{cause: err, retry: true}
+		return &failure{cause: err, retry: true}
 	}
 	maps.Copy(header, call.header)
 	if call.key != "" {
@@ -267,18 +271,35 @@ func (c *Client) open(ctx context.Context, call *call, index int32, header http.
 	})
 	request, err := http.NewRequestWithContext(ctx, call.method, target, bytes.NewReader(call.body))
 	if err != nil {
-		return nil, &failure{cause: err}
+		return &failure{cause: err}
 	}
 	request.Header = header
 	response, err := c.http.Do(request)
 	if err != nil {
-		return nil, &failure{cause: err, retry: true, isUnknown: hasConnected.Load() || !hasAsked.Load()}
+		return &failure{cause: err, retry: true, isUnknown: hasConnected.Load() || !hasAsked.Load()}
 	}
+	defer response.Body.Close()
+	response.Body = watched{response.Body, silence, patience}
 	c.session.note(carried, response.Header.Get("Berth-Session"))
 	if response.StatusCode/100 != 2 {
-		return nil, readRefusal(response)
+		return readRefusal(response)
 	}
-	return response, nil
+	return read(response)
+}
+
+type reader func(*http.Response) *failure
+
+// watched is a body whose timer runs only while a read waits.
+type watched struct {
+	io.ReadCloser
+	silence  *time.Timer
+	patience time.Duration
+}
+
+func (w watched) Read(buffer []byte) (int, error) {
+	w.silence.Reset(w.patience)
+	defer w.silence.Stop()
+	return w.ReadCloser.Read(buffer)
 }
 
 func (c *Client) authorize(ctx context.Context, header http.Header) (err error) {
@@ -297,7 +318,6 @@ func (c *Client) authorize(ctx context.Context, header http.Header) (err error) 
 }
 
 func readAll(response *http.Response) ([]byte, *failure) {
-	defer response.Body.Close()
 	body, err := io.ReadAll(io.LimitReader(response.Body, answerBytesMax+1))
 	if err != nil {
 		return nil, &failure{cause: fmt.Errorf("the answer broke off: %w", err), retry: true, isUnknown: true}
@@ -326,18 +346,19 @@ func readRefusal(response *http.Response) *failure {
 
 // retry has the failed attempts of a call, or of a stream since it last worked.
 type retry struct {
-	attempts                        int
-	isUnknown, canRenew, hasRenewed bool
+	attempts, astray      int
+	isUnknown, hasRenewed bool
 }
 
-func (g *gateways) newRetry() retry { return retry{canRenew: g.config.TokenFunc != nil} }
-
-// judge returns the pause before the next attempt, or false to give up.
-func (r *retry) judge(failed *failure) (time.Duration, bool) {
+// judge returns the pause before the next attempt, or false to give up. If no URL leads to a gateway or ever has, they are wrong.
+func (r *retry) judge(failed *failure, config *Config, hasWorked bool) (time.Duration, bool) {
+	if r.astray++; !failed.isAstray || hasWorked {
+		r.astray = 0
+	}
 	r.isUnknown = r.isUnknown || failed.isUnknown
 	// A token may have expired on its way. A second refusal in a row is final.
-	r.hasRenewed = r.canRenew && !r.hasRenewed && failed.problem != nil && failed.problem.Status == 401
-	if r.hasRenewed || !failed.retry {
+	r.hasRenewed = config.TokenFunc != nil && !r.hasRenewed && failed.problem != nil && failed.problem.Status == 401
+	if r.hasRenewed || !failed.retry || r.astray >= len(config.URLs) {
 		return 0, r.hasRenewed
 	}
 	r.attempts++
@@ -353,9 +374,10 @@ func (r *retry) judge(failed *failure) (time.Duration, bool) {
 func (c *Client) outlast(ctx context.Context, err error) error {
 	pause := time.Second
 	var refused *Refused
-	if errors.As(err, &refused) && refused.Retry {
+	var unavailable *Unavailable
+	if errors.As(err, &refused) && refused.mayPass {
 		pause = max(pause, refused.retryAfter)
-	} else if !errors.As(err, new(*Unavailable)) {
+	} else if !errors.As(err, &unavailable) || !unavailable.mayPass {
 		return err
 	}
 	if ctx.Err() == nil {

@@ -54,9 +54,8 @@ type Snapshot[S any] struct {
 // Outcome is the result of a command. The replay of a sequence number has no reply.
 type Outcome[S, R any] struct {
 	Snapshot[S]
-	Reply          R
-	Replayed       bool
-	IdempotencyKey string
+	Reply    R
+	Replayed bool
 }
 
 // Event is an event of a history or of the feed. The generated types have a function for each kind that reads its data.
@@ -98,9 +97,9 @@ func CreationOf[S, R any](client *Client, kind, prefix string) Entity[S, R] {
 func (e Entity[S, R]) Execute(ctx context.Context, command string, body any, options ...Option) (Outcome[S, R], error) {
 	var outcome Outcome[S, R]
 	call := commandCall(e.Kind, e.ID, e.prefix, command, body)
-	err := e.client.perform(ctx, call, inCommand, options, func(response *http.Response, body []byte) error {
+	err := e.perform(ctx, call, inCommand, options, func(response *http.Response, body []byte) error {
 		snapshot, reply, err := snapshotOf[S](response, body)
-		outcome = Outcome[S, R]{Snapshot: snapshot, Replayed: response.Header.Get("Idempotency-Replayed") == "true", IdempotencyKey: call.key}
+		outcome = Outcome[S, R]{Snapshot: snapshot, Replayed: response.Header.Get("Idempotency-Replayed") == "true"}
 		return errors.Join(err, decode(reply, &outcome.Reply))
 	})
 	return outcome, err
@@ -109,7 +108,7 @@ func (e Entity[S, R]) Execute(ctx context.Context, command string, body any, opt
 // Delete deletes the entity, and returns the version of the deletion. The history stays, except with [Erase].
 func (e Entity[S, R]) Delete(ctx context.Context, options ...Option) (tag Tag, err error) {
 	call := entityCall(http.MethodDelete, e.Kind, e.ID, "")
-	err = e.client.perform(ctx, call, inDelete, options, func(response *http.Response, _ []byte) error {
+	err = e.perform(ctx, call, inDelete, options, func(response *http.Response, _ []byte) error {
 		if tag = tagOf(response); tag.Version == 0 {
 			return errors.New("it has no ETag")
 		}
@@ -121,7 +120,7 @@ func (e Entity[S, R]) Delete(ctx context.Context, options ...Option) (tag Tag, e
 // Get reads the state. If there is none, [IsAbsent] is true for the error.
 func (e Entity[S, R]) Get(ctx context.Context, options ...Option) (snapshot Snapshot[S], err error) {
 	call := entityCall(http.MethodGet, e.Kind, e.ID, "")
-	err = e.client.perform(ctx, call, inGet, options, func(response *http.Response, body []byte) (err error) {
+	err = e.perform(ctx, call, inGet, options, func(response *http.Response, body []byte) (err error) {
 		snapshot, _, err = snapshotOf[S](response, body)
 		return err
 	})
@@ -143,14 +142,21 @@ func (e Entity[S, R]) Watch(ctx context.Context) iter.Seq2[Update[S], error] {
 	return Watch[S](ctx, e.client, Key{e.Kind, e.ID})
 }
 
-func (c *Client) perform(ctx context.Context, call *call, use use, options []Option, parse parser) error {
+func (e Entity[S, R]) perform(ctx context.Context, call *call, use use, options []Option, parse parser) error {
 	call.apply(use, options)
-	call.deadline = c.config.Deadline + call.attempt
+	call.deadline = e.client.config.Deadline + call.attempt
 	call.isCommand = use&inWrite != 0
 	if call.isCommand && call.key == "" && !call.query.Has("sequenced") {
 		call.key = rand.Text()
 	}
-	return c.send(ctx, call, parse)
+	if sender, _, isNumbered := strings.Cut(call.header.Get("Berth-Sequence"), ";"); isNumbered && e.prefix == nil {
+		turn := [3]string{e.Kind, e.ID, sender}
+		if _, isTaken := e.client.numbering.LoadOrStore(turn, true); isTaken {
+			return invalid("another sequence number of %s is on its way to %s/%s; send them one after another", sender, e.Kind, e.ID)
+		}
+		defer e.client.numbering.Delete(turn)
+	}
+	return e.client.send(ctx, call, parse)
 }
 
 func (c *Client) events(ctx context.Context, kind, id string, options []Option, follows bool, yield func(Event) bool) error {

@@ -1,10 +1,10 @@
 package berth
 
 import (
-	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 )
@@ -34,15 +34,15 @@ type Problem struct {
 	Resume string
 
 	retryAfter time.Duration
+	mayPass    bool
 }
 
 // problemOf reads a document, which may be anything.
 func problemOf(status int, document []byte) *Problem {
 	assumed := Problem{Status: status, Retry: status >= 500 || status == 408 || status == 425 || status == 429, Outcome: "unknown"}
 	assumed.Detail = "the answer does not come from a gateway's API; check the client's URL and any proxy"
-	switch status {
-	case 301, 302, 307, 308, 400, 401, 402, 403, 404, 405, 406, 407, 410, 411, 412, 413, 414, 415, 416, 417, 421, 422, 426, 431:
-		// With these, a proxy redirects or refuses a request before passing it on. Its other statuses prove nothing.
+	// With these, a proxy redirects or refuses a request before passing it on. Its other statuses prove nothing.
+	if slices.Contains([]int{301, 302, 307, 308, 400, 401, 402, 403, 404, 405, 406, 407, 410, 411, 412, 413, 414, 415, 416, 417, 421, 422, 426, 431}, status) {
 		assumed.Outcome = "not-applied"
 	}
 	problem := assumed
@@ -52,8 +52,9 @@ func problemOf(status int, document []byte) *Problem {
 	return &problem
 }
 
-func (p *Problem) describe() string {
-	text := fmt.Sprintf("%d %s", p.Status, p.Code)
+// Error describes the problem.
+func (p *Problem) Error() string {
+	text := fmt.Sprintf("berth: %d %s", p.Status, p.Code)
 	if p.Reason != "" {
 		text += " (" + p.Reason + ")"
 	}
@@ -67,12 +68,8 @@ func (p *Problem) describe() string {
 // Rejected means that the kind has rejected the command. Reason is its own code.
 type Rejected struct{ Problem }
 
-func (e *Rejected) Error() string { return "berth: " + e.describe() }
-
 // Refused means that the cluster or a proxy has refused the request. The call has changed nothing.
 type Refused struct{ Problem }
-
-func (e *Refused) Error() string { return "berth: " + e.describe() }
 
 // IsAbsent reports whether err says that the entity does not exist, or is deleted.
 func IsAbsent(err error) bool {
@@ -83,7 +80,10 @@ func IsAbsent(err error) bool {
 }
 
 // Unavailable means that no gateway has answered in time. The call has changed nothing.
-type Unavailable struct{ Err error }
+type Unavailable struct {
+	Err     error
+	mayPass bool
+}
 
 func (e *Unavailable) Error() string { return "berth: no answer: " + e.Err.Error() }
 func (e *Unavailable) Unwrap() error { return e.Err }
@@ -97,29 +97,35 @@ type UnknownOutcome struct {
 }
 
 func (e *UnknownOutcome) Error() string {
-	remedy := cmp.Or(e.IdempotencyKey, "its sequence number")
-	return fmt.Sprintf("berth: the command may have been applied (%v); to get its outcome, send it again with the same key: %s", e.Err, remedy)
+	remedy := "the same sequence number"
+	if e.IdempotencyKey != "" {
+		remedy = "the idempotency key " + e.IdempotencyKey
+	}
+	return fmt.Sprintf("berth: the command may have been applied (%v); send it again with %s to get its outcome", e.Err, remedy)
 }
 
 func (e *UnknownOutcome) Unwrap() error { return e.Err }
 
 // failure tells how an attempt has ended without a result.
 type failure struct {
-	cause            error
-	retry, isUnknown bool
-	problem          *Problem
+	cause   error
+	problem *Problem
+	// isAstray means that the request has reached something that is no gateway.
+	retry, isUnknown, isAstray bool
 }
 
 func refusal(problem *Problem) *failure {
 	isKnown := problem.Outcome == "not-applied" || problem.Outcome == "settled"
-	return &failure{errors.New(problem.describe()), problem.Retry, !isKnown, problem}
+	isAstray := problem.Code == "" && slices.Contains([]int{301, 302, 303, 307, 308, 404, 405, 410, 421}, problem.Status)
+	problem.mayPass = problem.Retry || isAstray
+	return &failure{errors.New(problem.Error()), problem, problem.mayPass, !isKnown, isAstray}
 }
 
 // err is the error of a call that has changed nothing.
 func (f *failure) err() error {
 	switch {
 	case f.problem == nil:
-		return &Unavailable{f.cause}
+		return &Unavailable{f.cause, f.retry}
 	case f.problem.Code == "rejected":
 		return &Rejected{*f.problem}
 	}

@@ -3,10 +3,12 @@ package berth
 import (
 	"bytes"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"reflect"
 	"strings"
 	"time"
+	"unicode/utf8"
 )
 
 // List is a slice that is written as [] if it is nil, because a command's schema would refuse null.
@@ -43,36 +45,46 @@ func Null[T any]() **T { return new(*T) }
 // TimeText writes a time as bodies and conditions have it: in UTC and with a fixed length, so that texts are in the order of time.
 func TimeText(t time.Time) string { return t.UTC().Format("2006-01-02T15:04:05.000000Z") }
 
-// encode is [json.Marshal] with [TimeText] for each time.
+// encode is [json.Marshal] with [TimeText] for each time. It refuses text that encoding/json would alter.
 func encode(value any) ([]byte, error) {
 	data, err := json.Marshal(value)
 	if err != nil {
 		return nil, err
 	}
-	return []byte(strings.NewReplacer(spellings(reflect.ValueOf(value), map[reflect.Value]bool{})...).Replace(string(data))), nil
+	spellings, isValid := []string{}, utf8.Valid(data)
+	walk(reflect.ValueOf(value), map[reflect.Value]bool{}, func(part reflect.Value) {
+		if part.Kind() == reflect.String {
+			isValid = isValid && utf8.ValidString(part.String())
+		} else if part.IsValid() && part.Type() == reflect.TypeFor[time.Time]() {
+			t := part.Interface().(time.Time)
+			spellings = append(spellings, `"`+t.Format(time.RFC3339Nano)+`"`, `"`+TimeText(t)+`"`)
+		}
+	})
+	if !isValid {
+		return nil, errors.New("it has text that is not valid UTF-8")
+	}
+	return []byte(strings.NewReplacer(spellings...).Replace(string(data))), nil
 }
 
-// spellings has two texts for each time in a value: the JSON that encoding/json writes, and its replacement.
-func spellings(value reflect.Value, seen map[reflect.Value]bool) (pairs []string) {
+// walk visits a value and all its parts, including the keys of maps.
+func walk(value reflect.Value, seen map[reflect.Value]bool, visit func(reflect.Value)) {
+	visit(value)
 	switch kind := value.Kind(); {
 	case (kind == reflect.Pointer || kind == reflect.Interface) && !seen[value]:
 		seen[value] = true
-		return spellings(value.Elem(), seen)
+		walk(value.Elem(), seen, visit)
 	case kind == reflect.Slice || kind == reflect.Array || kind == reflect.Map:
-		for _, item := range value.Seq2() {
-			pairs = append(pairs, spellings(item, seen)...)
+		for key, item := range value.Seq2() {
+			walk(key, seen, visit)
+			walk(item, seen, visit)
 		}
 	case kind == reflect.Struct:
-		if t, isTime := value.Interface().(time.Time); isTime {
-			return []string{`"` + t.Format(time.RFC3339Nano) + `"`, `"` + TimeText(t) + `"`}
-		}
 		for _, field := range reflect.VisibleFields(value.Type()) {
 			if item, err := value.FieldByIndexErr(field.Index); err == nil && field.IsExported() && field.Tag.Get("json") != "-" {
-				pairs = append(pairs, spellings(item, seen)...)
+				walk(item, seen, visit)
 			}
 		}
 	}
-	return pairs
 }
 
 // DecodeEvent serves generated types. It sets the field of T whose "berth" tag is the event's type, if the event has this kind.

@@ -64,9 +64,6 @@ func Watch[S any](ctx context.Context, client *Client, keys ...Key) iter.Seq2[Up
 // watchResults leaves out the first result of a new stream, if it equals the last one.
 func watchResults[T any](ctx context.Context, c *Client, request *call, parse func([]byte) (T, error)) iter.Seq2[T, error] {
 	return sequence(func(yield func(T) bool) error {
-		if request.err != nil {
-			return request.err
-		}
 		var last []byte
 		return c.listen(ctx, func() *call { return request }, func(data []byte) *failure {
 			if bytes.Equal(data, last) {
@@ -95,10 +92,18 @@ func malformed(err error) *failure {
 
 // listen opens one event stream after another, and passes on their messages.
 func (c *Client) listen(ctx context.Context, next func() *call, receive func([]byte) *failure) error {
-	retry, deadline, hasWorked := c.newRetry(), time.Now().Add(c.config.Deadline), false
+	failures, deadline, hasWorked := retry{}, time.Now().Add(c.config.Deadline), false
 	for {
-		index := c.current.Load()
-		lines, failed := c.readStream(ctx, next(), index, receive)
+		index, call, lines := c.current.Load(), next(), 0
+		if call.err != nil {
+			return call.err
+		}
+		// With the second type, a gateway refuses with a status instead of an empty stream.
+		header := http.Header{"Accept": {"text/event-stream, application/problem+json"}}
+		failed := c.exchange(ctx, call, index, header, silenceMax, func(response *http.Response) (failed *failure) {
+			lines, failed = readStream(response, receive)
+			return failed
+		})
 		if failed == stopped {
 			return nil
 		}
@@ -107,9 +112,9 @@ func (c *Client) listen(ctx context.Context, next func() *call, receive func([]b
 		}
 		hasWorked = hasWorked || lines > 0
 		if lines > briefLinesMax {
-			retry = c.newRetry()
+			failures = retry{}
 		}
-		pause, ok := retry.judge(failed)
+		pause, ok := failures.judge(failed, &c.config, hasWorked)
 		if !ok || (!hasWorked && pause > time.Until(deadline)) {
 			return failed.err()
 		}
@@ -117,33 +122,20 @@ func (c *Client) listen(ctx context.Context, next func() *call, receive func([]b
 		if failed.cause != io.EOF {
 			c.config.Logger.Warn("berth: opening a stream again", "error", failed.cause)
 		}
-		if c.avoid(index); !sleep(ctx, pause) {
-			return ctx.Err()
-		}
+		c.avoid(index)
+		sleep(ctx, pause)
 	}
 }
 
 // readStream returns the number of lines that a stream has had, and why it has ended.
-func (c *Client) readStream(ctx context.Context, call *call, index int32, receive func([]byte) *failure) (int, *failure) {
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	silence := time.AfterFunc(silenceMax, cancel)
-	defer silence.Stop()
-	// With the second type, a gateway refuses with a status instead of an empty stream.
-	response, failed := c.open(ctx, call, index, http.Header{"Accept": {"text/event-stream, application/problem+json"}})
-	if failed != nil {
-		return 0, failed
-	}
-	defer response.Body.Close()
+func readStream(response *http.Response, receive func([]byte) *failure) (lines int, failed *failure) {
 	if !strings.HasPrefix(response.Header.Get("Content-Type"), "text/event-stream") {
-		return 0, malformed(errors.New("the answer is no event stream"))
+		return 0, foreign(errors.New("it is no event stream"))
 	}
 	scanner := bufio.NewScanner(response.Body)
 	scanner.Buffer(nil, answerBytesMax)
-	event, data, lines := "", []byte(nil), 0
-	for silence.Reset(silenceMax); failed == nil && len(data) <= answerBytesMax && scanner.Scan(); silence.Reset(silenceMax) {
-		// The time that the reader takes is no silence.
-		silence.Stop()
+	event, data := "", []byte(nil)
+	for failed == nil && len(data) <= answerBytesMax && scanner.Scan() {
 		lines++
 		switch name, value, _ := bytes.Cut(scanner.Bytes(), []byte(":")); {
 		case string(name) == "data":

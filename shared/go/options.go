@@ -27,30 +27,15 @@ const (
 	Stale Consistency = "stale"
 )
 
-// Operator compares a field with a value.
-type Operator string
-
-// The value of In is a slice. Has finds texts that contain each word of its value.
-const (
-	Eq     Operator = "eq"
-	Ne     Operator = "ne"
-	Lt     Operator = "lt"
-	Le     Operator = "le"
-	Gt     Operator = "gt"
-	Ge     Operator = "ge"
-	Prefix Operator = "prefix"
-	In     Operator = "in"
-	Has    Operator = "has"
-)
-
 // Condition is a condition of a query or of [Until].
 type Condition struct {
 	text string
 	err  error
 }
 
-// Where compares a field, such as "address.city" or "@updated", with a value.
-func Where(field string, operator Operator, value any) Condition {
+// Where compares a field, such as "address.city" or "@updated", with a value. The operator is "eq", "ne", "lt", "le", "gt", "ge",
+// "prefix", "in" with a slice, or "has", which finds texts that contain each word of the value.
+func Where(field, operator string, value any) Condition {
 	// As JSON, the text "123" is never taken for a number.
 	text, err := encode(value)
 	return Condition{fmt.Sprintf("%s:%s:%s", field, operator, text), err}
@@ -97,7 +82,8 @@ func IdempotencyKey(key string) Option {
 }
 
 // Sequence numbers a command or deletion, so that it takes effect once however late it is repeated. Output counts the commands
-// that are made from one offset. Send an entity's next number only when you know the outcome of the previous one.
+// that are made from one offset. Send an entity's next number only when you know the outcome of the previous one: one that overlaps
+// with another of the same entity and sender fails with [ErrInvalid].
 func Sequence(sender string, offset uint64, output uint32) Option {
 	encoded := unsafeInSender.ReplaceAllStringFunc(sender, url.PathEscape)
 	return Option{"Sequence", inWrite, func(c *call) {
@@ -120,9 +106,6 @@ func IfExists() Option {
 // IfAbsent requires that the entity does not exist, or is deleted.
 func IfAbsent() Option { return header("IfAbsent", "If-None-Match", "*") }
 
-// Traceparent continues this W3C trace.
-func Traceparent(traceparent string) Option { return header("Traceparent", "Traceparent", traceparent) }
-
 // Until makes a command or a read wait for a state that meets all conditions. If the time passes first, the result is pending.
 func Until(conditions ...Condition) Option {
 	return Option{"Until", inCommand | inGet, func(c *call) { c.addConditions("until", conditions) }}
@@ -144,21 +127,17 @@ func Force() Option { return parameter("Force", inDelete, "force", "true") }
 
 // AtVersion reads the state at an earlier version.
 func AtVersion(version uint64) Option {
-	return parameter("AtVersion", inGet, "version", strconv.FormatUint(version, 10))
+	return parameter("AtVersion", inGet, "version", fmt.Sprint(version))
 }
 
 // AtTime reads the state at a time more than a second ago.
-func AtTime(at time.Time) Option {
-	return parameter("AtTime", inGet, "at", at.UTC().Format(time.RFC3339Nano))
-}
+func AtTime(at time.Time) Option { return parameter("AtTime", inGet, "at", TimeText(at)) }
 
 // Upcast gives events as their kind writes them today, so that they match the generated types.
 func Upcast() Option { return parameter("Upcast", inHistory, "upcast", "true") }
 
 // After begins a history after this version.
-func After(tag Tag) Option {
-	return Option{"After", inHistory, func(c *call) { c.setAfter(tag) }}
-}
+func After(tag Tag) Option { return Option{"After", inHistory, func(c *call) { c.setAfter(tag) }} }
 
 // WithConsistency sets what a read of a state or history includes.
 func WithConsistency(consistency Consistency) Option {

@@ -5,7 +5,6 @@ The operations are written once, with `await`. For the plain client, each job ha
 
 import asyncio
 import contextlib
-import functools
 import inspect
 import json
 import sys
@@ -66,8 +65,8 @@ async def perform(berth: Any, call: Any, emit: Callable[[Any], int]) -> Any:
     kind, operation = call["kind"], call["op"]
     entity = berth.entity(kind, call.get("id", ""))
     if operation in ("execute", "create"):
-        send = entity.execute if operation == "execute" else functools.partial(berth.create, kind, prefix=call["prefix"])
-        done = await settled(send(call["command"], call.get("body"), **command_options(call)))
+        entity = entity if operation == "execute" else berth.entity(kind, call["prefix"], new=True)
+        done = await settled(entity.execute(call["command"], call.get("body"), **command_options(call)))
         return state_of(done) | {"reply": done.reply, "replayed": done.replayed, "pending": done.pending}
     if operation == "delete":
         return {"version": (await settled(entity.delete())).version}

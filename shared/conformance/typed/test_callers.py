@@ -4,11 +4,13 @@ import asyncio
 import gc
 import multiprocessing
 import socket
+import threading
+from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime, timedelta, timezone
 
 import httpx
 import pytest
-from berth_client import AsyncClient, Client, Refused, UnknownOutcome
+from berth_client import AsyncClient, Client, Refused, Unavailable, UnknownOutcome
 from berth_client.testing import Fixture
 from kinds import AsyncTally, Tally, Task
 
@@ -149,3 +151,64 @@ def test_a_wrong_argument_is_refused_by_name(berth):
             mistake()
     with pytest.raises(Refused, match="not-found"):
         tally.get()
+
+
+def test_closing_ends_endless_calls(berth):
+    client = Client(berth.url, trust_env=False)
+    tally = Tally(client, "closing")
+    tally.add(by=1)
+    streams = [client.feed(prefix="closing"), iter(client.group("closing", prefix="closing")), tally.watch(), tally.follow()]
+    errors = []
+
+    def drain(stream):
+        with pytest.raises(Unavailable, match="closed") as raised:
+            list(stream)
+        errors.append(raised)
+
+    threads = [threading.Thread(target=drain, args=(stream,), daemon=True) for stream in streams if next(stream)]
+    for thread in threads:
+        thread.start()
+    tally.get()
+    client.close()
+    for thread in threads:
+        thread.join(60)
+    assert len(errors) == len(streams)
+
+
+def test_closing_wakes_a_call_that_waits():
+    with socket.create_server(("127.0.0.1", 0)) as silent, ThreadPoolExecutor() as pool:
+        client = Client(f"http://127.0.0.1:{silent.getsockname()[1]}", trust_env=False, deadline=600, attempt=600)
+        reading = pool.submit(Tally(client, "a").get)
+        with silent.accept()[0] as connection:
+            connection.recv(1)
+            client.close()
+            assert isinstance(reading.exception(30), Unavailable)
+
+
+def test_closing_ends_endless_async_calls(berth):
+    async def main():
+        async with AsyncClient(berth.url, trust_env=False) as client:
+            tally = AsyncTally(client, "ending")
+            await tally.add(by=1)
+            streams = [client.feed(prefix="ending"), aiter(client.group("ending", prefix="ending")), tally.watch(), tally.follow()]
+            for stream in streams:
+                await anext(stream)
+        for stream in streams:
+            with pytest.raises(Unavailable, match="closed"):
+                async for _ in stream:
+                    pass
+
+    asyncio.run(asyncio.wait_for(main(), 60))
+
+
+def test_sequence_numbers_must_not_overlap(berth):
+    async def main():
+        async with AsyncClient(berth.url, trust_env=False) as client:
+            sent = [("n1", "s", 1), ("n1", "s", 2), ("n1", "other", 1), ("n2", "s", 1)]
+            calls = [AsyncTally(client.session(), id).add(by=1, sequence=(sender, n)) for id, sender, n in sent]
+            results = await asyncio.gather(*calls, return_exceptions=True)
+            assert [isinstance(result, Exception) for result in results] == [False, True, False, False]
+            assert isinstance(results[1], ValueError) and "one after another" in str(results[1])
+            assert (await AsyncTally(client, "n1").add(by=1, sequence=("s", 2))).version == 3
+
+    asyncio.run(main())

@@ -54,7 +54,7 @@ func TestGeneratedTypesRunCommands(t *testing.T) {
 	must(Org(client, "acme").Rename(ctx, OrgRename{Name: "Acme"}))
 	created := must(CreateOrgIssue(client, "acme/").Edit(ctx, OrgIssueEdit{Title: "Login"}))
 	var titles []string
-	for match, err := range QueryOrgIssue(ctx, client, berth.Query{Where: []berth.Condition{berth.Where("@tenant", berth.Eq, "acme")}}) {
+	for match, err := range QueryOrgIssue(ctx, client, berth.Query{Where: []berth.Condition{berth.Where("@tenant", "eq", "acme")}}) {
 		titles = append(titles, must(match, err).State.Title+" "+match.ID)
 	}
 	if len(titles) != 1 || titles[0] != "Login "+created.ID {
@@ -82,7 +82,7 @@ func TestTimesCompareAsInstants(t *testing.T) {
 	must(client.Entity("task", "b").Execute(ctx, "plan", struct{ dated }{dated{&due}}))
 	must(Task(client, "c").Plan(ctx, TaskPlan{Due: berth.TimeText(due)}))
 	later := due.UTC().Add(time.Millisecond)
-	for _, where := range []berth.Condition{berth.Where("due", berth.Lt, later), berth.Where("due", berth.In, []time.Time{due.UTC()})} {
+	for _, where := range []berth.Condition{berth.Where("due", "lt", later), berth.Where("due", "in", []time.Time{due.UTC()})} {
 		var ids []string
 		for match, err := range QueryTask(ctx, client, berth.Query{Where: []berth.Condition{where}}) {
 			ids = append(ids, must(match, err).ID)

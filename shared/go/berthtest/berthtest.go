@@ -39,30 +39,20 @@ func Start(t testing.TB, kinds string, args ...string) *Server {
 	}
 	command := exec.Command(cmp.Or(os.Getenv("BERTHTEST_PROGRAM"), "berth"), append([]string{"--fixture"}, args...)...)
 	var log bytes.Buffer
-	output, printed := io.Pipe()
-	command.Stdout, command.Stderr, command.WaitDelay = printed, &log, time.Second
-	input, err := command.StdinPipe()
-	if err == nil {
-		err = command.Start()
-	}
-	if err != nil {
+	command.Stderr, command.WaitDelay = &log, time.Second
+	input, inputErr := command.StdinPipe()
+	output, err := command.StdoutPipe()
+	if err = cmp.Or(inputErr, err, command.Start()); err != nil {
 		t.Fatalf("berthtest: %v; put berth on the PATH, or set BERTHTEST_PROGRAM", err)
 	}
-	ended := make(chan error, 1)
-	go func() {
-		ended <- command.Wait()
-		printed.Close()
-	}()
 	kill := func() { _ = command.Process.Kill() }
 	t.Cleanup(func() {
 		input.Close()
 		defer time.AfterFunc(patience, kill).Stop()
-		if err := <-ended; err != nil {
+		if err := command.Wait(); err != nil {
 			t.Errorf("berthtest: the cluster has ended with %v", err)
 		}
-		if log.Len() > 0 {
-			t.Logf("berthtest: the cluster's log:\n%s", &log)
-		}
+		t.Logf("berthtest: the cluster's log:\n%s", &log)
 	})
 	defer time.AfterFunc(patience, kill).Stop()
 	server := &Server{t: t}
@@ -76,7 +66,6 @@ func Start(t testing.TB, kinds string, args ...string) *Server {
 	if server.Client, err = berth.NewClient(berth.Config{URLs: []string{server.URL}}); err != nil {
 		t.Fatal("berthtest: the cluster has not become ready")
 	}
-	t.Cleanup(server.Client.Close)
 	return server
 }
 

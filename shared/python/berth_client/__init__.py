@@ -9,11 +9,11 @@ from ._errors import Error, Problem, Refused, Rejected, Unavailable, UnknownOutc
 from ._group import AsyncMember, GroupPage, Member
 from ._options import ABSENT, Absent, CommandOptions, Condition
 from ._plain import Client, Entity
-from ._results import BerthEvent, Event, EventBase, FeedPage, Match, Outcome, Page, Snapshot, Total, Totals, Update, Written
+from ._results import BerthEvent, Event, EventBase, FeedPage, Match, Outcome, Page, Snapshot, Total, Totals, Update
 
 __all__ = [
     "AsyncClient", "AsyncEntity", "AsyncMember", "Client", "Entity", "GroupPage", "Member",
     "Error", "Problem", "Refused", "Rejected", "Unavailable", "UnknownOutcome",
     "ABSENT", "Absent", "CommandOptions", "Condition",
-    "BerthEvent", "Event", "EventBase", "FeedPage", "Match", "Outcome", "Page", "Snapshot", "Total", "Totals", "Update", "Written",
+    "BerthEvent", "Event", "EventBase", "FeedPage", "Match", "Outcome", "Page", "Snapshot", "Total", "Totals", "Update",
 ]  # fmt: skip

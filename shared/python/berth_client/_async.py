@@ -9,7 +9,7 @@ from . import _calls, _live
 from . import _options as o
 from ._base import BaseClient, BaseEntity, EventType
 from ._group import AsyncMember
-from ._results import Event, FeedPage, Match, Outcome, Page, Reply, Snapshot, State, Totals, Update, Written, page_of, totals_of
+from ._results import Event, FeedPage, Match, Outcome, Page, Reply, Snapshot, State, Totals, Update, page_of, totals_of
 from ._runners import AsyncItems, aperform, run_async
 
 
@@ -24,17 +24,11 @@ class AsyncClient(BaseClient, AbstractAsyncContextManager["AsyncClient", None]):
             self._pools.is_closed = True
             await self._pools.get(asyncio.get_running_loop()).aclose()
 
-    def entity(self, kind: str, id: str) -> "AsyncEntity[Any, Any, Event]":
-        """Names an entity, without generated types. Nothing is sent."""
-        entity: AsyncEntity[Any, Any, Event] = AsyncEntity(self, id)
+    def entity(self, kind: str, id: str, *, new: bool = False) -> "AsyncEntity[Any, Any, Event]":
+        """Names an entity, without generated types. With `new`, each command creates one, and `id` is only the prefix."""
+        entity: AsyncEntity[Any, Any, Event] = AsyncEntity.new(self, id) if new else AsyncEntity(self, id)
         entity.kind = kind
         return entity
-
-    async def create(
-        self, kind: str, command: str, body: object = None, *, prefix: str = "", **options: Unpack[o.CommandOptions]
-    ) -> Outcome[Any, Any]:
-        """Creates an entity with a first command. The outcome has the generated id, which all attempts share."""
-        return await run_async(self._pools, _calls.create(self._session, kind, prefix, command, body, options))
 
     def query(self, kind: str, **options: Unpack[o.QueryOptions]) -> AsyncGenerator[Match[Any], None]:
         """Yields the entities of all pages. Without `where` and `order`, it is a listing, which needs no index."""
@@ -42,10 +36,10 @@ class AsyncClient(BaseClient, AbstractAsyncContextManager["AsyncClient", None]):
 
     async def page(self, kind: str, **options: Unpack[o.QueryOptions]) -> Page[Any]:
         """Reads one page of a query."""
-        return await run_async(self._pools, _calls.page(self._session, kind, options))
+        return await run_async(self._pools, _calls.read(self._session, _calls.query_call(kind, options), page_of))
 
     async def totals(self, kind: str, **options: Unpack[o.TotalsOptions]) -> Totals:
-        return await run_async(self._pools, _calls.totals(self._session, kind, options))
+        return await run_async(self._pools, _calls.read(self._session, _calls.totals_call(kind, options), totals_of))
 
     def watch(self, entities: Iterable[tuple[str, str]]) -> AsyncGenerator[Update[Any], None]:
         """Yields the current states of up to 256 pairs of kind and id, and then newer ones. Versions may be skipped."""
@@ -83,7 +77,7 @@ class AsyncEntity(BaseEntity[AsyncClient, EventType], Generic[State, Reply, Even
         """Runs a command. All attempts share one idempotency key, so it has at most one effect."""
         return await run_async(self.client._pools, self._command(command, body, options))
 
-    async def delete(self, **options: Unpack[o.DeleteOptions]) -> Written:
+    async def delete(self, **options: Unpack[o.DeleteOptions]) -> Update[State]:
         return await run_async(self.client._pools, _calls.delete(self.client._session, self.kind, self.id, options))
 
     async def get(self, **options: Unpack[o.GetOptions]) -> Snapshot[State]:

@@ -32,7 +32,7 @@ class BaseClient:
         url: a gateway, or several, each of which is used until it fails.
         token: an API key or token. A function is called before each request, and a 401 is then tried once more.
         deadline: seconds for a call with all its attempts.
-        attempt: seconds that a gateway gets for one attempt.
+        attempt: seconds for which a gateway may be silent in one attempt.
         trust_env: whether httpx takes proxies and certificates from the environment.
         """
         o.require("deadline", deadline, float)
@@ -64,9 +64,6 @@ class BaseEntity(Generic[ClientType, EventType]):
         o.require("id", id, str)
         self.client, self.id = client, id
         self._prefix: str | None = None
-
-    def __repr__(self) -> str:
-        return f"<{self.kind}/{self.id}>"
 
     @classmethod
     def new(cls, client: ClientType, prefix: str = "") -> Self:

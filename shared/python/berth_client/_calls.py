@@ -3,14 +3,14 @@
 import logging
 import re
 import secrets
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import replace
 from typing import Any, cast
 from urllib.parse import quote
 
 from . import _options as o
-from ._core import GRACE, Call, Emit, Head, Operation, Session, Stream
-from ._results import Event, FeedPage, Match, Outcome, Page, Snapshot, Totals, Written, members, page_of, totals_of
+from ._core import GRACE, Call, Emit, Head, Operation, Session, Stream, T
+from ._results import Event, FeedPage, Match, Outcome, Snapshot, Update, members, page_of
 
 LOG = logging.getLogger("berth_client")
 WAIT_MAX = 30
@@ -19,11 +19,10 @@ WAIT_MAX = 30
 def execute(session: Session, kind: str, id: str, command: str, body: object, options: o.CommandOptions) -> Operation[Outcome[Any, Any]]:
     if command == "events":
         raise ValueError("events is not a command; use history() or follow()")
-    return _command(session, Call("POST", f"{o.entity_path(kind, id)}/{o.name('command', command)}"), body, options)
+    return _command(session, Call("POST", f"{o.entity_path(kind, id)}/{o.name('command', command)}", entity=f"{kind}/{id}"), body, options)
 
 
 def create(session: Session, kind: str, prefix: str, command: str, body: object, options: o.CommandOptions) -> Operation[Outcome[Any, Any]]:
-    o.require("prefix", prefix, str)
     parameters = [("command", o.name("command", command)), ("prefix", prefix or None)]
     return _command(session, Call("POST", f"/v1/entities/{o.name('kind', kind)}", parameters), body, options)
 
@@ -35,21 +34,17 @@ def _command(session: Session, call: Call, body: object, options: o.CommandOptio
     call = _waiting(session, _write(replace(call, body=None if body is None else o.to_json(body)), options), options)
 
     def parse(head: Head, answer: Any) -> Outcome[Any, Any]:
-        key, replayed = call.headers.get("idempotency-key"), head.headers.get("idempotency-replayed") == "true"
-        return Outcome(**_members(head, answer), reply=answer["reply"], replayed=replayed, idempotency_key=key)
+        replayed = head.headers.get("idempotency-replayed") == "true"
+        return Outcome(**_members(head, answer), reply=answer["reply"], replayed=replayed)
 
     return session.send(call, parse)
 
 
-def delete(session: Session, kind: str, id: str, options: o.DeleteOptions) -> Operation[Written]:
+def delete(session: Session, kind: str, id: str, options: o.DeleteOptions) -> Operation[Update[Any]]:
     o.check(options, o.DeleteOptions)
-    call = _write(Call("DELETE", o.entity_path(kind, id), [("erase", options.get("erase")), ("force", options.get("force"))]), options)
-
-    def parse(head: Head, _: Any) -> Written:
-        version, history = _tag(head)
-        return Written(int(version), history, head.headers.get("idempotency-replayed") == "true", call.headers.get("idempotency-key"))
-
-    return session.send(call, parse)
+    parameters = [("erase", options.get("erase")), ("force", options.get("force"))]
+    call = _write(Call("DELETE", o.entity_path(kind, id), parameters, entity=f"{kind}/{id}"), options)
+    return session.send(call, lambda head, _: Update(kind=kind, id=id, version=int(_tag(head)[0]), history=_tag(head)[1]))
 
 
 def _write(call: Call, options: o.WriteOptions) -> Call:
@@ -113,13 +108,13 @@ def query_call(kind: str, options: o.QueryOptions) -> Call:
     return _read(f"/v1/entities/{o.name('kind', kind)}", parameters, options)
 
 
-def page(session: Session, kind: str, options: o.QueryOptions) -> Operation[Page[Any]]:
-    return session.send(query_call(kind, options), lambda _, answer: page_of(answer))
+def read(session: Session, call: Call, parse: Callable[[Any], T]) -> Operation[T]:
+    return session.send(call, lambda _, answer: parse(answer))
 
 
 def query(session: Session, kind: str, options: o.QueryOptions) -> Stream[Match[Any]]:
     while True:
-        found = yield from page(session, kind, options)
+        found = yield from read(session, query_call(kind, options), page_of)
         if found.unreadable:
             LOG.warning("a query of %s may lack entities whose states cannot be read", kind)
         for match in found.entities:
@@ -133,10 +128,6 @@ def totals_call(kind: str, options: o.TotalsOptions) -> Call:
     o.check(options, o.TotalsOptions)
     fields = [(name, field) for name in ("group", "sum", "min", "max") for field in o.names(cast(Any, options.get(name)))]
     return _read(f"/v1/totals/{o.name('kind', kind)}", [*o.conditions("where", options.get("where")), *fields], options)
-
-
-def totals(session: Session, kind: str, options: o.TotalsOptions) -> Operation[Totals]:
-    return session.send(totals_call(kind, options), lambda _, answer: totals_of(answer))
 
 
 def feed_request(options: o.FilterOptions) -> dict[str, Any]:

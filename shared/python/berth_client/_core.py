@@ -25,10 +25,10 @@ RETRY_AFTER_MAX = 3600
 # What an answer may take beyond the time that its gateway was given.
 GRACE = 1.0
 ANSWER_BYTES_MAX = 64 * 1024 * 1024
-FOREIGN = "the answer does not come from a Berth gateway; check the client's URL"
+FOREIGN = Failure("the answer does not come from a Berth gateway; check the client's URL", is_unknown=True, is_astray=True)
 # What reading JSON of an unexpected form raises.
 MALFORMED = (ValueError, LookupError, TypeError, AttributeError, RecursionError)
-# It guards the tokens of sessions. A fork waits for it, or the child might inherit it locked.
+# It guards the tokens of sessions, and `Gateways.numbering`. A fork waits for it, or the child might inherit it locked.
 _LOCK = threading.RLock()
 if hasattr(os, "register_at_fork"):
     os.register_at_fork(before=_LOCK.acquire, after_in_parent=_LOCK.release, after_in_child=_LOCK.release)
@@ -79,6 +79,7 @@ class Call:
     headers: Mapping[str, str] = field(default_factory=dict)
     body: str | None = None
     is_command: bool = False
+    entity: str | None = None
     consistency: str | None = None
     deadline: float | None = None
     attempt: float | None = None
@@ -98,6 +99,8 @@ class Gateways:
         self.urls, self.current = [url.rstrip("/") for url in urls], 0
         self.token = token if token is None or callable(token) else header("the token", token)
         self.deadline, self.attempt = deadline, attempt
+        # The process, entity and sender of each running call that has a sequence number.
+        self.numbering: set[tuple[int, str | None, str]] = set()
 
     def avoid(self, index: int) -> None:
         """Moves on, unless another call that saw the same failure has done so."""
@@ -110,15 +113,17 @@ class Retry:
 
     def __init__(self, gateways: Gateways) -> None:
         self.attempts, self.is_unknown, self.can_renew, self.has_renewed = 0, False, callable(gateways.token), False
+        self.astray, self.url_count = 0, len(gateways.urls)
 
-    def judge(self, failure: Failure) -> float | None:
-        """The pause before the next attempt, or None to give up."""
+    def judge(self, failure: Failure, has_worked: bool = False) -> float | None:
+        """The pause before the next attempt, or None to give up. If no URL leads to a gateway or ever has, they are wrong."""
+        self.astray = self.astray + 1 if failure.is_astray else 0
         self.is_unknown |= failure.is_unknown
         # A token may have expired on its way. A second refusal in a row is final.
         self.has_renewed = self.can_renew and not self.has_renewed and failure.problem is not None and failure.problem.status == 401
         if self.has_renewed:
             return 0
-        if not failure.retry:
+        if not failure.retry or (self.astray >= self.url_count and not has_worked):
             return None
         self.attempts += 1
         # With full jitter, clients that failed together do not return together.
@@ -139,6 +144,13 @@ class Session:
         seconds = self.gateways.deadline if call.deadline is None else call.deadline
         if not seconds > 0:
             raise ValueError("deadline must be a positive number of seconds")
+        sender, is_numbered, _ = call.headers.get("berth-sequence", "").partition(";")
+        turn = (os.getpid(), call.entity, sender)
+        if is_numbered and call.entity:
+            with _LOCK:
+                if turn in self.gateways.numbering:
+                    raise ValueError(f"another sequence number of {sender} is on its way to {call.entity}; send them one after another")
+                self.gateways.numbering.add(turn)
         try:
             return (yield from self._attempts(call, time.monotonic() + seconds + call.wait, parse))
         except BaseException as error:
@@ -149,12 +161,14 @@ class Session:
                 raise unknown from error
             # A cancellation or KeyboardInterrupt must stay what it is, or it would not stop the program.
             raise error from unknown
+        finally:
+            self.gateways.numbering.discard(turn)
 
     def _attempts(self, call: Call, deadline: float, parse: Callable[[Head, Any], T]) -> Operation[T]:
         retry = Retry(self.gateways)
         while True:
             index = self.gateways.current
-            result = yield from self._attempt(call, index, max(deadline - time.monotonic(), 0.001), parse)
+            result = yield from self._attempt(call, index, deadline, parse)
             if not isinstance(result, Failure):
                 return result
             # A command in progress takes as long at any gateway.
@@ -168,21 +182,20 @@ class Session:
             else:
                 raise result.error()
 
-    def _attempt(self, call: Call, index: int, remaining: float, parse: Callable[[Head, Any], T]) -> Operation[T | Failure]:
+    def _attempt(self, call: Call, index: int, deadline: float, parse: Callable[[Head, Any], T]) -> Operation[T | Failure]:
+        remaining = max(deadline - time.monotonic(), 0.001)
         attempt = min(call.attempt or self.gateways.attempt, remaining)
-        patience = min(attempt + GRACE + call.wait, remaining)
-        ends = time.monotonic() + patience
         prefer = {} if call.wait else {"prefer": f"wait={min(math.ceil(attempt), 30)}"}
-        head = yield from self.open(call, index, patience, prefer)
+        head = yield from self.open(call, index, min(attempt + GRACE + call.wait, remaining), prefer)
         if isinstance(head, Failure):
             return head
-        body = yield from _read_all(ends)
+        body = yield from _read_all(deadline)
         if isinstance(body, Failure):
             return body
         try:
             return parse(head, json.loads(body) if body else None)
         except MALFORMED:
-            return Failure(FOREIGN, retry=False, is_unknown=True)
+            return FOREIGN
 
     def open(self, call: Call, index: int, silence_max: float, more: Mapping[str, str]) -> Operation[Head | Failure]:
         """Sends a request once. Returns the head of a success, whose body is still to be read."""
@@ -200,7 +213,6 @@ class Session:
         parameters = [*call.parameters, ("consistency", None if call.consistency == "session" and not is_whole else call.consistency)]
         given = [(name, "true" if value is True else value) for name, value in parameters if value is not None and value is not False]
         url = self.gateways.urls[index] + call.path + ("?" + urlencode(given, quote_via=quote) if given else "")
-        ends = time.monotonic() + silence_max
         head: Head | Failure = yield Open(call.method, url, headers, call.body.encode() if call.body else None, silence_max)
         if isinstance(head, Failure):
             return head
@@ -210,7 +222,7 @@ class Session:
                 self.token = answered
         if 200 <= head.status < 300:
             return head
-        body = yield from _read_all(ends)
+        body = yield from _read_all(time.monotonic() + silence_max)
         return body if isinstance(body, Failure) else Failure.of(_problem(head, body))
 
 

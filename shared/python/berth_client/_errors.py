@@ -5,6 +5,8 @@ from typing import Any, Self
 
 # With these, a proxy redirects or refuses a request before passing it on. Its other statuses prove nothing.
 NOT_PASSED_ON = {301, 302, 307, 308, *range(400, 408), *range(410, 418), 421, 422, 426, 431}
+# With these, it has no route to a gateway.
+NO_ROUTE = {301, 302, 303, 307, 308, 404, 405, 410, 421}
 
 
 @dataclass(frozen=True)
@@ -56,6 +58,8 @@ class Problem:
 class Error(Exception):
     """The base of the four errors. After all but `UnknownOutcome`, the call has changed nothing."""
 
+    _may_pass = False
+
 
 class Rejected(Error):
     """The kind has rejected the command. `reason` is its own code."""
@@ -80,7 +84,7 @@ class Refused(Error):
 
 
 class Unavailable(Error):
-    """No gateway has answered before the deadline."""
+    """No gateway has answered before the deadline, or the client is closed."""
 
 
 class UnknownOutcome(Error):
@@ -103,13 +107,17 @@ class Failure:
     retry: bool = True
     is_unknown: bool = False
     problem: Problem | None = None
+    is_astray: bool = False
+    """The request has reached something that is no gateway."""
 
     @classmethod
     def of(cls, problem: Problem) -> Self:
-        return cls(str(problem), problem.retry, problem.outcome not in ("not-applied", "settled"), problem)
+        is_astray = not problem.code and problem.status in NO_ROUTE
+        return cls(str(problem), problem.retry or is_astray, problem.outcome not in ("not-applied", "settled"), problem, is_astray)
 
     def error(self) -> Error:
         """The error of a call that has changed nothing."""
-        if self.problem is None:
-            return Unavailable(self.message)
-        return Rejected(self.problem) if self.problem.code == "rejected" else Refused(self.problem)
+        refusal = Rejected if self.problem and self.problem.code == "rejected" else Refused
+        error = refusal(self.problem) if self.problem else Unavailable(self.message)
+        error._may_pass = self.retry
+        return error

@@ -12,7 +12,7 @@ from . import _calls
 from . import _options as o
 from ._calls import LOG
 from ._core import ANSWER_BYTES_MAX, FOREIGN, MALFORMED, Call, Emit, Read, Retry, Session, Sleep, Stream
-from ._errors import Error, Failure, Problem, Refused, Unavailable
+from ._errors import Error, Failure, Problem, Refused
 from ._results import FeedPage, Update, members
 
 T = TypeVar("T")
@@ -28,7 +28,7 @@ ENDED = Failure("the gateway has ended the stream", is_unknown=True)
 
 def outage_pause(error: Error) -> float:
     """Logs an error that may pass, and returns the pause after it. Raises any other."""
-    if not isinstance(error, Unavailable) and not (isinstance(error, Refused) and error.problem.retry):
+    if not error._may_pass:
         raise error
     LOG.warning("trying again after: %s", error)
     return max(error.problem.retry_after if isinstance(error, Refused) else 0, 1)
@@ -122,7 +122,7 @@ def _listen(session: Session, call: Callable[[], Call], receive: Callable[[Any],
         head = yield from session.open(call(), index, SILENCE_MAX, {"accept": "text/event-stream, application/problem+json"})
         failure = head if isinstance(head, Failure) else None
         if not isinstance(head, Failure) and not head.headers.get("content-type", "").startswith("text/event-stream"):
-            failure = Failure(FOREIGN, retry=False)
+            failure = FOREIGN
         parser, pieces = Parser(), 0
         while failure is None:
             piece = yield Read()
@@ -137,7 +137,7 @@ def _listen(session: Session, call: Callable[[], Call], receive: Callable[[Any],
                     failure = result
                     break
                 yield Emit(result)
-        pause = retry.judge(failure)
+        pause = retry.judge(failure, has_worked=deadline == float("inf"))
         if pause is None or time.monotonic() + pause > deadline:
             raise failure.error()
         if failure is not ENDED:

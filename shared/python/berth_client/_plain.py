@@ -8,8 +8,8 @@ from . import _calls, _live
 from . import _options as o
 from ._base import BaseClient, BaseEntity, EventType
 from ._group import Member
-from ._results import Event, FeedPage, Match, Outcome, Page, Reply, Snapshot, State, Totals, Update, Written, page_of, totals_of
-from ._runners import Items, Pools, perform, run
+from ._results import Event, FeedPage, Match, Outcome, Page, Reply, Snapshot, State, Totals, Update, page_of, totals_of
+from ._runners import Items, perform, run
 
 
 class Client(BaseClient, AbstractContextManager["Client", None]):
@@ -20,20 +20,13 @@ class Client(BaseClient, AbstractContextManager["Client", None]):
 
     def close(self) -> None:
         if self._owns_connections:
-            self._pools.is_closed = True
-            self._pools.get().close()
+            self._pools.close()
 
-    def entity(self, kind: str, id: str) -> "Entity[Any, Any, Event]":
-        """Names an entity, without generated types. Nothing is sent."""
-        entity: Entity[Any, Any, Event] = Entity(self, id)
+    def entity(self, kind: str, id: str, *, new: bool = False) -> "Entity[Any, Any, Event]":
+        """Names an entity, without generated types. With `new`, each command creates one, and `id` is only the prefix."""
+        entity: Entity[Any, Any, Event] = Entity.new(self, id) if new else Entity(self, id)
         entity.kind = kind
         return entity
-
-    def create(
-        self, kind: str, command: str, body: object = None, *, prefix: str = "", **options: Unpack[o.CommandOptions]
-    ) -> Outcome[Any, Any]:
-        """Creates an entity with a first command. The outcome has the generated id, which all attempts share."""
-        return run(self._pools, _calls.create(self._session, kind, prefix, command, body, options))
 
     def query(self, kind: str, **options: Unpack[o.QueryOptions]) -> Generator[Match[Any], None, None]:
         """Yields the entities of all pages. Without `where` and `order`, it is a listing, which needs no index."""
@@ -41,10 +34,10 @@ class Client(BaseClient, AbstractContextManager["Client", None]):
 
     def page(self, kind: str, **options: Unpack[o.QueryOptions]) -> Page[Any]:
         """Reads one page of a query."""
-        return run(self._pools, _calls.page(self._session, kind, options))
+        return run(self._pools, _calls.read(self._session, _calls.query_call(kind, options), page_of))
 
     def totals(self, kind: str, **options: Unpack[o.TotalsOptions]) -> Totals:
-        return run(self._pools, _calls.totals(self._session, kind, options))
+        return run(self._pools, _calls.read(self._session, _calls.totals_call(kind, options), totals_of))
 
     def watch(self, entities: Iterable[tuple[str, str]]) -> Generator[Update[Any], None, None]:
         """Yields the current states of up to 256 pairs of kind and id, and then newer ones. Versions may be skipped."""
@@ -63,7 +56,7 @@ class Client(BaseClient, AbstractContextManager["Client", None]):
 
     def group(self, name: str, **options: Unpack[o.GroupOptions]) -> Member:
         """A member of a consumer group. It joins, and creates the group if need be, when you iterate over it."""
-        return Member(self._session, Pools(self._pools.headers, self._pools.tls, self._pools.trust_env), name, options)
+        return Member(self._session, self._pools, name, options)
 
 
 class Entity(BaseEntity[Client, EventType], Generic[State, Reply, EventType]):
@@ -82,7 +75,7 @@ class Entity(BaseEntity[Client, EventType], Generic[State, Reply, EventType]):
         """Runs a command. All attempts share one idempotency key, so it has at most one effect."""
         return run(self.client._pools, self._command(command, body, options))
 
-    def delete(self, **options: Unpack[o.DeleteOptions]) -> Written:
+    def delete(self, **options: Unpack[o.DeleteOptions]) -> Update[State]:
         return run(self.client._pools, _calls.delete(self.client._session, self.kind, self.id, options))
 
     def get(self, **options: Unpack[o.GetOptions]) -> Snapshot[State]:

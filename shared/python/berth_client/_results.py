@@ -70,17 +70,6 @@ class Outcome(Snapshot[State], Generic[State, Reply]):
     reply: Reply
     """None in the replay of a sequence number."""
     replayed: bool
-    idempotency_key: str | None
-
-
-@dataclass(frozen=True)
-class Written:
-    """The result of a deletion."""
-
-    version: int
-    history: str | None
-    replayed: bool
-    idempotency_key: str | None
 
 
 @dataclass(frozen=True, kw_only=True)

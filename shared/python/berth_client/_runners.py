@@ -1,11 +1,14 @@
 """Performs the steps of operations with httpx, with or without asyncio. It decides nothing."""
 
 import asyncio
+import contextlib
 import functools
 import inspect
 import os
+import socket
 import ssl
 import time
+import weakref
 from collections.abc import AsyncGenerator, AsyncIterator, Generator, Mapping
 from typing import Any, TypeVar, cast
 
@@ -31,6 +34,7 @@ class Pools:
         self.headers, self.tls = httpx.Headers(headers), tls or _default_tls(trust_env=trust_env)
         self.trust_env, self.is_closed = trust_env, False
         self._pools: dict[tuple[int, asyncio.AbstractEventLoop | None], Any] = {}
+        self._sockets: weakref.WeakKeyDictionary[socket.socket, int] = weakref.WeakKeyDictionary()
 
     def get(self, loop: asyncio.AbstractEventLoop | None = None) -> Any:
         """An `httpx.AsyncClient` for a loop, or else an `httpx.Client`. Those of a parent process are left alone."""
@@ -43,6 +47,19 @@ class Pools:
             make = httpx.AsyncClient if loop else httpx.Client
             self._pools.setdefault(key, make(headers=self.headers, verify=self.tls, trust_env=self.trust_env, limits=LIMITS))
         return self._pools[key]
+
+    def trace(self, event: str, details: Mapping[str, Any]) -> None:
+        if event.endswith((".connect_tcp.complete", ".start_tls.complete")):
+            self._sockets[details["return_value"].get_extra_info("socket")] = os.getpid()
+
+    def close(self) -> None:
+        """Closing a socket does not wake a thread that waits on it, but shutting it down does."""
+        self.is_closed = True
+        for reference in self._sockets.keyrefs():
+            if (opened := reference()) and self._sockets[opened] == os.getpid():
+                with contextlib.suppress(OSError):
+                    socket.socket.shutdown(opened, socket.SHUT_RDWR)
+        self.get().close()
 
 
 def run(pools: Pools, operation: Operation[T]) -> T:
@@ -78,7 +95,7 @@ def perform(pools: Pools, stream: Stream[T]) -> Generator[T, None, None]:
             else:
                 try:
                     if isinstance(step, Open):
-                        response = http.send(http.build_request(**step._asdict()), stream=True)
+                        response = http.send(http.build_request(**step._asdict(), extensions={"trace": pools.trace}), stream=True)
                         result, pieces = Head(response.status_code, response.headers), response.iter_bytes()
                     else:
                         result = next(pieces, b"") if response else Failure("the stream belongs to the parent process")

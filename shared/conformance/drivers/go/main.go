@@ -75,7 +75,6 @@ func (j job) run() {
 	if err != nil {
 		panic(err)
 	}
-	defer client.Close()
 	for _, call := range j.Calls {
 		result, err := call.perform(context.Background(), client, func(item any) int { return j.say("item", item) })
 		if call.Op == "get" && berth.IsAbsent(err) {
@@ -189,7 +188,7 @@ func take[T any](items iter.Seq2[T, error], count int, handle func(T) int) (obje
 
 func conditions(all [][3]any) (written []berth.Condition) {
 	for _, one := range all {
-		written = append(written, berth.Where(one[0].(string), berth.Operator(one[1].(string)), one[2]))
+		written = append(written, berth.Where(one[0].(string), one[1].(string), one[2]))
 	}
 	return written
 }
