@@ -53,7 +53,10 @@ def compile_page(messages: Iterable[str], link: bool) -> tuple[float, int]:
         begin = children_seconds()
         emit = "--emit=obj,link" if link else "--emit=obj"
         subprocess.run(["rustc", "--edition=2024", "-Copt-level=3", emit, f"--out-dir={folder}", *options, source], check=True)
-        return children_seconds() - begin, Path(folder, "main.o").stat().st_size
+        seconds = children_seconds() - begin
+        # The file is much larger than its code and constants, because of its symbols and relocations.
+        sizes = subprocess.check_output(["size", f"{folder}/main.o"], text=True)
+        return seconds, int(sizes.splitlines()[1].split()[0])
 
 
 def main() -> None:
