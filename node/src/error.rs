@@ -25,16 +25,8 @@ pub enum Error {
     Store(#[from] store::Error),
     #[error(transparent)]
     ReplicaFiles(#[from] replica_files::Error),
-    #[error("entries that the store lacks cannot be recovered from the journal's files: {0}")]
+    #[error("the node's files cannot be repaired: {0}")]
     Repair(io::Error),
-    #[error(
-        "{shard} has lost its entries {first} to {last}: they are in neither the store nor the journal (shards with such a \
-         gap: {shards}). If store.redb was replaced by an older copy, put the right one back. If other nodes serve every \
-         shard, start this one with an empty data directory. Otherwise copy the directory, and start once with \
-         store.accept_loss = true: the node then fetches these shards from other nodes, and `berth recover` continues those \
-         that no node has in full"
-    )]
-    EntriesLost { shards: usize, shard: recovery::survey::ShardName, first: u64, last: u64 },
     #[error(transparent)]
     Raft(#[from] raft::Error),
     #[error(transparent)]

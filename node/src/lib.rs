@@ -24,6 +24,7 @@ pub mod metrics;
 mod program;
 #[doc(hidden)]
 pub mod recovery;
+mod repair;
 mod replicas;
 #[doc(hidden)]
 pub mod report;
@@ -49,7 +50,7 @@ pub use berth_node_script as script;
 #[doc(hidden)]
 pub use berth_node_shard as shard;
 #[doc(hidden)]
-pub use berth_node_storage::{disk, fatal, journal, record, replica_files, store};
+pub use berth_node_storage::{checked_json, disk, fatal, journal, kept, record, replica_files, store};
 #[doc(hidden)]
 pub use berth_node_transport as transport;
 #[doc(hidden)]

@@ -20,6 +20,7 @@
 //! | 17 | 0.2.0 | requests about the capacity of a node, the pending messages of an entity, and the changes of indexes |
 //! | 18 | 0.2.0 | plans with shifts, the removal of old plans, requests about load, and brief reports |
 //! | 19 | 0.3.0 | deployments that name their runtime, requests for the busiest entities, tags that name a history, fingerprints of canonical JSON, presence, and the marks, details and shared limits of calls |
+//! | 20 | 0.4.0 | requests to compare what replicas have stored |
 
 use std::fmt;
 use std::sync::Arc;
@@ -135,8 +136,10 @@ impl ClusterVersion {
     pub const PRESENCE: Self = Self(19);
     /// A store may keep earlier snapshots of entities.
     pub const EARLIER_SNAPSHOTS: Self = Self(19);
+    /// Nodes answer requests to compare what their replicas have stored.
+    pub const COMPARISONS: Self = Self(20);
     /// The newest version that this program supports.
-    pub const NEWEST: Self = Self(19);
+    pub const NEWEST: Self = Self(20);
 
     /// Names the programs that support this version, for messages.
     pub fn programs(self) -> String {
@@ -145,6 +148,7 @@ impl ClusterVersion {
             8..=13 => "release 0.1.1 or later".to_owned(),
             14..=18 => "release 0.2.0 or later".to_owned(),
             19 => "release 0.3.0 or later".to_owned(),
+            20 => "release 0.4.0 or later".to_owned(),
             _ => "the release that the other nodes run".to_owned(),
         }
     }

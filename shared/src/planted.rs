@@ -173,10 +173,16 @@ pub enum Bug {
     ForgetAttempt,
     /// A gateway runs a socket's command that is marked `behind`, although the outcome of the one before is not stored.
     SocketIgnoresBehind,
+    /// A journal that has lost its end is opened as if its last write had been torn.
+    IgnoreJournalEnd,
+    /// The repair of a store keeps the rows of a shard that it could read before it met damage.
+    RescueKeepsPartialShard,
+    /// The comparison of replicas leaves out their events.
+    ComparisonIgnoresEvents,
 }
 
 impl Bug {
-    pub const ALL: [Self; 80] = [
+    pub const ALL: [Self; 83] = [
         Self::SkipFsync,
         Self::AcknowledgeBeforeCommit,
         Self::DropBaseVersionCheck,
@@ -257,6 +263,9 @@ impl Bug {
         Self::CallBeforeCommit,
         Self::ForgetAttempt,
         Self::SocketIgnoresBehind,
+        Self::IgnoreJournalEnd,
+        Self::RescueKeepsPartialShard,
+        Self::ComparisonIgnoresEvents,
     ];
 
     /// Name on a command line.
@@ -343,6 +352,9 @@ impl Bug {
             Self::CallBeforeCommit => "call-before-commit",
             Self::ForgetAttempt => "forget-attempt",
             Self::SocketIgnoresBehind => "socket-ignores-behind",
+            Self::IgnoreJournalEnd => "ignore-journal-end",
+            Self::RescueKeepsPartialShard => "rescue-keeps-partial-shard",
+            Self::ComparisonIgnoresEvents => "comparison-ignores-events",
         }
     }
 }

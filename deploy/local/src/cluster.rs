@@ -35,6 +35,8 @@ const _: () = assert!(ADMIN_PORT_DISTANCE >= NODES_MAX, "peer ports do not reach
 const READY_MAX: Duration = Duration::from_mins(1);
 /// The same if all data comes from an archive, whatever its size.
 const RESTORED_MAX: Duration = Duration::from_hours(24);
+/// Time after which a cluster with damaged files starts without being ready.
+const REPAIRED_MAX: Duration = Duration::from_secs(15);
 /// Interval at which nodes are polled for readiness.
 const READY_PAUSE: Duration = Duration::from_millis(10);
 
@@ -315,6 +317,7 @@ async fn start_gateway(
     let outcome = async {
         tokio::select! {
             ready = ready => Some(ready.is_some()),
+            () = report_lasting_faults(nodes, seams) => Some(true),
             _ = ended => None,
         }
     };
@@ -329,6 +332,23 @@ async fn start_gateway(
                 }
                 None => Ok(None),
             }
+        }
+    }
+}
+
+/// Returns if nodes still have disk faults after a while. Their sound shards can serve, and a recovery needs the admin ports.
+async fn report_lasting_faults(nodes: &[app::Handle], seams: &Seams) {
+    loop {
+        seams.spawner.sleep(REPAIRED_MAX).await;
+        let mut has_any = false;
+        for (number, node) in (1..).zip(nodes) {
+            for fault in node.disk_faults() {
+                eprintln!("berth: node {number}: {fault}");
+                has_any = true;
+            }
+        }
+        if has_any {
+            return;
         }
     }
 }

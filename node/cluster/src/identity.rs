@@ -15,11 +15,14 @@ use berth_shared::seam::Random;
 use serde::{Deserialize, Serialize};
 
 use super::bootstrap::InitRecord;
+use berth_node_storage::checked_json;
 use berth_node_storage::disk::Disk;
 use berth_node_transport::hex_ids;
 
 /// Name of the identity file in the data directory.
 pub const FILE: &str = "identity.json";
+/// A second copy of it. It is written first, so it never lacks a change that has taken effect.
+pub const COPY: &str = "identity.copy.json";
 /// Version 1 was written by the release that kept one copy of every shard.
 const LAYOUT_VERSION: u32 = 2;
 /// Has a cluster version. Release 0.1.0 would ignore that field, but refuses this layout.
@@ -90,7 +93,9 @@ pub enum Role {
 pub enum Error {
     #[error("the data directory's identity cannot be read or written: {0}")]
     Disk(#[from] io::Error),
-    #[error("{FILE} in the data directory is damaged: {0}")]
+    #[error(
+        "{FILE} in the data directory is damaged: {0}. {COPY} cannot replace it: put the file back, or start with an empty data directory"
+    )]
     Damaged(#[from] serde_json::Error),
     #[error("{file} is there, but {FILE} is missing beside it: put it back, or start with an empty data directory")]
     Missing { file: String },
@@ -99,11 +104,6 @@ pub enum Error {
          with an empty data directory"
     )]
     Foreign { file: String },
-    #[error(
-        "{file} is missing, although {FILE} shows that this node has stored data. Restore the file, or delete the whole data \
-         directory to start as a new node"
-    )]
-    Lost { file: String },
     #[error(
         "the data directory has layout version 1, of the program that kept one copy of every shard: it cannot be taken over; \
          start with an empty data directory"
@@ -131,8 +131,7 @@ struct Layout {
 
 impl Identity {
     /// Reads the identity of the data directory, or creates one if the directory is empty. Refuses `data_files` without an
-    /// identity that has joined a cluster, because they belong to another node. Refuses a directory in which one of them is
-    /// missing although groups were started: it no longer holds what the node has promised.
+    /// identity that has joined a cluster, because they belong to another node.
     pub fn open(disk: &dyn Disk, random: &dyn Random, address: &str, data_files: &[&str]) -> Result<Self, Error> {
         let data_file = || -> Result<Option<String>, io::Error> {
             for file in data_files {
@@ -142,7 +141,7 @@ impl Identity {
             }
             Ok(None)
         };
-        let Some(bytes) = disk.read_small(FILE)? else {
+        let Some(mut stored) = Self::read(disk)? else {
             if let Some(file) = data_file()? {
                 return Err(Error::Missing { file });
             }
@@ -153,12 +152,6 @@ impl Identity {
             identity.write(disk)?;
             return Ok(identity);
         };
-        match serde_json::from_slice::<Layout>(&bytes)?.layout_version {
-            LAYOUT_VERSION | LAYOUT_VERSION_WITH_CLUSTER_VERSION => {}
-            1 => return Err(Error::OneCopy),
-            other => return Err(Error::LayoutVersion(other)),
-        }
-        let mut stored: Self = serde_json::from_slice(&bytes)?;
         if stored.address != address {
             stored.moved_from = Some(std::mem::replace(&mut stored.address, address.to_owned()));
         }
@@ -167,12 +160,43 @@ impl Identity {
         {
             return Err(Error::Foreign { file });
         }
-        for file in data_files {
-            if stored.hosted && !disk.holds(file)? {
-                return Err(Error::Lost { file: disk.describe(file) });
-            }
+        // A node on a full disk must still start.
+        if !stored.is_stored_twice(disk)
+            && let Err(error) = stored.write(disk)
+        {
+            tracing::warn!(%error, "cannot renew {FILE} and its copy");
         }
         Ok(stored)
+    }
+
+    /// Reads the file, or its copy if that is damaged or missing. A layout that this program does not know is no damage.
+    fn read(disk: &dyn Disk) -> Result<Option<Self>, Error> {
+        let found = Self::read_file(disk, FILE);
+        if matches!(found, Ok(None) | Err(Error::Disk(_) | Error::Damaged(_)))
+            && let Ok(Some(copy)) = Self::read_file(disk, COPY)
+        {
+            tracing::warn!("{FILE} is damaged or missing, and is restored from {COPY}");
+            return Ok(Some(copy));
+        }
+        found
+    }
+
+    fn read_file(disk: &dyn Disk, name: &str) -> Result<Option<Self>, Error> {
+        let Some(bytes) = disk.read_small(name)? else { return Ok(None) };
+        match checked_json::decode::<Layout>(&bytes)?.layout_version {
+            LAYOUT_VERSION | LAYOUT_VERSION_WITH_CLUSTER_VERSION => Ok(Some(checked_json::decode(&bytes)?)),
+            1 => Err(Error::OneCopy),
+            other => Err(Error::LayoutVersion(other)),
+        }
+    }
+
+    fn is_stored_twice(&self, disk: &dyn Disk) -> bool {
+        [FILE, COPY].iter().all(|name| disk.read_small(name).ok().flatten() == self.encode().ok())
+    }
+
+    fn encode(&self) -> serde_json::Result<Vec<u8>> {
+        let address = self.moved_from.as_ref().unwrap_or(&self.address).clone();
+        checked_json::encode(&Self { address, ..self.clone() })
     }
 
     /// A node that has accepted nothing.
@@ -200,8 +224,9 @@ impl Identity {
     /// Replaces the file atomically. The new content is durable on return. Blocks. A new address is not stored before it is
     /// settled, so that a start after a crash checks again whether the directory is a copy.
     pub fn write(&self, disk: &dyn Disk) -> Result<(), Error> {
-        let address = self.moved_from.as_ref().unwrap_or(&self.address).clone();
-        Ok(disk.write_small(FILE, &serde_json::to_vec_pretty(&Self { address, ..self.clone() })?)?)
+        let bytes = self.encode()?;
+        disk.write_small(COPY, &bytes)?;
+        Ok(disk.write_small(FILE, &bytes)?)
     }
 
     /// True if the address differs from that of the previous start.
@@ -359,24 +384,22 @@ mod tests {
         Identity { cluster: Some(ClusterId(1)), ..identity }.write(&disk).unwrap();
         open(&disk, "a:1").unwrap();
         disk.write_small(FILE, b"{").unwrap();
+        disk.write_small(COPY, b"{").unwrap();
         assert!(matches!(open(&disk, "a:1"), Err(Error::Damaged(_))));
     }
 
     #[test]
-    fn a_node_that_has_hosted_groups_is_not_started_without_their_data() {
+    fn a_flipped_bit_in_either_file_is_repaired() {
         let disk = SimulatedDisk::new();
-        let open = |disk: &SimulatedDisk, files: &[&str]| Identity::open(disk, &SeededRandom::new(1), "a:1", files);
-        let identity = Identity { cluster: Some(ClusterId(1)), ..open(&disk, &[]).unwrap() };
+        let identity = Identity { cluster: Some(ClusterId(1)), hosted: true, ..open(&disk, "a:1").unwrap() };
         identity.write(&disk).unwrap();
-        open(&disk, &["journal.redb", "store.redb"]).unwrap();
-        disk.open("journal.redb").unwrap();
-        disk.open("store.redb").unwrap();
-        Identity { hosted: true, ..identity.clone() }.write(&disk).unwrap();
-        let marked = open(&disk, &["journal.redb", "store.redb"]).unwrap();
-        assert_eq!(marked, Identity { hosted: true, ..identity });
-        for files in [["journal.redb", "other.redb"], ["other.redb", "store.redb"], ["other.redb", "another.redb"]] {
-            let line = open(&disk, &files).unwrap_err().to_string();
-            assert!(line.starts_with("other.redb") && line.contains("delete the whole data directory"), "{line}");
+        let sound = disk.read_small(FILE).unwrap().unwrap();
+        for (name, bit) in (0..sound.len() * 8).flat_map(|bit| [(FILE, bit), (COPY, bit)]) {
+            let mut bytes = sound.clone();
+            bytes[bit / 8] ^= 1 << (bit % 8);
+            disk.write_small(name, &bytes).unwrap();
+            assert_eq!(open(&disk, "a:1").unwrap(), identity, "bit {bit} of {name}");
+            assert_eq!(disk.read_small(name).unwrap().unwrap(), sound);
         }
     }
 
@@ -417,7 +440,9 @@ mod tests {
         let before = r#"{"layout_version":2,"node":"00000000000000ab","address":"a:1","accepted":{"cluster":"00000000000000000000000000000007","members":[{"node":"00000000000000ab","address":"a:1"}],"shards":64,"replicas":3},"cluster":"00000000000000000000000000000007"}"#;
         let sample = before.replace(r#"7"}"#, r#"7","hosted":false,"founded":false,"was_ready":false}"#);
         let parse = |text: &str| serde_json::from_str::<serde_json::Value>(text).unwrap();
-        assert_eq!(parse(&text), parse(&sample));
+        let mut written = parse(&text);
+        written.as_object_mut().unwrap().remove("checksum").unwrap();
+        assert_eq!(written, parse(&sample));
         assert_eq!(serde_json::from_str::<Identity>(&sample).unwrap(), identity);
         assert_eq!(serde_json::from_str::<Identity>(before).unwrap(), identity, "as it was before the marks");
     }

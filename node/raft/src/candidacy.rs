@@ -1,10 +1,12 @@
 //! What all groups of a node have to observe in elections: the promises of the node's previous run, and the preferred regions.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::RwLock;
 
+use berth_shared::ids::ShardId;
 use berth_shared::regions::Regions;
 use berth_shared::seam::BootInstant;
 
@@ -13,6 +15,8 @@ pub(super) struct Candidacy {
     /// Until then, owners may hold leases that this node has granted before it was restarted.
     promised_until: AtomicU64,
     pub(super) regions: RwLock<Arc<Regions>>,
+    /// Shards that this node leaves to others, because it cannot use its disk.
+    pub(super) aside: RwLock<BTreeSet<ShardId>>,
 }
 
 impl Candidacy {

@@ -8,6 +8,7 @@
 //! | a log is older than the snapshot beside it | [`check`], and a purge up to the snapshot | `tests/install.rs` |
 //! | a group is founded a second time | [`Journal::knows`], which outlives deletion | `journal/tests/deleting.rs` |
 //! | members return after a recovery without them | incarnations ([`crate::recovery`]) | `tests/whole/replication/recovering.rs` |
+//! | a journal is damaged or lost | new ids for all replicas ([`journal::begin_anew`]) | `tests/whole/safety/damage.rs` |
 //! | a data directory is restored from an old copy | the owner, as soon as it reaches the node ([`super::losses`]) | `tests/recovery.rs` |
 //!
 //! In the last case, the owner sends again what the copy lacks, and replaces replicas whose ids are outdated. Until then a
@@ -19,6 +20,7 @@ use tokio::sync::oneshot;
 
 use berth_node_shard::Shard;
 use berth_node_storage::journal::{self, Journal};
+use berth_node_storage::store::ShardHead;
 use berth_shared::ids::{LogId, NodeId, ReplicaId, ShardId};
 use berth_shared::planted::{self, Bug};
 use berth_shared::seam::Random;
@@ -30,15 +32,21 @@ pub(super) fn check(shard: &Shard, journal: &Journal) -> Result<(), String> {
     let id = shard.id();
     let head = shard.machine().head().clone();
     let (state, applied) = (journal.log_state(id), head.applied);
-    if (applied > state.last && !head.is_as_installed()) || (applied.is_some() && journal.vote(id).is_none()) {
-        // A checkpoint waits for the journal, so this is another journal, or none: votes and entries are lost. Only a
-        // snapshot gets ahead of the log, which is purged up to it afterwards.
-        return Err(format!("its store holds entries up to {applied:?}, and its journal ends at {:?}", state.last));
-    }
+    check_journal(id, &head, journal)?;
     if state.last_purged > applied {
         // One flipped bit in the store's file can bring back the checkpoint before the last. Never start from that.
         let purged = state.last_purged;
         return Err(format!("its store holds entries up to {applied:?}, and its journal begins after {purged:?}"));
+    }
+    Ok(())
+}
+
+/// Checks that the journal reaches as far as a shard's store. A checkpoint waits for the journal, so otherwise votes and entries are
+/// lost. Only a snapshot gets ahead of the log, which is purged up to it afterwards.
+pub fn check_journal(shard: ShardId, head: &ShardHead, journal: &Journal) -> Result<(), String> {
+    let (last, applied) = (journal.log_state(shard).last, head.applied);
+    if (applied > last && !head.is_as_installed()) || (applied.is_some() && journal.vote(shard).is_none()) {
+        return Err(format!("its store holds entries up to {applied:?}, and its journal ends at {last:?}"));
     }
     Ok(())
 }

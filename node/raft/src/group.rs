@@ -253,7 +253,11 @@ impl<R: Runtime> RaftGroup<R> {
     /// True if this replica may stand for election. With a vote floor, its log must have reached that first: until then its
     /// membership may be of a time when the deleted replica with the same id was a member, or the only one.
     fn may_stand(&self) -> bool {
-        self.is_voter() && self.has_reached_floor()
+        self.is_voter() && self.has_reached_floor() && !self.stands_aside()
+    }
+
+    fn stands_aside(&self) -> bool {
+        self.candidacy.aside.read().contains(&self.shard)
     }
 
     fn has_reached_floor(&self) -> bool {
@@ -296,7 +300,7 @@ impl<R: Runtime> Paced for RaftGroup<R> {
             (Vote::from_raft::<R>(&metrics.vote), metrics.state.is_leader())
         };
         self.meet_members();
-        if leads && heartbeat {
+        if leads && heartbeat && !self.stands_aside() {
             self.trigger("a heartbeat", self.raft.trigger().heartbeat());
         }
         let leader = self.node_of_leader(vote.replica);
@@ -434,7 +438,7 @@ impl<R: Runtime> Group for RaftGroup<R> {
             || Some(applied) < self.vote_floor
             || self.heard.is_catching_up(Some(applied))
             || self.heard.outlived_by().is_some();
-        if may_lack {
+        if may_lack || self.stands_aside() {
             return None;
         }
         let by_others = self.heard.bounds.at(applied.index);

@@ -105,6 +105,11 @@ impl Groups {
         *self.shared.candidacy.regions.write() = regions;
     }
 
+    /// Keeps these replicas from sending heartbeats, standing for election and serving stale reads, until the next call. They still vote.
+    pub fn stand_aside(&self, shards: BTreeSet<ShardId>) {
+        *self.shared.candidacy.aside.write() = shards;
+    }
+
     /// The upper halves that this node has to open.
     pub fn halves(&self) -> &Halves {
         &self.shared.halves

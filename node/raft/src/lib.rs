@@ -63,6 +63,7 @@ use berth_shared::ids::{LogId, NodeId, ReplicaId, ShardId};
 use berth_shared::round_trip::{ELECTION_TIMEOUT, TimeLimit};
 
 pub use founder::Founder;
+pub use founding::check_journal;
 pub use groups::Groups;
 pub use halves::{Halves, NewHalf};
 pub use intake::{Allowance, Intake};

@@ -35,6 +35,7 @@ use crate::lifecycle::announce::{self, Readings};
 use crate::lifecycle::standing::{NewHalves, Standing};
 use crate::links::Links;
 use crate::raft::Groups;
+use crate::repair::history::History;
 use crate::replicas::message_transport::PeerTransport;
 use crate::replicas::{Parts, Replicas, recover};
 use crate::report::{About, Reporter};
@@ -54,6 +55,8 @@ pub(super) struct NodeContext {
     pub(super) capacity: Findings,
     pub(super) journal: Journal,
     pub(super) store: Store,
+    /// As of this start.
+    pub(super) repairs: History,
     pub(super) stored_identity: Arc<StoredIdentity>,
     pub(super) residency: Arc<Residency>,
     pub(super) replicas: Arc<Replicas>,
@@ -99,6 +102,7 @@ impl NodeContext {
             shard_table,
         };
         let context = Self::new(node, cluster, opened, links, versions, incarnations)?;
+        context.replicas.set_forgotten_below(context.repairs.forgotten_below);
         // Entries arrive before the disk is watched.
         if let Ok(space) = node.disk.space() {
             let allowed = disk_space::allowance(space, config.store.reserve.0, &context.store.statistics(), false);
@@ -112,7 +116,7 @@ impl NodeContext {
     fn new(
         node: &Node,
         cluster: ClusterId,
-        Opened { identity, journal, store, .. }: Opened,
+        Opened { identity, journal, store, repairs, .. }: Opened,
         links: Links,
         versions: Arc<NodeVersions>,
         incarnations: Arc<Incarnations>,
@@ -167,6 +171,7 @@ impl NodeContext {
             capacity: Findings::default(),
             journal,
             store,
+            repairs,
             stored_identity,
             residency,
             replicas,
@@ -203,6 +208,11 @@ impl NodeContext {
         self.deployments.observe(&metrics.page);
         observe::residency(metrics, &self.residency);
         observe::conflicts(metrics, &self.standing.conflicts);
+        self.standing.faults.observe(metrics);
+        let (repairs, clock) = (self.repairs.clone(), node.seams.clock.clone());
+        let help = "Starts within the last day at which the node has replaced damaged files; at most 3.";
+        let count = move || repairs.recent_repairs(clock.wall_micros()) as f64;
+        metrics.page.observed_gauge("berth_node_recent_repairs", help, &[], count);
         observe::moves(metrics, &self.moves);
         self.load.observe(metrics);
         observe::splits(metrics, shard_table.founded(), &*self.links.gossip, &self.links.plans);
@@ -211,6 +221,7 @@ impl NodeContext {
 
     fn register_notices(&self, node: &Node) {
         let (notices, shard_table, config) = (&self.standing.notices, &self.links.shard_table, &node.config);
+        notices.of_disk_faults(&self.standing.faults);
         notices.of_keys(&node.guard);
         notices.of_version(&self.versions);
         notices.of_shortage(&self.standing.shortage);
@@ -255,6 +266,7 @@ fn standing(node: &Node, identity: Identity, links: Links) -> Arc<Standing> {
         ),
         regions: KnownRegions::default(),
         conflicts: Arc::default(),
+        faults: Arc::default(),
         shortage: Arc::default(),
         ability: Arc::new(Ability::new(node.program.clone())),
         notices: Arc::default(),

@@ -1,6 +1,5 @@
 //! Opens a node's journal and store with its settings.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use berth_shared::process::memory;
@@ -9,10 +8,10 @@ use berth_shared::seam::simulation;
 use super::node::Node;
 use crate::config::Config;
 use crate::error::Error;
-use crate::journal::{self, Journal};
-use crate::replica_files;
-use crate::replicas::repair::Repair;
-use crate::store::{self, Holding, Store};
+use crate::journal;
+use crate::repair::gaps::Repair;
+use crate::repair::opening::{Files, Opener};
+use crate::store::{self, Holding};
 
 /// A restart replays the held changes, and must serve within 10 s. These are about 120,000 small commands, and a node that gets
 /// more than about 120 a second is busy.
@@ -22,23 +21,13 @@ const HOLDING_SHARE: u64 = 16;
 /// A simulation writes little, and must still reach the limit at times.
 const SIMULATED_HOLDING_BYTES: usize = 1 << 20;
 
-/// Opens journal and store, completes deletions that a crash has interrupted, and repairs gaps between the two.
-pub(crate) async fn open(node: &Node) -> Result<(Journal, Store), Error> {
-    let (config, seams) = (&node.config, &node.seams);
-    let journal = Journal::open(&*node.disk, journal_config(config), seams.for_consensus()).await?;
-    let store = Store::open(&*node.disk, journal_barrier(&journal), store_config(config), seams.clone()).await?;
-    journal.set_checkpoints(store.checkpoints());
-    replica_files::finish_deletions(&journal, &store).await?;
-    Repair { config, identity: &node.identity, registry: &node.registry, seams }.run(&journal, &store).await?;
-    Ok((journal, store))
-}
-
-fn journal_barrier(journal: &Journal) -> store::JournalFlushed {
-    let journal = journal.clone();
-    Arc::new(move || {
-        let journal = journal.clone();
-        Box::pin(async move { journal.flushed().await })
-    })
+/// Opens journal and store, completes deletions that a crash has interrupted, and repairs damage and gaps between the two.
+pub(crate) async fn open(node: &Node) -> Result<Files, Error> {
+    let Node { config, disk, identity, registry, seams, .. } = node;
+    let opener = Opener { disk, identity, journal: journal_config(config), store: store_config(config), seams };
+    let files = Box::pin(opener.open()).await?;
+    Repair { config, identity, registry, seams }.run(&files.journal, &files.store).await?;
+    Ok(files)
 }
 
 fn journal_config(config: &Config) -> journal::Config {

@@ -3,17 +3,17 @@
 
 use crate::cluster::identity::{self, Error};
 use crate::disk::Disk;
-use crate::{journal, store};
+use crate::{journal, kept, store};
 
 /// Segments of the journal that are looked for. They add up to 16 GiB.
 const SEGMENTS: u32 = 1024;
 
 /// Fails if the directory has no identity yet, and holds a file under a reserved name.
 pub(crate) fn check(disk: &dyn Disk) -> Result<(), Error> {
-    if disk.read_small(identity::FILE)?.is_some() {
+    if disk.names()?.iter().any(|name| [identity::FILE, identity::COPY].contains(&name.as_str())) {
         return Ok(());
     }
-    for name in reserved_names() {
+    for name in reserved_names().chain(kept::files(disk)?) {
         if disk.holds(&name)? {
             return Err(Error::Missing { file: disk.describe(&name) });
         }
@@ -28,8 +28,14 @@ fn reserved_names() -> impl Iterator<Item = String> {
     let databases = databases.into_iter().flat_map(|name| [store::name_of_sums(&name), name]);
     let segments = (0..SEGMENTS).map(move |number| format!("{log}.{number}"));
     let files = segments.chain(databases).chain(
-        [crate::maintenance::renewal::FILE, crate::health::journal_marks::FILE, crate::cluster::incarnations::FILE]
-            .map(str::to_owned),
+        [
+            crate::maintenance::renewal::FILE,
+            crate::health::journal_marks::FILE,
+            crate::cluster::incarnations::FILE,
+            crate::repair::history::FILE,
+            journal::END_FILE,
+        ]
+        .map(str::to_owned),
     );
     // Each file is written under a temporary name first.
     files.flat_map(|name| [format!("{name}.new"), name])

@@ -191,6 +191,11 @@ impl Handle {
         self.stage.borrow().state_of_replicas() == NodeState::Ready
     }
 
+    /// What is wrong with the node's disk or files, in sentences for operators.
+    pub fn disk_faults(&self) -> Vec<String> {
+        self.current.get().map(|context| context.standing.faults.sentences()).unwrap_or_default()
+    }
+
     /// Shards owned by this node.
     pub fn owned(&self) -> Vec<ShardId> {
         self.current.get().map(|context| context.standing.owners.owned()).unwrap_or_default()

@@ -114,6 +114,7 @@ impl Node {
             // Until the replicas are open and tell otherwise.
             is_building: !self.program.own().definitions.is_empty(),
             cannot_run_kinds: false,
+            disk_health: membership::DiskHealth::Fine,
             deployment: None,
             splits: membership::SplitGossip::default(),
             led: Vec::new(),

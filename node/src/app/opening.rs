@@ -1,7 +1,7 @@
 //! Opens a node's files. If that takes long, because the store is large, the node joins gossip and answers others meanwhile, so
 //! that they do not take it for gone and replace it.
 //!
-//! Files that cannot be opened after all, because they are damaged or the disk is full, would protect the node for ever if a
+//! Files that cannot be opened after all, because the disk fails or is full, would protect the node for ever if a
 //! supervisor restarts it again and again. So the identity says that a long opening has begun, and a node that finds this at
 //! its next start is silent until its files are open.
 
@@ -25,6 +25,8 @@ use crate::cluster::identity::Identity;
 use crate::cluster::membership::Gossip;
 use crate::error::Error;
 use crate::journal::Journal;
+use crate::repair::history::History;
+use crate::repair::opening::Files;
 use crate::store::Store;
 use crate::transport::peers::Peers;
 use crate::transport::wire::NodeRequest;
@@ -37,7 +39,16 @@ pub(crate) struct Opened {
     pub(crate) identity: Identity,
     pub(crate) journal: Journal,
     pub(crate) store: Store,
+    pub(crate) repairs: History,
     pub(crate) gossip: Arc<dyn Gossip>,
+}
+
+impl Opened {
+    fn new(mut identity: Identity, Files { journal, store, history }: Files, gossip: Arc<dyn Gossip>) -> Self {
+        // A founder that has lost its journal may have started its groups already.
+        identity.founded |= history.forgotten_below > 0 && identity.record().is_some();
+        Self { identity, journal, store, repairs: history, gossip }
+    }
 }
 
 /// Answers what needs no files.
@@ -76,17 +87,14 @@ pub(crate) async fn open(
     if soon.is_none() {
         tracing::info!("opening the store takes a while");
     }
-    if let Some(opened) = soon {
-        let (journal, store) = opened?;
+    if soon.is_some() || identity.is_opening {
+        let files = match soon {
+            Some(opened) => opened?,
+            None => files.await?,
+        };
         let identity = note_opening(node, identity, false).await?;
         let gossip = node.gossip(&identity, cluster, peers, NodeState::Joining);
-        return Ok(Opened { identity, journal, store, gossip });
-    }
-    if identity.is_opening {
-        let (journal, store) = files.await?;
-        let identity = note_opening(node, identity, false).await?;
-        let gossip = node.gossip(&identity, cluster, peers, NodeState::Joining);
-        return Ok(Opened { identity, journal, store, gossip });
+        return Ok(Opened::new(identity, files, gossip));
     }
     let identity = note_opening(node, identity, true).await?;
     let state = if identity.hosted { NodeState::Recovering } else { NodeState::Joining };
@@ -94,10 +102,7 @@ pub(crate) async fn open(
     let handler = Opening { answerer: answerer.clone(), gossip: gossip.clone() };
     let opened = serve_until(files, listener, node.speaker(cluster), handler, &node.seams).await;
     match opened {
-        Ok((journal, store)) => {
-            let identity = note_opening(node, identity, false).await?;
-            Ok(Opened { identity, journal, store, gossip })
-        }
+        Ok(files) => Ok(Opened::new(note_opening(node, identity, false).await?, files, gossip)),
         Err(error) => {
             gossip.stop().await;
             Err(error)

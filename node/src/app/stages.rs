@@ -6,6 +6,7 @@ use std::sync::Arc;
 use futures_util::future::join_all;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
+use tokio_util::sync::CancellationToken;
 
 use berth_shared::ids::ShardId;
 use berth_shared::seam::network::Listener;
@@ -40,6 +41,9 @@ struct Running {
     server: Option<JoinHandle<()>>,
     context: Option<Arc<NodeContext>>,
     archiving: Option<Archiving>,
+    /// Records the journal's end, for the last time after `files_closed`.
+    recorder: Option<JoinHandle<()>>,
+    files_closed: CancellationToken,
 }
 
 /// Runs until shutdown or a fatal error, then stops and closes everything.
@@ -80,6 +84,7 @@ async fn live(node: &Node, listener: Box<dyn Listener>, shown: &Shown, running: 
     let context = Arc::new(NodeContext::open(node, identity, cluster, &mut *listener, &answerer).await?);
     let (standing, stored_identity) = (&context.standing, &context.stored_identity);
     running.context = Some(context.clone());
+    running.recorder = Some(tasks::watch_files(node, &context, &running.files_closed));
     stored_identity.mark(seams, |identity| identity.hosted = true).await?;
     promises::keep(standing, stored_identity.clone(), shutdown.clone(), seams.clone()).await?;
     running.server = Some(tasks::serve(node, listener, &context, answerer));
@@ -98,6 +103,7 @@ async fn live(node: &Node, listener: Box<dyn Listener>, shown: &Shown, running: 
     tasks::follow_cluster(node, &context);
     context.replicas.follow_splits();
     founding::take_up(node, &context).await?;
+    tasks::mend(node, &context);
     let Some(()) = shutdown.run_until_cancelled(founding::found(node, &context, &archives)).await.transpose()? else {
         return Ok(());
     };
@@ -133,6 +139,12 @@ impl Running {
             tracing::error!(%error, "the store did not close cleanly; it is recovered at the next start");
         }
         context.journal.clone().close().await;
+        self.files_closed.cancel();
+        if let Some(recorder) = self.recorder
+            && let Err(error) = recorder.await
+        {
+            tracing::error!(%error, "the end of the journal was not recorded");
+        }
         archived
     }
 }

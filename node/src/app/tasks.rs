@@ -9,6 +9,7 @@ use berth_shared::protocol::peer;
 use berth_shared::seam::network::Listener;
 use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
+use tokio_util::sync::CancellationToken;
 
 use super::context::NodeContext;
 use super::node::Node;
@@ -24,12 +25,14 @@ use crate::cluster::reconcile::{Departing, Reconciler};
 use crate::health::capacity::Capacity;
 use crate::health::shortage::Shortage;
 use crate::health::{
-    clocks, conflicts, disk_space, free_pages, journal_marks, observe, pressure, round_trips, shard_sizes, stored_size,
+    clocks, conflicts, disk_space, free_pages, journal_marks, observe, open_files, pressure, round_trips, shard_sizes,
+    stored_size,
 };
 use crate::lifecycle::announce::{self, Announcer};
-use crate::lifecycle::{drain, readiness, regions};
+use crate::lifecycle::{drain, giving_way, readiness, regions};
 use crate::maintenance::backfill::Backfill;
 use crate::maintenance::{compaction, consumers, incarnations, recounting, renewal, retention, system_shard, version};
+use crate::repair::mending::Mending;
 use crate::service::backlog::Backlog;
 use crate::service::{self, Service};
 
@@ -60,6 +63,30 @@ pub(super) fn as_member(node: &Node, context: &NodeContext) {
         },
         node.seams.clone(),
     ));
+}
+
+/// Starts the tasks that watch the disk and the open files. Returns the one that must be awaited once the files are `closed`.
+pub(super) fn watch_files(node: &Node, context: &NodeContext, closed: &CancellationToken) -> JoinHandle<()> {
+    let (disk, standing, seams) = (Arc::downgrade(&node.disk), &context.standing, &node.seams);
+    node.while_running(giving_way::run(standing.clone(), disk.clone(), context.repairs.clone(), seams.clone()));
+    let putting_back = open_files::put_back(disk.clone(), standing.faults.clone(), seams.clone());
+    seams.spawner.spawn(closed.clone().run_until_cancelled_owned(putting_back));
+    seams.spawner.spawn(open_files::record_journal_end(context.journal.clone(), disk, closed.clone(), seams.clone()))
+}
+
+/// Starts the task that finishes repairs. It needs no plan, because the system shard may be among the damaged ones.
+pub(super) fn mend(node: &Node, context: &NodeContext) {
+    let mending = Mending {
+        links: context.links.clone(),
+        replicas: context.replicas.clone(),
+        gatherer: context.splits.gatherer.clone(),
+        faults: context.standing.faults.clone(),
+        history: context.repairs.clone(),
+        disk: Arc::downgrade(&node.disk),
+        admin_url: node.admin_url.clone(),
+        seams: node.seams.clone(),
+    };
+    node.while_running(mending.run());
 }
 
 /// Starts the tasks of a node that hosts its shards. Returns the writer of the archive, if there is one.

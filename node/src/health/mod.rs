@@ -3,6 +3,7 @@
 pub(crate) mod capacity;
 pub(crate) mod clocks;
 pub(crate) mod conflicts;
+pub(crate) mod disk_faults;
 pub(crate) mod disk_space;
 pub(crate) mod disk_trend;
 pub(crate) mod free_pages;
@@ -12,6 +13,7 @@ pub(crate) mod load;
 pub(crate) mod messages;
 pub(crate) mod notices;
 pub(crate) mod observe;
+pub(crate) mod open_files;
 pub(crate) mod pressure;
 pub(crate) mod round_trips;
 pub(crate) mod shard_sizes;

@@ -12,6 +12,7 @@ use berth_shared::seam::Seams;
 use parking_lot::Mutex;
 
 use super::clocks;
+use super::disk_faults::DiskFaults;
 use super::disk_space;
 use super::messages;
 use super::round_trips::RoundTrips;
@@ -66,6 +67,11 @@ impl Notices {
             let left = trend.lock().full_in()?;
             Some(format!("its disk will be full in about {} hours, if it goes on like this", left.as_secs() / 3600))
         }));
+    }
+
+    pub(crate) fn of_disk_faults(&self, faults: &Arc<DiskFaults>) {
+        let faults = faults.clone();
+        self.0.lock().push(Box::new(move || faults.notice()));
     }
 
     pub(crate) fn of_shortage(&self, finding: &Arc<Mutex<shortage::Finding>>) {

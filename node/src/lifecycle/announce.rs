@@ -138,6 +138,7 @@ pub(crate) fn facts(
         is_stopping: standing.stops.load(Ordering::Relaxed) && state != NodeState::Leaving,
         is_building: backfill::building(&standing.links.shard_table) > 0,
         cannot_run_kinds: standing.ability.obstacle().is_some(),
+        disk_health: *standing.faults.health.lock(),
         deployment: readings.deployment.as_ref().map(|newest| *newest.borrow()).filter(|id| id.number > 0),
         splits: SplitGossip {
             counts: standing.links.split_parts().into_iter().map(|part| (part.shard(), part.count())).collect(),

@@ -3,6 +3,7 @@
 pub(crate) mod announce;
 pub(crate) mod attempts;
 pub(crate) mod drain;
+pub(crate) mod giving_way;
 pub(crate) mod hand_over;
 pub(crate) mod promises;
 pub(crate) mod readiness;

@@ -234,6 +234,7 @@ mod tests {
                 is_stopping: false,
                 is_building: false,
                 cannot_run_kinds: false,
+                disk_health: crate::cluster::membership::DiskHealth::Fine,
                 deployment: None,
                 splits: crate::cluster::membership::SplitGossip::default(),
                 led: led.collect(),

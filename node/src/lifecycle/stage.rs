@@ -8,6 +8,7 @@ use berth_shared::views::report::NodeState;
 use super::readiness;
 use super::standing::Standing;
 use crate::cluster::plan::Plan;
+use crate::health::disk_faults::Fault;
 
 /// Progress of a node through its lifecycle.
 #[derive(Clone, Debug, Default)]
@@ -34,8 +35,8 @@ impl Stage {
         }
     }
 
-    /// `Ready` means that the node has been integrated (see [`readiness`]), knows of no conflicts, and all its replicas serve,
-    /// that of the system shard included.
+    /// `Ready` means that the node has been integrated (see [`readiness`]), knows of no conflicts, can use its disk, and
+    /// all its replicas serve, that of the system shard included.
     pub(crate) fn state_of_replicas(&self) -> NodeState {
         let standing = match self {
             Self::Alone | Self::Joined(_) => return NodeState::Joining,
@@ -50,6 +51,8 @@ impl Stage {
         } else if standing.is_integrated.load(Ordering::Relaxed)
             && !standing.stops.load(Ordering::Relaxed)
             && standing.conflicts.len() == 0
+            && !standing.faults.is_unusable()
+            && !standing.faults.has(Fault::Repairing)
             && readiness::serves(standing)
         {
             NodeState::Ready

@@ -14,6 +14,7 @@ use crate::cluster::identity::Identity;
 use crate::cluster::regions::KnownRegions;
 use crate::deployments::ability::Ability;
 use crate::health::conflicts::Conflicts;
+use crate::health::disk_faults::DiskFaults;
 use crate::health::notices::Notices;
 use crate::health::shortage;
 use crate::links::Links;
@@ -29,6 +30,7 @@ pub(crate) struct Standing {
     pub(crate) groups: Groups,
     pub(crate) regions: KnownRegions,
     pub(crate) conflicts: Arc<Conflicts>,
+    pub(crate) faults: Arc<DiskFaults>,
     pub(crate) ability: Arc<Ability>,
     pub(crate) notices: Arc<Notices>,
     pub(crate) new_halves: NewHalves,

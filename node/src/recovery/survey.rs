@@ -73,13 +73,14 @@ pub fn obstacle(us: NodeId, ours: &Holding, others: &[(NodeId, Holding)], led_by
     (rank(*node, best) > rank(us, ours)).then_some(Obstacle::Further(*node, best.last))
 }
 
-/// True if so many of `voters` report that they see no quorum that the rest can elect nobody, although these may see one. That
-/// happens when replicas are below their vote floors. `holdings` are those of all nodes that answered, this one included.
+/// True if some of `voters` report that they see no quorum, and the others that answer are too few to elect one of themselves. Those
+/// may still see a quorum, because they count connected nodes whose replicas have lost entries.
+/// `holdings` are those of all nodes that answered, this one included.
 pub fn cannot_elect(voters: &[NodeId], holdings: &[(NodeId, Holding)]) -> bool {
     let (seeing, blind): (Vec<_>, Vec<_>) = holdings.iter().partition(|(_, holding)| holding.sees_quorum);
     let is_voter = |(node, _): &&(NodeId, Holding)| voters.contains(node);
     // A replica outside `voters` may belong to a later membership.
-    seeing.iter().all(is_voter) && blind.into_iter().filter(is_voter).count() * 2 >= voters.len().max(1)
+    seeing.iter().all(is_voter) && blind.iter().any(is_voter) && seeing.len() * 2 <= voters.len()
 }
 
 /// Corrects replicas that see a quorum only because their list of voters is outdated: they count connected nodes that have left
@@ -196,7 +197,8 @@ mod tests {
                 .collect()
         };
         assert!(cannot_elect(&voters, &of(&[(1, false), (2, false), (3, true)])));
-        assert!(!cannot_elect(&voters, &of(&[(1, false), (3, true)])), "the silent one may vote");
+        assert!(cannot_elect(&voters, &of(&[(1, false), (3, true)])), "one has lost its journal, and one is gone");
+        assert!(!cannot_elect(&voters, &of(&[(1, false), (2, true), (3, true)])));
         assert!(!cannot_elect(&voters, &of(&[(1, false), (2, false), (4, true)])), "the voters may have changed");
     }
 

@@ -2,6 +2,7 @@
 //! (rule S7). Also decides whether another replica is in the way of one (rule S8).
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use berth_shared::ids::{ReplicaId, ShardId};
@@ -72,7 +73,7 @@ impl Replicas {
                 tracing::info!(part = %shard.part(), "the upper half of a split has started");
                 self.host(shard, group);
             }
-            // Only a failed store or journal gets here, and that ends the process.
+            // A failed store or journal ends the process. A dormant half is opened when it is woken.
             Err(error) => tracing::error!(shard = %shard.id(), "cannot start the upper half of a split: {error}"),
         }
     }
@@ -131,6 +132,7 @@ impl Replicas {
         let Parts { groups, journal, store, shard_table, .. } = &self.parts;
         let is_missed = groups.halves().is_missed(shard)
             && !journal.knows(shard)
+            && shard.0 >= self.forgotten_below.load(Ordering::Acquire)
             && !is_stored(store, shard)
             && !self.is_restoring()
             && !planted::is(Bug::NeverOpenMissedHalf);

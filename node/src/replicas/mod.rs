@@ -2,15 +2,15 @@
 //! request.
 
 pub(crate) mod claims;
+mod dormant;
 mod halves;
 pub(crate) mod message_transport;
 pub(crate) mod recover;
-pub(crate) mod repair;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -31,6 +31,7 @@ use crate::metrics::Batches;
 use crate::raft::Groups;
 use crate::recovery::survey::Holding;
 use crate::recovery::{self, Recovered};
+use crate::repair::gaps::gap;
 use crate::replicas::claims::{Claim, Claims};
 use crate::service::owners::Owners;
 use crate::shard::executor::{self, Executor};
@@ -85,6 +86,10 @@ pub(crate) struct Replicas {
     /// Blank replicas on disk that wait until no unsplit replica covers their keys (rule S8).
     deferred: Mutex<BTreeSet<ShardId>>,
     has_deferred: Notify,
+    /// Notified when a replica is to be rebuilt.
+    pub(crate) has_dropped_data: Notify,
+    /// See [`crate::repair::history::History::forgotten_below`].
+    forgotten_below: AtomicU16,
     /// Cancelled on shutdown; no replica may be opened any more.
     closed: CancellationToken,
 }
@@ -102,6 +107,8 @@ impl Replicas {
             opened: Mutex::default(),
             deferred: Mutex::default(),
             has_deferred: Notify::new(),
+            has_dropped_data: Notify::new(),
+            forgotten_below: AtomicU16::new(0),
             closed: CancellationToken::new(),
         }
     }
@@ -109,6 +116,10 @@ impl Replicas {
     /// From now on, replicas may arrive.
     pub(crate) fn are_restored(&self) {
         self.is_restoring.store(false, Ordering::Release);
+    }
+
+    pub(crate) fn set_forgotten_below(&self, shard: u16) {
+        self.forgotten_below.store(shard, Ordering::Release);
     }
 
     fn is_restoring(&self) -> bool {
@@ -126,7 +137,8 @@ impl Replicas {
 
     async fn open_claimed(&self, id: ShardId, voters: &[Member], is_first: bool) -> Result<(), Error> {
         let Parts { seams, store, residency, groups, journal, .. } = &self.parts;
-        if self.hosted(id).is_some() || self.closed.is_cancelled() {
+        let is_dormant = || gap(journal, store, id).is_some();
+        if self.hosted(id).is_some() || self.closed.is_cancelled() || is_dormant() {
             return Ok(());
         }
         if self.must_wait(id) {
@@ -317,7 +329,8 @@ impl Replicas {
                     let sees_quorum = is_claimed || self.hosted(shard).is_some_and(|hosted| sees_quorum(&hosted));
                     holdings.push(survivor.holding(shard, sees_quorum));
                 }
-                Err(recovery::Error::Absent(_)) => {}
+                // The second is a dormant replica, which has been reported.
+                Err(recovery::Error::Absent(_) | recovery::Error::Unsound { .. }) => {}
                 Err(error) => tracing::warn!(%shard, "cannot read the local state of a shard: {error}"),
             }
         }

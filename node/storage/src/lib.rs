@@ -2,9 +2,11 @@
 //! [`store`] has what results from applying them. Both reach their files through [`disk`]. This crate knows neither kinds nor
 //! consensus.
 
+pub mod checked_json;
 pub mod disk;
 pub mod fatal;
 pub mod journal;
+pub mod kept;
 pub mod record;
 pub mod replica_files;
 pub mod store;

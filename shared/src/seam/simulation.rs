@@ -50,6 +50,8 @@ pub enum Phase {
     Recovery,
     /// The moments after any [`SplitStep`].
     Split,
+    /// Damaged files are replaced, or a replica drops its data to be rebuilt.
+    Repair,
 }
 
 /// A moment of a split, at which a simulation aims faults.

@@ -22,6 +22,9 @@ use crate::views::shown;
 use crate::views::split_view::{Existing, SplitReport, SplitsView};
 pub use comparison::{Conflict, HashesView, ReplicaHash, ShardHashes};
 
+/// Begins a node's notice about its disk or its files.
+pub const DISK_FAULT: &str = "disk fault: ";
+
 /// Reports of the nodes, from which all views are made.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Gathered {
@@ -72,6 +75,11 @@ pub struct ClusterView {
 impl ClusterView {
     pub fn with_notices(self, notices: impl IntoIterator<Item = String>) -> Self {
         Self { notices: notices.into_iter().chain(self.notices).collect(), ..self }
+    }
+
+    /// True if a node reports a fault of its disk or its files. A node's notice begins with its address.
+    pub fn has_disk_fault(&self) -> bool {
+        self.notices.iter().filter_map(|notice| notice.split_once(": ")).any(|(_, text)| text.starts_with(DISK_FAULT))
     }
 
     /// True if the group has no owner, and too few of its voters answer to elect one.

@@ -30,6 +30,8 @@ pub(crate) use waiting::split_reasons;
 const WATCH_PAUSE: Duration = Duration::from_secs(1);
 /// Exit code of `--check` when a shard has no owner.
 const UNSERVED: u8 = 3;
+/// Exit code of `--check` when all shards are served, but a node has a disk fault.
+const DISK_FAULT: u8 = 4;
 /// How often `--check` looks again, a second apart. A shard has no owner for a moment during an election or a hand-off,
 /// and a load balancer may pick a gateway that is starting or stopping.
 const CHECK_RETRIES: usize = 3;
@@ -49,7 +51,8 @@ pub(crate) struct Arguments {
     /// Refresh every second, until Ctrl-C.
     #[arg(long)]
     watch: bool,
-    /// For scripts: exit with 0 if every shard has an owner, with 3 if one has none, and with 1 if the cluster cannot be asked.
+    /// For scripts: exit with 0 if every shard has an owner, with 3 if one has none, with 4 if a node has a disk fault, and
+    /// with 1 if the cluster cannot be asked.
     #[arg(long, conflicts_with = "watch")]
     check: bool,
     /// Print one JSON object instead: that of /v1/cluster, with the shards of /v1/cluster/shards.
@@ -82,6 +85,15 @@ impl Seen {
         self.cluster.system.is_some() && self.groups().all(|(_, group)| group.owner.is_some())
     }
 
+    /// The exit code of `--check`.
+    fn verdict(&self) -> ExitCode {
+        match (self.is_served(), self.cluster.has_disk_fault()) {
+            (false, _) => ExitCode::from(UNSERVED),
+            (true, true) => ExitCode::from(DISK_FAULT),
+            (true, false) => ExitCode::SUCCESS,
+        }
+    }
+
     /// Time elapsed since `time`; `None` if it is absent or cannot be parsed.
     fn since(&self, time: Option<&str>) -> Option<Duration> {
         let began = time?.parse::<jiff::Timestamp>().ok()?.as_microsecond();
@@ -112,7 +124,7 @@ pub(crate) async fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
         }
         let seen = seen?;
         output::write(&if arguments.json { json(&seen)? } else { frame(&seen, arguments, style) })?;
-        return Ok(if arguments.check && !seen.is_served() { ExitCode::from(UNSERVED) } else { ExitCode::SUCCESS });
+        return Ok(if arguments.check { seen.verdict() } else { ExitCode::SUCCESS });
     }
     let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
     tokio::select! {

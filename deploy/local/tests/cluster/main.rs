@@ -370,6 +370,7 @@ async fn what_keeps_it_from_starting_is_one_clear_line_and_a_failure() {
     assert!(!Path::new(&data).join("node-3").exists());
 
     overwrite(&Path::new(&data).join("node-2/identity.json"), b"{");
+    overwrite(&Path::new(&data).join("node-2/identity.copy.json"), b"{");
     assert_refused(&["--nodes", "2", "--data", &data], &["node 2", "identity.json", "damaged"]).await;
     overwrite(&folder.path().join("file"), b"");
     assert_refused(&["--data", &path("file")], &[&path("file"), "Not a directory"]).await;

@@ -88,6 +88,7 @@ pub struct GossipState {
     pub is_building: bool,
     /// True if the node cannot run the deployed kinds, so others should own its shards.
     pub cannot_run_kinds: bool,
+    pub disk_health: DiskHealth,
     /// The highest deployment that the node knows.
     pub deployment: Option<DeploymentId>,
     /// The shards that the node owns, each with its term; ascending.
@@ -96,6 +97,17 @@ pub struct GossipState {
     pub system: Option<Term>,
     pub archive: ArchiveGossip,
     pub splits: SplitGossip,
+}
+
+/// Whether a node's disk is fit to own shards. Releases before 0.4.0 neither say nor read it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum DiskHealth {
+    #[default]
+    Fine,
+    /// An operation has recently taken seconds, or the node cannot use its files.
+    Slow,
+    /// It was damaged again and again.
+    WornOut,
 }
 
 /// What a node says about splits. Older programs say nothing.

@@ -14,6 +14,7 @@
 //! | `version` | name and version of the program |
 //! | `load` | hundredths of a processor, bytes of memory, and requests per second, separated by spaces |
 //! | `disk` | `low` if it is nearly full, else empty; missing in facts of earlier releases |
+//! | `health` | `slow` or `worn` as [`DiskHealth`] has it, else empty; missing in facts of earlier releases |
 //! | `full` | `yes` if the node has no room for more replicas, followed by the words `system`, `paused` and `sheds` as [`Full`] has them; else empty; missing in facts of earlier releases |
 //! | `held.N` | like `counts.N`, for the replicas that a full node can keep; missing or out of date while `full` is empty |
 //! | `agenda` | `full` if too many messages wait there, else empty; missing in facts of earlier releases |
@@ -43,7 +44,7 @@ use berth_shared::ids::{ShardId, Term};
 use berth_shared::views::deployment_view::DeploymentId;
 use berth_shared::views::report::{Load, NodeState};
 
-use super::{ArchiveGossip, GossipState, PREFERRED_REGIONS_MAX, SplitGossip, Thresholds};
+use super::{ArchiveGossip, DiskHealth, GossipState, PREFERRED_REGIONS_MAX, SplitGossip, Thresholds};
 use crate::plan::Full;
 
 /// Length limits for values from other nodes, in bytes.
@@ -73,6 +74,7 @@ pub(super) fn write(facts: &GossipState) -> Vec<(String, String)> {
         ("version".to_owned(), facts.version.clone()),
         ("load".to_owned(), format!("{cpu_percent} {resident_bytes} {requests_per_second}")),
         ("disk".to_owned(), if facts.disk_is_low { "low" } else { "" }.to_owned()),
+        ("health".to_owned(), health_name(facts.disk_health).to_owned()),
         ("removals".to_owned(), if facts.disk_takes_removals { "yes" } else { "" }.to_owned()),
         ("agenda".to_owned(), if facts.agenda_is_full { "full" } else { "" }.to_owned()),
         ("calls".to_owned(), facts.calls.chars().take(CALLS_BYTES_MAX).collect()),
@@ -141,6 +143,7 @@ pub(super) fn read<'a>(texts: impl Iterator<Item = (&'a str, &'a str)>) -> Optio
         load: read_load(word("load")?)?,
         disk_is_low: word("disk") == Some("low"),
         disk_takes_removals: word("removals") == Some("yes"),
+        disk_health: health_named(word("health")),
         full,
         agenda_is_full: word("agenda") == Some("full"),
         calls: texts
@@ -259,6 +262,21 @@ fn read_part(part: u16, text: &str) -> Option<Vec<(ShardId, Term)>> {
     rest.is_empty().then_some(led)
 }
 
+fn health_name(health: DiskHealth) -> &'static str {
+    match health {
+        DiskHealth::Fine => "",
+        DiskHealth::Slow => "slow",
+        DiskHealth::WornOut => "worn",
+    }
+}
+
+fn health_named(name: Option<&str>) -> DiskHealth {
+    [DiskHealth::Slow, DiskHealth::WornOut]
+        .into_iter()
+        .find(|health| Some(health_name(*health)) == name)
+        .unwrap_or_default()
+}
+
 fn state_name(state: NodeState) -> &'static str {
     match state {
         NodeState::Joining => "joining",
@@ -301,6 +319,7 @@ mod tests {
             is_stopping: true,
             is_building: true,
             cannot_run_kinds: true,
+            disk_health: DiskHealth::WornOut,
             deployment: Some(DeploymentId { number: 3, time_micros: 17 }),
             splits: SplitGossip {
                 counts: vec![(ShardId(7), 12)],

@@ -22,7 +22,7 @@ impl OlderCopies {
         let mut found = self.0.lock();
         let last = found.get(&node).copied();
         if last.is_none_or(|last| at.since(last) >= SHOWN_FOR) {
-            tracing::warn!(%node, "a node has started from an older copy of its disk; its replicas are rebuilt from the others");
+            tracing::warn!(%node, "a node has started from an older copy of its disk, or with damaged files; its replicas are rebuilt from the others");
         }
         found.insert(node, last.map_or(at, |last| last.max(at)));
     }
@@ -34,8 +34,8 @@ impl OlderCopies {
         let nodes: Vec<String> = recent.map(|(node, _)| format!("node {node}")).collect();
         (!nodes.is_empty()).then(|| {
             format!(
-                "{} lacked acknowledged data, as after a start from an older copy of its disk; its replicas are rebuilt from the \
-                 others. Replace a lost disk with an empty one, never with a copy",
+                "{} lacked acknowledged data, as after a start from an older copy of its disk or with damaged files; its replicas \
+                 are rebuilt from the others. Replace a lost disk with an empty one, never with a copy",
                 nodes.join(" and ")
             )
         })

@@ -28,7 +28,7 @@ use super::track::{Nodes, SplitFailure, Splitting, Track};
 use super::turns::Since;
 use super::{Admission, Moves, OlderCopies};
 use crate::incarnations::Incarnations;
-use crate::membership::{self, Members};
+use crate::membership::{self, DiskHealth, Members};
 use crate::metrics::Metrics;
 use crate::plan::Plan;
 use crate::regions::KnownRegions;
@@ -154,10 +154,13 @@ impl Reconciler {
         let epoch = self.plan.borrow().as_ref().map_or(0, |plan| plan.epoch);
         memory.nodes.turns = memory.since.turns(epoch, &members, now);
         memory.nodes.plan_age = memory.since.plan_age(now);
-        let building = members.iter().filter(|member| member.facts.is_building);
+        let building =
+            members.iter().filter(|member| member.facts.is_building || member.facts.disk_health == DiskHealth::Slow);
         memory.nodes.building = building.map(|member| member.node).collect();
         let is_paused = |member: &membership::Member| member.facts.full.as_ref().is_some_and(|full| full.is_paused);
-        let unable = members.iter().filter(|member| member.facts.cannot_run_kinds || is_paused(member));
+        let unable = members.iter().filter(|member| {
+            member.facts.cannot_run_kinds || is_paused(member) || member.facts.disk_health == DiskHealth::WornOut
+        });
         memory.nodes.unable = unable.map(|member| member.node).collect();
         let stands = |(node, since): (&NodeId, &BootInstant)| (now.since(*since) >= CONNECTED_MIN).then_some(*node);
         memory.nodes.available =

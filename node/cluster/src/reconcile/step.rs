@@ -60,9 +60,9 @@ pub(super) struct View<'a> {
     pub(super) planned: &'a [NodeId],
     /// Nodes that may be given replicas or shards: they are connected, and neither leaving nor stopping.
     pub(super) available: &'a BTreeSet<NodeId>,
-    /// Nodes that are building a feed or an index.
+    /// Nodes that are building a feed or an index. Those with a slow disk are treated alike.
     pub(super) building: &'a BTreeSet<NodeId>,
-    /// Nodes that cannot run commands: they lack the deployed kinds, or room on their disks.
+    /// Nodes that cannot run commands: they lack the deployed kinds, or their disks are full or worn out.
     pub(super) unable: &'a BTreeSet<NodeId>,
     pub(super) regions: &'a Regions,
     pub(super) round_trip: RoundTrip,

@@ -138,6 +138,7 @@ mod tests {
                 is_stopping: false,
                 is_building: false,
                 cannot_run_kinds: false,
+                disk_health: crate::membership::DiskHealth::Fine,
                 deployment: None,
                 splits: crate::membership::SplitGossip::default(),
                 led: vec![(ShardId(number as u16), 1)],

@@ -70,6 +70,8 @@ impl<R: Runtime> RaftGroup<R> {
         let snapshots =
             snapshot::Receiver::new(shard.clone(), raft.clone(), intake.clone(), last_copy.clone(), seams.clone());
         let vote_floor = journal.vote_floor(id);
+        // After the loss of its journal, a replica is newer than the member that leaders write to.
+        let is_renewed = vote_floor > journal.log_state(id).last && !voter.load(Ordering::Acquire);
         let arrivals = Inbox {
             shard: id,
             metrics: raft.metrics(),
@@ -78,7 +80,7 @@ impl<R: Runtime> RaftGroup<R> {
             vote_floor,
             known,
             is_blank,
-            is_as_started: !is_blank,
+            is_as_started: !is_blank && !is_renewed,
             heard: heard.clone(),
             writes: Writes::default(),
             last_copy: last_copy.clone(),

@@ -1,15 +1,21 @@
 //! A real directory, locked by one process at a time, because two writers would destroy each other's files.
 
+mod displaced;
+
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, Write};
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use berth_shared::process::private::{self, FILE_MODE};
+use parking_lot::{Mutex, RwLock};
 use redb::backends::FileBackend;
 
-use super::{Backend, Disk, PlainFile, Space, check_name, initialise, name_of_new, plain};
+use super::open_file::{Activity, DatabaseFile, Descriptor, OpenFile, uncache};
+use super::{Backend, Disk, PlainFile, Space, check_name, initialise, name_of_new};
+use crate::{journal, kept};
+use displaced::Expected;
 
 const LOCK_NAME: &str = "lock";
 const SEGMENT_BYTES: u64 = 16 << 20;
@@ -19,7 +25,11 @@ const SEGMENT_BYTES: u64 = 16 << 20;
 pub struct DirectoryDisk {
     path: PathBuf,
     /// Held for its exclusive lock, which the system releases however the process ends.
-    _lock: Arc<File>,
+    lock: Arc<Descriptor>,
+    activity: Arc<Activity>,
+    expected: Arc<Mutex<Expected>>,
+    /// Shared while a name changes in the directory and in `expected`. Whoever holds it exclusively can compare the two.
+    naming: Arc<RwLock<()>>,
 }
 
 impl DirectoryDisk {
@@ -29,25 +39,30 @@ impl DirectoryDisk {
         let path = path.into();
         let explain = |error: io::Error| with_path(&path, &error);
         private::make_folder(&path).map_err(explain)?;
-        let lock = open_file(&path.join(LOCK_NAME)).map_err(explain)?;
-        match lock.try_lock() {
-            Ok(()) => {}
-            Err(TryLockError::WouldBlock) => {
-                let message = format!("the data directory {} is in use by another process", path.display());
-                return Err(io::Error::new(io::ErrorKind::ResourceBusy, message));
-            }
-            Err(TryLockError::Error(error)) => return Err(explain(error)),
-        }
+        let lock = Arc::new(RwLock::new(lock(&path)?));
         private::close_folder(&path, is_ours).map_err(explain)?;
         if let Some(parent) = path.parent().filter(|parent| !parent.as_os_str().is_empty()) {
             sync_directory(parent).map_err(explain)?;
         }
         sync_directory(&path).map_err(explain)?;
-        Ok(Self { path, _lock: Arc::new(lock) })
+        let disk = Self { path, lock, activity: Arc::default(), expected: Arc::default(), naming: Arc::default() };
+        disk.expected.lock().add(LOCK_NAME, &disk.lock);
+        Ok(disk)
     }
 
     pub fn path(&self) -> &Path {
         &self.path
+    }
+
+    fn watch(&self, name: &str, file: File) -> OpenFile {
+        let descriptor = Arc::new(RwLock::new(file));
+        self.expected.lock().add(name, &descriptor);
+        OpenFile { descriptor, activity: self.activity.clone() }
+    }
+
+    /// To be held during an operation on the directory.
+    fn begin(&self) -> impl Sized {
+        (self.naming.read(), self.activity.progress.begin())
     }
 
     fn create(&self, name: &str) -> io::Result<()> {
@@ -83,6 +98,7 @@ impl Disk for DirectoryDisk {
 
     fn open(&self, name: &str) -> io::Result<Backend> {
         check_name(name)?;
+        let _operation = self.begin();
         let path = self.path.join(name);
         let explain = |error: io::Error| with_path(&path, &error);
         if !path.try_exists().map_err(explain)? {
@@ -92,15 +108,20 @@ impl Disk for DirectoryDisk {
         if file.metadata().map_err(explain)?.len() == 0 {
             return Err(explain(emptied()));
         }
-        Backend::new(FileBackend::new(file).map_err(io::Error::other)?)
+        let locks = FileBackend::new(file.try_clone().map_err(explain)?).map_err(io::Error::other)?;
+        Backend::new(DatabaseFile { file: self.watch(name, file), locks })
     }
 
     fn read_small(&self, name: &str) -> io::Result<Option<Vec<u8>>> {
         check_name(name)?;
+        let _operation = self.begin();
         let path = self.path.join(name);
         #[expect(clippy::disallowed_methods, reason = "this is the seam")]
         match fs::read(&path) {
-            Ok(bytes) => Ok(Some(bytes)),
+            Ok(bytes) => {
+                self.expected.lock().small.entry(name.to_owned()).or_insert_with(|| bytes.clone());
+                Ok(Some(bytes))
+            }
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(with_path(&path, &error)),
         }
@@ -108,32 +129,39 @@ impl Disk for DirectoryDisk {
 
     fn write_small(&self, name: &str, bytes: &[u8]) -> io::Result<()> {
         check_name(name)?;
+        let _operation = self.begin();
         let path = self.path.join(name);
-        self.replace(name, bytes).map_err(|error| with_path(&path, &error))
+        self.replace(name, bytes).map_err(|error| with_path(&path, &error))?;
+        self.expected.lock().small.insert(name.to_owned(), bytes.to_vec());
+        Ok(())
     }
 
     fn open_plain(&self, name: &str) -> io::Result<Option<PlainFile>> {
         check_name(name)?;
+        let _operation = self.begin();
         let path = self.path.join(name);
         let explain = |error: io::Error| with_path(&path, &error);
         if !path.try_exists().map_err(explain)? {
             return Ok(None);
         }
-        Ok(Some(PlainFile::new(open_file(&path).map_err(explain)?)))
+        Ok(Some(PlainFile::new(self.watch(name, open_file(&path).map_err(explain)?))))
     }
 
     fn create_plain(&self, name: &str, bytes: &[u8]) -> io::Result<PlainFile> {
         check_name(name)?;
+        let _operation = self.begin();
         let path = self.path.join(name);
         let create = || {
+            self.expected.lock().forget(name);
             self.replace(name, bytes)?;
-            open_file(&path)
+            open_file(&path).map(|file| self.watch(name, file))
         };
         create().map(PlainFile::new).map_err(|error| with_path(&path, &error))
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
         check_name(name)?;
+        let _operation = self.begin();
         let path = self.path.join(name);
         #[expect(clippy::disallowed_methods, reason = "this is the seam")]
         let removed = match fs::remove_file(&path) {
@@ -141,6 +169,7 @@ impl Disk for DirectoryDisk {
             Err(error) => Err(error),
             Ok(()) => sync_directory(&self.path),
         };
+        self.expected.lock().forget(name);
         removed.map_err(|error| with_path(&path, &error))
     }
 
@@ -148,7 +177,10 @@ impl Disk for DirectoryDisk {
         check_name(from)?;
         check_name(to)?;
         let path = self.path.join(from);
-        self.move_to(&path, to).map_err(|error| with_path(&path, &error))
+        let _operation = self.begin();
+        self.move_to(&path, to).map_err(|error| with_path(&path, &error))?;
+        self.expected.lock().rename(from, to);
+        Ok(())
     }
 
     fn share(&self) -> Arc<dyn Disk> {
@@ -165,52 +197,85 @@ impl Disk for DirectoryDisk {
         path.try_exists().map_err(|error| with_path(&path, &error))
     }
 
+    fn names(&self) -> io::Result<Vec<String>> {
+        let entries = fs::read_dir(&self.path).and_then(Iterator::collect::<io::Result<Vec<_>>>);
+        let entries = entries.map_err(|error| with_path(&self.path, &error))?;
+        let mut names: Vec<String> = entries.iter().filter_map(|entry| entry.file_name().into_string().ok()).collect();
+        names.sort();
+        Ok(names)
+    }
+
+    fn allocated(&self, name: &str) -> io::Result<u64> {
+        check_name(name)?;
+        let path = self.path.join(name);
+        // These blocks have 512 bytes on every file system.
+        Ok(fs::metadata(&path).map_err(|error| with_path(&path, &error))?.blocks() * 512)
+    }
+
+    fn uncache(&self, name: &str) {
+        let descriptors = self.expected.lock().descriptors(name);
+        descriptors.iter().for_each(|descriptor| uncache(&descriptor.read()));
+    }
+
+    fn check_progress(&self) -> u32 {
+        self.activity.progress.check()
+    }
+
+    fn displaced(&self) -> Vec<String> {
+        if self.find_displaced().is_empty() {
+            return Vec::new();
+        }
+        let _naming = self.naming.write();
+        self.find_displaced().into_iter().collect()
+    }
+
+    fn put_back(&self) -> io::Result<()> {
+        self.activity.suspend();
+        let _naming = self.naming.write();
+        self.put_all_back()?;
+        self.activity.resume();
+        Ok(())
+    }
+
     fn describe(&self, name: &str) -> String {
         self.path.join(name).display().to_string()
     }
 }
 
-impl plain::Storage for File {
-    fn length(&self) -> io::Result<u64> {
-        Ok(self.metadata()?.len())
-    }
-
-    fn read_at(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        self.read_exact_at(out, offset)
-    }
-
-    fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        self.write_all_at(bytes, offset)
-    }
-
-    /// `fdatasync` on Linux, `F_FULLFSYNC` on Apple's systems, where less would leave bytes in the drive's cache.
-    fn sync(&self) -> io::Result<()> {
-        self.sync_data()
-    }
-
-    #[cfg(target_os = "linux")]
-    fn uncache(&self) {
-        if let Err(error) = rustix::fs::fadvise(self, 0, None, rustix::fs::Advice::DontNeed) {
-            tracing::debug!(%error, "a file stays in the page cache");
+/// Takes the lock of the directory.
+fn lock(path: &Path) -> io::Result<File> {
+    let lock = open_file(&path.join(LOCK_NAME)).map_err(|error| with_path(path, &error))?;
+    match lock.try_lock() {
+        Ok(()) => Ok(lock),
+        Err(TryLockError::WouldBlock) => {
+            let message = format!("the data directory {} is in use by another process", path.display());
+            Err(io::Error::new(io::ErrorKind::ResourceBusy, message))
         }
+        Err(TryLockError::Error(error)) => Err(with_path(path, &error)),
     }
 }
 
 /// A file gets its name only when it is complete, so an empty one has lost its content. The engine would take it for a new
 /// one, and the node would forget its promises to others.
 fn emptied() -> io::Error {
-    let message = "the file is there and empty, so what it held is lost: put it back, or remove the whole data directory and \
-                   start as a new node";
-    io::Error::new(io::ErrorKind::InvalidData, message)
+    io::Error::new(io::ErrorKind::InvalidData, "the file is there and empty, so what it held is lost")
 }
 
 /// True if a node creates files of this name. The folder may hold others, such as programs.
 fn is_ours(name: &str) -> bool {
-    const SMALL_FILES: [&str; 4] = ["identity.json", "incarnations.json", "journal-marks.json", "state-versions.json"];
+    const SMALL_FILES: [&str; 6] = [
+        "identity.json",
+        "identity.copy.json",
+        "repairs.json",
+        "incarnations.json",
+        "journal-marks.json",
+        "state-versions.json",
+    ];
     let name = name.strip_suffix(".new").unwrap_or(name);
     name == LOCK_NAME
         || SMALL_FILES.contains(&name)
-        || name.strip_prefix("log.").is_some_and(|number| number.parse::<u32>().is_ok())
+        || journal::is_file(name)
+        || kept::is_kept(name)
         || [".redb", ".sums"].iter().any(|end| name.ends_with(end))
 }
 

@@ -4,7 +4,9 @@
 //! run them through the task seam.
 
 mod directory;
+mod open_file;
 mod plain;
+mod progress;
 #[cfg(any(test, feature = "testing"))]
 mod simulated;
 
@@ -65,6 +67,30 @@ pub trait Disk: Send + Sync + Debug {
 
     /// Space of the file system.
     fn space(&self) -> io::Result<Space>;
+
+    /// Names of all files, ascending. Some may not be the node's.
+    fn names(&self) -> io::Result<Vec<String>>;
+
+    /// Bytes that a database or a plain file takes on the disk, which leaves out its holes.
+    fn allocated(&self, name: &str) -> io::Result<u64>;
+
+    /// Like [`PlainFile::uncache`], for any open file.
+    fn uncache(&self, _name: &str) {}
+
+    /// Returns for how many intervals between these calls one operation has been running. For one caller only. Does not block.
+    fn check_progress(&self) -> u32 {
+        0
+    }
+
+    /// Names the files in use that somebody has removed or replaced.
+    fn displaced(&self) -> Vec<String> {
+        Vec::new()
+    }
+
+    /// Puts those files back, with the content that this process has. No sync returns until a call has succeeded.
+    fn put_back(&self) -> io::Result<()> {
+        Ok(())
+    }
 }
 
 /// Bytes of a file system.
@@ -126,7 +152,7 @@ impl StorageBackend for Backend {
     }
 
     fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        self.storage.read(offset, out)
+        self.storage.read(offset, out).map_err(unreadable)
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
@@ -173,6 +199,19 @@ impl StorageBackend for Backend {
     fn query_lock_range(&self, start: Bound<u64>, end: Bound<u64>) -> Result<bool, BackendError> {
         self.storage.query_lock_range(start, end)
     }
+}
+
+/// Gives a failed read the kind that damaged content has. A failed write, or a lack of descriptors or memory, is no damage.
+fn unreadable(error: io::Error) -> io::Error {
+    match error.kind() {
+        io::ErrorKind::OutOfMemory | io::ErrorKind::UnexpectedEof => error,
+        _ => io::Error::new(io::ErrorKind::InvalidData, format!("a read has failed: {error}")),
+    }
+}
+
+/// True if the error says that content of a file is lost.
+pub(crate) fn is_damage(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof)
 }
 
 /// Turns an empty file into an empty database, and syncs it.

@@ -36,7 +36,7 @@ impl PlainFile {
 
     /// Fills `out`, or fails if the file ends before that.
     pub fn read_at(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        self.0.read_at(offset, out)
+        self.0.read_at(offset, out).map_err(super::unreadable)
     }
 
     /// Writes all of `bytes`, and extends the file if they reach beyond its end.

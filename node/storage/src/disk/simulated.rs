@@ -348,6 +348,20 @@ impl Disk for SimulatedDisk {
         Ok(state.files.contains_key(name))
     }
 
+    fn names(&self) -> io::Result<Vec<String>> {
+        let state = self.shared.state.lock();
+        state.check_power()?;
+        let names = state.files.keys().chain(state.small_files.keys()).filter(|name| !is_replaced(name));
+        let mut names: Vec<String> = names.cloned().collect();
+        names.sort();
+        Ok(names)
+    }
+
+    fn allocated(&self, name: &str) -> io::Result<u64> {
+        let state = self.shared.state.lock();
+        Ok(state.files.get(name).ok_or(io::ErrorKind::NotFound)?.space_with(0..0, state.is_sparse) as u64)
+    }
+
     fn describe(&self, name: &str) -> String {
         format!("{name} in memory")
     }

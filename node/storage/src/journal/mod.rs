@@ -57,8 +57,11 @@
 //! An idle or closed log ends with an empty *closing batch*, which makes damage to the batch before it detectable. Disks lose
 //! whole pages of 4 KiB, and the two may share one. So the same write puts a *witness* at the start of the next page: an empty
 //! batch that repeats the number of the batch before the closing one, and has 0 as the oldest batch needed. It is not part of
-//! the sequence, and later batches overwrite it. But if the page before it is lost, it is a valid later batch. One case
-//! remains: damage to the last page of a node that was killed while writing.
+//! the sequence, and later batches overwrite it. But if the page before it is lost, it is a valid later batch.
+//!
+//! A log that has lost its whole end has no later batch. So another file records every second how far it reaches (`end`). One case
+//! remains: the loss of only the batches after that record, on a node that was killed. A journal that is refused is set aside, and
+//! begins anew without its votes (`anew`).
 //!
 //! The `journal.redb` of an earlier release is converted into a log once (`import`).
 //!
@@ -77,7 +80,9 @@
 //! log ends before the floor, and does not stand for election until its own log has reached it. It votes as if it had never
 //! been deleted, which is all that its earlier acknowledgements rest on.
 
+mod anew;
 mod copier;
+mod end;
 mod entry;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
@@ -114,6 +119,8 @@ use berth_shared::seam::Seams;
 use crate::disk::{Disk, PlainFile};
 use state::State;
 
+pub use anew::{begin_anew, is_file};
+pub use end::{EndRecorder, FILE as END_FILE};
 pub use entry::{Entry, LogState, Payload, ShardSize, Vote};
 pub use open::data_file;
 pub use purge::Checkpoints;
@@ -130,7 +137,7 @@ pub struct Journal {
     _last_handle: Arc<CloseOnDrop>,
 }
 
-/// Called once, with the reason, when the journal cannot be written. It should end the process.
+/// Called once, with the reason, when the journal cannot be written or is damaged. It should end the process.
 pub type FatalHandler = Arc<dyn Fn(&str) + Send + Sync>;
 
 #[derive(Clone)]
@@ -157,6 +164,19 @@ pub enum Error {
     Engine { file: String, source: Box<dyn std::error::Error + Send + Sync> },
     #[error("the journal {file} is damaged: {what}")]
     Damaged { file: String, what: String },
+    #[error("the journal {file} is of a later release: {what}")]
+    Newer { file: String, what: String },
+}
+
+impl Error {
+    /// True if the journal's files have lost content, as opposed to a full disk, a missing permission or a later release's format.
+    pub fn is_damage(&self) -> bool {
+        match self {
+            Self::Damaged { .. } => true,
+            Self::Disk { source, .. } => crate::disk::is_damage(source),
+            Self::Engine { .. } | Self::Newer { .. } => false,
+        }
+    }
 }
 
 struct Shared {
@@ -169,6 +189,8 @@ struct Shared {
     batches: (u64, AtomicU64),
     /// Random id of the log.
     log_id: u64,
+    /// The last batch that is on disk.
+    last_synced: Mutex<segments::Place>,
     state: Mutex<State>,
     /// Limits purges. Nothing is purged until it is set.
     checkpoints: Mutex<Option<Checkpoints>>,
@@ -193,7 +215,7 @@ impl Journal {
             let (disk, config, random) = (disk.share(), config.clone(), seams.random.clone());
             move || open::open(&disk, &config, &*random)
         };
-        let (log, state) = seams.spawner.blocking(open).await?;
+        let recover::RecoveredLog { log, state, last } = seams.spawner.blocking(open).await?;
         let shared = Arc::new(Shared {
             queue_room: Semaphore::new(config.queue_bytes_max.min(Semaphore::MAX_PERMITS)),
             config,
@@ -202,6 +224,7 @@ impl Journal {
             file_bytes: AtomicU64::new(log.file_bytes()),
             batches: (log.next_batch(), AtomicU64::new(0)),
             log_id: log.id(),
+            last_synced: Mutex::new(last),
             state: Mutex::new(state),
             checkpoints: Mutex::default(),
             wake: Notify::new(),

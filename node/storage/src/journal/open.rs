@@ -8,8 +8,9 @@ use berth_shared::seam::Random;
 
 use super::log::{Log, file_name};
 use super::recover::{RecoveredLog, recover};
+use super::segments::Place;
 use super::state::State;
-use super::{Config, Error, import};
+use super::{Config, Error, end, import};
 use crate::disk::Disk;
 
 /// File that a disk with a journal must have: the log's first segment, or an earlier release's journal while that exists.
@@ -17,7 +18,7 @@ pub fn data_file(disk: &dyn Disk) -> io::Result<String> {
     Ok(if disk.holds(import::FILE)? { import::FILE.to_owned() } else { file_name(&Config::default().name, 0) })
 }
 
-pub(super) fn open(disk: &Arc<dyn Disk>, config: &Config, random: &dyn Random) -> Result<(Log, State), Error> {
+pub(super) fn open(disk: &Arc<dyn Disk>, config: &Config, random: &dyn Random) -> Result<RecoveredLog, Error> {
     let failed = |source| Error::Disk { file: disk.describe(&config.name), source };
     // A larger append gets a batch of its own, and a longer segment if necessary.
     let batch_bytes_max = disk.segment_bytes() as usize / 4;
@@ -25,12 +26,16 @@ pub(super) fn open(disk: &Arc<dyn Disk>, config: &Config, random: &dyn Random) -
     let found = match recover(&**disk, &config.name, batch_bytes_max)? {
         Some(found) => found,
         None => {
+            disk.holds(end::FILE)
+                .and_then(|is_left| if is_left { disk.remove(end::FILE) } else { Ok(()) })
+                .map_err(failed)?;
             let log = Log::create(disk.clone(), &config.name, random.next_u64(), BTreeMap::new()).map_err(failed)?;
-            RecoveredLog { log, state: State::recovered([], 0, [1], 1, batch_bytes_max) }
+            let last = Place { file: 0, offset: 0, number: 1, first: 1 };
+            RecoveredLog { log, state: State::recovered([], 0, [1], 1, batch_bytes_max), last }
         }
     };
     if is_imported {
         import::commit(&**disk)?;
     }
-    Ok((found.log, found.state))
+    Ok(found)
 }

@@ -30,6 +30,7 @@ impl Journal {
             }
             if plan.on_disk == missed {
                 let what = format!("a row of shard {shard} in {range:?} is not what was written");
+                self.report_damage(&what);
                 let damaged = Error::Damaged { file: self.shared.file.clone(), what };
                 return Err(io::Error::new(io::ErrorKind::InvalidData, damaged));
             }
@@ -50,7 +51,8 @@ impl Journal {
         if files.is_empty() {
             return Err(closed());
         }
-        self.shared.seams.spawner.blocking(move || read_rows(&files, shard, &places)).await
+        let read = self.shared.seams.spawner.blocking(move || read_rows(&files, shard, &places)).await;
+        read.inspect_err(|error| self.report_damage(&error.to_string()))
     }
 }
 

@@ -2,18 +2,21 @@
 //! shard. Blocking.
 //!
 //! A batch is written only when the one before it is on disk. So an invalid batch with a valid later one was valid once: the
-//! disk has lost it, and the journal refuses to open. Otherwise the log ends there, and nothing after that was acknowledged.
+//! disk has lost it, and the journal refuses to open. The same goes for a log that ends before its recorded end. Otherwise the log
+//! ends there, and nothing after that was acknowledged.
 
 use std::collections::VecDeque;
 use std::collections::btree_map::{BTreeMap, OccupiedEntry};
 use std::io;
 
 use berth_shared::ids::{LogIndex, ShardId};
+use berth_shared::planted::{self, Bug};
 
 use super::Error;
+use super::end::End;
 use super::layout::{self, Batch, HEADER_BYTES, Header, RowKind, SECTOR_BYTES, ShardState};
 use super::log::{Last, Log, Parts, file_name, witness, witness_offset};
-use super::segments::{Segment, Segments, round_up};
+use super::segments::{Place, Segment, Segments, round_up};
 use super::state::{Recovered, Row, State};
 use crate::disk::{Disk, PlainFile};
 
@@ -21,6 +24,8 @@ use crate::disk::{Disk, PlainFile};
 pub(super) struct RecoveredLog {
     pub(super) log: Log,
     pub(super) state: State,
+    /// The last batch.
+    pub(super) last: Place,
 }
 
 /// Opens the log `name`. `None` if there is none.
@@ -45,6 +50,7 @@ pub(super) fn recover(disk: &dyn Disk, name: &str, batch_bytes_max: usize) -> Re
     let (last, last_offset, last_bytes) = reader.last_batch(&files[newest], first)?;
     reader.check_lengths(&files, name, last.whole)?;
     let replayed = reader.replay(&files, &first_batches, &last)?;
+    reader.check_end(End::read(disk), &last)?;
     // The last batch of a killed process may be readable but not durable. A sync alone would not help: after a failed one,
     // the system considers its pages written. So the batch is written again.
     files[newest].write_at(last_offset, &last_bytes).map_err(|e| reader.failed(e))?;
@@ -66,7 +72,8 @@ pub(super) fn recover(disk: &dyn Disk, name: &str, batch_bytes_max: usize) -> Re
         states,
         last: Last { needed: last.needed, whole: last.whole, is_closing },
     };
-    Ok(Some(RecoveredLog { log: Log::open(parts), state }))
+    let last = Place { file: newest as u32, offset: last_offset, number: last.number, first: first.number };
+    Ok(Some(RecoveredLog { log: Log::open(parts), state, last }))
 }
 
 /// Reads the files of a log, and names it in errors.
@@ -115,7 +122,7 @@ impl Reader {
         match layout::read_batch(bytes) {
             Ok(batch) => Ok(Some(batch)),
             Err(newer @ layout::Error::LayoutVersion(_)) => {
-                Err(self.damaged(format!("a batch cannot be read: {newer}")))
+                Err(Error::Newer { file: self.file.clone(), what: format!("a batch cannot be read: {newer}") })
             }
             Err(_) => Ok(None),
         }
@@ -125,6 +132,16 @@ impl Reader {
         let mut bytes = vec![0; file.length().map_err(|e| self.failed(e))? as usize];
         file.read_at(0, &mut bytes).map_err(|e| self.failed(e))?;
         Ok(bytes)
+    }
+
+    fn check_end(&self, recorded: Option<End>, last: &Header) -> Result<(), Error> {
+        match recorded.filter(|_| !planted::is(Bug::IgnoreJournalEnd)) {
+            Some(end) if end.log != last.log => Err(self.damaged("it was replaced by another one".to_owned())),
+            Some(End { batch, .. }) if batch > last.number => {
+                Err(self.damaged(format!("it had reached batch {batch}, and now ends with batch {}", last.number)))
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Checks that the first `count` files have `bytes` in total. Otherwise a truncated log would pass for a torn one.

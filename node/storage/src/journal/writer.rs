@@ -129,6 +129,7 @@ impl Writer {
         let place = self.log.write(rows, &transaction.states, transaction.needed)?;
         placed.iter_mut().for_each(|placed| placed.offset += place.offset as u32);
         shared.publish(&self.log);
+        *shared.last_synced.lock() = place;
         if !placed.is_empty() {
             shared.batches.1.store(place.number + 1, Ordering::Relaxed);
         }

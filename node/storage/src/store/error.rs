@@ -42,6 +42,20 @@ pub enum Error {
 }
 
 impl Error {
+    /// True if the file has lost content, as opposed to a full disk, a missing permission or a later release's format.
+    pub fn is_damage(&self) -> bool {
+        match self {
+            Self::Disk(error) => crate::disk::is_damage(error),
+            Self::Damaged { error, .. } => !matches!(error, RowError::Version(_)),
+            Self::File(error) => match &**error {
+                redb::Error::Io(error) => crate::disk::is_damage(error),
+                // No release has written an older format of the engine, so that is a damaged header.
+                other => matches!(other, redb::Error::Corrupted(_) | redb::Error::UpgradeRequired(_)),
+            },
+            _ => false,
+        }
+    }
+
     /// A row that cannot be read.
     pub fn damaged(table: &'static str, key: &[u8], error: RowError) -> Self {
         use std::fmt::Write;

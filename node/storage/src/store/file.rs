@@ -1,9 +1,7 @@
 //! The store's file: its tables, reading rows from a transaction, and writing a layer in one. Blocking; callers decide when.
 
 use std::collections::BTreeMap;
-use std::io;
 use std::ops::{ControlFlow, Deref, RangeBounds};
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
 use redb::{
@@ -23,7 +21,7 @@ use super::place::Place;
 use super::removal::{self, Mark};
 use super::sums::{Summed, Sums, WrittenSize};
 use super::tables::Table;
-use super::{Config, Error, deleted, earlier};
+use super::{Config, Error, deleted, earlier, rescue, sums};
 use crate::disk::{Disk, FileSize};
 
 /// An open file.
@@ -35,13 +33,19 @@ pub(super) struct File {
     /// Given back when the file is closed, because it locks the data directory.
     pub(super) disk: Arc<dyn Disk>,
     /// Cloned by every read, because a database that is closed ends them.
-    reads: Arc<()>,
+    reads: Arc<Reads>,
 }
 
 /// A read transaction, and with it the file that it reads.
 pub(super) struct Reading {
     transaction: ReadTransaction,
-    _read: Arc<()>,
+    read: Arc<Reads>,
+}
+
+/// What the reads of a file share.
+#[derive(Debug)]
+struct Reads {
+    sums: Arc<Sums>,
 }
 
 impl File {
@@ -53,26 +57,39 @@ impl File {
         gate: GateSwitch,
     ) -> Result<(Self, Arc<Sums>), Error> {
         let failed = |error| Error::Disk(Arc::new(error));
+        if sums::is_suspect(disk, name) && disk.holds(name).map_err(failed)? {
+            rescue::examine(disk, name)?;
+        }
         let backend = disk.open(name).map_err(failed)?;
         let size = backend.size();
         let (summed, is_known) = Summed::open(disk, name, backend).map_err(failed)?;
         let sums = summed.sums();
-        let open = || open(Gate::new(summed, gate), config, !is_known);
-        // The storage engine panics over pages that are sound, and of different checkpoints.
-        let mixed = || io::Error::new(io::ErrorKind::InvalidData, "its pages do not belong together");
-        let database = catch_unwind(AssertUnwindSafe(open)).unwrap_or_else(|_| Err(failed(mixed())))?;
+        let database = rescue::without_panic(|| open(Gate::new(summed, gate), config, !is_known))?;
         sums.store().map_err(failed)?;
-        Ok((Self { database, size, written: sums.written(), disk: disk.share(), reads: Arc::default() }, sums))
+        let reads = Arc::new(Reads { sums: sums.clone() });
+        Ok((Self { database, size, written: sums.written(), disk: disk.share(), reads }, sums))
     }
 
     pub(super) fn begin_read(&self) -> Result<Reading, Error> {
         let transaction = self.database.begin_read().map_err(redb::Error::from)?;
-        Ok(Reading { transaction, _read: self.reads.clone() })
+        Ok(Reading { transaction, read: self.reads.clone() })
+    }
+
+    /// See [`Sums::note`].
+    pub(super) fn note(&self, error: &Error) {
+        self.reads.sums.note(error);
     }
 
     /// True if a transaction still reads the file.
     pub(super) fn is_read(&self) -> bool {
         Arc::strong_count(&self.reads) > 1
+    }
+}
+
+impl Reading {
+    /// Passes on the result of reading rows, and reports a wrong checksum in it as damage to the file.
+    pub(super) fn checked<T>(&self, read: Result<T, Error>) -> Result<T, Error> {
+        read.inspect_err(|error| self.read.sums.note(error))
     }
 }
 

@@ -89,13 +89,13 @@ impl Store {
             for ((_, after), pending) in starts.iter().zip(pending) {
                 stretches.push(match pending {
                     Some((place, mut found)) => {
-                        let mut stored = in_file(&table, place, span, after, rows_max)?;
+                        let mut stored = transaction.checked(in_file(&table, place, span, after, rows_max))?;
                         if stored.mixed.take().is_some_and(|mixed| self.shared.queue.lock().mark_mixed(mixed)) {
                             self.shared.work.notify_one();
                         }
                         found.push(stored);
                         if let Some(deleted) = &deleted {
-                            found.push(in_file(deleted, place, span, after, rows_max)?);
+                            found.push(transaction.checked(in_file(deleted, place, span, after, rows_max))?);
                         }
                         together(found, with_deleted)
                     }

@@ -150,6 +150,9 @@
 //! used parts of the file, none went unnoticed. One case escapes: a flipped bit in the header that selects the older of the
 //! last two checkpoints, which is intact but outdated. Replaying the journal detects that, because its last purged entry must
 //! not be newer than the store's applied one.
+//!
+//! A wrong checksum or a failed read marks the file as suspect, and ends the process. The next start verifies all of it, and refuses
+//! it if the damage is still there. [`rescue`] then copies its readable shards to a new file.
 
 mod change;
 mod chunk;
@@ -176,6 +179,7 @@ mod layout;
 mod list;
 mod measure;
 mod model;
+mod overlay;
 mod parts;
 mod place;
 mod plain;
@@ -183,6 +187,7 @@ mod queue;
 mod read;
 mod redaction;
 mod removal;
+mod rescue;
 mod room;
 mod scrub;
 mod shared;
@@ -225,6 +230,7 @@ pub use model::{
 pub use parts::{Parts, SnapshotItem};
 pub use plain::{Rows, Scan};
 pub use redaction::{Redaction, without_reply};
+pub use rescue::{rescue, rescue_again};
 pub use room::Purpose;
 pub use snapshot::SnapshotReader;
 pub use split::Divided;

@@ -61,7 +61,7 @@ impl Store {
             pending
         };
         match self.view(shard, look)? {
-            Some(View { place, pending, transaction }) => scan.read(&transaction, place, pending),
+            Some(View { place, pending, transaction }) => transaction.checked(scan.read(&transaction, place, pending)),
             None => Ok(Vec::new()),
         }
     }
@@ -110,7 +110,7 @@ impl Store {
             let fields = layout::decode_plain(table, &key, row.value());
             Ok(Some(Bytes::copy_from_slice(fields.map_err(|error| Error::damaged(table.name(), &key, error))?)))
         };
-        keys.iter().zip(pending).map(read).collect()
+        transaction.checked(keys.iter().zip(pending).map(read).collect())
     }
 
     /// Reads the rows with these names from the table `keys`, whether they have expired or not.
@@ -151,7 +151,7 @@ impl Store {
             }
             Ok(row)
         };
-        names.iter().zip(pending).map(read).collect()
+        transaction.checked(names.iter().zip(pending).map(read).collect())
     }
 }
 

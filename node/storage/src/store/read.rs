@@ -43,7 +43,7 @@ impl Store {
         let read = |(key, pending)| {
             if place.holds(key) { read_entity(&tables, &place.entity_key(key), pending) } else { Ok(None) }
         };
-        let entities: Vec<_> = keys.iter().zip(pending).map(read).collect::<Result<_, Error>>()?;
+        let entities: Vec<_> = transaction.checked(keys.iter().zip(pending).map(read).collect())?;
         let loaded_bytes = entities.iter().flatten().map(loaded_bytes).sum();
         if loaded_bytes > 0 {
             self.shared.queue.lock().note_loaded(shard, loaded_bytes);
@@ -70,7 +70,7 @@ impl Store {
             let stored = deleted::head(tables.each_ref(), &place.entity_key(key))?;
             Ok(stored.into_iter().chain(pending).reduce(merge_heads))
         };
-        keys.iter().zip(pending).map(read).collect()
+        transaction.checked(keys.iter().zip(pending).map(read).collect())
     }
 
     /// Reads events after version `after`: at most `limit`, and at most `bytes_max` stored bytes, but at least one if there
@@ -89,7 +89,7 @@ impl Store {
         if !place.holds(key) {
             return Ok(None);
         }
-        read_events(&EntityTables::open(&transaction)?, &place.entity_key(key), pending, limits)
+        transaction.checked(read_events(&EntityTables::open(&transaction)?, &place.entity_key(key), pending, limits))
     }
 
     /// Returns the page of [`Self::events`] if it has events and the layers hold them all. Does not block.
@@ -137,7 +137,7 @@ impl Store {
             Pending::Stored(outcome) => return Ok(Some(outcome)),
             Pending::Unknown => {}
         }
-        file::outcome(&transaction, &layout::outcome_key(shard, place.own.generation, lane, row))
+        transaction.checked(file::outcome(&transaction, &layout::outcome_key(shard, place.own.generation, lane, row)))
     }
 
     /// Visits every outcome in a shard's window, each lane by ascending row, to rebuild an index at startup. Blocks.
@@ -155,11 +155,12 @@ impl Store {
         // Rows increase within a lane, so pending ones come after those in the file.
         let first_pending = |lane: Lane| pending.iter().filter(|row| row.lane == lane).map(|row| row.row).min();
         let ends = Lane::ALL.map(|lane| first_pending(lane).unwrap_or(u64::MAX));
-        file::visit_outcomes(&transaction, shard, place.own.generation, &mut |outcome| {
+        let visited = file::visit_outcomes(&transaction, shard, place.own.generation, &mut |outcome| {
             if (expired.of(outcome.lane)..ends[outcome.lane as usize]).contains(&outcome.row) {
                 visit(outcome.index_row());
             }
-        })?;
+        });
+        transaction.checked(visited)?;
         pending.into_iter().filter(|row| row.row >= expired.of(row.lane)).for_each(visit);
         Ok(())
     }

@@ -64,7 +64,6 @@ impl Shared {
     ) -> Result<Self, Error> {
         let gate = GateSwitch::default();
         let (file, sums) = File::open(disk, &config.file_name, &config, gate.clone())?;
-        sums.report_to(config.fatal.clone());
         let transaction = file.begin_read()?;
         let heads = file::shard_heads(&transaction)?;
         let orphans = generation::orphans(&transaction, &heads)?;
@@ -83,6 +82,7 @@ impl Shared {
         }
         queue.set_has_marks(removal::first_prefix(&transaction)?.is_some());
         drop(transaction);
+        sums.report_to(config.fatal.clone());
         let shared = Self {
             queue: Mutex::new(queue),
             stacks: Stacks::default(),
@@ -142,8 +142,16 @@ impl Shared {
         }
     }
 
+    /// Reports a wrong checksum of a row as damage to the file.
+    pub(super) fn note(&self, error: &Error) {
+        if let Some(file) = &*self.database.read_recursive() {
+            file.note(error);
+        }
+    }
+
     /// Stops the store because it can no longer be written, and reports that as fatal unless it had stopped already.
     pub(super) fn fail(&self, error: Error) {
+        self.note(&error);
         if self.stop(&error.to_string()) {
             (self.config.fatal)(&format!("the store cannot be written any more: {error}"));
         }

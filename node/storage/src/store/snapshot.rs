@@ -99,7 +99,7 @@ impl SnapshotReader {
             return Ok(None);
         }
         let (source, cursor) = (self.source.clone(), self.cursor.clone());
-        let (chunk, cursor) = self.spawner.blocking(move || source.chunk(cursor)).await?;
+        let (chunk, cursor) = self.spawner.blocking(move || source.transaction.checked(source.chunk(cursor))).await?;
         self.cursor = cursor;
         Ok(Some(chunk))
     }
@@ -129,7 +129,7 @@ struct Source {
     /// The tables that are sent.
     tables: Vec<(Table, Opened)>,
     removals: Opened,
-    _transaction: Reading,
+    transaction: Reading,
 }
 
 impl Source {
@@ -149,7 +149,7 @@ impl Source {
         let tables = tables.map(|(sent, stored)| open(stored).map(|opened| (sent, opened)));
         let removals = open(Table::Removal)?;
         let (tables, chunk_bytes_max) = (tables.collect::<Result<_, _>>()?, CHUNK_BYTES_MAX);
-        Ok(Self { shard, number, chunk_bytes_max, head, head_row, tables, removals, _transaction: transaction })
+        Ok(Self { shard, number, chunk_bytes_max, head, head_row, tables, removals, transaction })
     }
 
     fn chunk(&self, mut cursor: Cursor) -> Result<(Bytes, Cursor), Error> {

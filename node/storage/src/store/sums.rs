@@ -12,11 +12,11 @@
 //!
 //! | sector | content |
 //! | --- | --- |
-//! | first | `BERTHSUM`; layout version, 1 (1 byte); length of the store file's header (4 bytes); xxh3 of that header and of the one before (8 bytes each) |
+//! | first | `BERTHSUM`; layout version, 1 (1 byte); length of the store file's header (4 bytes); xxh3 of that header and of the one before (8 bytes each); 1 if the store is suspect (1 byte); number of sectors that are surely on disk (4 bytes). Earlier releases write zeros for the last two |
 //! | others | CRC32C of 127 pages of 4 KiB each (4 bytes); 0 for a page that was never written |
 //!
 //! The hashes tell whether another program has written the store's file meanwhile, such as an earlier release. If neither fits,
-//! or a sector is damaged, the checksums are void: the file is checked wholly, as it is without them, and they are made anew.
+//! or a sector is damaged or missing, the checksums are void: the file is checked wholly, as it is without them, and they are made anew.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -30,6 +30,7 @@ use redb::{BackendError, StorageBackend};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::config::FatalHandler;
+use super::{Error, RowError};
 use crate::disk::{Backend, Disk, PlainFile};
 
 const PAGE_BYTES: usize = 4096;
@@ -44,6 +45,16 @@ const READ_BYTES: usize = 1 << 20;
 /// Name of the file with the checksums of the store `file`.
 pub fn name_of(file: &str) -> String {
     format!("{file}.sums")
+}
+
+/// True if a read of the store `file` has met damage, and the file has not been verified since.
+pub(super) fn is_suspect(disk: &dyn Disk, file: &str) -> bool {
+    let header = || {
+        let mut sector = [0; SECTOR_BYTES];
+        disk.open_plain(&name_of(file)).ok()??.read_at(0, &mut sector).ok()?;
+        Header::decode(content(&sector)?)
+    };
+    header().is_some_and(|header| header.is_suspect)
 }
 
 /// A store's file whose pages are compared with their checksums.
@@ -78,11 +89,26 @@ struct State {
     written: WrittenSize,
 }
 
-/// The last two headers of the store's file.
+/// The first sector.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Header {
+    /// Length and hashes of the last two headers of the store's file.
     bytes: u32,
     hashes: [u64; 2],
+    /// True once a read has met damage.
+    is_suspect: bool,
+    sectors: u32,
+}
+
+impl Header {
+    fn decode(content: &[u8]) -> Option<Self> {
+        let word = |at: usize| content[at..].first_chunk().copied().map(u32::from_le_bytes);
+        let hash = |at: usize| content[at..].first_chunk().copied().map(u64::from_le_bytes);
+        let header =
+            Self { bytes: word(9)?, hashes: [hash(13)?, hash(21)?], is_suspect: content[29] == 1, sectors: word(30)? };
+        let is_ours = content.starts_with(MAGIC) && content[8] == LAYOUT_VERSION;
+        (is_ours && (1..=PAGE_BYTES).contains(&(header.bytes as usize))).then_some(header)
+    }
 }
 
 impl Summed {
@@ -90,10 +116,9 @@ impl Summed {
     /// whole file. Returns whether they held: otherwise the file must be checked.
     pub(super) fn open(disk: &dyn Disk, name: &str, backend: Backend) -> io::Result<(Self, bool)> {
         let name = name_of(name);
-        let stored = match disk.open_plain(&name)? {
-            Some(file) => read(file, &backend)?,
-            None => None,
-        };
+        // Checksums that cannot be read are void too.
+        let stored = disk.open_plain(&name)?.and_then(|file| read(file, &backend).ok().flatten());
+        let stored = stored.filter(|stored| !stored.header.is_suspect);
         let holds = stored.is_some();
         let state = match stored {
             Some(state) => state,
@@ -102,6 +127,13 @@ impl Summed {
         state.written.0.store(state.pages.iter().copied().map(written_bytes).sum(), Ordering::Relaxed);
         let sums = Arc::new(Sums { disk: disk.share(), name, state: Mutex::new(state), damaged: OnceLock::new() });
         Ok((Self { backend, sums }, holds))
+    }
+
+    /// Opens a damaged file for reading, with the checksums that it had. `None` if they are void.
+    pub(super) fn as_stored(disk: &dyn Disk, name: &str, backend: Backend) -> Option<Self> {
+        let name = name_of(name);
+        let state = Mutex::new(State { file: None, ..read(disk.open_plain(&name).ok()??, &backend).ok()?? });
+        Some(Self { backend, sums: Arc::new(Sums { disk: disk.share(), name, state, damaged: OnceLock::new() }) })
     }
 
     pub(super) fn sums(&self) -> Arc<Sums> {
@@ -125,6 +157,7 @@ impl Sums {
         let mut state = self.state.lock();
         if state.file.is_none() {
             let sectors = 1 + state.pages.len().div_ceil(SUMS_PER_SECTOR);
+            state.header.sectors = sectors as u32;
             let bytes: Vec<u8> = (0..sectors).flat_map(|sector| state.sector(sector)).collect();
             state.file = Some(self.disk.create_plain(&self.name, &bytes)?);
             state.dirty.clear();
@@ -138,11 +171,26 @@ impl Sums {
         let _ = self.damaged.set(damaged);
     }
 
-    /// Makes the stored checksums void.
-    fn forget(&self) -> io::Result<()> {
-        match self.state.lock().file.take() {
-            Some(file) => file.write_at(0, &[0; SECTOR_BYTES]).and_then(|()| file.sync()),
-            None => Ok(()),
+    /// Reports a wrong checksum of a row. Errors of pages are reported where they occur.
+    pub(super) fn note(&self, error: &Error) {
+        if matches!(error, Error::Damaged { error: RowError::Checksum, .. }) {
+            self.report(&error.to_string());
+        }
+    }
+
+    /// Marks the file as suspect, so that the next start verifies all of it, and tells the handler. Also after a failed read the
+    /// process must end, because the engine refuses all further access.
+    fn report(&self, what: &str) {
+        let mut state = self.state.lock();
+        state.header.is_suspect = true;
+        if let Some(file) = &state.file
+            && let Err(error) = file.write_at(0, &state.sector(0)).and_then(|()| file.sync())
+        {
+            tracing::error!(%error, "cannot mark the store's file as suspect");
+        }
+        drop(state);
+        if let Some(damaged) = self.damaged.get() {
+            damaged(what);
         }
     }
 
@@ -157,17 +205,22 @@ impl Sums {
                 _ => runs.push((number, sector.to_vec())),
             }
         }
+        let sectors = 1 + state.pages.len().div_ceil(SUMS_PER_SECTOR);
         drop(state);
         for (first, run) in runs {
             file.write_at((first * SECTOR_BYTES) as u64, &run)?;
         }
-        file.sync()
+        file.sync()?;
+        // The second phase of the commit stores this, together with its header.
+        self.state.lock().header.sectors = sectors as u32;
+        Ok(())
     }
 
     /// Notes the next header before it is written, so that the file has it whenever the process ends.
     fn expect_header(&self, header: &[u8]) -> io::Result<()> {
         let mut state = self.state.lock();
-        state.header = Header { bytes: header.len() as u32, hashes: [xxh3_64(header), state.header.hashes[0]] };
+        state.header =
+            Header { bytes: header.len() as u32, hashes: [xxh3_64(header), state.header.hashes[0]], ..state.header };
         state.dirty.insert(0);
         match &state.file {
             Some(file) => file.write_at(0, &state.sector(0)),
@@ -187,12 +240,14 @@ impl State {
         let mut sector = [0; SECTOR_BYTES];
         let content = &mut sector[CHECKSUM_BYTES..];
         if number == 0 {
-            let Header { bytes, hashes } = self.header;
+            let Header { bytes, hashes, is_suspect, sectors } = self.header;
             content[..8].copy_from_slice(MAGIC);
             content[8] = LAYOUT_VERSION;
             content[9..13].copy_from_slice(&bytes.to_le_bytes());
             content[13..21].copy_from_slice(&hashes[0].to_le_bytes());
             content[21..29].copy_from_slice(&hashes[1].to_le_bytes());
+            content[29] = is_suspect.into();
+            content[30..34].copy_from_slice(&sectors.to_le_bytes());
         } else {
             let sums = self.pages.iter().skip((number - 1) * SUMS_PER_SECTOR);
             content.chunks_exact_mut(4).zip(sums).for_each(|(place, sum)| place.copy_from_slice(&sum.to_le_bytes()));
@@ -219,23 +274,15 @@ fn read(file: PlainFile, backend: &Backend) -> io::Result<Option<State>> {
     let mut bytes = vec![0; file.length()? as usize];
     file.read_at(0, &mut bytes)?;
     let mut pages = Vec::with_capacity(bytes.len() / 4);
-    let mut header = None;
-    for (number, sector) in bytes.chunks(SECTOR_BYTES).enumerate() {
-        let Some((checksum, content)) = sector.split_first_chunk::<CHECKSUM_BYTES>() else { return Ok(None) };
-        if sector.len() != SECTOR_BYTES || crc32c::crc32c(content).to_le_bytes() != *checksum {
-            return Ok(None);
-        }
-        let word = |at: usize| u32::from_le_bytes([content[at], content[at + 1], content[at + 2], content[at + 3]]);
-        if number > 0 {
-            pages.extend((0..SUMS_PER_SECTOR).map(|place| word(place * 4)));
-        } else if content.starts_with(MAGIC) && content[8] == LAYOUT_VERSION {
-            let double = |at: usize| u64::from(word(at)) | u64::from(word(at + 4)) << 32;
-            header = Some(Header { bytes: word(9), hashes: [double(13), double(21)] });
-        }
+    let mut sectors = bytes.chunks(SECTOR_BYTES).map(content);
+    let Some(header) = sectors.next().flatten().and_then(Header::decode) else { return Ok(None) };
+    for content in sectors {
+        let Some(content) = content else { return Ok(None) };
+        pages.extend(content.as_chunks().0.iter().copied().map(u32::from_le_bytes));
     }
-    let Some(header) = header.filter(|header| (1..=PAGE_BYTES).contains(&(header.bytes as usize))) else {
+    if bytes.len() < header.sectors as usize * SECTOR_BYTES {
         return Ok(None);
-    };
+    }
     let mut now = vec![0; header.bytes as usize];
     if backend.len()? < now.len() as u64 {
         return Ok(None);
@@ -243,6 +290,12 @@ fn read(file: PlainFile, backend: &Backend) -> io::Result<Option<State>> {
     backend.read(0, &mut now)?;
     let is_known = header.hashes.contains(&xxh3_64(&now));
     Ok(is_known.then(|| State { file: Some(file), header, pages, ..State::default() }))
+}
+
+/// The content of a sector; `None` if it is damaged.
+fn content(sector: &[u8]) -> Option<&[u8]> {
+    let (checksum, content) = sector.split_first_chunk::<CHECKSUM_BYTES>()?;
+    (sector.len() == SECTOR_BYTES && crc32c::crc32c(content).to_le_bytes() == *checksum).then_some(content)
 }
 
 /// Reads the whole file.
@@ -276,7 +329,7 @@ impl StorageBackend for Summed {
     }
 
     fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        self.backend.read(offset, out)?;
+        self.backend.read(offset, out).inspect_err(|error| self.sums.report(&format!("the store's file: {error}")))?;
         if !offset.is_multiple_of(PAGE_BYTES as u64) || !out.len().is_multiple_of(PAGE_BYTES) {
             return Ok(());
         }
@@ -287,13 +340,8 @@ impl StorageBackend for Summed {
         };
         for ((page, bytes), known) in (first..).zip(out.chunks(PAGE_BYTES)).zip(known) {
             if page > 0 && known != 0 && sum(bytes) != known {
-                // The next start then checks everything, and refuses a file that is damaged where it is in use.
-                self.sums.forget()?;
                 let what = format!("page {page} is damaged: its checksum is wrong");
-                if let Some(damaged) = self.sums.damaged.get() {
-                    // Other nodes have what is on it.
-                    damaged(&format!("the store's file: {what}"));
-                }
+                self.sums.report(&format!("the store's file: {what}"));
                 return Err(io::Error::new(io::ErrorKind::InvalidData, what));
             }
         }

@@ -68,7 +68,7 @@ struct Copy {
 }
 
 /// Name of the new file until it takes the place of `name`.
-fn name_of_next(name: &str) -> String {
+pub(super) fn name_of_next(name: &str) -> String {
     format!("next.{name}")
 }
 
@@ -402,7 +402,7 @@ fn copy_rows(
     Ok(None)
 }
 
-fn family_of(shard: ShardId, heads: &generation::Heads) -> Family {
+pub(super) fn family_of(shard: ShardId, heads: &generation::Heads) -> Family {
     let links = || heads.iter().filter_map(|(shard, head)| Some([*shard, head.shared?.shard]));
     let mut family = Family::from([shard]);
     while let Some(link) = links().find(|[one, other]| family.contains(one) != family.contains(other)) {

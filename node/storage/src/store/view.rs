@@ -92,7 +92,7 @@ impl ShardView {
             return Ok(None);
         }
         let pending = read::pending_to_load(self.layers(), key);
-        read::read_entity(self.entity_tables()?, &self.place.entity_key(key), pending)
+        self.transaction.checked(read::read_entity(self.entity_tables()?, &self.place.entity_key(key), pending))
     }
 
     /// Reads an entity's version and whether it is deleted, without its state; `None` if it never had an event.
@@ -103,7 +103,10 @@ impl ShardView {
         if let Some(pending) = self.layers().rev().find_map(|layer| layer.entities.get(key)) {
             return Ok(Some((pending.version, pending.deleted)));
         }
-        Ok(self.entity_tables()?.head(&self.place.entity_key(key))?.map(|head| (head.version, head.deleted)))
+        Ok(self
+            .transaction
+            .checked(self.entity_tables()?.head(&self.place.entity_key(key)))?
+            .map(|head| (head.version, head.deleted)))
     }
 
     /// Reads an entity's newest snapshot, without the events after it. It is void if the history now begins after its version.
@@ -112,7 +115,8 @@ impl ShardView {
             return Ok(None);
         }
         let (tables, entity_key) = (self.entity_tables()?, self.place.entity_key(key));
-        let stored = tables.snapshot(&entity_key, &tables.head(&entity_key)?.unwrap_or_default())?;
+        let stored = tables.head(&entity_key).and_then(|head| tables.snapshot(&entity_key, &head.unwrap_or_default()));
+        let stored = self.transaction.checked(stored)?;
         Ok(self.layers().map(|layer| layer.entities.get(key)?.snapshot.clone()).fold(stored, newer))
     }
 
@@ -124,7 +128,10 @@ impl ShardView {
         if let Some(event) = self.layers().rev().find_map(|layer| layer.entities.get(key)?.events.last()) {
             return Ok(Some(event.time_micros));
         }
-        Ok(self.entity_tables()?.head(&self.place.entity_key(key))?.map(|head| head.last_event_time_micros))
+        Ok(self
+            .transaction
+            .checked(self.entity_tables()?.head(&self.place.entity_key(key)))?
+            .map(|head| head.last_event_time_micros))
     }
 
     /// Reads events like [`Store::events`].
@@ -140,7 +147,7 @@ impl ShardView {
         }
         let limits = PageLimits { after, limit: limit.max(1), bytes_max };
         let pending = limits.pending_in(self.layers(), key);
-        read::read_events(self.entity_tables()?, &self.place.entity_key(key), pending, limits)
+        self.transaction.checked(read::read_events(self.entity_tables()?, &self.place.entity_key(key), pending, limits))
     }
 
     /// The kinds that have entities here, deleted ones included. Costs one lookup per kind. Under a shared prefix, it includes the
@@ -181,7 +188,7 @@ impl ShardView {
         }
         let key = self.place.key(Table::Derived, key);
         let Some(row) = self.derived_table()?.get(key.as_slice())? else { return Ok(None) };
-        Ok(Some(Bytes::copy_from_slice(fields(&key, row.value())?)))
+        Ok(Some(Bytes::copy_from_slice(self.transaction.checked(fields(&key, row.value()))?)))
     }
 
     /// Visits the derived rows from the key `from` up to, but not including, the key `to`, until `visit` breaks. Keys are
@@ -214,7 +221,7 @@ impl ShardView {
                 next_pending = pending.next();
             }
             let Some((key, row)) = row else { return Ok(()) };
-            if !is_replaced && visit(&key[GENERATION_BYTES..], fields(key, row)?).is_break() {
+            if !is_replaced && visit(&key[GENERATION_BYTES..], self.transaction.checked(fields(key, row))?).is_break() {
                 return Ok(());
             }
         }

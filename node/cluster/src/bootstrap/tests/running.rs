@@ -267,8 +267,10 @@ impl Disk for Slow {
     }
 
     fn write_small(&self, name: &str, bytes: &[u8]) -> io::Result<()> {
-        self.arrived.send(()).map_err(io::Error::other)?;
-        self.passes.lock().recv().map_err(io::Error::other)?;
+        if name == identity::FILE {
+            self.arrived.send(()).map_err(io::Error::other)?;
+            self.passes.lock().recv().map_err(io::Error::other)?;
+        }
         self.disk.write_small(name, bytes)
     }
 
@@ -298,6 +300,14 @@ impl Disk for Slow {
 
     fn holds(&self, name: &str) -> io::Result<bool> {
         self.disk.holds(name)
+    }
+
+    fn names(&self) -> io::Result<Vec<String>> {
+        self.disk.names()
+    }
+
+    fn allocated(&self, name: &str) -> io::Result<u64> {
+        self.disk.allocated(name)
     }
 
     fn describe(&self, name: &str) -> String {

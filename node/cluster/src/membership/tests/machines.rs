@@ -49,6 +49,7 @@ pub(super) fn facts(number: u64, state: NodeState) -> GossipState {
         is_stopping: false,
         is_building: false,
         cannot_run_kinds: false,
+        disk_health: crate::membership::DiskHealth::Fine,
         deployment: None,
         splits: crate::membership::SplitGossip::default(),
         led: vec![(ShardId(number as u16), 3), (ShardId(16_000), number)],

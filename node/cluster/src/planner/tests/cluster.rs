@@ -84,6 +84,7 @@ impl Cluster {
             is_stopping: false,
             is_building: false,
             cannot_run_kinds: false,
+            disk_health: crate::membership::DiskHealth::Fine,
             deployment: None,
             led: led.map(|shard| (*shard, 1)).collect(),
             system: None,

@@ -51,6 +51,7 @@ impl Seen {
                 is_stopping: false,
                 is_building: false,
                 cannot_run_kinds: false,
+                disk_health: crate::membership::DiskHealth::Fine,
                 deployment: None,
                 splits: crate::membership::SplitGossip::default(),
                 led: vec![],

@@ -144,6 +144,7 @@ impl World {
                 is_stopping: false,
                 is_building: false,
                 cannot_run_kinds: false,
+                disk_health: crate::membership::DiskHealth::Fine,
                 deployment: None,
                 splits: crate::membership::SplitGossip::default(),
                 led: vec![],

@@ -1,9 +1,9 @@
 //! Repairs replicas whose journal begins after the end of their store, before any group starts. Release 0.1.0 could leave them
-//! like that when it was killed twice in a row, and so does a store's file that was replaced by an older one.
+//! like that when it was killed twice in a row, and so does a store that was damaged, or replaced by an older one.
 //!
 //! The missing entries are usually still in the journal's files, and are applied from there. That changes only the store, so a
-//! crash in between loses nothing. If they are overwritten, the node refuses to start. With `store.accept_loss`, the replica
-//! instead drops its log, and continues from its store: it catches up from another replica, or waits for a recovery.
+//! crash in between loses nothing. If they are overwritten, the replica stays dormant until another node has them. With
+//! `store.accept_loss`, it drops its log at once, and continues from its store, so that an operator can recover it.
 //!
 //! If the store has gone back to before a split, it lacks the upper half altogether. The parent's entries then found it again.
 
@@ -15,6 +15,7 @@ use berth_shared::ids::{ReplicaId, ShardId};
 use berth_shared::part::{Part, SHARDS_MAX};
 use berth_shared::planted::{self, Bug};
 use berth_shared::seam::Seams;
+use berth_shared::seam::simulation::{self, Phase};
 
 use crate::cluster::identity::Identity;
 use crate::cluster::system;
@@ -40,9 +41,6 @@ pub(crate) struct Repair<'a> {
 
 impl Repair<'_> {
     pub(crate) async fn run(&self, journal: &Journal, store: &Store) -> Result<(), Error> {
-        if planted::is(Bug::PurgeBeforeCheckpoint) || planted::is(Bug::PurgePastCheckpoint) {
-            return Ok(());
-        }
         let founder = Founder { node: self.identity.node, journal: journal.clone(), halves: Arc::default() };
         // Each round applies entries, or is the last. A later one has the gaps of halves that were founded again.
         let lost = loop {
@@ -65,9 +63,15 @@ impl Repair<'_> {
                 break gaps;
             }
         };
-        if let Some(gap) = lost.first().filter(|_| !self.config.store.accept_loss) {
-            let (shard, first, last) = (ShardName(gap.shard), gap.first(), gap.purged.index);
-            return Err(Error::EntriesLost { shards: lost.len(), shard, first, last });
+        let _phase = simulation::during(Phase::Repair);
+        if !self.config.store.accept_loss {
+            for gap in &lost {
+                let (shard, first, last) = (ShardName(gap.shard), gap.first(), gap.purged.index);
+                tracing::error!(
+                    "{shard} has lost its entries {first} to {last} on this node, and waits for a node that has them"
+                );
+            }
+            return Ok(());
         }
         for Gap { shard, applied, .. } in &lost {
             let last = journal.log_state(*shard).last;
@@ -137,13 +141,18 @@ impl Repair<'_> {
     }
 }
 
-fn gaps(journal: &Journal, store: &Store) -> Vec<Gap> {
-    let gap = |shard| {
-        let applied = store.shard_head(shard).and_then(|head| head.applied);
-        let purged = journal.log_state(shard).last_purged.filter(|purged| Some(*purged) > applied)?;
-        Some(Gap { shard, applied, purged })
-    };
-    journal.shards().into_iter().filter_map(gap).collect()
+pub(crate) fn gaps(journal: &Journal, store: &Store) -> Vec<Gap> {
+    journal.shards().into_iter().filter_map(|shard| gap(journal, store, shard)).collect()
+}
+
+/// The journal is read first, because the store of a running replica only moves on.
+pub(crate) fn gap(journal: &Journal, store: &Store, shard: ShardId) -> Option<Gap> {
+    if planted::is(Bug::PurgeBeforeCheckpoint) || planted::is(Bug::PurgePastCheckpoint) {
+        return None;
+    }
+    let purged = journal.log_state(shard).last_purged?;
+    let applied = store.shard_head(shard).and_then(|head| head.applied);
+    (Some(purged) > applied).then_some(Gap { shard, applied, purged })
 }
 
 async fn apply(founder: &Founder, shard: &Shard, entry: Entry) -> io::Result<()> {

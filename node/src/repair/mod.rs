@@ -1,0 +1,15 @@
+//! Repairs a node whose files are damaged, without an operator. Damage that is found while the node runs ends the process, so every
+//! repair begins at a start.
+//!
+//! | damaged | [`opening`] | afterwards |
+//! | --- | --- | --- |
+//! | store | copies the readable shards to a new one | The others are replayed from their logs if [`gaps`] can, and else [`mending`] fetches them from other nodes. |
+//! | journal | begins a new one, under new replica ids | Owners replace the former members, as after a lost disk. |
+//!
+//! The damaged files are kept until [`majority`] shows that the cluster has everything without them.
+
+pub(crate) mod gaps;
+pub(crate) mod history;
+mod majority;
+pub(crate) mod mending;
+pub(crate) mod opening;
