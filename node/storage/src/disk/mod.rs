@@ -23,7 +23,7 @@ use berth_shared::planted::{self, Bug};
 pub use directory::DirectoryDisk;
 pub use plain::PlainFile;
 #[cfg(any(test, feature = "testing"))]
-pub use simulated::{Faults, Operation, SimulatedDisk, SyncGate, Watcher};
+pub use simulated::{Damage, Faults, Operation, SimulatedDisk, SyncGate, Watcher};
 
 pub trait Disk: Send + Sync + Debug {
     /// Opens a database file, or creates an empty one. A power cut leaves a new file absent or complete, because redb refuses

@@ -1,6 +1,7 @@
 //! A disk in memory with the failure modes of real ones. In a power cut, each sector of 512 bytes independently keeps its
 //! synced content or any version written since, and a file's length likewise. All randomness is seeded, so a failure replays.
 
+mod damage;
 mod file;
 mod plain;
 mod watch;
@@ -18,6 +19,8 @@ use berth_shared::seam::Random;
 use berth_shared::seam::random::SeededRandom;
 
 use super::{Backend, Disk, PlainFile, Space, check_name, initialise, name_of_new};
+use damage::BadSectors;
+pub use damage::Damage;
 use file::File;
 pub use watch::{Operation, Watcher};
 
@@ -60,6 +63,7 @@ struct Shared {
 struct State {
     files: BTreeMap<String, File>,
     small_files: BTreeMap<String, Vec<u8>>,
+    bad_small_files: BTreeMap<String, BadSectors>,
     /// Replacement of a small file during the power cut: it may survive or not.
     small_unfinished: Option<(String, Vec<u8>)>,
     /// The same for files that were created, renamed, or removed, which is `None`. All of it survives, or nothing.
@@ -97,11 +101,12 @@ impl SimulatedDisk {
     pub fn power_cut(&self, seed: u64) -> Self {
         let random = SeededRandom::new(seed);
         let state = self.shared.state.lock();
-        let mut small_files = state.small_files.clone();
+        let (mut small_files, mut bad_small_files) = (state.small_files.clone(), state.bad_small_files.clone());
         if let Some((name, bytes)) = &state.small_unfinished
             && one_of(&random, 2) == 0
         {
             small_files.insert(name.clone(), bytes.clone());
+            bad_small_files.remove(name);
         }
         let named = state.files.iter().filter(|(name, _)| !is_replaced(name));
         let mut files: BTreeMap<_, _> = named.map(|(name, file)| (name.clone(), file.survivor(&random))).collect();
@@ -113,7 +118,13 @@ impl SimulatedDisk {
                 };
             }
         }
-        Self::with(State { files, small_files, segment_bytes: state.segment_bytes, ..State::default() })
+        Self::with(State {
+            files,
+            small_files,
+            bad_small_files,
+            segment_bytes: state.segment_bytes,
+            ..State::default()
+        })
     }
 
     /// The disk as the next process finds it when this one is killed: all writes stay, synced or not.
@@ -122,6 +133,7 @@ impl SimulatedDisk {
         Self::with(State {
             files: state.files.clone().into_iter().filter(|(name, _)| !is_replaced(name)).collect(),
             small_files: state.small_files.clone(),
+            bad_small_files: state.bad_small_files.clone(),
             faults: state.faults,
             segment_bytes: state.segment_bytes,
             ..State::default()
@@ -274,6 +286,9 @@ impl Disk for SimulatedDisk {
         let state = self.shared.state.lock();
         state.check_power()?;
         fail_if(state.faults.read, "read")?;
+        if let Some(bad) = state.bad_small_files.get(name) {
+            bad.check_read(0..usize::MAX)?;
+        }
         Ok(state.small_files.get(name).cloned())
     }
 
@@ -288,6 +303,7 @@ impl Disk for SimulatedDisk {
                 return state.check_power();
             }
             state.small_files.insert(name.to_owned(), bytes.to_vec());
+            state.bad_small_files.remove(name);
             Ok(())
         })
     }
@@ -459,7 +475,9 @@ impl StorageBackend for OpenFile {
         state.check_power()?;
         fail_if(state.faults.read, "read")?;
         let span = span(offset, out.len())?;
-        out.copy_from_slice(self.file(&mut state)?.written.get(span).ok_or(io::ErrorKind::UnexpectedEof)?);
+        let file = self.file(&mut state)?;
+        file.bad.check_read(span.clone())?;
+        out.copy_from_slice(file.written.get(span).ok_or(io::ErrorKind::UnexpectedEof)?);
         Ok(())
     }
 

@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use berth_shared::seam::random::SeededRandom;
 
-use super::{SECTOR_BYTES, one_of};
+use super::{BadSectors, SECTOR_BYTES, one_of};
 
 /// The unit in which a file system gives out space.
 const BLOCK_BYTES: usize = 4096;
@@ -23,6 +23,7 @@ pub(super) struct File {
     pub(super) newest_sectors: Option<BTreeSet<usize>>,
     /// The blocks that were ever written. The others are holes.
     pub(super) blocks: BTreeSet<usize>,
+    pub(super) bad: BadSectors,
 }
 
 impl File {
@@ -40,6 +41,7 @@ impl File {
         }
         self.written[span.clone()].copy_from_slice(data);
         self.blocks.extend(blocks_of(span.clone()));
+        self.bad.overwrite(span.clone());
         self.note_versions(span);
     }
 
@@ -49,6 +51,7 @@ impl File {
         if len < before {
             self.written[len..].fill(0);
             self.note_versions(len..before);
+            self.bad.overwrite(len..before);
             self.blocks.retain(|block| block * BLOCK_BYTES < len);
         }
         self.written.resize(len, 0);
@@ -97,7 +100,7 @@ impl File {
         let mut newest_sectors = self.newest_sectors.clone();
         newest_sectors.iter_mut().for_each(|newest| newest.extend(self.unsynced_sectors.keys()));
         let blocks = self.blocks.range(..len.div_ceil(BLOCK_BYTES)).copied().collect();
-        Self { written: bytes.clone(), synced: bytes, newest_sectors, blocks, ..Self::default() }
+        Self { written: bytes.clone(), synced: bytes, newest_sectors, blocks, bad: self.bad.clone(), ..Self::default() }
     }
 }
 
