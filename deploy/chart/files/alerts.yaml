@@ -45,6 +45,31 @@ groups:
           runbook: >-
             The nodes' logs say up to which time each shard was restored. Repeat or reconcile the writes after that time, and find out why all node pods were
             lost at once. The alert ends when the gateways are restarted.
+      - alert: BerthDiskFault
+        expr: max by (pod, fault) (berth_node_disk_faults{namespace="default", service="berth-nodes", fault!~"repairing|no-sound-copy|files-missing"}) > 0
+        for: 30s
+        labels: {severity: warning}
+        annotations:
+          summary: A node has a fault of its disk or its files.
+          description: "{{ $labels.pod }} has the fault {{ $labels.fault }}."
+          runbook: Run `berth status`, which describes the fault, and follow the runbook "A damaged disk" in the manual.
+      - alert: BerthLastCopyAtRisk
+        expr: max by (pod, fault) (berth_node_disk_faults{namespace="default", service="berth-nodes", fault=~"no-sound-copy|files-missing"}) > 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: A node cannot repair its files, and may have the last copy of some data.
+          description: "{{ $labels.pod }} has had the fault {{ $labels.fault }} for two minutes."
+          runbook: Delete neither the pod nor its volume. Run `berth status`, and follow the runbook "A damaged disk" in the manual.
+      - alert: BerthDiskRepaired
+        expr: max by (pod) (berth_node_recent_repairs{namespace="default", service="berth-nodes"}) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: A node has found damaged files.
+          description: "{{ $labels.pod }} has replaced damaged files {{ $value }} times within the last day."
+          runbook: >-
+            The node rebuilds its replicas from the others, and `berth status --check` passes once that is done. Check the machine's disk and memory.
+            The alert ends after a day.
       - alert: BerthCopiesContradict
         expr: sum by (pod) (berth_node_conflicting_shards{namespace="default", service="berth-nodes"}) > 0
         for: 1m

@@ -72,6 +72,8 @@ spec:
           imagePullPolicy: {{ .Values.image.pullPolicy }}
           command: [/bin/berth]
           args: {{ concat (list "status" "--check") $access | toJson }}
+          env:
+            - {name: BERTHCLI_IGNORE_DISK_FAULTS, value: "true"}
           resources:
             requests: {cpu: 10m, memory: 32Mi}
             limits: {memory: 128Mi}

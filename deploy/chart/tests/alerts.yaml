@@ -92,6 +92,21 @@ tests:
         eval_time: 2m
         exp_samples: [{labels: '{pod="a", severity="critical"}', value: 1}]
 
+  - name: disk faults are reported by their severity, and a short wait for a majority is not
+    interval: 1m
+    input_series:
+      - {series: 'berth_node_disk_faults{namespace="default", service="berth-nodes", pod="a", fault="worn-out"}', values: 1x5}
+      - {series: 'berth_node_disk_faults{namespace="default", service="berth-nodes", pod="b", fault="no-sound-copy"}', values: 1x5}
+      - {series: 'berth_node_disk_faults{namespace="default", service="berth-nodes", pod="c", fault="no-sound-copy"}', values: 0 0 1 1 0}
+      - {series: 'berth_node_recent_repairs{namespace="default", service="berth-nodes", pod="c"}', values: 0 0 1 1 1}
+    promql_expr_test:
+      - expr: count by (alertname, pod) (ALERTS{alertstate="firing", pod!=""})
+        eval_time: 3m
+        exp_samples:
+          - {labels: '{alertname="BerthDiskFault", pod="a"}', value: 1}
+          - {labels: '{alertname="BerthLastCopyAtRisk", pod="b"}', value: 1}
+          - {labels: '{alertname="BerthDiskRepaired", pod="c"}', value: 1}
+
   - name: a replaced cluster is reported once, by what became of the data, until the gateways restart
     interval: 1m
     input_series:

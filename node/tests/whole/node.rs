@@ -278,7 +278,7 @@ async fn a_node_with_a_credential_answers_only_those_who_share_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_is_not_started_on_a_part_of_its_data() {
+async fn a_node_needs_one_copy_of_its_identity() {
     let seams = Seams::simulated(6);
     let folder = tempfile::tempdir().unwrap();
     let open = || Arc::new(DirectoryDisk::open(folder.path()).unwrap());
@@ -286,33 +286,12 @@ async fn a_node_is_not_started_on_a_part_of_its_data() {
     let caller = Caller::new(&seams, 64);
     caller.execute(&Call::new("counter", "a", "add", "{}", "k")).await.unwrap();
     node.shutdown().await.unwrap();
-    let cases: [(&[&str], &str); 4] = [
-        (&["identity.json"], "identity.json is missing"),
-        (&["log.0"], "log.0 is missing"),
-        (&["store.redb"], "store.redb is missing"),
-        (&["log.0", "store.redb"], "delete the whole data directory to start as a new node"),
-    ];
-    for (missing, reason) in cases {
-        for file in missing {
-            rename(&folder.path().join(file), &folder.path().join(format!("{file}.aside")));
-        }
-        let error = refusal(open(), &seams).await;
-        assert!(error.contains(reason), "{error}");
-        for file in missing {
-            rename(&folder.path().join(format!("{file}.aside")), &folder.path().join(file));
-        }
+    for file in ["identity.json", "identity.copy.json"] {
+        rename(&folder.path().join(file), &folder.path().join("aside"));
     }
-    // A journal that is there, but is not the former one.
-    for file in ["log.0", "log.1"] {
-        rename(&folder.path().join(file), &folder.path().join(format!("{file}.aside")));
-    }
-    let journal = Journal::open(&*open(), journal::Config::default(), seams.clone()).await.unwrap();
-    journal.close().await;
     let error = refusal(open(), &seams).await;
-    assert!(error.contains("its journal ends at None"), "{error}");
-    for file in ["log.0", "log.1"] {
-        rename(&folder.path().join(format!("{file}.aside")), &folder.path().join(file));
-    }
+    assert!(error.contains("identity.json is missing"), "{error}");
+    rename(&folder.path().join("aside"), &folder.path().join("identity.copy.json"));
     let node = start(config(), open(), &seams).await;
     let caller = Caller::new(&seams, 64);
     assert!(matches!(decode(&caller.read("counter", "a").await.unwrap()), Response::State { version: 1, .. }));
@@ -365,8 +344,15 @@ async fn overwritten_entries_are_given_up_only_when_the_operator_says_so() {
     }
     journal.delete(other).await.unwrap();
     journal.close().await;
-    let error = refusal(Arc::new(disk.clone()), &seams).await;
-    assert!(error.contains("has lost its entries") && error.contains("store.accept_loss = true"), "{error}");
+    let node = start_node(config(), Registry::built_in(), Arc::new(disk.clone()), &seams).await.unwrap();
+    seams.spawner.sleep(Duration::from_secs(3)).await;
+    assert!(
+        node.owned().len() == 63 && node.disk_faults()[0].contains("no sound majority"),
+        "{:?}",
+        node.disk_faults()
+    );
+    assert_eq!(node.parts().len(), 63, "the replica is dormant");
+    node.shutdown().await.unwrap();
 
     let mut accepting = config();
     accepting.store.accept_loss = true;
@@ -374,6 +360,7 @@ async fn overwritten_entries_are_given_up_only_when_the_operator_says_so() {
     seams.spawner.sleep(Duration::from_secs(3)).await;
     let (shard, owned) = (EntityKey::new("counter", "a").unwrap().shard(64), node.owned());
     assert!(owned.len() == 63 && !owned.contains(&shard), "the shard waits for a recovery: {owned:?}");
+    assert_eq!(node.parts().len(), 64);
     node.shutdown().await.unwrap();
 }
 

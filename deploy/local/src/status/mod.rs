@@ -32,6 +32,8 @@ const WATCH_PAUSE: Duration = Duration::from_secs(1);
 const UNSERVED: u8 = 3;
 /// Exit code of `--check` when all shards are served, but a node has a disk fault.
 const DISK_FAULT: u8 = 4;
+/// A variable and not a flag, because the chart may pass it to an earlier release.
+const IGNORE_DISK_FAULTS: &str = "BERTHCLI_IGNORE_DISK_FAULTS";
 /// How often `--check` looks again, a second apart. A shard has no owner for a moment during an election or a hand-off,
 /// and a load balancer may pick a gateway that is starting or stopping.
 const CHECK_RETRIES: usize = 3;
@@ -52,7 +54,7 @@ pub(crate) struct Arguments {
     #[arg(long)]
     watch: bool,
     /// For scripts: exit with 0 if every shard has an owner, with 3 if one has none, with 4 if a node has a disk fault, and
-    /// with 1 if the cluster cannot be asked.
+    /// with 1 if the cluster cannot be asked. With BERTHCLI_IGNORE_DISK_FAULTS=true, only owners count.
     #[arg(long, conflicts_with = "watch")]
     check: bool,
     /// Print one JSON object instead: that of /v1/cluster, with the shards of /v1/cluster/shards.
@@ -87,7 +89,8 @@ impl Seen {
 
     /// The exit code of `--check`.
     fn verdict(&self) -> ExitCode {
-        match (self.is_served(), self.cluster.has_disk_fault()) {
+        let ignores_disks = std::env::var_os(IGNORE_DISK_FAULTS).is_some_and(|value| value == "true");
+        match (self.is_served(), self.cluster.has_disk_fault() && !ignores_disks) {
             (false, _) => ExitCode::from(UNSERVED),
             (true, true) => ExitCode::from(DISK_FAULT),
             (true, false) => ExitCode::SUCCESS,

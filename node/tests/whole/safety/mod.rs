@@ -1,7 +1,8 @@
-//! Whole nodes under wrong clocks, in updates between releases, in restarts and drains, after recoveries, and on older copies of their disks.
+//! Whole nodes under wrong clocks, in updates between releases, in restarts and drains, after recoveries, and on damaged disks or older copies of them.
 
 mod clocks;
 pub(crate) mod cluster;
+mod damage;
 mod distance;
 mod fence;
 mod founding;

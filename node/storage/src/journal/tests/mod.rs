@@ -404,13 +404,15 @@ async fn a_failed_write_or_sync_is_told_once_and_fails_everything_waiting() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_read_error_is_the_readers_alone() {
-    let disk = SimulatedDisk::new();
-    let config = Config { tail_bytes_max: 0, ..config() };
+async fn a_read_error_is_reported_as_damage() {
+    let (disk, (sender, said)) = (SimulatedDisk::new(), std::sync::mpsc::channel());
+    let config =
+        Config { tail_bytes_max: 0, fatal: Arc::new(move |why| sender.send(why.to_owned()).unwrap()), ..config() };
     let journal = Journal::open_alone(&disk, config, Seams::simulated(1)).await.unwrap();
     append(&journal, SHARD, vec![batch(1, 1)]).await.unwrap();
     disk.set_faults(Faults { read: Some(io::ErrorKind::Other), ..Faults::default() });
     journal.entries(SHARD, 0..5).await.unwrap_err();
+    assert!(said.try_recv().unwrap().contains("is damaged: a read has failed"));
 }
 
 #[tokio::test(start_paused = true)]

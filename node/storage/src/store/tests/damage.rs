@@ -230,8 +230,9 @@ async fn checksums_that_are_void_are_made_anew() {
     };
     let damage = |disk: &SimulatedDisk| disk.flip_bit("store.redb.sums", 700 * 8);
     let remove = |disk: &SimulatedDisk| disk.remove("store.redb.sums").unwrap();
+    let shorten = |disk: &SimulatedDisk| disk.damage("store.redb.sums", &crate::disk::Damage::Shortened(512));
     let ((modelled, model), large) = (at_rest(true).await, with_many_pages().await);
-    for make_void in [outdate, damage, remove] {
+    for make_void in [outdate, damage, remove, shorten] {
         make_void(&modelled);
         let store = open_with(&modelled, idle_config()).await;
         check(&store, &model).unwrap();
@@ -240,5 +241,72 @@ async fn checksums_that_are_void_are_made_anew() {
         make_void(&large);
         open_with(&large, idle_config()).await.close().await.unwrap();
         assert!(finds_damage(&large, true).await && !finds_damage(&large, false).await);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_read_that_fails_once_is_reported_and_costs_nothing() {
+    let (disk, fatal) = (with_many_pages().await, Fatal::default());
+    let store = open_with(&disk, Config { cache_bytes: 0, ..fatal.config() }).await;
+    disk.set_faults(crate::disk::Faults { read: Some(std::io::ErrorKind::Other), ..Default::default() });
+    assert!(store.entity(SHARD, &key("333")).unwrap_err().is_damage());
+    assert!(fatal.said()[0].contains("a read has failed"));
+    let disk = disk.power_cut(1);
+    assert!(sums::is_suspect(&disk, "store.redb"));
+    assert!(open(&disk).await.entity(SHARD, &key("333")).unwrap().is_some());
+    assert!(!sums::is_suspect(&disk, "store.redb"));
+}
+
+/// A store with a sound shard 5, and a row of [`SHARD`] whose first bytes were changed before its page got a checksum.
+async fn with_changed_row(at: usize) -> (SimulatedDisk, Fatal) {
+    use redb::ReadableTable;
+    let disk = SimulatedDisk::new();
+    let store = open(&disk).await;
+    store.write(changes(1, vec![added("a", 1, 1, 10)])).await.unwrap();
+    store.write(Changes { shard: ShardId(5), ..changes(1, vec![added("b", 1, 3, 9000)]) }).await.unwrap();
+    store.close().await.unwrap();
+    {
+        let database = redb::Builder::new().create_with_backend(disk.open("store.redb").unwrap()).unwrap();
+        let transaction = database.begin_write().unwrap();
+        let mut events = transaction.open_table(Table::Events.definition()).unwrap();
+        let first = events.first().unwrap().map(|(key, row)| (key.value().to_vec(), row.value().to_vec()));
+        let (name, mut row) = first.unwrap();
+        row[at] ^= 64;
+        events.insert(&name[..], &row[..]).unwrap();
+        drop(events);
+        transaction.commit().unwrap();
+    }
+    let fatal = Fatal::default();
+    open_with(&disk, fatal.config()).await.entity(SHARD, &key("a")).unwrap_err();
+    (disk.process_killed(), fatal)
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_unknown_layout_is_no_damage() {
+    let (disk, fatal) = with_changed_row(0).await;
+    assert!(fatal.said().is_empty() && !sums::is_suspect(&disk, "store.redb"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_rescue_survives_a_power_cut_at_each_step() {
+    let ((damaged, fatal), config) = (with_changed_row(1).await, Config::default());
+    assert!(fatal.said()[0].contains("checksum does not match"));
+    for operations in 0.. {
+        let disk = damaged.process_killed();
+        disk.cut_power_after(operations);
+        let is_done = rescue(&disk, &config).is_ok();
+        let disk = disk.power_cut(operations);
+        rescue_again(&disk, &config, &|_, _| true).unwrap();
+        if let Err(error) = Store::open(&disk, flushed_journal(), config.clone(), Seams::simulated(1)).await {
+            assert!(error.is_damage() && !is_done, "{operations}: {error}");
+            rescue(&disk, &config).unwrap();
+        }
+        let store = open(&disk.process_killed()).await;
+        assert_eq!(store.shards(), [ShardId(5)], "{operations}");
+        assert_eq!(store.entity(ShardId(5), &key("b")).unwrap().unwrap().version, 3);
+        assert_eq!(crate::kept::files(&disk).unwrap(), ["damaged.1.store.redb", "damaged.1.store.redb.sums"]);
+        if is_done {
+            break;
+        }
     }
 }
