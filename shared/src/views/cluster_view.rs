@@ -20,7 +20,7 @@ use crate::views::report::{
 };
 use crate::views::shown;
 use crate::views::split_view::{Existing, SplitReport, SplitsView};
-pub use comparison::{Conflict, HashesView, ReplicaHash, ShardHashes};
+pub use comparison::{Conflict, HashesView, ReplicaHash, ShardHashes, stored_difference};
 
 /// Begins a node's notice about its disk or its files.
 pub const DISK_FAULT: &str = "disk fault: ";
@@ -290,9 +290,8 @@ impl Gathered {
         let (replicas, none) = (self.replicas(), Replicas::new());
         let existing = Existing::of_reports(founded, &self.splits);
         let all = existing.shards().chain(replicas.contains_key(&SYSTEM).then_some(SYSTEM));
-        HashesView {
-            shards: all.map(|shard| comparison::compare(shard, replicas.get(&shard).unwrap_or(&none))).collect(),
-        }
+        let compare = |shard| comparison::compare(shard, replicas.get(&shard).unwrap_or(&none), &self.notices);
+        HashesView { shards: all.map(compare).collect() }
     }
 
     /// Contradictions between replicas of any shard.

@@ -26,7 +26,7 @@ pub struct ShardHashes {
     /// applied indexes. Null if two of them cannot be compared, or fewer than two answered. Only replicas of the same
     /// incarnation can be compared.
     pub agree: Option<bool>,
-    /// The conflict, for people: two leaders in one term, or replicas that differ at the same index.
+    /// The conflict, for people: two leaders in one term, or replicas that differ at the same index or in their stored data.
     pub conflict: Option<String>,
     /// Highest index at which all replicas that answered report a hash, in the same incarnation.
     pub compared_index: Option<LogIndex>,
@@ -45,11 +45,18 @@ pub struct ReplicaHash {
     pub content_hash: String,
 }
 
-pub(super) fn compare(shard: ShardId, replicas: &Replicas<'_>) -> ShardHashes {
+/// The words by which an owner's notice says that the replicas of a shard have stored different data. Content hashes cannot show
+/// that, because they cover the applied records. Other programs look for these words, so they never change.
+pub fn stored_difference(shard: ShardId) -> String {
+    format!("the replicas of shard {shard} have stored different data")
+}
+
+pub(super) fn compare(shard: ShardId, replicas: &Replicas<'_>, notices: &[String]) -> ShardHashes {
     let hashes: Vec<BTreeMap<(u32, LogIndex), u128>> = replicas.values().map(|replica| hashes(replica)).collect();
     let in_all = |at: &&(u32, LogIndex)| hashes.iter().all(|hashes| hashes.contains_key(*at));
     let compared_index = hashes.first().and_then(|first| first.keys().rev().find(in_all)).map(|(_, index)| *index);
-    let conflict = conflict(shard, replicas);
+    let stored = Some(stored_difference(shard)).filter(|words| notices.iter().any(|notice| notice.contains(words)));
+    let conflict = conflict(shard, replicas).map(|conflict| conflict.to_string()).or(stored);
     let mut pairs = pairs(replicas).map(|(one, other)| is_compared(one.1, other.1)).peekable();
     let agree = match conflict {
         Some(_) => Some(false),
@@ -64,7 +71,7 @@ pub(super) fn compare(shard: ShardId, replicas: &Replicas<'_>) -> ShardHashes {
     ShardHashes {
         shard: shard.0,
         agree,
-        conflict: conflict.map(|conflict| conflict.to_string()),
+        conflict,
         compared_index: compared_index.filter(|_| hashes.len() > 1),
         replicas: replicas.iter().map(replica_hash).collect(),
     }
