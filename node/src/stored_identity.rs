@@ -1,12 +1,16 @@
 //! The node's identity as its data directory has it, for the tasks that change it.
 
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use berth_shared::seam::Seams;
 use parking_lot::Mutex;
 
 use crate::cluster::identity::{Error, Identity};
 use crate::disk::Disk;
+
+/// Interval at which the two files are verified, so that they do not both decay while the node runs.
+const VERIFY_INTERVAL: Duration = Duration::from_hours(1);
 
 #[derive(Debug)]
 pub(crate) struct StoredIdentity {
@@ -18,6 +22,15 @@ pub(crate) struct StoredIdentity {
 impl StoredIdentity {
     pub(crate) fn new(disk: &Arc<dyn Disk>, identity: Identity) -> Self {
         Self { disk: Arc::downgrade(disk), identity: Mutex::new(identity) }
+    }
+
+    /// Replaces a damaged file every now and then. Runs until dropped.
+    pub(crate) async fn keep_sound(self: Arc<Self>, seams: Seams) {
+        loop {
+            seams.spawner.sleep(VERIFY_INTERVAL).await;
+            let (stored, Some(disk)) = (self.clone(), self.disk.upgrade()) else { return };
+            seams.spawner.blocking(move || stored.identity.lock().renew(&*disk)).await;
+        }
     }
 
     /// Changes the identity. The change is on disk when this returns.

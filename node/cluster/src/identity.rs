@@ -160,13 +160,18 @@ impl Identity {
         {
             return Err(Error::Foreign { file });
         }
-        // A node on a full disk must still start.
-        if !stored.is_stored_twice(disk)
-            && let Err(error) = stored.write(disk)
+        stored.renew(disk);
+        Ok(stored)
+    }
+
+    /// Writes both files again if one of them is damaged or missing. A failure is only logged, so that a node on a full disk still
+    /// starts. Blocks.
+    pub fn renew(&self, disk: &dyn Disk) {
+        if !self.is_stored_twice(disk)
+            && let Err(error) = self.write(disk)
         {
             tracing::warn!(%error, "cannot renew {FILE} and its copy");
         }
-        Ok(stored)
     }
 
     /// Reads the file, or its copy if that is damaged or missing. A layout that this program does not know is no damage.

@@ -36,6 +36,8 @@ use crate::membership::Members;
 
 /// A JSON object with a term of the latest incarnation for each shard that has been recovered or restored.
 pub const FILE: &str = "incarnations.json";
+/// The member with the xxh3 of the object without it. Earlier releases read only numbers, and take it for a shard that cannot exist.
+const CHECKSUM: u16 = u16::MAX - 1;
 /// Time limit for another node's answer.
 const ANSWER_MAX: TimeLimit = TimeLimit::from_secs(1).plus_trips(2);
 
@@ -57,7 +59,7 @@ impl Incarnations {
     /// Reads what the data directory knows. Blocks. A damaged file costs only what gossip tells again.
     pub fn open(disk: &dyn Disk, shard_table: Arc<ShardTable>) -> Self {
         let read = || -> io::Result<_> {
-            Ok(disk.read_small(FILE)?.map(|bytes| serde_json::from_slice(&bytes)).transpose()?.unwrap_or_default())
+            Ok(disk.read_small(FILE)?.map(|bytes| decode(&bytes)).transpose()?.unwrap_or_default())
         };
         let terms = read().inspect_err(|error| tracing::warn!(%error, "cannot read {FILE}; it is ignored"));
         Self {
@@ -70,7 +72,7 @@ impl Incarnations {
 
     /// Writes what is known now. Blocks.
     pub fn store(&self, disk: &dyn Disk) -> io::Result<()> {
-        let bytes = serde_json::to_vec(&*self.terms.lock())?;
+        let bytes = encode(self.terms.lock().clone())?;
         disk.write_small(FILE, &bytes)
     }
 
@@ -199,6 +201,21 @@ pub fn are_in_line(founded: u16, one: ShardId, other: ShardId) -> bool {
     one == other || firsts.is_some_and(|(one, other)| one.overlaps(other))
 }
 
+fn encode(mut terms: BTreeMap<u16, Term>) -> io::Result<Vec<u8>> {
+    terms.insert(CHECKSUM, xxhash_rust::xxh3::xxh3_64(&serde_json::to_vec(&terms)?));
+    Ok(serde_json::to_vec(&terms)?)
+}
+
+/// A term that damage has raised would fence off its shard for ever.
+fn decode(bytes: &[u8]) -> io::Result<BTreeMap<u16, Term>> {
+    let mut terms: BTreeMap<u16, Term> = serde_json::from_slice(bytes)?;
+    if terms.remove(&CHECKSUM).is_some() && encode(terms.clone())? != bytes {
+        return Err(io::Error::new(io::ErrorKind::InvalidData, "its checksum is wrong"));
+    }
+    terms.retain(|shard, _| *shard < SHARDS_MAX);
+    Ok(terms)
+}
+
 /// The other shards from which `part` descends.
 fn ancestors(part: Part) -> impl Iterator<Item = ShardId> {
     part.lineage().map(Part::shard).filter(move |shard| *shard != part.shard())
@@ -216,4 +233,21 @@ async fn ask_all(peers: &Peers, request: impl Fn(ClusterVersion) -> NodeRequest<
         }
     };
     join_all(peers.connected().into_iter().map(ask)).await.into_iter().flatten().max().unwrap_or(0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_flipped_bit_changes_a_term() {
+        let terms = decode(br#"{"3":4294967296}"#).unwrap();
+        let sound = encode(terms.clone()).unwrap();
+        assert!(sound.starts_with(br#"{"3":4294967296,"65534":"#) && decode(&sound).unwrap() == terms);
+        for bit in 0..sound.len() * 8 {
+            let mut bytes = sound.clone();
+            bytes[bit / 8] ^= 1 << (bit % 8);
+            assert!(decode(&bytes).ok().is_none_or(|found| found == terms), "bit {bit}");
+        }
+    }
 }

@@ -69,6 +69,7 @@ pub(super) fn as_member(node: &Node, context: &NodeContext) {
 pub(super) fn watch_files(node: &Node, context: &NodeContext, closed: &CancellationToken) -> JoinHandle<()> {
     let (disk, standing, seams) = (Arc::downgrade(&node.disk), &context.standing, &node.seams);
     node.while_running(giving_way::run(standing.clone(), disk.clone(), context.repairs.clone(), seams.clone()));
+    node.while_running(context.stored_identity.clone().keep_sound(seams.clone()));
     let putting_back = open_files::put_back(disk.clone(), standing.faults.clone(), seams.clone());
     seams.spawner.spawn(closed.clone().run_until_cancelled_owned(putting_back));
     seams.spawner.spawn(open_files::record_journal_end(context.journal.clone(), disk, closed.clone(), seams.clone()))
