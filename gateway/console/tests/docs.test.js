@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { execSync } from "node:child_process";
 import { test } from "node:test";
-import { launch, openPage, startBerth } from "./harness.js";
+import { launch, openPage, startBerth } from "../../../loadtests/javascript/harness.js";
 
 test("/docs opens with a first call that works, and shows bodies before headers", async (context) => {
   const [cluster, browser] = await Promise.all([startBerth({ nodes: 1, shards: 1 }), launch()]);

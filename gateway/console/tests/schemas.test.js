@@ -3,8 +3,8 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { connect } from "../../../shared/typescript/src/index.js";
-import { offScreen, violationsOf } from "./accessibility.js";
-import { launch, openPage, startBerth } from "./harness.js";
+import { offScreen, violationsOf } from "../../../loadtests/javascript/accessibility.js";
+import { launch, openPage, startBerth } from "../../../loadtests/javascript/harness.js";
 
 test("/docs shows the fields of states and replies, and takes several conditions", async (context) => {
   const [cluster, browser] = await Promise.all([startBerth({ nodes: 1, shards: 1 }), launch()]);

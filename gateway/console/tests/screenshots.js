@@ -1,5 +1,5 @@
 // Takes screenshots of every view of the console, in light and dark and on a phone, from a real cluster with a small shop's traffic.
-// They go to screenshots/, and those of the manual to gateway/. BERTH_PROGRAMS names the programs' folder.
+// They go to loadtests/javascript/screenshots, and those of the manual to gateway/. BERTH_PROGRAMS names the programs' folder.
 
 import { execFileSync } from "node:child_process";
 import { mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
@@ -7,7 +7,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
 import { connect } from "../../../shared/typescript/src/index.js";
-import { launch, openPage, programs, root, startBerth, startCluster } from "./harness.js";
+import { launch, openPage, programs, root, startBerth, startCluster } from "../../../loadtests/javascript/harness.js";
 
 const NODE = `
 feed.kinds = ["*"]
@@ -24,7 +24,7 @@ const VIEWS = {
 };
 const DESKTOP = { width: 1280, height: 760 };
 const PHONE = { width: 375, height: 740 };
-const folder = join(root, "gateway/console/tests/screenshots");
+const folder = join(root, "loadtests/javascript/screenshots");
 
 const cluster = await startCluster({
   nodes: 6,

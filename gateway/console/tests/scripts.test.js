@@ -2,8 +2,8 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { offScreen, violationsOf } from "./accessibility.js";
-import { launch, openPage, startBerth, until } from "./harness.js";
+import { offScreen, violationsOf } from "../../../loadtests/javascript/accessibility.js";
+import { launch, openPage, startBerth, until } from "../../../loadtests/javascript/harness.js";
 import { keyOf, secret, signIn } from "./scenarios.js";
 
 const KIND = `import { kind, t } from "berth";

@@ -7,7 +7,7 @@ import { StrictMode, createElement } from "react";
 import { useBroadcast, useHistory, usePages, usePresence } from "../src/react.js";
 import { seeded, serveNetwork } from "./client-servers.js";
 import { signedToken, startWorld } from "./client-world.js";
-import { full, until } from "../../../gateway/console/tests/harness.js";
+import { full, until } from "../../../loadtests/javascript/harness.js";
 
 const window = new Window();
 Object.assign(globalThis, { window, document: window.document });

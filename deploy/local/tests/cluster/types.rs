@@ -1,4 +1,4 @@
-//! The command `types`. That its output compiles is tested with the TypeScript compiler, in `gateway/console/tests`.
+//! The command `types`. That its output compiles is tested with the TypeScript compiler, in `loadtests/javascript`.
 
 use crate::program::{Local, printed, refused};
 
@@ -23,7 +23,7 @@ async fn types_name_the_port_to_ask() {
     assert!(code == Some(1) && errors.contains("is it the REST API of a gateway?"), "{errors}");
 }
 
-/// That the output passes mypy and `go vet` is tested with the clients, by `shared/conformance/generated.py`.
+/// That the output passes mypy and `go vet` is tested with the clients, by `shared/conformance/typed.py`.
 #[tokio::test]
 async fn types_of_a_folder_need_no_cluster() {
     let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/template/kinds");

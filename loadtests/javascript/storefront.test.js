@@ -8,8 +8,8 @@ import { createRequire } from "node:module";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, before, test } from "node:test";
-import { fillCatalogue } from "../../../deploy/local/examples/shop/storefront/catalogue.js";
-import { startProvider } from "../../../deploy/local/examples/shop/storefront/provider.js";
+import { fillCatalogue } from "../../deploy/local/examples/shop/storefront/catalogue.js";
+import { startProvider } from "../../deploy/local/examples/shop/storefront/provider.js";
 import { violationsOf } from "./accessibility.js";
 import { freePorts, launch, openPage, programs, root, startCluster, until } from "./harness.js";
 
@@ -67,7 +67,7 @@ async function inspect({ page }, name) {
   for (const [device, size] of Object.entries(SIZES)) {
     await page.setViewportSize(size);
     await page.evaluate(() => document.fonts.ready.then(() => scrollTo(0, 0)));
-    await page.screenshot({ path: join(root, `gateway/console/tests/screenshots/storefront-${name}-${device}.png`) });
+    await page.screenshot({ path: join(root, `loadtests/javascript/screenshots/storefront-${name}-${device}.png`) });
     assert.deepEqual(await violationsOf(page), [], `${name}, ${device}`);
     assert.ok(await page.evaluate(() => document.documentElement.scrollWidth <= innerWidth), `${name} is wider than a ${device}`);
   }

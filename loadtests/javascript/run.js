@@ -1,8 +1,9 @@
-// Runs the tests of the console and of the TypeScript client, one file after another. It passes its options to harness.js through the environment.
+// Runs the tests in this folder, and those of the console and the TypeScript client, one file after another. It passes its options
+// to harness.js through the environment.
 
 import { spawnSync } from "node:child_process";
 import { readdirSync } from "node:fs";
-import { resolve } from "node:path";
+import { basename, resolve } from "node:path";
 import { fileURLToPath } from "node:url";
 import { parseArgs } from "node:util";
 
@@ -41,12 +42,12 @@ function parse() {
 
 const { values, positionals } = parse();
 const folder = fileURLToPath(new URL(".", import.meta.url));
-const all = ["./", "../../../shared/typescript/tests/"]
+const all = ["./", "../../gateway/console/tests/", "../../shared/typescript/tests/"]
   .flatMap((place) => readdirSync(folder + place).map((name) => place + name))
   .filter((name) => name.endsWith(".test.js"));
 for (const part of positionals)
-  if (!all.some((name) => name.includes(part))) refuse(`No test file has "${part}" in its name: ${all.join(", ")}`);
-const files = all.filter((name) => !positionals.length || positionals.some((part) => name.includes(part)));
+  if (!all.some((name) => basename(name).includes(part))) refuse(`No test file has "${part}" in its name: ${all.join(", ")}`);
+const files = all.filter((name) => !positionals.length || positionals.some((part) => basename(name).includes(part)));
 
 const env = {
   ...process.env,

@@ -9,7 +9,7 @@ import { createServer } from "node:http";
 import { join } from "node:path";
 import { createInterface } from "node:readline";
 import { after, before, test } from "node:test";
-import { identity } from "../../../deploy/local/examples/pages/identity.js";
+import { identity } from "../../deploy/local/examples/pages/identity.js";
 import { launch, openPage, root, startCluster, startGateway, until } from "./harness.js";
 
 const TABS = 20;

@@ -91,7 +91,7 @@ async function inspect({ page }, name) {
   for (const [device, size] of Object.entries(SIZES)) {
     await page.setViewportSize(size);
     await page.evaluate(() => Promise.allSettled([document.fonts.ready, ...document.getAnimations().map(({ finished }) => finished)]));
-    await page.screenshot({ path: join(root, `gateway/console/tests/screenshots/tracker-${name}-${device}.png`) });
+    await page.screenshot({ path: join(root, `loadtests/javascript/screenshots/tracker-${name}-${device}.png`) });
     assert.deepEqual(await violationsOf(page), [], `${name}, ${device}`);
     assert.ok(await page.evaluate(() => document.documentElement.scrollWidth <= innerWidth), `${name} is wider than a ${device}`);
   }

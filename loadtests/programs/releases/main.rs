@@ -4,11 +4,11 @@
 //!
 //! `loadtests/compatibility/faulty_releases.py` rehearses them all, and `loadtests/measure/rehearsal.py` fills the kind `ledger`.
 
-#[path = "../shop/kinds/mod.rs"]
+#[path = "../../../deploy/local/examples/shop/kinds/mod.rs"]
 mod kinds;
 mod ledger;
 mod mistakes;
-#[path = "../shop/settings.rs"]
+#[path = "../../../deploy/local/examples/shop/settings.rs"]
 mod settings;
 
 use std::process::ExitCode;

@@ -8,7 +8,7 @@ import http2 from "node:http2";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, before, test } from "node:test";
-import { connect } from "../../../shared/typescript/src/index.js";
+import { connect } from "../../shared/typescript/src/index.js";
 import { offScreen, violationsOf } from "./accessibility.js";
 import { launch, openPage, programs, startBerth, until } from "./harness.js";
 

@@ -1,7 +1,7 @@
 //! A kind in two releases that run side by side during a rolling update, and back: `before.rs` and `after.rs`.
 //! `STOCK_RELEASE=before cargo run -p berth-node --example next_release` starts a node of the first release; without the variable it
 //! is one of the next.
-//! `node/tests/releases.rs` updates a cluster from one to the other and back.
+//! `node/tests/whole/releases.rs` updates a cluster from one to the other and back.
 
 #[expect(unreachable_pub, reason = "a kind reads the same here as in a library of kinds")]
 mod after;

@@ -18,7 +18,7 @@ import { fileURLToPath } from "node:url";
  * @typedef {{ url: string, admin: string, gateway: Program, nodes: Node[], stop: () => Promise<void> }} Cluster
  */
 
-export const root = fileURLToPath(new URL("../../..", import.meta.url));
+export const root = fileURLToPath(new URL("../..", import.meta.url));
 export const programs = resolve(process.env.BERTH_PROGRAMS ?? join(root, "target/debug"));
 /** True for full sizes, and for time limits by the wall clock. */
 export const full = process.env.BERTH_FULL === "1";
