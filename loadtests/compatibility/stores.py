@@ -37,7 +37,7 @@ COUNTERS = [f"counter/c{number}" for number in range(12)]
 METER = "meter/m"
 # A node removes old events this long after its start (node/src/maintenance/retention.rs).
 TRIM_SECONDS = 900
-STORAGE_TEST = "archive::storage::tests::a_real_server_lists_and_deletes_in_bulk"
+STORAGE_TEST = "storage::tests::a_real_server_lists_and_deletes_in_bulk"
 
 
 @dataclass(frozen=True)

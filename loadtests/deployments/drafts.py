@@ -22,7 +22,6 @@ SOURCE = (Path(__file__).resolve().parents[2] / "node/script/src/tests/scrambler
 IN_NODE = r"""
 const t = new Proxy({}, { get: () => () => ({}) });
 const write = (value) => JSON.stringify(value, (_, it) => (typeof it === "string" ? it.toWellFormed() : it));
-const structuredClone = (value) => JSON.parse(write(value));
 function kind({ initial, decide, evolve }) {
   delete Object.prototype.__proto__;
   let state = write(initial);
