@@ -8,7 +8,7 @@
 # The image with the programs berth, berth-node, berth-gateway and berth-connect. deploy/image makes it. All pods run it.
 image:
   repository: berth
-  # Without a tag, the version of Berth that the chart was made for. It may be pinned, as in 0.2.0@sha256:….
+  # Without a tag, the version of Berth that the chart was made for. It may be pinned, as in 1.2.3@sha256:….
   tag: ""
   # sha256:…, in place of the tag.
   digest: ""

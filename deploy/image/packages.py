@@ -36,8 +36,10 @@ def platform_tags(program: Program) -> list[str]:
 
 def wheel(program: Program, content: bytes, version: str) -> dict[str, bytes]:
     """Installers copy the files in `.data/scripts` to the PATH, so no Python runs when the program does."""
-    if not re.fullmatch(r"\d+\.\d+\.\d+", version):
-        fail(f"a wheel needs a version like 1.2.3, and Cargo.toml has {version}")
+    if not re.fullmatch(r"\d+\.\d+\.\d+(-dev)?", version):
+        fail(f"a wheel needs a version like 1.2.3 or 1.3.0-dev, and Cargo.toml has {version}")
+    # Python's normal form, because a hyphen separates the parts of a wheel's name.
+    version = version.replace("-dev", ".dev0")
     stem, tags = f"{NAME.replace('-', '_')}-{version}", platform_tags(program)
     metadata = ["Metadata-Version: 2.1", f"Name: {NAME}", f"Version: {version}", f"Summary: {SUMMARY}", "License: Apache-2.0"]
     # PyPI refuses a package with this classifier.

@@ -18,6 +18,7 @@ from typing import Any
 import yaml
 from support import CHART, SERVICES, TESTS, Object, cluster, documents, render, run
 
+TAG = yaml.safe_load((CHART / "Chart.yaml").read_text())["appVersion"]
 DIGEST = "sha256:" + "a" * 64
 LONG = "payments-platform-production-eu-central-"
 DEFAULTS = yaml.safe_load((CHART / "values.yaml").read_text())
@@ -189,10 +190,10 @@ def tokens_need_no_mode(helm: str) -> None:
 
 def usual_spellings_are_accepted(helm: str) -> None:
     values = f"""
-        {{image: {{tag: "0.2.0@{DIGEST}"}}, auth: {{mode: off}}, peer: {{security: off}},
+        {{image: {{tag: "1.2.3@{DIGEST}"}}, auth: {{mode: off}}, peer: {{security: off}},
           nodes: {{image: {{repository: shop}}, resources: {{requests: {{cpu: 0.5}}, limits: {{cpu: ""}}}}}}}}"""
     rendered = Rendered(helm, values)
-    assert [rendered.container(component)["image"] for component in ("gateways", "nodes")] == [f"berth:0.2.0@{DIGEST}", "shop:0.2.0"]
+    assert [rendered.container(component)["image"] for component in ("gateways", "nodes")] == [f"berth:1.2.3@{DIGEST}", "shop:1.2.3"]
     assert rendered.container("nodes")["resources"] == {"requests": {"cpu": 0.5, "memory": "1536Mi"}, "limits": {"memory": "1536Mi"}}
     assert [rendered.variables("gateways")[name] for name in ("BERTH_AUTH__MODE", "BERTH_PEER__SECURITY")] == ["off", "off"]
     refused(helm, f"image: {{tag: '1@{DIGEST}', digest: 'sha256:{'b' * 64}'}}", "different digests")
@@ -255,7 +256,8 @@ def the_chart_works_as_a_dependency(helm: str) -> None:
         {global: {imageRegistry: mirror.example, imagePullSecrets: [{name: mirror}, own], other: 1},
          ordersEU: {enabled: true, image: {pullSecrets: [own]}, gateways: {settings: null}},
          stock: {image: {repository: "localhost:5000/berth"}, nodes: null}, unused: {enabled: false}}"""
-    aliases = [{"name": "berth", "version": "*", "alias": name, "condition": f"{name}.enabled"} for name in ("ordersEU", "stock", "unused")]
+    # Helm's "*" would not match a version such as 1.3.0-dev.
+    aliases = [{"name": "berth", "version": TAG, "alias": name, "condition": f"{name}.enabled"} for name in ("ordersEU", "stock", "unused")]
     with tempfile.TemporaryDirectory() as folder:
         parent = Path(folder)
         shutil.copytree(CHART, parent / "charts" / "berth", ignore=shutil.ignore_patterns("golden", "__pycache__"))
@@ -264,9 +266,9 @@ def the_chart_works_as_a_dependency(helm: str) -> None:
         rendered = Rendered(helm, values, release="a" * 40, chart=parent)
     pods = {found["metadata"]["name"]: found["spec"]["template"]["spec"] for found in rendered.objects if found["kind"] == "Deployment"}
     assert len(pods) == 4 and all(re.fullmatch("[-a-z0-9]+", name) for name in pods), list(pods)
-    assert {pod["containers"][0]["image"] for pod in pods.values()} == {"mirror.example/berth:0.2.0", "localhost:5000/berth:0.2.0"}
+    assert {pod["containers"][0]["image"] for pod in pods.values()} == {f"mirror.example/berth:{TAG}", f"localhost:5000/berth:{TAG}"}
     assert all(sorted(secret["name"] for secret in pod["imagePullSecrets"]) == ["mirror", "own"] for pod in pods.values())
-    assert Rendered(helm, "global: {imagePullSecrets: one, imageRegistry: {of: another}}").container("nodes")["image"] == "berth:0.2.0"
+    assert Rendered(helm, "global: {imagePullSecrets: one, imageRegistry: {of: another}}").container("nodes")["image"] == f"berth:{TAG}"
     refused(helm, "enabled: false", "condition: berth.enabled")
 
 
@@ -358,7 +360,7 @@ def grpc_has_routes_of_its_own(helm: str) -> None:
     services = set(re.findall(r'"((?:berth|grpc\.\w+)\.v\w+\.[A-Z]\w+)["/]', source))
     assert len(services) >= 4, services
     ingress = rendered.one("Ingress", "-grpc")
-    for route in (ingress["spec"], rendered.one("HTTPRoute", "")["spec"]["rules"][1], rendered.one("GRPCRoute", "")["spec"]):
+    for route in (ingress["spec"], rendered.one("HTTPRoute", "")["spec"]["rules"][1:], rendered.one("GRPCRoute", "")["spec"]):
         assert all(service in str(route) for service in [*services, "berth-grpc"]), route
     annotations = ingress["metadata"]["annotations"]
     assert annotations["nginx.ingress.kubernetes.io/backend-protocol"] == "GRPC"

@@ -10,8 +10,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: nodes
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.2.0
-    helm.sh/chart: berth-0.2.0
+    app.kubernetes.io/version: 0.4.0-dev
+    helm.sh/chart: berth-0.4.0-dev
 spec:
   podSelector:
     matchLabels:
@@ -45,8 +45,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: gateways
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.2.0
-    helm.sh/chart: berth-0.2.0
+    app.kubernetes.io/version: 0.4.0-dev
+    helm.sh/chart: berth-0.4.0-dev
 spec:
   podSelector:
     matchLabels:
@@ -69,8 +69,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: gateways
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.2.0
-    helm.sh/chart: berth-0.2.0
+    app.kubernetes.io/version: 0.4.0-dev
+    helm.sh/chart: berth-0.4.0-dev
 spec:
   maxUnavailable: 1
   selector:
@@ -91,8 +91,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: nodes
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.2.0
-    helm.sh/chart: berth-0.2.0
+    app.kubernetes.io/version: 0.4.0-dev
+    helm.sh/chart: berth-0.4.0-dev
 spec:
   maxUnavailable: 1
   selector:
@@ -112,8 +112,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: nodes
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.2.0
-    helm.sh/chart: berth-0.2.0
+    app.kubernetes.io/version: 0.4.0-dev
+    helm.sh/chart: berth-0.4.0-dev
   annotations:
     helm.sh/resource-policy: keep
 data:
@@ -136,8 +136,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: gateways
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.2.0
-    helm.sh/chart: berth-0.2.0
+    app.kubernetes.io/version: 0.4.0-dev
+    helm.sh/chart: berth-0.4.0-dev
 spec:
   type: ClusterIP
   selector:
@@ -162,8 +162,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: gateways
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.2.0
-    helm.sh/chart: berth-0.2.0
+    app.kubernetes.io/version: 0.4.0-dev
+    helm.sh/chart: berth-0.4.0-dev
 spec:
   publishNotReadyAddresses: true
   selector:
@@ -185,8 +185,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: nodes
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.2.0
-    helm.sh/chart: berth-0.2.0
+    app.kubernetes.io/version: 0.4.0-dev
+    helm.sh/chart: berth-0.4.0-dev
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
@@ -209,8 +209,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: gateways
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.2.0
-    helm.sh/chart: berth-0.2.0
+    app.kubernetes.io/version: 0.4.0-dev
+    helm.sh/chart: berth-0.4.0-dev
 spec:
   replicas: 2
   selector:
@@ -258,7 +258,7 @@ spec:
               app.kubernetes.io/component: gateways
       containers:
         - name: gateway
-          image: berth:0.2.0
+          image: berth:0.4.0-dev
           imagePullPolicy: IfNotPresent
           command: [/bin/berth-gateway]
           env:
@@ -361,10 +361,10 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: nodes
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.2.0
-    helm.sh/chart: berth-0.2.0
+    app.kubernetes.io/version: 0.4.0-dev
+    helm.sh/chart: berth-0.4.0-dev
   annotations:
-    checksum/pods: a642aaaa8f775f009ab1604af0d63aad3321c3735eaa832b3d22590003560b4a
+    checksum/pods: 24a4ea9269dbebf75fc40ef80fcf27253449b04d9b00a2745f42703e03bd5ce1
 spec:
   replicas: 3
   selector:
@@ -424,7 +424,7 @@ spec:
               app.kubernetes.io/component: nodes
       containers:
         - name: node
-          image: berth:0.2.0
+          image: berth:0.4.0-dev
           imagePullPolicy: IfNotPresent
           command: [/bin/berth-node]
           env:
@@ -532,8 +532,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: test
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.2.0
-    helm.sh/chart: berth-0.2.0
+    app.kubernetes.io/version: 0.4.0-dev
+    helm.sh/chart: berth-0.4.0-dev
   annotations:
     helm.sh/hook: test
     helm.sh/hook-delete-policy: before-hook-creation
@@ -551,7 +551,7 @@ spec:
       type: RuntimeDefault
   containers:
     - name: status
-      image: berth:0.2.0
+      image: berth:0.4.0-dev
       imagePullPolicy: IfNotPresent
       command: [/bin/berth, status, --check, --address, "http://berth-admin:8090", --credential-file, /etc/berth/keys/admin-key]
       env:
