@@ -1,4 +1,4 @@
-# The checks that every change must pass. They are defined in .ci/run, so that they run the same way on a developer's machine.
+# The checks that every change must pass. They are defined in loadtests/suites.toml, and run the same way on a developer's machine.
 name: CI
 
 on:
@@ -29,10 +29,7 @@ jobs:
         with:
           go-version: "1.26"
           cache-dependency-path: shared/go/go.mod
-      # .ci/run would compile these.
-      - uses: taiki-e/install-action@v2
-        with:
-          tool: mdbook@0.5.2,cargo-machete@0.9.1
+      - uses: mamba-org/setup-micromamba@v2
       # The manual's examples run in network namespaces.
       - run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
       - run: .ci/run
@@ -47,18 +44,3 @@ jobs:
       - run: rustup toolchain install
       - uses: Swatinem/rust-cache@v2
       - run: .ci/macos dev "$RUNNER_TEMP/packages"
-
-  # Advisories are checked nightly and before a release, so that a new one does not fail unrelated changes.
-  dependencies:
-    runs-on: ubuntu-24.04
-    timeout-minutes: 30
-    steps:
-      - uses: actions/checkout@v6
-        with:
-          persist-credentials: false
-      - run: rustup toolchain install
-      - uses: Swatinem/rust-cache@v2
-      - run: cargo install --locked cargo-deny@0.19.0
-      - run: cargo deny --workspace --locked check licenses bans sources
-      - if: github.ref_type == 'tag'
-        run: cargo deny --workspace --locked check advisories

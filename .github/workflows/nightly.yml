@@ -1,4 +1,4 @@
-# The runs that take too long for each change. They are defined in .ci/nightly, so that they run the same way on a developer's machine.
+# The runs that take too long for each change. They are defined in loadtests/suites.toml, and .ci/nightly runs them on one machine.
 name: Nightly
 
 on:
@@ -7,44 +7,69 @@ on:
   workflow_dispatch:
   workflow_call:
     inputs:
-      jobs:
-        description: The jobs of .ci/nightly, as a JSON list.
+      occasion:
+        description: The occasion in loadtests/suites.toml, such as release.
         type: string
         required: true
 
 permissions:
   contents: read
 
+env:
+  OCCASION: ${{ inputs.occasion || 'night' }}
+
 jobs:
-  nightly:
+  table:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 10
+    outputs:
+      suites: ${{ steps.read.outputs.suites }}
+    steps:
+      - uses: actions/checkout@v6
+        with:
+          persist-credentials: false
+      - id: read
+        run: |
+          suites=$(loadtests/run --when "$OCCASION" --json)
+          echo "suites=$suites" >> "$GITHUB_OUTPUT"
+
+  suite:
+    needs: table
     runs-on: ubuntu-24.04
     timeout-minutes: 300
     strategy:
       fail-fast: false
       matrix:
-        job: ${{ fromJSON(inputs.jobs || '["slow-tests", "connectors", "kafka", "browser", "sockets", "runtimes", "monorepo", "deploy", "examples", "packages", "clients", "generators", "from-git", "macos", "calls", "deployments", "families", "npm-packages", "rehearsals", "mcp", "cost", "data", "race", "placement", "large", "planted", "seeds", "live", "power-cuts", "fuzz", "advisories"]') }}
+        suite: ${{ fromJSON(needs.table.outputs.suites) }}
     steps:
       - uses: actions/checkout@v6
         with:
           persist-credentials: false
-          # These fetch from the clone, or need an earlier release.
-          fetch-depth: ${{ contains(fromJSON('["from-git", "clients", "generators"]'), matrix.job) && '0' || '1' }}
+          # Some suites fetch from the clone, or build an earlier release.
+          fetch-depth: 0
+      - uses: mamba-org/setup-micromamba@v2
+      - uses: actions/setup-go@v6
+        with:
+          go-version: "1.26"
+          cache-dependency-path: shared/go/go.mod
       - run: rustup toolchain install
       - uses: Swatinem/rust-cache@v2
         with:
-          key: ${{ matrix.job }}
+          key: ${{ matrix.suite }}
       # The chart's Job runs in namespaces.
       - run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
       # Each run has its own seeds, and repeating a run repeats them. The log names every seed that fails.
-      - run: RUN=$GITHUB_RUN_NUMBER .ci/nightly ${{ matrix.job }}
+      - run: RUN=$GITHUB_RUN_NUMBER loadtests/run --when "$OCCASION" ${{ matrix.suite }}
       - uses: actions/upload-artifact@v6
         if: always()
         with:
-          name: nightly-${{ matrix.job }}
+          name: nightly-${{ matrix.suite }}
           overwrite: true
           if-no-files-found: ignore
           path: |
             target/summary.json
+            target/REPORT.md
+            target/*.svg
             loadtests/bench/out/*/cost.md
             loadtests/bench/out/*/callgrind/*.out
             loadtests/fuzz/artifacts

@@ -28,15 +28,10 @@ jobs:
       - name: Check that the tag, the chart and the changelog match Cargo.toml
         id: read
         run: |
-          fail() { echo "::error::$1"; exit 1; }
-          version=$(python3 -c 'import tomllib; print(tomllib.load(open("Cargo.toml", "rb"))["workspace"]["package"]["version"])')
-          for line in "version: $version" "appVersion: \"$version\""; do
-            grep -qxF "$line" deploy/chart/Chart.yaml || fail "deploy/chart/Chart.yaml needs the line '$line' to match Cargo.toml."
-          done
-          if [[ $GITHUB_REF_TYPE == tag ]]; then
-            [[ $GITHUB_REF_NAME == "v$version" ]] || fail "The tag is $GITHUB_REF_NAME, but Cargo.toml has version $version."
-            grep -qE "^## \[$version\] - [0-9]{4}-[0-9]{2}-[0-9]{2}$" CHANGELOG.md ||
-              fail "CHANGELOG.md needs the heading '## [$version] - YYYY-MM-DD'."
+          version=$(.ci/version.py)
+          if [[ $GITHUB_REF_TYPE == tag && ($GITHUB_REF_NAME != "v$version" || $version == *-dev) ]]; then
+            echo "::error::The tag is $GITHUB_REF_NAME, and the version is $version. They must agree, and must not end with -dev."
+            exit 1
           fi
           echo "version=$version" >> "$GITHUB_OUTPUT"
 
@@ -48,7 +43,7 @@ jobs:
     needs: version
     uses: ./.github/workflows/nightly.yml
     with:
-      jobs: '["connectors", "kafka", "browser", "deploy", "examples", "from-git", "planted"]'
+      occasion: release
 
   build:
     needs: version

@@ -60,7 +60,7 @@ async def measure(report: Report, trial: ElasticTrial, entities: int) -> None:
     trial.cluster.start_all()
     cells["start s"] = await trial.until_serving()
     if cells["start s"] > START_SECONDS_MAX:
-        trial.add("start", f"the node served {cells['start s']:.1f} s after its start")
+        trial.too_slow("start", f"the node served {cells['start s']:.1f} s after its start")
     times = await read(trial, entities)
     cells["reads p50 ms"], cells["p99 ms"] = statistics.median(times) * 1000, statistics.quantiles(times, n=100)[98] * 1000
     cells["MB"] = memory.memory_of([node])[0] // memory.MB

@@ -35,7 +35,7 @@ async def message_failover(options: argparse.Namespace, network: type[Loopback])
             await others.verify()
             await probes.verify()
         if percentile(slowest, 99) > P99_SECONDS_MAX:
-            trial.add("too-slow", f"p99 of kill to effect is {percentile(slowest, 99):.2f} s, above {P99_SECONDS_MAX} s")
+            trial.too_slow("too-slow", f"p99 of kill to effect is {percentile(slowest, 99):.2f} s, above {P99_SECONDS_MAX} s")
     report.sample("kill to effect on the last shard, per try", slowest)
     return conclude(options, report, trial)
 

@@ -44,9 +44,9 @@ async def message_rate(options: argparse.Namespace, network: type[Loopback]) -> 
         for number in range(1, options.repeat + 1):
             cells = await one_round(clients, number)
             if cells["ratio"] < RATIO_MIN:
-                trial.add("rate", f"{cells['ratio']:.2f} messages per write are fewer than {RATIO_MIN}")
+                trial.too_slow("rate", f"{cells['ratio']:.2f} messages per write are fewer than {RATIO_MIN}")
             if cells["times"] > TIMES_MAX:
-                trial.add("latency", f"an effect takes {cells['times']:.2f} times as long as a write, more than {TIMES_MAX}")
+                trial.too_slow("latency", f"an effect takes {cells['times']:.2f} times as long as a write, more than {TIMES_MAX}")
             report.row(trial, **cells)
     return conclude(options, report, trial)
 

@@ -15,7 +15,6 @@ from chaos.trial import Report
 
 COLUMNS = [("try", 3), ("transfers", 9), ("refused", 7), ("faults", 30), ("ended s", 7), ("violations", 10)]
 ACCOUNTS = 50
-RATE = 200
 LOAD_SECONDS = 60
 CUT_SECONDS = 4
 BACK_SECONDS = 1
@@ -35,7 +34,7 @@ async def messages(options: argparse.Namespace, network: type[Loopback]) -> int:
 async def one_round(trial: ElasticTrial) -> None:
     cells = trial.new_row()
     with contextlib.closing(Transfers(trial, "money", ACCOUNTS)) as transfers:
-        await transfers.start(RATE)
+        await transfers.start(trial.options.transfers)
         asyncio.get_running_loop().call_later(LOAD_SECONDS, transfers.stop)
         cells["faults"] = " ".join(await fail_until(trial, time.monotonic() + LOAD_SECONDS))
         last_fault = time.monotonic()

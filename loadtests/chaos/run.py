@@ -102,7 +102,7 @@ def arguments():
     parser.add_argument("--pause-p99", type=float, default=50, help="bound of milliseconds without a success in a hand-off")
     parser.add_argument("--pause-max", type=float, default=250, help="bound of milliseconds without a success in a hand-off")
     parser.add_argument("--to", type=int, default=24, help="split: the number of shards at the end")
-    parser.add_argument("--transfers", type=float, default=200, help="split: transfers per second, besides the requests")
+    parser.add_argument("--transfers", type=float, default=200, help="split and messages: transfers per second")
     parser.add_argument("--split-after", type=int, default=3, help="grow: cluster.split_after, in seconds")
     parser.add_argument("--streams", type=int, default=2000, help="live histories on one gateway in live")
     parser.add_argument("--cut", type=float, default=30, help="seconds that messages are left out in flap")

@@ -61,7 +61,7 @@ async def running(trial: Trial, caller: Caller) -> dict[str, float]:
         trial.add("early", f"a client saw a reminder ring {-min(seen):.1f} ms before its time")
     for name in ("p99 ms", "seen p99 ms"):
         if cells[name] > P99_MS_MAX:
-            trial.add("too-slow", f"{name} is {cells[name]:.0f}, above {P99_MS_MAX}")
+            trial.too_slow("too-slow", f"{name} is {cells[name]:.0f}, above {P99_MS_MAX}")
     return cells
 
 

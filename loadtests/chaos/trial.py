@@ -13,6 +13,7 @@ from chaos import clients, feed_checks, histories
 from chaos.cluster import Cluster, Gateway
 from chaos.histories import OK, REFUSED, REJECTED, MISMATCH, UNKNOWN, UNSENT, Violation
 from harness import Stuck
+from harness.speed import missed_target
 
 LIST_MAX = 3  # printed violations of each check
 LAG_SECONDS_MAX = 1
@@ -65,6 +66,10 @@ class Trial:
 
     def add(self, check, text):
         self.violations.append(Violation(check, text))
+
+    def too_slow(self, check: str, text: str) -> None:
+        """Adds a violation, unless speed is not judged in this run."""
+        missed_target(text, lambda text: self.add(check, text))
 
     def new_row(self, **cells):
         """Cells of the next row. They are printed even if the scenario cannot continue."""
@@ -199,7 +204,7 @@ class Trial:
         if load.held_back:
             self.add("harness", f"{load.held_back} requests were not begun, because {clients.IN_FLIGHT_MAX} were under way")
         if load.lag > LAG_SECONDS_MAX:
-            self.add("harness", f"a request began {load.lag:.1f} s after its turn: the machine is too slow for the rate")
+            self.too_slow("harness", f"a request began {load.lag:.1f} s after its turn: the machine is too slow for the rate")
         if not tally.by_outcome[OK]:
             self.add("harness", "nothing was acknowledged, so nothing was tested")
         return tally

@@ -1,23 +1,16 @@
-#!/usr/bin/env python3
 """Checks that programs from before outgoing calls refuse an archive with a call, which they would restore and never send.
 
-    loadtests/compatibility/calls_archive.py FOLDER_OF_EARLIER_PROGRAMS [--programs FOLDER]
-
 The earlier `berth restore`, `berth verify` and `berth-node` must refuse it. This release must restore it, hold the call, and send it once
-after `berth calls release --confirm`.
+after `berth calls release --confirm`. two_releases.py runs this.
 """
 
-import argparse
 import os
 import signal
 import subprocess
-import sys
 import tempfile
-from pathlib import Path
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 from calls.provider import Provider, Reply, Request, echo
-from harness import HOST, WAIT_SECONDS_MAX, Cluster, Shape, add_programs_option, ask, environment, until
+from harness import HOST, WAIT_SECONDS_MAX, Cluster, Shape, ask, environment, until
 
 REFUSAL = "layout version"
 
@@ -41,11 +34,7 @@ def check_refusals(earlier: str, archive: str, data: str, settings: dict[str, st
         assert ask(node.admin, "GET", "/readyz").status != 200, "the earlier node serves"
 
 
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("earlier", type=os.path.abspath, help="the folder of the earlier programs")
-    add_programs_option(parser)
-    options = parser.parse_args()
+def run(earlier: str, now: str) -> None:
     requests: list[Request] = []
 
     def respond(request: Request) -> Reply:
@@ -56,20 +45,16 @@ def main() -> None:
         provider, archive = Provider(respond), f"{folder}/archive"
         restoring = {"BERTH_ARCHIVE__URL": archive, "BERTH_ARCHIVE__RESTORE": "latest"}
         settings = {"CHAT_ROLE": "node", **restoring, **provider.as_endpoints("model")}
-        shape = Shape(options.programs, nodes=1, node_program="examples/chat", node_settings=settings)
+        shape = Shape(now, nodes=1, node_program="examples/chat", node_settings=settings)
         with Cluster(shape) as lost:
             lost.command("chat", "a", "ask", {"text": "Hi."})
             assert lost.nodes[0].stop(signal.SIGINT) == 0
-        check_refusals(options.earlier, archive, f"{folder}/data", restoring)
+        check_refusals(earlier, archive, f"{folder}/data", restoring)
         with provider, Cluster(shape) as cluster:
             release = ["calls", "release", "--url", f"http://{HOST}:{cluster.gateway.admin[1]}"]
-            code, text = berth(options.programs, *release)
+            code, text = berth(now, *release)
             assert code == 3 and "1 held" in text and not requests, "the call must be held"
-            assert berth(options.programs, *release, "--confirm")[0] == 0
+            assert berth(now, *release, "--confirm")[0] == 0
             until("the chat has its answer", lambda: len(cluster.state("chat", "a")["messages"]) == 2)
             assert len(requests) == 1, requests
     print("every check holds")
-
-
-if __name__ == "__main__":
-    main()

@@ -1,21 +1,13 @@
-#!/usr/bin/env python3
 """Checks that a cluster fails closed for the role `use` while it is updated from a release that does not know that role.
 
-    loadtests/compatibility/mixed_users.py FOLDER_OF_EARLIER_PROGRAMS [--programs FOLDER]
-
 Earlier nodes would show everything to whoever asks. So a user calls a gateway of this release after each step of the update, and
-must neither find a secret nor change an entity. Ends with 0 if every request is refused.
+must neither find a secret nor change an entity. Every request must be refused. two_releases.py runs this.
 """
 
-import argparse
 import hashlib
-import os
 import signal
-import sys
-from pathlib import Path
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
-from harness import Client, Cluster, Shape, add_programs_option, ask, until
+from harness import Client, Cluster, Shape, ask, until
 
 SECRET = "hidden-7f3a91"
 # Enough to have some in every shard.
@@ -61,14 +53,10 @@ def check_earlier_gateway(cluster: Cluster) -> None:
     cluster.restart(gateway)
 
 
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("earlier", type=os.path.abspath, help="the folder of the earlier programs")
-    add_programs_option(parser)
-    options = parser.parse_args()
-    shape = Shape(options.earlier, gateways=2, shards=3, node_settings={"BERTH_INDEXES": INDEXES}, gateway_settings=keys(server="admin"))
+def run(earlier: str, now: str) -> None:
+    shape = Shape(earlier, gateways=2, shards=3, node_settings={"BERTH_INDEXES": INDEXES}, gateway_settings=keys(server="admin"))
     cluster = Cluster(shape)
-    cluster.gateways[1].use(options.programs)
+    cluster.gateways[1].use(now)
     cluster.gateways[1].settings |= keys(server="admin", user="use")
     server = Client(cluster.gateways[1].public, {"authorization": "Bearer server"})
     with cluster:
@@ -77,14 +65,10 @@ def main() -> None:
         check_earlier_gateway(cluster)
         check_refusals(server, 503, "all nodes are the earlier release")
         for node in cluster.nodes:
-            cluster.restart(node, programs=options.programs)
+            cluster.restart(node, programs=now)
             check_refusals(server, 503, f"{node.name} is this release")
         # This lets the cluster version rise. The kind has no rules, so it stays closed.
-        cluster.restart(cluster.gateway, programs=options.programs)
+        cluster.restart(cluster.gateway, programs=now)
         user = {"authorization": "Bearer user"}
         until("all nodes check users", lambda: all(ask(server.address, "GET", path, None, user).status != 503 for path in PATHS))
         check_refusals(server, 403, "all programs are this release")
-
-
-if __name__ == "__main__":
-    main()

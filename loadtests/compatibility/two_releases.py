@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Updates a cluster from an earlier release to this one, a node at a time, while transfers run through two gateways.
 
-    loadtests/compatibility/two_releases.py FOLDER_OF_EARLIER_PROGRAMS [--programs FOLDER] [--only RUN]
+    loadtests/compatibility/two_releases.py FOLDER_OF_EARLIER_PROGRAMS [--programs FOLDER] [--only RUN...]
 
 The first run reverses the update: halfway, and again after all nodes were updated while a gateway was not. The second run replaces
 the gateways too, waits for the cluster version to rise, and tries the earlier programs once more. No request may fail during that
@@ -16,12 +16,16 @@ after the restore.
 The fifth run updates all nodes and gateways with `cluster.hold_version`, and goes back without the setting. It then updates
 again, and removes the setting, so that the version rises.
 
+The runs `users`, `calls` and `scripts` need an earlier release that lacks these features, and check that nothing uses them too soon.
+Releases are told apart by their cluster versions, because the programs of 0.3.0 report 0.2.0.
+
 Each folder has `berth-node` and `berth-gateway`; the second is target/release by default. Ends with 0 if every write counted
 once and every answer was right. Needs only Python's standard library.
 """
 
 import argparse
 import hashlib
+import os
 import random
 import signal
 import sys
@@ -29,12 +33,15 @@ import threading
 import time
 import urllib.parse
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 import harness
 from chaos import feed_checks
+from compatibility import calls_archive, mixed_users
+from deployments import tally
 from harness import Answer, Client, Node, Shape, add_programs_option, ask, until
 from harness.client import REPEATED_STATUSES, Address, history_parameter
 
@@ -52,6 +59,8 @@ LATER_INDEXES = '{kind = "account", on = ["open", "balanceCents"]}, {kind = "cou
 OPEN_ACCOUNTS = "/v1/entities/account?where=open:eq:true&order=balanceCents"
 BALANCE_TOTALS = "/v1/totals/account?sum=balanceCents&min=balanceCents&max=balanceCents"
 COUNTER_TOTALS = "/v1/totals/counter?sum=value"
+# The cluster version that has brought the feature of each of these runs.
+FEATURE_VERSIONS = {"users": 15, "calls": 15, "scripts": 16}
 
 
 class Cluster(harness.Cluster):
@@ -71,6 +80,7 @@ class Cluster(harness.Cluster):
         self.reading = Client(self.gateways[1].public, self.headers)
         self.counts = dict.fromkeys(ENTITIES, 0)
         self.shards: int | None = None
+        self.first_version = 0
         self.more: dict[str, str] = {}
         self.reader = FeedReader(self)
         # Counters that were deleted or erased.
@@ -272,9 +282,13 @@ def complete(cluster: Cluster) -> None:
     with turn:
         addresses.remove(gateway.public)
     cluster.restart(gateway, programs=cluster.now)
-    until("the cluster version rises", lambda: cluster.version()["committed"] == before["newest"] > before["committed"])
+    until("the cluster version rises", lambda: cluster.version()["committed"] == before["newest"])
     probes.finish()
     print(f"{probes.rounds} writes and reads succeeded at the first attempt", flush=True)
+    if before["newest"] == cluster.first_version:
+        cluster.work("both releases have the same cluster version")
+        return
+    check("the version while a gateway was the earlier one", before["committed"] < before["newest"], True)
     cluster.work(f"the cluster version rose from {before['committed']} to {before['newest']}")
     # Nodes learn of the version within a second.
     time.sleep(2)
@@ -358,6 +372,28 @@ def add_feed_and_indexes(cluster: Cluster) -> None:
     cluster.work("indexes were added")
 
 
+def scripts(cluster: Cluster) -> None:
+    """A deployment is refused with its cause until all nodes and gateways are updated."""
+    modules = {"tally.js": tally.SOURCE, "release.js": "export const release = 1, stateVersion = 0;"}
+
+    def deploy() -> Answer:
+        return ask(cluster.gateways[1].admin, "PUT", "/v1/deployment", {"modules": modules}, cluster.headers)
+
+    def check_refusal(cause: str) -> None:
+        answer = deploy()
+        assert answer.status == 503 and cause in answer.json()["detail"], f"the refusal should say {cause!r}: {answer}"
+
+    for node in cluster.nodes:
+        check_refusal("runs a release without scripts")
+        node.settings |= tally.SETTINGS
+        cluster.roll([node], cluster.now, "this release")
+    check_refusal("need cluster version 16")
+    cluster.restart(cluster.gateway, programs=cluster.now)
+    until("the deployment is accepted", lambda: deploy().status == 200)
+    check("the first total", cluster.once(cluster.gateway.public, "POST", "/v1/entities/tally/a/add", {})["state"]["total"], 1)
+    cluster.work("the deployment serves")
+
+
 def remove_counters(cluster: Cluster, name: str) -> None:
     """Creates two counters, and deletes one and erases the other. The feed must have their tombstones, and no index their rows."""
     for counter, erase in ((f"deleted-{name}", False), (f"erased-{name}", True)):
@@ -380,6 +416,7 @@ def restore(cluster: Cluster) -> None:
 def run(scenario: Callable[[Cluster], None], earlier: str, now: str) -> None:
     with Cluster(earlier, now) as cluster:
         cluster.work("before the update")
+        cluster.first_version = cluster.version()["committed"]
         transfers = Transfers(cluster)
         for step, moment in ((scenario, "after the update"), (restore, "after the restore")):
             step(cluster)
@@ -389,14 +426,25 @@ def run(scenario: Callable[[Cluster], None], earlier: str, now: str) -> None:
 
 
 def main() -> None:
-    scenarios = {scenario.__name__: scenario for scenario in (reverse, complete, outlive_founders, add_feed_and_indexes, hold)}
+    scenarios = (reverse, complete, outlive_founders, add_feed_and_indexes, hold, scripts)
+    runs: dict[str, Callable[[str, str], None]] = {scenario.__name__: partial(run, scenario) for scenario in scenarios}
+    runs |= {"users": mixed_users.run, "calls": calls_archive.run}
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("earlier", help="the folder of the earlier programs")
-    parser.add_argument("--only", choices=scenarios, help="makes only this run")
+    parser.add_argument("earlier", type=os.path.abspath, help="the folder of the earlier programs")
+    parser.add_argument("--only", nargs="+", choices=runs, help="makes only these runs")
     add_programs_option(parser)
     options = parser.parse_args()
-    for name in [options.only] if options.only else scenarios:
-        run(scenarios[name], options.earlier, options.programs)
+    with Cluster(options.earlier, options.programs) as cluster:
+        version = cluster.version()
+    needed = FEATURE_VERSIONS | {"hold": version["newest"]}
+    for name in options.only or runs:
+        if name in needed and version["committed"] >= needed[name]:
+            reason = f"the run {name} needs an earlier release with a cluster version below {needed[name]}"
+            if options.only:
+                sys.exit(reason)
+            print(f"left out: {reason}", flush=True)
+        else:
+            runs[name](options.earlier, options.programs)
 
 
 if __name__ == "__main__":

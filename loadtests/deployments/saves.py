@@ -14,6 +14,7 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 from harness import ROOT, WAIT_SECONDS_MAX, Local, Shape, add_programs_option, ask, until
+from harness.speed import missed_target
 
 SECONDS_MAX = 1
 # The text of a rejection in cart.ts, which each save replaces.
@@ -58,7 +59,7 @@ def main() -> None:
     times = measure(options.programs, options.saves)
     print(f"{len(times)} saves were served after {statistics.median(times):.2f} s at the median, and {max(times):.2f} s at most")
     if max(times) > SECONDS_MAX:
-        sys.exit(f"a save took more than {SECONDS_MAX} s")
+        missed_target(f"a save took more than {SECONDS_MAX} s")
 
 
 if __name__ == "__main__":

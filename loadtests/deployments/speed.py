@@ -18,6 +18,7 @@ from pathlib import Path
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 from deployments.tally import SETTINGS, upload
 from harness import Cluster, Shape, add_programs_option
+from harness.speed import missed_target
 
 RATIOS_MIN = {"writes": 0.55, "reads": 0.9}
 KINDS = ["counter", "scripted", "scripted-10kb", "scripted-100kb"]
@@ -94,7 +95,7 @@ def main() -> None:
         )
         print(f"{action:6} of {kind:14} {rate:7.0f} per second: {by_time:.2f} times, {ratios[action, kind]:.2f} per processor second")
     if any(ratios[action, "scripted"] < least for action, least in RATIOS_MIN.items()):
-        sys.exit("the target is missed")
+        missed_target("the target is missed")
 
 
 if __name__ == "__main__":

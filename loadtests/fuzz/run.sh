@@ -2,11 +2,16 @@
 # Runs fuzz targets, each for a number of seconds, with the pinned toolchain; see README.md here.
 #
 #   loadtests/fuzz/run.sh [SECONDS=60] [TARGET…]      all targets unless some are named
+#   loadtests/fuzz/run.sh --check                     only checks that all targets compile
 #
 # Fails if a target finds something, which then lies in artifacts/TARGET. What is new and interesting is gathered
 # in a folder that is thrown away, or in $GATHERED/TARGET where that is set; the corpus in the repository stays as it is.
 set -euo pipefail
 cd "$(dirname "$0")"
+
+# Whatever the programs are built with is what is fuzzed.
+cp ../../Cargo.lock .
+[[ ${1:-} != --check ]] || RUSTFLAGS="--cfg fuzzing" exec cargo check
 
 seconds=60
 if [[ ${1:-} =~ ^[0-9]+$ ]]; then
@@ -24,8 +29,6 @@ host=$(rustc -vV | sed -n 's/^host: //p')
 export CARGO_TARGET_DIR=${CARGO_TARGET_DIR:-$PWD/target}
 bins=()
 for target in "${targets[@]}"; do bins+=(--bin "$target"); done
-# Whatever the programs are built with is what is fuzzed.
-cp ../../Cargo.lock .
 cargo build --release --target "$host" "${bins[@]}"
 
 gathered=${GATHERED:-$(mktemp -d)}

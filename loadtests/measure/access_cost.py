@@ -18,6 +18,7 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 from harness import Cluster, Local, Shape, add_programs_option
+from harness.speed import missed_target
 
 RATE_RATIO_MIN = 0.8
 ROUNDS = 5
@@ -77,7 +78,7 @@ def main() -> None:
     add_programs_option(parser)
     parser.add_argument("--seconds", type=int, default=5, help="of each round (default: %(default)s)")
     if not rate(parser.parse_args()):
-        sys.exit("the target is missed")
+        missed_target("the target is missed")
 
 
 if __name__ == "__main__":

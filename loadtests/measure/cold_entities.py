@@ -16,6 +16,7 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 from harness import Cluster, Shape, add_programs_option
+from harness.speed import missed_target
 from measure.load import Command, add
 
 RATIO_MIN = 0.8
@@ -77,7 +78,7 @@ def main() -> None:
     for connections, ratio in zip(CONNECTIONS, ratios, strict=True):
         print(f"{connections} connections: 6 shards reach {ratio:.2f} times the rate of 64")
     if min(ratios) < RATIO_MIN:
-        sys.exit(f"that is below {RATIO_MIN}")
+        missed_target(f"that is below {RATIO_MIN}")
 
 
 if __name__ == "__main__":

@@ -18,6 +18,7 @@ from pathlib import Path
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 from harness import Cluster, Node, Shape, add_programs_option, until
 from harness.client import metric
+from harness.speed import missed_target
 from measure.load import Command, add
 
 START_SECONDS_MAX = 10
@@ -122,7 +123,7 @@ def main() -> None:
         load = Load(cluster, options.entities)
         measure_flushing(cluster, load, options.seconds)
         if measure_start(cluster, load, options.seconds) > START_SECONDS_MAX:
-            sys.exit(f"that is over {START_SECONDS_MAX} s")
+            missed_target(f"that is over {START_SECONDS_MAX} s")
 
 
 if __name__ == "__main__":

@@ -20,6 +20,7 @@ from typing import Any
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 from deployments.tally import SETTINGS, upload
 from harness import Cluster, Shape, add_programs_option, ask
+from harness.speed import missed_target
 
 SOURCE = """
 import { kind, t } from "berth";
@@ -106,7 +107,7 @@ def main() -> None:
     limits |= {case: factor * ms for case, factor in ((("move", 900), 0.25), (("move", 0), 1.15)) if (ms := before.get(case))}
     missed = [f"{case[0]} on {case[1]} KB" for case, limit in limits.items() if (ms := now[case]) is None or ms > limit]
     if missed:
-        sys.exit(f"the target is missed: {', '.join(missed)}")
+        missed_target(f"the target is missed: {', '.join(missed)}")
 
 
 if __name__ == "__main__":

@@ -23,6 +23,7 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 from harness import HOST, WAIT_SECONDS_MAX, Gateway, Local, Shape, add_programs_option, metric
+from harness.speed import missed_target
 
 DELAY_SECONDS_MAX = 0.25
 WRITE_RATIO_MAX = 1.5
@@ -222,7 +223,7 @@ def main() -> None:
         with Local(shape, "examples/manual", "--config", str(config)) as cluster:
             is_met = asyncio.run(measure(cluster.gateway, options))
     if not is_met:
-        sys.exit("a target is missed")
+        missed_target("a target is missed")
 
 
 if __name__ == "__main__":

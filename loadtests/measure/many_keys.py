@@ -16,6 +16,7 @@ from typing import Any
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 from harness import Cluster, Shape, add_programs_option, metric
+from harness.speed import missed_target
 from measure.load import Command, add
 
 COUNTERS = 1000
@@ -90,7 +91,7 @@ def main() -> None:
     ratio = rates[9] / rates[0]
     print(f"each command took effect once; the last tenth ran at {ratio:.2f} times the rate of the first")
     if ratio < RATIO_MIN:
-        sys.exit(f"that is below {RATIO_MIN}")
+        missed_target(f"that is below {RATIO_MIN}")
 
 
 if __name__ == "__main__":

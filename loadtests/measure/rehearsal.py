@@ -17,6 +17,7 @@ from typing import NamedTuple
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 from harness import Local, Shape, add_programs_option, environment, until
+from harness.speed import missed_target
 
 PROGRAM = "examples/releases"
 # One command writes to this many entities.
@@ -81,7 +82,7 @@ def main() -> None:
     print(f"Ten times the events take {memory:.2f} times the memory, and {per_event:.2f} times the processor time for each event.")
     print(f"With --against, a rehearsal takes {slowdown:.2f} times as long as verify.")
     if max(memory, per_event) > GROWTH_MAX or slowdown > SLOWDOWN_MAX:
-        sys.exit(f"the limits are {GROWTH_MAX} for the first two, and {SLOWDOWN_MAX} for the last")
+        missed_target(f"the limits are {GROWTH_MAX} for the first two, and {SLOWDOWN_MAX} for the last")
 
 
 if __name__ == "__main__":

@@ -29,6 +29,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 from chaos import clients, wire
 from chaos.trial import percentile
 from harness import Cluster, Shape, Stuck, add_programs_option, ask, metric
+from harness.speed import missed_target
 from measure.load import add, split
 
 FOUNDED, COUNTS = 6, (12, 24)
@@ -184,9 +185,9 @@ def main() -> None:
     slow, slower = (percentile(pauses.all_seen(), 99) for pauses in (few, many))
     print(f"at p99, the pause is {slower / slow:.2f} times as long")
     if max(slow, slower) > PAUSE_MILLIS_MAX:
-        sys.exit(f"the pause at p99 is above {PAUSE_MILLIS_MAX} ms")
+        missed_target(f"the pause at p99 is above {PAUSE_MILLIS_MAX} ms")
     if max(ratios) > RATIO_MAX:
-        sys.exit(f"a median pause grows more than {RATIO_MAX} times")
+        missed_target(f"a median pause grows more than {RATIO_MAX} times")
 
 
 if __name__ == "__main__":

@@ -14,6 +14,7 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 from harness import Cluster, Shape, add_programs_option, ask, metric
+from harness.speed import missed_target
 from measure.load import add, split
 
 SHARDS = 32
@@ -70,7 +71,7 @@ def main() -> None:
             ratios.append(millis[1] / millis[0])
             print(f"{name}: {millis[0]:.1f} ms without splits, {millis[1]:.1f} ms after them: {ratios[-1]:.2f} times", flush=True)
     if max(ratios) > RATIO_MAX:
-        sys.exit(f"requests cost more than {RATIO_MAX} times as much after splits")
+        missed_target(f"requests cost more than {RATIO_MAX} times as much after splits")
 
 
 if __name__ == "__main__":

@@ -21,6 +21,7 @@ from typing import Any
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 from deployments.tally import SETTINGS, upload
 from harness import Cluster, Shape, add_programs_option
+from harness.speed import missed_target
 from measure.load import add
 
 FEW = 100
@@ -143,7 +144,8 @@ def main() -> None:
     options = parser.parse_args()
     if options.issues < 10 * FEW or options.orgs < 0 or options.seconds <= 0:
         parser.error(f"--issues must be at least {10 * FEW}, --orgs at least 0, and --seconds above 0")
-    sys.exit(0 if measure(options) else 1)
+    if not measure(options):
+        missed_target(f"the page costs more than {RATIO_MAX} times as much in the large org")
 
 
 if __name__ == "__main__":

@@ -1,0 +1,113 @@
+"""Runs a copy of loadtests/run in a small repository, and compares the real table with the chaos scenarios."""
+
+import json
+import re
+import shutil
+import subprocess
+import sys
+import tempfile
+import unittest
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parents[2]
+TABLE = """
+helpers = ["loadtests/run", "loadtests/suites/main.py"]
+
+[tools]
+greeting = "word=hello"
+broken = "false"
+
+[suites.good]
+about = "Passes."
+when = { merge = "small", night = "full" }
+tools = ["greeting"]
+guards = ["source"]
+commands = [{ run = "echo $word", small = "few", full = "many" }, { run = "echo slow", small = false }]
+
+[suites.bad]
+about = "Fails in the middle of its first command."
+when = { release = "small" }
+tools = []
+guards = []
+commands = ["false | cat; echo hidden", "echo later"]
+
+[suites.unready]
+about = "Lacks its tool."
+when = {}
+tools = ["broken"]
+guards = ["source"]
+commands = ["echo hidden"]
+"""
+
+
+class Runner(unittest.TestCase):
+    def setUp(self):
+        self.root = Path(self.enterContext(tempfile.TemporaryDirectory()))
+        for name in (".gitignore", ".ci/common", "loadtests/run", "loadtests/suites/main.py", "loadtests/suites/table.py"):
+            shutil.copy(ROOT / name, self.write(name, ""))
+        self.write("loadtests/suites.toml", TABLE)
+        self.write("source/a", "a")
+        for words in ("init --initial-branch main", "add .", "commit --no-gpg-sign --message first"):
+            self.git(words)
+
+    def git(self, words):
+        subprocess.check_output(["git", "-c", "user.name=test", "-c", "user.email=test@example.com", *words.split()], cwd=self.root)
+
+    def write(self, name, text):
+        path = self.root / name
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_text(text)
+        return path
+
+    def output(self, words, status=0):
+        ran = subprocess.run([self.root / "loadtests/run", *words.split()], capture_output=True, text=True, timeout=120)
+        self.assertEqual(ran.returncode, status, ran.stdout + ran.stderr)
+        return ran.stdout or ran.stderr
+
+    def echoed(self, words, status=0):
+        return sorted(re.findall(r"^[a-z ]+$", self.output(words, status), re.MULTILINE))
+
+    def test_occasions_choose_suites_and_sizes(self):
+        self.assertEqual(self.echoed("--when merge"), ["hello few"])
+        self.assertEqual(self.echoed("--when night"), ["hello many", "slow"])
+
+    def test_failures_count_and_stop_nothing_else(self):
+        self.assertEqual(self.echoed("bad good", 1), ["hello few", "later"])
+        self.assertEqual(self.echoed("--jobs 2 unready good", 1), ["hello few"])
+
+    def test_an_empty_choice_does_not_pass(self):
+        self.assertIn("no suite 'god'", self.output("god", 1))
+        self.assertIn("no suite meets", self.output("good --only absent", 1))
+        self.assertIn("absent", self.output("--changed absent", 1))
+
+    def test_the_diff_chooses_suites(self):
+        self.write("source-notes/a", "b")
+        self.assertEqual(json.loads(self.output("--json --changed")), [])
+        for words in ("switch --quiet --create work", "mv source/a b", "commit --no-gpg-sign --message second"):
+            self.git(words)
+        self.assertEqual(json.loads(self.output("--json --changed")), ["good"])
+
+    def test_scripts_without_a_row_fail_the_check(self):
+        self.output("--check")
+        self.write("source/probe", "").chmod(0o755)
+        self.write("source/page.test.js", "")
+        self.write("source/race.py", 'if __name__ == "__main__":\n    pass\n')
+        self.assertEqual(self.output("--check", 1).count("no suite runs source/"), 3)
+
+    def test_mistakes_in_the_table_are_named(self):
+        for right, wrong in [("night", "nightly"), ("guards", "guard"), ("source", "sources"), ("echo later", "source/gone.py")]:
+            self.write("loadtests/suites.toml", TABLE.replace(right, wrong))
+            self.assertIn(wrong, self.output("--check", 1))
+
+
+class RealTable(unittest.TestCase):
+    def test_every_chaos_scenario_has_a_row(self):
+        sys.path.append(str(ROOT / "loadtests"))
+        from chaos.run import SCENARIOS
+
+        named = re.findall(r"chaos/run\.py ([\w-]+)", (ROOT / "loadtests/suites.toml").read_text())
+        self.assertEqual(set(named), set(SCENARIOS))
+
+
+if __name__ == "__main__":
+    unittest.main()
