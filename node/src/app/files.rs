@@ -53,6 +53,7 @@ fn store_config(config: &Config) -> store::Config {
         flush_interval: store.flush_interval.map_or(usual.flush_interval, |interval| interval.0),
         checkpoint_interval: store.checkpoint_interval.map_or(usual.checkpoint_interval, |interval| interval.0),
         holding: holding(config),
+        tracks_erasures: true,
         reserve_bytes: store.reserve.0,
         ..usual
     }

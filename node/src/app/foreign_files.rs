@@ -34,6 +34,7 @@ fn reserved_names() -> impl Iterator<Item = String> {
             crate::cluster::incarnations::FILE,
             crate::repair::history::FILE,
             journal::END_FILE,
+            store::ERASURES_FILE,
         ]
         .map(str::to_owned),
     );

@@ -308,12 +308,13 @@ fn renew_states(node: &Node, context: &NodeContext) {
     node.while_running(renewal::run(disk, registry, shard_table, node.seams.clone()));
 }
 
-/// Starts compaction of the journal.
+/// Starts compaction of the journal, and the wiping of erased data from it.
 fn compact(node: &Node, context: &NodeContext) {
     let shard_table = context.links.shard_table.clone();
     let group = move |shard: ShardId| shard_table.any(shard).map(|hosted| hosted.group.clone());
     let compact_at = compaction::begins_at(node.config.journal.live_size.0);
     let (journal, seams, shutdown) = (context.journal.clone(), node.seams.clone(), node.shutdown.clone());
+    node.while_running(compaction::wipe(journal.clone(), context.store.clone(), group.clone(), seams.clone()));
     node.seams.spawner.spawn(compaction::run(journal, compact_at, group, seams, shutdown));
 }
 

@@ -57,6 +57,13 @@ impl Notices {
                 )
             })
         }));
+        let store = watched.store.clone();
+        self.0.lock().push(Box::new(move || {
+            let megabytes = store.erasure_status().lacking_bytes.div_ceil(1_000_000);
+            (megabytes > 0).then(|| {
+                format!("its files may have erased data; rewriting them needs {megabytes} MB more of free space")
+            })
+        }));
         let (disk, store) = (watched.disk.clone(), watched.store.clone());
         let (reserve, trend) = (watched.reserve, watched.trend.clone());
         self.0.lock().push(Box::new(move || {

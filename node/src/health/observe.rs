@@ -50,6 +50,19 @@ pub(crate) fn files(metrics: &Metrics, journal: &Journal, store: &Store) {
         "Time spent writing the store. At a rate near 1, that limits the node's writes.",
         Box::new(move |report| report(&[], of.statistics().busy.as_secs_f64())),
     );
+    let of = store.clone();
+    let help = "Age of the oldest erasure whose data may still be in this node's files; 0 if there is none.";
+    page.observed_gauge("berth_node_erasure_age_seconds", help, &[], move || {
+        of.erasure_status().age.unwrap_or_default().as_secs_f64()
+    });
+    let (name, help) =
+        ("berth_node_erasure_blocked", "1 while erased data cannot leave this node's files for this cause.");
+    let of = store.clone();
+    page.observed_gauge(name, help, &[("cause", "no-room")], move || f64::from(of.erasure_status().lacking_bytes > 0));
+    let of = store.clone();
+    page.observed_gauge(name, help, &[("cause", "kept-files")], move || {
+        f64::from(of.erasure_status().is_in_kept_files)
+    });
 }
 
 pub(crate) fn shards(metrics: &Metrics, owners: &Arc<Owners>, shard_table: &Arc<ShardTable>) {

@@ -6,11 +6,13 @@ use std::time::Duration;
 
 use tokio_util::sync::CancellationToken;
 
+use berth_node_storage::wiping;
 use berth_shared::ids::{LogIndex, ShardId};
 use berth_shared::seam::{BootInstant, Seams};
 
 use crate::journal::{Journal, ShardSize};
 use crate::shard::group::Group;
+use crate::store::Store;
 
 /// Interval between checks of the journal's size.
 const INTERVAL: Duration = Duration::from_millis(100);
@@ -78,6 +80,24 @@ pub(crate) async fn run(
             }
         }
     }
+}
+
+/// Takes erased data out of the journal's files, until it is dropped.
+pub(crate) fn wipe(
+    journal: Journal,
+    store: Store,
+    group: impl Fn(ShardId) -> Option<Arc<dyn Group>> + Send + Sync + 'static,
+    seams: Seams,
+) -> impl Future<Output = ()> + Send {
+    let purge: wiping::Purge = Box::new(move |shard, last| {
+        let group = group(shard);
+        Box::pin(async move {
+            if let Some(group) = group {
+                group.compact_up_to(last).await;
+            }
+        })
+    });
+    wiping::run(journal, store, purge, seams)
 }
 
 #[cfg(test)]

@@ -10,3 +10,4 @@ pub mod kept;
 pub mod record;
 pub mod replica_files;
 pub mod store;
+pub mod wiping;

@@ -274,6 +274,7 @@ fn is_ours(name: &str) -> bool {
     let name = name.strip_suffix(".new").unwrap_or(name);
     name == LOCK_NAME
         || SMALL_FILES.contains(&name)
+        || name == crate::store::ERASURES_FILE
         || journal::is_file(name)
         || kept::is_kept(name)
         || [".redb", ".sums"].iter().any(|end| name.ends_with(end))

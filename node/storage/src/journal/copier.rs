@@ -25,21 +25,30 @@ pub(super) struct Copier {
     batch: Vec<u8>,
     batch_offset: u64,
     rows: VecDeque<(u32, u32)>,
+    is_forced: bool,
 }
 
 impl Copier {
+    /// Lets the next batch take some rows, however small the log is.
+    pub(super) fn force(&mut self) {
+        self.is_forced = true;
+    }
+
     /// Adds some live rows to a batch, and returns their positions in it.
     pub(super) fn copy(&mut self, log: &Log, state: &Mutex<State>, into: &mut Rows) -> io::Result<Vec<Placed>> {
         let mut placed = Vec::new();
-        let Some((segment, end)) = log.to_copy_from(state.lock().live_bytes()) else { return Ok(placed) };
+        let (live_bytes, is_forced) = (state.lock().live_bytes(), std::mem::take(&mut self.is_forced));
+        let Some((segment, end)) = log.segments().to_copy_from(live_bytes, is_forced) else { return Ok(placed) };
         if self.segment != segment.first {
             *self = Self { segment: segment.first, next_number: segment.first, ..Self::default() };
         }
         // A quarter of a segment at most, so that copies alone do not fill the small segments of a simulated disk.
         let limit = into.len() + into.len().max(COPIED_BYTES_MAX.min(segment.bytes / 4) as usize);
+        // A wipe is in no hurry, so its batches do not wait for a long search among purged rows.
+        let offset_max = if is_forced { self.next_offset + limit as u64 } else { u64::MAX };
         while into.len() < limit {
             if self.rows.is_empty() {
-                if self.next_number == end {
+                if self.next_number == end || self.next_offset >= offset_max {
                     break;
                 }
                 self.read_batch(log, segment.file)?;

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
+use std::ops::Range;
 use std::sync::Arc;
 
 use berth_shared::ids::ShardId;
@@ -12,7 +13,7 @@ use crate::disk::{Disk, PlainFile};
 
 /// Bytes of a new segment that are filled with zeros and synced between two batches. Filling it in one go would delay them by
 /// tens of milliseconds. A sync has less to do where the file is already allocated.
-const FILLED_BYTES: u64 = 256 << 10;
+pub(super) const FILLED_BYTES: u64 = 256 << 10;
 /// Page size of the operating system's cache. Zeros after a batch complete its last page, so that no page has to be read
 /// before it is written in part. The next batch overwrites them.
 const PAGE_BYTES: u64 = 4096;
@@ -28,6 +29,7 @@ pub(super) struct Log {
     /// States of all shards after the last batch. Each segment starts with them.
     states: BTreeMap<ShardId, ShardState>,
     last: Last,
+    is_leaving: bool,
 }
 
 /// Header fields of the last batch.
@@ -76,7 +78,7 @@ impl Log {
     pub(super) fn open(parts: Parts) -> Self {
         let Parts { disk, name, files, segments, id, states, last } = parts;
         files.iter().for_each(PlainFile::uncache);
-        Self { disk, name, files, segments, id, states, last }
+        Self { disk, name, files, segments, id, states, last, is_leaving: false }
     }
 
     pub(super) fn id(&self) -> u64 {
@@ -102,9 +104,13 @@ impl Log {
         self.last.is_closing
     }
 
-    /// See [`Segments::to_copy_from`].
-    pub(super) fn to_copy_from(&self, live_bytes: u64) -> Option<(Segment, u64)> {
-        self.segments.to_copy_from(live_bytes)
+    pub(super) fn segments(&self) -> &Segments {
+        &self.segments
+    }
+
+    /// Lets the next batch begin a segment, even if it fits into the current one.
+    pub(super) fn leave_segment(&mut self) {
+        self.is_leaving = true;
     }
 
     /// Writes one batch, and returns its position once it is on disk. `states` are those that it leaves of the shards it
@@ -116,7 +122,7 @@ impl Log {
         }
         // An empty batch needs room for its witness in the next page.
         let witness_bytes = if rows.is_empty() { PAGE_BYTES as usize } else { 0 };
-        if !self.segments.has_room(rows.len() + witness_bytes) {
+        if std::mem::take(&mut self.is_leaving) || !self.segments.has_room(rows.len() + witness_bytes) {
             // The first batch of a segment has the states of all shards, so that recovery can start there.
             for (shard, state) in &self.states {
                 if states.binary_search_by_key(shard, |(shard, _)| *shard).is_err() {
@@ -198,14 +204,19 @@ impl Log {
         next.bytes = next.bytes.max(bytes_min);
         if !next.is_whole() {
             let upto = next.bytes.min(next.filled.saturating_add(step));
-            let file = &self.files[next.file as usize];
-            file.write_at(next.filled, &vec![0; (upto - next.filled) as usize])?;
-            file.sync()?;
-            file.uncache();
+            write_zeros(&self.files[next.file as usize], next.filled..upto)?;
             next.filled = upto;
         }
         Ok(next.is_whole())
     }
+}
+
+/// Fills a part of a free segment with zeros, and returns when they are on disk.
+pub(super) fn write_zeros(file: &PlainFile, part: Range<u64>) -> io::Result<()> {
+    file.write_at(part.start, &vec![0; (part.end - part.start) as usize])?;
+    file.sync()?;
+    file.uncache();
+    Ok(())
 }
 
 /// Offset of the witness of a closing batch at `offset`. The two are equal if the batch starts a page, and so needs none.

@@ -97,6 +97,7 @@ pub mod rows;
 mod salvage;
 mod segments;
 mod state;
+mod wipe;
 mod writer;
 
 #[cfg(test)]
@@ -110,7 +111,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
-use tokio::sync::{Notify, Semaphore, oneshot};
+use tokio::sync::{Notify, Semaphore, mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 
 use berth_shared::ids::{LogId, LogIndex, ReplicaId, ShardId};
@@ -196,6 +197,8 @@ struct Shared {
     checkpoints: Mutex<Option<Checkpoints>>,
     /// Wakes the writer when something is queued, or the journal closes.
     wake: Notify,
+    /// Asks the writer for a step of a wipe.
+    wipes: mpsc::Sender<wipe::Request>,
     /// One permit per byte of room in the queue.
     queue_room: Semaphore,
     readers: Semaphore,
@@ -216,6 +219,7 @@ impl Journal {
             move || open::open(&disk, &config, &*random)
         };
         let recover::RecoveredLog { log, state, last } = seams.spawner.blocking(open).await?;
+        let (wipes, requested_wipes) = mpsc::channel(1);
         let shared = Arc::new(Shared {
             queue_room: Semaphore::new(config.queue_bytes_max.min(Semaphore::MAX_PERMITS)),
             config,
@@ -228,11 +232,12 @@ impl Journal {
             state: Mutex::new(state),
             checkpoints: Mutex::default(),
             wake: Notify::new(),
+            wipes,
             readers: Semaphore::new(READERS_MAX as usize),
             files: Mutex::new(log.files().to_vec()),
             closed: CancellationToken::new(),
         });
-        seams.spawner.spawn_direct(writer::run(shared.clone(), log));
+        seams.spawner.spawn_direct(writer::run(shared.clone(), log, requested_wipes));
         Ok(Self { _last_handle: Arc::new(CloseOnDrop(shared.clone())), shared })
     }
 

@@ -1,5 +1,5 @@
 //! Finds purged entries that are still in the log's files. A purge only writes a state, so its rows stay until their segment is
-//! reused. Release 0.1.0 could purge entries that the store did not have yet; this is how they come back. Writes nothing.
+//! reused or wiped. Release 0.1.0 could purge entries that the store did not have yet; this is how they come back. Writes nothing.
 
 use std::collections::BTreeMap;
 use std::io;

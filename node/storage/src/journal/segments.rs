@@ -106,17 +106,26 @@ impl Segments {
 
     /// The segment to copy live rows out of, so that it becomes free, and the number of the first batch after it. This is the
     /// oldest segment, if the log takes more than four times its live bytes. The current segment and the one before are left
-    /// alone, because a small log has nothing to gain.
-    pub(super) fn to_copy_from(&self, live_bytes: u64) -> Option<(Segment, u64)> {
+    /// alone, because a small log has nothing to gain. If `is_forced`, only the current one is.
+    pub(super) fn to_copy_from(&self, live_bytes: u64, is_forced: bool) -> Option<(Segment, u64)> {
         let used: u64 = self.used.iter().map(|segment| segment.bytes).sum();
         let is_large = self.used.len() > 2 && used > 4 * live_bytes;
-        is_large.then(|| (self.used[0], self.used[1].first))
+        (is_large || (is_forced && self.used.len() > 1)).then(|| (self.used[0], self.used[1].first))
     }
 
     /// Count and total bytes of the preallocated segments. They are the first files: only the newest one can be unfinished.
     pub(super) fn whole(&self) -> (u32, u64) {
         let whole = self.used.iter().chain(&self.free).filter(|segment| segment.is_whole());
         whole.fold((0, 0), |(count, bytes), segment| (count + 1, bytes + segment.bytes))
+    }
+
+    pub(super) fn used(&self) -> impl Iterator<Item = &Segment> {
+        self.used.iter()
+    }
+
+    /// The free segments, in order of reuse.
+    pub(super) fn free(&self) -> impl Iterator<Item = &Segment> {
+        self.free.iter()
     }
 
     fn current(&self) -> &Segment {
@@ -206,9 +215,9 @@ mod tests {
         add_whole(&mut segments, 1);
         add_whole(&mut segments, 2);
         write(&mut segments, 3584, 1);
-        assert_eq!(segments.to_copy_from(0), None, "two segments are the least");
+        assert_eq!(segments.to_copy_from(0, false), None, "two segments are the least");
         write(&mut segments, 3584, 1);
-        assert_eq!(segments.to_copy_from(3 * 1024), None);
-        assert_eq!(segments.to_copy_from(3 * 1024 - 1).map(|(segment, end)| (segment.file, end)), Some((0, 2)));
+        assert_eq!(segments.to_copy_from(3 * 1024, false), None);
+        assert_eq!(segments.to_copy_from(3 * 1024 - 1, false).map(|(segment, end)| (segment.file, end)), Some((0, 2)));
     }
 }

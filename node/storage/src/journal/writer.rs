@@ -6,6 +6,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use tokio::sync::mpsc;
+
 use berth_shared::seam::direct;
 
 use super::Shared;
@@ -13,6 +15,7 @@ use super::copier::Copier;
 use super::layout::Rows;
 use super::log::Log;
 use super::state::{Callback, Operation, Placed, Transaction};
+use super::wipe::{self, Progress};
 
 /// Idle time after which deferred state and an empty final batch are written.
 const REST_AFTER: Duration = Duration::from_secs(1);
@@ -28,7 +31,7 @@ pub(super) struct Writer {
 type Outcome = Option<Writer>;
 
 /// Writes until the journal is closed or fails, then closes the files.
-pub(super) async fn run(shared: Arc<Shared>, log: Log) {
+pub(super) async fn run(shared: Arc<Shared>, log: Log, mut wipes: mpsc::Receiver<wipe::Request>) {
     let mut writer = Some(Writer { shared: shared.clone(), log, copier: Copier::default() });
     while let Some(current) = writer.take() {
         // The runtime runs a woken task next, so the first append of a round would get a sync of its own, and all others would wait
@@ -53,6 +56,11 @@ pub(super) async fn run(shared: Arc<Shared>, log: Log) {
                 if is_idle { current.rest().await } else { Some(current) }
             }
         };
+        if let Ok(request) = wipes.try_recv()
+            && let Some(current) = writer.take()
+        {
+            writer = Box::pin(current.wipe(request)).await;
+        }
     }
     // Readers have files only while they hold a permit.
     let readers = shared.readers.acquire_many(super::READERS_MAX).await;
@@ -79,6 +87,29 @@ impl Writer {
                 _ => return Some(self),
             }
         }
+    }
+
+    /// Takes one step of a wipe.
+    async fn wipe(mut self, wipe::Request { mut wipe, answer }: wipe::Request) -> Outcome {
+        let spawner = self.shared.seams.spawner;
+        let work = move || {
+            let progress = wipe.step(&mut self.log, &mut self.copier);
+            (self, wipe, progress)
+        };
+        let (mut writer, wipe, progress) = spawner.blocking(work).await;
+        let progress = progress.inspect_err(|error| writer.fail(Vec::new(), error)).ok()?;
+        if progress == Progress::NeedsBatch {
+            let next = {
+                let mut state = writer.shared.state.lock();
+                state.take().or_else(|| state.take_deferred())
+            };
+            if let Some(transaction) = next {
+                writer = writer.write_batch(transaction).await?;
+            }
+        }
+        // The caller may have given up.
+        let _ = answer.send((progress != Progress::Done).then_some(wipe));
+        Some(writer)
     }
 
     async fn write_batch(self, transaction: Transaction) -> Outcome {

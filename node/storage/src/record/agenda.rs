@@ -74,6 +74,18 @@ pub const SWEEP_LANE: u8 = 9;
 /// Rows in lanes up to this one are also kept in memory.
 pub const MEMORY_LANE_MAX: u8 = 2;
 
+impl AgendaChange {
+    /// True if it removes the row that stands for an erased entity's messages or calls. That row goes after the last of them.
+    pub fn ends_erasure(&self) -> bool {
+        let is_of_erasure = |entity: &[u8]| self.key[1 + entity.len()..].starts_with(b"\0\0e");
+        match (&self.row, self.key.first().copied()) {
+            (None, Some(ERASED_LANE)) => true,
+            (None, Some(CALL_LANE)) => agenda_entity(&self.key).is_some_and(is_of_erasure),
+            _ => false,
+        }
+    }
+}
+
 /// True for the lanes whose keys name an entity. The halves of a split share their rows. All other lanes but [`SENT_LANE`] are
 /// copied.
 pub fn is_shared_lane(lane: u8) -> bool {

@@ -8,7 +8,6 @@ use std::time::Duration;
 use berth_shared::ids::ShardId;
 use berth_shared::part::Part;
 
-use super::change::Change;
 use super::deleted::{self, Mixed};
 use super::key_removal::{ClearedKeys, ExpiredKeys};
 use super::layer::Layer;
@@ -24,10 +23,10 @@ const PAGE_BYTES_PER_BYTE: u64 = 2;
 /// Clears some rows that are no shard's content. They are adjacent, so their pages are freed rather than rewritten.
 pub(super) async fn clear(shared: &Arc<Shared>, shard: ShardId, generation: u32) -> Result<(), Error> {
     let blocking = shared.clone();
-    let clear = Change::Clear(shard, generation);
-    let work = move || blocking.change(clear, |database| generation::clear(database, shard, generation));
+    let work = move || blocking.change(|database| generation::clear(database, shard, generation));
     let cleared = shared.seams.spawner.blocking(work).await?;
     shared.counters.count_growth(0, cleared.bytes as u64);
+    shared.note_dropped_rows(cleared.bytes);
     let now = shared.seams.clock.now();
     shared.queue.lock().cleared(shard, generation, cleared.bytes as u64, cleared.is_all, now);
     shared.progress.notify_waiters();
@@ -43,7 +42,7 @@ pub(super) async fn clear_keys(shared: &Arc<Shared>, keys: ExpiredKeys) -> Resul
             return Ok(ClearedKeys::default());
         }
         let clear = |database: &_| key_removal::clear_expired(database, &wanted, bytes_max);
-        shared.change(Change::ClearKeys(wanted.clone(), bytes_max), clear)
+        shared.change(clear)
     };
     let Some(cleared) = paced(shared, work).await? else { return Ok(()) };
     shared.counters.count_growth(0, cleared.bytes);
@@ -57,10 +56,11 @@ pub(super) async fn clear_keys(shared: &Arc<Shared>, keys: ExpiredKeys) -> Resul
 pub(super) async fn sweep(shared: &Arc<Shared>, prefix: Prefix, held: Vec<Part>) -> Result<(), Error> {
     let work = move |shared: &Shared, bytes_max| {
         let step = |database: &_| sweep::step(database, prefix, &held, bytes_max);
-        shared.change(Change::Sweep(prefix, held.clone(), bytes_max), step)
+        shared.change(step)
     };
     let Some(cleared) = paced(shared, work).await? else { return Ok(()) };
     shared.counters.count_growth(0, cleared.bytes as u64);
+    shared.note_dropped_rows(cleared.bytes);
     let now = shared.seams.clock.now();
     shared.queue.lock().swept(prefix, cleared, now);
     if cleared.is_all {
@@ -75,7 +75,7 @@ pub(super) async fn move_deleted(shared: &Arc<Shared>, mixed: Mixed) -> Result<(
     let of_kind = mixed.of_kind.clone();
     let work = move |shared: &Shared, bytes_max| {
         let step = |database: &_| deleted::move_apart(database, &mixed, bytes_max);
-        shared.change(Change::MoveDeleted(mixed.clone(), bytes_max), step)
+        shared.change(step)
     };
     let Some(next) = paced(shared, work).await? else { return Ok(()) };
     let now = shared.seams.clock.now();
@@ -88,9 +88,7 @@ pub(super) async fn move_deleted(shared: &Arc<Shared>, mixed: Mixed) -> Result<(
 pub(super) async fn remove(shared: &Arc<Shared>) -> Result<(), Error> {
     let work = |shared: &Shared, bytes_max| {
         let Some(prefix) = removal::first_prefix(&*shared.begin_read()?)? else { return Ok(None) };
-        shared
-            .change(Change::Remove(prefix, bytes_max), |database| removal::step(database, prefix, bytes_max))
-            .map(Some)
+        shared.change(|database| removal::step(database, prefix, bytes_max)).map(Some)
     };
     match paced(shared, work).await? {
         Some(Some(written)) => {
@@ -115,8 +113,7 @@ pub(super) async fn blank_ahead(shared: &Arc<Shared>, layer: &Layer) -> Result<(
         while !marks.is_empty() {
             let due = marks.clone();
             let work = move |shared: &Shared, bytes_max| {
-                let change = Change::BlankAhead(place.entities(), due.clone(), bytes_max);
-                shared.change(change, |database| removal::blank_ahead(database, due, bytes_max))
+                shared.change(|database| removal::blank_ahead(database, due, bytes_max))
             };
             let Some((left, written)) = paced(shared, work).await? else {
                 shared.seams.spawner.sleep(PAUSE).await;

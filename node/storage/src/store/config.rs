@@ -40,6 +40,8 @@ pub struct Config {
     pub vacuum_bytes_min: u64,
     /// Times by which the file must exceed its content before free space is given back.
     pub vacuum_factor: u64,
+    /// Tracks erased data, and copies the file to be rid of it. At most one store on a disk may do so.
+    pub tracks_erasures: bool,
     /// Space on the disk that a copy of the file leaves free; see [`crate::disk::Space::reserve`].
     pub reserve_bytes: u64,
     /// Called with the reason when the store can no longer be written, or a page is damaged. The default ends the process.
@@ -78,6 +80,7 @@ impl Default for Config {
             vacuum_interval: Duration::from_secs(60),
             vacuum_bytes_min: 256 << 20,
             vacuum_factor: 3,
+            tracks_erasures: false,
             reserve_bytes: 512 << 20,
             fatal: Arc::new(crate::fatal::abort),
         }

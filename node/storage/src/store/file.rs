@@ -5,7 +5,8 @@ use std::ops::{ControlFlow, Deref, RangeBounds};
 use std::sync::Arc;
 
 use redb::{
-    Builder, Database, Durability, ReadOnlyTable, ReadTransaction, ReadableDatabase, ReadableTable, WriteTransaction,
+    Builder, Database, Durability, ReadOnlyTable, ReadTransaction, ReadableDatabase, ReadableTable, TableHandle,
+    WriteTransaction,
 };
 
 use berth_shared::ids::{ShardId, Version};
@@ -19,9 +20,9 @@ use super::layout::{self, EntityHead, RowError};
 use super::model::{Lane, OutcomeRow, ShardHead, Snapshot, StoredEvent};
 use super::place::Place;
 use super::removal::{self, Mark};
-use super::sums::{Summed, Sums, WrittenSize};
+use super::sums::{Summed, Sums};
 use super::tables::Table;
-use super::{Config, Error, deleted, earlier, rescue, sums};
+use super::{Config, Error, deleted, earlier, rescue, sums, touched};
 use crate::disk::{Disk, FileSize};
 
 /// An open file.
@@ -29,7 +30,6 @@ use crate::disk::{Disk, FileSize};
 pub(super) struct File {
     pub(super) database: Database,
     pub(super) size: FileSize,
-    pub(super) written: WrittenSize,
     /// Given back when the file is closed, because it locks the data directory.
     pub(super) disk: Arc<dyn Disk>,
     /// Cloned by every read, because a database that is closed ends them.
@@ -67,7 +67,7 @@ impl File {
         let database = rescue::without_panic(|| open(Gate::new(summed, gate), config, !is_known))?;
         sums.store().map_err(failed)?;
         let reads = Arc::new(Reads { sums: sums.clone() });
-        Ok((Self { database, size, written: sums.written(), disk: disk.share(), reads }, sums))
+        Ok((Self { database, size, disk: disk.share(), reads }, sums))
     }
 
     pub(super) fn begin_read(&self) -> Result<Reading, Error> {
@@ -264,9 +264,9 @@ pub(super) struct Written {
     pub(super) removed: u64,
 }
 
-/// Writes the `wanted` shards of `layer` in one transaction, without an fsync. If the layer may leave no marks, the replies that it
+/// Writes `layer` in one transaction, without an fsync. If the layer may leave no marks, the replies that it
 /// erases must be [blank](removal::blank_ahead) already.
-pub(super) fn write(database: &Database, layer: &Layer, wanted: &dyn Fn(ShardId) -> bool) -> Result<Written, Error> {
+pub(super) fn write(database: &Database, layer: &Layer) -> Result<Written, Error> {
     let transaction = begin_write(database, Durability::None)?;
     let mut written = Written::default();
     {
@@ -287,7 +287,7 @@ pub(super) fn write(database: &Database, layer: &Layer, wanted: &dyn Fn(ShardId)
             formats: layer.formats,
         };
         // In key order, so that neighbouring rows share cached pages.
-        let mut shards: Vec<_> = layer.shards.iter().filter(|(shard, _)| wanted(**shard)).collect();
+        let mut shards: Vec<_> = layer.shards.iter().collect();
         shards.sort_unstable_by_key(|(shard, _)| **shard);
         for (shard, changes) in shards {
             writer.shard(*shard, changes)?;
@@ -462,6 +462,7 @@ pub(super) fn insert(
     key: &[u8],
     row: &[u8],
 ) -> Result<(), Error> {
+    touched::note(table.name(), key, Some(row.len()));
     written.removed += table.insert(key, row)?.map_or(0, |old| key.len() + old.value().len()) as u64;
     written.rows += 1;
     written.bytes += (key.len() + row.len()) as u64;
@@ -473,6 +474,7 @@ pub(super) fn remove(
     written: &mut Written,
     key: &[u8],
 ) -> Result<(), Error> {
+    touched::note(table.name(), key, None);
     written.removed += table.remove(key)?.map_or(0, |old| key.len() + old.value().len()) as u64;
     Ok(())
 }
@@ -482,7 +484,9 @@ fn remove_range<'k>(
     written: &mut Written,
     keys: impl RangeBounds<&'k [u8]> + 'k,
 ) -> Result<(), Error> {
+    let name = table.name().to_owned();
     let count = |key: &[u8], row: &[u8]| {
+        touched::note(&name, key, None);
         written.removed += (key.len() + row.len()) as u64;
         false
     };

@@ -13,7 +13,6 @@ use tokio::sync::watch;
 use berth_shared::ids::ShardId;
 use berth_shared::planted::{self, Bug};
 
-use super::change::Change;
 use super::layer::Layer;
 use super::model::{Checkpointed, Prefix, ShardHead};
 use super::queue::{CheckpointTask, Queue, Step, Taken};
@@ -113,8 +112,8 @@ async fn write(shared: &Arc<Shared>, taken: Taken) -> Result<(), Error> {
     let blocking = shared.clone();
     // Freeing the layer's memory is long work too.
     let work = move || {
-        let write = |database: &_| file::write(database, &layer, &|_| true);
-        blocking.counters.count_flush(blocking.change(Change::Layer(layer.clone()), write)?);
+        let write = |database: &_| file::write(database, &layer);
+        blocking.counters.count_flush(blocking.change(write)?);
         let free_bytes = blocking.look_at_disk();
         blocking.stacks.forget(&taken);
         let mut queue = blocking.queue.lock();
@@ -140,6 +139,9 @@ async fn write(shared: &Arc<Shared>, taken: Taken) -> Result<(), Error> {
 async fn checkpoint(shared: &Arc<Shared>) -> Result<(), Error> {
     let CheckpointTask { dirty, layer, requests, sweeps, waiters, checkpointed } =
         shared.queue.lock().begin_checkpoint();
+    if requests.iter().any(|request| request.halves.is_none()) {
+        shared.note_dropped_log();
+    }
     let replacements = Replacements {
         heads: requests.iter().map(|request| (request.shard, request.head.clone())).collect(),
         splits: requests.iter().filter_map(|request| request.halves.clone()).collect(),
@@ -198,13 +200,13 @@ impl Replacements {
     /// Writes the halves of splits and the marks of sweeps, without an fsync. Blocks.
     fn write(&self, shared: &Shared) -> Result<(), Error> {
         for halves in &self.splits {
-            let write = |database: &_| file::write(database, halves, &|_| true);
-            let written = shared.change(Change::Split(halves.clone()), write)?;
+            let write = |database: &_| file::write(database, halves);
+            let written = shared.change(write)?;
             shared.counters.count_growth(written.bytes, written.removed);
         }
         for (prefix, has_entities) in self.sweeps.iter().copied() {
             let begin = |database: &_| sweep::begin(database, prefix, has_entities);
-            shared.change(Change::BeginSweep(prefix, has_entities), begin)?;
+            shared.change(begin)?;
         }
         Ok(())
     }

@@ -106,7 +106,7 @@ pub(super) fn clear(database: &Database, shard: ShardId, generation: u32) -> Res
             keys.push(key.value().to_vec());
         }
         for key in keys {
-            table.remove(key.as_slice())?;
+            file::remove(&mut table, &mut Written::default(), &key)?;
         }
     }
     transaction.commit().map_err(redb::Error::from)?;

@@ -37,7 +37,7 @@ pub(super) fn catch_up(shared: &Shared, from: Prefix, to: Prefix) -> Result<Copi
         slice.catch_up(&reading, Table::Segment, &[FILTER, lane], from, to)?;
     }
     let copied = Copied { bytes: slice.bytes as u64, has_more: slice.is_full() };
-    slice.write(shared, to)?;
+    slice.write(shared)?;
     Ok(copied)
 }
 
@@ -65,12 +65,12 @@ pub(super) fn complete(shared: &Shared, from: Prefix, to: Prefix) -> Result<(), 
                 }
                 slice.copy(table, key.value(), row.value(), to)?;
                 if slice.is_full() {
-                    std::mem::take(&mut slice).write(shared, to)?;
+                    std::mem::take(&mut slice).write(shared)?;
                 }
             }
         }
     }
-    slice.write(shared, to)
+    slice.write(shared)
 }
 
 /// Changes for one transaction.
@@ -130,8 +130,8 @@ impl Slice {
         Ok(())
     }
 
-    fn write(self, shared: &Shared, to: Prefix) -> Result<(), Error> {
-        if self.rows.is_empty() { Ok(()) } else { shared.stage_rows(to.shard, self.rows) }
+    fn write(self, shared: &Shared) -> Result<(), Error> {
+        if self.rows.is_empty() { Ok(()) } else { shared.stage_rows(self.rows) }
     }
 }
 

@@ -16,6 +16,7 @@ use super::keys::SegmentId;
 use super::layout;
 use super::place::Place;
 use super::tables::Table;
+use super::touched;
 
 /// Fewer rows are not worth a cursor, which rebuilds the pages at both ends.
 const RUN_ROWS_MIN: usize = 16;
@@ -41,6 +42,7 @@ pub(super) fn write(
             let mut cursor = table.lower_bound_mut(Bound::Included(first.as_slice()))?;
             for (row, key) in encoded.filter_map(|(row, key)| Some((row?, key))) {
                 cursor.insert_before(key.as_slice(), row.as_slice()).map_err(redb::Error::from)?;
+                touched::note(Table::Key.name(), &key, Some(row.len()));
                 written.rows += 1;
                 written.bytes += (key.len() + row.len()) as u64;
             }

@@ -11,6 +11,7 @@ use super::layout::{self, GENERATION_BYTES, RowError};
 use super::model::{Lane, Prefix};
 use super::place::Place;
 use super::tables::Table;
+use super::touched;
 
 /// Rows that are removed in one transaction.
 const ROWS_MAX: usize = 4096;
@@ -85,7 +86,10 @@ pub(super) fn clear_expired(database: &Database, keys: &ExpiredKeys, bytes_max: 
         let end = next.as_deref().map_or(end, |next| keys.place.entities().key(next));
         table.retain_in::<&[u8], _>(start.as_slice()..end.as_slice(), |key, row| {
             let stays = foreign > 0 && keys.place.is_foreign(Table::Key, &key[GENERATION_BYTES..]);
-            removed += if stays { 0 } else { (key.len() + row.len()) as u64 };
+            if !stays {
+                touched::note(Table::Key.name(), key, None);
+                removed += (key.len() + row.len()) as u64;
+            }
             stays
         })?;
     }

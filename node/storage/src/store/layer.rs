@@ -107,10 +107,6 @@ pub(super) struct Weight {
 }
 
 impl Layer {
-    pub(super) fn shard(&self, shard: ShardId) -> Option<&ShardLayer> {
-        self.shards.get(&shard).map(Arc::as_ref)
-    }
-
     /// Merges `changes`, which have passed [`check`].
     pub(super) fn add(&mut self, changes: Changes) {
         self.bytes += bytes_of(&changes);
@@ -323,6 +319,7 @@ pub(super) fn weigh(changes: &Changes) -> Weight {
     let finished = changes.agenda.iter().filter(|change| change.row.is_none()).count();
     let removed = changes.rows.iter().filter(|change| matches!(change, RowChange::Remove { .. })).count();
     let is_pressing = changes.entities.iter().any(|change| change.beginning.is_some())
+        || changes.agenda.iter().any(AgendaChange::ends_erasure)
         || changes.rows.iter().any(|change| matches!(change, RowChange::EraseReplies(..)));
     Weight { bytes: bytes_of(changes), hidden_rows: deleted + finished + removed, is_pressing }
 }

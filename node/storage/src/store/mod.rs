@@ -131,7 +131,7 @@
 //! # Free space
 //!
 //! The engine reuses the pages of deleted rows, but its file hardly ever gets shorter. So [`vacuum`] copies the content of a
-//! mostly free file to a new one. [`usage`] tells how much of the file is in use, and [`room`] paces the removal of rows.
+//! mostly free file to a new one, and does so after [`erasures`] too. [`usage`] tells how much of the file is in use, and [`room`] paces the removal of rows.
 //!
 //! # Deletion
 //!
@@ -154,13 +154,14 @@
 //! A wrong checksum or a failed read marks the file as suspect, and ends the process. The next start verifies all of it, and refuses
 //! it if the damage is still there. [`rescue`] then copies its readable shards to a new file.
 
-mod change;
 mod chunk;
 mod cleaning;
 mod config;
+mod copy;
 mod deleted;
 mod derived;
 mod earlier;
+mod erasures;
 mod error;
 mod file;
 mod flush;
@@ -199,6 +200,7 @@ mod statistics;
 mod sums;
 mod sweep;
 mod tables;
+mod touched;
 mod usage;
 mod vacuum;
 mod view;
@@ -218,6 +220,8 @@ use shared::Shared;
 
 pub use chunk::SnapshotError;
 pub use config::{Config, FatalHandler, Holding, JournalFlushed};
+pub(crate) use erasures::Backlog;
+pub use erasures::{ErasureStatus, FILE as ERASURES_FILE};
 pub use error::Error;
 pub use layer::SequenceError;
 pub use layout::{EntityHead, RowError};
@@ -324,6 +328,10 @@ impl Store {
             queue.check_open()?;
             queue.check_follows(&changes).and(checked)?;
             changes.rows.retain(|row| !row.is_of_earlier() || queue.allows(ClusterVersion::EARLIER_SNAPSHOTS));
+            if weight.is_pressing {
+                // Under the queue's lock, so that a checkpoint or a copy sees both the note and the changes, or neither.
+                self.shared.note_erasures(&changes);
+            }
             queue.add(&changes, weight, now, &self.shared.config)
         };
         if added.is_held {
@@ -370,6 +378,7 @@ impl Store {
     /// Fails while a snapshot is being installed or another deletion is under way, and after the store has stopped. A
     /// cancelled call may still take effect.
     pub async fn delete(&self, shard: ShardId) -> Result<(), Error> {
+        self.shared.note_dropped_log();
         let Some(answer) = self.shared.queue.lock().delete(shard)? else { return Ok(()) };
         self.shared.work.notify_one();
         answer.await.unwrap_or_else(|_| Err(self.shared.stopped()))

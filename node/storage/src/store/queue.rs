@@ -201,6 +201,11 @@ impl Queue {
         self.heads.iter().filter(|(_, head)| head.applied.is_some()).map(|(shard, _)| *shard).collect()
     }
 
+    /// True if the store has never had a shard.
+    pub(super) fn is_new(&self) -> bool {
+        self.heads.is_empty()
+    }
+
     pub(super) fn allows(&self, version: ClusterVersion) -> bool {
         self.version.allows(version)
     }

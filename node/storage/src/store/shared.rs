@@ -10,6 +10,7 @@ use tokio::sync::Notify;
 
 use berth_shared::seam::Seams;
 
+use super::erasures::{Erasures, Record};
 use super::file::{self, File, Reading};
 use super::gate::GateSwitch;
 use super::generations::Generations;
@@ -18,8 +19,7 @@ use super::place::Place;
 use super::queue::Queue;
 use super::stack::Stacks;
 use super::statistics::Counters;
-use super::sums::WrittenSize;
-use super::{Config, Error, JournalFlushed, Lane, generation, removal, split, sweep, usage, vacuum};
+use super::{Config, Error, JournalFlushed, Lane, copy, generation, removal, split, sweep, usage};
 use crate::disk::{Disk, FileSize};
 
 pub(super) struct Shared {
@@ -30,7 +30,7 @@ pub(super) struct Shared {
     /// `None` once closed.
     pub(super) database: RwLock<Option<File>>,
     /// A new file, while the content is copied. Locked by everybody who changes the file.
-    pub(super) copy: Mutex<vacuum::Slot>,
+    pub(super) copy: Mutex<copy::Slot>,
     /// Files that others have replaced and that are still read.
     pub(super) retired: Mutex<Vec<File>>,
     /// Locked while a slice is copied, so only in blocking work.
@@ -41,7 +41,10 @@ pub(super) struct Shared {
     pub(super) usage: Mutex<Option<usage::Usage>>,
     pub(super) gate: GateSwitch,
     pub(super) file_size: Mutex<FileSize>,
-    pub(super) written_size: Mutex<WrittenSize>,
+    /// Invariant: nothing else is locked while this is.
+    pub(super) erasures: Mutex<Erasures>,
+    /// The content of their file. Locked while that is written, so only in blocking work.
+    pub(super) saved_erasures: Mutex<Option<Record>>,
     /// Cloned by every read that may keep freed pages from being reused for minutes.
     pub(super) long_reads: Arc<()>,
     /// Wakes the flusher.
@@ -87,7 +90,8 @@ impl Shared {
             queue: Mutex::new(queue),
             stacks: Stacks::default(),
             file_size: Mutex::new(file.size.clone()),
-            written_size: Mutex::new(file.written.clone()),
+            erasures: Mutex::default(),
+            saved_erasures: Mutex::default(),
             long_reads: Arc::default(),
             database: RwLock::new(Some(file)),
             copy: Mutex::default(),
@@ -104,6 +108,7 @@ impl Shared {
             seams,
         };
         shared.remove_copy()?;
+        shared.load_erasures(disk);
         shared.look_at_disk();
         Ok(shared)
     }

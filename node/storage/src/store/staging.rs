@@ -9,7 +9,6 @@ use bytes::Bytes;
 
 use berth_shared::ids::{LogId, ShardId};
 
-use super::change::Change;
 use super::chunk::{FileRow, Received, SnapshotError, Taken};
 use super::model::{OutcomeIndexRow, Prefix, ShardHead};
 use super::place::Place;
@@ -145,7 +144,7 @@ impl Staging {
             if shared.queue.lock().formats().has_deleted {
                 deleted::sort(&mut taken.rows);
             }
-            shared.stage_rows(reservation.shard, std::mem::take(&mut taken.rows))?;
+            shared.stage_rows(std::mem::take(&mut taken.rows))?;
             Ok(taken)
         };
         let taken: Result<Taken, Error> = self.store.shared.seams.spawner.blocking(work).await;
@@ -209,10 +208,9 @@ impl Installed {
 }
 
 impl Shared {
-    /// Writes rows of a staged generation of `shard`, without an fsync. Blocks.
-    pub(super) fn stage_rows(&self, shard: ShardId, rows: Vec<FileRow>) -> Result<(), Error> {
-        let rows = Arc::new(rows);
-        let stage = || self.change(Change::Stage(shard, rows.clone()), |database| generation::stage(database, &rows));
+    /// Writes rows of a staged generation, without an fsync. Blocks.
+    pub(super) fn stage_rows(&self, rows: Vec<FileRow>) -> Result<(), Error> {
+        let stage = || self.change(|database| generation::stage(database, &rows));
         let written = self.write_beside(stage)?;
         self.counters.count_growth(written.bytes, written.removed);
         let now = self.seams.clock.now();

@@ -29,7 +29,7 @@ pub struct Statistics {
     pub checkpoint_last: Duration,
     /// Time that the flusher has spent on its steps, including the waits for the disk. It takes one at a time.
     pub busy: Duration,
-    /// How often free space was given back.
+    /// How often a copy has replaced the file.
     pub vacuums: u64,
 }
 

@@ -22,8 +22,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::io;
 use std::ops::Bound;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, LazyLock, OnceLock};
+use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 use redb::{BackendError, StorageBackend};
@@ -73,10 +72,6 @@ pub(super) struct Sums {
     damaged: OnceLock<FatalHandler>,
 }
 
-/// Size of the pages that were ever written. The engine extends its file by holes, which take no space on the disk. Cheap to clone.
-#[derive(Clone, Debug, Default)]
-pub(super) struct WrittenSize(Arc<AtomicU64>);
-
 #[derive(Debug, Default)]
 struct State {
     /// `None` until [`Sums::store`] has written all of it.
@@ -86,7 +81,6 @@ struct State {
     pages: Vec<u32>,
     /// Sectors that are newer here than in the file.
     dirty: BTreeSet<usize>,
-    written: WrittenSize,
 }
 
 /// The first sector.
@@ -124,7 +118,6 @@ impl Summed {
             Some(state) => state,
             None => State { pages: sum_all(&backend)?, ..State::default() },
         };
-        state.written.0.store(state.pages.iter().copied().map(written_bytes).sum(), Ordering::Relaxed);
         let sums = Arc::new(Sums { disk: disk.share(), name, state: Mutex::new(state), damaged: OnceLock::new() });
         Ok((Self { backend, sums }, holds))
     }
@@ -141,17 +134,7 @@ impl Summed {
     }
 }
 
-impl WrittenSize {
-    pub(super) fn bytes(&self) -> u64 {
-        self.0.load(Ordering::Relaxed)
-    }
-}
-
 impl Sums {
-    pub(super) fn written(&self) -> WrittenSize {
-        self.state.lock().written.clone()
-    }
-
     /// Writes all checksums, once the file is known to be sound. Does nothing if they are stored already.
     pub(super) fn store(&self) -> io::Result<()> {
         let mut state = self.state.lock();
@@ -263,8 +246,7 @@ impl State {
             self.dirty.extend(1 + self.pages.len() / SUMS_PER_SECTOR..=page / SUMS_PER_SECTOR);
             self.pages.resize(page + 1, 0);
         }
-        let before = std::mem::replace(&mut self.pages[page], sum);
-        self.written.0.fetch_add(written_bytes(sum).wrapping_sub(written_bytes(before)), Ordering::Relaxed);
+        self.pages[page] = sum;
         self.dirty.insert(1 + page / SUMS_PER_SECTOR);
     }
 }
@@ -310,12 +292,6 @@ fn sum_all(backend: &Backend) -> io::Result<Vec<u32>> {
         offset += part.len() as u64;
     }
     Ok(pages)
-}
-
-/// The space that a page with this checksum is known to take. A hole reads as zeros when checksums are made anew.
-fn written_bytes(page_sum: u32) -> u64 {
-    static OF_HOLE: LazyLock<u32> = LazyLock::new(|| sum(&[0; PAGE_BYTES]));
-    if page_sum == 0 || page_sum == *OF_HOLE { 0 } else { PAGE_BYTES as u64 }
 }
 
 /// Never 0.

@@ -18,6 +18,8 @@ pub(super) struct Usage {
     row_bytes: u64,
     /// The store's growth counter at the time of the count.
     growth: i64,
+    /// The space that the file takes on the disk, as of the count or a later checkpoint. The engine extends it by holes, which take none.
+    allocated_bytes: u64,
     /// Limit on the free pages that are set aside for the copies of one checkpoint interval.
     working_bytes_max: u64,
 }
@@ -59,7 +61,21 @@ impl Shared {
         let Some(usage) = *self.usage.lock() else { return 0 };
         // Added rows count twice, because their pages may be half empty.
         let used = usage.page_bytes_now(self) + u64::try_from(usage.grown(self)).unwrap_or(0);
-        self.written_size.lock().bytes().saturating_sub(used + used.min(usage.working_bytes_max))
+        usage.allocated_bytes.saturating_sub(used + used.min(usage.working_bytes_max))
+    }
+
+    /// Updates the file's size in the last count. The caller keeps the file from being replaced.
+    pub(super) fn measure_allocation(&self) {
+        let bytes = self.allocated_bytes();
+        if let Some(usage) = &mut *self.usage.lock() {
+            usage.allocated_bytes = bytes;
+        }
+    }
+
+    /// A file system may allocate beyond a file's end, and take that back. If it does not answer, no page counts as room.
+    fn allocated_bytes(&self) -> u64 {
+        let allocated = self.disk().ok().and_then(|disk| disk.allocated(&self.config.file_name).ok());
+        allocated.unwrap_or(0).min(self.file_size.lock().bytes())
     }
 }
 
@@ -69,7 +85,8 @@ impl Usage {
         let working_bytes_max =
             shared.space().reserve(shared.config.reserve_bytes).min(shared.config.checkpoint_bytes as u64);
         let growth = shared.counters.growth.load(Ordering::Relaxed);
-        let mut usage = Self { page_bytes: 0, row_bytes: 0, growth, working_bytes_max };
+        let vacuums = shared.counters.vacuums.load(Ordering::Relaxed);
+        let mut usage = Self { page_bytes: 0, row_bytes: 0, growth, allocated_bytes: 0, working_bytes_max };
         let (reading, _long_read) = (shared.begin_read()?, shared.long_reads.clone());
         for table in Table::ALL {
             let stats = reading.open_table(table.definition()).map_err(redb::Error::from)?.stats()?;
@@ -77,7 +94,12 @@ impl Usage {
             usage.page_bytes += stats.stored_bytes() + stats.metadata_bytes() + stats.fragmented_bytes();
             usage.row_bytes += stats.stored_bytes();
         }
-        *shared.usage.lock() = Some(usage);
+        usage.allocated_bytes = shared.allocated_bytes();
+        let mut last = shared.usage.lock();
+        // The count says nothing about a copy that has replaced the file meanwhile.
+        if shared.counters.vacuums.load(Ordering::Relaxed) == vacuums {
+            *last = Some(usage);
+        }
         Ok(usage)
     }
 

@@ -45,6 +45,12 @@ impl SimulatedDisk {
         self.shared.state.lock().files.get(name).map(|file| read(&file.synced))
     }
 
+    /// Names of the files that had this text at their last sync.
+    pub fn files_with(&self, text: &[u8]) -> Vec<String> {
+        let has_text = |bytes: &[u8]| String::from_utf8_lossy(bytes).contains(&*String::from_utf8_lossy(text));
+        self.file_names().into_iter().filter(|name| self.read_synced(name, has_text) == Some(true)).collect()
+    }
+
     pub(super) fn watched(
         &self,
         file: &str,

@@ -3,6 +3,7 @@
 mod deleting;
 mod salvage;
 mod segments;
+mod wiping;
 mod writing;
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};

@@ -169,6 +169,11 @@ impl Queue {
         self.generations.has_any() || !self.sweeps.is_empty()
     }
 
+    /// True if rows are still to be cleared or swept.
+    pub(in super::super) fn has_garbage(&self) -> bool {
+        self.generations.to_clear().is_some() || !self.sweeps.is_empty()
+    }
+
     fn named(&self) -> impl Iterator<Item = Prefix> {
         self.heads.iter().flat_map(|(shard, head)| Place::of(*shard, head).prefixes())
     }

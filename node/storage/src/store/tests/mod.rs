@@ -3,6 +3,7 @@
 mod agenda;
 mod damage;
 mod deleting;
+mod erasing;
 mod flushing;
 mod halves;
 mod holding;
@@ -168,7 +169,7 @@ impl Store {
     }
 
     fn write_layer(&self, layer: &layer::Layer) {
-        self.shared.with_database(|database| file::write(database, layer, &|_| true)).unwrap();
+        self.shared.with_database(|database| file::write(database, layer)).unwrap();
     }
 
     fn drop_layer(&self) {

@@ -1,0 +1,223 @@
+//! Tracks since when a node's files may have erased data. [`super::vacuum`] takes it out of the store's file, and [`crate::wiping`] out of
+//! the journal's.
+//!
+//! Data that the node drops counts as erased too: a snapshot does not tell which erasures it includes, and a replica that has moved away
+//! never hears of later ones.
+//!
+//! The times are saved in a small [JSON file](crate::checked_json), before the checkpoint that makes an erasure durable. After a crash
+//! before that, the journal repeats the erasure. Only the oldest time is kept, so further erasures write nothing. Without a valid file,
+//! any of the others may have erased data.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use berth_shared::cluster_version::ClusterVersion;
+
+use super::{Changes, Error, Shared, Store, StoredEvent};
+use crate::disk::Disk;
+use crate::record::AgendaChange;
+use crate::{checked_json, kept};
+
+pub const FILE: &str = "erasures.json";
+
+/// The erased data that a node's files may still have.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ErasureStatus {
+    /// Time since the node learned of the oldest such erasure; `None` if there is none.
+    pub age: Option<Duration>,
+    /// Free space that the disk lacks for rewriting the files.
+    pub lacking_bytes: u64,
+    /// True if it may be in damaged files that a repair keeps.
+    pub is_in_kept_files: bool,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Erasures {
+    pub(super) store: Backlog,
+    journal: Backlog,
+    kept_micros: Option<u64>,
+}
+
+/// The erasures that some files still have. They leave in *rounds*, each of which covers those from before its beginning. Times are in
+/// microseconds since 1970.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Backlog {
+    /// The oldest erasure that the present round covers.
+    round_micros: Option<u64>,
+    /// The oldest one since that round began.
+    later_micros: Option<u64>,
+    /// Free space that the disk lacks for the round.
+    pub(crate) lacking_bytes: u64,
+}
+
+/// The content of [`FILE`]: the oldest erasure in each sort of file.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Record {
+    store_micros: Option<u64>,
+    journal_micros: Option<u64>,
+    kept_micros: Option<u64>,
+    /// False while the node could go back to a release that erases without updating this file.
+    is_complete: bool,
+}
+
+impl Store {
+    pub fn erasure_status(&self) -> ErasureStatus {
+        let (erasures, now) = (*self.shared.erasures.lock(), self.shared.seams.clock.wall_micros());
+        ErasureStatus {
+            age: erasures.oldest_micros().map(|oldest| Duration::from_micros(now.abs_diff(oldest))),
+            lacking_bytes: erasures.store.lacking_bytes.max(erasures.journal.lacking_bytes),
+            is_in_kept_files: erasures.kept_micros.is_some(),
+        }
+    }
+
+    pub(crate) fn with_journal_erasures<T>(&self, work: impl FnOnce(&mut Backlog) -> T) -> T {
+        work(&mut self.shared.erasures.lock().journal)
+    }
+
+    /// Looks for kept files, and for room to wipe the journal, and saves what has changed. Blocks.
+    pub(crate) fn review_erasures(&self) -> Result<(), Error> {
+        let shared = &self.shared;
+        if self.erasure_status().age.is_some() {
+            let (disk, space) = (shared.disk()?, shared.space());
+            let has_kept = !kept::files(&*disk).map_err(|error| Error::Disk(Arc::new(error)))?.is_empty();
+            let lacking = (2 * disk.segment_bytes() + shared.kept_bytes(space)).saturating_sub(space.free);
+            let mut erasures = shared.erasures.lock();
+            erasures.kept_micros = erasures.oldest_micros().filter(|_| has_kept);
+            erasures.journal.lacking_bytes = if erasures.journal.is_pending() { lacking } else { 0 };
+        }
+        shared.save_erasures();
+        Ok(())
+    }
+}
+
+impl Shared {
+    pub(super) fn note_erasures(&self, changes: &Changes) {
+        let mut beginnings = changes.entities.iter().filter_map(|change| change.beginning.as_ref());
+        if beginnings.any(StoredEvent::is_erasure) || changes.agenda.iter().any(AgendaChange::ends_erasure) {
+            self.note_in_all_files();
+        }
+    }
+
+    /// Notes that so many bytes of rows were removed because no replica here holds them any more.
+    pub(super) fn note_dropped_rows(&self, bytes: usize) {
+        if bytes > 0 {
+            self.note_in_all_files();
+        }
+    }
+
+    /// Notes that a replica is deleted or replaced. Its log may have entries even if the store has no row of it.
+    pub(super) fn note_dropped_log(&self) {
+        if self.config.tracks_erasures {
+            let now = self.seams.clock.wall_micros();
+            self.erasures.lock().journal.later_micros.get_or_insert(now);
+        }
+    }
+
+    fn note_in_all_files(&self) {
+        if self.config.tracks_erasures {
+            let now = self.seams.clock.wall_micros();
+            let mut erasures = self.erasures.lock();
+            erasures.store.later_micros.get_or_insert(now);
+            erasures.journal.later_micros.get_or_insert(now);
+        }
+    }
+
+    /// Blocks.
+    pub(super) fn load_erasures(&self, disk: &dyn Disk) {
+        if !self.config.tracks_erasures {
+            return;
+        }
+        let saved = Record::read(disk).inspect_err(|error| tracing::warn!(%error, "cannot read {FILE}")).ok().flatten();
+        let Record { store_micros, journal_micros, kept_micros, is_complete } = saved.unwrap_or_default();
+        let since = |later_micros| Backlog { later_micros, ..Backlog::default() };
+        *self.erasures.lock() = Erasures { store: since(store_micros), journal: since(journal_micros), kept_micros };
+        *self.saved_erasures.lock() = saved;
+        let is_new = self.queue.lock().is_new();
+        if !is_complete && !is_new {
+            self.note_in_all_files();
+        }
+    }
+
+    /// Writes the file if it is out of date. A failure does not stop the store, because the next call tries again. Blocks.
+    pub(super) fn save_erasures(&self) {
+        if !self.config.tracks_erasures || self.gate.is_shut() {
+            return;
+        }
+        let mut saved = self.saved_erasures.lock();
+        // A node that has just started may not know the cluster version yet.
+        let is_complete =
+            saved.is_some_and(|saved| saved.is_complete) || self.queue.lock().allows(ClusterVersion::COMPARISONS);
+        let Erasures { store, journal, kept_micros } = *self.erasures.lock();
+        let record = Record {
+            store_micros: store.oldest_micros(),
+            journal_micros: journal.oldest_micros(),
+            kept_micros,
+            is_complete,
+        };
+        if *saved != Some(record)
+            && let Ok(disk) = self.disk()
+        {
+            let written = record.write(&*disk).inspect_err(|error| tracing::warn!(%error, "cannot write {FILE}"));
+            *saved = written.is_ok().then_some(record);
+        }
+    }
+}
+
+impl Erasures {
+    fn oldest_micros(&self) -> Option<u64> {
+        [self.store.oldest_micros(), self.journal.oldest_micros(), self.kept_micros].into_iter().flatten().min()
+    }
+}
+
+impl Backlog {
+    pub(crate) fn oldest_micros(&self) -> Option<u64> {
+        self.round_micros.or(self.later_micros)
+    }
+
+    pub(crate) fn is_pending(&self) -> bool {
+        self.oldest_micros().is_some()
+    }
+
+    /// The new round also covers one that has not finished.
+    pub(crate) fn begin_round(&mut self) {
+        (self.round_micros, self.later_micros) = (self.oldest_micros(), None);
+    }
+
+    pub(crate) fn finish_round(&mut self) {
+        (self.round_micros, self.lacking_bytes) = (None, 0);
+    }
+}
+
+impl Record {
+    fn read(disk: &dyn Disk) -> io::Result<Option<Self>> {
+        Ok(disk.read_small(FILE)?.map(|bytes| checked_json::decode(&bytes)).transpose()?)
+    }
+
+    fn write(&self, disk: &dyn Disk) -> io::Result<()> {
+        disk.write_small(FILE, &checked_json::encode(self)?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Stored sample.
+    const SAMPLE: &str = r#"{
+  "checksum": "a85fb6fe",
+  "store_micros": null,
+  "journal_micros": 7,
+  "kept_micros": 5,
+  "is_complete": true
+}"#;
+
+    #[test]
+    fn a_record_has_these_bytes() {
+        let record = Record { store_micros: None, journal_micros: Some(7), kept_micros: Some(5), is_complete: true };
+        assert_eq!(checked_json::encode(&record).unwrap(), SAMPLE.as_bytes());
+        assert_eq!(checked_json::decode::<Record>(SAMPLE.as_bytes()).unwrap(), record);
+    }
+}

@@ -1,0 +1,300 @@
+//! Erased data leaves the files of store and journal, and its room can be used again.
+
+use tokio::task::JoinHandle;
+
+use super::*;
+use crate::journal::{self, Entry, Journal, Payload};
+use crate::record::{AgendaChange, CALL_LANE, ERASED_LANE, EventBody};
+use crate::store::keys::{KeyRow, Segment, SegmentId};
+use crate::wiping;
+
+/// Each part of an entity has its id and this text.
+const ANN: &[u8] = b"ann-private";
+const BOB: &[u8] = b"bob-private";
+const NOWHERE: [&str; 0] = [];
+
+/// The files of a node, whose logs are purged only on demand.
+struct Node {
+    disk: SimulatedDisk,
+    journal: Journal,
+    store: Store,
+    wiping: JoinHandle<()>,
+}
+
+impl Node {
+    async fn open(disk: SimulatedDisk, seams: &Seams) -> Self {
+        let config = journal::Config { fatal: Arc::new(|_| ()), ..journal::Config::default() };
+        let journal = Journal::open_alone(&disk, config, seams.clone()).await.unwrap();
+        let config = Config { tracks_erasures: true, ..Fatal::default().config() };
+        let store = with_marks(Store::open(&disk, flushed_journal(), config, seams.clone()).await.unwrap());
+        let purged = journal.clone();
+        let purge: wiping::Purge = Box::new(move |shard, index| {
+            let journal = purged.clone();
+            Box::pin(async move { journal.purge(shard, LogId { term: 1, index }).await.unwrap() })
+        });
+        let wiping = seams.spawner.spawn(wiping::run(journal.clone(), store.clone(), purge, seams.clone()));
+        Self { disk, journal, store, wiping }
+    }
+
+    /// A node whose entries 1 and 2 have written Ann and Bob.
+    async fn filled(seams: &Seams) -> Self {
+        let node = Self::open(SimulatedDisk::with_segments(32 << 10), seams).await;
+        node.apply(person(1, "ann"), ANN).await;
+        node.apply(person(2, "bob"), BOB).await;
+        node
+    }
+
+    async fn apply(&self, changes: Changes, payload: &'static [u8]) {
+        let entry = Entry { log_id: changes.head.applied.unwrap(), payload: Payload::Membership(payload.into()) };
+        self.journal.append(SHARD, vec![entry], Box::new(drop)).await.unwrap();
+        self.journal.flushed().await.unwrap();
+        self.store.write(changes).await.unwrap();
+        self.store.checkpoint().await.unwrap();
+    }
+
+    async fn purge(&self, index: u64) {
+        self.journal.purge(SHARD, LogId { term: 1, index }).await.unwrap();
+        self.journal.flushed().await.unwrap();
+    }
+
+    #[track_caller]
+    fn assert_clean(&self) {
+        assert_eq!(self.disk.files_with(ANN), NOWHERE);
+        assert_eq!(self.store.erasure_status(), ErasureStatus::default());
+    }
+}
+
+impl Drop for Node {
+    fn drop(&mut self) {
+        self.wiping.abort();
+    }
+}
+
+fn private(id: &str) -> Bytes {
+    format!("\"{id}-private\"").into()
+}
+
+/// An entity with an event, a state, a stored reply and an index row.
+fn person(index: u64, id: &str) -> Changes {
+    let segment = SegmentId { lane: Lane::Client, number: 0 };
+    let outcome = Outcome { status: Status::Accepted, reply: private(id), reason: Bytes::new() };
+    let row = KeyRow { fingerprint: Fingerprint([1; 16]), expires_micros: 1, version: 1, outcome }.encode();
+    let rows = vec![
+        Segment { id: segment, keys: 0, blocks_log: 0, closes_micros: 0, expires_micros: 0 }.change(),
+        RowChange::Put { table: Table::Key, key: segment.key(&key(id), &Scope([1; 16])), row },
+        RowChange::Put { table: Table::Derived, key: private(id), row: private(id) },
+    ];
+    let snapshot = Some(Snapshot { version: 1, state: private(id), state_version: 0 });
+    let entity = EntityChange { events: vec![event(1, private(id).repeat(2000))], snapshot, ..added(id, 1, 1, 0) };
+    Changes { rows, ..changes(index, vec![entity]) }
+}
+
+fn erased(id: &str, version: Version) -> EntityChange {
+    let EventBody { event_type, data } = EventBody::erasure();
+    let tombstone = StoredEvent { event_type, ..event(version, data) };
+    EntityChange {
+        deleted: true,
+        events: vec![tombstone.clone()],
+        beginning: Some(tombstone),
+        ..added(id, version, version, 0)
+    }
+}
+
+fn erasure(index: u64, id: &str) -> Changes {
+    let rows = vec![RowChange::EraseReplies(key(id), 2), RowChange::Remove { table: Table::Derived, key: private(id) }];
+    Changes { rows, ..changes(index, vec![erased(id, 2)]) }
+}
+
+async fn minutes(count: u64) {
+    Seams::simulated(1).spawner.sleep(Duration::from_mins(count)).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn erased_values_leave_despite_frequent_restarts() {
+    let seams = Seams::simulated(1);
+    let mut node = Node::filled(&seams).await;
+    node.apply(erasure(3, "ann"), b"").await;
+    assert_eq!(node.disk.files_with(ANN), ["log.0", "store.redb"]);
+    for start in 1..=3 {
+        node = Node::open(node.disk.power_cut(start), &seams).await;
+        minutes(50).await;
+        assert_eq!(node.store.statistics().vacuums, u64::from(start == 1));
+        assert_eq!(node.store.erasure_status().age.unwrap().as_secs() / 60, start * 50);
+    }
+    assert_eq!(node.disk.files_with(ANN), ["log.0"]);
+    minutes(50).await;
+    node.assert_clean();
+    assert_eq!(node.disk.files_with(BOB), ["store.redb"]);
+
+    let node = Node::open(node.disk.power_cut(0), &seams).await;
+    minutes(1).await;
+    let operations = node.disk.operations();
+    minutes(10).await;
+    assert_eq!(
+        (node.disk.operations(), node.store.statistics().vacuums),
+        (operations, 0),
+        "clean files are left alone"
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn power_cuts_make_no_erasure_forgotten() {
+    let seams = Seams::simulated(1);
+    let erased = Node::filled(&seams).await;
+    erased.apply(erasure(3, "ann"), b"").await;
+    erased.purge(3).await;
+    let disk = erased.disk.power_cut(0);
+    for operations in (0..).step_by(11) {
+        let node = Node::open(disk.process_killed(), &seams).await;
+        node.disk.cut_power_after(operations);
+        minutes(2).await;
+        let next = Node::open(node.disk.power_cut(operations), &seams).await;
+        minutes(2).await;
+        next.assert_clean();
+        assert_eq!(next.store.entity(SHARD, &key("bob")).unwrap().unwrap().snapshot.unwrap().state, private("bob"));
+        if !node.disk.power_is_off() {
+            break;
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_erasure_within_a_snapshot_reaches_the_files() {
+    let seams = Seams::simulated(1);
+    let (owner, node) = (Node::filled(&seams).await, Node::filled(&seams).await);
+    owner.apply(erasure(3, "ann"), b"").await;
+    install(&node.store, SHARD, chunks_of(&owner.store, SHARD, 1 << 20).await).await.unwrap();
+    node.purge(3).await;
+    let node = Node::open(node.disk.power_cut(1), &seams).await;
+    minutes(2).await;
+    node.assert_clean();
+    assert_eq!(node.disk.files_with(BOB), ["store.redb"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_moved_replica_leaves_no_bytes() {
+    let node = Node::filled(&Seams::simulated(1)).await;
+    node.journal.delete(SHARD).await.unwrap();
+    node.store.delete(SHARD).await.unwrap();
+    minutes(2).await;
+    node.assert_clean();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_doubtful_record_causes_one_cleaning() {
+    for record in [&b"damaged"[..], br#"{"is_complete": false}"#] {
+        let seams = Seams::simulated(1);
+        let node = Node::filled(&seams).await;
+        node.apply(erasure(3, "ann"), b"").await;
+        node.purge(3).await;
+        node.disk.write_small(ERASURES_FILE, record).unwrap();
+        let node = Node::open(node.disk.power_cut(1), &seams).await;
+        minutes(5).await;
+        node.assert_clean();
+        assert_eq!(node.store.statistics().vacuums, 1);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn dropped_messages_and_calls_count_as_erasures() {
+    let cases: [(u8, &[u8], bool); 3] = [
+        (ERASED_LANE, b"12345678counter/ann\0", true),
+        (CALL_LANE, b"counter/ann\0\0e12345678", true),
+        (CALL_LANE, b"counter/ann\0email\x0012345678", false),
+    ];
+    for (lane, rest, counts) in cases {
+        let node = Node::filled(&Seams::simulated(1)).await;
+        let agenda = vec![AgendaChange { key: [&[lane][..], rest].concat().into(), row: None }];
+        node.apply(Changes { agenda, ..changes(3, Vec::new()) }, b"").await;
+        assert_eq!(node.store.erasure_status().age.is_some(), counts);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn obstacles_are_reported_until_they_go() {
+    let node = Node::filled(&Seams::simulated(1)).await;
+    node.disk.create_plain("damaged.1.log.0", ANN).unwrap();
+    node.disk.set_free(Some(600 << 20));
+    node.apply(erasure(3, "ann"), b"").await;
+    node.purge(3).await;
+    minutes(5).await;
+    assert_eq!(node.disk.files_with(ANN), ["damaged.1.log.0", "log.0", "store.redb"]);
+    assert!(node.store.erasure_status().lacking_bytes > 168 << 20);
+    node.disk.set_free(None);
+    minutes(5).await;
+    let ErasureStatus { age, lacking_bytes, is_in_kept_files } = node.store.erasure_status();
+    assert_eq!((age.unwrap().as_secs() / 60, lacking_bytes, is_in_kept_files), (10, 0, true));
+    node.disk.remove("damaged.1.log.0").unwrap();
+    minutes(1).await;
+    node.assert_clean();
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_erasure_during_a_copy_gets_another() {
+    let seams = Seams::simulated(1);
+    let node = Node::filled(&seams).await;
+    node.apply(erasure(3, "bob"), b"").await;
+    seams.spawner.sleep(Duration::from_millis(59_990)).await;
+    for _ in (0..1000).take_while(|_| !node.disk.holds("next.store.redb").unwrap()) {
+        seams.spawner.sleep(Duration::from_millis(1)).await;
+    }
+    assert!(node.disk.holds("next.store.redb").unwrap());
+    node.apply(erasure(4, "ann"), b"").await;
+    node.purge(4).await;
+    minutes(5).await;
+    node.assert_clean();
+    assert_eq!(node.store.statistics().vacuums, 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_copy_overtakes_writes_that_outrun_its_slices() {
+    let store = open_with(&SimulatedDisk::new(), idle_config()).await;
+    store.shared.begin_copy().unwrap();
+    let mut is_whole = false;
+    // Each write is far larger than these first slices, and goes to the end of its table.
+    for index in 1..=4 {
+        let entities = (0..10).map(|number| added(&format!("{index}-{number}"), 1, 1, 10_000)).collect();
+        store.write(changes(index, entities)).await.unwrap();
+        store.in_file(SHARD).await;
+        is_whole = store.shared.copy_slice().unwrap();
+    }
+    store.checkpoint().await.unwrap();
+    assert_eq!((is_whole, store.statistics().vacuums), (true, 1));
+    assert!(store.entity(SHARD, &key("4-9")).unwrap().is_some());
+}
+
+#[tokio::test(start_paused = true)]
+async fn erased_values_of_any_size_become_room() {
+    for (value_bytes, events, entities) in [(100, 360, 50), (3000, 12, 50), (36_000, 1, 50), (1 << 20, 1, 4)] {
+        let disk = SimulatedDisk::new();
+        disk.make_sparse();
+        let store = with_marks(open_with(&disk, Config { reserve_bytes: 0, ..Config::default() }).await);
+        let ids = || (0..entities).map(|id: u32| id.to_string());
+        store.write(changes(1, ids().map(|id| added(&id, 1, events, value_bytes)).collect())).await.unwrap();
+        store.checkpoint().await.unwrap();
+        let erasures: Vec<_> = ids().step_by(10).map(|id| erased(&id, events + 1)).collect();
+        let freed = (erasures.len() * value_bytes) as u64 * events;
+        store.write(changes(2, erasures)).await.unwrap();
+        minutes(1).await;
+        store.count_pages(0).await.unwrap();
+        let reusable = store.statistics().reusable_bytes;
+        assert!(
+            (freed..disk.used_bytes() * 2 / 3).contains(&reusable),
+            "{reusable} of {freed} with values of {value_bytes}"
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_shrinking_store_gives_room_back_repeatedly() {
+    let disk = SimulatedDisk::new();
+    let store = with_marks(open_with(&disk, Config { vacuum_bytes_min: 500_000, ..Config::default() }).await);
+    store.write(changes(1, (0..128).map(|id| added(&id.to_string(), 1, 1, 60_000)).collect())).await.unwrap();
+    store.checkpoint().await.unwrap();
+    for (round, ids) in [(1, 32..128), (2, 2..32)] {
+        let before = disk.file_bytes("store.redb");
+        store.write(changes(1 + round, ids.map(|id| erased(&id.to_string(), 2)).collect())).await.unwrap();
+        minutes(5).await;
+        assert_eq!((store.statistics().vacuums, disk.file_bytes("store.redb") < before * 2 / 3), (round, true));
+    }
+}
