@@ -145,6 +145,26 @@ groups:
           runbook: >-
             See on the dashboard whether Berth's data grows or something else on the machine does. Add nodes, or enlarge the disks as in
             shared/manual/operate/full-disk.md. When most disks are nearly full, commands are refused and reads go on.
+      - alert: BerthErasureLate
+        expr: berth_node_erasure_age_seconds{namespace="default", service="berth-nodes"} > 18 * 3600
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: Erased data may stay in a node's files for more than a day.
+          description: "{{ $labels.pod }} may still have data that was erased {{ $value | humanizeDuration }} ago."
+          runbook: >-
+            Run `berth status`, and look for a lack of room, an unfinished repair, or an archive that is behind. See
+            shared/manual/operate/erased-data.md.
+      - alert: BerthErasureBlocked
+        expr: berth_node_erasure_blocked{namespace="default", service="berth-nodes"} > 0
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: A node cannot take erased data out of its files.
+          description: "{{ $labels.pod }} may keep erased data, for the cause {{ $labels.cause }}."
+          runbook: >-
+            For no-room, enlarge the disk by what `berth status` names, so that a copy of the store fits. For kept-files, finish the repair of
+            the damaged disk. See shared/manual/operate/erased-data.md.
       - alert: BerthArchiveBehind
         expr: berth_node_archive_lag_seconds{namespace="default", service="berth-nodes"} > 60
         for: 5m

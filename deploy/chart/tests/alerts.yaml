@@ -107,6 +107,20 @@ tests:
           - {labels: '{alertname="BerthLastCopyAtRisk", pod="b"}', value: 1}
           - {labels: '{alertname="BerthDiskRepaired", pod="c"}', value: 1}
 
+  - name: erased data is reported when it is late or stays blocked
+    interval: 1m
+    input_series:
+      - {series: 'berth_node_erasure_age_seconds{namespace="default", service="berth-nodes", pod="a"}', values: 64000+60x70}
+      - {series: 'berth_node_erasure_age_seconds{namespace="default", service="berth-nodes", pod="b"}', values: 28000+60x70}
+      - {series: 'berth_node_erasure_blocked{namespace="default", service="berth-nodes", pod="b", cause="no-room"}', values: 1x70}
+      - {series: 'berth_node_erasure_blocked{namespace="default", service="berth-nodes", pod="c", cause="kept-files"}', values: 0x50 1x20}
+    promql_expr_test:
+      - expr: count by (alertname, pod) (ALERTS{alertstate="firing", pod!=""})
+        eval_time: 65m
+        exp_samples:
+          - {labels: '{alertname="BerthErasureLate", pod="a"}', value: 1}
+          - {labels: '{alertname="BerthErasureBlocked", pod="b"}', value: 1}
+
   - name: a replaced cluster is reported once, by what became of the data, until the gateways restart
     interval: 1m
     input_series:
