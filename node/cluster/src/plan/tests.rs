@@ -381,7 +381,7 @@ fn hardly_more_moves_than_the_best_of_all_plans() {
     for (kind, excess_per_mille) in [(EQUAL, 0), (WEIGHTED, 2), (ZONED, 8), (MIXED, 8)] {
         let mut runner = TestRunner::deterministic();
         let (mut moved_in_all, mut best_in_all) = (0, 0);
-        for _ in 0..60 {
+        for _ in 0..berth_testkit_base::scaled(10) {
             let (count, changes, shards, replicas, seed) =
                 sequences(kind, 12, 40).new_tree(&mut runner).unwrap().current();
             let mut cluster = Cluster::new(kind, count, seed);

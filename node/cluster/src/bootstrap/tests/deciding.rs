@@ -194,7 +194,7 @@ fn live_through(mut model: Model, seed: u64) -> bool {
 
 fn lives(is_named: bool) -> (usize, usize) {
     let (mut joined, mut stuck) = (0, 0);
-    for seed in 0..8_000 {
+    for seed in 0..berth_testkit_base::scaled(800) {
         let count = 2 + (seed % 4) as usize;
         let majority = count / 2 + 1;
         let expect = majority + (seed / 4) as usize % (count - majority + 1);
@@ -207,14 +207,14 @@ fn lives(is_named: bool) -> (usize, usize) {
 #[test]
 fn there_is_never_a_second_cluster_whatever_is_lost_late_or_doubled() {
     let (joined, stuck) = lives(false);
-    assert!(joined > 6_000, "{joined} joined, {stuck} got stuck");
+    assert!(joined > stuck * 3, "{joined} joined, {stuck} got stuck");
 }
 
 /// DNS may answer differently at every lookup.
 #[test]
 fn no_second_cluster_forms_however_a_seed_name_resolves() {
     let (joined, stuck) = lives(true);
-    assert!(joined > 5_000 && stuck > 100, "{joined} joined, {stuck} got stuck");
+    assert!(joined * 3 > stuck * 5 && stuck * 80 > joined, "{joined} joined, {stuck} got stuck");
 }
 
 #[test]

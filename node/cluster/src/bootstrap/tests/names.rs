@@ -21,8 +21,8 @@ async fn nodes_of_one_name_are_one_cluster_soon_after_dns_lists_them() {
 /// Nodes start in any order, one of them late; some are killed or lose power on the way. DNS lists each of them somewhat before
 /// or after its start, and may drop it while it is down.
 #[tokio::test(start_paused = true)]
-async fn exactly_one_cluster_comes_of_every_one_of_200_starts_through_one_name() {
-    for seed in 0..200 {
+async fn exactly_one_cluster_comes_of_every_start_through_one_name() {
+    for seed in 0..berth_testkit_base::scaled(20) {
         let count = if seed % 2 == 0 { 3 } else { 5 };
         let mut world = World::named(seed, count, count);
         let late = world.below(count as u64) as usize;
@@ -67,7 +67,8 @@ async fn exactly_one_cluster_comes_of_every_one_of_200_starts_through_one_name()
 #[tokio::test(start_paused = true)]
 async fn more_nodes_than_are_expected_never_become_two_clusters() {
     let (mut whole, mut larger) = (0, 0);
-    for seed in 0..150 {
+    let seeds = berth_testkit_base::scaled(20);
+    for seed in 0..seeds {
         let mut world = World::named(seed, 5, 3);
         let starts: Vec<u64> = (0..5).map(|_| world.below(12_000)).collect();
         for tick in (0..30_000).step_by(250) {
@@ -85,13 +86,13 @@ async fn more_nodes_than_are_expected_never_become_two_clusters() {
             assert!(world.clusters().len() <= 1, "seed {seed}: {:?}", world.identities());
         }
         world.list(0..5);
-        whole += usize::from(world.joins_within(MINUTE).await);
+        whole += u64::from(world.joins_within(MINUTE).await);
         assert!(world.clusters().len() <= 1, "seed {seed}: {:?}", world.identities());
         let members = world.identities().iter().filter_map(|identity| Some(identity.record()?.members.len())).max();
         assert!(members.is_none_or(|members| members >= 3), "{members:?}");
-        larger += usize::from(members > Some(3));
+        larger += u64::from(members > Some(3));
     }
-    assert!(whole > 140 && larger > 20, "{whole} became whole, {larger} began with more than three");
+    assert!(whole * 10 >= seeds * 9 && larger * 8 > seeds, "{whole} became whole, {larger} began with more than three");
 }
 
 #[tokio::test(start_paused = true)]

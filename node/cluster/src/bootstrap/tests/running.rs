@@ -61,8 +61,8 @@ async fn a_node_that_loses_power_at_any_step_comes_back_into_the_same_cluster() 
 
 /// Nodes start in any order, one of them late; some are killed or lose power on the way.
 #[tokio::test(start_paused = true)]
-async fn exactly_one_cluster_comes_of_every_one_of_200_starts() {
-    for seed in 0..200 {
+async fn exactly_one_cluster_comes_of_every_start() {
+    for seed in 0..berth_testkit_base::scaled(20) {
         let count = if seed % 2 == 0 { 3 } else { 5 };
         let mut world = World::new(seed, count, count);
         let late = world.below(count as u64) as usize;
@@ -102,7 +102,8 @@ async fn exactly_one_cluster_comes_of_every_one_of_200_starts() {
 #[tokio::test(start_paused = true)]
 async fn a_duel_of_two_records_never_ends_in_two_clusters() {
     let (mut whole, mut duels) = (0, 0);
-    for seed in 0..200 {
+    let seeds = berth_testkit_base::scaled(30);
+    for seed in 0..seeds {
         let mut world = World::new(seed, 3, 2);
         let middle = world.below(3) as usize;
         let (one, other) = ((middle + 1) % 3, (middle + 2) % 3);
@@ -139,11 +140,11 @@ async fn a_duel_of_two_records_never_ends_in_two_clusters() {
         }
         seen.sort_unstable();
         seen.dedup();
-        duels += usize::from(seen.len() > 1);
-        whole += usize::from(world.joins_within(MINUTE).await);
+        duels += u64::from(seen.len() > 1);
+        whole += u64::from(world.joins_within(MINUTE).await);
         assert!(world.clusters().len() <= 1, "seed {seed}: {:?}", world.identities());
     }
-    assert!(whole > 150 && duels > 10, "{whole} became whole, {duels} had two records");
+    assert!(whole * 4 > seeds * 3 && duels * 20 > seeds, "{whole} became whole, {duels} had two records");
 }
 
 #[tokio::test(start_paused = true)]

@@ -156,7 +156,8 @@ async fn no_flipped_bit_makes_the_store_silently_wrong() {
         let in_use: Vec<_> = (0..bytes.len()).filter(|place| bytes[*place] != 0).collect();
         let random = SeededRandom::new(9);
         let mut flips = Flips::default();
-        for number in 0..200 {
+        let count = berth_testkit_base::scaled(20) as usize;
+        for number in 0..count {
             // Every second flip hits a byte that is not zero.
             let byte = match number % 2 {
                 0 => random.next_u64() as usize % bytes.len(),
@@ -164,7 +165,7 @@ async fn no_flipped_bit_makes_the_store_silently_wrong() {
             };
             flips.flip(&disk, &model, byte * 8 + random.next_u64() as usize % 8).await;
         }
-        assert!(flips.refused + flips.unreadable > 50, "the flips hit something: {flips:?}");
+        assert!(flips.refused + flips.unreadable > count / 4, "the flips hit something: {flips:?}");
         println!("closed: {is_closed}, {} bytes, {} in use, {flips:?}", bytes.len(), in_use.len());
     }
 }

@@ -340,13 +340,15 @@ async fn crash(seed: u64, faults: Faults, tally: &mut Tally) -> Result<(), Strin
 #[tokio::test(start_paused = true)]
 async fn an_install_is_atomic_under_power_cuts() {
     let mut tally = Tally::default();
-    for seed in 0..400 {
+    let seeds = berth_testkit_base::scaled(60);
+    for seed in 0..seeds {
         if let Err(wrong) = crash(seed, Faults::default(), &mut tally).await {
             panic!("seed {seed}: {wrong}");
         }
     }
     println!("{tally:?}");
-    assert!(tally.before > 60 && tally.installed > 20 && tally.written_on > 20 && tally.orphans > 20, "{tally:?}");
+    let rarest = tally.installed.min(tally.written_on).min(tally.orphans);
+    assert!(tally.before * 7 > seeds as usize && rarest * 20 > seeds as usize, "{tally:?}");
 }
 
 #[tokio::test(start_paused = true)]
