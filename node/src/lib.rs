@@ -11,6 +11,8 @@ pub mod app;
 mod backup;
 mod calls;
 #[doc(hidden)]
+pub mod checks;
+#[doc(hidden)]
 pub mod config;
 #[doc(hidden)]
 pub mod deployments;

@@ -1,11 +1,13 @@
 //! Tells whether any shard of the cluster takes writes. While one does, the owners of idle shards store their positions in every
 //! round too, so that a restore finds a recent time that all shards have reached.
+//! It also tells the writer of repairs, after which a shard needs a new base.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use berth_shared::ids::NodeId;
+use berth_shared::ids::{NodeId, ShardId};
 use berth_shared::seam::BootInstant;
 
 /// Time for the news of a write to reach all nodes.
@@ -20,6 +22,8 @@ struct Writers {
     until: Option<BootInstant>,
     others_write: bool,
     other_owners: Vec<NodeId>,
+    /// For each repaired shard, the time before which its bases may be wrong.
+    repaired_micros: BTreeMap<ShardId, u64>,
 }
 
 impl Activity {
@@ -32,6 +36,15 @@ impl Activity {
     pub fn heard(&self, others_write: bool, other_owners: Vec<NodeId>) {
         let mut known = self.0.lock();
         (known.others_write, known.other_owners) = (others_write, other_owners);
+    }
+
+    /// Asks for a base of the shard from after this time, because earlier ones may be of a replica with wrong events.
+    pub fn distrust_bases(&self, shard: ShardId, before_micros: u64) {
+        self.0.lock().repaired_micros.insert(shard, before_micros);
+    }
+
+    pub(super) fn repaired_micros(&self) -> BTreeMap<ShardId, u64> {
+        self.0.lock().repaired_micros.clone()
     }
 
     /// Notes entries that the archive lacks. Every node must get a whole round after the round that archives them.

@@ -17,7 +17,7 @@ use axum::Router;
 use axum::body::Bytes;
 use axum::extract::rejection::{BytesRejection, PathRejection};
 use axum::extract::{DefaultBodyLimit, Path, State};
-use axum::http::{StatusCode, Uri, header};
+use axum::http::{Method, StatusCode, Uri, header};
 use axum::middleware;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{delete, get, post};
@@ -38,6 +38,7 @@ use serde_json::json;
 use tokio_util::sync::CancellationToken;
 use tower::ServiceExt;
 
+use crate::checks::Checks;
 use crate::metrics::Metrics;
 
 /// Reports whether the node is ready, or why not.
@@ -51,6 +52,9 @@ pub type Gather = Arc<dyn Fn() -> BoxFuture<'static, Gathered> + Send + Sync>;
 
 /// Passes a request for more shards to the planner. It must bound its own time.
 pub type Split = Arc<dyn Fn(SplitRequest) -> BoxFuture<'static, Result<SplitView, Refusal>> + Send + Sync>;
+
+/// Returns the node's checks of stored data, once it has joined a cluster.
+pub type CurrentChecks = Arc<dyn Fn() -> Option<Arc<Checks>> + Send + Sync>;
 
 /// Returns the cluster's founding number of shards, once the node knows it.
 pub type Shards = Arc<dyn Fn() -> Option<u16> + Send + Sync>;
@@ -66,6 +70,7 @@ pub struct Admin {
     pub gather: Gather,
     pub drain: Drain,
     pub split: Split,
+    pub checks: CurrentChecks,
     pub recovery: Arc<dyn recovery::Recovery>,
     pub agendas: Arc<dyn agenda::Agendas>,
     /// Authenticates and authorizes requests.
@@ -139,6 +144,7 @@ fn router(admin: Admin) -> Router {
         .route("/v1/cluster", get(cluster))
         .route("/v1/cluster/shards", get(shards))
         .route("/v1/cluster/hashes", get(hashes))
+        .route("/v1/cluster/comparison", get(comparison).post(comparison))
         .route("/v1/cluster/explain/{kind}/{*id}", get(explain))
         .fallback(unknown_path)
         .method_not_allowed_fallback(wrong_method)
@@ -202,6 +208,21 @@ async fn hashes(State(admin): State<Admin>) -> Response {
     json((admin.gather)().await.hashes((admin.shards)().unwrap_or(0)))
 }
 
+/// A `POST` first begins the passes.
+async fn comparison(State(admin): State<Admin>, method: Method, uri: Uri) -> Response {
+    let view = match (admin.checks)() {
+        Some(checks) => checks.survey(method == Method::POST).await,
+        None => Err("the node has not found its cluster yet"),
+    };
+    match view {
+        Ok(view) if method == Method::POST => (StatusCode::ACCEPTED, json(view)).into_response(),
+        Ok(view) => json(view),
+        Err(why) => {
+            admin.problem((StatusCode::SERVICE_UNAVAILABLE, Code::Unavailable.as_str(), "Unavailable"), why, &uri)
+        }
+    }
+}
+
 /// Path parameters of `/v1/cluster/explain/{kind}/{id}`, or why they cannot be decoded.
 type EntityPath = Result<Path<(String, String)>, PathRejection>;
 
@@ -233,6 +254,7 @@ async fn wrong_method(State(admin): State<Admin>, uri: Uri) -> Response {
     let (why, allowed) = match uri.path() {
         "/drain" | "/v1/cluster/drain" => ("a node is drained with POST", "POST"),
         "/v1/cluster/split" => ("shards are split with POST", "POST"),
+        "/v1/cluster/comparison" => ("a comparison is started with POST, and shown with GET", "GET, HEAD, POST"),
         "/v1/calls/release" => ("calls are released with POST", "POST"),
         path if path.starts_with("/v1/calls/endpoints/") => ("calls are ended with DELETE", "DELETE"),
         path if path.starts_with("/v1/agenda/parked/") || path.starts_with("/v1/agenda/postponed/") => {

@@ -70,6 +70,8 @@ pub(super) fn access(node: &Node, current: &Current, seams: &Seams) -> Admin {
     });
     let of = current.clone();
     let calls = Arc::new(move || Some(of.get()?.calls.clone()));
+    let of = current.clone();
+    let checks = Arc::new(move || Some(of.get()?.checks.clone()));
     let (of, configured) = (current.clone(), node.config.cluster.shards);
     Admin {
         ready,
@@ -77,6 +79,7 @@ pub(super) fn access(node: &Node, current: &Current, seams: &Seams) -> Admin {
         gather,
         drain,
         split,
+        checks,
         recovery: Arc::new(Recovery { current: current.clone(), seams: seams.clone() }),
         agendas: Arc::new(Agendas { calls, seams: seams.clone() }),
         guard: node.guard.clone(),

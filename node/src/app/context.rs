@@ -10,9 +10,10 @@ use berth_shared::seam::network::Listener;
 
 use super::node::Node;
 use super::opening::{self, Opened};
-use super::shard_count;
+use super::{checks, shard_count};
 use crate::admin::splits::Splits;
 use crate::calls::operations::Operations;
+use crate::checks::Checks;
 use crate::cluster::bootstrap::Answerer;
 use crate::cluster::clock::NodeClock;
 use crate::cluster::identity::Identity;
@@ -65,6 +66,7 @@ pub(super) struct NodeContext {
     pub(super) splits: Arc<Splits>,
     pub(super) load: Arc<LoadReporter>,
     pub(super) calls: Operations,
+    pub(super) checks: Arc<Checks>,
     pub(super) deployments: Arc<Deployments>,
     pub(super) clock: Arc<NodeClock>,
     pub(super) versions: Arc<NodeVersions>,
@@ -124,7 +126,6 @@ impl NodeContext {
         let (config, seams) = (&node.config, &node.seams);
         let is_restoring = config.archive.restore.is_some() && identity.record().is_some() && !identity.founded;
         let readings = readings(node, &identity);
-        let stored_identity = Arc::new(StoredIdentity::new(&node.disk, identity.clone()));
         let standing = standing(node, identity, links.clone());
         let residency = Residency::with_keys(config.shard.resident_bytes_max.as_usize(), config.shard.keys_bytes());
         let (moves, clock) = (Arc::new(Moves::default()), Arc::new(NodeClock::new(seams.clock.clone())));
@@ -162,6 +163,8 @@ impl NodeContext {
         let replicas = Arc::new(Replicas::new(parts, is_restoring));
         Ok(Self {
             cluster,
+            checks: checks::new(node, &standing, (&journal, &store), &replicas, &splits, &clock),
+            stored_identity: Arc::new(StoredIdentity::new(&node.disk, standing.identity.clone())),
             deployments: deployments(node, &standing, &versions),
             load: load_reporter(node, &links, &store),
             calls: Operations::new(links.clone(), node.endpoints.clone(), seams.clone()),
@@ -172,7 +175,6 @@ impl NodeContext {
             journal,
             store,
             repairs,
-            stored_identity,
             residency,
             replicas,
             reporter,

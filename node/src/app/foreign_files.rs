@@ -30,6 +30,8 @@ fn reserved_names() -> impl Iterator<Item = String> {
     let files = segments.chain(databases).chain(
         [
             crate::maintenance::renewal::FILE,
+            crate::checks::scrub::FILE,
+            crate::checks::comparison::FILE,
             crate::health::journal_marks::FILE,
             crate::cluster::incarnations::FILE,
             crate::repair::history::FILE,

@@ -2,6 +2,7 @@
 //! this one.
 
 mod admin_port;
+mod checks;
 mod context;
 mod definitions;
 mod files;

@@ -15,8 +15,8 @@ use super::context::NodeContext;
 use super::node::Node;
 use crate::admin::agenda;
 use crate::admin::agendas::Agendas;
+use crate::archive::Lag;
 use crate::archive::writer::Parts;
-use crate::archive::{Activity, Lag};
 use crate::backup::archives::Archives;
 use crate::backup::archiving::{self, Archiving};
 use crate::cluster::bootstrap::Answerer;
@@ -101,6 +101,7 @@ pub(super) fn as_host(node: &Node, context: &NodeContext, archives: &Archives) -
     maintain_derived(node, context);
     let archiving = archive(node, context, archives);
     watch_health(node, context);
+    node.while_running(context.checks.clone().run());
     reconcile(node, context);
     node.while_running(readiness::run(context.standing.clone(), context.stored_identity.clone(), seams.clone()));
     archiving
@@ -212,6 +213,7 @@ pub(super) fn serve(
         },
         splits: Arc::new(move |ask| Box::pin(splits.clone().answer(ask))),
         agendas: Arc::new(move |ask| Box::pin(agenda::answer(agendas.clone(), ask))),
+        checks: context.checks.clone(),
         capacity: capacity(node, context),
         load: context.load.clone(),
         gossip: context.links.gossip.clone(),
@@ -353,7 +355,7 @@ fn archive(node: &Node, context: &NodeContext, archives: &Archives) -> Option<Ar
     // By a clock that is far ahead, history would be pruned early.
     let seams = clocks::corrected(&node.seams, &context.clock);
     let lag = Arc::new(Lag::new(context.links.shard_table.clone(), founded, seams.clone()));
-    let activity = Arc::new(Activity::default());
+    let activity = context.checks.comparison.archive.clone();
     observe::archive(&node.metrics, &lag);
     standing.notices.of_archive(&lag);
     context.capacity.lag.get_or_init(|| Arc::downgrade(&lag));

@@ -59,6 +59,12 @@ pub struct StoreConfig {
     /// Holds changes for this long at any load, whatever the other intervals are. Set by the simulation only.
     #[serde(skip)]
     pub forced_hold_interval: Option<Duration>,
+    /// Scrubs store and journal at this interval, without pauses. Set by the simulation only.
+    #[serde(skip)]
+    pub forced_scrub_interval: Option<Duration>,
+    /// Compares replicas at this interval, without pauses. Set by the simulation only.
+    #[serde(skip)]
+    pub forced_comparison_interval: Option<Duration>,
     /// Trims histories at this interval. Set by the simulation only.
     #[serde(skip)]
     pub forced_trim_interval: Option<Duration>,
@@ -81,6 +87,8 @@ impl Default for StoreConfig {
             accept_loss: false,
             forced_vacuum_interval: None,
             forced_hold_interval: None,
+            forced_scrub_interval: None,
+            forced_comparison_interval: None,
             forced_trim_interval: None,
             forced_backfill_entities: None,
             forced_backfill_pause: None,

@@ -82,6 +82,7 @@ impl Service {
                     send(reply, &());
                 });
             }
+            Ok(NodeRequest::Checks(request)) => self.answer_checks(payload.slice_ref(request), reply),
             // Left unanswered, because no answer fits every request.
             Err(error) => tracing::warn!(node = ?peer.node, %error, "cannot decode a node's request"),
         }
@@ -120,6 +121,15 @@ impl Service {
                 None => true,
             };
             send(reply, &if is_covered { admitted.await } else { Admission::Busy });
+        });
+    }
+
+    fn answer_checks(&self, request: Bytes, reply: Reply) {
+        let checks = self.checks.clone();
+        self.seams.spawner.spawn(async move {
+            if let Some(answer) = checks.answer(&request).await {
+                reply.send(answer);
+            }
         });
     }
 

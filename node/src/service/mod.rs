@@ -115,6 +115,7 @@ pub struct Service {
     pub holdings: Holdings,
     pub splits: Splits,
     pub agendas: Agendas,
+    pub checks: Arc<crate::checks::Checks>,
     pub capacity: Capacity,
     pub load: Arc<LoadReporter>,
     /// Limits concurrent long polls.

@@ -89,6 +89,8 @@ pub enum NodeRequest<'a> {
     Balance,
     /// Like `Report`, without what the node knows of others. Since version 18.
     BriefReport,
+    /// A request of the node's module `checks`, which compares replicas. Since version 20.
+    Checks(&'a [u8]),
 }
 
 /// The newest events of a replica.

@@ -320,6 +320,17 @@ impl Progress {
             .is_some()
     }
 
+    /// Has an owned shard take a new base at once, if its last one is from before this time.
+    pub(super) fn outdate(&self, shard: ShardId, before_micros: u64) {
+        let mut places = self.0.lock();
+        let place = places.get_mut(&shard).filter(|place| place.is_owned() && place.is_taken_over);
+        if let Some(base) = place.and_then(|place| place.position.as_mut()?.base.as_mut())
+            && base.micros < before_micros
+        {
+            *base = base.outdated();
+        }
+    }
+
     /// The owned shard that needs a base most: one without, or the one with the oldest. Those that were tried come last, so one
     /// that fails does not hold up the others.
     pub(super) fn next_base(&self, now_micros: u64, keep: Duration) -> Option<ShardId> {

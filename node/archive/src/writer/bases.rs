@@ -39,6 +39,12 @@ impl Writer {
     pub(super) async fn write_bases(&self) {
         let seams = &self.parts.seams;
         loop {
+            for (shard, repaired_micros) in self.parts.activity.repaired_micros() {
+                // While this clock is behind that time, each new base would be outdated too.
+                if repaired_micros <= seams.clock.wall_micros() {
+                    self.progress.outdate(shard, repaired_micros);
+                }
+            }
             let next = self.progress.next_base(seams.clock.wall_micros(), self.parts.keep);
             let hosted = next.and_then(|shard| self.parts.shard_table.get(shard));
             let written = match &hosted {

@@ -212,9 +212,9 @@ impl Disk for DirectoryDisk {
         Ok(fs::metadata(&path).map_err(|error| with_path(&path, &error))?.blocks() * 512)
     }
 
-    fn uncache(&self, name: &str) {
+    fn uncache(&self, name: &str, part: std::ops::Range<u64>) {
         let descriptors = self.expected.lock().descriptors(name);
-        descriptors.iter().for_each(|descriptor| uncache(&descriptor.read()));
+        descriptors.iter().for_each(|descriptor| uncache(&descriptor.read(), part.start, part.end - part.start));
     }
 
     fn check_progress(&self) -> u32 {
@@ -263,13 +263,15 @@ fn emptied() -> io::Error {
 
 /// True if a node creates files of this name. The folder may hold others, such as programs.
 fn is_ours(name: &str) -> bool {
-    const SMALL_FILES: [&str; 6] = [
+    const SMALL_FILES: [&str; 8] = [
         "identity.json",
         "identity.copy.json",
         "repairs.json",
         "incarnations.json",
         "journal-marks.json",
         "state-versions.json",
+        "scrub.json",
+        "comparisons.json",
     ];
     let name = name.strip_suffix(".new").unwrap_or(name);
     name == LOCK_NAME

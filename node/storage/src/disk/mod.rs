@@ -12,7 +12,7 @@ mod simulated;
 
 use std::fmt::Debug;
 use std::io;
-use std::ops::Bound;
+use std::ops::{Bound, Range};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -74,8 +74,8 @@ pub trait Disk: Send + Sync + Debug {
     /// Bytes that a database or a plain file takes on the disk, which leaves out its holes.
     fn allocated(&self, name: &str) -> io::Result<u64>;
 
-    /// Like [`PlainFile::uncache`], for any open file.
-    fn uncache(&self, _name: &str) {}
+    /// Like [`PlainFile::uncache`], for a part of any open file.
+    fn uncache(&self, _name: &str, _part: Range<u64>) {}
 
     /// Returns for how many intervals between these calls one operation has been running. For one caller only. Does not block.
     fn check_progress(&self) -> u32 {

@@ -77,19 +77,21 @@ impl plain::Storage for OpenFile {
     }
 
     fn uncache(&self) {
-        self.with(uncache);
+        self.with(|file| uncache(file, 0, 0));
     }
 }
 
+/// A `len` of 0 reaches to the end of the file.
 #[cfg(target_os = "linux")]
-pub(super) fn uncache(file: &File) {
-    if let Err(error) = rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed) {
+pub(super) fn uncache(file: &File, offset: u64, len: u64) {
+    if let Err(error) = rustix::fs::fadvise(file, offset, std::num::NonZeroU64::new(len), rustix::fs::Advice::DontNeed)
+    {
         tracing::debug!(%error, "a file stays in the page cache");
     }
 }
 
 #[cfg(not(target_os = "linux"))]
-pub(super) fn uncache(_: &File) {}
+pub(super) fn uncache(_: &File, _offset: u64, _len: u64) {}
 
 impl StorageBackend for DatabaseFile {
     fn len(&self) -> io::Result<u64> {

@@ -95,6 +95,7 @@ mod reader;
 mod recover;
 pub mod rows;
 mod salvage;
+mod scrub;
 mod segments;
 mod state;
 mod wipe;
@@ -126,6 +127,7 @@ pub use entry::{Entry, LogState, Payload, ShardSize, Vote};
 pub use open::data_file;
 pub use purge::Checkpoints;
 pub use salvage::{Gap, Salvaged};
+pub use scrub::ScrubPosition;
 
 /// Concurrent disk reads, per journal.
 const READERS_MAX: u32 = 8;

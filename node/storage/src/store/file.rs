@@ -75,6 +75,10 @@ impl File {
         Ok(Reading { transaction, read: self.reads.clone() })
     }
 
+    pub(super) fn sums(&self) -> &Sums {
+        &self.reads.sums
+    }
+
     /// See [`Sums::note`].
     pub(super) fn note(&self, error: &Error) {
         self.reads.sums.note(error);

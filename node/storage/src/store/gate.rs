@@ -25,7 +25,7 @@ pub(super) struct GateSwitch(Arc<AtomicBool>);
 #[derive(Debug)]
 pub(super) struct Abandon {
     pub(super) shared: Arc<Shared>,
-    pub(super) tasks: [tokio::task::AbortHandle; 3],
+    pub(super) tasks: [tokio::task::AbortHandle; 2],
 }
 
 impl Drop for Abandon {

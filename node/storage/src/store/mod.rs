@@ -200,6 +200,8 @@ mod statistics;
 mod sums;
 mod sweep;
 mod tables;
+#[cfg(any(test, feature = "testing"))]
+pub mod tamper;
 mod touched;
 mod usage;
 mod vacuum;
@@ -236,6 +238,7 @@ pub use plain::{Rows, Scan};
 pub use redaction::{Redaction, without_reply};
 pub use rescue::{rescue, rescue_again};
 pub use room::Purpose;
+pub use scrub::ScrubPosition;
 pub use snapshot::SnapshotReader;
 pub use split::Divided;
 pub use staging::{Installed, SnapshotRoom, Staging};
@@ -276,8 +279,7 @@ impl Store {
         let (ended_sender, ended) = watch::channel(false);
         let flusher = spawner.spawn_direct(flush::run(shared.clone(), ended_sender)).abort_handle();
         let vacuum = spawner.spawn(vacuum::run(shared.clone())).abort_handle();
-        let scrub = spawner.spawn(scrub::run(shared.clone())).abort_handle();
-        let abandon = Arc::new(Abandon { shared: shared.clone(), tasks: [flusher, vacuum, scrub] });
+        let abandon = Arc::new(Abandon { shared: shared.clone(), tasks: [flusher, vacuum] });
         Ok(Self { shared, ended, _abandon: abandon })
     }
 

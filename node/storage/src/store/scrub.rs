@@ -1,58 +1,72 @@
-//! Reads the whole file slowly in the background, so that damage to pages that nobody asks for is found while other nodes still
-//! have their content. [`super::sums`] compares each page that is read, and reports a damaged one. Changes nothing.
+//! Verifies the whole file in slices. Blocking; callers decide when. Damage is reported like that which any read meets.
+//!
+//! A pass first goes through the file by offset. It drops each slice from the system's cache, and verifies the pages that the engine
+//! may have in its own. It then reads all rows, which fetches the other pages in use from the disk.
 
-use std::sync::Arc;
-use std::time::Duration;
+use serde::{Deserialize, Serialize};
 
+use super::file::File;
 use super::tables::Table;
-use super::{Error, Shared};
+use super::{Error, Store, layout};
 
-/// Time between the start and the first pass, in which a node catches up.
-const FIRST_AFTER: Duration = Duration::from_secs(300);
-/// Time between two passes.
-const INTERVAL: Duration = Duration::from_secs(24 * 3600);
-/// Bytes read in one transaction; a single row may be larger. A long transaction would keep freed pages from being used again.
-const SLICE_BYTES: usize = 256 << 10;
-/// Pause after each slice. A pass takes about seven minutes per gigabyte.
-const PAUSE: Duration = Duration::from_millis(100);
+/// Bytes of the file in one slice. Linux caches pieces of up to this size, and drops only whole ones.
+const FILE_SLICE_BYTES: u64 = 2 << 20;
+/// Bytes of rows read in one transaction; a single row may be larger. A long one would keep freed pages from being used again.
+const ROW_SLICE_BYTES: usize = 256 << 10;
 
-/// Runs until the store has stopped.
-pub(super) async fn run(shared: Arc<Shared>) {
-    let spawner = shared.seams.spawner;
-    spawner.sleep(FIRST_AFTER).await;
-    loop {
-        match pass(&shared).await {
-            Ok(()) => tracing::info!("the store's file is checked and sound"),
-            Err(Error::Stopped(_)) => return,
-            Err(error) => tracing::error!(%error, "cannot check the store's file"),
-        }
-        spawner.sleep(INTERVAL).await;
+/// The beginning of the next slice. It stays valid across restarts and copies of the file.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum ScrubPosition {
+    Offset(u64),
+    Row { table: u8, key: Vec<u8> },
+}
+
+impl Default for ScrubPosition {
+    fn default() -> Self {
+        Self::Offset(0)
     }
 }
 
-async fn pass(shared: &Arc<Shared>) -> Result<(), Error> {
-    let spawner = shared.seams.spawner;
-    for table in Table::ALL.iter().copied() {
-        let mut next = Some(Vec::new());
-        while let Some(from) = next {
-            let shared = shared.clone();
-            next = spawner.blocking(move || read_slice(&shared, table, &from)).await?;
-            spawner.sleep(PAUSE).await;
+impl Store {
+    /// Verifies one slice. Returns the position of the next; `None` at the end of the pass. Blocks.
+    pub fn scrub(&self, from: &ScrubPosition) -> Result<Option<ScrubPosition>, Error> {
+        match from {
+            ScrubPosition::Offset(offset) => self.shared.with_file(|file| self.scrub_pages(file, *offset)).map(Some),
+            ScrubPosition::Row { table, key } => self.scrub_rows(*table, key),
         }
     }
-    Ok(())
-}
 
-/// Reads rows from the key `from` on. Returns the key with which to continue; `None` at the end of the table.
-fn read_slice(shared: &Shared, table: Table, from: &[u8]) -> Result<Option<Vec<u8>>, Error> {
-    let reading = shared.begin_read()?;
-    let mut bytes = 0;
-    for row in reading.open_table(table.definition()).map_err(redb::Error::from)?.range::<&[u8]>(from..)? {
-        let (key, row) = row?;
-        if bytes >= SLICE_BYTES {
-            return Ok(Some(key.value().to_vec()));
+    fn scrub_pages(&self, file: &File, offset: u64) -> Result<ScrubPosition, Error> {
+        if offset >= file.size.bytes() {
+            return Ok(ScrubPosition::Row { table: 0, key: Vec::new() });
         }
-        bytes += key.value().len() + row.value().len();
+        let slice = offset..offset + FILE_SLICE_BYTES;
+        file.disk.uncache(&self.shared.config.file_name, slice.clone());
+        file.sums().verify_cached(&slice).map_err(|error| Error::Disk(error.into()))?;
+        // What is read in bulk is cached in large pieces, which make small writes slow.
+        file.disk.uncache(&self.shared.config.file_name, slice.clone());
+        Ok(ScrubPosition::Offset(slice.end))
     }
-    Ok(None)
+
+    fn scrub_rows(&self, first_table: u8, first_key: &[u8]) -> Result<Option<ScrubPosition>, Error> {
+        let (reading, mut bytes) = (self.shared.begin_read()?, 0);
+        for table in Table::ALL.iter().copied().filter(|table| *table as u8 >= first_table) {
+            let from = if table as u8 == first_table { first_key } else { &[] };
+            // A deleted head keeps the checksum that it had among the others.
+            let sealed_as = if table == Table::Deleted { Table::Entity } else { table };
+            for row in reading.open_table(table.definition()).map_err(redb::Error::from)?.range::<&[u8]>(from..)? {
+                let (key, row) = row?;
+                let (key, row) = (key.value(), row.value());
+                if bytes >= ROW_SLICE_BYTES {
+                    return Ok(Some(ScrubPosition::Row { table: table as u8, key: key.to_vec() }));
+                }
+                bytes += key.len() + row.len();
+                reading.checked(
+                    layout::open(sealed_as, key, row).map_err(|error| Error::damaged(table.name(), key, error)),
+                )?;
+            }
+        }
+        Ok(None)
+    }
 }

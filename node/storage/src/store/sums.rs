@@ -21,10 +21,10 @@
 use std::collections::BTreeSet;
 use std::fmt;
 use std::io;
-use std::ops::Bound;
-use std::sync::{Arc, OnceLock};
+use std::ops::{Bound, Range};
+use std::sync::{Arc, OnceLock, Weak};
 
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 use redb::{BackendError, StorageBackend};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -59,7 +59,7 @@ pub(super) fn is_suspect(disk: &dyn Disk, file: &str) -> bool {
 /// A store's file whose pages are compared with their checksums.
 #[derive(Debug)]
 pub(super) struct Summed {
-    backend: Backend,
+    backend: Arc<Backend>,
     sums: Arc<Sums>,
 }
 
@@ -68,6 +68,10 @@ pub(super) struct Sums {
     disk: Arc<dyn Disk>,
     name: String,
     state: Mutex<State>,
+    /// The store's file.
+    backend: Weak<Backend>,
+    /// Shared by each change of that file, until its checksums are noted.
+    changing: RwLock<()>,
     /// Told of a damaged page. Not set while the file is being opened, which reports errors itself.
     damaged: OnceLock<FatalHandler>,
 }
@@ -79,6 +83,8 @@ struct State {
     header: Header,
     /// By page; 0 if it is not known.
     pages: Vec<u32>,
+    /// By page: true if this process has read or written it. Of the others, the free ones may have outdated checksums.
+    may_be_cached: Vec<bool>,
     /// Sectors that are newer here than in the file.
     dirty: BTreeSet<usize>,
 }
@@ -118,15 +124,21 @@ impl Summed {
             Some(state) => state,
             None => State { pages: sum_all(&backend)?, ..State::default() },
         };
-        let sums = Arc::new(Sums { disk: disk.share(), name, state: Mutex::new(state), damaged: OnceLock::new() });
-        Ok((Self { backend, sums }, holds))
+        Ok((Self::new(disk, name, backend, state), holds))
     }
 
     /// Opens a damaged file for reading, with the checksums that it had. `None` if they are void.
     pub(super) fn as_stored(disk: &dyn Disk, name: &str, backend: Backend) -> Option<Self> {
         let name = name_of(name);
-        let state = Mutex::new(State { file: None, ..read(disk.open_plain(&name).ok()??, &backend).ok()?? });
-        Some(Self { backend, sums: Arc::new(Sums { disk: disk.share(), name, state, damaged: OnceLock::new() }) })
+        let state = State { file: None, ..read(disk.open_plain(&name).ok()??, &backend).ok()?? };
+        Some(Self::new(disk, name, backend, state))
+    }
+
+    fn new(disk: &dyn Disk, name: String, backend: Backend, state: State) -> Self {
+        let (backend, state) = (Arc::new(backend), Mutex::new(state));
+        let (changing, damaged) = (RwLock::default(), OnceLock::new());
+        let sums = Sums { disk: disk.share(), name, state, backend: Arc::downgrade(&backend), changing, damaged };
+        Self { backend, sums: Arc::new(sums) }
     }
 
     pub(super) fn sums(&self) -> Arc<Sums> {
@@ -152,6 +164,36 @@ impl Sums {
     pub(super) fn report_to(&self, damaged: FatalHandler) {
         // The file is opened once.
         let _ = self.damaged.set(damaged);
+    }
+
+    /// Reads those pages in a part of the file that the engine may have in its cache, and reports a damaged one.
+    pub(super) fn verify_cached(&self, part: &Range<u64>) -> io::Result<()> {
+        self.compare_cached(part)
+            .or_else(|_| {
+                // A page may have been written meanwhile.
+                let _unchanged = self.changing.write();
+                self.compare_cached(part)
+            })
+            .inspect_err(|error| self.report(&format!("the store's file: {error}")))
+    }
+
+    fn compare_cached(&self, part: &Range<u64>) -> io::Result<()> {
+        let [start, end] = [part.start, part.end].map(|offset| (offset / PAGE_BYTES as u64) as usize);
+        let known: Vec<(usize, u32)> = {
+            let state = self.state.lock();
+            let cached = (start.max(1)..end).filter(|page| state.may_be_cached.get(*page) == Some(&true));
+            cached.filter_map(|page| Some((page, *state.pages.get(page).filter(|sum| **sum != 0)?))).collect()
+        };
+        let (Some(&(first, _)), Some(&(last, _)), Some(backend)) =
+            (known.first(), known.last(), self.backend.upgrade())
+        else {
+            return Ok(());
+        };
+        let mut bytes = vec![0; (last + 1 - first) * PAGE_BYTES];
+        backend.read((first * PAGE_BYTES) as u64, &mut bytes)?;
+        let wrong =
+            known.into_iter().find(|(page, known)| sum(&bytes[(page - first) * PAGE_BYTES..][..PAGE_BYTES]) != *known);
+        wrong.map_or(Ok(()), |(page, _)| Err(damaged_page(page)))
     }
 
     /// Reports a wrong checksum of a row. Errors of pages are reported where they occur.
@@ -240,6 +282,11 @@ impl State {
         sector
     }
 
+    fn note_cached(&mut self, pages: Range<usize>) {
+        self.may_be_cached.resize(self.may_be_cached.len().max(pages.end), false);
+        self.may_be_cached[pages].fill(true);
+    }
+
     fn set(&mut self, page: usize, sum: u32) {
         if self.pages.len() <= page {
             // Sectors between are written too, because one that is not there looks damaged.
@@ -294,6 +341,10 @@ fn sum_all(backend: &Backend) -> io::Result<Vec<u32>> {
     Ok(pages)
 }
 
+fn damaged_page(page: usize) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, format!("page {page} is damaged: its checksum is wrong"))
+}
+
 /// Never 0.
 fn sum(page: &[u8]) -> u32 {
     crc32c::crc32c(page).max(1)
@@ -311,20 +362,22 @@ impl StorageBackend for Summed {
         }
         let first = (offset / PAGE_BYTES as u64) as usize;
         let known: Vec<u32> = {
-            let state = self.sums.state.lock();
+            let mut state = self.sums.state.lock();
+            state.note_cached(first..first + out.len() / PAGE_BYTES);
             (first..first + out.len() / PAGE_BYTES).map(|page| state.pages.get(page).copied().unwrap_or(0)).collect()
         };
         for ((page, bytes), known) in (first..).zip(out.chunks(PAGE_BYTES)).zip(known) {
             if page > 0 && known != 0 && sum(bytes) != known {
-                let what = format!("page {page} is damaged: its checksum is wrong");
-                self.sums.report(&format!("the store's file: {what}"));
-                return Err(io::Error::new(io::ErrorKind::InvalidData, what));
+                let error = damaged_page(page);
+                self.sums.report(&format!("the store's file: {error}"));
+                return Err(error);
             }
         }
         Ok(())
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
+        let _changing = self.sums.changing.read();
         self.backend.set_len(len)?;
         let mut state = self.sums.state.lock();
         for page in len.div_ceil(PAGE_BYTES as u64) as usize..state.pages.len() {
@@ -343,10 +396,12 @@ impl StorageBackend for Summed {
             self.sums.expect_header(data)?;
             return self.backend.write(offset, data);
         }
+        let _changing = self.sums.changing.read();
         self.backend.write(offset, data)?;
         let first = (offset / PAGE_BYTES as u64) as usize;
         let is_aligned = offset.is_multiple_of(PAGE_BYTES as u64) && data.len().is_multiple_of(PAGE_BYTES);
         let mut state = self.sums.state.lock();
+        state.note_cached(first..first + data.len() / PAGE_BYTES);
         for (page, bytes) in (first..).zip(data.chunks(PAGE_BYTES)) {
             state.set(page, if is_aligned { sum(bytes) } else { 0 });
         }

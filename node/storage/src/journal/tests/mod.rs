@@ -2,6 +2,7 @@
 
 mod deleting;
 mod salvage;
+mod scrub;
 mod segments;
 mod wiping;
 mod writing;

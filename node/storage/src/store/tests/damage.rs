@@ -199,22 +199,56 @@ async fn with_many_pages() -> SimulatedDisk {
     disk.process_killed()
 }
 
-/// Starts on a copy of that store, and then may damage one event. Returns whether the background check finds damage.
+/// Starts on a copy of that store, and then may damage one event. Returns whether a scrub finds damage.
 async fn finds_damage(disk: &SimulatedDisk, is_damaged: bool) -> bool {
     let backend = disk.process_killed().open("store.redb").unwrap();
     let mut bytes = vec![0; backend.len().unwrap() as usize];
     backend.read(0, &mut bytes).unwrap();
     let (disk, fatal) = (disk.process_killed(), Fatal::default());
-    let _store = open_with(&disk, Config { cache_bytes: 0, ..fatal.config() }).await;
+    let store = open_with(&disk, Config { cache_bytes: 0, ..fatal.config() }).await;
     for place in (0..bytes.len()).filter(|place| is_damaged && bytes[*place..].starts_with(b"event 333")) {
         disk.flip_bit("store.redb", place * 8);
     }
-    Seams::simulated(1).spawner.sleep(Duration::from_secs(600)).await;
+    assert_eq!(scrub(&store).is_ok(), fatal.said().is_empty());
     fatal.said().iter().any(|said| said.contains("is damaged"))
 }
 
+fn scrub(store: &Store) -> Result<(), Error> {
+    let mut position = ScrubPosition::default();
+    while let Some(next) = store.scrub(&position)? {
+        position = next;
+    }
+    Ok(())
+}
+
 #[tokio::test(start_paused = true)]
-async fn unread_damage_is_found_in_the_background() {
+async fn a_scrub_looks_past_the_cache() {
+    let (disk, fatal) = (with_many_pages().await, Fatal::default());
+    let backend = disk.process_killed().open("store.redb").unwrap();
+    let mut bytes = vec![0; backend.len().unwrap() as usize];
+    backend.read(0, &mut bytes).unwrap();
+    let store = open_with(&disk, fatal.config()).await;
+    scrub(&store).unwrap();
+    scrub(&store).unwrap();
+    for place in (0..bytes.len()).filter(|place| bytes[*place..].starts_with(b"event 333")) {
+        disk.flip_bit("store.redb", place * 8);
+    }
+    assert!(scrub(&store).is_err() && fatal.said().len() == 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_scrub_finds_a_wrong_row_in_a_sound_page() {
+    let fatal = Fatal::default();
+    let store = open_with(&SimulatedDisk::new(), fatal.config()).await;
+    let writing = store.shared.with_database(|database| file::begin_write(database, redb::Durability::None)).unwrap();
+    let row = layout::encode_plain(Table::Agenda, b"another key", b"row");
+    writing.open_table(Table::Agenda.definition()).unwrap().insert(&b"this key"[..], &row[..]).unwrap();
+    writing.commit().unwrap();
+    assert!(scrub(&store).is_err() && fatal.said().len() == 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_scrub_finds_unread_damage() {
     let disk = with_many_pages().await;
     assert!(finds_damage(&disk, true).await && !finds_damage(&disk, false).await);
 }
