@@ -82,6 +82,16 @@ impl Received {
         Self { status, body: body.filter(|_| !too_large), too_large, headers, base64, repeated: false }
     }
 
+    /// The beginning of the body as JSON on one line, for operators. `None` if there is no body to show.
+    pub fn excerpt(&self) -> Option<String> {
+        const CHARACTERS_MAX: usize = 300;
+        let body = self.body.as_ref().map(|body| body.get()).filter(|body| *body != "\"\"" && self.base64.is_none())?;
+        let words = body.split(|one: char| one.is_whitespace() || one.is_control()).filter(|word| !word.is_empty());
+        let mut characters = words.flat_map(|word| [' '].into_iter().chain(word.chars())).skip(1);
+        let excerpt: String = characters.by_ref().take(CHARACTERS_MAX).collect();
+        Some(if characters.next().is_some() { excerpt + "…" } else { excerpt })
+    }
+
     /// Leaves out the body, and then the headers, until no more than `bytes_max` are left.
     #[must_use]
     pub fn shortened(mut self, bytes_max: usize) -> Self {

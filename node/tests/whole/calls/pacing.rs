@@ -64,7 +64,8 @@ async fn a_secondary_limit_pauses_for_a_minute() {
     shop.call("a", json!({ "path": "/secondary", "once": true })).await;
     shop.pass(55).await;
     assert_eq!(shop.provider.counts(), (1, 1));
-    assert_eq!(shop.endpoint("pay").await["lastFailure"]["cause"], "status 403, for a rate limit");
+    let said = r#"the provider said: {"message":"You have exceeded a secondary rate limit."}"#;
+    assert_eq!(shop.endpoint("pay").await["lastFailure"]["cause"], format!("status 403, for a rate limit; {said}"));
     shop.pass(10).await;
     assert_eq!(shop.results("a").await, ["200"]);
 }

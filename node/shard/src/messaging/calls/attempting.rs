@@ -8,14 +8,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use berth_node_entity::call::Ending;
+use berth_node_entity::call::{Ending, Received};
 use berth_shared::cluster_version::ClusterVersion;
 use berth_shared::planted::{self, Bug};
 use berth_shared::round_trip::TimeLimit;
 use berth_shared::seam::Seams;
 use berth_shared::telemetry::{Role, Traceparent, Tracing};
 
-use super::endpoints::{Endpoint, Settings, Slot};
+use super::endpoints::{Endpoint, Settings, Slot, with_reason};
 use super::judging::Progress;
 use super::operating::submit;
 use super::relay::Run;
@@ -45,6 +45,8 @@ pub(super) struct Attempting<'a> {
     /// Delays a hand-off while this owner knows more about the call than the log does.
     running: Option<Running<'a>>,
     pause: Duration,
+    /// The last response that was no success, with the provider's reason.
+    refusal: Option<String>,
 }
 
 impl<'a> Attempting<'a> {
@@ -63,6 +65,7 @@ impl<'a> Attempting<'a> {
             is_marked: (is_new || has_mark).then_some(has_mark),
             running: (is_new && !has_mark).then(|| shard.attempts().delay()),
             pause: RETRY_PAUSE_MIN,
+            refusal: None,
         })
     }
 
@@ -159,7 +162,7 @@ impl<'a> Attempting<'a> {
 
     /// Sends the request, and reports the attempt.
     async fn send(
-        &self,
+        &mut self,
         endpoint: &Endpoint,
         settings: &Settings,
         envelope: &Envelope,
@@ -170,6 +173,11 @@ impl<'a> Attempting<'a> {
         let span = parent.map(|parent| Tracing::part("call", Role::Client, parent, &**random));
         let began = clock.now();
         let sent = settings.transport.send(request, span.as_ref().map(|span| span.traceparent)).await;
+        let refused = sent.as_ref().ok().map(|response| &response.received).filter(|received| received.status >= 300);
+        let reason = refused.and_then(Received::excerpt);
+        if let Some(Received { status, .. }) = refused {
+            self.refusal = Some(with_reason(&format!("status {status}"), reason.as_deref()));
+        }
         let failure = match &sent {
             Ok(response) => {
                 let status = response.received.status;
@@ -182,13 +190,15 @@ impl<'a> Attempting<'a> {
                     };
                     Some(format!("status {status}{remark}"))
                 } else {
-                    endpoint.note_status(if response.is_limited() { 429 } else { status });
+                    endpoint.note_status(if response.is_limited() { 429 } else { status }, reason.as_deref());
                     None
                 }
             }
             Err(failure) => Some(failure.cause.clone()),
         };
-        endpoint.note_attempt(clock.now().since(began), failure.as_deref());
+        // Traces do not get the reason, because it may quote personal data, and they often go to another company.
+        let explained = failure.as_deref().map(|cause| with_reason(cause, reason.as_deref()));
+        endpoint.note_attempt(clock.now().since(began), explained.as_deref());
         if let Some(span) = span {
             span.tell("berth.endpoint", endpoint.name.clone());
             span.tell("http.request.method", request.method.clone());
@@ -215,9 +225,17 @@ impl<'a> Attempting<'a> {
         let ending = if is_new { ending } else { ending.without_newer_members() };
         let answer = request.answer(envelope, &ending);
         let status = if let Ending::Response(received) = &ending { Some(received.status) } else { None };
+        let (endpoint, refusal) = (&endpoint.name, self.refusal.as_deref());
         if answer.is_none() && !status.is_some_and(|status| (200..300).contains(&status)) {
-            let (id, endpoint) = (envelope.id(), &endpoint.name);
-            tracing::warn!(id, endpoint, status, "a call without an answering command has not succeeded");
+            let id = envelope.id();
+            tracing::warn!(id, endpoint, status, refusal, "a call without an answering command has not succeeded");
+        } else if matches!(ending, Ending::Unsent) && refusal.is_some() {
+            tracing::warn!(
+                id = envelope.id(),
+                endpoint,
+                refusal,
+                "a call that its provider refused has ended as unsent"
+            );
         }
         self.settle(envelope, answer.as_ref()).await;
     }

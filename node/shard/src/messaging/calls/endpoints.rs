@@ -251,7 +251,7 @@ impl Endpoint {
     }
 
     /// Notes a status that goes to the entity. Until a call has succeeded, some of these rather mean that a setting is wrong.
-    pub(super) fn note_status(&self, status: u16) {
+    pub(super) fn note_status(&self, status: u16, reason: Option<&str>) {
         let has_succeeded = {
             let mut state = self.state.lock();
             state.has_succeeded |= status < 300;
@@ -269,6 +269,7 @@ impl Endpoint {
             "status {status}, and no call from this node has succeeded yet; check endpoints.{}.{setting}",
             self.name
         );
+        let cause = with_reason(&cause, reason);
         if self.note_failure(&cause, true) {
             tracing::warn!(endpoint = self.name, cause, "an endpoint may be configured wrongly");
         }
@@ -327,6 +328,11 @@ impl Endpoint {
             pause_seconds: state.pace.pause_left(now).as_secs() as u32,
         }
     }
+}
+
+/// Adds the excerpt of a provider's response to the cause of a failure.
+pub(super) fn with_reason(cause: &str, reason: Option<&str>) -> String {
+    reason.map_or_else(|| cause.to_owned(), |reason| format!("{cause}; the provider said: {reason}"))
 }
 
 impl Drop for Slot<'_> {
