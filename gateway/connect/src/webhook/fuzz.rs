@@ -1,9 +1,10 @@
-//! The fuzz entry point for the headers of incoming webhooks; see `loadtests/fuzz`.
+//! The fuzz entry point for the headers, bodies and templates of incoming webhooks; see `loadtests/fuzz`.
 
 use std::time::Duration;
 
 use http::{HeaderMap, HeaderValue};
 
+use super::sender::{Layout, Sender};
 use super::signature::{
     Claim, GITHUB_EVENT, GITHUB_ID, GITHUB_SIGNATURE, ID, Keys, SIGNATURE, STRIPE_SIGNATURE, Scheme, TIMESTAMP,
 };
@@ -11,6 +12,7 @@ use super::signature::{
 /// Takes the lines of the data as id, timestamp, signature and body. Panics if they pass without our signature, or fail with it.
 pub fn headers(data: &[u8]) {
     let keys = Keys::parse("whsec_ZnV6emluZyBmdXp6aW5nIGZ1enppbmcg").expect("the key is well-formed");
+    described(data, &keys);
     let mut lines = data.splitn(4, |byte| *byte == b'\n');
     let mut headers = HeaderMap::new();
     let names: [&[&str]; 3] =
@@ -29,6 +31,23 @@ pub fn headers(data: &[u8]) {
     let signature = keys.sign(id, headers[TIMESTAMP].to_str().expect("it was parsed"), body);
     headers.insert(SIGNATURE, signature.parse().expect("a signature is a header"));
     assert!(Claim::parse(Scheme::Standard, &headers, 0, tolerance).is_ok_and(|claim| keys.verify(&claim, body)));
+}
+
+/// Takes the lines of the data as template, content type, credential and body. Panics if they pass.
+fn described(data: &[u8], keys: &Keys) {
+    let mut lines = data.splitn(4, |byte| *byte == b'\n');
+    let [template, media, credential, body] = [(); 4].map(|()| lines.next().unwrap_or_default());
+    let media = if media.len().is_multiple_of(2) { &b"application/x-www-form-urlencoded"[..] } else { media };
+    let request = http::Request::post("/").header("content-type", media).header("authorization", credential).body(());
+    let Ok((head, ())) = request.map(http::Request::into_parts) else { return };
+    let settings = serde_json::json!({
+        "algorithm": "sha1", "encoding": "base64", "header": "authorization", "signed": String::from_utf8_lossy(template),
+    });
+    let hmac = serde_json::from_value(settings).ok().map(|hmac| Sender::Hmac(hmac, Layout::default()));
+    for sender in hmac.into_iter().chain([Sender::Basic(Layout::default())]) {
+        let record = sender.admit(keys, &head, 0).and_then(|admitted| admitted.record(keys, &head, body));
+        assert!(record.is_err(), "a credential was guessed");
+    }
 }
 
 #[cfg(test)]

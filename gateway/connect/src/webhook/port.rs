@@ -8,7 +8,7 @@ use std::time::Duration;
 use berth_shared::net::http_port;
 use berth_shared::telemetry::TraceContext;
 use bytes::Bytes;
-use http::header::{ALLOW, CONNECTION, CONTENT_TYPE, RETRY_AFTER};
+use http::header::{ALLOW, AUTHORIZATION, CONNECTION, CONTENT_TYPE, RETRY_AFTER, WWW_AUTHENTICATE};
 use http::{HeaderValue, Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt, Full};
 use hyper::body::{Body, Incoming};
@@ -16,7 +16,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::time::timeout;
 
 use super::rotating::Rotating;
-use super::signature::{Claim, Keys, Scheme};
+use super::sender::{Fault, Sender};
+use super::signature::Keys;
 use crate::driver::{Incidents, Record};
 
 /// Limit on requests that the flow has not taken yet.
@@ -30,8 +31,7 @@ const EFFECT_TIME_MAX: Duration = Duration::from_secs(10);
 
 pub(super) struct Port {
     keys: Rotating<Keys>,
-    scheme: Scheme,
-    tolerance: Duration,
+    sender: Sender,
     incidents: Incidents,
     queue: mpsc::Sender<Arrival>,
     memory: Arc<Semaphore>,
@@ -68,17 +68,9 @@ impl Receipt {
 }
 
 impl Port {
-    pub(super) fn new(
-        keys: Rotating<Keys>,
-        scheme: Scheme,
-        tolerance: Duration,
-        incidents: Incidents,
-    ) -> (Self, mpsc::Receiver<Arrival>) {
+    pub(super) fn new(keys: Rotating<Keys>, sender: Sender, incidents: Incidents) -> (Self, mpsc::Receiver<Arrival>) {
         let (queue, arrivals) = mpsc::channel(QUEUE_MAX);
-        (
-            Self { keys, scheme, tolerance, incidents, queue, memory: Arc::new(Semaphore::new(BODIES_BYTES_MAX)) },
-            arrivals,
-        )
+        (Self { keys, sender, incidents, queue, memory: Arc::new(Semaphore::new(BODIES_BYTES_MAX)) }, arrivals)
     }
 
     pub(super) async fn answer(&self, request: Request<Incoming>) -> Response<Full<Bytes>> {
@@ -93,8 +85,11 @@ impl Port {
             *response.status_mut() = StatusCode::NO_CONTENT;
             return response;
         };
-        // Load balancers probe the port with GET.
-        if !matches!(head.method, Method::GET | Method::HEAD) {
+        let is_challenge = status == StatusCode::UNAUTHORIZED && matches!(self.sender, Sender::Basic(_));
+        // Load balancers probe the port with GET, and Twilio sends its password only after a challenge.
+        let is_routine = matches!(head.method, Method::GET | Method::HEAD)
+            || (is_challenge && !head.headers.contains_key(AUTHORIZATION));
+        if !is_routine {
             self.incidents.refused(&format!("{status}: {cause}"));
         }
         let mut response = Response::new(Full::from(cause + "\n"));
@@ -104,6 +99,7 @@ impl Port {
         match status {
             StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE => set(RETRY_AFTER, "1"),
             StatusCode::METHOD_NOT_ALLOWED => set(ALLOW, "POST"),
+            _ if is_challenge => set(WWW_AUTHENTICATE, "Basic realm=\"webhooks\""),
             _ if is_ambiguous => set(CONNECTION, "close"),
             _ => None,
         };
@@ -114,19 +110,13 @@ impl Port {
         if head.method != Method::POST {
             return Err(Refusal::new(StatusCode::METHOD_NOT_ALLOWED, "webhooks are sent with POST"));
         }
-        let claim = Claim::parse(self.scheme, &head.headers, jiff::Timestamp::now().as_second(), self.tolerance);
-        let claim = claim.map_err(|cause| Refusal(StatusCode::UNAUTHORIZED, cause))?;
-        let slow = |_| Refusal::new(StatusCode::REQUEST_TIMEOUT, "the body has not arrived in time");
-        let (body, memory) = timeout(BODY_TIME_MAX, self.read(body)).await.map_err(slow)??;
         let keys =
             self.keys.get().map_err(|_| Refusal::new(StatusCode::SERVICE_UNAVAILABLE, "the keys cannot be read"))?;
-        if !keys.verify(&claim, &body) {
-            return Err(Refusal::new(StatusCode::UNAUTHORIZED, "no signature matches a key of this endpoint"));
-        }
-        let not_json = |error| Refusal(StatusCode::BAD_REQUEST, format!("the body is not JSON: {error}"));
-        let value = serde_json::from_slice(&body).map_err(not_json)?;
+        let admitted = self.sender.admit(&keys, head, jiff::Timestamp::now().as_second())?;
+        let slow = |_| Refusal::new(StatusCode::REQUEST_TIMEOUT, "the body has not arrived in time");
+        let (body, memory) = timeout(BODY_TIME_MAX, self.read(body)).await.map_err(slow)??;
+        let (id, value) = admitted.record(&keys, head, &body)?;
         drop(body);
-        let (id, value) = claim.record(value).map_err(|cause| Refusal(StatusCode::BAD_REQUEST, cause))?;
         // Webhooks have no order, so each is its own key.
         let mut record = Record::new(value, &id, format!("webhook {id}"));
         let parent = head.headers.get("traceparent").and_then(|parent| parent.to_str().ok());
@@ -170,6 +160,15 @@ impl Port {
                 StatusCode::SERVICE_UNAVAILABLE,
                 "the webhook may or may not have taken effect; send it again with the same id",
             )),
+        }
+    }
+}
+
+impl From<Fault> for Refusal {
+    fn from(fault: Fault) -> Self {
+        match fault {
+            Fault::Unauthorized(cause) => Self(StatusCode::UNAUTHORIZED, cause),
+            Fault::Malformed(cause) => Self(StatusCode::BAD_REQUEST, cause),
         }
     }
 }

@@ -27,12 +27,9 @@ const SIGNATURES_MAX: usize = 4;
 const ID_BYTES_MAX: usize = 256;
 
 /// The way in which a sender signs its requests.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
-#[serde(rename_all = "lowercase")]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Scheme {
     /// Signs `ID.TIMESTAMP.BODY`. Svix does the same, but begins its headers with `svix-`.
-    #[default]
-    #[serde(alias = "svix")]
     Standard,
     /// Signs `TIMESTAMP.BODY`. The id is in the body.
     Stripe,
@@ -41,7 +38,9 @@ pub(super) enum Scheme {
 }
 
 /// The current key, and others during a rotation. A request is signed with all of them, and accepted with any.
-pub(super) struct Keys(Vec<hmac::Key>);
+pub(super) struct Keys(Vec<Vec<u8>>);
+
+pub(super) type KeyParser = fn(&str) -> Result<Keys, &'static str>;
 
 /// What the headers of a request claim.
 #[derive(Debug)]
@@ -61,7 +60,7 @@ impl Keys {
         let key = |word: &str| {
             let encoded = Secret::new(word.strip_prefix("whsec_")?);
             let bytes = STANDARD_NO_PAD.decode(encoded.expose().trim_end_matches('=')).ok()?;
-            (bytes.len() >= KEY_BYTES_MIN).then(|| hmac::Key::new(hmac::HMAC_SHA256, &bytes))
+            (bytes.len() >= KEY_BYTES_MIN).then_some(bytes)
         };
         let keys: Option<Vec<_>> = text.split_whitespace().map(key).collect();
         keys.filter(|keys| (1..=KEYS_MAX).contains(&keys.len())).map(Self).ok_or(
@@ -72,26 +71,38 @@ impl Keys {
 
     /// Parses one key per line, whose text is the key itself.
     pub(super) fn parse_texts(text: &str) -> Result<Self, &'static str> {
-        let key = |line: &str| {
-            let secret = Secret::new(line);
-            (line.len() >= TEXT_KEY_BYTES_MIN).then(|| hmac::Key::new(hmac::HMAC_SHA256, secret.expose().as_bytes()))
-        };
+        Self::of_lines(text, |line| (line.len() >= TEXT_KEY_BYTES_MIN).then(|| line.into()))
+            .ok_or("must have one to four keys of at least 16 characters, each on a line of its own")
+    }
+
+    /// Decodes one key per line.
+    pub(super) fn of_lines(text: &str, decode: fn(&str) -> Option<Vec<u8>>) -> Option<Self> {
+        let key = |line: &str| decode(Secret::new(line).expose()).filter(|key| !key.is_empty());
         let keys: Option<Vec<_>> = text.lines().map(str::trim).filter(|line| !line.is_empty()).map(key).collect();
-        let keys = keys.filter(|keys| (1..=KEYS_MAX).contains(&keys.len()));
-        keys.map(Self).ok_or("must have one to four keys of at least 16 characters, each on a line of its own")
+        keys.filter(|keys| (1..=KEYS_MAX).contains(&keys.len())).map(Self)
     }
 
     /// The value of the header [`SIGNATURE`].
     pub(super) fn sign(&self, id: &str, timestamp: &str, body: &[u8]) -> String {
         let content = [id.as_bytes(), timestamp.as_bytes(), body].join(&b'.');
-        let signature = |key| format!("v1,{}", STANDARD.encode(hmac::sign(key, &content)));
+        let signature = |key: &Vec<u8>| {
+            format!("v1,{}", STANDARD.encode(hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, key), &content)))
+        };
         self.0.iter().map(signature).collect::<Vec<_>>().join(" ")
     }
 
     pub(super) fn verify(&self, claim: &Claim<'_>, body: &[u8]) -> bool {
         let content = [claim.prefix.as_bytes(), body].concat();
-        let is_valid = |signature: &Vec<u8>| self.0.iter().any(|key| hmac::verify(key, &content, signature).is_ok());
-        claim.signatures.iter().any(is_valid)
+        claim.signatures.iter().any(|signature| self.has_signed(hmac::HMAC_SHA256, &content, signature))
+    }
+
+    pub(super) fn has_signed(&self, algorithm: hmac::Algorithm, content: &[u8], signature: &[u8]) -> bool {
+        self.0.iter().any(|key| hmac::verify(&hmac::Key::new(algorithm, key), content, signature).is_ok())
+    }
+
+    /// The library compares its hashes in constant time.
+    pub(super) fn contains(&self, given: &[u8]) -> bool {
+        self.0.iter().any(|key| blake3::hash(key) == blake3::hash(given))
     }
 }
 
@@ -154,7 +165,7 @@ impl<'a> Claim<'a> {
 }
 
 impl Scheme {
-    pub(super) fn key_parser(self) -> fn(&str) -> Result<Keys, &'static str> {
+    pub(super) fn key_parser(self) -> KeyParser {
         if self == Self::Standard { Keys::parse } else { Keys::parse_texts }
     }
 
@@ -162,14 +173,14 @@ impl Scheme {
         match self {
             Self::Standard if headers.contains_key(STRIPE_SIGNATURE) => "the source needs `signature = \"stripe\"`",
             Self::Standard if headers.contains_key(GITHUB_ID) => "the source needs `signature = \"github\"`",
-            Self::Standard => "sign the request as in Standard Webhooks",
+            Self::Standard => "sign the request as in Standard Webhooks, or describe its signature with `hmac`",
             Self::Stripe => "this address takes only the webhooks of Stripe",
             Self::GitHub => "this address takes only those webhooks of GitHub that have a secret",
         }
     }
 }
 
-fn checked_id(id: &str) -> Result<&str, String> {
+pub(super) fn checked_id(id: &str) -> Result<&str, String> {
     match (1..=ID_BYTES_MAX).contains(&id.len()) {
         true => Ok(id),
         false => Err(format!("the webhook's id must have 1 to {ID_BYTES_MAX} bytes")),
@@ -187,9 +198,9 @@ fn checked_time(timestamp: &str, now: i64, tolerance: Duration) -> Result<&str, 
     Ok(timestamp)
 }
 
-/// Decodes the 32 bytes of a signature. The library's hashes have that size, and a parser.
-fn unhex(text: &str) -> Option<Vec<u8>> {
-    Some(blake3::Hash::from_hex(text).ok()?.as_bytes().to_vec())
+pub(super) fn unhex(text: &str) -> Option<Vec<u8>> {
+    let digit = |byte: &u8| char::from(*byte).to_digit(16);
+    text.as_bytes().chunks(2).map(|pair| Some((digit(&pair[0])? * 16 + digit(pair.get(1)?)?) as u8)).collect()
 }
 
 #[cfg(test)]

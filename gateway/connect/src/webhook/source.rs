@@ -14,9 +14,13 @@ use serde::Deserialize;
 use tokio::sync::{Mutex, OnceCell, mpsc};
 use tokio::time::Instant;
 
+use super::described::Hmac;
+use super::payload::Pointer;
 use super::port::{Arrival, Port, Receipt};
 use super::rotating::Rotating;
+use super::sender::{Layout, Sender};
 use super::signature::Scheme;
+use super::template::Template;
 use crate::driver::{
     BoxFuture, Context, Error, Invalid, PAGE_BYTES, Page, Reader, Reply, SecretRef, Sharing, Source, Unfit,
 };
@@ -33,12 +37,24 @@ pub(crate) struct Settings {
     /// `HOST:PORT` to listen at.
     webhook: String,
     secret: SecretRef,
-    #[serde(default)]
-    signature: Scheme,
+    signature: Option<Signature>,
+    hmac: Option<Box<Hmac>>,
+    record: Option<Pointer>,
+    id: Option<Template>,
     /// How far a request's timestamp may be from our clock.
     tolerance: Option<HumanDuration>,
     #[serde(default)]
     tls: PortConfig,
+}
+
+#[derive(Clone, Copy, Debug, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum Signature {
+    #[serde(alias = "svix")]
+    Standard,
+    Stripe,
+    GitHub,
+    Basic,
 }
 
 struct WebhookSource {
@@ -57,7 +73,7 @@ struct WebhookReader {
     has_pulled: bool,
 }
 
-pub(crate) async fn source(settings: Settings, context: &Context) -> Result<Box<dyn Source>, Invalid> {
+pub(crate) async fn source(mut settings: Settings, context: &Context) -> Result<Box<dyn Source>, Invalid> {
     if settings.webhook.contains('/') || network::parts(&settings.webhook).is_err() {
         return Err(Invalid::new("webhook", "must be the HOST:PORT to listen at, such as \"0.0.0.0:8090\""));
     }
@@ -70,19 +86,12 @@ pub(crate) async fn source(settings: Settings, context: &Context) -> Result<Box<
             "needs `dead_letters` in its flow, or one bad request would stop all others",
         ));
     }
-    if settings.signature == Scheme::GitHub && settings.tolerance.is_some() {
-        return Err(Invalid::new("tolerance", "has no effect, because GitHub signs no time"));
-    }
-    let tolerance = settings.tolerance.map_or(TOLERANCE_DEFAULT, |tolerance| tolerance.0);
-    // A recorded request could otherwise be sent again after Berth has forgotten its idempotency key.
-    if !(1..=3600).contains(&tolerance.as_secs()) {
-        return Err(Invalid::new("tolerance", "must be between 1s and 1h"));
-    }
+    let sender = settings.take_sender()?;
     let unpaired = |_| Invalid::new("tls", "certificate_file and key_file must be given together");
     settings.tls.validate().map_err(unpaired)?;
     let tls = PortTls::start(&settings.tls, &context.seams).await.map_err(|error| Invalid::new("tls", error))?;
-    let keys = Rotating::new("secret", settings.secret, settings.signature.key_parser(), context)?;
-    let (port, arrivals) = Port::new(keys, settings.signature, tolerance, context.incidents.clone());
+    let keys = Rotating::new("secret", settings.secret, sender.key_parser(), context)?;
+    let (port, arrivals) = Port::new(keys, sender, context.incidents.clone());
     Ok(Box::new(WebhookSource {
         address: settings.webhook,
         tls,
@@ -91,6 +100,45 @@ pub(crate) async fn source(settings: Settings, context: &Context) -> Result<Box<
         serving: OnceCell::new(),
         arrivals: Arc::new(Mutex::new(arrivals)),
     }))
+}
+
+impl Settings {
+    fn take_sender(&mut self) -> Result<Sender, Invalid> {
+        match (self.hmac.take(), self.signature) {
+            (Some(_), Some(_)) => Err(Invalid::new("hmac", "replaces `signature`, so give only one of them")),
+            (Some(hmac), None) => {
+                hmac.check()?;
+                Ok(Sender::Hmac(hmac, self.take_layout()?))
+            }
+            (None, Some(Signature::Basic)) => self.take_layout().map(Sender::Basic),
+            (None, Some(Signature::Standard) | None) => self.built_in(Scheme::Standard),
+            (None, Some(Signature::Stripe)) => self.built_in(Scheme::Stripe),
+            (None, Some(Signature::GitHub)) => self.built_in(Scheme::GitHub),
+        }
+    }
+
+    fn take_layout(&mut self) -> Result<Layout, Invalid> {
+        if self.tolerance.is_some() {
+            return Err(Invalid::new("tolerance", "has no effect, because this source checks no time"));
+        }
+        Ok(Layout { record: self.record.take().unwrap_or_default(), id: self.id.take() })
+    }
+
+    fn built_in(&self, scheme: Scheme) -> Result<Sender, Invalid> {
+        if self.id.is_some() || self.record.is_some() {
+            let key = if self.id.is_some() { "id" } else { "record" };
+            return Err(Invalid::new(key, "is only for a source with `hmac`, or with `signature = \"basic\"`"));
+        }
+        if scheme == Scheme::GitHub && self.tolerance.is_some() {
+            return Err(Invalid::new("tolerance", "has no effect, because GitHub signs no time"));
+        }
+        let tolerance = self.tolerance.as_ref().map_or(TOLERANCE_DEFAULT, |tolerance| tolerance.0);
+        // A recorded request could otherwise be sent again after Berth has forgotten its idempotency key.
+        if !(1..=3600).contains(&tolerance.as_secs()) {
+            return Err(Invalid::new("tolerance", "must be between 1s and 1h"));
+        }
+        Ok(Sender::BuiltIn { scheme, tolerance })
+    }
 }
 
 impl Source for WebhookSource {
