@@ -111,7 +111,7 @@ async fn follow(feed: Feed, listeners: Listeners) {
                 }
                 sleep(PAUSE).await;
             }
-            Err(error) if error.is_retryable() => {}
+            Err(error) if error.is_outage() => {}
             Err(_) => {
                 (feed, has_begun) = (beginning.clone(), false);
                 sleep(WAIT).await;

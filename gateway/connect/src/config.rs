@@ -79,7 +79,7 @@ impl Config {
 
     pub(crate) fn client(&self, token: Option<&Secret>) -> anyhow::Result<Client> {
         let (first, others) = self.url.split_first().context("url: there is no address")?;
-        let mut builder = others.iter().fold(Client::builder(first), berth_client::Builder::address);
+        let mut builder = others.iter().fold(Client::builder(first).unqueued(), berth_client::Builder::address);
         if let Some(token) = token {
             builder = builder.bearer(token.expose());
         }

@@ -117,7 +117,7 @@ pub(crate) async fn source(settings: Settings, context: &Context) -> Result<Box<
 /// Classifies Berth's answer to a check of the setting `key`.
 pub(crate) fn unfit(key: &str, error: &berth_client::Error) -> Unfit {
     match error.code() {
-        _ if error.is_retryable() => Unfit::Outage(format!("Berth: {error}")),
+        _ if error.is_outage() => Unfit::Outage(format!("Berth: {error}")),
         Some(Code::Unauthenticated) => Invalid::new(key, format!("Berth needs a valid `token`: {error}")).into(),
         _ => Invalid::new(key, format!("Berth refuses it: {error}")).into(),
     }

@@ -10,6 +10,7 @@ use crate::address::Addresses;
 use crate::client::{Client, Shared};
 use crate::error::Error;
 use crate::network::Network;
+use crate::queue::Queues;
 use crate::transport::{self, Transport};
 
 const DEADLINE_DEFAULT: Duration = Duration::from_secs(30);
@@ -37,6 +38,7 @@ pub struct Builder {
     attempt: Duration,
     attempts_max: Option<u32>,
     is_ordered: bool,
+    is_queued: bool,
 }
 
 impl Builder {
@@ -49,6 +51,7 @@ impl Builder {
             attempt: Duration::from_secs(5),
             attempts_max: None,
             is_ordered: false,
+            is_queued: true,
         }
     }
 
@@ -74,7 +77,8 @@ impl Builder {
         self
     }
 
-    /// How long a call may take with all its attempts: 30 s unless set here or at the call.
+    /// How long a call may take with all its attempts: 30 s unless set here or at the call. Beyond 256 requests at once, calls
+    /// wait in a queue. That wait does not count towards this deadline while earlier calls are being answered.
     pub fn deadline(mut self, deadline: Duration) -> Self {
         self.deadline = Some(deadline);
         self
@@ -105,6 +109,13 @@ impl Builder {
         self
     }
 
+    /// For the connector, whose flows each have a limit, and must not hold each other up.
+    #[doc(hidden)]
+    pub fn unqueued(mut self) -> Self {
+        self.is_queued = false;
+        self
+    }
+
     pub fn build(self) -> Result<Client, Error> {
         let transport = self.transport()?;
         self.build_with(transport)
@@ -131,7 +142,8 @@ impl Builder {
         let attempts_max = self.attempts_max.or(self.deadline.map(|_| u32::MAX));
         let (deadline, attempt) = (self.deadline.unwrap_or(DEADLINE_DEFAULT), self.attempt);
         let order = self.is_ordered.then(Arc::default);
-        let shared = Shared { addresses, transport, bearer, deadline, attempt, attempts_max, order };
+        let queues = self.is_queued.then(Queues::default);
+        let shared = Shared { addresses, transport, bearer, deadline, attempt, attempts_max, order, queues };
         Ok(Client { shared: Arc::new(shared), session: Arc::default() })
     }
 

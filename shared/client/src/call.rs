@@ -12,6 +12,7 @@ use serde::Serialize;
 use crate::client::Client;
 use crate::error::Error;
 use crate::problem::Problem;
+use crate::queue::Queue;
 use crate::read::Consistency;
 use crate::retry::{Failure, Next, Retry};
 use crate::sequence;
@@ -56,6 +57,8 @@ pub(crate) struct Call {
     /// How long the gateway waits for something to happen, on top of all deadlines.
     pub(crate) wait: Duration,
     pub(crate) wants_state: bool,
+    /// True for a call that renews a lease, and so cannot wait behind others.
+    pub(crate) is_urgent: bool,
     /// Hears how each attempt has ended.
     pub(crate) observer: Option<Observer>,
     /// Why the call must not be sent.
@@ -91,6 +94,7 @@ impl Call {
             attempt: None,
             wait: Duration::ZERO,
             wants_state: true,
+            is_urgent: false,
             observer: None,
             mistake: None,
         }
@@ -221,13 +225,27 @@ impl Client {
     /// Attempts until there is an answer, a refusal that will not change, or no time left.
     pub(crate) async fn call(&self, call: &Call) -> Result<Answer, Error> {
         let shared = &*self.shared;
-        let deadline = time::now() + call.deadline.unwrap_or(shared.deadline) + call.wait;
+        let mut deadline = time::now() + call.deadline.unwrap_or(shared.deadline) + call.wait;
         let attempts_max = shared.attempts_max.or(call.deadline.map(|_| u32::MAX)).unwrap_or(ATTEMPTS_DEFAULT);
         let mut retry = Retry::new(attempts_max, shared.addresses.len());
+        let key = call.idempotency_key.as_deref().or(call.is_sequenced.then_some(""));
+        let queue = self.queue_of(call);
         loop {
+            let place = match queue {
+                Some(queue) => {
+                    let full = || Failure::Unreached("the call was still waiting behind others".to_owned());
+                    let place = queue.enter(&mut deadline, call.deadline.is_some()).await;
+                    Some(place.ok_or_else(|| retry.give_up(full(), key))?)
+                }
+                None => None,
+            };
             let (number, address) = shared.addresses.current();
             let remaining = deadline.saturating_duration_since(time::now());
             let attempted = self.attempt(call, address, remaining).await?;
+            if let Some(queue) = queue.filter(|_| attempted.as_ref().err().is_none_or(Failure::is_final)) {
+                queue.note_answer();
+            }
+            drop(place);
             call.report(attempted.as_ref().err());
             let failure = match attempted {
                 Ok(answer) => return Ok(answer),
@@ -241,15 +259,24 @@ impl Client {
                     pause
                 }
                 Next::Here(pause) => pause,
-                Next::GiveUp => {
-                    let key = call.idempotency_key.as_deref().or(call.is_sequenced.then_some(""));
-                    return Err(retry.give_up(failure, key));
-                }
+                Next::GiveUp => return Err(retry.give_up(failure, key)),
             };
             if !pause.is_zero() {
                 time::sleep(pause).await;
             }
         }
+    }
+
+    /// Long polls have no queue, because they would keep their places for ever.
+    fn queue_of(&self, call: &Call) -> Option<&Queue> {
+        let queues = self.shared.queues.as_ref().filter(|_| call.wait.is_zero() && !call.is_urgent)?;
+        let waits = call.query.split('&').any(|pair| pair.starts_with("until="));
+        Some(if waits { &queues.waiting } else { &queues.prompt })
+    }
+
+    fn after_silence(&self) -> Failure {
+        self.shared.transport.renew_connections();
+        Failure::Lost("no answer in time".to_owned())
     }
 
     /// One attempt at `address`. The outer error is one of the caller's, for which nothing is sent.
@@ -268,7 +295,7 @@ impl Client {
             finish(parts.status, parts.headers, body)
         };
         let answered = time::timeout(patience, exchange).await;
-        Ok(answered.unwrap_or_else(|| Err(Failure::Lost("no answer in time".to_owned()))))
+        Ok(answered.unwrap_or_else(|| Err(self.after_silence())))
     }
 
     /// Begins a stream at the address in use: its answer before its body.
@@ -288,7 +315,7 @@ impl Client {
             Err(refused(parts.status, &parts.headers, &body))
         };
         let opened = time::timeout(self.shared.attempt + GRACE, opening).await;
-        let opened = opened.unwrap_or_else(|| Err(Failure::Lost("no answer in time".to_owned())));
+        let opened = opened.unwrap_or_else(|| Err(self.after_silence()));
         if opened.is_err() {
             self.shared.addresses.avoid(number);
         }

@@ -16,6 +16,7 @@ use crate::error::Error;
 use crate::feed::Feed;
 use crate::order::Order;
 use crate::query::{Query, ReadTotals};
+use crate::queue::Queues;
 use crate::read::{Get, List, ReadHistory};
 use crate::session::Session;
 use crate::transport::Transport;
@@ -41,6 +42,8 @@ pub(crate) struct Shared {
     pub(crate) attempts_max: Option<u32>,
     /// Set if writes keep their order.
     pub(crate) order: Option<Arc<Order>>,
+    /// `None` if the program limits its requests itself.
+    pub(crate) queues: Option<Queues>,
 }
 
 impl Client {

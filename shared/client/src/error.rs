@@ -2,6 +2,9 @@
 
 use crate::problem::{Code, HistoryChanged, Problem};
 
+/// Begins the text of an [`Error::Unavailable`] that no retry mends. A variant of its own would escape the patterns of existing programs.
+pub(crate) const UNTRUSTED: &str = "the gateway's certificate is not trusted";
+
 /// Why there is no result. After each of them but [`Error::UnknownOutcome`], the call has written nothing.
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
@@ -9,8 +12,9 @@ pub enum Error {
     /// The cluster said no.
     #[error("{0}")]
     Refused(Box<Problem>),
-    /// No gateway was reached, or none answered a read, until the deadline.
-    #[error("no gateway answered in time: {last}")]
+    /// No gateway was reached, or none answered a read, until the deadline. If no gateway has a certificate that the client trusts,
+    /// it comes at once, and [`is_retryable`](Self::is_retryable) is false.
+    #[error("{}{last}", if .last.starts_with(UNTRUSTED) { "" } else { "no gateway answered in time: " })]
     Unavailable {
         /// How the last attempt ended.
         last: String,
@@ -62,9 +66,16 @@ impl Error {
     pub fn is_retryable(&self) -> bool {
         match self {
             Self::Refused(problem) => problem.is_retryable(),
-            Self::Unavailable { .. } | Self::UnknownOutcome { .. } | Self::NotSent(_) => true,
+            Self::Unavailable { last } => !last.starts_with(UNTRUSTED),
+            Self::UnknownOutcome { .. } | Self::NotSent(_) => true,
             Self::Invalid(_) | Self::Unexpected(_) => false,
         }
+    }
+
+    /// True if a worker that is already running should wait and go on: the error [is retryable](Self::is_retryable), or a gateway's
+    /// certificate is not trusted, which its operator can mend.
+    pub fn is_outage(&self) -> bool {
+        self.is_retryable() || matches!(self, Self::Unavailable { .. })
     }
 
     /// The key to try a command again with whose outcome is unknown.

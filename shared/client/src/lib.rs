@@ -53,6 +53,7 @@ mod network;
 mod order;
 mod problem;
 mod query;
+mod queue;
 mod read;
 #[doc(hidden)]
 pub mod replication;

@@ -15,6 +15,8 @@ const PAUSE_MAX: Duration = Duration::from_secs(2);
 pub(crate) enum Failure {
     /// No connection was made: nothing was sent.
     Unreached(String),
+    /// The certificate of the gateway was refused: nothing was sent.
+    Untrusted(String),
     /// The connection broke, or there was no answer in time: it may have been executed.
     Lost(String),
     Refused(Box<Problem>),
@@ -36,6 +38,9 @@ pub(crate) struct Retry {
     attempts_max: u32,
     /// Addresses that are left before a pause is due; without a connection nothing was burdened.
     unpaused: usize,
+    addresses: usize,
+    /// Certificates that were refused in a row. Once each address has had one, no retry helps.
+    untrusted: usize,
     /// An attempt at a command may have been executed, and nothing has settled yet whether.
     is_unknown: bool,
 }
@@ -43,13 +48,14 @@ pub(crate) struct Retry {
 impl Retry {
     /// Of a call for which there are so many addresses.
     pub(crate) fn new(attempts_max: u32, addresses: usize) -> Self {
-        Self { attempts: 0, attempts_max, unpaused: addresses - 1, is_unknown: false }
+        Self { attempts: 0, attempts_max, unpaused: addresses - 1, addresses, untrusted: 0, is_unknown: false }
     }
 
     pub(crate) fn judge(&mut self, failure: &Failure, remaining: Duration, chance: u64) -> Next {
         self.attempts += 1;
         self.is_unknown |= failure.leaves_unknown();
-        if self.attempts >= self.attempts_max {
+        self.untrusted = if matches!(failure, Failure::Untrusted(_)) { self.untrusted + 1 } else { 0 };
+        if self.attempts >= self.attempts_max || self.untrusted >= self.addresses {
             return Next::GiveUp;
         }
         let next = match failure {
@@ -57,7 +63,9 @@ impl Retry {
                 self.unpaused -= 1;
                 Next::Elsewhere(Duration::ZERO)
             }
-            Failure::Unreached(_) | Failure::Lost(_) => Next::Elsewhere(pause(self.attempts, chance)),
+            Failure::Unreached(_) | Failure::Untrusted(_) | Failure::Lost(_) => {
+                Next::Elsewhere(pause(self.attempts, chance))
+            }
             Failure::Refused(problem) if problem.is_retryable() => {
                 let pause = problem.retry_after.unwrap_or_default() + pause(self.attempts, chance);
                 match problem.code {
@@ -83,7 +91,7 @@ impl Retry {
         {
             let last = match failure {
                 Failure::Refused(problem) => problem.to_string(),
-                Failure::Unreached(last) | Failure::Lost(last) => last,
+                Failure::Unreached(last) | Failure::Untrusted(last) | Failure::Lost(last) => last,
             };
             return Error::UnknownOutcome { idempotency_key: idempotency_key.to_owned(), last };
         }
@@ -96,13 +104,18 @@ impl Failure {
     pub(crate) fn into_error(self) -> Error {
         match self {
             Self::Refused(problem) => Error::Refused(problem),
-            Self::Unreached(last) | Self::Lost(last) => Error::Unavailable { last },
+            Self::Unreached(last) | Self::Untrusted(last) | Self::Lost(last) => Error::Unavailable { last },
         }
+    }
+
+    /// True for a refusal that another attempt would only repeat.
+    pub(crate) fn is_final(&self) -> bool {
+        matches!(self, Self::Refused(problem) if !problem.is_retryable())
     }
 
     fn leaves_unknown(&self) -> bool {
         match self {
-            Self::Unreached(_) => false,
+            Self::Unreached(_) | Self::Untrusted(_) => false,
             Self::Lost(_) => true,
             // Another attempt with the same key is still running, and may yet be applied.
             Self::Refused(problem) => problem.code == crate::Code::InProgress || problem.leaves_unknown(),

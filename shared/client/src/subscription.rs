@@ -38,6 +38,8 @@ pub(crate) struct Subscription {
     not_before: Option<Instant>,
     /// True if a stream was malformed, and no valid message has come since.
     is_doubted: bool,
+    /// True once a stream has begun, which shows that the settings are right.
+    has_opened: bool,
 }
 
 #[derive(Debug)]
@@ -53,7 +55,16 @@ impl Subscription {
     pub(crate) fn new(client: Client, mut call: Call) -> Self {
         // With the second type, a gateway says why it refuses or ends a stream.
         call.headers.insert(ACCEPT, HeaderValue::from_static("text/event-stream, application/problem+json"));
-        Self { client, call, stream: None, failures: 0, failing_since: None, not_before: None, is_doubted: false }
+        Self {
+            client,
+            call,
+            stream: None,
+            failures: 0,
+            failing_since: None,
+            not_before: None,
+            is_doubted: false,
+            has_opened: false,
+        }
     }
 
     /// Waits for the next piece. Dropping the future loses nothing.
@@ -109,6 +120,9 @@ impl Subscription {
         self.failures = self.failures.saturating_add(1);
         let (told, is_over) = match &failure {
             Failure::Refused(problem) => (problem.retry_after, !problem.is_retryable()),
+            Failure::Untrusted(_) => {
+                (None, !self.has_opened && self.failures as usize >= self.client.shared.addresses.len())
+            }
             _ => (retry, false),
         };
         let pause = told.unwrap_or_default().min(RETRY_MAX) + retry::pause(self.failures, time::random());
@@ -138,6 +152,7 @@ impl Subscription {
             return Err(Error::Unexpected("the answer is not an event stream".to_owned()));
         }
         self.stream = Some(Open { body: response.into_body(), parser: Parser::default() });
+        self.has_opened = true;
         self.call.report(None);
         Ok(Ok(()))
     }

@@ -24,6 +24,11 @@ pub(crate) fn spawn(work: Pin<Box<dyn Future<Output = ()> + Send>>) -> Task {
     Task(tokio::spawn(work).abort_handle())
 }
 
+/// Starts a task that ends by itself.
+pub(crate) fn detach(work: Pin<Box<dyn Future<Output = ()> + Send>>) {
+    tokio::spawn(work);
+}
+
 pub(crate) fn now() -> Instant {
     Instant::now()
 }

@@ -12,7 +12,9 @@ use http_body_util::{BodyExt, Full};
 use hyper_util::client::legacy;
 use hyper_util::client::legacy::connect::{Connect, HttpConnector};
 use hyper_util::rt::{TokioExecutor, TokioTimer};
+use parking_lot::RwLock;
 
+use crate::error::UNTRUSTED;
 use crate::retry::Failure;
 
 /// How long it may take to connect to an address.
@@ -33,6 +35,9 @@ pub(crate) struct Broken(String);
 pub(crate) trait Transport: Send + Sync + fmt::Debug {
     fn send(&self, request: Request<Bytes>) -> Sent;
 
+    /// Makes later requests use new connections. A NAT or load balancer that has forgotten one has usually forgotten the idle ones too.
+    fn renew_connections(&self) {}
+
     /// Determines the pause before the next attempt.
     fn random(&self) -> u64 {
         crate::time::random()
@@ -40,21 +45,32 @@ pub(crate) trait Transport: Send + Sync + fmt::Debug {
 }
 
 #[derive(Debug)]
-struct Pool<C>(legacy::Client<C, Full<Bytes>>);
+struct Pool<C> {
+    builder: legacy::Builder,
+    connector: C,
+    client: RwLock<legacy::Client<C, Full<Bytes>>>,
+}
 
 impl<C> Transport for Pool<C>
 where
     C: Connect + Clone + Send + Sync + fmt::Debug + 'static,
 {
     fn send(&self, request: Request<Bytes>) -> Sent {
-        let sent = self.0.request(request.map(Full::new));
+        let sent = self.client.read().request(request.map(Full::new));
         Box::pin(async move {
             match sent.await {
                 Ok(response) => Ok(response.map(|body| body.map_err(|error| Broken(causes(&error))).boxed())),
+                Err(error) if error.is_connect() && is_untrusted(&error) => {
+                    Err(Failure::Untrusted(format!("{UNTRUSTED}: {}", causes(&error))))
+                }
                 Err(error) if error.is_connect() => Err(Failure::Unreached(causes(&error))),
                 Err(error) => Err(Failure::Lost(causes(&error))),
             }
         })
+    }
+
+    fn renew_connections(&self) {
+        *self.client.write() = self.builder.build(self.connector.clone());
     }
 }
 
@@ -121,7 +137,20 @@ where
 {
     let mut builder = legacy::Client::builder(TokioExecutor::new());
     builder.pool_timer(TokioTimer::new()).pool_idle_timeout(IDLE_MAX).pool_max_idle_per_host(IDLE_CONNECTIONS_MAX);
-    Box::new(Pool(builder.build(connector)))
+    let client = RwLock::new(builder.build(connector.clone()));
+    Box::new(Pool { builder, connector, client })
+}
+
+fn is_untrusted(error: &(dyn std::error::Error + 'static)) -> bool {
+    #[cfg(feature = "tls")]
+    if let Some(rustls::Error::InvalidCertificate(_)) = error.downcast_ref() {
+        return true;
+    }
+    // The `source` of an I/O error skips the error that it wraps.
+    match error.downcast_ref::<std::io::Error>().and_then(std::io::Error::get_ref) {
+        Some(inner) => is_untrusted(inner),
+        None => error.source().is_some_and(is_untrusted),
+    }
 }
 
 /// An error and what it came from, in one line.

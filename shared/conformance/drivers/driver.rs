@@ -5,6 +5,7 @@
 use std::time::Duration;
 
 use berth_client::{Client, Code, Consistency, Error, Execute, Feed, FeedEvent, Operator, ReadTotals, Totals};
+use futures_util::future::join_all;
 use serde_json::{Value, json};
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -27,11 +28,25 @@ async fn run(job: Value) {
     let emit = |item: Value| println!("{}", json!({ "job": job["job"], "item": item }));
     for call in job["calls"].as_array().map_or(&[][..], Vec::as_slice) {
         let result = match &client {
-            Ok(client) => perform(client, call, &emit).await,
-            Err(error) => Err(error.clone()),
+            Ok(client) => perform_all(client, call, &emit).await,
+            Err(error) => describe(error.clone()),
         };
-        println!("{}", json!({ "job": job["job"], "result": result.unwrap_or_else(describe) }));
+        println!("{}", json!({ "job": job["job"], "result": result }));
     }
+}
+
+/// Performs a call as many `times` at once as it asks for.
+async fn perform_all(client: &Client, call: &Value, emit: &(impl Fn(Value) + Sync)) -> Value {
+    let Some(times) = call["times"].as_u64() else { return perform_or_cancel(client, call, emit).await };
+    let calls: Vec<_> = (0..times).map(|_| perform_or_cancel(client, call, emit)).collect();
+    let failed: Vec<Value> = join_all(calls).await.into_iter().filter(|result| result.get("error").is_some()).collect();
+    json!({ "failed": failed.len(), "first": failed.first() })
+}
+
+async fn perform_or_cancel(client: &Client, call: &Value, emit: &(impl Fn(Value) + Sync)) -> Value {
+    let limit = call.get("cancelMs").map_or(Duration::MAX, millis);
+    let result = tokio::time::timeout(limit, Box::pin(perform(client, call, emit))).await;
+    result.map_or_else(|_| json!({ "error": "cancelled" }), |result| result.unwrap_or_else(describe))
 }
 
 async fn perform(client: &Client, call: &Value, emit: &(impl Fn(Value) + Sync)) -> Result<Value, Error> {
@@ -39,6 +54,10 @@ async fn perform(client: &Client, call: &Value, emit: &(impl Fn(Value) + Sync)) 
     let entity = client.entity(kind, text(&call["id"]));
     let take = call["take"].as_u64().unwrap_or_default();
     match text(&call["op"]) {
+        "pause" => {
+            tokio::time::sleep(millis(&call["workMs"])).await;
+            Ok(json!({}))
+        }
         "execute" => execute(entity.execute(command, &call["body"]), call).await,
         "create" => execute(client.create(kind, command, &call["body"]).id_prefix(text(&call["prefix"])), call).await,
         "delete" => Ok(json!({ "version": entity.delete().await?.version })),
@@ -163,7 +182,8 @@ fn emit_events(events: &[FeedEvent], emit: &impl Fn(Value)) -> u64 {
 }
 
 fn describe(error: Error) -> Value {
-    match error {
+    let (is_retryable, detail) = (error.is_retryable(), error.to_string());
+    let mut described = match error {
         Error::Refused(problem) if problem.code == Code::Rejected => {
             json!({ "error": "rejected", "reason": problem.reason })
         }
@@ -173,9 +193,12 @@ fn describe(error: Error) -> Value {
         }
         Error::Unavailable { .. } => json!({ "error": "unavailable" }),
         Error::UnknownOutcome { idempotency_key, .. } => json!({ "error": "unknown-outcome", "key": idempotency_key }),
-        Error::Invalid(detail) => json!({ "error": "invalid", "detail": detail }),
-        error => json!({ "error": "other", "detail": error.to_string() }),
-    }
+        Error::Invalid(_) => json!({ "error": "invalid" }),
+        _ => json!({ "error": "other" }),
+    };
+    described["retryable"] = is_retryable.into();
+    described["detail"] = detail.into();
+    described
 }
 
 fn conditions(all: &Value) -> impl Iterator<Item = (&str, Operator, Value)> {

@@ -1,4 +1,4 @@
-// Waits and scopes that end with a signal. This module knows nothing of Berth.
+// Waits, queues and scopes that end with a signal. This module knows nothing of Berth.
 
 /** The reason with which finished work is aborted. It saves creating an exception for each request. */
 export const DONE = new Error("the request is finished");
@@ -84,4 +84,57 @@ export function sleep(ms, signal) {
       resolve();
     });
   });
+}
+
+/** Gives out a limited number of places, in the order of arrival. */
+export class Queue {
+  /** The last time that the holder of a place got its final answer. */
+  answeredAt = 0;
+  #free;
+  /** @type {Set<() => void>} */
+  #waiting = new Set();
+
+  /** @param {number} places */
+  constructor(places) {
+    this.#free = places;
+  }
+
+  tryEnter() {
+    if (this.#free === 0) return false;
+    this.#free -= 1;
+    return true;
+  }
+
+  /**
+   * Waits for the place of another. Resolves to false once the signal is aborted, or the deadline has passed.
+   * @param {() => number} deadline It may move on meanwhile.
+   * @param {AbortSignal} signal It is not aborted yet.
+   * @returns {Promise<boolean>}
+   */
+  wait(deadline, signal) {
+    return new Promise((resolve) => {
+      /** @type {ReturnType<typeof setTimeout> | undefined} */
+      let timer;
+      const end = (hasPlace = true) => {
+        this.#waiting.delete(end);
+        clearTimeout(timer);
+        forget();
+        resolve(hasPlace);
+      };
+      const check = () => {
+        const left = deadline() - performance.now();
+        if (left > 0) timer = setTimeout(check, Math.min(left, TIMER_MAX_MS));
+        else end(false);
+      };
+      const forget = onAbort(signal, () => end(false));
+      this.#waiting.add(end);
+      check();
+    });
+  }
+
+  leave() {
+    const [next] = this.#waiting;
+    if (next) next();
+    else this.#free += 1;
+  }
 }

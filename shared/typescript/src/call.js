@@ -1,6 +1,6 @@
 // Sends requests: it chooses the gateway and the transport, adds the credential and the session, limits the time, and retries.
 
-import { DONE, Lifetime, TIMER_MAX_MS, controllerUnder, onAbort, sleep, unlessAborted } from "./abort.js";
+import { DONE, Lifetime, Queue, TIMER_MAX_MS, controllerUnder, onAbort, sleep, unlessAborted } from "./abort.js";
 import { BerthError, NotSentError, UnavailableError, UnknownOutcomeError, UserChangedError, checkOptions, messageOf } from "./errors.js";
 import { Thrown, brokenOff, fetchResponse, headersOf, parseAddress, readAnswer, refusalOf } from "./http.js";
 import { Link } from "./link.js";
@@ -59,6 +59,9 @@ export const READ_OPTIONS = [...CALL_OPTIONS, "consistency"];
 const GRACE_MS = 1000;
 const OUTDATED = new Error("the user's claims have changed");
 const DOUBTFUL_KEYS_MAX = 1000;
+/** The requests that are in flight at once. A gateway takes as many for one entity. */
+const IN_FLIGHT_MAX = 256;
+const WAITING_MAX = 512;
 /** Delays the refusal of another user's key, so that a loop which repeats unknown commands cannot block the page. */
 const FOREIGN_KEY_PAUSE_MS = 50;
 /** The pause before a command that waits for `until` over HTTP is asked whether it has been stored. It doubles each time. */
@@ -78,6 +81,8 @@ export class Transport {
    */
   #doubtful = new Map();
   #order = new Order();
+  /** Calls with `until` have their own queue, so that they cannot hold up the commands that they wait for. */
+  #queues = { prompt: new Queue(IN_FLIGHT_MAX), waiting: new Queue(WAITING_MAX) };
   /** True from a failed attempt until an answer. */
   #isFailing = false;
   /** The conditions of the last command that a probe found stored. */
@@ -159,6 +164,7 @@ export class Transport {
     const deadlineMs = positive("deadlineMs", options.deadlineMs ?? this.deadlineMs);
     const attemptMs = positive("attemptMs", options.attemptMs ?? this.attemptMs);
     const deadline = performance.now() + deadlineMs + (call.waitMs ?? 0);
+    const isFixed = options.deadlineMs !== undefined;
     const retry = this.newRetry(this.attemptsMax);
     const isOrdered = boolean("ordered", options.ordered ?? this.ordered);
     if (call.latest && !isOrdered) throw new TypeError("latest needs ordered: true, because only a waiting command can be replaced");
@@ -176,7 +182,7 @@ export class Transport {
       if (turn) onAbort(scope.signal, () => scope.signal.reason === DONE || turn.abandon());
       for (;;) {
         try {
-          return await this.#repeat(call, { signal: scope.signal, attemptMs, deadline, retry, claim, isRepetition, turn });
+          return await this.#repeat(call, { signal: scope.signal, attemptMs, deadline, isFixed, retry, claim, isRepetition, turn });
         } catch (error) {
           if (!(error instanceof Replaced)) throw error;
           await this.#standBy(call, error, scope.signal);
@@ -216,9 +222,9 @@ export class Transport {
   /**
    * @param {Call} call
    * @param {{ signal: AbortSignal, attemptMs: number, deadline: number, retry: Retry, claim: Claim, isRepetition: boolean,
-   *   turn?: Turn }} run
+   *   isFixed: boolean, turn?: Turn }} run The deadline `isFixed` if it is the call's own.
    */
-  async #repeat(call, { signal, attemptMs, deadline, retry, claim, isRepetition, turn }) {
+  async #repeat(call, { signal, attemptMs, deadline, isFixed, retry, claim, isRepetition, turn }) {
     const begun = claim.begin(this.credentials, isRepetition);
     const tenure = begun.then((grant) => grant.tenure, () => undefined);
     const renew = () => claim.renew(this.credentials, isRepetition || retry.isUnknown);
@@ -232,8 +238,20 @@ export class Transport {
         await awaitTurn(turn, deadline, signal, tenure);
       }
       signal.throwIfAborted();
+      // A long poll would keep its place for ever, and a command behind another one shares the socket of that.
+      const queue = call.waitMs || turn?.isFirst === false ? undefined : this.#queues[waits ? "waiting" : "prompt"];
+      if (queue && !queue.tryEnter()) {
+        isFresh = false;
+        deadline = await awaitPlace(queue, deadline, isFixed, signal);
+      }
       const credential = isFresh ? () => begun : renew;
-      const outcome = await this.attempt(sent, { signal, attemptMs, remainingMs: deadline - performance.now(), credential, turn });
+      let outcome;
+      try {
+        outcome = await this.attempt(sent, { signal, attemptMs, remainingMs: deadline - performance.now(), credential, turn });
+        if (queue && (outcome instanceof Failure ? !outcome.isRetryable : outcome !== HELD)) queue.answeredAt = performance.now();
+      } finally {
+        queue?.leave();
+      }
       if (outcome !== HELD && !(outcome instanceof Failure)) return { ...outcome, hasSkippedWait: sent !== call };
       if (outcome === HELD) {
         if (performance.now() >= deadline) throw turn?.refusal ?? new UnavailableError("no gateway took the request in time");
@@ -457,6 +475,25 @@ export function pathOf(call, isSessionWhole) {
   const parameters = [...(call.query ?? []), ["consistency", consistency]];
   const query = parameters.flatMap(([name, value]) => (value === undefined ? [] : `${name}=${encodeURIComponent(value)}`));
   return `/v1/${call.path.map(encodeURIComponent).join("/")}${query.length > 0 ? "?" : ""}${query.join("&")}`;
+}
+
+/**
+ * Returns the new deadline. Unless it `isFixed`, it is postponed by the time in which earlier calls were being answered. So a long
+ * queue finishes, and an outage still ends all its calls in time.
+ * @param {Queue} queue
+ * @param {number} deadline
+ * @param {boolean} isFixed
+ * @param {AbortSignal} signal
+ */
+async function awaitPlace(queue, deadline, isFixed, signal) {
+  const began = performance.now();
+  const postponed = () => deadline + (isFixed ? 0 : Math.max(queue.answeredAt - began, 0));
+  if (await queue.wait(postponed, signal)) {
+    if (performance.now() < postponed()) return postponed();
+    queue.leave();
+  }
+  signal.throwIfAborted();
+  throw new UnavailableError("the call was still waiting behind others at its deadline");
 }
 
 /** @param {Call} call */

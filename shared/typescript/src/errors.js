@@ -1,7 +1,11 @@
 // The errors that callers see, and the checks of their arguments.
 
+/** The codes that ask for a retry, for gateways before 0.3.0. */
+const RETRYABLE = ["overloaded", "unavailable", "unknown-outcome", "in-progress", "request-timeout", "building"];
+
 export class BerthError extends Error {
   name = "BerthError";
+  isRetryable = false;
 }
 
 export class RefusedError extends BerthError {
@@ -13,11 +17,27 @@ export class RefusedError extends BerthError {
     this.status = problem.status;
     this.code = problem.code;
     this.problem = problem;
+    this.isRetryable = isTemporary(problem);
   }
 }
 
 export class UnavailableError extends BerthError {
   name = "UnavailableError";
+  isRetryable = true;
+
+  /**
+   * A refusal that may pass has both classes.
+   * @param {any} error
+   */
+  static [Symbol.hasInstance](error) {
+    if (this === UnavailableError && error instanceof RefusedError) return error.isRetryable;
+    return Object.prototype.isPrototypeOf.call(this.prototype, error);
+  }
+}
+
+export class MisconfiguredError extends UnavailableError {
+  name = "MisconfiguredError";
+  isRetryable = false;
 }
 
 export class NotSentError extends UnavailableError {
@@ -43,6 +63,7 @@ export class UserChangedError extends BerthError {
 
 export class UnknownOutcomeError extends BerthError {
   name = "UnknownOutcomeError";
+  isRetryable = true;
 
   /**
    * @param {string} idempotencyKey
@@ -60,6 +81,14 @@ export class UnknownOutcomeError extends BerthError {
 export function describe({ status, code, detail, errors }) {
   const places = Array.isArray(errors) ? errors.map((error) => `\n  ${error.pointer || "the body"}: ${error.detail}`) : [];
   return `${status}${code === undefined ? "" : ` ${code}`}: ${detail}${places.join("")}`;
+}
+
+/** @param {import("./index.js").Problem} problem */
+export function isTemporary({ code, status, retry }) {
+  if (typeof retry === "boolean") return retry;
+  // Proxies have statuses and codes of their own, such as a CDN's 521.
+  if (status >= 500) return code !== "internal";
+  return code === undefined ? [408, 425, 429].includes(status) : RETRYABLE.includes(code);
 }
 
 /** @param {unknown} error */

@@ -13,6 +13,8 @@ const RETRY_AFTER_MAX_MS = 3_600_000;
 const FOREIGN = "the answer does not come from a Berth gateway; check the client's url";
 /** The errors of Node.js before a connection exists. Browsers do not tell these from a lost answer. */
 const UNREACHED = ["ECONNREFUSED", "ENOTFOUND", "EAI_AGAIN", "UND_ERR_CONNECT_TIMEOUT"];
+/** Its errors for a certificate that it does not trust. Browsers hide these too. */
+const UNTRUSTED = /^(CERT_|UNABLE_TO_(GET_ISSUER|VERIFY_LEAF)|INVALID_(CA|PURPOSE)$|ERR_TLS_CERT_ALTNAME_INVALID)|SELF_SIGNED_CERT/;
 /** What runtimes other than browsers say in the `TypeError` for a network error, if they give it no cause. */
 const NETWORK_MESSAGE = /fetch failed|failed to fetch|load failed|network|terminated|connect|sending request/i;
 
@@ -87,6 +89,10 @@ export function headersOf(values) {
  */
 export function brokenOff(address, error) {
   const code = error?.cause?.code;
+  if (UNTRUSTED.test(code)) {
+    const failure = new Failure("unreached", `the certificate of ${address} is not trusted: ${messageOf(error.cause)}`, error);
+    return Object.assign(failure, { isUntrusted: true });
+  }
   const page = globalThis.location?.origin;
   // A browser reports a refused origin like a network failure.
   const mayBeRefused = page !== undefined && page !== new URL(address).origin && error instanceof TypeError;

@@ -600,7 +600,10 @@ export interface Problem {
   resume?: string;
 }
 
-export class BerthError extends Error {}
+export class BerthError extends Error {
+  /** True if the same call may succeed later, and false if the program or its settings must change. */
+  readonly isRetryable: boolean;
+}
 
 /** The gateway has refused the request. This call has not applied a command. */
 export class RefusedError extends BerthError {
@@ -610,8 +613,11 @@ export class RefusedError extends BerthError {
   readonly problem: Problem;
 }
 
-/** No gateway has answered in time. This call has not applied a command. */
+/** No gateway has answered in time. A `RefusedError` that `isRetryable` is one too. This call has not applied a command. */
 export class UnavailableError extends BerthError {}
+
+/** No gateway has a certificate that this runtime trusts, so `isRetryable` is false. Browsers cannot tell this from an outage. */
+export class MisconfiguredError extends UnavailableError {}
 
 /** The command could not keep its place in the order. Its `cause` is the `UnknownOutcomeError` of an earlier one, if there is one. */
 export class NotSentError extends UnavailableError {

@@ -1,13 +1,12 @@
 // Decides whether and when to retry, and what is known about a command in the end. It follows a problem's `retry` and `outcome`,
 // and has lists of codes for gateways before 0.3.0. The cases are in shared/conformance. This module does no I/O.
 
-import { RefusedError, UnavailableError, UnknownOutcomeError, describe } from "./errors.js";
+import { MisconfiguredError, RefusedError, UnavailableError, UnknownOutcomeError, describe, isTemporary } from "./errors.js";
 
 /** @typedef {import("./index.js").Problem} Problem */
 
 const PAUSE_FIRST_MS = 50;
 const PAUSE_MAX_MS = 2000;
-const RETRYABLE = ["overloaded", "unavailable", "unknown-outcome", "in-progress", "request-timeout", "building"];
 /** The limits of a caller that count requests with `until`. */
 const WAIT_LIMITS = ["caller-streams", "caller-watched-entities"];
 /** These are decided after the check of the key, so they also tell what became of earlier attempts. */
@@ -32,6 +31,8 @@ export class Failure extends Error {
   renewsToken = false;
   /** True if nothing is wrong, as when a token has expired or a gateway drains. */
   isRoutine = false;
+  /** True if the server's certificate was refused. */
+  isUntrusted = false;
 
   /**
    * @param {"unreached" | "lost" | "refused"} kind After "unreached", nothing was sent. After "lost", anything may have been.
@@ -55,8 +56,9 @@ export class Failure extends Error {
     return Object.assign(new Failure("lost", message), { isRoutine: true });
   }
 
-  /** True if the request has reached something that is no gateway. */
+  /** True if the request has reached something that is no gateway, or cannot prove it. */
   get isAstray() {
+    if (this.isUntrusted) return true;
     if (this.problem === undefined || this.problem.code !== undefined) return false;
     return this.problem.status < 300 || NO_ROUTE.includes(this.problem.status);
   }
@@ -69,12 +71,7 @@ export class Failure extends Error {
   }
 
   get isRetryable() {
-    if (this.problem === undefined) return true;
-    const { code, status, retry } = this.problem;
-    if (typeof retry === "boolean") return retry;
-    // Proxies have statuses and codes of their own, such as a CDN's 521.
-    if (status >= 500) return code !== "internal";
-    return code === undefined ? [408, 425, 429].includes(status) : RETRYABLE.includes(code);
+    return this.problem === undefined || isTemporary(this.problem);
   }
 
   /** A proxy that gives up on a gateway sends the same 503 as one that never reached it, so only Berth's codes are trusted. */
@@ -88,6 +85,7 @@ export class Failure extends Error {
 
   /** The error for a call that was not applied. */
   toError() {
+    if (this.isUntrusted) return new MisconfiguredError(this.message, { cause: this.cause });
     return this.problem ? new RefusedError(this.problem) : new UnavailableError(this.message, { cause: this.cause });
   }
 }

@@ -63,9 +63,9 @@ async fn await_shares(members: &[Member], expected: &[usize]) {
     .await;
 }
 
-/// Takes about 20 seconds, because it waits for a real lease to end.
+/// Takes over 10 seconds, because it waits for the lag of an abandoned group to grow.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn members_share_partitions_and_take_over_from_a_killed_one() {
+async fn members_share_partitions_and_take_over_from_a_dropped_one() {
     let local = Local::shared().await;
     let client = local.client();
     let (shared, abandoned) = (group(&client, "shared/"), group(&client, "abandoned/"));
@@ -78,17 +78,20 @@ async fn members_share_partitions_and_take_over_from_a_killed_one() {
     add(&client, "shared/", 48).await;
     consume(&mut members, 48, 1).await;
 
-    // The member dies without leaving, and with a page that it has not committed.
+    // The member is dropped with a page that it has not committed.
     add(&client, "shared/", 48).await;
-    let mut killed = members.pop().unwrap();
-    let page = next(&mut killed, TIMEOUT).await.unwrap();
-    drop(killed);
-    page.commit();
+    let mut dropped = members.pop().unwrap();
+    let page = next(&mut dropped, TIMEOUT).await.unwrap();
+    drop((dropped, page));
     consume(&mut members, 48, 2).await;
     await_shares(&members, &[8, 8]).await;
 
-    let lag = abandoned.status().await.unwrap();
-    assert!(lag.members == 0 && lag.lag >= Duration::from_secs(10) && lag.partition_lags.len() == 16, "{lag:?}");
+    eventually(async || {
+        let lag = abandoned.status().await.unwrap();
+        let is_behind = lag.members == 0 && lag.lag >= Duration::from_secs(10) && lag.partition_lags.len() == 16;
+        if is_behind { Ok(()) } else { Err(format!("{lag:?}")) }
+    })
+    .await;
     eventually(async || {
         let status = shared.status().await.unwrap();
         if status.members == 2 && status.lag < Duration::from_secs(5) { Ok(()) } else { Err(format!("{status:?}")) }

@@ -75,7 +75,7 @@ impl Order {
             let error = match traceparent.into_iter().fold(self.request(client), Execute::traceparent).await {
                 Ok(outcome) if outcome.replayed => return Outcome::Repeated,
                 Ok(_) => return Outcome::Applied,
-                Err(error) if !error.is_retryable() => return self.judge(&error, may_have_applied),
+                Err(error) if !error.is_outage() => return self.judge(&error, may_have_applied),
                 Err(error) => error,
             };
             may_have_applied |= matches!(error, Error::UnknownOutcome { .. });

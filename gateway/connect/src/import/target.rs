@@ -55,7 +55,7 @@ impl Cluster {
         let deadline = Instant::now() + if self.first.is_some() { PATIENCE } else { PATIENCE / 12 };
         let seen = loop {
             match if may_be_recent { self.lineage.recent().await } else { self.lineage.ask().await } {
-                Err(error) if error.is_retryable() && Instant::now() < deadline => sleep(Duration::from_secs(1)).await,
+                Err(error) if error.is_outage() && Instant::now() < deadline => sleep(Duration::from_secs(1)).await,
                 seen => break seen.context("cannot ask Berth")?,
             }
         };

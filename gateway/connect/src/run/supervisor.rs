@@ -151,7 +151,7 @@ impl Supervisor {
 
     fn note_failure(&mut self, error: &berth_client::Error) {
         self.status.lock().fall_behind();
-        if !error.is_retryable() && error.code() != Some(&Code::UnknownKind) {
+        if !error.is_outage() && error.code() != Some(&Code::UnknownKind) {
             // Cursors that were read with too few permissions must never be reported.
             self.slots.clear();
             self.status.lock().is_stopped = true;

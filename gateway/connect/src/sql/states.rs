@@ -123,7 +123,7 @@ impl States {
         let is_current = match self.client.entity(&*change.kind, &*change.id).get().await {
             Ok(state) => state.version == change.version,
             Err(error) if matches!(error.code(), Some(Code::Deleted | Code::NotFound)) => change.event_type == DELETED,
-            Err(error) if error.is_retryable() => return Err(Error::Outage(error.to_string())),
+            Err(error) if error.is_outage() => return Err(Error::Outage(error.to_string())),
             Err(error) => return Ok(Verdict::Unfit(format!("the entity's version cannot be read: {error}"))),
         };
         Ok(if is_current { Verdict::Apply } else { Verdict::Superseded })

@@ -129,7 +129,7 @@ impl Holdings {
         slot.idle = None;
         match result {
             Ok(page) if page.events.is_empty() => slot.cursor = Some(page.cursor),
-            Err(error) if error.is_retryable() => {}
+            Err(error) if error.is_outage() => {}
             result => slot.stage = Stage::Ready(result),
         }
     }

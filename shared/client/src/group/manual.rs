@@ -87,6 +87,7 @@ impl ManualMember {
         }
         let client = &group.feed.client;
         call.attempt = Some(SYNC_ATTEMPT);
+        call.is_urgent = true;
         call.observer.clone_from(&group.feed.observer);
         call.deadline = Some(if *has_joined { SYNC_DEADLINE } else { client.shared.deadline.min(SYNC_DEADLINE) });
         let synced = answer::json(&client.call(&call).await?)?;

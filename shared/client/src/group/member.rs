@@ -7,16 +7,15 @@ use super::holdings::{Grant, Holdings};
 use super::tasks::Syncer;
 use crate::error::Error;
 use crate::feed::{FeedEvent, FeedPage};
-use crate::time::{self, Task};
+use crate::time;
 
 /// A member of a [`Group`]. Background tasks renew its lease while you work on a page, so do not block all threads of the runtime.
 ///
-/// Call [`leave`](Self::leave) before you stop. Dropping a member is like a crash: its partitions wait for 10 seconds, and the pages
-/// of its last 2 seconds are delivered again.
+/// Call [`leave`](Self::leave) before you stop. A member that is dropped leaves in the background. If the runtime ends first, its
+/// partitions wait for 10 seconds, and the pages of its last 2 seconds are delivered again.
 #[derive(Debug)]
 pub struct Member {
     holdings: watch::Sender<Holdings>,
-    _syncer: Task,
 }
 
 /// The next events of one partition. The partition's following page comes only after [`commit`](Self::commit). A page that is
@@ -35,7 +34,8 @@ impl Member {
         let holdings = watch::Sender::new(Holdings::default());
         let mut syncer = Syncer::new(group, holdings.clone());
         syncer.sync_patiently().await?;
-        Ok(Self { holdings, _syncer: time::spawn(Box::pin(syncer.run())) })
+        time::detach(Box::pin(syncer.run()));
+        Ok(Self { holdings })
     }
 
     /// Waits for a page with events, through outages of any length, which [`Feed::on_status`](crate::Feed::on_status) reports.
@@ -78,7 +78,7 @@ impl Member {
     }
 
     /// Stores the cursors of all committed pages, and frees the member's partitions at once. Pages that are not committed by now are
-    /// delivered to other members. After an error, the partitions become free when the lease ends.
+    /// delivered to other members. It takes at most 5 seconds. After an error, the partitions become free when the lease ends.
     pub async fn leave(&mut self) -> Result<(), Error> {
         self.holdings.send_modify(|holdings| holdings.is_leaving = true);
         let mut changes = self.holdings.subscribe();
@@ -89,7 +89,7 @@ impl Member {
 
 impl Drop for Member {
     fn drop(&mut self) {
-        self.holdings.send_modify(|holdings| holdings.finish(Ok(())));
+        self.holdings.send_modify(|holdings| holdings.is_leaving = true);
     }
 }
 

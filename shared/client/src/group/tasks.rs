@@ -2,8 +2,10 @@
 //! their own, which is all in [`Holdings`].
 
 use std::collections::BTreeMap;
+use std::pin::pin;
 use std::time::Duration;
 
+use futures_util::future::select;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -22,6 +24,8 @@ const SYNC_INTERVAL: Duration = Duration::from_secs(2);
 const SYNC_PAUSE: Duration = Duration::from_millis(100);
 /// Pause after a request that failed in all its attempts.
 const ERROR_PAUSE: Duration = Duration::from_secs(1);
+/// Time limit for leaving. It outlasts a failover, and does not hold up a program that stops during an outage.
+const LEAVE_MAX: Duration = Duration::from_secs(5);
 /// A long poll counts as idle after this time. Events that were already waiting would have ended it by then.
 const IDLE_AFTER: Duration = Duration::from_millis(500);
 
@@ -57,7 +61,18 @@ impl Syncer {
     /// Syncs until the member has left, or the group refuses it.
     pub(super) async fn run(mut self) {
         let mut changes = self.holdings.subscribe();
-        let result = loop {
+        let overdue = async {
+            drop(changes.wait_for(|holdings| holdings.is_leaving).await);
+            time::sleep(LEAVE_MAX).await;
+            Err(Error::Unavailable { last: "the member could not leave its group".to_owned() })
+        };
+        let result = select(pin!(self.keep()), pin!(overdue)).await.factor_first().0;
+        self.holdings.send_modify(|holdings| holdings.finish(result));
+    }
+
+    async fn keep(&mut self) -> Result<(), Error> {
+        let mut changes = self.holdings.subscribe();
+        loop {
             time::sleep(SYNC_PAUSE).await;
             let remaining = (self.sent + SYNC_INTERVAL).saturating_duration_since(time::now());
             time::timeout(remaining, async { drop(changes.wait_for(Holdings::is_sync_urgent).await) }).await;
@@ -67,12 +82,11 @@ impl Syncer {
             }
             match self.sync().await {
                 Ok(()) => {}
-                Err(error) if is_temporary(&error) => time::sleep(ERROR_PAUSE).await,
+                Err(error) if error.is_outage() || is_temporary(&error) => time::sleep(ERROR_PAUSE).await,
                 // This is final, because cursors that were read with too few permissions must never be reported.
                 Err(error) => break Err(error),
             }
-        };
-        self.holdings.send_modify(|holdings| holdings.finish(result));
+        }
     }
 
     async fn sync(&mut self) -> Result<(), Error> {

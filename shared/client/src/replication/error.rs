@@ -58,7 +58,7 @@ impl Error {
     /// True for an outage, which needs no change of settings.
     pub fn is_temporary(&self) -> bool {
         match self {
-            Self::Request(_, error) => error.is_retryable(),
+            Self::Request(_, error) => error.is_outage(),
             Self::Entity { .. } => true,
             _ => false,
         }

@@ -244,6 +244,8 @@ async fn leaving_reports_the_last_commit_and_ends_all_requests() {
 
     gateway.lock().held = vec![(0, 2, false)];
     drop(join(script.client()).await.unwrap());
+    pass(1).await;
+    assert_eq!(gateway.lock().syncs.last().unwrap()["leave"], true, "a dropped member leaves too");
     let count = script.count();
     pass(60).await;
     assert_eq!(script.count(), count);
