@@ -4,18 +4,24 @@ import copy
 import ssl
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from typing import Any, Generic, Self, TypeVar, cast
+from uuid import UUID
 
-from . import _calls
-from . import _options as o
-from ._core import Gateways, Operation, Session
+import httpx
+
+from . import _calls, _options
+from ._core import GRACE, Gateways, Operation, Session
+from ._http import Settings
+from ._options import CommandOptions
+from ._resources import Resources
 from ._results import Event, Outcome
-from ._runners import Pools
 
 ClientType = TypeVar("ClientType", bound="BaseClient")
 EventType = TypeVar("EventType")
 
 
 class BaseClient:
+    _transport_type: type
+
     def __init__(
         self,
         url: str | Sequence[str],
@@ -26,22 +32,33 @@ class BaseClient:
         headers: Mapping[str, str] | None = None,
         tls: ssl.SSLContext | None = None,
         trust_env: bool = True,
+        transport: httpx.BaseTransport | httpx.AsyncBaseTransport | None = None,
     ) -> None:
-        """Nothing is sent until the first call.
+        """Checks the settings. Nothing is sent until the first call.
 
-        url: a gateway, or several, each of which is used until it fails.
-        token: an API key or token. A function is called before each request, and a 401 is then tried once more.
-        deadline: seconds for a call with all its attempts.
-        attempt: seconds for which a gateway may be silent in one attempt.
-        trust_env: whether httpx takes proxies and certificates from the environment.
+        Args:
+            url: A gateway, or several, each of which is used until it fails.
+            token: An API key or token. A function is called before each request, and a 401 is then tried once more.
+            deadline: Seconds for a call with all its attempts. A wait in the client's queue does not count while the queue moves.
+            attempt: Seconds for which a gateway may be silent in one attempt.
+            headers: Further headers for all requests.
+            tls: The authorities to trust, and any certificate of the client.
+            trust_env: Whether httpx takes proxies and certificates from the environment.
+            transport: Carries the requests in place of the client's own connections. It must not repeat them, and you close it.
         """
-        o.require("deadline", deadline, float)
-        o.require("attempt", attempt, float)
-        o.require("trust_env", trust_env, bool)
-        o.require("tls", tls, ssl.SSLContext | None)
-        o.require("url", url, Sequence[str])
-        self._session = Session(Gateways(o.names(url), token, deadline, attempt))
-        self._pools, self._owns_connections = Pools(headers, tls, trust_env), True
+        for argument, seconds in (("deadline", deadline), ("attempt", attempt)):
+            _options.require(argument, seconds, float)
+            _options.require_numbers(argument, seconds)
+        _options.require("trust_env", trust_env, bool)
+        _options.require("tls", tls, ssl.SSLContext | None)
+        _options.require("url", url, Sequence[str])
+        if transport is not None:
+            _options.require("transport", transport, self._transport_type)
+            if tls is not None:
+                raise ValueError("tls has no effect with a transport; give the certificates to the transport")
+        self._session = Session(Gateways(_options.names(url), token, deadline, attempt))
+        self._resources = Resources(Settings(httpx.Headers(headers), tls, trust_env, transport, attempt + GRACE))
+        self._owns_connections = True
 
     @property
     def session_token(self) -> str | None:
@@ -59,16 +76,18 @@ class BaseEntity(Generic[ClientType, EventType]):
     kind: str
     _client_type: type
 
-    def __init__(self, client: ClientType, id: str) -> None:
-        o.require("client", client, self._client_type)
-        o.require("id", id, str)
-        self.client, self.id = client, id
+    def __init__(self, client: ClientType, id: str | UUID) -> None:
+        _options.require("client", client, self._client_type)
+        if not isinstance(id, UUID):
+            _options.require("id", id, str)
+        self.client = client
+        self.id = _options.text_of(id)
         self._prefix: str | None = None
 
     @classmethod
     def new(cls, client: ClientType, prefix: str = "") -> Self:
         """Makes each command create an entity, whose generated id is in the outcome. A child's prefix is its parent's id and a slash."""
-        o.require("prefix", prefix, str)
+        _options.require("prefix", prefix, str)
         entity = cls(client, "")
         entity._prefix = prefix
         return entity
@@ -78,7 +97,7 @@ class BaseEntity(Generic[ClientType, EventType]):
         """Selects this kind's events from a page of the feed, and gives them their types."""
         return cast("list[EventType]", [event for event in events if event["kind"] == cls.kind])
 
-    def _command(self, command: str, body: object, options: o.CommandOptions) -> Operation[Outcome[Any, Any]]:
+    def _command(self, command: str, body: object, options: CommandOptions) -> Operation[Outcome[Any, Any]]:
         if self._prefix is None:
             return _calls.execute(self.client._session, self.kind, self.id, command, body, options)
         return _calls.create(self.client._session, self.kind, self._prefix, command, body, options)

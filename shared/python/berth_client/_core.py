@@ -4,6 +4,7 @@ An operation is a generator. It yields what is to be done, and gets the result b
 asyncio, so both clients share every rule.
 """
 
+import enum
 import json
 import math
 import os
@@ -17,6 +18,7 @@ from urllib.parse import quote, urlencode, urlsplit
 
 from ._errors import Error, Failure, Problem, UnknownOutcome
 from ._options import header
+from ._tracing import trace_headers
 
 T = TypeVar("T")
 
@@ -26,12 +28,30 @@ RETRY_AFTER_MAX = 3600
 GRACE = 1.0
 ANSWER_BYTES_MAX = 64 * 1024 * 1024
 FOREIGN = Failure("the answer does not come from a Berth gateway; check the client's URL", is_unknown=True, is_astray=True)
+QUEUED = Failure("the call was still waiting behind others at its deadline")
+# The result of any step of a stream that has given up its connection. The stream goes on from where it was.
+INTERRUPTED = Failure("the stream was interrupted")
 # What reading JSON of an unexpected form raises.
 MALFORMED = (ValueError, LookupError, TypeError, AttributeError, RecursionError)
 # It guards the tokens of sessions, and `Gateways.numbering`. A fork waits for it, or the child might inherit it locked.
 _LOCK = threading.RLock()
 if hasattr(os, "register_at_fork"):
     os.register_at_fork(before=_LOCK.acquire, after_in_parent=_LOCK.release, after_in_child=_LOCK.release)
+
+
+class Queue(enum.Enum):
+    """The queues in which calls wait. Each value is the number of requests that may be in flight at once."""
+
+    PROMPT = 100
+    # Calls with `until` must not hold up the commands that they wait for.
+    WAITING = 512
+
+
+class Enter(NamedTuple):
+    """Waits for a place, which is kept until the next response ends. Gives True, False if the time passes first, or a `Failure`."""
+
+    queue: Queue
+    seconds: float
 
 
 class Sleep(NamedTuple):
@@ -60,9 +80,9 @@ class Emit(Generic[T]):
 
 
 # A function is that for the token. The step gives its result, or a `Failure`.
-Step: TypeAlias = Sleep | Callable[[], Any] | Open | Read
+Step: TypeAlias = Enter | Sleep | Callable[[], Any] | Open | Read
 Operation: TypeAlias = Generator[Step, Any, T]
-Stream: TypeAlias = Generator[Step | Emit[T], Any, None]
+Emitter: TypeAlias = Generator[Step | Emit[T], Any, None]
 
 
 class Head(NamedTuple):
@@ -82,9 +102,14 @@ class Call:
     entity: str | None = None
     consistency: str | None = None
     deadline: float | None = None
+    """The caller's own limit, which includes any wait in the queue."""
+    deadline_min: float = 0
+    """Lengthens the client's deadline."""
     attempt: float | None = None
     wait: float = 0
     """How long the gateway waits for events, on top of all time limits."""
+    queue: Queue | None = Queue.PROMPT
+    """None for long polls, which would keep their places for ever, and for calls that renew a lease."""
 
 
 class Gateways:
@@ -101,6 +126,8 @@ class Gateways:
         self.deadline, self.attempt = deadline, attempt
         # The process, entity and sender of each running call that has a sequence number.
         self.numbering: set[tuple[int, str | None, str]] = set()
+        # The last time that a call of each queue got its final answer.
+        self.answered: dict[Queue | None, float] = {}
 
     def avoid(self, index: int) -> None:
         """Moves on, unless another call that saw the same failure has done so."""
@@ -141,7 +168,7 @@ class Session:
 
     def send(self, call: Call, parse: Callable[[Head, Any], T]) -> Operation[T]:
         """Makes attempts until there is an answer, a refusal that will not change, or no time left."""
-        seconds = self.gateways.deadline if call.deadline is None else call.deadline
+        seconds = max(self.gateways.deadline, call.deadline_min) if call.deadline is None else call.deadline
         if not seconds > 0:
             raise ValueError("deadline must be a positive number of seconds")
         sender, is_numbered, _ = call.headers.get("berth-sequence", "").partition(";")
@@ -152,7 +179,7 @@ class Session:
                     raise ValueError(f"another sequence number of {sender} is on its way to {call.entity}; send them one after another")
                 self.gateways.numbering.add(turn)
         try:
-            return (yield from self._attempts(call, time.monotonic() + seconds + call.wait, parse))
+            return (yield from self._attempts(call, seconds + call.wait, parse))
         except BaseException as error:
             if not call.is_command or isinstance(error, Error | GeneratorExit):
                 raise
@@ -164,23 +191,48 @@ class Session:
         finally:
             self.gateways.numbering.discard(turn)
 
-    def _attempts(self, call: Call, deadline: float, parse: Callable[[Head, Any], T]) -> Operation[T]:
-        retry = Retry(self.gateways)
+    def _attempts(self, call: Call, seconds: float, parse: Callable[[Head, Any], T]) -> Operation[T]:
+        retry, deadline = Retry(self.gateways), time.monotonic() + seconds
         while True:
+            refusal, deadline = yield from self._enter(call, deadline)
             index = self.gateways.current
-            result = yield from self._attempt(call, index, deadline, parse)
+            result = refusal or (yield from self._attempt(call, index, deadline, parse))
+            if not (isinstance(result, Failure) and result.retry):
+                self.gateways.answered[call.queue] = time.monotonic()
             if not isinstance(result, Failure):
                 return result
+            if result is INTERRUPTED:
+                deadline = time.monotonic() + seconds
+                continue
             # A command in progress takes as long at any gateway.
-            if result.retry and not (result.problem and result.problem.status == 409):
+            if result.retry and not refusal and not (result.problem and result.problem.status == 409):
                 self.gateways.avoid(index)
             pause = retry.judge(result)
             if pause is not None and pause < deadline - time.monotonic():
-                yield Sleep(pause)
+                if (yield Sleep(pause)) is INTERRUPTED:
+                    deadline = time.monotonic() + seconds
             elif call.is_command and retry.is_unknown and not (result.problem and result.problem.outcome == "settled"):
                 raise UnknownOutcome(call.headers.get("idempotency-key"), result.message) from result.error()
             else:
                 raise result.error()
+
+    def _enter(self, call: Call, deadline: float) -> Operation[tuple[Failure | None, float]]:
+        """Waits in the call's queue, and returns the new deadline.
+
+        The client's deadline is postponed by the time in which earlier calls were being answered. So a long queue finishes, and an
+        outage still ends all its calls in time.
+        """
+        if call.queue is None:
+            return None, deadline
+        began, original = time.monotonic(), deadline
+        has_place = yield Enter(call.queue, 0)
+        while has_place is False:
+            has_place = yield Enter(call.queue, deadline - time.monotonic())
+            if call.deadline is None:
+                deadline = original + max(self.gateways.answered.get(call.queue, began) - began, 0)
+            if isinstance(has_place, bool) and time.monotonic() >= deadline:
+                return QUEUED, deadline
+        return (has_place if isinstance(has_place, Failure) else None), deadline
 
     def _attempt(self, call: Call, index: int, deadline: float, parse: Callable[[Head, Any], T]) -> Operation[T | Failure]:
         remaining = max(deadline - time.monotonic(), 0.001)
@@ -200,6 +252,8 @@ class Session:
     def open(self, call: Call, index: int, silence_max: float, more: Mapping[str, str]) -> Operation[Head | Failure]:
         """Sends a request once. Returns the head of a success, whose body is still to be read."""
         headers = {"accept": "application/json", **more, **call.headers}
+        if call.queue and "traceparent" not in headers:
+            headers |= trace_headers()
         token = self.gateways.token
         if callable(token):
             token = yield token

@@ -3,6 +3,8 @@
 from dataclasses import dataclass, field
 from typing import Any, Self
 
+from ._codes import Code
+
 # With these, a proxy redirects or refuses a request before passing it on. Its other statuses prove nothing.
 NOT_PASSED_ON = {301, 302, 307, 308, *range(400, 408), *range(410, 418), 421, 422, 426, 431}
 # With these, it has no route to a gateway.
@@ -56,8 +58,11 @@ class Problem:
 
 
 class Error(Exception):
-    """The base of the four errors. After all but `UnknownOutcome`, the call has changed nothing."""
+    """The base of all errors. After all but `UnknownOutcome`, the call has changed nothing."""
 
+    is_retryable: bool = False
+    """True if the same call may succeed later, and false if the request, the program or its settings must change."""
+    # True if a stream that has worked waits for this to pass, as it does for a proxy that has lost its route.
     _may_pass = False
 
 
@@ -79,16 +84,45 @@ class Refused(Error):
     @property
     def is_absent(self) -> bool:
         """True if the entity does not exist, or is deleted."""
-        # The code alone also stands for an unknown path.
-        return self.code == "deleted" or (self.code == "not-found" and not self.problem.detail.startswith("nothing is served"))
+        return _is_absent(self.problem)
+
+
+class NotFound(Refused):
+    """The entity does not exist, or is deleted."""
+
+
+class Conflict(Refused):
+    """The entity does not meet `if_version` or `if_exists`. Read it again before you decide on another command."""
 
 
 class Unavailable(Error):
-    """No gateway has answered before the deadline, or the client is closed."""
+    """No gateway has answered before the deadline. Try later, unless it is `Misconfigured` or `ClientClosed`."""
+
+    is_retryable = True
+
+
+class TemporarilyRefused(Refused, Unavailable):
+    """Until the deadline, the cluster or a proxy has only asked to try later, for example because it is overloaded or has no nodes."""
+
+    is_retryable = True
+
+
+class Misconfigured(Unavailable):
+    """No URL leads to a gateway whose certificate the client trusts, and whose answers it can read."""
+
+    is_retryable = False
+
+
+class ClientClosed(Unavailable):
+    """The client was closed before the call ended."""
+
+    is_retryable = False
 
 
 class UnknownOutcome(Error):
     """The command may have been applied. Send it again with `idempotency_key`, or with its sequence number if that is None."""
+
+    is_retryable = True
 
     def __init__(self, idempotency_key: str | None, last: str) -> None:
         super().__init__(idempotency_key, last)
@@ -108,7 +142,9 @@ class Failure:
     is_unknown: bool = False
     problem: Problem | None = None
     is_astray: bool = False
-    """The request has reached something that is no gateway."""
+    """The request has reached something that is no gateway, or cannot prove it."""
+    is_closed: bool = False
+    cause: Exception | None = None
 
     @classmethod
     def of(cls, problem: Problem) -> Self:
@@ -117,7 +153,30 @@ class Failure:
 
     def error(self) -> Error:
         """The error of a call that has changed nothing."""
-        refusal = Rejected if self.problem and self.problem.code == "rejected" else Refused
-        error = refusal(self.problem) if self.problem else Unavailable(self.message)
+        error: Error
+        if self.problem:
+            error = _refusal(self.problem)
+        elif self.is_closed:
+            error = ClientClosed(self.message)
+        elif self.is_astray or not self.retry:
+            error = Misconfigured(self.message)
+        else:
+            error = Unavailable(self.message)
         error._may_pass = self.retry
+        error.__cause__ = self.cause
         return error
+
+
+def _refusal(problem: Problem) -> Error:
+    if problem.code == Code.REJECTED:
+        return Rejected(problem)
+    if problem.code == Code.VERSION_MISMATCH:
+        return Conflict(problem)
+    if _is_absent(problem):
+        return NotFound(problem)
+    return TemporarilyRefused(problem) if problem.retry else Refused(problem)
+
+
+def _is_absent(problem: Problem) -> bool:
+    # The code alone also stands for an unknown path.
+    return problem.code == Code.DELETED or (problem.code == Code.NOT_FOUND and not problem.detail.startswith("nothing is served"))

@@ -7,12 +7,14 @@ import json
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, TypeVar
+from uuid import UUID
 
-from . import _calls
-from . import _options as o
+from . import _calls, _options
 from ._calls import LOG
-from ._core import ANSWER_BYTES_MAX, FOREIGN, MALFORMED, Call, Emit, Read, Retry, Session, Sleep, Stream
+from ._core import ANSWER_BYTES_MAX, FOREIGN, INTERRUPTED, MALFORMED, Call, Emit, Emitter, Read, Retry, Session, Sleep
 from ._errors import Error, Failure, Problem, Refused
+from ._json import to_json
+from ._options import FeedOptions, HistoryOptions
 from ._results import FeedPage, Update, members
 
 T = TypeVar("T")
@@ -34,14 +36,14 @@ def outage_pause(error: Error) -> float:
     return max(error.problem.retry_after if isinstance(error, Refused) else 0, 1)
 
 
-def history(session: Session, kind: str, id: str, options: o.HistoryOptions, follows: bool) -> Stream[Any]:
+def history(session: Session, kind: str, id: str, options: HistoryOptions, follows: bool) -> Emitter[Any]:
     wait, is_last = 0, False
     while follows or not is_last:
         try:
             page, is_last = yield from _calls.events(session, kind, id, options, wait)
         except Error as error:
             page = []
-            if follows and isinstance(error, Refused) and error.is_absent and o.tag_of(options.get("after", 0))[0] == 0:
+            if follows and isinstance(error, Refused) and error.is_absent and _options.tag_of(options.get("after") or 0)[0] == 0:
                 yield Sleep(STALL_PAUSE)
             elif wait:
                 yield Sleep(outage_pause(error))
@@ -53,11 +55,11 @@ def history(session: Session, kind: str, id: str, options: o.HistoryOptions, fol
             yield Emit(event)
 
 
-def feed(session: Session, options: o.FeedOptions) -> Stream[FeedPage]:
-    o.check(options, o.FeedOptions)
+def feed(session: Session, options: FeedOptions) -> Emitter[FeedPage]:
+    options = _options.checked(options, FeedOptions)
     request, cursor = _calls.feed_request(options), options.get("cursor")
-    if "partition" in options:
-        request["partition"] = "{}/{}".format(*options["partition"])
+    if partition := options.get("partition"):
+        request["partition"] = "{}/{}".format(*partition)
     # The first request does not wait: if a long poll from `now` were lost, its retry would begin later, and miss events.
     has_worked, has_caught_up, wait = False, False, 0
     while True:
@@ -78,15 +80,15 @@ def feed(session: Session, options: o.FeedOptions) -> Stream[FeedPage]:
         cursor, wait = page.cursor, POLL_SECONDS if page.caught_up else 0
 
 
-def watch(session: Session, entities: Iterable[tuple[str, str]]) -> Stream[Update[Any]]:
+def watch(session: Session, entities: Iterable[tuple[str, str | UUID]]) -> Emitter[Update[Any]]:
     entities = list(entities)
-    o.require("entities", entities, Sequence[tuple[str, str]])
+    _options.require("entities", entities, Sequence[tuple[str, str | UUID]])
     # What a new stream needs in order to leave out the entities that have not changed.
-    versions: dict[tuple[str, str], dict[str, int]] = {(kind, id): {} for kind, id in entities}
+    versions: dict[tuple[str, str], dict[str, int]] = {(kind, _options.text_of(id)): {} for kind, id in entities}
 
     def call() -> Call:
         named = [{"kind": kind, "id": id, **version} for (kind, id), version in versions.items()]
-        return Call("POST", "/v1/watch", body=o.to_json({"entities": named}))
+        return Call("POST", "/v1/watch", body=to_json({"entities": named}))
 
     def receive(message: Any) -> Update[Any] | Failure:
         if "problem" in message:
@@ -100,7 +102,7 @@ def watch(session: Session, entities: Iterable[tuple[str, str]]) -> Stream[Updat
     return _listen(session, call, receive)
 
 
-def results(session: Session, call: Call, parse: Callable[[Any], T]) -> Stream[T]:
+def results(session: Session, call: Call, parse: Callable[[Any], T]) -> Emitter[T]:
     """A new stream begins with the current result, which is left out if it is the last one."""
     last = None
 
@@ -112,10 +114,11 @@ def results(session: Session, call: Call, parse: Callable[[Any], T]) -> Stream[T
     return _listen(session, lambda: call, receive)
 
 
-def _listen(session: Session, call: Callable[[], Call], receive: Callable[[Any], T | Failure | None]) -> Stream[T]:
+def _listen(session: Session, call: Callable[[], Call], receive: Callable[[Any], T | Failure | None]) -> Emitter[T]:
     """Opens one event stream after another, and emits what `receive` makes of their messages."""
     gateways = session.gateways
-    retry, deadline = Retry(gateways), time.monotonic() + (call().deadline or gateways.deadline)
+    seconds = call().deadline or gateways.deadline
+    retry, deadline = Retry(gateways), time.monotonic() + seconds
     while True:
         index = gateways.current
         # With the second type, a gateway refuses with a status instead of an empty stream.
@@ -137,6 +140,9 @@ def _listen(session: Session, call: Callable[[], Call], receive: Callable[[Any],
                     failure = result
                     break
                 yield Emit(result)
+        if failure is INTERRUPTED:
+            deadline = max(deadline, time.monotonic() + seconds)
+            continue
         pause = retry.judge(failure, has_worked=deadline == float("inf"))
         if pause is None or time.monotonic() + pause > deadline:
             raise failure.error()

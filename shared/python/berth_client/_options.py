@@ -1,22 +1,18 @@
-"""The options of calls, and how they are written into requests."""
+"""The options of calls, and how they are written into requests. An option that is None counts as left out."""
 
-import enum
-import json
 import math
 import re
 from collections.abc import Mapping, Sequence
-from datetime import UTC, datetime
-from types import UnionType
-from typing import Any, Final, Literal, Protocol, TypeAlias, TypedDict, Union, get_args, get_origin, runtime_checkable
+from datetime import datetime
+from typing import Any, Literal, Protocol, TypeAlias, TypedDict, TypeVar, cast, runtime_checkable
 from urllib.parse import quote
+from uuid import UUID
 
+import typeguard
 
-class Absent(enum.Enum):
-    ABSENT = enum.auto()
+from ._json import to_json
 
-
-ABSENT: Final = Absent.ABSENT
-"""Leaves an optional field out of a command. `None` would send null."""
+NUMERIC_OPTIONS = {"after", "deadline", "if_version", "limit", "page_timeout", "partition", "sequence", "version", "wait"}
 
 
 @runtime_checkable
@@ -37,130 +33,128 @@ Consistency: TypeAlias = Literal["linearizable", "strict", "session", "stale"]
 
 
 class WriteOptions(TypedDict, total=False):
-    idempotency_key: str
+    idempotency_key: str | UUID | None
     """By default, each call has a random one. Give your own if the command must survive a crash of this process."""
-    sequence: tuple[str, int] | tuple[str, int, int]
+    sequence: tuple[str, int] | tuple[str, int, int] | None
     """A sender, an offset, and optionally the number of the command within that offset."""
     if_version: Version
+    """This and `if_exists` refuse None, so that a missing value cannot make a write unconditional."""
     if_exists: bool
-    deadline: float
-    """Seconds for the call with all its attempts."""
-    traceparent: str
+    deadline: float | None
+    """Seconds for the call with all its attempts, and with any wait in the client's queue."""
+    traceparent: str | None
+    """Continues this W3C trace, in place of the current span of OpenTelemetry."""
 
 
 class CommandOptions(WriteOptions, total=False):
-    until: Conditions
+    until: Conditions | None
     """Waits for a state that meets these. If `wait` passes first, the result is `pending`."""
-    wait: float
+    wait: float | None
 
 
 class DeleteOptions(WriteOptions, total=False):
-    erase: bool
-    force: bool
+    erase: bool | None
+    force: bool | None
 
 
 class ReadOptions(TypedDict, total=False):
-    consistency: Consistency
-    deadline: float
+    consistency: Consistency | None
+    deadline: float | None
+    traceparent: str | None
 
 
 class GetOptions(ReadOptions, total=False):
-    until: Conditions
-    wait: float
-    version: int
-    at: datetime | str
+    until: Conditions | None
+    wait: float | None
+    version: int | None
+    at: datetime | str | None
 
 
 class HistoryOptions(ReadOptions, total=False):
-    after: Version
-    upcast: bool
+    after: Version | None
+    upcast: bool | None
 
 
 class QueryOptions(ReadOptions, total=False):
-    where: Conditions
-    order: str
+    where: Conditions | None
+    order: str | None
     """A field, with a leading `-` for descending order."""
-    prefix: str
+    prefix: str | None
     """The beginning of the ids, in a listing without `where` and `order`."""
-    limit: int
+    limit: int | None
     """The size of a page."""
     cursor: str | None
-    states: bool
-    include: Sequence[str]
+    states: bool | None
+    include: Sequence[str] | None
     """Fields that refer to relatives, whose states the results then have in `included`."""
 
 
 class TotalsOptions(ReadOptions, total=False):
-    where: Conditions
-    group: Sequence[str]
-    sum: Sequence[str]
-    min: Sequence[str]
-    max: Sequence[str]
+    where: Conditions | None
+    group: Sequence[str] | None
+    sum: Sequence[str] | None
+    min: Sequence[str] | None
+    max: Sequence[str] | None
 
 
 class FilterOptions(TypedDict, total=False):
-    kinds: Sequence[str]
-    prefix: str
-    view: Literal["events", "states", "keys"]
-    since: datetime | str
+    kinds: Sequence[str] | None
+    prefix: str | None
+    view: Literal["events", "states", "keys"] | None
+    since: datetime | str | None
     """`start`, `now` or a past time. A cursor takes precedence."""
-    limit: int
-    upcast: bool
+    limit: int | None
+    upcast: bool | None
 
 
 class FeedOptions(FilterOptions, total=False):
     cursor: str | None
-    partition: tuple[int, int]
+    partition: tuple[int, int] | None
     """An index from 0, and the number of equal parts."""
 
 
 class GroupOptions(FilterOptions, total=False):
-    accept_history_changes: bool
+    accept_history_changes: bool | None
     """After a restore, delivers a page with `history_changed` in place of the error. Committing it resumes the partition."""
+    page_timeout: float | None
+    """Seconds that you may work on a page. After them, the member gives up all its partitions until you ask for the next page."""
 
 
-def check(options: Mapping[str, object], known: Any) -> None:
-    """Refuses what the TypedDict `known` lacks, because a misspelt key or condition would otherwise be ignored."""
+Options = TypeVar("Options", bound=Mapping[str, object])
+
+
+def checked(options: Options, known: Any) -> Options:
+    """Returns the options that are not None. It refuses any that the TypedDict `known` lacks, or a misspelt one would be ignored."""
     if unknown := options.keys() - known.__optional_keys__:
         raise TypeError(f"unknown option {min(unknown)!r}; the options are {', '.join(sorted(known.__optional_keys__))}")
     for option, value in options.items():
         require(option, value, known.__annotations__[option])
+    for option in options.keys() & NUMERIC_OPTIONS:
+        require_numbers(option, options[option])
+    if "if_version" in options:
+        # typeguard does not check the properties of a protocol, so it would take None.
+        tag_of(options["if_version"])
+    return cast(Options, {option: value for option, value in options.items() if value is not None})
 
 
 def require(argument: str, value: object, hint: Any) -> None:
-    if not _fits(value, hint):
-        wanted = {int: "a whole number from 0", float: "a finite number from 0"}.get(hint, hint.__name__ if type(hint) is type else hint)
-        raise TypeError(f"{argument} must be {wanted}, and not {value!r:.80}")
+    if type(value) is hint:
+        return
+    try:
+        typeguard.check_type(value, hint, collection_check_strategy=typeguard.CollectionCheckStrategy.ALL_ITEMS)
+    except typeguard.TypeCheckError:
+        raise TypeError(f"{argument} must be {hint.__name__ if isinstance(hint, type) else hint}, and not {value!r:.80}") from None
 
 
-def _fits(value: Any, hint: Any) -> bool:
-    origin, parts = get_origin(hint), get_args(hint)
-    if origin in (Union, UnionType):
-        return any(_fits(value, part) for part in parts)
-    if origin is Literal:
-        return value in parts
-    if origin is tuple:
-        return isinstance(value, tuple) and len(value) == len(parts) and all(map(_fits, value, parts))
-    if origin is Sequence:
-        return isinstance(value, Sequence) and all(_fits(item, parts[0]) for item in value)
-    if hint in (int, float):
-        return isinstance(value, (int, hint)) and not isinstance(value, bool) and 0 <= value < math.inf
-    return isinstance(value, origin or hint)
+def require_numbers(argument: str, value: object) -> None:
+    """Refuses the numbers that types allow, but no request does. `value` may be a tuple that has some."""
+    for part in value if isinstance(value, tuple) else [value]:
+        if isinstance(part, bool) or (isinstance(part, int | float) and not 0 <= part < math.inf):
+            raise TypeError(f"{argument} must be a finite number from 0, and not {part!r}")
 
 
-def to_json(value: object) -> str:
-    return json.dumps(value, separators=(",", ":"), allow_nan=False, default=time_text)
-
-
-def time_text(time: object) -> str:
-    """In UTC and with a fixed length, times have the same order as their texts."""
-    if isinstance(time, str):
-        return time
-    if not isinstance(time, datetime):
-        raise TypeError(f"a {type(time).__name__} cannot be written as JSON")
-    if time.utcoffset() is None:
-        raise ValueError(f"the time {time} has no time zone")
-    return time.astimezone(UTC).isoformat(timespec="microseconds").replace("+00:00", "Z")
+def text_of(id: str | UUID) -> str:
+    return id if isinstance(id, str) else str(id)
 
 
 def names(given: Sequence[str] | None) -> list[str]:
@@ -181,10 +175,13 @@ def conditions(parameter: str, given: Any) -> list[tuple[str, str]]:
 
 
 def tag_of(version: Any) -> tuple[int, str | None]:
-    if isinstance(version, Mapping):
-        require("the member 'version' of if_version or after", version.get("version"), int)
-        return version["version"], version.get("history")
-    return (version, None) if isinstance(version, int) else (version.version, version.history)
+    if isinstance(version, int):
+        return version, None
+    members = version if isinstance(version, Mapping) else {name: getattr(version, name, None) for name in ("version", "history")}
+    number = members.get("version")
+    if type(number) is not int or number < 0:
+        raise TypeError(f"if_version or after must be a whole number, a result or an event, and not {version!r:.80}")
+    return number, members.get("history")
 
 
 def name(what: str, text: str) -> str:

@@ -1,10 +1,13 @@
 """The results of calls. States, replies and events stay as JSON gives them, so unknown fields and values are kept."""
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
-from typing import Any, Generic, Literal, NotRequired, TypedDict, TypeVar
+from dataclasses import InitVar, dataclass, field
+from typing import TYPE_CHECKING, Any, Generic, Literal, NotRequired, TypeVar, cast
 
-from ._options import ABSENT, Absent
+from typing_extensions import TypedDict
+
+from ._json import ABSENT
+from ._record import Record, record
 
 State = TypeVar("State")
 Reply = TypeVar("Reply")
@@ -33,8 +36,8 @@ class BerthEvent(EventBase):
     data: Any
 
 
-@dataclass(frozen=True, kw_only=True)
-class Update(Generic[State]):
+@record
+class Update(Record, Generic[State]):
     """An entity at a version. In a watch, one that does not exist or is deleted has no state."""
 
     kind: str
@@ -42,20 +45,31 @@ class Update(Generic[State]):
     version: int
     history: str | None = None
     """Set after a restore or a recovery, which may give a version's number to other data."""
-    _state: State | Absent = ABSENT
+    state: State = field(default_factory=lambda: cast(Any, ABSENT))
+    """Raises `LookupError` unless `has_state`."""
+    # The name under which 0.3.0 took the state, as in the stubs of users' tests.
+    _state: InitVar[Any] = ABSENT
+
+    def __post_init__(self, _state: Any) -> None:
+        if _state is not ABSENT:
+            vars(self)["state"] = _state
+        elif vars(self)["state"] is ABSENT:
+            del vars(self)["state"]
 
     @property
     def has_state(self) -> bool:
-        return self._state is not ABSENT
+        return "state" in vars(self)
 
-    @property
-    def state(self) -> State:
-        if isinstance(self._state, Absent):
-            raise LookupError(f"this result for {self.kind}/{self.id} has no state; check has_state first")
-        return self._state
+    # Type checkers would otherwise accept any attribute.
+    if not TYPE_CHECKING:
+
+        def __getattr__(self, name: str) -> Any:
+            if name == "state":
+                raise LookupError(f"this result for {self.kind}/{self.id} has no state; check has_state first")
+            raise AttributeError(f"{type(self).__name__!r} object has no attribute {name!r}")
 
 
-@dataclass(frozen=True, kw_only=True)
+@record
 class Snapshot(Update[State]):
     """The result of a read. It lacks the state only if it is `pending` and the entity does not exist."""
 
@@ -63,22 +77,32 @@ class Snapshot(Update[State]):
     """True if the wait has ended before the state met `until`."""
 
 
-@dataclass(frozen=True, kw_only=True)
+@record
 class Outcome(Snapshot[State], Generic[State, Reply]):
     """The result of a command. It lacks the state if the entity is gone or the caller may not read it, and in some replays."""
 
     reply: Reply
     """None in the replay of a sequence number."""
     replayed: bool
+    idempotency_key: str | None = None
+    """The key of all attempts. None if the command had only a sequence number."""
 
 
-@dataclass(frozen=True, kw_only=True)
+@record
+class Written(Update[State]):
+    """The result of a deletion, which has no state."""
+
+    replayed: bool
+    idempotency_key: str | None = None
+
+
+@record
 class Match(Update[State]):
     """An entity of a query or listing. It has a state if `states` was set and the state can be read."""
 
     fields: Mapping[str, Any]
-    included: Mapping[tuple[str, str], Update[Any]] = field(repr=False)
-    """The relatives that `include` has added to the page, by kind and id."""
+    included: Mapping[tuple[str, str], Update[Any]] = field(default_factory=dict, repr=False)
+    """The relatives that `include` has added to the page, by kind and id. JSON of the match leaves them out."""
 
 
 @dataclass(frozen=True)
@@ -117,7 +141,7 @@ class FeedPage:
 def members(item: Mapping[str, Any]) -> dict[str, Any]:
     """The fields of `Update` in an object of an answer."""
     named = {"kind": item["kind"], "id": item["id"], "version": item["version"]}
-    return named | {"history": item.get("history"), "_state": item.get("state", ABSENT)}
+    return named | {"history": item.get("history"), "state": item.get("state", ABSENT)}
 
 
 def page_of(answer: Mapping[str, Any]) -> Page[Any]:

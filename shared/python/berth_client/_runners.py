@@ -1,214 +1,199 @@
-"""Performs the steps of operations with httpx, with or without asyncio. It decides nothing."""
+"""Performs the steps of operations, with or without asyncio. A runner decides nothing.
+
+It holds at most one place in a queue and one connection. Only a connection whose response was read to its end is used again.
+"""
 
 import asyncio
-import contextlib
-import functools
 import inspect
-import os
-import socket
-import ssl
-import time
-import weakref
-from collections.abc import AsyncGenerator, AsyncIterator, Generator, Mapping
-from typing import Any, TypeVar, cast
+from collections.abc import Callable
+from typing import Any, Generic, TypeVar
 
 import httpx
 
-from ._core import Emit, Head, Open, Operation, Read, Sleep, Stream
+from ._async_pool import AsyncConnection, AsyncPool
+from ._core import INTERRUPTED, Emit, Emitter, Enter, Open, Operation, Queue, Read, Sleep, Step
 from ._errors import Failure
+from ._http import closed, failure_of
 from ._options import header
+from ._pool import Connection
+from ._resources import Resources
 
 T = TypeVar("T")
 
-# Each watch and each partition of a group keeps a connection.
-LIMITS = httpx.Limits(max_connections=1024, max_keepalive_connections=64)
-UNREACHED = (httpx.ConnectError, httpx.ConnectTimeout, httpx.PoolTimeout)
-# Reading the certificates takes longer than many commands.
-_default_tls = functools.cache(httpx.create_ssl_context)
+
+def run(resources: Resources, operation: Operation[T]) -> T:
+    return Runner(resources, emitting(operation)).next()
 
 
-class Pools:
-    """The connections of a client. Each process and each event loop has its own, because shared ones would mix up answers."""
-
-    def __init__(self, headers: Mapping[str, str] | None, tls: ssl.SSLContext | None, trust_env: bool) -> None:
-        self.headers, self.tls = httpx.Headers(headers), tls or _default_tls(trust_env=trust_env)
-        self.trust_env, self.is_closed = trust_env, False
-        self._pools: dict[tuple[int, asyncio.AbstractEventLoop | None], Any] = {}
-        self._sockets: weakref.WeakKeyDictionary[socket.socket, int] = weakref.WeakKeyDictionary()
-
-    def get(self, loop: asyncio.AbstractEventLoop | None = None) -> Any:
-        """An `httpx.AsyncClient` for a loop, or else an `httpx.Client`. Those of a parent process are left alone."""
-        key = (os.getpid(), loop)
-        if key not in self._pools:
-            for process, other in list(self._pools):
-                if process == os.getpid() and other and other.is_closed():
-                    self._pools.pop((process, other), None)
-            # They follow no redirect, which could turn a command into a read.
-            make = httpx.AsyncClient if loop else httpx.Client
-            self._pools.setdefault(key, make(headers=self.headers, verify=self.tls, trust_env=self.trust_env, limits=LIMITS))
-        return self._pools[key]
-
-    def trace(self, event: str, details: Mapping[str, Any]) -> None:
-        if event.endswith((".connect_tcp.complete", ".start_tls.complete")):
-            self._sockets[details["return_value"].get_extra_info("socket")] = os.getpid()
-
-    def close(self) -> None:
-        """Closing a socket does not wake a thread that waits on it, but shutting it down does."""
-        self.is_closed = True
-        for reference in self._sockets.keyrefs():
-            if (opened := reference()) and self._sockets[opened] == os.getpid():
-                with contextlib.suppress(OSError):
-                    socket.socket.shutdown(opened, socket.SHUT_RDWR)
-        self.get().close()
+async def run_async(resources: Resources, operation: Operation[T]) -> T:
+    return await AsyncRunner(resources.async_pool(), emitting(operation)).next()
 
 
-def run(pools: Pools, operation: Operation[T]) -> T:
-    (result,) = perform(pools, _emitting(operation))
-    return result
-
-
-async def run_async(pools: Pools, operation: Operation[T]) -> T:
-    (result,) = [result async for result in aperform(pools, _emitting(operation))]
-    return result
-
-
-def perform(pools: Pools, stream: Stream[T]) -> Generator[T, None, None]:
-    response: httpx.Response | None = None
-    http, result, pieces = pools.get(), cast(object, None), iter(list[bytes]())
-    try:
-        while step := stream.send(result):
-            if http is not pools.get():
-                http, response = pools.get(), None
-            if response and not isinstance(step, Read | Emit):
-                response.close()
-            if isinstance(step, Emit):
-                yield step.item
-            elif isinstance(step, Sleep):
-                time.sleep(step.seconds)
-            elif callable(step):
-                try:
-                    result = _token(step())
-                except Exception as error:
-                    result = Failure(f"the token function has failed: {error!r}")
-            elif pools.is_closed:
-                result = Failure("the client is closed", retry=False, is_unknown=isinstance(step, Read))
-            else:
-                try:
-                    if isinstance(step, Open):
-                        response = http.send(http.build_request(**step._asdict(), extensions={"trace": pools.trace}), stream=True)
-                        result, pieces = Head(response.status_code, response.headers), response.iter_bytes()
-                    else:
-                        result = next(pieces, b"") if response else Failure("the stream belongs to the parent process")
-                except httpx.RequestError as error:
-                    result = _failure(error)
-    except StopIteration:
-        return
-    except BaseException as error:
-        # The operation knows whether a command is in doubt.
-        stream.throw(error)
-    finally:
-        if response and http is pools.get():
-            response.close()
-
-
-async def aperform(pools: Pools, stream: Stream[T]) -> AsyncGenerator[T, None]:
-    response: httpx.Response | None = None
-    pieces: AsyncIterator[bytes] | None = None
-    http, result = pools.get(asyncio.get_running_loop()), cast(object, None)
-    try:
-        while step := stream.send(result):
-            if response and not isinstance(step, Read | Emit):
-                await response.aclose()
-            if isinstance(step, Emit):
-                yield step.item
-            elif isinstance(step, Sleep):
-                await asyncio.sleep(step.seconds)
-            elif callable(step):
-                try:
-                    token = step()
-                    result = _token(await token if inspect.isawaitable(token) else token)
-                except Exception as error:
-                    result = Failure(f"the token function has failed: {error!r}")
-            elif pools.is_closed:
-                result = Failure("the client is closed", retry=False, is_unknown=isinstance(step, Read))
-            else:
-                try:
-                    if isinstance(step, Open):
-                        response = await http.send(http.build_request(**step._asdict()), stream=True)
-                        result, pieces = Head(response.status_code, response.headers), response.aiter_bytes()
-                    elif pieces:
-                        result = await anext(pieces, b"")
-                except httpx.RequestError as error:
-                    result = _failure(error)
-    except StopIteration:
-        return
-    except BaseException as error:
-        stream.throw(error)
-    finally:
-        if response:
-            await response.aclose()
-
-
-def _emitting(operation: Operation[T]) -> Stream[T]:
+def emitting(operation: Operation[T]) -> Emitter[T]:
     yield Emit((yield from operation))
 
 
-def _failure(error: httpx.RequestError) -> Failure:
-    return Failure(f"no answer from {error.request.url.netloc.decode()}: {error!r}", is_unknown=not isinstance(error, UNREACHED))
+class Runner(Generic[T]):
+    def __init__(self, resources: Resources, emitter: Emitter[T]) -> None:
+        self._resources = resources
+        self._emitter = emitter
+        self._pool = resources.pool()
+        self._place: Queue | None = None
+        self._connection: Connection | None = None
+
+    def next(self) -> T:
+        """Performs steps up to the next item. Raises `StopIteration` at the end."""
+        self._notice_fork()
+        try:
+            step = self._emitter.send(None)
+            while not isinstance(step, Emit):
+                step = self._emitter.send(self._perform(step))
+            return step.item
+        except BaseException as error:
+            self.release()
+            if not isinstance(error, StopIteration):
+                # The operation knows whether a command is in doubt.
+                self._emitter.throw(error)
+            raise
+
+    def release(self, is_reusable: bool = False) -> None:
+        self._notice_fork()
+        place, connection = self._place, self._connection
+        self._place = self._connection = None
+        try:
+            if connection:
+                self._pool.give_back(connection, is_reusable)
+        finally:
+            if place:
+                self._pool.leave(place)
+
+    def _notice_fork(self) -> None:
+        if self._pool is not (pool := self._resources.pool()):
+            self._pool, self._place, self._connection = pool, None, None
+
+    def _perform(self, step: Step) -> object:
+        if self._pool.is_closed:
+            return closed(was_sent=isinstance(step, Read))
+        if isinstance(step, Open | Read):
+            return self._exchange(step)
+        if callable(step):
+            try:
+                return _checked_token(step())
+            except Exception as error:
+                return _without_token(error)
+        self.release()
+        if isinstance(step, Sleep):
+            self._pool.sleep(step.seconds)
+        elif self._pool.enter(step.queue, step.seconds):
+            self._place = step.queue
+        return self._place is not None
+
+    def _exchange(self, step: Open | Read) -> object:
+        try:
+            if isinstance(step, Open):
+                self._connection = self._pool.take()
+                return self._connection.open(step)
+            piece = self._connection.read() if self._connection else INTERRUPTED
+        except httpx.RequestError as error:
+            return _after_error(error, self._pool.is_closed, self._pool.close_idle)
+        if not piece:
+            self.release(is_reusable=True)
+        return piece
 
 
-def _token(token: Any) -> str | None:
+class AsyncRunner(Generic[T]):
+    def __init__(self, pool: AsyncPool, emitter: Emitter[T], *, is_resumable: bool = False) -> None:
+        """If it `is_resumable`, a cancellation frees its place and its connection, and `next` may be called again."""
+        self._pool = pool
+        self._emitter = emitter
+        self._is_resumable = is_resumable
+        self._has_begun = False
+        self._place: Queue | None = None
+        self._connection: AsyncConnection | None = None
+
+    async def next(self) -> T:
+        """Performs steps up to the next item. Raises `StopAsyncIteration` at the end."""
+        try:
+            # The last step was either interrupted, or an `Emit`, which ignores its result.
+            step = self._emitter.send(INTERRUPTED if self._has_begun else None)
+            self._has_begun = True
+            while not isinstance(step, Emit):
+                step = self._emitter.send(await self._perform_until_closed(step))
+            return step.item
+        except GeneratorExit:
+            # The event loop is gone, so no task could close the connection.
+            raise
+        except BaseException as error:
+            self.release()
+            if isinstance(error, StopIteration):
+                raise StopAsyncIteration from None
+            if not (self._is_resumable and isinstance(error, asyncio.CancelledError)):
+                self._emitter.throw(error)
+            raise
+
+    def release(self, is_reusable: bool = False) -> None:
+        if self._connection:
+            self._pool.give_back(self._connection, is_reusable)
+        if self._place:
+            self._pool.places[self._place].release()
+        self._place = self._connection = None
+
+    async def _perform_until_closed(self, step: Step) -> object:
+        if self._pool.is_closed:
+            return closed(was_sent=isinstance(step, Read))
+        limit = asyncio.timeout(step.seconds if isinstance(step, Enter) and step.seconds else None)
+        try:
+            async with limit:
+                self._pool.waits.add(limit)
+                return await self._perform(step)
+        except TimeoutError:
+            if not limit.expired():
+                raise
+            return closed(was_sent=isinstance(step, Open | Read)) if self._pool.is_closed else False
+        finally:
+            self._pool.waits.discard(limit)
+
+    async def _perform(self, step: Step) -> object:
+        if isinstance(step, Open | Read):
+            return await self._exchange(step)
+        if callable(step):
+            try:
+                token = step()
+                return _checked_token(await token if inspect.isawaitable(token) else token)
+            except Exception as error:
+                return _without_token(error)
+        self.release()
+        if isinstance(step, Sleep):
+            await asyncio.sleep(step.seconds)
+        elif step.seconds or not self._pool.places[step.queue].locked():
+            await self._pool.places[step.queue].acquire()
+            self._place = step.queue
+        return self._place is not None
+
+    async def _exchange(self, step: Open | Read) -> object:
+        try:
+            if isinstance(step, Open):
+                self._connection = await self._pool.take()
+                return await self._connection.open(step)
+            piece = await self._connection.read() if self._connection else INTERRUPTED
+        except httpx.RequestError as error:
+            return _after_error(error, self._pool.is_closed, self._pool.close_idle)
+        if not piece:
+            self.release(is_reusable=True)
+        return piece
+
+
+def _after_error(error: httpx.RequestError, is_closed: bool, close_idle: Callable[[], None]) -> Failure:
+    if isinstance(error, httpx.TimeoutException):
+        # A NAT or load balancer that has forgotten one connection has usually forgotten the idle ones too.
+        close_idle()
+    failure = failure_of(error)
+    return closed(was_sent=failure.is_unknown) if is_closed else failure
+
+
+def _checked_token(token: Any) -> str | None:
     return None if token is None else header("the token", token)
 
 
-class Items(Generator[T, None, None]):
-    """What users iterate over. A bare generator would seem to have ended normally after an interruption or an error."""
-
-    def __init__(self, items: Generator[T, None, None]) -> None:
-        self._items = items
-        self._error: BaseException | None = None
-
-    def send(self, _: None) -> T:
-        if self._error and not isinstance(self._error, StopIteration):
-            raise RuntimeError("this iterator has failed or was interrupted; make a new one") from self._error
-        try:
-            return next(self._items)
-        except BaseException as error:
-            self._error = error
-            raise
-
-    def throw(self, *error: Any) -> T:
-        return self._items.throw(*error)
-
-
-class AsyncItems(AsyncGenerator[T, None]):
-    """A task fetches the next item, and outlasts a caller that is cancelled. If it has failed, each call raises its error."""
-
-    def __init__(self, items: AsyncGenerator[T, None]) -> None:
-        self._items = items
-        self._next: asyncio.Future[T] | None = None
-        self._loop: asyncio.AbstractEventLoop | None = None
-
-    async def asend(self, _: None) -> T:
-        self._loop = self._loop or asyncio.get_running_loop()
-        if self._loop is not asyncio.get_running_loop():
-            raise RuntimeError("this iterator belongs to another event loop; make a new one")
-        if self._next is None:
-            self._next = asyncio.ensure_future(anext(self._items))
-            # If nobody asks again, asyncio is not to log the end as an error.
-            self._next.add_done_callback(lambda task: task.cancelled() or task.exception())
-        await asyncio.wait([self._next])
-        item, self._next = self._next.result(), None
-        return item
-
-    async def athrow(self, *error: Any) -> T:
-        pending, self._next = self._next, None
-        if pending:
-            pending.cancel()
-            await asyncio.gather(pending, return_exceptions=True)
-        await self._items.aclose()
-        raise error[0]
-
-    def __del__(self) -> None:
-        if self._next and not self._next.get_loop().is_closed():
-            self._next.get_loop().call_soon_threadsafe(self._next.cancel)
+def _without_token(error: Exception) -> Failure:
+    return Failure(f"the token function has failed: {error!r}", cause=error)

@@ -1,10 +1,10 @@
-"""The fixture `berth` for pytest, which finds this module once the package is installed."""
+"""The fixtures `berth` and `async_berth` for pytest, which finds this module once the package is installed."""
 
 from collections.abc import Iterator
 
 import pytest
 
-from .testing import Fixture
+from .testing import AsyncFixture, Fixture
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -26,3 +26,10 @@ def berth(pytestconfig: pytest.Config, berth_args: list[str]) -> Iterator[Fixtur
     kinds = pytestconfig.rootpath / (named or "kinds")
     with Fixture(kinds if named or kinds.is_dir() else None, program=pytestconfig.getini("berth_program"), args=berth_args) as fixture:
         yield fixture
+
+
+@pytest.fixture
+def async_berth(berth: Fixture) -> AsyncFixture:
+    """The same cluster with an `AsyncClient`, and an `advance` to await."""
+    # It belongs to no event loop, so it serves pytest-asyncio and AnyIO alike. Connections are closed with their loop.
+    return AsyncFixture(berth)

@@ -1,5 +1,6 @@
 """Starts `berth --fixture` for tests. It does not need pytest."""
 
+import asyncio
 import json
 import queue
 import subprocess
@@ -7,13 +8,14 @@ import sys
 import tempfile
 import threading
 from collections.abc import Sequence
-from contextlib import AbstractContextManager
+from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from datetime import UTC, datetime, timedelta
 from os import PathLike, fspath
 from typing import IO
 
 import httpx
 
+from ._async import AsyncClient
 from ._plain import Client
 
 START_SECONDS = 120
@@ -78,6 +80,23 @@ class Fixture(AbstractContextManager["Fixture", None]):
         with self._log:
             self._log.seek(0)
             return self._log.read().decode(errors="replace")
+
+
+class AsyncFixture(AbstractAsyncContextManager["AsyncFixture", None]):
+    """A running `Fixture` for async tests. Its end closes its client, and leaves the cluster to the fixture."""
+
+    def __init__(self, fixture: Fixture) -> None:
+        self._fixture = fixture
+        self.url = fixture.url
+        self.admin_url = fixture.admin_url
+        self.client = AsyncClient(self.url, trust_env=False)
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.client.close()
+
+    async def advance(self, *, days: float = 0, hours: float = 0, minutes: float = 0, seconds: float = 0) -> datetime:
+        """Moves the clock like `Fixture.advance`, without blocking the event loop."""
+        return await asyncio.to_thread(self._fixture.advance, days=days, hours=hours, minutes=minutes, seconds=seconds)
 
 
 def _find_addresses(output: IO[bytes], announced: "queue.SimpleQueue[bytes]") -> None:

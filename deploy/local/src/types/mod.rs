@@ -4,6 +4,7 @@
 mod family;
 mod go;
 mod python;
+mod python_inputs;
 mod shape;
 mod text;
 mod typescript;
