@@ -100,7 +100,13 @@ func (e Entity[S, R]) Execute(ctx context.Context, command string, body any, opt
 	err := e.perform(ctx, call, inCommand, options, func(response *http.Response, body []byte) error {
 		snapshot, reply, err := snapshotOf[S](response, body)
 		outcome = Outcome[S, R]{Snapshot: snapshot, Replayed: response.Header.Get("Idempotency-Replayed") == "true"}
-		return errors.Join(err, decode(reply, &outcome.Reply))
+		if err != nil && mismatch(err) == nil {
+			return err
+		}
+		if err := errors.Join(errors.Unwrap(err), decode(reply, &outcome.Reply)); err != nil {
+			return &TypeMismatch{Kind: outcome.Kind, ID: outcome.ID, Tag: outcome.Tag, Applied: true, Err: err}
+		}
+		return nil
 	})
 	return outcome, err
 }
@@ -117,7 +123,7 @@ func (e Entity[S, R]) Delete(ctx context.Context, options ...Option) (tag Tag, e
 	return tag, err
 }
 
-// Get reads the state. If there is none, [IsAbsent] is true for the error.
+// Get reads the state. If there is none, the error matches [ErrNotFound].
 func (e Entity[S, R]) Get(ctx context.Context, options ...Option) (snapshot Snapshot[S], err error) {
 	call := entityCall(http.MethodGet, e.Kind, e.ID, "")
 	err = e.perform(ctx, call, inGet, options, func(response *http.Response, body []byte) (err error) {
@@ -243,8 +249,10 @@ type item struct {
 
 func updateOf[S any](item item) (Update[S], error) {
 	update := Update[S]{Kind: item.Kind, ID: item.ID, Tag: item.Tag, HasState: item.State != nil}
-	err := decode(item.State, &update.State)
-	return update, err
+	if err := decode(item.State, &update.State); err != nil {
+		return update, &TypeMismatch{Kind: item.Kind, ID: item.ID, Tag: item.Tag, Err: err}
+	}
+	return update, nil
 }
 
 func snapshotOf[S any](response *http.Response, body []byte) (Snapshot[S], json.RawMessage, error) {

@@ -11,7 +11,9 @@ import (
 	"context"
 	"crypto/rand"
 	"errors"
+	"fmt"
 	"iter"
+	"math"
 	"net/http"
 	"slices"
 	"sync"
@@ -24,6 +26,8 @@ const (
 	syncInterval = 2 * time.Second
 	// Attempts are short, so that a member leaves a silent gateway for another before its lease ends.
 	syncAttempt, syncDeadline = 2 * time.Second, 7 * time.Second
+	// Together, these outlast a failover, and do not hold up a program that stops during an outage.
+	lastSyncMax, leaveMax = time.Second, 4 * time.Second
 	// A long poll counts as idle after this time. Events that were already waiting would have ended it by then.
 	idleAfter       = 500 * time.Millisecond
 	redeliveryPause = time.Second
@@ -73,29 +77,95 @@ func (p *GroupPage) IsHeld() bool {
 }
 
 // Consume joins a group, and creates it if need be. It yields pages, at least once each, and keeps its lease while you work. The
-// end of the loop stores the cursors and frees the partitions. If that fails, it is logged, and they are free when the lease ends.
+// end of the loop stores the cursors and frees the partitions. If that takes over 5 seconds, it is logged, and the lease frees them.
 func (c *Client) Consume(ctx context.Context, group Group) iter.Seq2[*GroupPage, error] {
+	return c.ConsumeWithin(ctx, group, math.MaxInt64)
+}
+
+// ConsumeWithin is [Client.Consume] with a limit on each turn of the loop. After pageTimeout, the member leaves the group, so that
+// others take over its partitions. It joins again when that turn ends.
+func (c *Client) ConsumeWithin(ctx context.Context, group Group, pageTimeout time.Duration) iter.Seq2[*GroupPage, error] {
 	return sequence(func(yield func(*GroupPage) bool) error {
-		// Its requests overlap, which would send the reads of the user's session to owners.
-		m := &member{client: c.Session(""), group: group, name: rand.Text(), isUrgent: make(chan bool, 1), hasNews: make(chan bool, 1)}
-		// The lease outlasts the user's context, so that the current page can be finished.
-		background, stop := context.WithCancel(context.WithoutCancel(ctx))
-		defer m.leave(context.WithoutCancel(ctx), stop)
-		if err := m.sync(ctx, background, false); err != nil {
-			return err
+		if pageTimeout <= 0 {
+			return invalid("the time limit for a page must be positive")
 		}
-		m.start(func() error { return m.keep(background) })
-		for ctx.Err() == nil {
-			if page, err := m.take(); err != nil {
+		ctx, cancel := c.untilClosed(ctx)
+		defer cancel()
+		for isRejoining := false; ctx.Err() == nil; isRejoining = true {
+			m := c.join(ctx, group, isRejoining)
+			if m == nil {
+				return closed.err()
+			}
+			err := m.deliver(ctx, pageTimeout, yield)
+			if err != nil && err == ctx.Err() && !m.mayReport {
+				return &Unavailable{Err: fmt.Errorf("the member has not joined: %w", err)}
+			}
+			if err != errOverdue {
 				return err
-			} else if page == nil {
-				await(ctx, m.hasNews, redeliveryPause)
-			} else if !yield(page) {
-				return nil
 			}
 		}
-		return ctx.Err()
+		return whyEnded(ctx)
 	})
+}
+
+var errOverdue = errors.New("a page has exceeded its time limit")
+
+// join starts a member, or returns nil if the client is closed.
+func (c *Client) join(ctx context.Context, group Group, isRejoining bool) *member {
+	c.membersMutex.Lock()
+	defer c.membersMutex.Unlock()
+	if c.lifetime.Err() != nil {
+		return nil
+	}
+	m := &member{group: group, name: rand.Text(), mayReport: isRejoining, isUrgent: make(chan bool, 1), hasNews: make(chan bool, 1)}
+	// Its requests overlap, which would send the reads of the user's session to owners.
+	m.client = c.Session("")
+	m.client.isMember = true
+	// The lease outlasts the user's context, so that the current page can be finished.
+	ctx = context.WithoutCancel(ctx)
+	background, stop := context.WithCancel(ctx)
+	syncing, stopSyncing := context.WithCancel(ctx)
+	m.leave = sync.OnceFunc(func() {
+		stop()
+		// A sync that is cut off might arrive after the one that leaves, and would join again.
+		defer time.AfterFunc(lastSyncMax, stopSyncing).Stop()
+		m.running.Wait()
+		m.reportLeaving(ctx)
+		c.membersMutex.Lock()
+		defer c.membersMutex.Unlock()
+		delete(c.members, m)
+	})
+	c.members[m] = true
+	m.start(func() error { return m.keep(syncing, background) })
+	return m
+}
+
+// deliver yields pages, and leaves the group before it returns.
+func (m *member) deliver(ctx context.Context, pageTimeout time.Duration, yield func(*GroupPage) bool) error {
+	defer m.leave()
+	overdue := time.AfterFunc(math.MaxInt64, func() {
+		m.client.config.Logger.Warn("berth: a page has exceeded its time limit, so the member leaves until it is done", "group", m.group.Name)
+		m.leave()
+	})
+	defer overdue.Stop()
+	for ctx.Err() == nil {
+		page, err := m.take()
+		if err != nil {
+			return err
+		}
+		if page == nil {
+			await(ctx, m.hasNews, redeliveryPause)
+			continue
+		}
+		overdue.Reset(pageTimeout)
+		if !yield(page) {
+			return nil
+		}
+		if !overdue.Stop() {
+			return errOverdue
+		}
+	}
+	return whyEnded(ctx)
 }
 
 type member struct {
@@ -104,6 +174,8 @@ type member struct {
 	name              string
 	isUrgent, hasNews chan bool
 	running           sync.WaitGroup
+	// leave ends the goroutines, and frees the partitions. Further calls wait for the first.
+	leave func()
 	// mayReport is false before the member has joined, and after the group has refused it. One sync at a time uses it.
 	mayReport bool
 
@@ -191,29 +263,36 @@ func (m *member) start(work func() error) {
 	}()
 }
 
-func (m *member) keep(background context.Context) error {
-	for began := time.Now(); ; {
+// keep joins the group, and renews the lease until background ends. Its requests end with syncing.
+func (m *member) keep(syncing, background context.Context) error {
+	for background.Err() == nil {
+		began := time.Now()
+		err := m.sync(syncing, background, false)
+		if err != nil && m.mayReport {
+			err = m.client.outlast(background, err)
+		}
+		if err != nil && (background.Err() == nil || !errors.Is(err, context.Canceled)) {
+			// Cursors that were read with too few permissions must never be reported.
+			m.mayReport = false
+			return err
+		}
 		sleep(background, stallPause)
-		if await(background, m.isUrgent, syncInterval-time.Since(began)); background.Err() != nil {
-			return nil
-		}
-		began = time.Now()
-		// It is not cancelled, because it might then arrive after the one that leaves.
-		if err := m.sync(context.WithoutCancel(background), background, false); err != nil {
-			if err = m.client.outlast(background, err); err != nil && !errors.Is(err, context.Canceled) {
-				// Cursors that were read with too few permissions must never be reported.
-				m.mayReport = false
-				return err
-			}
-		}
+		await(background, m.isUrgent, syncInterval-time.Since(began))
 	}
+	return nil
 }
 
-func (m *member) leave(ctx context.Context, stop context.CancelFunc) {
-	stop()
-	if m.running.Wait(); !m.mayReport {
+func (m *member) reportLeaving(ctx context.Context) {
+	m.mutex.Lock()
+	for _, slot := range m.slots {
+		slot.leaseEnd = time.Time{}
+	}
+	m.mutex.Unlock()
+	if !m.mayReport {
 		return
 	}
+	ctx, cancel := context.WithTimeout(ctx, leaveMax)
+	defer cancel()
 	if err := m.sync(ctx, ctx, true); err != nil {
 		m.client.config.Logger.Warn("berth: cannot leave the group, so its last pages may be delivered again", "error", err)
 	}
@@ -229,8 +308,6 @@ func (m *member) sync(ctx, background context.Context, leave bool) error {
 	if call.attempt = syncAttempt; m.mayReport {
 		// Otherwise a member would create a deleted group again, and read everything once more.
 		call.header.Set("If-Match", "*")
-	}
-	if m.mayReport && !leave {
 		call.deadline = syncDeadline
 	}
 	var answer synced

@@ -78,7 +78,7 @@ func watchResults[T any](ctx context.Context, c *Client, request *call, parse fu
 
 func deliver[T any](result T, err error, yield func(T) bool) *failure {
 	if err != nil {
-		return malformed(err)
+		return cmp.Or(mismatch(err), malformed(err))
 	}
 	if !yield(result) {
 		return stopped
@@ -92,6 +92,8 @@ func malformed(err error) *failure {
 
 // listen opens one event stream after another, and passes on their messages.
 func (c *Client) listen(ctx context.Context, next func() *call, receive func([]byte) *failure) error {
+	ctx, cancel := c.untilClosed(ctx)
+	defer cancel()
 	failures, deadline, hasWorked := retry{}, time.Now().Add(c.config.Deadline), false
 	for {
 		index, call, lines := c.current.Load(), next(), 0
@@ -108,7 +110,7 @@ func (c *Client) listen(ctx context.Context, next func() *call, receive func([]b
 			return nil
 		}
 		if ctx.Err() != nil {
-			return ctx.Err()
+			return whyEnded(ctx)
 		}
 		hasWorked = hasWorked || lines > 0
 		if lines > briefLinesMax {

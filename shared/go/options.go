@@ -33,8 +33,22 @@ type Condition struct {
 	err  error
 }
 
-// Where compares a field, such as "address.city" or "@updated", with a value. The operator is "eq", "ne", "lt", "le", "gt", "ge",
-// "prefix", "in" with a slice, or "has", which finds texts that contain each word of the value.
+// The operators of [Where].
+const (
+	Eq     = "eq"
+	Ne     = "ne"
+	Lt     = "lt"
+	Le     = "le"
+	Gt     = "gt"
+	Ge     = "ge"
+	Prefix = "prefix"
+	// In takes a slice.
+	In = "in"
+	// Has finds texts that contain each word of the value.
+	Has = "has"
+)
+
+// Where compares a field, such as "address.city" or "@updated", with a value. The operator is one such as [Eq].
 func Where(field, operator string, value any) Condition {
 	// As JSON, the text "123" is never taken for a number.
 	text, err := encode(value)

@@ -32,6 +32,8 @@ type Key struct{ Kind, ID string }
 // Match is an entity of a query.
 type Match[S any] struct {
 	Update[S]
+	// Fields are those of the index that was used. Numbers are [json.Number].
+	Fields map[string]any
 	// Included has the relatives that [Query.Include] has added to the page.
 	Included map[Key]Update[json.RawMessage]
 }
@@ -144,7 +146,10 @@ func pageOf[S any](body []byte) (Page[S], error) {
 		Kind, Next string
 		Unreadable uint64
 		Included   []item
-		Entities   []item
+		Entities   []struct {
+			item
+			Fields map[string]any
+		}
 	}
 	if err := decodeWith(body, "entities", &answer); err != nil {
 		return Page[S]{}, err
@@ -155,11 +160,11 @@ func pageOf[S any](body []byte) (Page[S], error) {
 	}
 	for _, found := range answer.Entities {
 		found.Kind = answer.Kind
-		update, err := updateOf[S](found)
+		update, err := updateOf[S](found.item)
 		if err != nil {
 			return Page[S]{}, err
 		}
-		page.Entities = append(page.Entities, Match[S]{update, included})
+		page.Entities = append(page.Entities, Match[S]{update, found.Fields, included})
 	}
 	return page, nil
 }

@@ -66,6 +66,7 @@ func Start(t testing.TB, kinds string, args ...string) *Server {
 	if server.Client, err = berth.NewClient(berth.Config{URLs: []string{server.URL}}); err != nil {
 		t.Fatal("berthtest: the cluster has not become ready")
 	}
+	t.Cleanup(func() { server.Client.Close() })
 	return server
 }
 

@@ -1,0 +1,31 @@
+package berth
+
+// The values of [Problem.Code], which the manual explains under "Error codes". A later release may add others.
+const (
+	CodeBuilding             = "building"
+	CodeDeleted              = "deleted"
+	CodeForbidden            = "forbidden"
+	CodeHistoryChanged       = "history-changed"
+	CodeInProgress           = "in-progress"
+	CodeInternal             = "internal"
+	CodeInvalidRequest       = "invalid-request"
+	CodeKeyReused            = "key-reused"
+	CodeMethodNotAllowed     = "method-not-allowed"
+	CodeNoFeed               = "no-feed"
+	CodeNoIndex              = "no-index"
+	CodeNotAcceptable        = "not-acceptable"
+	CodeNotFound             = "not-found"
+	CodeOverloaded           = "overloaded"
+	CodeRejected             = "rejected"
+	CodeRepeated             = "repeated"
+	CodeRequestTimeout       = "request-timeout"
+	CodeTooBroad             = "too-broad"
+	CodeTooLarge             = "too-large"
+	CodeUnauthenticated      = "unauthenticated"
+	CodeUnavailable          = "unavailable"
+	CodeUnknownCommand       = "unknown-command"
+	CodeUnknownKind          = "unknown-kind"
+	CodeUnknownOutcome       = "unknown-outcome"
+	CodeUnsupportedMediaType = "unsupported-media-type"
+	CodeVersionMismatch      = "version-mismatch"
+)
