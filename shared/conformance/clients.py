@@ -15,10 +15,10 @@ HERE = Path(__file__).resolve().parent
 ROOT = HERE.parents[1]
 # What each client lacks. A scenario that needs it is left out.
 LACKS = {
-    "rust": {"token-function", "watch", "reroute", "slow-answers"},
-    "typescript": {"sequence", "group", "slow-answers"},
-    "typescript-socket": {"sequence", "group", "slow-answers"},
-    "python": {"older-gateways"},
+    "rust": {"token-function", "watch", "reroute", "slow-answers", "close", "two-classes", "service"},
+    "typescript": {"sequence", "group", "slow-answers", "service"},
+    "typescript-socket": {"sequence", "group", "slow-answers", "service", "connections"},
+    "python": {"older-gateways", "cancel"},
     "python-async": {"older-gateways"},
     "go": {"older-gateways"},
 }

@@ -1,19 +1,21 @@
 #!/usr/bin/env python3
 """Runs the conformance suite on Berth's clients. README.md describes the scenarios and the drivers.
 
-    shared/conformance/run.py [CLIENT...] [--programs FOLDER] [--name TEXT] [--planted CLIENT,...]
+    shared/conformance/run.py [CLIENT...] [--programs FOLDER] [--full] [--name TEXT] [--planted CLIENT,...]
 
-It needs `berth` and the example `conformance` in the folder of programs, Node.js, Go, and a Python that has httpx.
+It needs `berth` and the example `conformance` in the folder of programs, Node.js, Go, openssl, and a Python with the client's dependencies.
 """
 
 import argparse
 import contextlib
 import json
+import resource
 import secrets
 import shutil
 import subprocess
 import sys
 import tempfile
+import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -30,7 +32,9 @@ def of_problem(problem: Any, is_older: bool) -> Iterator[Any]:
     """The two scenarios of a row in problems.json. Older gateways send neither `retry` nor `outcome`."""
     answer = problem | ({"retry": None, "outcome": None} if is_older else {})
     name = f"{problem['status']} {problem['code']}{' of an older gateway' if is_older else ''}"
-    refused = {"error": "rejected"} if problem["code"] == "rejected" else {"error": "refused", "code": problem["code"]}
+    refused: Any = {"error": "rejected"}
+    if problem["code"] != "rejected":
+        refused = {"error": "refused", "code": problem["code"], "retryable": False}
     unknown, forbidden = {"error": "unknown-outcome"}, {"status": 403, "code": "forbidden"}
     if problem["retry"]:
         after = unknown if problem["outcome"] == "unknown" else {"error": "refused", "code": "forbidden"}
@@ -55,10 +59,11 @@ def scenarios() -> list[Any]:
     return found
 
 
-def faults(expect: Any, lines: list[Any], requests: list[Any]) -> Iterator[str]:
+def faults(expect: Any, lines: list[Any], play: Play, millis: float) -> Iterator[str]:
+    requests = play.requests
     found = {name: [line[one] for line in lines if one in line] for name, one in (("results", "result"), ("items", "item"))}
     keys = {request["key"] for request in requests} - {None}
-    if unknown := expect.keys() - {"results", "items", "requests", "keys", "sent", "never", "notBeforeMs"}:
+    if unknown := expect.keys() - {"results", "items", "requests", "keys", "sent", "never", "notBeforeMs", "withinMs", "atOnceMax"}:
         yield f"the scenario expects {unknown}, which the runner does not know"
     for name, value in (found | {"requests": requests, "keys": len(keys)}).items():
         if name in expect and not fits(value, expect[name]):
@@ -67,6 +72,10 @@ def faults(expect: Any, lines: list[Any], requests: list[Any]) -> Iterator[str]:
     yield from (f"a request fits {one}" for one in expect.get("never", ()) if any(fits(request, one) for request in requests))
     if lines[0]["millis"] < expect.get("notBeforeMs", 0):
         yield f"the first line came after {lines[0]['millis']:.0f} ms"
+    if millis > expect.get("withinMs", millis):
+        yield f"the calls took {millis:.0f} ms"
+    if play.running_max > expect.get("atOnceMax", play.running_max):
+        yield f"{play.running_max} requests were in flight at once"
     if any(result.get("key") and result["key"] not in keys for result in found["results"] if keys):
         yield "the error has another key than the requests"
 
@@ -82,9 +91,10 @@ def perform(scenario: Any, driver: Driver, stage: Stage, cluster: str) -> list[s
     play = stage.plays[name] = Play(list(scenario.get("answers", ())), scenario.get("standing", []))
     urls = [stage.url(name, gateway) for gateway in scenario.get("gateways", ["a"])] if "answers" in scenario else [cluster]
     job = {"urls": urls, "calls": scenario.get("calls", [ADD]), **scenario.get("client", {})}
+    began = time.monotonic()
     try:
         lines = [line | {"millis": play.millis()} for line in driver.run(job)]
-        return list(faults(scenario["expect"], lines, play.requests))
+        return list(faults(scenario["expect"], lines, play, (time.monotonic() - began) * 1000))
     except EOFError as error:
         return [f"{error}; the last requests were {shown(play.requests[-3:])}"]
     finally:
@@ -95,7 +105,10 @@ def check(client: str, words: list[str], wanted: list[Any], stage: Stage, cluste
     """Returns the number of the scenarios that apply to the client, and its faults."""
     own = [scenario for scenario in wanted if not LACKS[client] & set(scenario.get("needs", ()))]
     with Driver(words, log) as driver, ThreadPoolExecutor(JOBS_AT_ONCE) as pool:
-        found = pool.map(lambda scenario: perform(scenario, driver, stage, cluster), own)
+        own.sort(key=lambda scenario: "full" in scenario)
+        found = list(pool.map(lambda scenario: perform(scenario, driver, stage, cluster), [one for one in own if "full" not in one]))
+        # These keep a driver busy, so they run one at a time.
+        found += [perform(scenario, driver, stage, cluster) for scenario in own if "full" in scenario]
         return len(own), [f"{client}: {scenario['name']}: {fault}" for scenario, some in zip(own, found, strict=True) for fault in some]
 
 
@@ -133,9 +146,13 @@ def main() -> None:
     parser.add_argument("--programs", type=Path, default=ROOT / "target/debug", metavar="FOLDER", help="default: target/debug")
     parser.add_argument("--name", default="", metavar="TEXT", help="only the scenarios whose names contain it")
     parser.add_argument("--planted", default="", metavar="CLIENT,...", help="also plant the bugs of planted.json in these")
+    parser.add_argument("--full", action="store_true", help="also the scenarios with thousands of calls")
     options = parser.parse_args()
+    # The stage has the other ends of the connections of all clients.
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, min(hard, 8192)), hard))
     clients, programs, stage = options.clients or USUAL, options.programs.resolve(), Stage()
-    wanted = [scenario for scenario in scenarios() if options.name in scenario["name"]]
+    wanted = [scenario for scenario in scenarios() if options.name in scenario["name"] and (options.full or "full" not in scenario)]
     if not wanted or set(clients) - LACKS.keys():
         parser.error("there is no such client or scenario")
     with tempfile.TemporaryDirectory() as folder, contextlib.ExitStack() as stack, ThreadPoolExecutor(len(clients)) as pool:

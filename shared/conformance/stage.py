@@ -1,8 +1,12 @@
-"""Plays the answers of scenarios on real sockets, and records the requests. Each play has a path of its own on one port."""
+"""Plays the answers of scenarios on real sockets, and records the requests. Each play has a path of its own."""
 
 import contextlib
 import json
+import select
 import socket
+import ssl
+import subprocess
+import tempfile
 import threading
 import time
 from dataclasses import dataclass, field
@@ -18,6 +22,8 @@ DONE = {"json": {"kind": "counter", "id": "a", "version": 1, "reply": 1, "state"
 
 def fits(found: Any, pattern: Any) -> bool:
     """An object may have more members than its pattern, in which null stands for a missing one too. Arrays have the same length."""
+    if isinstance(pattern, dict) and isinstance(found, str):
+        return "contains" in pattern and pattern["contains"] in found
     if isinstance(pattern, dict):
         return isinstance(found, dict) and all(fits(found.get(name), part) for name, part in pattern.items())
     if isinstance(pattern, list):
@@ -34,11 +40,21 @@ class Play:
     requests: list[Any] = field(default_factory=list)
     began: float | None = None
     """When the first of `answers` was played."""
+    running: int = 0
+    running_max: int = 0
+    """The most requests that were unanswered at once."""
+    forgotten_at: float = 0
+    """Connections that were made before this time get no more answers."""
     is_over: threading.Event = field(default_factory=threading.Event)
     _lock: threading.Lock = field(default_factory=threading.Lock)
 
     def millis(self) -> float:
         return 0 if self.began is None else (time.monotonic() - self.began) * 1000
+
+    def count(self, change: int) -> None:
+        with self._lock:
+            self.running += change
+            self.running_max = max(self.running_max, self.running)
 
     def answer(self, request: Any) -> Any:
         with self._lock:
@@ -65,11 +81,31 @@ class Stage(ThreadingHTTPServer):
         # A port that nobody else can take, and on which nobody listens.
         self._closed = socket.socket()
         self._closed.bind((HOST, 0))
+        self._untrusted = Untrusted()
         threading.Thread(target=self.serve_forever, daemon=True).start()
 
     def url(self, play: str, gateway: str) -> str:
+        if gateway == "untrusted":
+            return f"https://{HOST}:{self._untrusted.server_port}"
         port = self._closed.getsockname()[1] if gateway == "closed" else self.server_port
         return f"http://{HOST}:{port}/{play}/{gateway}"
+
+
+class Untrusted(ThreadingHTTPServer):
+    """Offers a certificate that it has signed itself, and serves nothing."""
+
+    def __init__(self) -> None:
+        super().__init__((HOST, 0), BaseHTTPRequestHandler)
+        self._tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        with tempfile.TemporaryDirectory() as folder:
+            new = "openssl req -x509 -nodes -newkey ec -pkeyopt ec_paramgen_curve:P-256 -subj /CN=stage -keyout key -out certificate"
+            subprocess.run([*new.split(), "-addext", f"subjectAltName=IP:{HOST}"], cwd=folder, check=True, capture_output=True)
+            self._tls.load_cert_chain(Path(folder, "certificate"), Path(folder, "key"))
+        threading.Thread(target=self.serve_forever, daemon=True).start()
+
+    def finish_request(self, request: Any, client_address: Any) -> None:
+        with contextlib.suppress(OSError):
+            self._tls.wrap_socket(request, server_side=True).close()
 
 
 class Handler(BaseHTTPRequestHandler):
@@ -78,6 +114,7 @@ class Handler(BaseHTTPRequestHandler):
     server: Stage
 
     def handle(self) -> None:
+        self.opened_at = time.monotonic()
         with contextlib.suppress(ConnectionError):
             super().handle()
 
@@ -93,10 +130,13 @@ class Handler(BaseHTTPRequestHandler):
         play = self.server.plays[name]
         request |= {"headers": headers, "body": json.loads(body) if body else None}
         request["key"] = headers.get("idempotency-key", "").strip('"') or None
-        answer = play.answer(request)
+        request["others"] = play.running
+        answer = "silence" if self.opened_at < play.forgotten_at else play.answer(request)
+        if answer == "forget":
+            answer, play.forgotten_at = "silence", time.monotonic()
         self.close_connection = answer in ("cut", "silence", "half")
         if answer == "silence":
-            play.is_over.wait()
+            self.hold(play)
         elif answer == "half":
             self.begin(200, {"content-type": "application/json", "content-length": "100"})
             self.wfile.write(b'{"version":')
@@ -106,7 +146,9 @@ class Handler(BaseHTTPRequestHandler):
     do_GET = do_POST = do_DELETE = serve
 
     def send(self, play: Play, answer: Any) -> None:
-        play.is_over.wait((answer.get("atMs", 0) - play.millis()) / 1000)
+        play.count(1)
+        play.is_over.wait(max(answer.get("atMs", 0) - play.millis(), answer.get("afterMs", 0)) / 1000)
+        play.count(-1)
         status, headers = answer.get("status", 200), answer.get("headers", {})
         if "stream" in answer:
             return self.stream(play, answer)
@@ -141,7 +183,16 @@ class Handler(BaseHTTPRequestHandler):
             self.wfile.write(b"0\r\n\r\n")
             self.close_connection = False
         elif answer.get("then") != "cut":
-            play.is_over.wait()
+            self.hold(play)
+
+    def hold(self, play: Play) -> None:
+        """Sends nothing, until the client closes the connection or the play ends."""
+        play.count(1)
+        poll = select.poll()
+        poll.register(self.connection, select.POLLIN)
+        while not play.is_over.is_set() and not poll.poll(1000):
+            pass
+        play.count(-1)
 
     def begin(self, status: int, headers: dict[str, str]) -> None:
         self.send_response(status)

@@ -4,7 +4,8 @@
     shared/conformance/typed.py [--programs FOLDER] [--fuzz SECONDS]
 
 The types of the shop, of the built-in kinds in Rust, and of `kinds/` and `typed/kinds/` must pass `mypy --strict`, gofmt and `go vet`.
-The tests in `typed/` then use the last two. It needs Go, and a Python with httpx, pytest and mypy.
+The tests in `typed/` then use the last two. It needs Go, and a Python with the client's dependencies, pytest, pytest-asyncio,
+mypy, FastAPI and opentelemetry-api.
 """
 
 import argparse
@@ -53,9 +54,9 @@ def main() -> None:
         # The plugin is named, because the package need not be installed.
         os.environ["PYTEST_DISABLE_PLUGIN_AUTOLOAD"] = "1"
         faults = [
-            run(sys.executable, "-m", "mypy", "--strict", "kinds.py", "shop.py", "examples.py", "test_types.py"),
+            run(sys.executable, "-m", "mypy", "--strict", "kinds.py", "shop.py", "examples.py", "test_types.py", "test_service.py"),
             run(sys.executable, "-c", "import examples, shop"),
-            run(sys.executable, "-m", "pytest", "-q", "-p", "berth_client.pytest_plugin"),
+            run(sys.executable, "-m", "pytest", "-q", "-p", "berth_client.pytest_plugin", "-p", "pytest_asyncio.plugin"),
             run("gofmt", "-d", "."),
             run("go", "vet", "./..."),
             run("go", "test", "-vet=off", "."),

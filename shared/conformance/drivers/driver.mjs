@@ -36,6 +36,7 @@ function listen(start, take, emit) {
 }
 
 const operations = {
+  pause: (_, { workMs }) => new Promise((resolve) => setTimeout(resolve, workMs, {})),
   async execute(berth, { kind, id, command, body, key, ifVersion, history, ifExists, until }) {
     const version = ifVersion === undefined ? undefined : { version: ifVersion, history };
     return outcome(await berth.entity(kind, id).execute(command, body, defined({ idempotencyKey: key, ifVersion: version, ifExists, until })), id);
@@ -44,8 +45,8 @@ const operations = {
     return outcome(await berth.createEntity(kind, command, body, defined({ idempotencyKey: key, prefix })));
   },
   delete: (berth, { kind, id }) => berth.entity(kind, id).delete(),
-  async get(berth, { kind, id, consistency, until }) {
-    const read = await berth.entity(kind, id).get(defined({ consistency, until }));
+  async get(berth, { kind, id, consistency, until, signal }) {
+    const read = await berth.entity(kind, id).get(defined({ consistency, until, signal }));
     return read === null ? { absent: true } : { ...read, pending: read.pending === true };
   },
   async history(berth, { kind, id }) {
@@ -63,8 +64,8 @@ const operations = {
     return { ids, included };
   },
   totals: async (berth, { kind, where, group }) => counts(await berth.totals(kind, defined({ where, group }))),
-  async follow(berth, { kind, id, after, take }, emit) {
-    for await (const event of berth.entity(kind, id).follow(defined({ after }))) {
+  async follow(berth, { kind, id, after, take, signal }, emit) {
+    for await (const event of berth.entity(kind, id).follow(defined({ after, signal }))) {
       emit(event);
       if ((take -= 1) === 0) return {};
     }
@@ -86,17 +87,31 @@ function describe(error) {
   return { error: error instanceof UnavailableError ? "unavailable" : error instanceof TypeError ? "invalid" : "other", detail: String(error) };
 }
 
+/** Performs a call as many `times` at once as it asks for. */
+async function performAll(berth, call, emit) {
+  if (call.closeMs) setTimeout(berth.close, call.closeMs);
+  if (call.times === undefined) return performOrCancel(berth, call, emit);
+  const results = await Promise.all(Array.from({ length: call.times }, () => performOrCancel(berth, call, emit)));
+  const failed = results.filter((result) => result.error);
+  return { failed: failed.length, first: failed[0] };
+}
+
+async function performOrCancel(berth, call, emit) {
+  const signal = call.cancelMs && AbortSignal.timeout(call.cancelMs);
+  let result;
+  try {
+    result = await operations[call.op](berth, { ...call, signal }, emit);
+  } catch (error) {
+    result = { ...describe(error), retryable: error.isRetryable === true, unavailable: error instanceof UnavailableError };
+  }
+  return signal?.aborted ? { error: "cancelled" } : result;
+}
+
 async function run({ job, urls, tokens = [], deadlineMs, attemptMs, calls }) {
   const say = (line) => console.log(stringifyJson({ job, ...line }));
   const token = tokens.length > 1 ? () => (tokens.length > 1 ? tokens.shift() : tokens[0]) : tokens[0];
   const berth = connect(defined({ url: urls, token, deadlineMs, attemptMs, socket }));
-  for (const call of calls) {
-    try {
-      say({ result: await operations[call.op](berth, call, (item) => say({ item })) });
-    } catch (error) {
-      say({ result: describe(error) });
-    }
-  }
+  for (const call of calls) say({ result: await performAll(berth, call, (item) => say({ item })) });
   berth.close();
 }
 

@@ -10,10 +10,11 @@ import json
 import sys
 import threading
 import time
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Coroutine
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
-from berth_client import AsyncClient, Client, Refused, Rejected, Unavailable, UnknownOutcome
+from berth_client import AsyncClient, Client, Conflict, Error, NotFound, Refused, Rejected, Unavailable, UnknownOutcome
 
 IS_ASYNC = sys.argv[1] == "python-async"
 PRINTING = threading.Lock()
@@ -21,6 +22,14 @@ PRINTING = threading.Lock()
 
 async def settled(value: Any) -> Any:
     return await value if inspect.isawaitable(value) else value
+
+
+async def pause(call: Any) -> None:
+    await settled((asyncio.sleep if IS_ASYNC else time.sleep)(call.get("workMs", 0) / 1000))
+
+
+def seconds(call: Any, name: str) -> float | None:
+    return call[name] / 1000 if name in call else None
 
 
 async def each(items: Any) -> AsyncIterator[Any]:
@@ -51,7 +60,7 @@ def options_of(call: Any, *names: str) -> dict[str, Any]:
 
 def command_options(call: Any) -> dict[str, Any]:
     renamed = {"key": "idempotency_key", "ifExists": "if_exists"}
-    options = options_of(call, "until") | {new: call[old] for old, new in renamed.items() if old in call}
+    options = options_of(call, "until", "traceparent") | {new: call[old] for old, new in renamed.items() if old in call}
     if "ifVersion" in call:
         options["if_version"] = {"version": call["ifVersion"], "history": call.get("history")}
     return options | ({"sequence": (call["sender"], call["offset"], 0)} if "offset" in call else {})
@@ -62,6 +71,9 @@ def state_of(result: Any) -> dict[str, Any]:
 
 
 async def perform(berth: Any, call: Any, emit: Callable[[Any], int]) -> Any:
+    if call["op"] == "pause":
+        await pause(call)
+        return {}
     kind, operation = call["kind"], call["op"]
     entity = berth.entity(kind, call.get("id", ""))
     if operation in ("execute", "create"):
@@ -91,7 +103,7 @@ async def follow(berth: Any, entity: Any, call: Any, emit: Callable[[Any], int])
         return sum(emit({"id": event["id"], "version": event["version"]}) for event in page.events)
 
     async def work(page: Any) -> int:
-        await settled((asyncio.sleep if IS_ASYNC else time.sleep)(call.get("workMs", 0) / 1000))
+        await pause(call)
         count, uncommitted[0] = emit_events(page), uncommitted[0] - 1
         if uncommitted[0] < 0:
             page.commit()
@@ -108,7 +120,7 @@ async def follow(berth: Any, entity: Any, call: Any, emit: Callable[[Any], int])
         case "feed":
             return await take(berth.feed(**selected), call["take"], emit_events)
         case "group":
-            member = berth.group(call["name"], accept_history_changes=call.get("resumes", False), **selected)
+            member = berth.group(call["name"], accept_history_changes=call.get("resumes"), page_timeout=seconds(call, "pageMs"), **selected)
             return await take(member, call["take"], work)
     raise NotImplementedError(call["op"])
 
@@ -117,7 +129,7 @@ def describe(error: Exception, call: Any) -> dict[str, Any]:
     match error:
         case Rejected():
             return {"error": "rejected", "reason": error.reason}
-        case Refused() if call["op"] == "get" and error.is_absent:
+        case NotFound() if call["op"] == "get":
             return {"absent": True}
         case Refused():
             return {"error": "refused", "status": error.problem.status, "code": error.code, "resume": error.problem.resume}
@@ -125,6 +137,30 @@ def describe(error: Exception, call: Any) -> dict[str, Any]:
             return {"error": "unknown-outcome", "key": error.idempotency_key}
     name = "unavailable" if isinstance(error, Unavailable) else "invalid" if isinstance(error, ValueError) else "other"
     return {"error": name, "detail": repr(error)}
+
+
+async def perform_all(berth: Any, call: Any, emit: Callable[[Any], int]) -> Any:
+    """Performs a call as many `times` at once as it asks for."""
+    if delay := seconds(call, "closeMs"):
+        threading.Timer(delay, lambda: asyncio.run_coroutine_threadsafe(berth.close(), loop) if IS_ASYNC else berth.close()).start()
+    if "times" not in call:
+        return await perform_or_cancel(berth, call, emit)
+    calls = [perform_or_cancel(berth, call, emit) for _ in range(call["times"])]
+    with ThreadPoolExecutor(len(calls)) as threads:
+        results = await asyncio.gather(*calls) if IS_ASYNC else list(threads.map(run_plain, calls))
+    failed = [result for result in results if "error" in result]
+    return {"failed": len(failed), "first": next(iter(failed), None)}
+
+
+async def perform_or_cancel(berth: Any, call: Any, emit: Callable[[Any], int]) -> Any:
+    try:
+        work = perform(berth, call, emit)
+        return await (asyncio.wait_for(work, seconds(call, "cancelMs")) if IS_ASYNC else work)
+    except TimeoutError:
+        return {"error": "cancelled"}
+    except Exception as error:
+        classes = {"unavailable": isinstance(error, Unavailable), "conflict": isinstance(error, Conflict)}
+        return describe(error, call) | classes | {"retryable": isinstance(error, Error) and error.is_retryable}
 
 
 async def run(job: Any) -> None:
@@ -138,17 +174,15 @@ async def run(job: Any) -> None:
     connect = AsyncClient if IS_ASYNC else Client
     berth = connect(job["urls"], token=token, deadline=job["deadlineMs"] / 1000, attempt=job["attemptMs"] / 1000)
     for call in job["calls"]:
-        try:
-            result = await perform(berth, call, lambda item: say("item", item))
-        except Exception as error:
-            result = describe(error, call)
-        say("result", result)
+        say("result", await perform_all(berth, call, lambda item: say("item", item)))
     await settled(berth.close())
 
 
-def run_plain(job: Any) -> None:
-    with contextlib.suppress(StopIteration):
-        run(job).send(None)
+def run_plain(work: Coroutine[Any, Any, Any]) -> Any:
+    try:
+        work.send(None)
+    except StopIteration as end:
+        return end.value
 
 
 loop = asyncio.new_event_loop()
@@ -158,4 +192,4 @@ for line in sys.stdin:
     if IS_ASYNC:
         running.append(asyncio.run_coroutine_threadsafe(run(json.loads(line)), loop))
     else:
-        threading.Thread(target=run_plain, args=(json.loads(line),), daemon=True).start()
+        threading.Thread(target=run_plain, args=(run(json.loads(line)),), daemon=True).start()

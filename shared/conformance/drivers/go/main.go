@@ -25,6 +25,7 @@ type job struct {
 
 type call struct {
 	Op, Kind, ID, Command, Key, History, Prefix, Sender, Name string
+	Traceparent                                               string
 	Body                                                      any
 	IfVersion, Offset                                         *uint64
 	IfExists                                                  *bool
@@ -33,7 +34,7 @@ type call struct {
 	Group, Include                                            []string
 	After                                                     uint64
 	Take, Uncommitted                                         int
-	WorkMs                                                    int
+	WorkMs, PageMs, CancelMs, CloseMs, Times                  int
 	Resumes                                                   bool
 }
 
@@ -75,20 +76,62 @@ func (j job) run() {
 	if err != nil {
 		panic(err)
 	}
+	defer client.Close()
 	for _, call := range j.Calls {
-		result, err := call.perform(context.Background(), client, func(item any) int { return j.say("item", item) })
-		if call.Op == "get" && berth.IsAbsent(err) {
-			result = object{"absent": true}
-		} else if err != nil {
-			result = describe(err)
-		}
-		j.say("result", result)
+		j.say("result", call.performAll(client, func(item any) int { return j.say("item", item) }))
 	}
+}
+
+// performAll performs a call as many Times at once as it asks for.
+func (c call) performAll(client *berth.Client, emit func(any) int) object {
+	if c.CloseMs > 0 {
+		time.AfterFunc(millis(c.CloseMs), func() { client.Close() })
+	}
+	if c.Times == 0 {
+		return c.performOrCancel(client, emit)
+	}
+	results := make(chan object)
+	for range c.Times {
+		go func() { results <- c.performOrCancel(client, emit) }()
+	}
+	var first object
+	failed := 0
+	for range c.Times {
+		if result := <-results; result["error"] != nil {
+			if failed++; failed == 1 {
+				first = result
+			}
+		}
+	}
+	return object{"failed": failed, "first": first}
+}
+
+func (c call) performOrCancel(client *berth.Client, emit func(any) int) object {
+	ctx, cancel := context.WithCancel(berth.ContextWithTraceparent(context.Background(), c.Traceparent))
+	defer cancel()
+	if c.CancelMs > 0 {
+		time.AfterFunc(millis(c.CancelMs), cancel)
+	}
+	result, err := c.perform(ctx, client, emit)
+	switch {
+	case errors.Is(err, context.Canceled):
+		return object{"error": "cancelled"}
+	case c.Op == "get" && errors.Is(err, berth.ErrNotFound):
+		return object{"absent": true}
+	case err != nil:
+		result = describe(err)
+		result["retryable"], result["unavailable"] = berth.IsRetryable(err), errors.As(err, new(*berth.Unavailable))
+		result["conflict"] = errors.Is(err, berth.ErrConflict)
+	}
+	return result
 }
 
 func (c call) perform(ctx context.Context, client *berth.Client, emit func(any) int) (object, error) {
 	entity := client.Entity(c.Kind, c.ID)
 	switch c.Op {
+	case "pause":
+		time.Sleep(millis(c.WorkMs))
+		return object{}, nil
 	case "create":
 		entity = client.Create(c.Kind, c.Prefix)
 		fallthrough
@@ -145,7 +188,11 @@ func (c call) follow(ctx context.Context, client *berth.Client, emit func(any) i
 		return take(client.Feed(ctx, filter, berth.Position{}), c.Take, func(page berth.FeedPage) int { return emitEvents(page.Events) })
 	case "group":
 		group := berth.Group{Name: c.Name, Filter: filter, AcceptHistoryChanges: c.Resumes}
-		return take(client.Consume(ctx, group), c.Take, func(page *berth.GroupPage) int {
+		pages := client.Consume(ctx, group)
+		if c.PageMs > 0 {
+			pages = client.ConsumeWithin(ctx, group, millis(c.PageMs))
+		}
+		return take(pages, c.Take, func(page *berth.GroupPage) int {
 			time.Sleep(millis(c.WorkMs))
 			if c.Uncommitted--; c.Uncommitted < 0 {
 				defer page.Commit()
