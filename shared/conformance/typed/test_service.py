@@ -51,7 +51,7 @@ def arguments(bill: Bill, exact: list[BillPutLinesItem], texts: list[str]) -> No
     bill.put(lines=exact, texts=texts)
     bill.put(texts="one")  # type: ignore[arg-type]
     bill.put(colour="green")  # type: ignore[arg-type]
-    bill.put(lines=[{"unitPrice": 1}])  # type: ignore[typeddict-item]
+    bill.put(lines=[{"unitPrice": 1}])  # type: ignore[list-item]
     print(bill.get().stat)  # type: ignore[attr-defined]
 
 
@@ -86,6 +86,7 @@ async def test_handlers_return_results(berth: Fixture, async_berth: AsyncFixture
         (await bill.get(), Snapshot[BillState], True),
         (await async_berth.client.page("bill", prefix="served", states=True), Page[BillState], True),
         (related, Page[Any], False),
+        (related, Page, False),
         (await bill.delete(), Update[BillState], False),
     ]
 

@@ -4,7 +4,7 @@ import dataclasses
 import functools
 import importlib
 import sys
-from typing import Any, TypeVar, dataclass_transform, get_args
+from typing import Annotated, Any, TypeVar, dataclass_transform, get_args
 
 T = TypeVar("T")
 
@@ -26,6 +26,11 @@ class _Serializer:
 
 class Record:
     __pydantic_serializer__ = _Serializer()
+
+    def __class_getitem__(cls, arguments: Any) -> Any:
+        # pydantic asks a generic dataclass for its schema only through `Annotated`. An alias with type variables may be a base class.
+        alias = super().__class_getitem__(arguments)  # type: ignore[misc]
+        return alias if alias.__parameters__ else Annotated[alias, cls]
 
     def __eq__(self, other: object) -> bool:
         return type(other) is type(self) and _members(other) == _members(self)

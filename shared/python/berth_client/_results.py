@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping
 from dataclasses import InitVar, dataclass, field
-from typing import TYPE_CHECKING, Any, Generic, Literal, NotRequired, TypeVar, cast
+from typing import TYPE_CHECKING, Annotated, Any, Generic, Literal, NotRequired, TypeVar, cast
 
 from typing_extensions import TypedDict
 
@@ -109,7 +109,7 @@ class Match(Update[State]):
 class Page(Generic[State]):
     """A page of a query. It may be short or empty although `next` is set."""
 
-    entities: list[Match[State]]
+    entities: list[Annotated[Match[State], Match]]
     next: str | None
     unreadable: int
     """Not 0 if entities may be missing, because their states cannot be read."""
@@ -145,7 +145,9 @@ def members(item: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def page_of(answer: Mapping[str, Any]) -> Page[Any]:
-    included = {(item["kind"], item["id"]): Update[Any](**members(item)) for item in answer.get("included", ())}
+    included: dict[tuple[str, str], Update[Any]] = {
+        (item["kind"], item["id"]): Update(**members(item)) for item in answer.get("included", ())
+    }
     found = ({"kind": answer["kind"], **item} for item in answer["entities"])
     matches: list[Match[Any]] = [Match(**members(item), fields=item.get("fields", {}), included=included) for item in found]
     return Page(matches, answer["next"], answer.get("unreadable", 0))

@@ -601,8 +601,11 @@ export interface Problem {
 }
 
 export class BerthError extends Error {
-  /** True if the same call may succeed later, and false if the program or its settings must change. */
-  readonly isRetryable: boolean;
+  /**
+   * True if the same call may succeed later, and false if the program or its settings must change. The client always sets it. It is
+   * optional so that any `Error` fits this type.
+   */
+  readonly isRetryable?: boolean;
 }
 
 /** The gateway has refused the request. This call has not applied a command. */
