@@ -273,7 +273,7 @@ class Segment:
             try:
                 return await self.until_well()
             except Stuck:
-                if not any([await scene.replace_damaged() for scene in self.scenes]):
+                if not any(scene.restart_damaged() for scene in self.scenes):
                     raise
                 self.result.effects = [effect for scene in self.scenes for effect in scene.effects]
 

@@ -12,8 +12,9 @@ from harness import Stuck, cluster_settings, shown_id
 SHIM = ("cc",)
 ENDS = "The node ends with one clear line, is started again and catches up; others take over meanwhile."
 RECOVERS = "The node is started again on what is there, and catches up: a kill leaves nothing that it must refuse."
-REFUSES = "The node takes its disk and is right, or refuses it with a clear line and comes back with an empty one."
+REPAIRS = "The node keeps its id and repairs its files by itself; the others rebuild the replicas that it has lost."
 FAULT_SECONDS_MAX = 15
+REPAIR_SECONDS_MAX = 60
 
 
 @row(
@@ -285,12 +286,18 @@ async def stuck_disk(scene):
 
 
 async def damage(scene, change):
-    """Kills a node with kill -9, damages its disk and starts it again."""
-    node = scene.some_node()
+    """Kills a node with kill -9, damages its disk and starts it again. Nobody helps it."""
+    node = scene.damaged = scene.some_node()
+    before = node.identity()["node"]
     scene.begin()
     node.kill()
     scene.found(change(node))
-    await scene.come_back(node, may_refuse=True)
+    await scene.come_back(node)
+    if node.identity()["node"] != before:
+        raise Stuck(f"{node.name} has come back as another node: {node.log_tail()}")
+    if not await scene.until(lambda: not any(name.startswith("damaged.") for name in os.listdir(node.data)), REPAIR_SECONDS_MAX):
+        raise Stuck(f"{node.name} still keeps its damaged files after {REPAIR_SECONDS_MAX} s: {node.log_tail()}")
+    scene.found("repaired its files" if os.path.exists(os.path.join(node.data, "repairs.json")) else "recorded no repair")
     scene.end()
 
 
@@ -306,7 +313,7 @@ def cut_tail(scene, name):
 @row(
     "short-journal", "disks",
     made="kill -9; 0.1 to 100 % are cut off the end of the journal",
-    outcome=REFUSES,
+    outcome=REPAIRS,
     nodes=1,
 )
 async def short_journal(scene):
@@ -317,7 +324,7 @@ async def short_journal(scene):
 @row(
     "short-store", "disks",
     made="kill -9; 0.1 to 100 % are cut off the end of the store",
-    outcome=REFUSES,
+    outcome=REPAIRS,
     nodes=1,
 )
 async def short_store(scene):
@@ -337,7 +344,7 @@ def flip_bits(scene, name):
 @row(
     "rotten-journal", "disks",
     made="kill -9; 1 to 64 random bits of the journal flip",
-    outcome=REFUSES,
+    outcome=REPAIRS,
     nodes=1,
 )
 async def rotten_journal(scene):
@@ -348,7 +355,7 @@ async def rotten_journal(scene):
 @row(
     "rotten-store", "disks",
     made="kill -9; 1 to 64 random bits of the store flip",
-    outcome=REFUSES,
+    outcome=REPAIRS,
     nodes=1,
 )
 async def rotten_store(scene):
@@ -356,23 +363,10 @@ async def rotten_store(scene):
     await damage(scene, flip_bits(scene, disks.STORE))
 
 
-async def must_refuse_then_empty(scene, change):
-    """Kills a node with kill -9 and changes its disk so that it must refuse to start. Then it returns with an empty one."""
-    node = scene.some_node()
-    scene.begin()
-    node.kill()
-    scene.found(change(node))
-    node.start()
-    await scene.must_refuse(node)
-    node.kill()
-    await scene.come_back_empty(node)
-    scene.end()
-
-
 @row(
     "lost-file", "disks",
     made="kill -9; journal, store or identity.json is removed",
-    outcome="It refuses with a clear line, and comes back with an empty disk.",
+    outcome=REPAIRS,
     nodes=1,
 )
 async def lost_file(scene):
@@ -383,13 +377,13 @@ async def lost_file(scene):
         os.remove(os.path.join(node.data, name))
         return f"{name} is gone"
 
-    await must_refuse_then_empty(scene, change)
+    await damage(scene, change)
 
 
 @row(
     "empty-files", "disks",
     made="kill -9; 100 % are cut off journal and store, which are still there",
-    outcome="It refuses with a clear line, and comes back with an empty disk: what it has promised to others went with its files.",
+    outcome=REPAIRS,
     nodes=1,
 )
 async def empty_files(scene):
@@ -400,7 +394,7 @@ async def empty_files(scene):
             disks.cut_tail(os.path.join(node.data, name), 1)
         return "journal and store are empty"
 
-    await must_refuse_then_empty(scene, change)
+    await damage(scene, change)
 
 
 # ---- Disks of other nodes

@@ -61,6 +61,7 @@ class Scene:
         self.began = self.ended = None
         self.effects, self.has_acted = [], True
         self.damaged = None  # a node that runs on a disk that may be damaged
+        self.has_restarted = False
 
     # ---- Timing
 
@@ -162,36 +163,28 @@ class Scene:
         elif node.ended_by_itself() == 0:
             self.wrong("not-refused", f"{node.name} has ended as if all were well: {node.log_tail()}")
 
-    async def come_back(self, node, may_refuse=False):
-        """Starts a node on its disk. If the disk may be damaged and the node refuses it, the node gets an empty one, as from an
-        operator."""
+    async def come_back(self, node):
+        """Starts a node on its disk, and waits until it is ready."""
         node.start()
-        node.is_doomed = may_refuse
+        node.is_doomed = node is self.damaged
         deadline = time.monotonic() + START_SECONDS_MAX
         while not await self.cluster.is_ready(node):
-            if not node.is_running():
-                if not may_refuse or node.ended_by_itself() == 0:
-                    raise Stuck(f"{node.name} has ended with {node.ended_by_itself()} after its start: {node.log_tail()}")
-                self.found(f"refused its disk: {last_word(node)}")
-                await self.come_back_empty(node)
-                return
+            if not node.is_running() and not self.restart_damaged():
+                raise Stuck(f"{node.name} has ended with {node.ended_by_itself()} after its start: {node.log_tail()}")
             if time.monotonic() > deadline:
                 raise Stuck(f"{node.name} is not ready {START_SECONDS_MAX} s after its start: {node.log_tail()}")
             await asyncio.sleep(LOOK_SECONDS)
         node.is_doomed = False
-        if may_refuse:
-            self.found("took its disk")
-            self.damaged = node
 
-    async def replace_damaged(self) -> bool:
-        """Gives a node an empty disk if it has taken a damaged one, and has ended over the damage since. A start reads only what
-        it needs, so that may come after the node is ready. Returns whether it was so."""
+    def restart_damaged(self) -> bool:
+        """Starts a node again that has ended over its damaged files, as a supervisor does. A start reads only what it needs, so
+        that may come after the node is ready. The next start must repair them, so this happens once. Returns whether it has."""
         node = self.damaged
-        if node is None or not node.ended_by_itself() or "is damaged" not in last_word(node):
+        if node is None or self.has_restarted or not node.ended_by_itself() or "is damaged" not in node.log_tail():
             return False
         self.found(f"ended over its disk: {last_word(node)}")
-        self.damaged = None
-        await self.come_back_empty(node)
+        self.has_restarted = True
+        node.start()
         return True
 
     async def come_back_empty(self, node):

@@ -38,23 +38,26 @@ class LateDamage(unittest.TestCase):
 
     DAMAGED = "berth: the store's file: page 81 is damaged: its checksum is wrong"
 
-    def settle(self, last_line, took_damage=True):
+    def settle(self, last_line, took_damage=True, ends=1):
         started = []
-        node = types.SimpleNamespace(ended_by_itself=lambda: -6, log_tail=lambda lines: last_line, wipe=lambda: None)
-        trial = types.SimpleNamespace(cluster=types.SimpleNamespace(start_anew=started.append), chance=None)
+        node = types.SimpleNamespace(ended_by_itself=lambda: -6, log_tail=lambda lines=1: last_line, start=lambda: started.append(1))
+        trial = types.SimpleNamespace(cluster=None, chance=None)
         scene = Scene(trial, None, set(), None)
         scene.damaged = node if took_damage else None
 
         async def until_well():
-            if not started:
+            if len(started) < ends:
                 raise Stuck("the node ended by itself")
             return 7
 
         segment = types.SimpleNamespace(scenes=[scene], until_well=until_well, result=types.SimpleNamespace())
         return asyncio.run(campaign.Segment.until_well_despite_damage(segment)), segment.result.effects
 
-    def test_the_node_gets_an_empty_disk(self):
+    def test_the_node_starts_again_on_its_disk(self):
         self.assertEqual(self.settle(self.DAMAGED), (7, [f"ended over its disk: {self.DAMAGED}"]))
+
+    def test_a_second_end_is_a_violation(self):
+        self.assertRaises(Stuck, self.settle, self.DAMAGED, ends=2)
 
     def test_another_cause_is_a_violation(self):
         self.assertRaises(Stuck, self.settle, "berth: the group of shard 3 has failed")
