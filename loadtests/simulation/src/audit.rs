@@ -12,8 +12,8 @@
 //! The run also checks that what an owner has applied was durable on a majority, by [`Audit::has_held`], and that it stays
 //! there through splits, by [`Audit::reach`].
 
-mod journal;
-mod store;
+pub(crate) mod journal;
+pub(crate) mod store;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -66,6 +66,11 @@ impl Audit {
             _ => return Ok(()),
         }
         self.check()
+    }
+
+    /// The number of the journal's last synced batch.
+    pub fn last_batch(&self) -> Option<u64> {
+        self.journal.next.checked_sub(1)
     }
 
     /// True if the log of `shard` was ever durable here up to `index`.

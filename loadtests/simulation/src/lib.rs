@@ -65,6 +65,9 @@
 //! [`replicated`] kinds in several clusters instead, with the real connector ([`check::replicated`]). There, clients also try
 //! their tags in conditions and streams after each recovery and restore.
 //!
+//! **Damaged files.** With `--damage`, short plans of their own ([`plan::damage`]) aim [`damage`] at the bytes in use of one node after
+//! another. Nodes must repair it by themselves, and in no run may they repair anything else ([`check::repairs`]).
+//!
 //! **Directed plans** ([`plan::directed`]) are written by hand, and last a few seconds. [`planted`] uses them to show that the
 //! checks catch every planted bug, and the tests use them to reach the rare [`situation`]s that once revealed a real one.
 //!
@@ -79,6 +82,7 @@ pub mod check;
 pub mod client;
 pub mod cluster;
 pub mod coverage;
+pub mod damage;
 pub mod echo;
 pub mod family;
 pub mod frames;

@@ -52,6 +52,15 @@ struct Arguments {
     /// Counts only the phase of writes.
     #[arg(long, requires = "count")]
     only_load: bool,
+    /// Runs short plans in which files are damaged, instead of the seeds' own plans.
+    #[arg(long, conflicts_with_all = ["planted", "plan", "large", "count", "no_splits", "no_regions"])]
+    damage: bool,
+    /// Runs those plans without the damage itself, so that any repair or alarm is a false one.
+    #[arg(long, requires = "damage")]
+    harmless: bool,
+    /// Has nodes scrub their files and compare their replicas about once a second, as they do with `--damage`.
+    #[arg(long, conflicts_with_all = ["planted", "large"])]
+    scrubs: bool,
     /// Leaves the doublings out of the plans of the seeds.
     #[arg(long, conflicts_with = "planted")]
     no_splits: bool,
@@ -288,6 +297,9 @@ fn run(seed: u64, arguments: &Arguments, summary: &Mutex<Summary>) {
         let plan = arguments.plan.map(|plan| format!(" --plan {}", plan.name));
         let plan = plan.or(arguments.large.map(|size| format!(" --large {size}"))).unwrap_or_default();
         let flags = [
+            (arguments.damage, " --damage"),
+            (arguments.harmless, " --harmless"),
+            (arguments.scrubs, " --scrubs"),
             (arguments.no_splits, " --no-splits"),
             (arguments.no_regions, " --no-regions"),
             (arguments.lifecycle, " --lifecycle"),
@@ -314,11 +326,16 @@ fn plan_of(seed: u64, arguments: &Arguments) -> Plan {
     }
     let mut plan = match arguments.plan {
         Some(directed) => directed.of_seed(seed),
+        None if arguments.harmless => Plan::with_damage(seed).without_harm(),
+        None if arguments.damage => Plan::with_damage(seed),
         None if arguments.no_splits => Plan::without_splits(seed),
         None => Plan::without_regions(seed),
     };
-    if arguments.plan.is_none() && !arguments.no_regions {
+    if arguments.plan.is_none() && !arguments.no_regions && !arguments.damage {
         plan = plan.with_regions();
+    }
+    if arguments.scrubs {
+        plan = plan.with_scrubs();
     }
     if arguments.lifecycle {
         plan = plan.with_lifecycle();

@@ -4,6 +4,7 @@
 mod action;
 pub mod busy_entity;
 mod clocks;
+pub mod damage;
 pub mod derived;
 pub mod directed;
 mod elastic;

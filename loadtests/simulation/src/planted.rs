@@ -2,6 +2,7 @@
 //! environment, has a directed plan and a promise that it must break there. Without the defect, the same run must be clean.
 
 mod calls;
+mod damage;
 mod deployments;
 mod families;
 mod lifecycle;
@@ -25,6 +26,7 @@ use crate::check::deployments::RULES;
 use crate::check::families::{MEMBERS_READ, SERIAL, WHOLE};
 use crate::check::lifecycle::{NO_LEAK, ONE_HOLDER, STARTS_ONCE};
 use crate::check::regions::NO_MAJORITY;
+use crate::check::repairs::SAME_EVENTS;
 use crate::check::replicated::{DELETED, ECHOES, EQUAL, ERASED, IDLE, KEPT, LOST_TAGS, MERGED};
 use crate::check::{consumed, feed, live, queried, sequences};
 use crate::history::Violation;
@@ -110,6 +112,9 @@ fn of_bug(bug: Bug) -> Case {
         Bug::VoteAfterRestart => (plan!(restarted_voter), "single writer"),
         Bug::ForgetKeysInSnapshots | Bug::ForgetAgendaInSnapshots => (plan!(snapshot), "replicas agree"),
         Bug::PurgePastCheckpoint | Bug::PurgeBeforeCheckpoint => (plan!(interrupted_compactions), DURABLE),
+        Bug::IgnoreJournalEnd => (plan!(damage::lost_end_beside_a_lagging_voter), "replicas agree"),
+        Bug::RescueKeepsPartialShard => (plan!(damage::damaged_rows), SAME_EVENTS),
+        Bug::ComparisonIgnoresEvents => (plan!(damage::changed_event), SAME_EVENTS),
         Bug::TwoClusters => (plan!(partitioned_start), "one cluster"),
         Bug::ReuseNodeId => (plan!(lost_disk), "comes to rest"),
         Bug::SkipCatchUp => (plan!(returning_founder), "moves are prepared"),

@@ -1,12 +1,13 @@
 //! Runs a plan: builds its world, steps it, injects the faults, heals them, and checks the history. `processes` starts and stops
 //! nodes and gateways, `faults` injects and heals, `elastic` changes the membership, `disks` watches and limits disks,
-//! `recovery` plays a lost quorum, `derived` switches feeds and indexes, `splits` follows splits, `stretch` has the
+//! `damage` damages them, `recovery` plays a lost quorum, `derived` switches feeds and indexes, `splits` follows splits, `stretch` has the
 //! regions, `calls` the provider, `clients` starts the clients, `scripts` those that actions start, `directing` has what only
 //! directed plans use, and `large` plays the trials of large clusters.
 
 mod balancing;
 mod calls;
 mod clients;
+mod damage;
 mod derived;
 mod directing;
 mod disks;
@@ -39,7 +40,7 @@ use crate::check;
 use crate::cluster::{self, CLIENTS};
 use crate::history::{Absence, Changes, Departure, History, Outcome, Parts, Splits, Violation};
 use crate::observer::Observer;
-use crate::plan::{Action, Ambush, Cut, Ending, Plan, Scheduled, Stop};
+use crate::plan::{Ambush, Cut, Ending, Plan, Scheduled, Stop};
 use crate::situation::Situation;
 use crate::trace::Trace;
 use crate::watch::Watch;
@@ -209,6 +210,7 @@ struct Run<'a> {
     parts: Parts,
     splitting: splits::Splitting,
     shifting: shifts::Shifting,
+    damaging: damage::Damaging,
     stretching: stretch::Stretching,
     scripts: scripts::Scripts,
     /// When the faults end, since the start.
@@ -217,7 +219,7 @@ struct Run<'a> {
     power_cuts: u64,
     /// Nodes whose disks return errors.
     failing: Rc<RefCell<BTreeSet<usize>>>,
-    /// Nodes whose disks have flipped bits.
+    /// Nodes whose disks are damaged.
     rotten: Rc<RefCell<BTreeSet<usize>>>,
     /// Whether each node's next process declares the feed and the indexes.
     declares: Slots<bool>,
@@ -273,6 +275,7 @@ impl<'a> Run<'a> {
             parts: Parts::new(),
             splitting: splits::Splitting::default(),
             shifting: shifts::Shifting::default(),
+            damaging: damage::Damaging::default(),
             stretching: stretch::Stretching::new(plan),
             scripts: scripts::Scripts::default(),
             heal_at: READY_MAX,
@@ -343,6 +346,7 @@ impl<'a> Run<'a> {
                 self.has_event_logs = true;
                 self.end_load()?;
                 self.come_to_rest(2 * timeout)?;
+                self.inspect_events(timeout)?;
                 return self.inspect_replicas(timeout);
             }
             self.take_ends(is_healed)?;
@@ -428,50 +432,10 @@ impl<'a> Run<'a> {
         self.check_regions(current.as_ref().unwrap_or(&reports));
         self.reports = reports;
         self.check_majorities();
+        self.check_repairs();
         self.note_departures();
         self.charge_work();
         self.note_situations();
-    }
-
-    /// Handles processes that have aborted, which only a disk fault or a strike justifies.
-    fn take_ends(&mut self, is_healed: bool) -> Result<(), Violation> {
-        let hosts = self.world.hosts().to_vec();
-        for host in hosts {
-            let Some(message) = host.take_end() else { continue };
-            let number = self.node_number(&host.name);
-            if let Some(strike) = number.and_then(|number| self.watches[number].struck()) {
-                // A node may announce its failed start before it ends, as with a full disk below.
-                self.changes.replaced += u64::from(strike.phase == simulation::Phase::Start);
-                self.stop(&host.name, strike.how)?;
-                let action = Action::Start { host: host.name.clone() };
-                self.soon.push(Scheduled { at: self.sim.elapsed() + strike.down, action });
-                continue;
-            }
-            if number.is_some_and(|number| self.may_end_full(number)) {
-                self.count("processes ended by a full disk");
-                // A node whose start fails announces that it leaves, and is planned again once it runs.
-                self.changes.replaced += 1;
-                self.stop(&host.name, Stop::Kill)?;
-                continue;
-            }
-            let is_rotten = number.is_some_and(|number| self.rotten.borrow().contains(&number));
-            let is_due = number.is_some_and(|number| {
-                is_rotten || self.failing.borrow().contains(&number) || self.disks.borrow()[number].power_is_off()
-            });
-            if !is_due {
-                return Err(Violation::new("processes run", format!("{} has ended itself: {message}", host.name)));
-            }
-            // A disk that fails within a second of the node's return may fail its start, which the node announces.
-            let just_now = self.now().saturating_sub(1_000_000_000)..=self.now();
-            let has_just_returned =
-                self.changes.absences.iter().any(|away| away.host == host.name && just_now.contains(&away.until));
-            self.changes.replaced += u64::from(has_just_returned);
-            self.stop(&host.name, if is_rotten { Stop::Wipe } else { Stop::PowerCut })?;
-            if is_healed || is_rotten {
-                self.start(&host.name);
-            }
-        }
-        Ok(())
     }
 
     /// Nanoseconds since the start.

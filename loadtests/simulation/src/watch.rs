@@ -19,13 +19,14 @@ pub const DURABLE: &str = "durable at every write";
 const RESERVE: &str = "a vacuum leaves the reserve";
 /// Prefix of the files that a vacuum writes.
 const VACUUM_PREFIX: &str = "next.";
-const PHASES: [(Phase, &str); 6] = [
+const PHASES: [(Phase, &str); 7] = [
     (Phase::Start, "a start"),
     (Phase::Compaction, "a compaction"),
     (Phase::Vacuum, "a vacuum"),
     (Phase::Installation, "the installation of a snapshot"),
     (Phase::Recovery, "a recovery"),
     (Phase::Split, "a split"),
+    (Phase::Repair, "a repair"),
 ];
 
 /// The watcher of a node's disks, over all of its processes.
@@ -40,9 +41,9 @@ pub struct Watch {
 #[derive(Debug, Default)]
 struct State {
     audit: Audit,
-    /// Set while the disk has flipped bits, which the audit would report.
+    /// Set while the disk has damage, which the audit would report.
     is_rotten: bool,
-    /// Stays set when such a disk is replaced, because the audit does not know what it held.
+    /// Stays set when such a disk is repaired or replaced, because the audit does not know what it held.
     was_rotten: bool,
     /// True until the current process has been ready.
     is_starting: bool,
@@ -77,6 +78,26 @@ impl Watch {
         }
         self.audit(&mut state, "after the process has ended", |audit| audit.open(disk));
         disk.set_watcher(Some(self.clone()));
+    }
+
+    /// Suspends the audit.
+    pub fn note_damage(&self) {
+        let mut state = self.state.lock();
+        (state.is_rotten, state.was_rotten) = (true, true);
+    }
+
+    /// Resumes the audit of a disk that has been repaired.
+    pub fn note_sound(&self, disk: &SimulatedDisk) {
+        let mut state = self.state.lock();
+        state.is_rotten = false;
+        state.audit.lose_disk();
+        self.audit(&mut state, "after a repair", |audit| audit.open(disk));
+    }
+
+    /// The number of the journal's last synced batch, if the node has been ready and its disk is audited.
+    pub fn last_batch(&self) -> Option<u64> {
+        let state = self.state.lock();
+        state.audit.last_batch().filter(|_| !state.is_starting && !state.is_rotten)
     }
 
     /// Adds strikes, each of which waits for the one before.

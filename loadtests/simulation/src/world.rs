@@ -81,6 +81,8 @@ pub struct Host {
     ended: Mutex<Option<String>>,
     /// Number of tasks in each phase, and the time until which the phase lasts without any.
     phases: Mutex<BTreeMap<Phase, (usize, Duration)>>,
+    /// Set when its process enters [`Phase::Repair`].
+    has_repaired: AtomicBool,
 }
 
 /// Keeps a host in a phase until it is dropped.
@@ -192,6 +194,7 @@ impl simulation::World for Entrance {
     fn begin(&self, phase: Phase) -> Option<Box<dyn Send>> {
         let host = self.0.running()?;
         host.phases.lock().entry(phase).or_default().0 += 1;
+        host.has_repaired.fetch_or(phase == Phase::Repair, Ordering::Relaxed);
         Some(Box::new(InPhase(host, phase)))
     }
 
@@ -233,6 +236,7 @@ impl Host {
             killed: Notify::new(),
             ended: Mutex::default(),
             phases: Mutex::default(),
+            has_repaired: AtomicBool::new(false),
         }
     }
 
@@ -291,6 +295,11 @@ impl Host {
     /// True if the process on this host has announced `phase`, and is still in it.
     pub fn is_in(&self, phase: Phase) -> bool {
         self.phases.lock().get(&phase).is_some_and(|(tasks, until)| *tasks > 0 || self.elapsed() < *until)
+    }
+
+    /// True if a step of a repair has begun on this host since the last call.
+    pub fn take_repair(&self) -> bool {
+        self.has_repaired.swap(false, Ordering::Relaxed)
     }
 
     /// Sets the percentage of frames from other pods that arrive twice.

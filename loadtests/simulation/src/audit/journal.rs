@@ -8,6 +8,7 @@ use berth_node::disk::SimulatedDisk;
 use berth_shared::ids::{LogId, LogIndex, ShardId, Term};
 use bytes::{Buf, TryGetError};
 
+pub(crate) const END_FILE: &str = "journal.end";
 const SECTOR_BYTES: usize = 512;
 const HEADER_BYTES: usize = 46;
 const ROW_HEADER_BYTES: usize = 27;
@@ -22,12 +23,12 @@ const IS_DELETED: u16 = 64 | 128;
 
 /// The durable logs of all shards.
 #[derive(Debug, Default)]
-pub(super) struct Journal {
+pub(crate) struct Journal {
     pub(super) logs: BTreeMap<ShardId, Log>,
     /// Segments with batches that are still needed, by file name.
     segments: BTreeMap<String, Segment>,
     /// Number of the next batch.
-    next: u64,
+    pub(super) next: u64,
     /// Number of the oldest batch that a start would read.
     needed: u64,
 }
@@ -66,13 +67,39 @@ struct Batch<'a> {
     rows: Vec<&'a [u8]>,
 }
 
-pub(super) fn is_segment(file: &str) -> bool {
+pub(crate) fn is_segment(file: &str) -> bool {
     file.strip_prefix("log.").is_some_and(|number| number.parse::<u32>().is_ok())
+}
+
+/// The number of the batch that the journal is recorded to have reached.
+pub(crate) fn recorded_end(disk: &SimulatedDisk) -> Option<u64> {
+    disk.read_synced(END_FILE, |bytes| {
+        let (checksum, fields) = bytes.split_first_chunk::<4>()?;
+        fields.get(8..)?.try_get_u64_le().ok().filter(|_| crc32c::crc32c(fields).to_le_bytes() == *checksum)
+    })?
+}
+
+/// The file and the bytes of each batch that a start would read, by number. Those after damage in their segment are left out.
+pub(crate) fn needed_batches(disk: &SimulatedDisk) -> BTreeMap<u64, (String, Range<usize>)> {
+    let (mut batches, mut needed) = (BTreeMap::new(), 0);
+    for file in disk.file_names().into_iter().filter(|file| is_segment(file)) {
+        disk.read_synced(&file, |bytes| {
+            let (mut offset, mut next) = (0, None);
+            while let Some(batch) = bytes.get(offset..).and_then(batch)
+                && next.is_none_or(|next| next == batch.number)
+            {
+                batches.insert(batch.number, (file.clone(), offset..offset + batch.len));
+                (needed, next) = (batch.needed.max(needed), Some(batch.number + 1));
+                offset += batch.len.next_multiple_of(SECTOR_BYTES);
+            }
+        });
+    }
+    batches.split_off(&needed)
 }
 
 impl Journal {
     /// Reads the whole journal, which is empty if the disk has none.
-    pub(super) fn read(disk: &SimulatedDisk) -> Result<Self, String> {
+    pub(crate) fn read(disk: &SimulatedDisk) -> Result<Self, String> {
         let first_batch = |file: String| Some((disk.read_synced(&file, |bytes| Some(batch(bytes)?.number))??, file));
         let files: BTreeMap<u64, String> =
             disk.file_names().into_iter().filter(|file| is_segment(file)).filter_map(first_batch).collect();

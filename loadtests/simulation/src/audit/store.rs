@@ -3,7 +3,9 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
 
 use anyhow::{Context, anyhow};
 use berth_node::disk::SimulatedDisk;
@@ -12,7 +14,7 @@ use bytes::Buf;
 use parking_lot::Mutex;
 use redb::{ReadableDatabase, ReadableTable, StorageBackend, TableDefinition, TableError};
 
-pub(super) const FILE: &str = "store.redb";
+pub(crate) const FILE: &str = "store.redb";
 const LAYOUT_WITH_PART: u8 = 3;
 const SHARDS: TableDefinition<'static, &[u8], &[u8]> = TableDefinition::new("shards");
 
@@ -32,20 +34,35 @@ struct Synced {
     disk: SimulatedDisk,
     len: Mutex<u64>,
     writes: Mutex<Vec<(usize, Vec<u8>)>>,
+    /// The start and the end of each read of synced bytes.
+    reads: Arc<Mutex<BTreeMap<usize, usize>>>,
 }
 
 /// The durable heads; none if the disk has no store.
 pub(super) fn heads(disk: &SimulatedDisk) -> Result<BTreeMap<ShardId, Head>, String> {
+    without_panic(|| read(disk))
+}
+
+/// The header and the pages of the last checkpoint, which are those that the engine reads to verify it. Fails if one is damaged.
+pub(crate) fn used_pages(disk: &SimulatedDisk) -> Result<Vec<Range<usize>>, String> {
+    without_panic(|| {
+        let synced = Synced::new(disk).context("it is missing")?;
+        let reads = synced.reads.clone();
+        let _database = redb::Builder::new().set_check_integrity_on_open(true).create_with_backend(synced)?;
+        Ok(reads.lock().iter().map(|(start, end)| *start..*end).collect())
+    })
+}
+
+fn without_panic<T>(read: impl FnOnce() -> anyhow::Result<T>) -> Result<T, String> {
     // The engine panics over pages of different checkpoints, which a disk that loses synced writes may leave.
-    let heads = catch_unwind(AssertUnwindSafe(|| read(disk)));
-    let heads = heads.unwrap_or_else(|_| Err(anyhow!("its pages do not belong together")));
-    heads.map_err(|error| format!("the synced store cannot be read: {error:#}"))
+    let read = catch_unwind(AssertUnwindSafe(read));
+    let read = read.unwrap_or_else(|_| Err(anyhow!("its pages do not belong together")));
+    read.map_err(|error| format!("the synced store cannot be read: {error:#}"))
 }
 
 fn read(disk: &SimulatedDisk) -> anyhow::Result<BTreeMap<ShardId, Head>> {
     let mut heads = BTreeMap::new();
-    let Some(len) = disk.read_synced(FILE, <[u8]>::len) else { return Ok(heads) };
-    let synced = Synced { disk: disk.clone(), len: Mutex::new(len as u64), writes: Mutex::default() };
+    let Some(synced) = Synced::new(disk) else { return Ok(heads) };
     let database = redb::Builder::new().create_with_backend(synced)?;
     let table = match database.begin_read()?.open_table(SHARDS) {
         Err(TableError::TableDoesNotExist(_)) => return Ok(heads),
@@ -79,6 +96,13 @@ fn log_id(row: &mut &[u8]) -> anyhow::Result<Option<LogId>> {
     Ok(is_set.then_some(LogId { term, index }))
 }
 
+impl Synced {
+    fn new(disk: &SimulatedDisk) -> Option<Self> {
+        let len = Mutex::new(disk.read_synced(FILE, <[u8]>::len)? as u64);
+        Some(Self { disk: disk.clone(), len, writes: Mutex::default(), reads: Arc::default() })
+    }
+}
+
 impl StorageBackend for Synced {
     fn len(&self) -> io::Result<u64> {
         Ok(*self.len.lock())
@@ -86,6 +110,9 @@ impl StorageBackend for Synced {
 
     fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
         let offset = offset as usize;
+        if self.writes.lock().iter().all(|(start, _)| *start != offset) {
+            self.reads.lock().insert(offset, offset + out.len());
+        }
         let mut copy = |start: usize, bytes: &[u8]| {
             let (from, to) = (start.max(offset), (start + bytes.len()).min(offset + out.len()));
             if from < to {

@@ -25,6 +25,7 @@ mod progress;
 pub(crate) mod queried;
 pub mod regions;
 mod removed;
+pub mod repairs;
 pub mod replicated;
 mod resumed;
 #[cfg(test)]

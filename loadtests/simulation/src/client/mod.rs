@@ -12,6 +12,7 @@ mod large;
 mod lifecycle;
 mod probe;
 mod recovery;
+mod replicas;
 mod script;
 mod socket;
 mod strangers;

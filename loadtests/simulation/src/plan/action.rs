@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use berth_shared::ids::ShardId;
 
+use super::damage::Incident;
 use super::{Filter, Script, Strike, Trigger};
 use crate::situation::Situation;
 
@@ -87,6 +88,7 @@ pub enum Action {
         offset_micros: i64,
     },
     Ambush(Ambush),
+    Damage(Incident),
     /// Arms strikes on a node, each of which waits for the one before.
     Strike {
         host: String,
@@ -189,8 +191,7 @@ pub enum Stop {
     PowerCut,
     /// The disk is lost, and an empty one takes its place.
     Wipe,
-    /// Power is lost, and some bits of the database files are not what they were. A node that does not start on them gets an
-    /// empty disk.
+    /// Power is lost, and some bits of the database files are not what they were. The node must repair them.
     Rot,
 }
 
@@ -239,6 +240,7 @@ impl Action {
             | Self::Declare { host, .. }
             | Self::SetRoundTrip { host, .. }
             | Self::Isolate { host, .. }
+            | Self::Damage(Incident { host, .. })
             | Self::CopyDisk { host }
             | Self::RestoreDisk { host }
             | Self::LimitDisk { host, .. } => vec![host],
@@ -288,6 +290,7 @@ impl Action {
             Self::Start { .. }
             | Self::On { .. }
             | Self::LimitDisks { .. }
+            | Self::Damage(_)
             | Self::CopyDisk { .. }
             | Self::Script(_)
             | Self::AssignRolesOf(_)

@@ -72,6 +72,8 @@ fn strike(draw: &mut Draw, phase: Phase) -> Strike {
         Phase::Vacuum => (30, 200),
         Phase::Recovery => (8, 16),
         Phase::Split => (6, 40),
+        // A new journal takes few, and the copy of a store many.
+        Phase::Repair => draw.one_of(&[(8, 12), (45, 200)]),
     };
     let counts_barriers_only = draw.chance(50);
     let spared = draw.below(if counts_barriers_only { barriers } else { operations });

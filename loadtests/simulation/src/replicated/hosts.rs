@@ -81,11 +81,16 @@ impl Hosts {
         Ok(finished)
     }
 
-    /// Serves the director's orders, and fails if a process has ended by itself.
+    /// Serves the director's orders, and fails if a process has ended by itself or doubts its disk.
     pub(super) fn obey(&mut self) -> Result<(), Violation> {
         for host in self.stage.world.hosts() {
             if let Some(message) = host.take_end() {
                 return Err(Violation::new("processes run", format!("{} has ended itself: {message}", host.name)));
+            }
+            let handle = self.nodes.get(&host.name).and_then(|node| node.handle.borrow().clone());
+            let faults = handle.map(|handle| handle.disk_faults()).unwrap_or_default();
+            if let Some(violation) = check::repairs::false_alarm(host, &faults) {
+                return Err(violation);
             }
         }
         let orders = std::mem::take(&mut *self.stage.orders.lock());
@@ -166,7 +171,8 @@ impl Hosts {
         let left = node.as_ref().map(|node| match how {
             Stop::Kill => node.disk.borrow().process_killed(),
             Stop::PowerCut => node.disk.borrow().power_cut(self.power_seed),
-            Stop::Wipe | Stop::Rot => SimulatedDisk::new(),
+            Stop::Wipe => SimulatedDisk::new(),
+            Stop::Rot => unreachable!("plans of replicating regions damage no files"),
         });
         if self.sim.is_host_running(name) {
             self.stage.world.host(name).kill();

@@ -83,6 +83,7 @@ impl Run<'_> {
     pub(super) fn follow_up(&mut self) -> Result<(), Violation> {
         let now = self.sim.elapsed();
         self.react_to_situations();
+        self.perform_incidents()?;
         let ambushes = std::mem::take(&mut self.ambushes);
         for ambush in ambushes {
             let victims = self.victims(&ambush);
@@ -196,7 +197,7 @@ impl Run<'_> {
         self.is_there(name) && of_groups.all(|replica| self.is_whole(replica))
     }
 
-    fn is_whole(&self, of: &ReplicaReport) -> bool {
+    pub(super) fn is_whole(&self, of: &ReplicaReport) -> bool {
         let voters: BTreeSet<NodeId> = of.voters.iter().copied().collect();
         let agrees = |node: &NodeId| {
             let report = self.reports.iter().find(|report| report.node == *node);
@@ -230,6 +231,7 @@ impl Run<'_> {
             wrong.extend(self.lasting_shifts());
         }
         wrong.extend(crate::check::incomplete(&self.reports));
+        wrong.extend(self.unrepaired());
         wrong
     }
 

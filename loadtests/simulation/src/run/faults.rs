@@ -47,6 +47,7 @@ impl Run<'_> {
             Action::Repeat { host, percent } => self.world.host(host).set_repeats_percent(*percent),
             Action::SetWallClock { host, offset_micros } => self.set_wall_clock(host, *offset_micros),
             Action::Ambush(ambush) => self.ambushes.push(ambush.clone()),
+            Action::Damage(incident) => self.damaging.waiting.push((self.sim.elapsed(), incident.clone())),
             Action::Strike { host, strikes } => {
                 if let Some(number) = self.node_number(host) {
                     self.watches[number].arm(strikes);
@@ -86,6 +87,7 @@ impl Run<'_> {
         (self.ambushes, self.replacing, self.soon) = (Vec::new(), Vec::new(), Vec::new());
         self.returning.clear();
         self.awaited.clear();
+        self.damaging.waiting.clear();
         (self.splitting.armed, self.splitting.aimed) = (Vec::new(), Vec::new());
         self.watches.iter().for_each(|watch| watch.disarm());
         self.enlarge_disks()?;

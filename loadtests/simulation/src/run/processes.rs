@@ -4,13 +4,14 @@ use std::rc::Rc;
 
 use berth_node::app;
 use berth_node::disk::SimulatedDisk;
+use berth_shared::seam::simulation::Phase;
 use berth_shared::views::report::NodeReport;
 
 use super::Run;
 use crate::cluster::{self, CLIENTS, Pace, Settings};
 use crate::history::{Departure, Violation};
 use crate::plan::large::Trial;
-use crate::plan::{Cut, Flaw, OWNER, Plan, Stop};
+use crate::plan::{Action, Cut, Flaw, OWNER, Plan, Scheduled, Stop};
 use crate::situation::Situation;
 
 /// Most bits that flip on a rotting disk.
@@ -190,6 +191,51 @@ impl Run<'_> {
             self.comes_back(name);
             self.sim.bounce(name);
         }
+    }
+
+    /// Handles processes that have aborted, which only a disk fault or a strike justifies.
+    pub(super) fn take_ends(&mut self, is_healed: bool) -> Result<(), Violation> {
+        let hosts = self.world.hosts().to_vec();
+        for host in hosts {
+            let Some(message) = host.take_end() else { continue };
+            let number = self.node_number(&host.name);
+            if let Some(strike) = number.and_then(|number| self.watches[number].struck()) {
+                // A node may announce its failed start before it ends, as with a full disk below.
+                self.changes.replaced += u64::from(strike.phase == Phase::Start);
+                self.stop(&host.name, strike.how)?;
+                let action = Action::Start { host: host.name.clone() };
+                self.soon.push(Scheduled { at: self.sim.elapsed() + strike.down, action });
+                continue;
+            }
+            if number.is_some_and(|number| self.may_end_full(number)) {
+                self.count("processes ended by a full disk");
+                // A node whose start fails announces that it leaves, and is planned again once it runs.
+                self.changes.replaced += 1;
+                self.stop(&host.name, Stop::Kill)?;
+                continue;
+            }
+            let damaged = number.filter(|number| self.rotten.borrow().contains(number));
+            let is_due = number.is_some_and(|number| {
+                self.failing.borrow().contains(&number) || self.disks.borrow()[number].power_is_off()
+            });
+            if !is_due && damaged.is_none() {
+                return Err(Violation::new("processes run", format!("{} has ended itself: {message}", host.name)));
+            }
+            // A disk that fails within a second of the node's return may fail its start, which the node announces.
+            let just_now = self.now().saturating_sub(1_000_000_000)..=self.now();
+            let has_just_returned =
+                self.changes.absences.iter().any(|away| away.host == host.name && just_now.contains(&away.until));
+            self.changes.replaced += u64::from(has_just_returned);
+            if let Some(number) = damaged.filter(|_| !is_due) {
+                self.restart_damaged(number, &message)?;
+                continue;
+            }
+            self.stop(&host.name, Stop::PowerCut)?;
+            if is_healed {
+                self.start(&host.name);
+            }
+        }
+        Ok(())
     }
 
     fn left_on_disk(&mut self, number: usize, how: Stop) -> SimulatedDisk {

@@ -86,6 +86,16 @@ fn lost_tags_match_nothing() {
     }
 }
 
+#[test]
+fn a_damaged_node_repairs_itself() {
+    let is_repaired = (1..9).any(|seed| {
+        let report = simulate_plan(Plan::with_damage(seed), false).unwrap();
+        assert_eq!(report.violations, [], "{} --damage", command(seed));
+        report.faults.contains_key("steps of repairs")
+    });
+    assert!(is_repaired, "no seed needs a repair");
+}
+
 /// The stores are due for a vacuum while the disks are down to their reserve.
 #[test]
 fn small_disks_keep_their_reserve() {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use berth_shared::key::EntityKey;
 use berth_shared::part::Part;
 use berth_shared::protocol::message::{Consistency, Request, Response};
-use berth_shared::protocol::peer::{self, Class, Identity, Role, Versions};
+use berth_shared::protocol::peer;
 use berth_shared::protocol::query::{self, Definition, Match, Paging, Selection};
 use berth_shared::views::report::NodeReport;
 use serde_json::Value;
@@ -20,17 +20,7 @@ impl Client {
         if hosted.is_empty() {
             return;
         }
-        let (software, versions) = ("berth-simulate".to_owned(), Versions::default());
-        let identity = Identity {
-            role: Role::Gateway,
-            node: None,
-            cluster: Some(node.cluster),
-            software,
-            credential: None,
-            versions,
-        };
-        let config = peer::client::Config::default();
-        let peer = peer::Client::new(self.seams.clone(), config, node.address.clone(), Class::Data, identity, None);
+        let peer = self.peer_of(node);
         let deadline = self.host.elapsed() + timeout;
         for (kind, (on, with)) in [TICKET, GAUGE].into_iter().flat_map(|kind| INDEXES.map(|index| (kind, index))) {
             let selection = Selection {
