@@ -70,6 +70,14 @@ groups:
           runbook: >-
             The node rebuilds its replicas from the others, and `berth status --check` passes once that is done. Check the machine's disk and memory.
             The alert ends after a day.
+      - alert: BerthCheckOverdue
+        expr: max by (pod) (berth_node_scrub_age_seconds{namespace="default", service="berth-nodes"} > 604800 or berth_node_comparison_age_seconds{namespace="default", service="berth-nodes"} > 604800)
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: Stored data has not been checked for a week.
+          description: "{{ $labels.pod }} has not finished verifying its files, or comparing the replicas of a shard, for more than a week."
+          runbook: Ask the admin port of a node for /v1/cluster/comparison, which says what the pass waits for. See "Compare replicas" in the manual.
       - alert: BerthCopiesContradict
         expr: sum by (pod) (berth_node_conflicting_shards{namespace="default", service="berth-nodes"}) > 0
         for: 1m

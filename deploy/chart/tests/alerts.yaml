@@ -107,6 +107,18 @@ tests:
           - {labels: '{alertname="BerthLastCopyAtRisk", pod="b"}', value: 1}
           - {labels: '{alertname="BerthDiskRepaired", pod="c"}', value: 1}
 
+  - name: an overdue scrub or comparison is reported
+    interval: 1m
+    input_series:
+      - {series: 'berth_node_scrub_age_seconds{namespace="default", service="berth-nodes", pod="a"}', values: 700000x70}
+      - {series: 'berth_node_scrub_age_seconds{namespace="default", service="berth-nodes", pod="b"}', values: 90000x70}
+      - {series: 'berth_node_comparison_age_seconds{namespace="default", service="berth-nodes", pod="b"}', values: 700000x70}
+      - {series: 'berth_node_comparison_age_seconds{namespace="default", service="berth-nodes", pod="c"}', values: 90000x70}
+    promql_expr_test:
+      - expr: count by (pod) (ALERTS{alertstate="firing", alertname="BerthCheckOverdue"})
+        eval_time: 65m
+        exp_samples: [{labels: '{pod="a"}', value: 1}, {labels: '{pod="b"}', value: 1}]
+
   - name: erased data is reported when it is late or stays blocked
     interval: 1m
     input_series:

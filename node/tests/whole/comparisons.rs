@@ -118,7 +118,7 @@ fn metric(cluster: &TestCluster, name: &str) -> [u64; 3] {
     [0, 1, 2].map(|place| {
         let page = cluster.node(place).metrics.page.render().unwrap();
         let line = page.lines().find(|line| line.starts_with(&format!("berth_node_{name}{{"))).unwrap();
-        line.rsplit(' ').next().unwrap().parse::<f64>().unwrap() as u64
+        line.rsplit(' ').next().unwrap().split('.').next().unwrap().parse().unwrap()
     })
 }
 
