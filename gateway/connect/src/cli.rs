@@ -197,8 +197,8 @@ async fn execute(command: Command, setup: Setup, tracing: Tracing, shutdown: &Ca
             }
             Ok(())
         }
-        Command::Resume { flow } => repair(&setup, &flow, Repair::Resume, true).await,
-        Command::Reset { flow, accept_loss } => repair(&setup, &flow, Repair::Reset, accept_loss).await,
+        Command::Resume { flow } => Box::pin(repair(&setup, &flow, Repair::Resume, true)).await,
+        Command::Reset { flow, accept_loss } => Box::pin(repair(&setup, &flow, Repair::Reset, accept_loss)).await,
     }
 }
 

@@ -93,6 +93,8 @@ export class Queue {
   #free;
   /** @type {Set<() => void>} */
   #waiting = new Set();
+  /** It also sees later additions. A new iterator would first pass over all deleted entries. */
+  #next = this.#waiting.values();
 
   /** @param {number} places */
   constructor(places) {
@@ -133,8 +135,7 @@ export class Queue {
   }
 
   leave() {
-    const [next] = this.#waiting;
-    if (next) next();
+    if (this.#waiting.size > 0) this.#next.next().value?.();
     else this.#free += 1;
   }
 }

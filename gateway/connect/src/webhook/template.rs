@@ -62,7 +62,7 @@ impl Template {
                     }
                 }
                 Part::Path => {
-                    filled.extend(payload.head.uri.path_and_query().map_or("/", |path| path.as_str()).bytes())
+                    filled.extend(payload.head.uri.path_and_query().map_or("/", |path| path.as_str()).bytes());
                 }
                 Part::Header(name) => {
                     filled.extend(payload.head.headers.get(name).map_or(&[][..], http::HeaderValue::as_bytes));
