@@ -248,3 +248,20 @@ async fn whole_segments_are_written_in_full_pages() {
     }
     assert!(page_bytes[0] < page_bytes[1] * 9 / 10, "{page_bytes:?}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_copy_follows_whole_segments_of_keys() {
+    let store = open_with(&SimulatedDisk::new(), idle_config()).await;
+    store.shared.begin_copy().unwrap();
+    assert!(store.shared.copy_slice().unwrap());
+    for version in 470..520 {
+        store.write(Changes { entities: Vec::new(), ..command(version) }).await.unwrap();
+    }
+    store.in_file(SHARD).await;
+    let expired = segment(0).removal().into_iter().collect();
+    store.write(Changes { rows: expired, ..changes(520, Vec::new()) }).await.unwrap();
+    store.in_file(SHARD).await;
+    settle().await;
+    store.checkpoint().await.unwrap();
+    assert_eq!((store.statistics().vacuums, rows(&store, Table::Key)), (1, 20));
+}
