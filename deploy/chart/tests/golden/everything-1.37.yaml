@@ -957,6 +957,39 @@ spec:
             runbook: >-
               The nodes' logs say up to which time each shard was restored. Repeat or reconcile the writes after that time, and find out why all node pods were
               lost at once. The alert ends when the gateways are restarted.
+        - alert: BerthDiskFault
+          expr: max by (pod, fault) (berth_node_disk_faults{namespace="default", service="berth-nodes", fault!~"repairing|no-sound-copy|files-missing"}) > 0
+          for: 30s
+          labels: {severity: warning}
+          annotations:
+            summary: A node has a fault of its disk or its files.
+            description: "{{ $labels.pod }} has the fault {{ $labels.fault }}."
+            runbook: Run `berth status`, which describes the fault, and follow the runbook "A damaged disk" in the manual.
+        - alert: BerthLastCopyAtRisk
+          expr: max by (pod, fault) (berth_node_disk_faults{namespace="default", service="berth-nodes", fault=~"no-sound-copy|files-missing"}) > 0
+          for: 2m
+          labels: {severity: critical}
+          annotations:
+            summary: A node cannot repair its files, and may have the last copy of some data.
+            description: "{{ $labels.pod }} has had the fault {{ $labels.fault }} for two minutes."
+            runbook: Delete neither the pod nor its volume. Run `berth status`, and follow the runbook "A damaged disk" in the manual.
+        - alert: BerthDiskRepaired
+          expr: max by (pod) (berth_node_recent_repairs{namespace="default", service="berth-nodes"}) > 0
+          labels: {severity: warning}
+          annotations:
+            summary: A node has found damaged files.
+            description: "{{ $labels.pod }} has replaced damaged files {{ $value }} times within the last day."
+            runbook: >-
+              The node rebuilds its replicas from the others, and `berth status --check` passes once that is done. Check the machine's disk and memory.
+              The alert ends after a day.
+        - alert: BerthCheckOverdue
+          expr: max by (pod) (berth_node_scrub_age_seconds{namespace="default", service="berth-nodes"} > 604800 or berth_node_comparison_age_seconds{namespace="default", service="berth-nodes"} > 604800)
+          for: 1h
+          labels: {severity: warning}
+          annotations:
+            summary: Stored data has not been checked for a week.
+            description: "{{ $labels.pod }} has not finished verifying its files, or comparing the replicas of a shard, for more than a week."
+            runbook: Ask the admin port of a node for /v1/cluster/comparison, which says what the pass waits for. See "Compare replicas" in the manual.
         - alert: BerthCopiesContradict
           expr: sum by (pod) (berth_node_conflicting_shards{namespace="default", service="berth-nodes"}) > 0
           for: 1m
@@ -1032,6 +1065,26 @@ spec:
             runbook: >-
               See on the dashboard whether Berth's data grows or something else on the machine does. Add nodes, or enlarge the disks as in
               shared/manual/operate/full-disk.md. When most disks are nearly full, commands are refused and reads go on.
+        - alert: BerthErasureLate
+          expr: berth_node_erasure_age_seconds{namespace="default", service="berth-nodes"} > 18 * 3600
+          for: 30m
+          labels: {severity: warning}
+          annotations:
+            summary: Erased data may stay in a node's files for more than a day.
+            description: "{{ $labels.pod }} may still have data that was erased {{ $value | humanizeDuration }} ago."
+            runbook: >-
+              Run `berth status`, and look for a lack of room, an unfinished repair, or an archive that is behind. See
+              shared/manual/operate/erased-data.md.
+        - alert: BerthErasureBlocked
+          expr: berth_node_erasure_blocked{namespace="default", service="berth-nodes"} > 0
+          for: 1h
+          labels: {severity: warning}
+          annotations:
+            summary: A node cannot take erased data out of its files.
+            description: "{{ $labels.pod }} may keep erased data, for the cause {{ $labels.cause }}."
+            runbook: >-
+              For no-room, enlarge the disk by what `berth status` names, so that a copy of the store fits. For kept-files, finish the repair of
+              the damaged disk. See shared/manual/operate/erased-data.md.
         - alert: BerthArchiveBehind
           expr: berth_node_archive_lag_seconds{namespace="default", service="berth-nodes"} > 60
           for: 5m
