@@ -30,6 +30,7 @@ from typing import Any
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 from deployments.tally import SETTINGS, upload
 from harness import Answer, Cluster, Node, Shape, add_programs_option, ask, metric, until
+from harness.speed import missed_target
 
 SOURCE = Path(__file__).with_name("isolation.js").read_text()
 # The limit of a node in deploy/chart/values.yaml.
@@ -212,7 +213,8 @@ def kills(options: argparse.Namespace) -> str:
 
     with started(options) as cluster:
         idle = max(node.worker_mib(pid) for node in cluster.nodes for pid in node.workers())
-        assert idle <= IDLE_WORKER_MIB_MAX or "debug" in options.programs, f"an idle worker takes {idle:.1f} MiB"
+        if idle > IDLE_WORKER_MIB_MAX and "debug" not in options.programs:
+            missed_target(f"an idle worker takes {idle:.1f} MiB")
         killed, chance, end = 0, random.Random(options.seed), time.monotonic() + min(options.seconds, 60)
         with clients(8, pay) as statuses:
             while time.monotonic() < end:
