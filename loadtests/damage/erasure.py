@@ -42,7 +42,7 @@ def files_with(cluster: Cluster, text: str) -> list[str]:
 def erased_values_leave_all_files(programs: str) -> None:
     settings = {
         "BERTH_JOURNAL__LIVE_SIZE": "1MiB",
-        "BERTH_CLUSTER__REPLACE_AFTER": "10m",
+        "BERTH_CLUSTER__REPLACE_AFTER": "10min",
         "BERTH_FEED__KINDS": "*",
         "BERTH_INDEXES": '[{kind = "document", on = ["name"]}]',
     }
