@@ -107,7 +107,9 @@ async fn compare(cluster: &TestCluster) -> Value {
 
 async fn until_repaired(cluster: &TestCluster) {
     let is_repaired = async || {
-        let shards = view(cluster).await["shards"].as_array().unwrap().clone();
+        let mut shards = view(cluster).await["shards"].as_array().unwrap().clone();
+        // Its owner may be a new node, whose first pass is not due yet.
+        shards.retain(|shard| shard["shard"] != berth_shared::ids::SYSTEM_SHARD.0);
         shards.iter().any(|shard| shard["repairedAt"].is_string())
             && shards.iter().all(|shard| shard["outcome"] == "equal" && shard["running"] == false)
     };
