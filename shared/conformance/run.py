@@ -15,6 +15,7 @@ import shutil
 import subprocess
 import sys
 import tempfile
+import threading
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -25,6 +26,8 @@ from clients import HERE, LACKS, ROOT, USUAL, Driver, command
 from stage import PROBLEMS, Play, Stage, fits
 
 JOBS_AT_ONCE = 16
+# For the scenarios of --full, which keep a driver and the stage busy.
+ONE_AT_A_TIME = threading.Lock()
 ADD = {"op": "execute", "kind": "counter", "id": "a", "command": "add", "body": {"by": 1}}
 
 
@@ -105,10 +108,13 @@ def check(client: str, words: list[str], wanted: list[Any], stage: Stage, cluste
     """Returns the number of the scenarios that apply to the client, and its faults."""
     own = [scenario for scenario in wanted if not LACKS[client] & set(scenario.get("needs", ()))]
     with Driver(words, log) as driver, ThreadPoolExecutor(JOBS_AT_ONCE) as pool:
+        # The time that a driver takes to start must not count for its first scenarios.
+        with contextlib.suppress(EOFError):
+            list(driver.run({"urls": [stage.url("none", "closed")], "calls": [{"op": "pause", "workMs": 0}]}))
         own.sort(key=lambda scenario: "full" in scenario)
         found = list(pool.map(lambda scenario: perform(scenario, driver, stage, cluster), [one for one in own if "full" not in one]))
-        # These keep a driver busy, so they run one at a time.
-        found += [perform(scenario, driver, stage, cluster) for scenario in own if "full" in scenario]
+        with ONE_AT_A_TIME:
+            found += [perform(scenario, driver, stage, cluster) for scenario in own if "full" in scenario]
         return len(own), [f"{client}: {scenario['name']}: {fault}" for scenario, some in zip(own, found, strict=True) for fault in some]
 
 

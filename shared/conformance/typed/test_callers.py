@@ -5,6 +5,7 @@ import gc
 import multiprocessing
 import socket
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime, timedelta, timezone
 
@@ -125,8 +126,8 @@ def test_streams_outlast_timeouts(berth):
 def test_times_compare_as_instants(berth):
     due = datetime(2030, 1, 1, 12, tzinfo=timezone(timedelta(hours=9)))
     assert Task(berth.client, "a").plan(due=due).state["due"] == "2030-01-01T03:00:00.000000Z"
-    for operator, time in (("eq", due.astimezone(UTC)), ("lt", due.astimezone(UTC) + timedelta(milliseconds=1))):
-        assert [task.id for task in Task.query(berth.client, where=("due", operator, time))] == ["a"]
+    for operator, moment in (("eq", due.astimezone(UTC)), ("lt", due.astimezone(UTC) + timedelta(milliseconds=1))):
+        assert [task.id for task in Task.query(berth.client, where=("due", operator, moment))] == ["a"]
 
 
 def test_a_wrong_argument_is_refused_by_name(berth):
@@ -212,3 +213,26 @@ def test_sequence_numbers_must_not_overlap(berth):
             assert (await AsyncTally(client, "n1").add(by=1, sequence=("s", 2))).version == 3
 
     asyncio.run(main())
+
+
+def test_busy_threads_do_not_overtake_waiting_ones():
+    waiting, answers = [], threading.Semaphore(0)
+
+    def answer(request):
+        waiting.append(request.url.path.rpartition("/")[2])
+        answers.acquire(timeout=60)
+        return httpx.Response(200, json={"kind": "tally", "id": "a", "version": 1})
+
+    def until(check):
+        assert any(check() or time.sleep(0.05) for _ in range(1200))
+
+    with Client("http://127.0.0.1", transport=httpx.MockTransport(answer), deadline=120) as client, ThreadPoolExecutor(101) as pool:
+        for _ in range(100):
+            pool.submit(lambda: [Tally(client, "busy").get() for _ in range(2)])
+        until(lambda: len(waiting) == 100)
+        pool.submit(Tally(client, "patient").get)
+        until(lambda: any(places.waiters for places in client._resources.pool()._places.values()))
+        answers.release()
+        until(lambda: len(waiting) == 101)
+        answers.release(201)
+    assert waiting[100] == "patient"

@@ -16,6 +16,7 @@ import httpx
 from ._borrowed import borrow
 from ._core import Head, Open, Queue
 from ._http import IDLE_CONNECTIONS_MAX, IDLE_SECONDS_MAX, Settings
+from ._places import Places
 
 
 class AsyncConnection:
@@ -70,14 +71,32 @@ class AsyncConnection:
 class AsyncPool:
     def __init__(self, settings: Settings) -> None:
         self.is_closed = False
-        self.places = {queue: asyncio.Semaphore(queue.value) for queue in Queue}
         self.waits: set[asyncio.Timeout] = set()
         """The time limits of all running steps, which end when the pool is closed."""
         self._settings = settings
+        self._places = {queue: Places(queue.value) for queue in Queue}
         self._idle: deque[AsyncConnection] = deque()
         self._busy: set[AsyncConnection] = set()
         self._closing: set[asyncio.Task[None]] = set()
         self._guard: AsyncGenerator[None, None] | None = None
+
+    async def enter(self, queue: Queue, may_wait: bool) -> bool:
+        places = self._places[queue]
+        if places.take():
+            return True
+        if not may_wait:
+            return False
+        turn = asyncio.Event()
+        places.begin_wait(turn.set)
+        try:
+            return await turn.wait()
+        except asyncio.CancelledError:
+            if places.end_wait(turn.set):
+                places.give_back()
+            raise
+
+    def leave(self, queue: Queue) -> None:
+        self._places[queue].give_back()
 
     async def take(self) -> AsyncConnection:
         if self._guard is None:

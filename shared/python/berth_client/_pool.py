@@ -12,6 +12,7 @@ import httpx
 
 from ._core import Head, Open, Queue
 from ._http import IDLE_CONNECTIONS_MAX, IDLE_SECONDS_MAX, Settings
+from ._places import Places
 
 
 class Connection:
@@ -63,23 +64,29 @@ class Pool:
         # It is reentrant, because a signal handler may close the client.
         self._lock = threading.RLock()
         self._closing = threading.Condition(self._lock)
-        self._freed = {queue: threading.Condition(self._lock) for queue in Queue}
-        self._places = {queue: queue.value for queue in Queue}
+        self._places = {queue: Places(queue.value) for queue in Queue}
         self._idle: deque[Connection] = deque()
         self._busy: set[Connection] = set()
 
     def enter(self, queue: Queue, seconds: float) -> bool:
         with self._lock:
-            self._freed[queue].wait_for(lambda: self._places[queue] or self.is_closed, seconds)
-            if not self._places[queue]:
-                return False
-            self._places[queue] -= 1
-            return True
+            places = self._places[queue]
+            if places.take():
+                return True
+            turn = threading.Condition(self._lock)
+            places.begin_wait(turn.notify)
+            try:
+                if seconds > 0 and not self.is_closed:
+                    turn.wait(seconds)
+            except BaseException:
+                if places.end_wait(turn.notify):
+                    places.give_back()
+                raise
+            return places.end_wait(turn.notify)
 
     def leave(self, queue: Queue) -> None:
         with self._lock:
-            self._places[queue] += 1
-            self._freed[queue].notify()
+            self._places[queue].give_back()
 
     def sleep(self, seconds: float) -> None:
         with self._lock:
@@ -111,8 +118,10 @@ class Pool:
     def close(self) -> None:
         with self._lock:
             self.is_closed = True
-            for condition in (self._closing, *self._freed.values()):
-                condition.notify_all()
+            self._closing.notify_all()
+            for places in self._places.values():
+                for wake in places.waiters:
+                    wake()
             for connection in list(self._busy):
                 connection.interrupt()
             self.close_idle()

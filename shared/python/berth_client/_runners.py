@@ -135,13 +135,13 @@ class AsyncRunner(Generic[T]):
         if self._connection:
             self._pool.give_back(self._connection, is_reusable)
         if self._place:
-            self._pool.places[self._place].release()
+            self._pool.leave(self._place)
         self._place = self._connection = None
 
     async def _perform_until_closed(self, step: Step) -> object:
         if self._pool.is_closed:
             return closed(was_sent=isinstance(step, Read))
-        limit = asyncio.timeout(step.seconds if isinstance(step, Enter) and step.seconds else None)
+        limit = asyncio.timeout(step.seconds if isinstance(step, Enter) and step.seconds > 0 else None)
         try:
             async with limit:
                 self._pool.waits.add(limit)
@@ -165,8 +165,7 @@ class AsyncRunner(Generic[T]):
         self.release()
         if isinstance(step, Sleep):
             await asyncio.sleep(step.seconds)
-        elif step.seconds or not self._pool.places[step.queue].locked():
-            await self._pool.places[step.queue].acquire()
+        elif await self._pool.enter(step.queue, may_wait=step.seconds > 0):
             self._place = step.queue
         return self._place is not None
 

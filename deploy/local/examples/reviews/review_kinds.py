@@ -6,9 +6,10 @@ import enum
 import typing
 
 import berth_client
+import typing_extensions
 
 
-class ReviewStateReview(typing.TypedDict):
+class ReviewStateReview(typing_extensions.TypedDict):
     product: str
     stars: int
     text: str
@@ -17,7 +18,7 @@ class ReviewStateReview(typing.TypedDict):
 ReviewStateStatus: typing.TypeAlias = typing.Literal["new", "checking", "published", "blocked", "unchecked"]
 
 
-class ReviewState(typing.TypedDict):
+class ReviewState(typing_extensions.TypedDict):
     review: typing.Optional[ReviewStateReview]
     status: ReviewStateStatus
 
@@ -25,29 +26,29 @@ class ReviewState(typing.TypedDict):
 ReviewReply: typing.TypeAlias = typing.Any
 
 
-class ReviewSubmit(typing.TypedDict):
+class ReviewSubmit(typing_extensions.TypedDict):
     product: str
     stars: int
     text: str
 
 
-class ReviewBlockedData(typing.TypedDict):
+class ReviewBlockedData(typing_extensions.TypedDict):
     pass
 
 
-class ReviewPublishedData(typing.TypedDict):
+class ReviewPublishedData(typing_extensions.TypedDict):
     product: str
     stars: int
     text: str
 
 
-class ReviewSubmittedData(typing.TypedDict):
+class ReviewSubmittedData(typing_extensions.TypedDict):
     product: str
     stars: int
     text: str
 
 
-class ReviewUncheckedData(typing.TypedDict):
+class ReviewUncheckedData(typing_extensions.TypedDict):
     pass
 
 
@@ -84,9 +85,9 @@ class Review(berth_client.Entity[ReviewState, ReviewReply, ReviewEvent]):
     def submit(
         self,
         *,
-        product: str,
+        product: berth_client.inputs.Text,
         stars: int,
-        text: str,
+        text: berth_client.inputs.Text,
         **options: typing.Unpack[berth_client.CommandOptions],
     ) -> berth_client.Outcome[ReviewState, ReviewReply]:
         return self.execute("submit", {"product": product, "stars": stars, "text": text}, **options)
@@ -98,9 +99,9 @@ class AsyncReview(berth_client.AsyncEntity[ReviewState, ReviewReply, ReviewEvent
     async def submit(
         self,
         *,
-        product: str,
+        product: berth_client.inputs.Text,
         stars: int,
-        text: str,
+        text: berth_client.inputs.Text,
         **options: typing.Unpack[berth_client.CommandOptions],
     ) -> berth_client.Outcome[ReviewState, ReviewReply]:
         return await self.execute("submit", {"product": product, "stars": stars, "text": text}, **options)
