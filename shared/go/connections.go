@@ -7,6 +7,7 @@ import (
 	"net"
 	"net/http"
 	"net/http/httptrace"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -47,8 +48,8 @@ func (c *connections) abandon(way *route) {
 		}
 		connection.Close()
 		c.http.CloseIdleConnections()
-		c.noteAnswer()
 	}
+	c.noteAnswer()
 }
 
 // noteUnanswered returns the silence so far. Callers whose contexts are shorter than an attempt find a dead connection only together.
@@ -109,6 +110,11 @@ func (r *route) observe(ctx context.Context) context.Context {
 }
 
 func (r *route) failure(err error) *failure {
+	// With TLS 1.3, the client learns only after its request that the server has refused the handshake, and so has read nothing.
+	var alert *net.OpError
+	if errors.As(err, &alert) && alert.Op == "remote error" && strings.Contains(alert.Err.Error(), "certificate") {
+		return &failure{cause: err, retry: true, isAstray: true}
+	}
 	isAstray := errors.As(err, new(*tls.CertificateVerificationError)) || errors.Is(err, http.ErrSchemeMismatch)
 	// A transport of the user's may call neither hook. Its errors then leave the outcome unknown.
 	return &failure{cause: err, retry: true, isAstray: isAstray, isUnknown: r.connection.Load() != nil || !(r.hasAsked.Load() || isAstray)}

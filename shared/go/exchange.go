@@ -13,7 +13,10 @@ import (
 	"time"
 )
 
-var errSilent = errors.New("the gateway was silent")
+var (
+	errSilent = errors.New("the gateway was silent")
+	errToken  = errors.New("the token must be visible ASCII characters without spaces")
+)
 
 // exchange sends a request once, and gives a success to read. It gives up when nothing has arrived for the time of patience.
 func (c *Client) exchange(ctx context.Context, call *call, index int32, header http.Header, patience time.Duration, read reader) *failure {
@@ -25,7 +28,7 @@ func (c *Client) exchange(ctx context.Context, call *call, index int32, header h
 		return &failure{cause: ctx.Err(), retry: true}
 	}
 	if err := c.authorize(ctx, header); err != nil {
-		return &failure{cause: err, retry: true}
+		return &failure{cause: err, retry: err != errToken}
 	}
 	if call.header.Get("Traceparent") == "" {
 		c.trace(ctx, header)
@@ -62,6 +65,7 @@ func (c *Client) exchange(ctx context.Context, call *call, index int32, header h
 	response, err := c.connections.http.Do(request)
 	if err != nil {
 		if ctx.Err() != nil && call.wait == 0 && !call.query.Has("until") && c.connections.noteUnanswered(sent) > patience {
+			c.avoid(index)
 			c.connections.abandon(&way)
 		}
 		return way.failure(err)
@@ -101,7 +105,7 @@ func (c *Client) authorize(ctx context.Context, header http.Header) (err error) 
 	if isVisible(token) {
 		header.Set("Authorization", "Bearer "+token)
 	} else if token != "" {
-		return errors.New("the token must be visible ASCII characters without spaces")
+		return errToken
 	}
 	return nil
 }

@@ -91,8 +91,9 @@ func (c *Client) ConsumeWithin(ctx context.Context, group Group, pageTimeout tim
 		}
 		ctx, cancel := c.untilClosed(ctx)
 		defer cancel()
-		for isRejoining := false; ctx.Err() == nil; isRejoining = true {
-			m := c.join(ctx, group, isRejoining)
+		var late *lateCommit
+		for ctx.Err() == nil {
+			m := c.join(ctx, group, late)
 			if m == nil {
 				return closed.err()
 			}
@@ -103,6 +104,7 @@ func (c *Client) ConsumeWithin(ctx context.Context, group Group, pageTimeout tim
 			if err != errOverdue {
 				return err
 			}
+			late = m.lateCommit()
 		}
 		return whyEnded(ctx)
 	})
@@ -110,14 +112,28 @@ func (c *Client) ConsumeWithin(ctx context.Context, group Group, pageTimeout tim
 
 var errOverdue = errors.New("a page has exceeded its time limit")
 
-// join starts a member, or returns nil if the client is closed.
-func (c *Client) join(ctx context.Context, group Group, isRejoining bool) *member {
+// lateCommit moves a partition past an overdue page, if nobody has moved it meanwhile. A slow page would otherwise repeat for ever.
+type lateCommit struct {
+	start        Position
+	from, cursor string
+}
+
+// lateCommit leaves the cursor at its start if the page was not committed.
+func (m *member) lateCommit() *lateCommit {
+	m.mutex.Lock()
+	defer m.mutex.Unlock()
+	slot := m.delivered.slot
+	return &lateCommit{Position{m.deliveredFrom, slot.Partition, slot.partitions}, slot.from, slot.cursor}
+}
+
+// join starts a member, or returns nil if the client is closed. Late is nil unless it joins again.
+func (c *Client) join(ctx context.Context, group Group, late *lateCommit) *member {
 	c.membersMutex.Lock()
 	defer c.membersMutex.Unlock()
 	if c.lifetime.Err() != nil {
 		return nil
 	}
-	m := &member{group: group, name: rand.Text(), mayReport: isRejoining, isUrgent: make(chan bool, 1), hasNews: make(chan bool, 1)}
+	m := &member{group: group, name: rand.Text(), late: late, mayReport: late != nil, isUrgent: make(chan bool, 1), hasNews: make(chan bool, 1)}
 	// Its requests overlap, which would send the reads of the user's session to owners.
 	m.client = c.Session("")
 	m.client.isMember = true
@@ -183,12 +199,17 @@ type member struct {
 	mutex     sync.Mutex
 	slots     []*slot
 	delivered *GroupPage
-	err       error
+	// deliveredFrom is the cursor before that page.
+	deliveredFrom string
+	late          *lateCommit
+	err           error
 }
 
 // slot is one period in which the member holds a partition.
 type slot struct {
 	grant
+	from                          string
+	partitions                    int
 	isSurplus                     bool
 	cursor                        string
 	page                          *GroupPage
@@ -244,6 +265,7 @@ func (m *member) take() (*GroupPage, error) {
 		if m.err == nil && slot.page != nil && !slot.isSurplus && now.Before(slot.leaseEnd) && !now.Before(slot.retryAt) {
 			// It goes to the end of the line, so that a busy partition cannot starve the others.
 			m.slots, m.delivered = append(slices.Delete(m.slots, i, i+1), slot), slot.page
+			m.deliveredFrom = slot.cursor
 			return slot.page, nil
 		}
 	}
@@ -354,8 +376,12 @@ func (m *member) assign(background context.Context, answer synced, leaseEnd time
 			}
 			ctx, stop := context.WithCancel(background)
 			slot := &slot{grant: held.grant, cursor: stored[held.Partition].Cursor, wantsPage: make(chan bool, 1), stop: stop}
+			slot.from, slot.partitions = answer.State.From, len(stored)
+			if m.late != nil && m.late.from == slot.from && m.late.start == (Position{slot.cursor, slot.Partition, slot.partitions}) {
+				slot.cursor = m.late.cursor
+			}
 			i, m.slots = len(m.slots), append(m.slots, slot)
-			m.start(func() error { return m.read(ctx, slot, answer.State.From, len(stored)) })
+			m.start(func() error { return m.read(ctx, slot) })
 		}
 		// Never withdrawn, because a sync that seemed to fail may have released the partition.
 		m.slots[i].isSurplus, m.slots[i].leaseEnd = m.slots[i].isSurplus || held.Surplus, leaseEnd
@@ -373,13 +399,13 @@ func (m *member) assign(background context.Context, answer synced, leaseEnd time
 }
 
 // read reads a partition's next page whenever the previous one is done.
-func (m *member) read(ctx context.Context, slot *slot, from string, partitions int) error {
+func (m *member) read(ctx context.Context, slot *slot) error {
 	filter := m.group.Filter
-	filter.From = from
+	filter.From = slot.from
 	for isCaughtUp := false; ctx.Err() == nil; {
 		m.mutex.Lock()
 		// Gateways allow few requests without a wait at once, and the partitions of a few members would exceed that.
-		position, wait := Position{slot.cursor, slot.Partition, partitions}, 1
+		position, wait := Position{slot.cursor, slot.Partition, slot.partitions}, 1
 		if isCaughtUp {
 			slot.idle, wait = time.Now().Add(idleAfter), pollSeconds
 		}

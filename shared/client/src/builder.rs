@@ -143,7 +143,8 @@ impl Builder {
         let (deadline, attempt) = (self.deadline.unwrap_or(DEADLINE_DEFAULT), self.attempt);
         let order = self.is_ordered.then(Arc::default);
         let queues = self.is_queued.then(Queues::default);
-        let shared = Shared { addresses, transport, bearer, deadline, attempt, attempts_max, order, queues };
+        let silence = parking_lot::Mutex::default();
+        let shared = Shared { addresses, transport, bearer, deadline, attempt, attempts_max, order, queues, silence };
         Ok(Client { shared: Arc::new(shared), session: Arc::default() })
     }
 

@@ -17,6 +17,7 @@ use crate::read::Consistency;
 use crate::retry::{Failure, Next, Retry};
 use crate::sequence;
 use crate::session::Carried;
+use crate::silence::Wait;
 use crate::status::{Observer, Status};
 use crate::time;
 use crate::transport::Body;
@@ -161,6 +162,10 @@ impl Call {
         self.deadline.get_or_insert(2 * time + 5 * GRACE);
     }
 
+    fn has_until(&self) -> bool {
+        self.query.split('&').any(|pair| pair.starts_with("until="))
+    }
+
     pub(crate) fn set_body(&mut self, body: &impl Serialize) -> Result<(), Error> {
         let json = serde_json::to_vec(body);
         self.body =
@@ -241,7 +246,11 @@ impl Client {
             };
             let (number, address) = shared.addresses.current();
             let remaining = deadline.saturating_duration_since(time::now());
+            let wait = (call.wait.is_zero() && !call.has_until()).then(|| Wait::begin(shared, number));
             let attempted = self.attempt(call, address, remaining).await?;
+            if let Some(mut wait) = wait {
+                wait.end();
+            }
             if let Some(queue) = queue.filter(|_| attempted.as_ref().err().is_none_or(Failure::is_final)) {
                 queue.note_answer();
             }
@@ -270,8 +279,7 @@ impl Client {
     /// Long polls have no queue, because they would keep their places for ever.
     fn queue_of(&self, call: &Call) -> Option<&Queue> {
         let queues = self.shared.queues.as_ref().filter(|_| call.wait.is_zero() && !call.is_urgent)?;
-        let waits = call.query.split('&').any(|pair| pair.starts_with("until="));
-        Some(if waits { &queues.waiting } else { &queues.prompt })
+        Some(if call.has_until() { &queues.waiting } else { &queues.prompt })
     }
 
     fn after_silence(&self) -> Failure {

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::{HeaderValue, Method};
+use parking_lot::Mutex;
 use serde::Serialize;
 use serde_json::Value;
 
@@ -19,6 +20,7 @@ use crate::query::{Query, ReadTotals};
 use crate::queue::Queues;
 use crate::read::{Get, List, ReadHistory};
 use crate::session::Session;
+use crate::silence::Silence;
 use crate::transport::Transport;
 use crate::watch::Watch;
 
@@ -44,6 +46,7 @@ pub(crate) struct Shared {
     pub(crate) order: Option<Arc<Order>>,
     /// `None` if the program limits its requests itself.
     pub(crate) queues: Option<Queues>,
+    pub(crate) silence: Mutex<Silence>,
 }
 
 impl Client {

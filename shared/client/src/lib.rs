@@ -60,6 +60,7 @@ pub mod replication;
 mod retry;
 mod sequence;
 mod session;
+mod silence;
 mod sse;
 mod status;
 mod subscription;

@@ -2,6 +2,7 @@ package kinds
 
 import (
 	"context"
+	"crypto/tls"
 	"errors"
 	"io"
 	"net"
@@ -90,6 +91,17 @@ func TestSessionsKeepTheTracing(t *testing.T) {
 	}
 	client.Close()
 	if _, err := echo.Get(ctx); !errors.Is(err, berth.ErrClosed) {
+		t.Error(err)
+	}
+}
+
+func TestAMissingClientCertificateIsFinal(t *testing.T) {
+	server := httptest.NewUnstartedServer(nil)
+	server.TLS = &tls.Config{ClientAuth: tls.RequireAnyClientCert}
+	server.StartTLS()
+	defer server.Close()
+	client := must(berth.NewClient(berth.Config{URLs: []string{server.URL}, Transport: server.Client().Transport}))
+	if _, err := client.Entity("tally", "a").Get(t.Context()); !errors.Is(err, berth.ErrMisconfigured) {
 		t.Error(err)
 	}
 }

@@ -6,7 +6,7 @@ import os
 
 import httpx
 import pytest
-from berth_client import AsyncClient, Misconfigured
+from berth_client import AsyncClient, Misconfigured, Unavailable
 from berth_client.testing import Fixture
 
 pytestmark = pytest.mark.asyncio
@@ -98,3 +98,11 @@ async def test_waiting_calls_do_not_hold_up_commands(async_berth):
 async def test_tls_to_a_plain_port_fails_at_once(berth):
     with pytest.raises(Misconfigured, match="does not speak TLS"):
         await AsyncClient(berth.url.replace("http", "https"), trust_env=False).entity("tally", "a").get()
+
+
+async def test_a_token_function_cannot_hold_up_a_call(berth):
+    async with asyncio.timeout(25):
+        with pytest.raises(Unavailable, match="token function"):
+            await AsyncClient(berth.url, token=asyncio.Event().wait).entity("tally", "a").get(deadline=0.2)
+        with pytest.raises(Misconfigured, match="token function"):
+            await AsyncClient(berth.url, token=lambda: "key\n").entity("tally", "a").get()

@@ -132,3 +132,23 @@ def test_each_code_has_its_constants() -> None:
     codes = {problem["code"] for problem in json.loads((shared / "conformance/problems.json").read_text())}
     assert set(Code) == codes
     assert all(f'"{code}"' in (shared / "go/codes.go").read_text() for code in codes)
+
+
+def test_models_lose_no_value(berth: Fixture) -> None:
+    class Loose(pydantic.BaseModel):
+        texts: list[Any] = []
+        lines: list[dict[str, Any]] = []
+
+    @pydantic.dataclasses.dataclass
+    class Priced:
+        price: str = pydantic.Field(serialization_alias="unitPrice")
+
+    bill, changed = Bill(berth.client, "whole"), Loose()
+    changed.lines.append({"unitPrice": "1", "note": None})
+    assert bill.execute("put", changed).state["lines"] == [{"unitPrice": "1", "note": None}]
+    assert bill.put(lines=[Priced("2")]).state["lines"] == [{"unitPrice": "2"}]
+    for value in (pydantic.SecretStr("hidden"), float("nan")):
+        with pytest.raises((TypeError, ValueError), match="cannot be written"):
+            bill.execute("put", Loose(texts=[value]))
+    with pytest.raises(TypeError, match="compared with a Decimal"):
+        berth.client.page("bill", where=("total", "gt", Decimal(200)))

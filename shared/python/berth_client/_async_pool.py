@@ -6,6 +6,7 @@ are closed by tasks of the pool.
 
 import asyncio
 import contextlib
+import ssl
 import time
 from collections import deque
 from collections.abc import AsyncGenerator, AsyncIterator, Mapping
@@ -36,6 +37,9 @@ class AsyncConnection:
         self._cancellations = _cancellations()
         try:
             self._response = await self._http.send(request, stream=True)
+        except ssl.SSLError as error:
+            # httpx passes on the errors of TLS that come after the handshake.
+            raise httpx.ReadError(str(error), request=request) from error
         except httpx.RequestError:
             self._raise_if_cancelled()
             raise
@@ -43,10 +47,12 @@ class AsyncConnection:
         return Head(self._response.status_code, self._response.headers)
 
     async def read(self) -> bytes:
-        assert self._pieces
+        assert self._pieces and self._response
         self._cancellations = _cancellations()
         try:
             return await anext(self._pieces, b"")
+        except ssl.SSLError as error:
+            raise httpx.ReadError(str(error), request=self._response.request) from error
         except httpx.RequestError:
             self._raise_if_cancelled()
             raise

@@ -54,6 +54,13 @@ class Enter(NamedTuple):
     seconds: float
 
 
+class Token(NamedTuple):
+    """Calls the user's function, and gives its token or a `Failure`. Only an async one can be cut off at the time limit."""
+
+    function: Callable[[], Any]
+    seconds: float
+
+
 class Sleep(NamedTuple):
     seconds: float
 
@@ -79,8 +86,7 @@ class Emit(Generic[T]):
     item: T
 
 
-# A function is that for the token. The step gives its result, or a `Failure`.
-Step: TypeAlias = Enter | Sleep | Callable[[], Any] | Open | Read
+Step: TypeAlias = Enter | Sleep | Token | Open | Read
 Operation: TypeAlias = Generator[Step, Any, T]
 Emitter: TypeAlias = Generator[Step | Emit[T], Any, None]
 
@@ -128,6 +134,19 @@ class Gateways:
         self.numbering: set[tuple[int, str | None, str]] = set()
         # The last time that a call of each queue got its final answer.
         self.answered: dict[Queue | None, float] = {}
+        self._silence = self._counted_until = 0.0
+
+    def note_cancellation(self, index: int, began: float) -> None:
+        """Callers that cancel before an attempt's time limit find a silent gateway only together. Overlapping waits count once."""
+        now = time.monotonic()
+        self._silence += now - max(began, self._counted_until)
+        self._counted_until = now
+        if self._silence > self.attempt:
+            self.avoid(index)
+            self.end_silence()
+
+    def end_silence(self) -> None:
+        self._silence, self._counted_until = 0.0, time.monotonic()
 
     def avoid(self, index: int) -> None:
         """Moves on, unless another call that saw the same failure has done so."""
@@ -238,7 +257,14 @@ class Session:
         remaining = max(deadline - time.monotonic(), 0.001)
         attempt = min(call.attempt or self.gateways.attempt, remaining)
         prefer = {} if call.wait else {"prefer": f"wait={min(math.ceil(attempt), 30)}"}
-        head = yield from self.open(call, index, min(attempt + GRACE + call.wait, remaining), prefer)
+        began = time.monotonic()
+        try:
+            head = yield from self.open(call, index, remaining, min(attempt + GRACE + call.wait, remaining), prefer)
+        except BaseException:
+            if call.queue is Queue.PROMPT:
+                self.gateways.note_cancellation(index, began)
+            raise
+        self.gateways.end_silence()
         if isinstance(head, Failure):
             return head
         body = yield from _read_all(deadline)
@@ -249,14 +275,14 @@ class Session:
         except MALFORMED:
             return FOREIGN
 
-    def open(self, call: Call, index: int, silence_max: float, more: Mapping[str, str]) -> Operation[Head | Failure]:
+    def open(self, call: Call, index: int, remaining: float, silence_max: float, more: Mapping[str, str]) -> Operation[Head | Failure]:
         """Sends a request once. Returns the head of a success, whose body is still to be read."""
         headers = {"accept": "application/json", **more, **call.headers}
         if call.queue and "traceparent" not in headers:
             headers |= trace_headers()
         token = self.gateways.token
         if callable(token):
-            token = yield token
+            token = yield Token(token, remaining)
             if isinstance(token, Failure):
                 return token
         with _LOCK:

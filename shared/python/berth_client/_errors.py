@@ -144,7 +144,7 @@ class Failure:
     is_astray: bool = False
     """The request has reached something that is no gateway, or cannot prove it."""
     is_closed: bool = False
-    cause: Exception | None = None
+    cause: BaseException | None = None
 
     @classmethod
     def of(cls, problem: Problem) -> Self:

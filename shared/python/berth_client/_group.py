@@ -88,7 +88,7 @@ class AsyncMember(contextlib.AbstractAsyncContextManager["AsyncMember", None]):
                 raise closed(was_sent=False).error()
             if self._membership is None or self._membership.task.done():
                 pool = AsyncPool(self._resources.settings)
-                self._membership = Membership(self._session, pool, self._path, self._options, is_rejoining=self._membership is not None)
+                self._membership = Membership(self._session, pool, self._path, self._options, previous=self._membership)
                 self._membership.task.add_done_callback(self._forget)
                 self._resources.workers.add(self)
             if page := await self._membership.next():

@@ -5,6 +5,7 @@ and keeps a connection for ever if its request is cancelled at the wrong moment.
 """
 
 import functools
+import re
 import ssl
 from dataclasses import dataclass, field
 from http.cookiejar import CookieJar
@@ -46,13 +47,18 @@ class Settings:
 
 def failure_of(error: httpx.RequestError) -> Failure:
     address = error.request.url.netloc.decode()
-    cause: BaseException | None = error if isinstance(error, httpx.ConnectError) else None
+    cause: BaseException | None = error if isinstance(error, httpx.NetworkError) else None
+    # Only explicit causes count, because the context may be an earlier error that the caller is handling.
     while cause and not isinstance(cause, OSError):
-        cause = cause.__cause__ or cause.__context__
+        cause = cause.__cause__ or next((part for part in cause.args if isinstance(part, BaseException)), None)
     if isinstance(cause, ssl.SSLCertVerificationError):
         message = f"the certificate of {address} is not trusted: {cause.verify_message}; check the URL, or pass its authority in tls"
         return Failure(message, is_astray=True, cause=cause)
-    if isinstance(cause, ssl.SSLError) and cause.reason in ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE"):
+    reason = getattr(cause, "reason", None) or ""
+    if re.search("ALERT_.*(CERTIFICATE|UNKNOWN_CA)", reason):
+        # With TLS 1.3, this comes only after the request, of which the server has read nothing.
+        return Failure(f"{address} needs a valid certificate of the client ({reason}); pass one in tls", is_astray=True, cause=cause)
+    if isinstance(error, httpx.ConnectError) and reason in ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE"):
         return Failure(f"{address} does not speak TLS; check the scheme and the port of the URL", is_astray=True, cause=cause)
     return Failure(f"no answer from {address}: {error!r}", is_unknown=not isinstance(error, UNREACHED), cause=error)
 

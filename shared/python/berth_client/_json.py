@@ -1,9 +1,11 @@
-"""Writes the values of a Python program as JSON. Equal values give equal text, because a repeated command must have the same body."""
+"""Writes the values of a Python program as JSON. A value is sent whole, or refused."""
 
 import dataclasses
 import enum
+import functools
 import importlib
 import json
+import math
 from collections.abc import Mapping, Sequence
 from datetime import UTC, date, datetime, time
 from decimal import Decimal
@@ -61,29 +63,39 @@ def _plain(value: Any) -> Any:
 
 
 def _of_object(value: Any) -> Any:
+    if serializer := getattr(type(value), "__pydantic_serializer__", None):
+        dump = getattr(value, "model_dump", None) or functools.partial(serializer.to_python, value)
+        options = {"by_alias": True, "exclude": _unset_nones(value)}
+        return _of_model(dump(mode="json", **options), dump(**options))
     if dataclasses.is_dataclass(type(value)):
         return _plain({field.name: getattr(value, field.name) for field in dataclasses.fields(value)})
-    if hasattr(type(value), "model_dump"):
-        dump = value.model_dump
-        return _of_model(dump(mode="json", by_alias=True), dump(by_alias=True), dump(by_alias=True, exclude_unset=True))
     raise TypeError(f"a {type(value).__name__} cannot be written as JSON")
 
 
-def _of_model(written: Any, original: Any, given: Any) -> Any:
-    """Corrects the JSON that pydantic has `written`, with the help of the `original` values and of those that were `given`.
+def _unset_nones(value: Any) -> dict[Any, Any]:
+    """The fields of models that are None only by default, at any depth, in the form of pydantic's `exclude`."""
+    if getattr(value, "__pydantic_root_model__", False):
+        return _unset_nones(value.root)
+    if hasattr(value, "model_fields_set"):
+        unset = {name: True for name, member in vars(value).items() if member is None and name not in value.model_fields_set}
+        return _unset_nones(vars(value)) | unset
+    parts = value.items() if isinstance(value, dict) else enumerate(value if isinstance(value, list | tuple) else ())
+    return {key: inner for key, part in parts if (inner := _unset_nones(part))}
 
-    Times and decimals get the client's spelling, unless the model has its own. A field that is None only by default is left out.
+
+def _of_model(written: Any, original: Any) -> Any:
+    """Corrects the JSON that pydantic has `written` for the `original` values.
+
+    Times and decimals get the client's spelling, unless the model has its own. A value that pydantic has replaced is refused.
     """
     if isinstance(written, dict) and isinstance(original, dict) and len(written) == len(original):
-        given = given if isinstance(given, dict) else {}
-        return {
-            name: _of_model(member, original[key], given.get(key))
-            for (name, member), key in zip(written.items(), original, strict=True)
-            if member is not None or original[key] is not None or key in given
-        }
+        return dict(zip(written, map(_of_model, written.values(), original.values()), strict=True))
     if isinstance(written, list) and isinstance(original, list | tuple) and len(written) == len(original):
-        given = given if isinstance(given, list | tuple) and len(given) == len(written) else [None] * len(written)
-        return list(map(_of_model, written, original, given))
+        return list(map(_of_model, written, original))
+    if hasattr(original, "get_secret_value") and written and written == str(original):
+        raise TypeError(f"a {type(original).__name__} cannot be written as JSON, because only its mask would be stored")
+    if written is None and isinstance(original, float) and not math.isfinite(original):
+        raise ValueError(f"the number {original} cannot be written as JSON")
     if isinstance(written, list) and isinstance(original, set | frozenset):
         # The order of a set differs between processes.
         return sorted(written, key=json.dumps)

@@ -122,7 +122,7 @@ def _listen(session: Session, call: Callable[[], Call], receive: Callable[[Any],
     while True:
         index = gateways.current
         # With the second type, a gateway refuses with a status instead of an empty stream.
-        head = yield from session.open(call(), index, SILENCE_MAX, {"accept": "text/event-stream, application/problem+json"})
+        head = yield from session.open(call(), index, seconds, SILENCE_MAX, {"accept": "text/event-stream, application/problem+json"})
         failure = head if isinstance(head, Failure) else None
         if not isinstance(head, Failure) and not head.headers.get("content-type", "").startswith("text/event-stream"):
             failure = FOREIGN

@@ -42,6 +42,7 @@ class _Slot:
     partition: int
     epoch: int
     cursor: str | None
+    request: dict[str, Any]
     lease_end: float = 0
     is_surplus: bool = False
     up_to: str | None = None
@@ -76,7 +77,7 @@ class GroupPage:
 class Membership:
     """Joins at once. It has connections of its own, so that it can still leave when its client is closed."""
 
-    def __init__(self, session: Session, pool: AsyncPool, path: str, options: GroupOptions, is_rejoining: bool) -> None:
+    def __init__(self, session: Session, pool: AsyncPool, path: str, options: GroupOptions, previous: "Membership | None") -> None:
         self._session = session
         self._pool = pool
         self._path = path
@@ -87,7 +88,9 @@ class Membership:
         self._delivered: _Slot | None = None
         self._error: Exception | None = None
         # False before the first join, and after the group has refused the member.
-        self._has_joined = is_rejoining
+        self._has_joined = previous is not None
+        # The partition whose page the user had when the previous membership ended.
+        self._overdue: _Slot | None = previous._delivered if previous else None
         self._is_leaving, self._is_urgent, self._has_news = asyncio.Event(), asyncio.Event(), asyncio.Event()
         self.task = asyncio.create_task(self._run())
         """Ends once the member has left, and nothing of it is running."""
@@ -201,8 +204,12 @@ class Membership:
         # If a gateway has repeated the sync, the state may be missing or newer. The partition then waits for the next sync.
         if state is None or state["partitions"][partition]["epoch"] != epoch:
             return None
-        slot = _Slot(partition, epoch, state["partitions"][partition]["cursor"])
         request = self._request | {"from": state["from"], "partition": f"{partition}/{len(state['partitions'])}"}
+        slot = _Slot(partition, epoch, state["partitions"][partition]["cursor"], request)
+        late = self._overdue
+        if late and late.page and late.page._is_committed and (late.request, late.cursor) == (request, slot.cursor):
+            # Nobody has moved the partition meanwhile, so the commit counts. A slow page would otherwise repeat for ever.
+            slot.cursor = late.page._cursor
         self._readers[slot] = asyncio.create_task(self._read(slot, request))
         return slot
 

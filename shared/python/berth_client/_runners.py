@@ -11,7 +11,7 @@ from typing import Any, Generic, TypeVar
 import httpx
 
 from ._async_pool import AsyncConnection, AsyncPool
-from ._core import INTERRUPTED, Emit, Emitter, Enter, Open, Operation, Queue, Read, Sleep, Step
+from ._core import INTERRUPTED, Emit, Emitter, Enter, Open, Operation, Queue, Read, Sleep, Step, Token
 from ._errors import Failure
 from ._http import closed, failure_of
 from ._options import header
@@ -76,9 +76,9 @@ class Runner(Generic[T]):
             return closed(was_sent=isinstance(step, Read))
         if isinstance(step, Open | Read):
             return self._exchange(step)
-        if callable(step):
+        if isinstance(step, Token):
             try:
-                return _checked_token(step())
+                return _checked_token(step.function())
             except Exception as error:
                 return _without_token(error)
         self.release()
@@ -156,10 +156,11 @@ class AsyncRunner(Generic[T]):
     async def _perform(self, step: Step) -> object:
         if isinstance(step, Open | Read):
             return await self._exchange(step)
-        if callable(step):
+        if isinstance(step, Token):
             try:
-                token = step()
-                return _checked_token(await token if inspect.isawaitable(token) else token)
+                token = step.function()
+                async with asyncio.timeout(step.seconds):
+                    return _checked_token(await token if inspect.isawaitable(token) else token)
             except Exception as error:
                 return _without_token(error)
         self.release()
@@ -190,8 +191,12 @@ def _after_error(error: httpx.RequestError, is_closed: bool, close_idle: Callabl
     return closed(was_sent=failure.is_unknown) if is_closed else failure
 
 
-def _checked_token(token: Any) -> str | None:
-    return None if token is None else header("the token", token)
+def _checked_token(token: Any) -> str | Failure | None:
+    try:
+        return None if token is None else header("the result of the token function", token)
+    except ValueError as error:
+        # A file that is being replaced may be empty for a moment.
+        return Failure(str(error), retry=token == "")
 
 
 def _without_token(error: Exception) -> Failure:

@@ -83,6 +83,8 @@ export class Transport {
   #order = new Order();
   /** Calls with `until` have their own queue, so that they cannot hold up the commands that they wait for. */
   #queues = { prompt: new Queue(IN_FLIGHT_MAX), waiting: new Queue(WAITING_MAX) };
+  /** The time for which aborted attempts have waited since another one ended, and the moment up to which that is counted. */
+  #silence = { ms: 0, until: 0 };
   /** True from a failed attempt until an answer. */
   #isFailing = false;
   /** The conditions of the last command that a probe found stored. */
@@ -245,12 +247,14 @@ export class Transport {
         deadline = await awaitPlace(queue, deadline, isFixed, signal);
       }
       const credential = isFresh ? () => begun : renew;
+      const [address, sentAt] = [this.address, performance.now()];
       let outcome;
       try {
         outcome = await this.attempt(sent, { signal, attemptMs, remainingMs: deadline - performance.now(), credential, turn });
         if (queue && (outcome instanceof Failure ? !outcome.isRetryable : outcome !== HELD)) queue.answeredAt = performance.now();
       } finally {
         queue?.leave();
+        if (queue && !waits) this.#noteSilence(address, sentAt, signal.aborted);
       }
       if (outcome !== HELD && !(outcome instanceof Failure)) return { ...outcome, hasSkippedWait: sent !== call };
       if (outcome === HELD) {
@@ -271,6 +275,19 @@ export class Transport {
       turn?.return();
       await sleep(pause, signal);
     }
+  }
+
+  /**
+   * Callers that abort before an attempt's time limit find a silent gateway only together. Overlapping waits count once.
+   * @param {string} address
+   * @param {number} sentAt
+   * @param {boolean} isAborted
+   */
+  #noteSilence(address, sentAt, isAborted) {
+    const now = performance.now();
+    const ms = isAborted ? this.#silence.ms + now - Math.max(sentAt, this.#silence.until) : 0;
+    if (ms > this.attemptMs) this.avoid(address);
+    this.#silence = { ms: ms > this.attemptMs ? 0 : ms, until: now };
   }
 
   /**
