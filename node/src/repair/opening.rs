@@ -46,6 +46,8 @@ impl Opener<'_> {
         let mut history = self.on_disk(History::read).await;
         let (mut found, slot) = (self.open_journal().await?, Slot::default());
         let (store, is_store_replaced) = self.open_store(&found, &slot).await?;
+        // A whole journal that does not fit the store may come from another cluster.
+        let is_ours = found.is_err();
         if let Ok(journal) = found.clone()
             && let Some(why) = self.falls_behind(&journal, &store)
         {
@@ -55,7 +57,7 @@ impl Opener<'_> {
         let is_repaired = is_store_replaced || found.is_err();
         let journal = match found {
             Ok(journal) => journal,
-            Err(why) => self.replace_journal(&why, &store, &mut history).await?,
+            Err(why) => self.replace_journal(&why, is_ours, &store, &mut history).await?,
         };
         *slot.lock() = Some(journal.clone());
         journal.set_checkpoints(store.checkpoints());
@@ -129,7 +131,13 @@ impl Opener<'_> {
         })
     }
 
-    async fn replace_journal(&self, why: &str, store: &Store, history: &mut History) -> Result<Journal, Error> {
+    async fn replace_journal(
+        &self,
+        why: &str,
+        is_ours: bool,
+        store: &Store,
+        history: &mut History,
+    ) -> Result<Journal, Error> {
         if self.is_restoring() {
             let message = format!("{why}. It was being restored: delete the data of all nodes, and restore again");
             return Err(Error::Repair(io::Error::other(message)));
@@ -145,8 +153,19 @@ impl Opener<'_> {
         let applied = |shard| Some((shard, store.shard_head(shard)?.applied?));
         let applied: BTreeMap<_, _> = store.shards().into_iter().filter_map(applied).collect();
         let random = self.seams.random.clone();
-        self.on_disk(move |disk| journal::begin_anew(disk, &applied, &*random)).await.map_err(Error::Repair)?;
-        Ok(Journal::open(&**self.disk, self.journal.clone(), self.seams.for_consensus()).await?)
+        let replace = move |disk: &dyn Disk| {
+            let remains = if is_ours { journal::remains(disk, &applied) } else { BTreeMap::new() };
+            journal::begin_anew(disk, &applied, &remains, &*random).map(|()| remains)
+        };
+        let remains = self.on_disk(replace).await.map_err(Error::Repair)?;
+        let journal = Journal::open(&**self.disk, self.journal.clone(), self.seams.for_consensus()).await?;
+        for (shard, entries) in remains {
+            for entry in entries {
+                journal.append(shard, vec![entry], Box::new(drop)).await.map_err(Error::Repair)?;
+            }
+        }
+        journal.flushed().await.map_err(Error::Repair)?;
+        Ok(journal)
     }
 
     /// A restore fills the store before the journal, and begins again if it is interrupted.

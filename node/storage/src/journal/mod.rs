@@ -93,6 +93,7 @@ mod open;
 mod purge;
 mod reader;
 mod recover;
+mod remains;
 pub mod rows;
 mod salvage;
 mod scrub;
@@ -126,6 +127,7 @@ pub use end::{EndRecorder, FILE as END_FILE};
 pub use entry::{Entry, LogState, Payload, ShardSize, Vote};
 pub use open::data_file;
 pub use purge::Checkpoints;
+pub use remains::remains;
 pub use salvage::{Gap, Salvaged};
 pub use scrub::ScrubPosition;
 
