@@ -232,6 +232,17 @@ def removed_files(programs: str) -> None:
         cluster.wait("the late documents are served", lambda: cluster.serves(range(1000, 1010)))
 
 
+def removed_before_a_stop(programs: str) -> None:
+    """The stores of all nodes are removed, and the nodes are stopped before they would notice."""
+    with started(programs, SMALL) as cluster:
+        for node in cluster.nodes:
+            Path(node.data, "store.redb").unlink()
+            node.stop(signal.SIGINT)
+        cluster.start_all()
+        cluster.heals()
+        assert not any(metric(node.admin, "berth_node_recent_repairs") for node in cluster.nodes)
+
+
 def overwritten_journal(programs: str) -> None:
     """An older copy of a journal is written over the files of a running node."""
     with started(programs, {}) as cluster:
@@ -244,7 +255,17 @@ def overwritten_journal(programs: str) -> None:
         cluster.heals(node)
 
 
-SCENARIOS = [flipped_stores, flipped_files, zeroed_end, failed_read, hanging_reads, common_pauses, removed_files, overwritten_journal]
+SCENARIOS = [
+    flipped_stores,
+    flipped_files,
+    zeroed_end,
+    failed_read,
+    hanging_reads,
+    common_pauses,
+    removed_files,
+    removed_before_a_stop,
+    overwritten_journal,
+]
 
 
 def main() -> None:

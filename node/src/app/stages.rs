@@ -21,6 +21,7 @@ use crate::cluster::bootstrap::{self, Joined};
 use crate::cluster::identity::Identity;
 use crate::cluster::membership;
 use crate::error::Error;
+use crate::health::open_files;
 use crate::lifecycle::stage::Stage;
 use crate::lifecycle::{announce, promises};
 use crate::shard::group::Group;
@@ -60,7 +61,7 @@ pub(super) async fn run(node: Node, listener: Box<dyn Listener>, shown: Shown) -
         context.links.shard_table.all().iter().for_each(|hosted| hosted.shard.waiting().close());
     }
     node.closing.cancel();
-    let stopped = running.stop().await;
+    let stopped = running.stop(&node).await;
     lived.and(stopped)
 }
 
@@ -117,7 +118,7 @@ async fn live(node: &Node, listener: Box<dyn Listener>, shown: &Shown, running: 
 
 impl Running {
     /// Lets running requests finish, archives their writes, stops the groups, and closes journal and store.
-    async fn stop(self) -> Result<(), Error> {
+    async fn stop(self, node: &Node) -> Result<(), Error> {
         if let Some(server) = self.server
             && let Err(error) = server.await
         {
@@ -135,6 +136,7 @@ impl Running {
             hosted.iter().map(|hosted: &Arc<Replica>| (hosted.shard.id(), hosted.group.clone())).collect();
         join_all(groups.iter().map(|(shard, group)| context.standing.groups.stop(*shard, &**group))).await;
         drop((groups, hosted));
+        open_files::until_in_place(&node.disk, &node.seams).await;
         if let Err(error) = context.store.clone().close().await {
             tracing::error!(%error, "the store did not close cleanly; it is recovered at the next start");
         }

@@ -58,6 +58,17 @@ pub(crate) async fn put_back(disk: Weak<dyn Disk>, faults: Arc<DiskFaults>, seam
     }
 }
 
+/// Waits until [`put_back`] has nothing to do. Closing a removed file would delete its content.
+pub(crate) async fn until_in_place(disk: &Arc<dyn Disk>, seams: &Seams) {
+    loop {
+        let disk = disk.clone();
+        if seams.spawner.blocking(move || disk.displaced().is_empty()).await {
+            return;
+        }
+        seams.spawner.sleep(INTERVAL).await;
+    }
+}
+
 /// Returns whether files were put back. Blocks.
 fn check(disk: &dyn Disk, faults: &DiskFaults) -> bool {
     let (names, was_missing) = (disk.displaced(), faults.has(Fault::FilesMissing));
