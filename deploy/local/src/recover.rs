@@ -52,10 +52,12 @@ pub(crate) async fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
         ask(&seams, node, access, HINT, async |asking| asking.get("/v1/recovery").await).await?;
     if let Some(shard) = shard {
         view.shards.retain(|lost| lost.shard == *shard);
+        view.damaged.retain(|damaged| damaged == shard);
     }
     let Some(confirm) = confirm else {
         output::write(&listed(&view, &Pasted::of_this_process(access).recover(node), shard.as_deref()))?;
-        return Ok(if view.shards.is_empty() { ExitCode::SUCCESS } else { ExitCode::from(LOST) });
+        let is_whole = view.shards.is_empty() && view.damaged.is_empty();
+        return Ok(if is_whole { ExitCode::SUCCESS } else { ExitCode::from(LOST) });
     };
     let chosen: Vec<(String, String)> = match shard {
         // The node checks the words.
@@ -86,15 +88,20 @@ pub(crate) async fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
         }
     }
     anyhow::ensure!(failed == 0, "{failed} of {count} were not recovered");
+    let left = if shard.is_some() { String::new() } else { obstacles(&view) + &damage(&view) };
+    if !left.is_empty() {
+        output::write(&format!("\nSome shards are not recovered yet.\n{left}"))?;
+    }
+    let code = if left.is_empty() { ExitCode::SUCCESS } else { ExitCode::from(LOST) };
     let pending: Vec<String> =
         recoverable(&view).flat_map(|(lost, _)| &lost.pending_halves).map(u16::to_string).collect();
     if pending.is_empty() {
-        return Ok(ExitCode::SUCCESS);
+        return Ok(code);
     }
     seams.spawner.sleep(APPLYING).await;
     let view: RecoveryView = ask(&seams, node, access, HINT, async |asking| asking.get("/v1/recovery").await).await?;
     if !view.shards.iter().any(|lost| pending.contains(&lost.shard)) {
-        return Ok(ExitCode::SUCCESS);
+        return Ok(code);
     }
     output::write(&format!("\n{}", listed(&view, &Pasted::of_this_process(access).recover(node), None)))?;
     Ok(ExitCode::from(LOST))
@@ -135,7 +142,10 @@ const FNV_BASIS: u64 = 0xcbf2_9ce4_8422_2325;
 /// Lists what is lost and how to recover. `command` is the command line without `--shard` and `--confirm`.
 fn listed(view: &RecoveryView, command: &str, only: Option<&str>) -> String {
     let RecoveryView { node, address, shards, silent, .. } = view;
-    let mut out = String::new();
+    let mut out = damage(view);
+    if shards.is_empty() && !out.is_empty() {
+        return out;
+    }
     if shards.is_empty() {
         let what = only.map_or_else(|| "No shard".to_owned(), |shard| format!("No shard {shard}"));
         return format!("{what} on node {node} at {address} has lost its quorum.\n");
@@ -153,11 +163,7 @@ fn listed(view: &RecoveryView, command: &str, only: Option<&str>) -> String {
         line(&mut out, &row(lost));
     }
     line(&mut out, "");
-    for lost in shards {
-        if let Some(obstacle) = &lost.obstacle {
-            line(&mut out, &format!("  {:<6}  not to be recovered here: {obstacle}", lost.shard));
-        }
-    }
+    out.push_str(&obstacles(view));
     if !silent.is_empty() {
         line(&mut out, &format!("These nodes do not answer, so they may have newer data: {}", silent.join(", ")));
     }
@@ -170,6 +176,7 @@ fn listed(view: &RecoveryView, command: &str, only: Option<&str>) -> String {
         "A recovery makes this node's replicas the only ones. Whatever the shards have acknowledged after the",
     );
     line(&mut out, "entries above is lost for good, and what the missing nodes have is deleted when they come back.");
+    line(&mut out, "Entities that were erased after those entries come back, so erase them again.");
     line(&mut out, "");
     out.push_str(&halves::warning(view));
     out.push_str(&messages::warning(view, only));
@@ -183,6 +190,28 @@ fn listed(view: &RecoveryView, command: &str, only: Option<&str>) -> String {
         );
     }
     out
+}
+
+fn obstacles(view: &RecoveryView) -> String {
+    let mut out = String::new();
+    for lost in &view.shards {
+        if let Some(obstacle) = &lost.obstacle {
+            line(&mut out, &format!("  {:<6}  not to be recovered here: {obstacle}", lost.shard));
+        }
+    }
+    out
+}
+
+fn damage(view: &RecoveryView) -> String {
+    if view.damaged.is_empty() {
+        return String::new();
+    }
+    format!(
+        "These shards cannot be recovered on node {}, because their stored data is damaged or missing: {}\n\
+         Start any missing nodes. If there are none, see step 3 of the runbook \"A damaged disk\".\n",
+        view.node,
+        view.damaged.join(", ")
+    )
 }
 
 fn row(lost: &LostShard) -> String {
@@ -239,6 +268,7 @@ mod tests {
             shards,
             silent: vec!["b:7400".to_owned()],
             messages: None,
+            damaged: vec![],
         }
     }
 
@@ -283,6 +313,13 @@ mod tests {
             listed(&none, "", Some("8")),
             "No shard 8 on node 0000000000000001 at a:7400 has lost its quorum.\n"
         );
+    }
+
+    #[test]
+    fn damaged_shards_are_named_and_not_offered() {
+        let text = listed(&RecoveryView { damaged: vec!["1".to_owned()], ..view(vec![]) }, "berth recover", None);
+        assert!(text.contains("is damaged or missing: 1\n"), "{text}");
+        assert!(!text.contains("No shard") && !text.contains("--confirm"), "{text}");
     }
 
     #[test]

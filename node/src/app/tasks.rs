@@ -145,7 +145,8 @@ fn watch_health(node: &Node, context: &NodeContext) {
     let limit_bytes = node.config.cluster.shard_size.0;
     node.while_running(shard_sizes::run(sizes, context.store.clone(), table, limit_bytes, seams.clone()));
     let (found, gatherer) = (context.standing.conflicts.clone(), context.splits.gatherer.clone());
-    node.while_running(conflicts::watch(context.links.clone(), found, gatherer, seams.clone()));
+    let faults = context.standing.faults.clone();
+    node.while_running(conflicts::watch(context.links.clone(), found, faults, gatherer, seams.clone()));
 }
 
 /// Starts to measure the round trips to other nodes. It needs no plan, which slow links may prevent.

@@ -13,6 +13,7 @@ use berth_shared::round_trip::TimeLimit;
 use berth_shared::seam::Seams;
 use berth_shared::views::cluster_view::{Conflict, Gathered};
 
+use super::disk_faults::{DiskFaults, Fault};
 use super::gather::Gatherer;
 use crate::links::Links;
 
@@ -57,7 +58,13 @@ impl Conflicts {
 }
 
 /// Checks for conflicts until dropped.
-pub(crate) async fn watch(links: Links, conflicts: Arc<Conflicts>, gatherer: Gatherer, seams: Seams) {
+pub(crate) async fn watch(
+    links: Links,
+    conflicts: Arc<Conflicts>,
+    faults: Arc<DiskFaults>,
+    gatherer: Gatherer,
+    seams: Seams,
+) {
     loop {
         seams.spawner.sleep(INTERVAL).await;
         let hosted = links.shard_table.all().into_iter().chain(links.shard_table.system());
@@ -68,6 +75,9 @@ pub(crate) async fn watch(links: Links, conflicts: Arc<Conflicts>, gatherer: Gat
         let members: BTreeSet<NodeId> = hosted.flat_map(members).collect();
         let gathered = gatherer.gather_from(seams.time(ANSWER_MAX), |node| members.contains(&node)).await;
         conflicts.take(&gathered, links.node, &members);
+        let first =
+            conflicts.0.lock().values().next().map(|conflict| format!("copies contradict each other: {conflict}"));
+        faults.set(Fault::Contradiction, first);
     }
 }
 

@@ -27,10 +27,12 @@ pub(crate) enum Fault {
     WornOut,
     /// A comparison has found replicas with different data.
     ReplicasDiffer,
+    /// Replicas have different histories, as when a node has been given the files of another cluster.
+    Contradiction,
 }
 
 /// Each fault with its value of the gauge's label.
-const LABELS: [(Fault, &str); 7] = [
+const LABELS: [(Fault, &str); 8] = [
     (Fault::Hangs, "hangs"),
     (Fault::FilesMissing, "files-missing"),
     (Fault::FilesPutBack, "files-put-back"),
@@ -38,6 +40,7 @@ const LABELS: [(Fault, &str); 7] = [
     (Fault::NoSoundCopy, "no-sound-copy"),
     (Fault::WornOut, "worn-out"),
     (Fault::ReplicasDiffer, "replicas-differ"),
+    (Fault::Contradiction, "contradiction"),
 ];
 
 #[derive(Debug, Default)]

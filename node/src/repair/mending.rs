@@ -27,6 +27,8 @@ use crate::shard::SYSTEM_SHARD;
 use crate::transport::wire::NodeRequest;
 
 const INTERVAL: Duration = Duration::from_millis(500);
+/// Rounds in which a node that has just started finds the others, and owners are elected.
+const STARTING_ROUNDS: u64 = 10;
 /// Time limit for another node's answer.
 const ANSWER_MAX: TimeLimit = TimeLimit::from_secs(1).plus_trips(2);
 /// Limit on the shards that a notice names.
@@ -71,7 +73,12 @@ impl Mending {
             self.wake(&dormant).await;
             let reports = self.gatherer.gather_from(self.seams.time(ANSWER_MAX), |_| true).await.reports;
             let (shards, safe) = (self.shards(&reports, &lacking), majorities.safe(&reports));
-            self.report(&lacking, &shards, &safe);
+            if round < STARTING_ROUNDS && !shards.is_subset(&safe) {
+                let looking = "its files were damaged, and it is looking for sound replicas";
+                self.faults.set(Fault::Repairing, Some(looking.to_owned()));
+            } else {
+                self.report(&lacking, &shards, &safe);
+            }
             if awaits_majority
                 && shards.is_subset(&safe)
                 && let Err(error) = self.finish(&shards).await

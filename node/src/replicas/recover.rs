@@ -85,7 +85,8 @@ pub(crate) async fn survey(context: &Context, seams: &Seams) -> RecoveryView {
     }
     let silent = asked.silent.iter().map(|node| address(context, *node).unwrap_or_else(|| node.to_string())).collect();
     let messages = Some(message_risks(context, &recoverable).await);
-    RecoveryView { node: context.links.node, address: context.address.clone(), shards, silent, messages }
+    let damaged = context.replicas.dormant().into_keys().map(path_name).collect();
+    RecoveryView { node: context.links.node, address: context.address.clone(), shards, silent, messages, damaged }
 }
 
 /// Compares the local replicas that survive: those that can be recovered here, and those of shards that serve.

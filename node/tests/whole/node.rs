@@ -345,7 +345,7 @@ async fn overwritten_entries_are_given_up_only_when_the_operator_says_so() {
     journal.delete(other).await.unwrap();
     journal.close().await;
     let node = start_node(config(), Registry::built_in(), Arc::new(disk.clone()), &seams).await.unwrap();
-    seams.spawner.sleep(Duration::from_secs(3)).await;
+    seams.spawner.sleep(Duration::from_secs(7)).await;
     assert!(
         node.owned().len() == 63 && node.disk_faults()[0].contains("no sound majority"),
         "{:?}",

@@ -20,6 +20,9 @@ pub struct RecoveryView {
     /// What a recovery of these shards does to messages between entities. Earlier releases do not report it.
     #[serde(default)]
     pub messages: Option<MessageRisks>,
+    /// Shards whose stored data on this node is damaged, and for which no sound replica has been found. They cannot be recovered here.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub damaged: Vec<String>,
 }
 
 /// Messages that a recovery may lose or repeat, because each shard continues from another point in time.

@@ -352,6 +352,7 @@ mod tests {
             ("version", "berth-node/0.1.0"),
             ("load", "130 1099511627776 25000"),
             ("disk", "low"),
+            ("health", "worn"),
             ("removals", "yes"),
             ("agenda", "full"),
             ("calls", "mail:7:2:1:30"),

@@ -127,6 +127,7 @@ async fn a_shard_without_a_sound_copy_keeps_its_files() {
             cluster.launch().await;
             until_fault(&cluster, 0, "no sound majority has shard 1. ").await;
             assert_served(&cluster, &[0, 2]).await;
+            assert_eq!(cluster.admin(0, "GET", "/v1/recovery", "").await["damaged"], json!(["1"]));
             cluster.shutdown().await;
         }
         assert!(content(&cluster.machines[0].disk, "damaged.1.store.redb") == damaged);
@@ -216,6 +217,26 @@ async fn a_lone_node_without_its_journal_waits_for_a_recovery() {
     recover_all(&cluster, 0).await;
     until_repaired(&cluster).await;
     assert_eq!(cluster.add("a", "other").await, Ok(2));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_recovery_keeps_the_readable_entries_of_a_damaged_journal() {
+    let mut cluster = Cluster::start(1, |_| {}).await;
+    cluster.add("checkpointed", "k").await.unwrap();
+    cluster.add("a", "first").await.unwrap();
+    cluster.shutdown().await;
+    cluster.launch().await;
+    assert_eq!(cluster.add("a", "unstored").await, Ok(2));
+    let killed = cluster.machines[0].disk.process_killed();
+    cluster.shutdown().await;
+    assert!(places(&killed, STORE, "unstored").is_empty());
+    killed.flip_bit("log.0", places(&killed, "log.0", "checkpointed")[0] * 8);
+    cluster.machines[0].disk = killed;
+    cluster.launch().await;
+    until_fault(&cluster, 0, "berth recover --url").await;
+    recover_all(&cluster, 0).await;
+    until_repaired(&cluster).await;
+    assert_eq!(cluster.add("a", "last").await, Ok(3));
 }
 
 #[tokio::test(start_paused = true)]
