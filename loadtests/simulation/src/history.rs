@@ -156,6 +156,8 @@ pub struct Event {
 /// Everything that the checks know about a run.
 #[derive(Clone, Debug, Default)]
 pub struct History {
+    /// True for a plan with damaged files.
+    pub has_incidents: bool,
     /// In the order of completion.
     pub operations: Vec<Operation>,
     /// Writes that were refused because their sender had passed their sequence number. They are not among the operations.

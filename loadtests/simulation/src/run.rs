@@ -40,7 +40,7 @@ use crate::check;
 use crate::cluster::{self, CLIENTS};
 use crate::history::{Absence, Changes, Departure, History, Outcome, Parts, Splits, Violation};
 use crate::observer::Observer;
-use crate::plan::{Ambush, Cut, Ending, Plan, Scheduled, Stop};
+use crate::plan::{Ambush, Cut, Ending, Plan, Scheduled, Stop, knob};
 use crate::situation::Situation;
 use crate::trace::Trace;
 use crate::watch::Watch;
@@ -107,6 +107,7 @@ pub fn run(plan: &Plan, keeps_trace: bool) -> Report {
     let mut departures = std::mem::take(&mut run.returned);
     departures.extend(run.departures.borrow().iter().map(|(_, departure)| departure.clone()));
     history.observed = run.observer.finish(departures, run.changes, run.reports);
+    history.has_incidents = plan.has_incidents();
     history.observed.sites = run.stretching.sites;
     history.observed.shards = check::splits::count(&run.parts, history.splits);
     // A recovery may undo a doubling, whose plans the former members still show.
@@ -146,11 +147,20 @@ fn host_names(plan: &Plan) -> Vec<String> {
     names
 }
 
+/// Repairs take seconds, and their faults are aimed at disk operations. So plans with damage can afford coarser, cheaper steps.
+fn tick(plan: &Plan) -> Duration {
+    match plan.large {
+        Some(large) => large.tick,
+        None if plan.has_incidents() => Duration::from_millis(knob("tick", 5)),
+        None => TICK,
+    }
+}
+
 pub(crate) fn network(plan: &Plan) -> Sim<'static> {
     turmoil::Builder::new()
         .rng_seed(plan.seed)
         .simulation_duration(Duration::from_secs(3600))
-        .tick_duration(plan.large.map_or(TICK, |large| large.tick))
+        .tick_duration(tick(plan))
         .min_message_latency(TICK)
         .max_message_latency(plan.latency_max)
         .tcp_capacity(4096)
@@ -398,7 +408,7 @@ impl<'a> Run<'a> {
     }
 
     fn look_interval(&self) -> Duration {
-        self.plan.large.map_or(TICK * STEPS_PER_LOOK as u32, |large| large.look_interval)
+        self.plan.large.map_or(tick(self.plan) * STEPS_PER_LOOK as u32, |large| large.look_interval)
     }
 
     /// A large cluster is sampled seldom, but at once when a node has left, to see who still counts on it.

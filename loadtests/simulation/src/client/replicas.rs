@@ -92,7 +92,10 @@ impl Client {
                 traceparent: "",
             };
             let response = peer.call(peer::encode(&request)?, self.seams.clock.now() + self.style.deadline).await?;
-            let response: Response<'_> = peer::decode(&response)?;
+            let response = match peer::decode(&response)? {
+                Response::Stale { answer, .. } => peer::decode(answer)?,
+                other => other,
+            };
             let Response::Events { events, next, .. } = response else { anyhow::bail!("{response:?}") };
             for event in events {
                 let (name, data) = (event.event_type.to_owned(), serde_json::from_slice(event.data)?);

@@ -9,7 +9,7 @@ use berth_shared::seam::random::SeededRandom;
 use berth_shared::seam::simulation::Phase;
 
 use super::derived::{Derived, Reader};
-use super::directed::{MACHINE, millis};
+use super::directed::{MACHINE, knob, millis};
 use super::{Action, Draw, Ending, How, Plan, Stop, strikes};
 use crate::client::Style;
 use crate::cluster::{NODES, node_name};
@@ -20,7 +20,7 @@ const STREAM: u64 = 0xda3a_6ed0_0000_0000;
 /// Interval of scrubs and of comparisons.
 const PASS_INTERVAL: Duration = Duration::from_millis(1200);
 /// Milliseconds for which things break.
-const FAULTS_LAST: u64 = 7000;
+const FAULTS_LAST: u64 = 5000;
 
 /// Damage to a node's disk. It waits until all other nodes have recovered from theirs.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -61,23 +61,27 @@ pub enum Target {
 }
 
 impl Plan {
-    /// The plan of a seed with damaged files. Three, four, five and seven have no common factor, so all workloads meet.
+    /// The plan of a seed with damaged files. Four, five, seven and nine have no common factor, so all workloads meet.
     pub fn with_damage(seed: u64) -> Self {
         let draw = &mut Draw(SeededRandom::new(seed ^ STREAM));
-        let mut plan = Self::calm(seed, FAULTS_LAST).with_scrubs();
-        (plan.clients, plan.shards, plan.latency_max) = (3, draw.one_of(&[1, 2, 3]), draw.millis(2..8));
-        plan.style =
-            Style { pause: millis(50), deadline: millis(5000), keys_percent: 50, retries_percent: 60, ..plan.style };
+        let mut plan = Self::calm(seed, knob("lasts", FAULTS_LAST)).with_scrubs();
+        (plan.clients, plan.shards, plan.latency_max) = (2, draw.one_of(&[1, 1, 2, 3]), draw.millis(2..8));
+        let pause = millis(knob("pause", 50));
+        plan.style = Style { pause, deadline: millis(5000), keys_percent: 50, retries_percent: 60, ..plan.style };
         super::vary_requests(draw, &mut plan.style);
         plan.checkpoint_interval = millis(draw.one_of(&[300, 500, 2000]));
-        plan.ending = Ending { settling: millis(3500), quiet: millis(400), timeout: millis(15_000) };
-        if seed.is_multiple_of(3) {
+        plan.ending = Ending {
+            settling: millis(knob("settling", 1500)),
+            quiet: millis(knob("quiet", 400)),
+            timeout: millis(15_000),
+        };
+        if seed.is_multiple_of(9) {
             // Logs are purged, so a replica needs a snapshot.
             plan.write_much();
         }
         if seed % 4 == 1 {
             plan.shards = plan.shards.min(2);
-            plan.split(draw.below(4500), 2 * plan.shards);
+            plan.split(draw.below(3000), 2 * plan.shards);
         }
         match seed % 5 {
             0 | 1 => plan.derived = Some(retention_and_erasures(draw)),
@@ -89,7 +93,8 @@ impl Plan {
             plan.machines.push(MACHINE);
             plan.at(draw.below(2000), Action::Join { host: node_name(NODES) });
         }
-        let (first, at) = (draw.below(NODES as u64) as usize, 1200 + draw.below(2300));
+        let earliest = if plan.style.prefers_documents { 2500 } else { 1000 };
+        let (first, at) = (draw.below(NODES as u64) as usize, earliest + draw.below(1000));
         plan.damage_node(draw, first, at);
         let second = (first + 1 + draw.below(2) as usize) % NODES;
         plan.damage_node(draw, second, at + 1000);
@@ -139,7 +144,7 @@ impl Plan {
 
     /// Adds an ordinary fault around the time of the first damage: another node lags or stops, or all lose power.
     fn disturb(&mut self, draw: &mut Draw, other: usize, damaged_at: u64) {
-        let (host, at, lasts) = (node_name(other), damaged_at - 1000 + draw.below(3000), 100 + draw.below(1400));
+        let (host, at, lasts) = (node_name(other), damaged_at - 1000 + draw.below(2000), 100 + draw.below(1400));
         match draw.below(5) {
             0 => self.at(at, Action::Isolate { host, how: How::Held, lasts: millis(lasts) }),
             1 => self.stop(at..at + lasts, &host, draw.stop()),
@@ -173,7 +178,7 @@ fn retention_and_erasures(draw: &mut Draw) -> Derived {
     Derived {
         trim_intervals: [(); 3].map(|()| draw.millis(300..4000)),
         users: 2,
-        pause: millis(80),
+        pause: millis(120),
         gauges_percent: 50,
         deletions_percent: 20,
         readers: vec![Reader { pause: millis(300), ..Reader::TICKETS }],

@@ -127,7 +127,9 @@ impl Run<'_> {
             let host = self.world.hosts()[number].clone();
             if !self.rotten.borrow().contains(&number) {
                 let faults = if may_differ { Vec::new() } else { self.disk_faults(number) };
-                if let Some(violation) = false_alarm(&host, &faults) {
+                // A simulated process outlives its power for a moment, in which all reads fail.
+                let has_power = !self.disks.borrow()[number].power_is_off();
+                if let Some(violation) = false_alarm(&host, &faults).filter(|_| has_power) {
                     self.note_broken(violation);
                 }
             } else if host.take_repair() {
