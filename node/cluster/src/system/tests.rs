@@ -96,7 +96,7 @@ fn the_largest_plan_is_one_event() {
     assert_eq!(rejected.reason, "already-initialised");
 
     // A later plan fits too, with a long reason.
-    let first = Plan::first(&candidates(&record.members), 16_384, 5);
+    let first: Plan = serde_json::from_slice(&kind.state_json(&accepted.state).unwrap()).unwrap();
     let plan = first.next(&candidates(&record.members)).unwrap();
     let body = serde_json::to_vec(&ask::Body::Adopt { plan: &plan, reason: &"r".repeat(1000) }).unwrap();
     let command = kind.decode("adopt", &body).unwrap();

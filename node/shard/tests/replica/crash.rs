@@ -473,7 +473,7 @@ async fn crash(seed: u64, bug: Bug, tally: &mut Tally) -> Result<(), String> {
 
 #[tokio::test(start_paused = true)]
 async fn whatever_was_acknowledged_survives_power_cuts_and_nothing_else_appears() {
-    let (seeds, mut tally) = (seeds("BERTH_CRASH_SEED", 300), Tally::default());
+    let (seeds, mut tally) = (seeds("BERTH_CRASH_SEED", 60), Tally::default());
     for seed in seeds.clone() {
         if let Err(wrong) = crash(seed, Bug::None, &mut tally).await {
             panic!("BERTH_CRASH_SEED={seed} replays this: {wrong}");

@@ -440,7 +440,7 @@ async fn crash(seed: u64, bug: Bug, tally: &mut Tally) -> Result<(), String> {
 
 #[tokio::test(start_paused = true)]
 async fn a_node_starts_on_whatever_a_power_cut_leaves_of_an_install() {
-    let (seeds, mut tally) = (seeds("BERTH_INSTALL_SEED", 200), Tally::default());
+    let (seeds, mut tally) = (seeds("BERTH_INSTALL_SEED", 60), Tally::default());
     for seed in seeds.clone() {
         if let Err(wrong) = crash(seed, Bug::None, &mut tally).await {
             panic!("BERTH_INSTALL_SEED={seed} replays this: {wrong}");

@@ -5,9 +5,9 @@ use std::ops::Range;
 /// Fewer seeds than this need not reach every situation that a test looks for.
 const TELLING_MIN: u64 = 50;
 
-/// The seeds that `variable` names, as `7` or `0..5000`, or else the first `count`.
+/// The seeds that `variable` names, as `7` or `0..5000`, or else the first `count`, scaled for the night.
 pub(crate) fn seeds(variable: &str, count: u64) -> Range<u64> {
-    let Ok(text) = std::env::var(variable) else { return 0..count };
+    let Ok(text) = std::env::var(variable) else { return 0..berth_testkit_base::scaled(count) };
     let number = |text: &str| text.parse::<u64>().unwrap_or_else(|_| panic!("{variable} is a number or a range"));
     match text.split_once("..") {
         Some((start, end)) => number(start)..number(end),

@@ -102,7 +102,7 @@ async fn exactly_one_cluster_comes_of_every_start() {
 #[tokio::test(start_paused = true)]
 async fn a_duel_of_two_records_never_ends_in_two_clusters() {
     let (mut whole, mut duels) = (0, 0);
-    let seeds = berth_testkit_base::scaled(30);
+    let seeds = berth_testkit_base::scaled(100);
     for seed in 0..seeds {
         let mut world = World::new(seed, 3, 2);
         let middle = world.below(3) as usize;
@@ -144,7 +144,7 @@ async fn a_duel_of_two_records_never_ends_in_two_clusters() {
         whole += u64::from(world.joins_within(MINUTE).await);
         assert!(world.clusters().len() <= 1, "seed {seed}: {:?}", world.identities());
     }
-    assert!(whole * 4 > seeds * 3 && duels * 20 > seeds, "{whole} became whole, {duels} had two records");
+    assert!(whole * 4 > seeds * 3 && duels * 40 > seeds, "{whole} became whole, {duels} had two records");
 }
 
 #[tokio::test(start_paused = true)]

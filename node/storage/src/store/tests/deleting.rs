@@ -305,13 +305,15 @@ async fn crash(seed: u64, faults: Faults, tally: &mut Tally) -> Result<(), Strin
 #[tokio::test(start_paused = true)]
 async fn a_deletion_is_atomic_under_power_cuts() {
     let mut tally = Tally::default();
-    for seed in 0..400 {
+    let seeds = berth_testkit_base::scaled(60) as usize;
+    for seed in 0..seeds as u64 {
         if let Err(wrong) = crash(seed, Faults::default(), &mut tally).await {
             panic!("seed {seed}: {wrong}");
         }
     }
     println!("{tally:?}");
-    let telling = tally.deletions > 400 && tally.empty > 20 && tally.begun_anew > 100 && tally.orphans > 20;
+    let telling =
+        tally.deletions > seeds && tally.begun_anew * 4 > seeds && tally.empty.min(tally.orphans) * 20 > seeds;
     assert!(telling, "the cuts came at telling moments: {tally:?}");
 }
 

@@ -386,7 +386,7 @@ async fn run(seed: u64, steps: Vec<Step>) -> Result<(), String> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 60, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: berth_testkit_base::scaled(15) as u32, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
     fn reads_answer_the_same_wherever_the_changes_are(

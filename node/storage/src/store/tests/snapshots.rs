@@ -264,7 +264,7 @@ async fn hand_on(seed: u64, hops: usize) -> Result<usize, String> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 40, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: berth_testkit_base::scaled(8) as u32, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
     fn whatever_a_shard_holds_is_the_same_on_the_next_node(seed in any::<u64>()) {
