@@ -80,6 +80,13 @@ jobs:
         run: |
           for what in wheel npm; do deploy/image/build "$what" --programs "berth-$VERSION-linux-$ARCHITECTURE" --out out; done
           deploy/image/try_packages.py out
+      - uses: mamba-org/setup-micromamba@v2
+        if: matrix.architecture == 'x86_64'
+      - name: Write an SBOM of each program
+        if: matrix.architecture == 'x86_64'
+        run: |
+          loadtests/run --install notices
+          deploy/image/libraries.py sbom out
       - name: Package the chart and the clients
         if: matrix.architecture == 'x86_64'
         run: |

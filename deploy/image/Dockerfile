@@ -1,5 +1,5 @@
 # syntax=docker/dockerfile:1
-# The image of Berth: its four programs, statically linked, and nothing else. From the root of the repository:
+# The image of Berth: its four programs, statically linked, and their licences. From the root of the repository:
 #   docker build --file deploy/image/Dockerfile --tag berth:0.4.0-dev .
 # It runs as a user without rights, and with a read-only root; nodes write to /data only. The image of a release is faster, because it
 # comes from `deploy/image/build --pgo`.
@@ -33,6 +33,7 @@ RUN --mount=type=cache,target=/usr/local/cargo/registry --mount=type=cache,targe
 # hadolint ignore=DL3006
 FROM ${BASE}
 COPY --from=build /image/bin/ /bin/
+COPY LICENSE deploy/image/THIRD-PARTY-NOTICES.txt /usr/share/doc/berth/
 # A new volume that is mounted here takes over the owner.
 COPY --from=build --chown=65532:65532 /image/data /data
 ENV PATH=/bin

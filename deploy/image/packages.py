@@ -18,6 +18,7 @@ from tar import Tar
 
 HERE = Path(__file__).resolve().parent
 LICENSE = HERE.parents[1] / "LICENSE"
+NOTICES = HERE / "THIRD-PARTY-NOTICES.txt"
 NAME = "berth-cli"
 SUMMARY = "The program berth: a Berth cluster for development and tests, and its command line"
 NPM_PROCESSORS = {"x86_64": "x64", "aarch64": "arm64"}
@@ -48,6 +49,7 @@ def wheel(program: Program, content: bytes, version: str) -> dict[str, bytes]:
     files = {
         f"{stem}.data/scripts/berth": content,
         f"{stem}.dist-info/LICENSE": LICENSE.read_bytes(),
+        f"{stem}.dist-info/{NOTICES.name}": NOTICES.read_bytes(),
         f"{stem}.dist-info/METADATA": lines(metadata),
         f"{stem}.dist-info/WHEEL": lines(about),
     }
@@ -80,6 +82,7 @@ def npm_package(name: str, version: str, members: dict[str, object], path: str, 
     archive = Tar()
     archive.file("package/package.json", lines([json.dumps(manifest, indent=2)]))
     archive.file("package/LICENSE", LICENSE.read_bytes())
+    archive.file(f"package/{NOTICES.name}", NOTICES.read_bytes())
     archive.file(f"package/{path}", content, 0o755)
     return {f"{name}-{version}.tgz": gzip.compress(archive.finish(), 6, mtime=0)}
 

@@ -2,14 +2,17 @@
 """Packs a tiny program in place of `berth`, and installs it with pip and npm. try_packages.py does the same with the real one."""
 
 import http.server
+import json
 import os
 import signal
 import struct
 import subprocess
 import sys
+import tarfile
 import tempfile
 import threading
 import unittest
+import zipfile
 from pathlib import Path
 
 HERE = Path(__file__).resolve().parent
@@ -103,6 +106,19 @@ class Packages(unittest.TestCase):
             self.pack(what, "static", "again")
         first, second = ({path.name: path.read_bytes() for path in (self.folder / out).iterdir()} for out in ("out", "again"))
         self.assertTrue(first == second)
+
+    def test_everything_carries_the_notices(self):
+        for what in ("image", "archive"):
+            self.assertEqual(self.pack(what, "static", what, "--only", "berth").stderr, "")
+        with tarfile.open(self.folder / "image") as image:
+            (layer,) = json.load(image.extractfile("manifest.json"))[0]["Layers"]
+            (self.folder / "layer").write_bytes(image.extractfile(layer).read())
+        with zipfile.ZipFile(next(self.folder.glob("out/*.whl"))) as wheel:
+            found = [wheel.read(name) for name in wheel.namelist() if "NOTICES" in name]
+        for path in (self.folder / "layer", self.folder / "archive", self.platform):
+            with tarfile.open(path) as tar:
+                found += [tar.extractfile(name).read() for name in tar.getnames() if "NOTICES" in name]
+        self.assertEqual([b"Crate: tokio " in text and b"quickjs/LICENSE" in text for text in found], [True] * 4)
 
     def test_a_dynamic_program_is_not_called_portable(self):
         for what in ("wheel", "npm"):
