@@ -22,7 +22,7 @@ pub(super) struct NodeChecks {
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct ReplicaChecks {
     pub(super) shard: ShardId,
-    /// The term in which the node owns the shard.
+    /// The term in which the node owns the shard, once its record is current.
     pub(super) owned_in: Option<Term>,
     pub(super) is_alone: bool,
     pub(super) obstacle: Option<String>,
@@ -72,7 +72,7 @@ impl ChecksView {
         let mut replicas: Vec<_> =
             reports.iter().flat_map(|(_, report)| report).flat_map(|report| &report.replicas).collect();
         // The last one of each shard stays in the map.
-        replicas.sort_by_key(|replica| (replica.owned_in, replica.record.finished_micros));
+        replicas.sort_by_key(|replica| (replica.owned_in, replica.record.progress()));
         let newest: BTreeMap<_, _> = replicas.into_iter().map(|replica| (replica.shard, replica)).collect();
         let shards: Vec<_> = newest.into_values().map(ShardView::of).collect();
         let nodes: Vec<_> = reports.iter().map(|(member, report)| NodeView::of(member, report.as_ref())).collect();
@@ -95,7 +95,7 @@ impl ShardView {
             running: record.pass.is_some() && !is_alone,
             finished_at: record.finished_micros.map(time),
             repaired_at: record.repaired_micros.map(time),
-            obstacle: if owned_in.is_some() { obstacle.clone() } else { Some("no owner has answered".to_owned()) },
+            obstacle: if owned_in.is_some() { obstacle.clone() } else { Some("no owner has taken over".to_owned()) },
             differences,
         }
     }

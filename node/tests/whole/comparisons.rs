@@ -295,6 +295,17 @@ async fn an_earlier_cluster_version_allows_no_comparison() {
     assert_eq!(metric(&cluster, "compared_entities_total"), [0; 3]);
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_returning_owner_learns_the_last_result() {
+    let mut cluster = start(|_| {}).await;
+    let (result, owner) = (compare(&cluster).await, cluster.owner_of("meter", "a"));
+    cluster.stop(owner).await;
+    cluster.machines[owner].disk.write_small("comparisons.json", b"damaged").unwrap();
+    cluster.run(owner).await.unwrap();
+    cluster.until("it owns the shard again", async || !cluster.node(owner).owned().is_empty()).await;
+    cluster.until("it has the result", async || view(&cluster).await["shards"][0] == result).await;
+}
+
 /// Stored samples.
 #[tokio::test(start_paused = true)]
 async fn passes_continue_from_their_files() {

@@ -27,6 +27,8 @@ pub(crate) enum Ask {
     Keep(Record),
     /// Drop the replica's data, because all other voters agree against it.
     Rebuild,
+    /// Return the stored record.
+    Record,
 }
 
 /// The result of a read comes with the time that it took.
@@ -35,13 +37,14 @@ pub(crate) enum Answer {
     Listing(Listing, Duration),
     Digests(Vec<Digest>, Duration),
     Done,
+    Record(Box<Record>),
 }
 
 impl Answer {
     pub(super) fn busy(&self) -> Duration {
         match self {
             Self::Listing(_, busy) | Self::Digests(_, busy) => *busy,
-            Self::Done => Duration::ZERO,
+            Self::Done | Self::Record(_) => Duration::ZERO,
         }
     }
 }
@@ -71,6 +74,7 @@ impl Comparison {
                 self.with_entry(shard, |entry| (entry.record, entry.is_unsaved) = (record, true));
                 Ok(Answer::Done)
             }
+            Ask::Record => Ok(Answer::Record(Box::new(self.with_entry(shard, |entry| entry.record.clone())))),
             Ask::Rebuild => {
                 drop(hosted);
                 self.rebuild(shard).await.map(|()| Answer::Done)

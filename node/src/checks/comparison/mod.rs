@@ -26,7 +26,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use berth_shared::cluster_version::Committed;
-use berth_shared::ids::ShardId;
+use berth_shared::ids::{ShardId, Term};
 use berth_shared::seam::{BootInstant, Seams};
 use berth_shared::telemetry::Counter;
 use berth_shared::views::cluster_view::stored_difference;
@@ -78,6 +78,8 @@ pub(crate) struct Comparison {
 pub(crate) struct Entry {
     record: Record,
     is_unsaved: bool,
+    /// The last term in which this node, as the owner, has read the records of the other voters.
+    taken_over_in: Option<Term>,
     /// When this node last gave the record to the other voters.
     shared: Option<BootInstant>,
     rests_until: Option<BootInstant>,
@@ -136,7 +138,9 @@ impl Comparison {
         let reports = self.links().hosted().map(|hosted| {
             let (shard, is_alone) = (hosted.shard.id(), hosted.group.status().voters.len() == 1);
             let (record, obstacle) = self.with_entry(shard, |entry| (entry.record.clone(), entry.obstacle.clone()));
-            ReplicaChecks { shard, owned_in: hosted.group.term(), is_alone, obstacle, record }
+            let taken_over_in = self.with_entry(shard, |entry| entry.taken_over_in);
+            let owned_in = hosted.group.term().filter(|term| is_alone || taken_over_in == Some(*term));
+            ReplicaChecks { shard, owned_in, is_alone, obstacle, record }
         });
         reports.collect()
     }

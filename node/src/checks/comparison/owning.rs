@@ -57,6 +57,7 @@ impl Comparison {
         let (nodes, point) = (nodes.iter().copied().collect(), Point::of(hosted.shard.machine().head()));
         let hurries = self.forced_interval.is_some();
         let mut voters = Voters { comparison: self, shard, term: observed.term, nodes, point, hurries };
+        self.take_over(&voters).await?;
         let Record { pass, found, finished_micros, .. } = self.with_entry(shard, |entry| entry.record.clone());
         if let Some(pass) = pass {
             return self.advance(&mut voters, pass).await.map(|()| true);
@@ -66,6 +67,20 @@ impl Comparison {
             self.with_entry(shard, |entry| entry.record.pass = Some(Pass::default()));
         }
         followed_up.map(|()| self.with_entry(shard, |entry| entry.record.pass.is_some()))
+    }
+
+    /// Continues where former owners have stopped, once in each term. This node may have been away while they worked.
+    async fn take_over(&self, voters: &Voters<'_>) -> Result<(), String> {
+        if self.with_entry(voters.shard, |entry| entry.taken_over_in) != Some(voters.term) {
+            let furthest = voters.furthest_record().await?;
+            self.with_entry(voters.shard, |entry| {
+                entry.taken_over_in = Some(voters.term);
+                if furthest.progress() > entry.record.progress() {
+                    (entry.record, entry.is_unsaved) = (furthest, true);
+                }
+            });
+        }
+        Ok(())
     }
 
     /// Compares one page. Once events differ, it compares all the rest without a pause, because the repair waits for that.

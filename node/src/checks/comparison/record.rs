@@ -56,6 +56,11 @@ impl Record {
         &running.unwrap_or(&self.found).examples
     }
 
+    /// Orders the records of one shard by how far they have come.
+    pub(crate) fn progress(&self) -> (Option<u64>, Option<u64>, Option<Name>) {
+        (self.finished_micros, self.repaired_micros, self.pass.as_ref().map(|pass| pass.after.clone()))
+    }
+
     /// Replaces the result of the last pass.
     pub(super) fn conclude(&mut self, found: Findings, now_micros: u64) {
         if !self.found.suspects.is_subset(&found.suspects) {

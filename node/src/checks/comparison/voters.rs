@@ -55,7 +55,20 @@ impl Voters<'_> {
         self.compare(differences.iter().map(|difference| difference.range.clone()).collect(), false).await
     }
 
-    /// Gives the record to the other voters. One that misses it repeats some work if it becomes the owner.
+    /// Returns the furthest record among the voters that answer, which must be a majority.
+    pub(super) async fn furthest_record(&self) -> Result<Record, String> {
+        let mut records = Vec::new();
+        for answer in join_all(self.nodes.iter().map(|node| self.ask(*node, Ask::Record))).await {
+            if let Ok(Answer::Record(record)) = answer {
+                records.push(*record);
+            }
+        }
+        let is_majority = 2 * records.len() > self.nodes.len();
+        let furthest = records.into_iter().max_by_key(Record::progress).filter(|_| is_majority);
+        furthest.ok_or_else(|| "too few voters answer".to_owned())
+    }
+
+    /// Gives the record to the other voters.
     pub(super) async fn share(&self, record: &Record) {
         let others = self.nodes.iter().filter(|node| **node != self.comparison.links().node);
         join_all(others.map(|node| self.ask(*node, Ask::Keep(record.clone())))).await;
