@@ -236,3 +236,15 @@ def test_busy_threads_do_not_overtake_waiting_ones():
         until(lambda: len(waiting) == 101)
         answers.release(201)
     assert waiting[100] == "patient"
+
+
+def test_a_stop_during_a_page_keeps_its_commit(berth):
+    versions = []
+    for _ in range(2):
+        Tally(berth.client, "graceful").add(by=1)
+        with berth.client.group("graceful", kinds=["tally"], prefix="graceful") as member:
+            for page in member:
+                member.close()
+                versions += [event["version"] for event in page.events]
+                page.commit()
+    assert versions == [1, 2]

@@ -152,3 +152,23 @@ def test_models_lose_no_value(berth: Fixture) -> None:
             bill.execute("put", Loose(texts=[value]))
     with pytest.raises(TypeError, match="compared with a Decimal"):
         berth.client.page("bill", where=("total", "gt", Decimal(200)))
+
+
+def test_sorted_lists_and_sets_lose_no_value(berth: Fixture) -> None:
+    class Noted(pydantic.BaseModel):
+        unitPrice: str
+        note: str | None = None
+
+    class Sorted(pydantic.BaseModel):
+        lines: list[Noted] = []
+        texts: set[Any] = set()
+
+        @pydantic.field_serializer("lines", mode="wrap")
+        def by_price(self, lines: list[Noted], handler: pydantic.SerializerFunctionWrapHandler) -> Any:
+            return handler(sorted(lines, key=lambda line: line.unitPrice))
+
+    bill = Bill(berth.client, "sorted")
+    state = bill.execute("put", Sorted(lines=[Noted(unitPrice="2"), Noted(unitPrice="1", note="kept")], texts={Decimal("1E+2")})).state
+    assert state["lines"][0] == {"unitPrice": "1", "note": "kept"} and state["texts"] == ["100"]
+    with pytest.raises(TypeError, match="only its mask"):
+        bill.execute("put", Sorted(texts={pydantic.SecretStr("hidden")}))

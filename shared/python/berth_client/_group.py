@@ -136,8 +136,16 @@ class Member(contextlib.AbstractContextManager["Member", None]):
         self._thread: threading.Thread | None = None
         self._results: queue.SimpleQueue[GroupPage | Exception] = queue.SimpleQueue()
         self._wants_page = asyncio.Event()
+        self._is_entered = False
+        # The thread that has a page.
+        self._worker: int | None = None
+
+    def __enter__(self) -> "Member":
+        self._is_entered = True
+        return self
 
     def __exit__(self, *_: object) -> None:
+        self._is_entered = False
         self.close()
 
     def __iter__(self) -> Stream[GroupPage]:
@@ -145,7 +153,14 @@ class Member(contextlib.AbstractContextManager["Member", None]):
         return Stream(self._pages())
 
     def close(self) -> None:
-        """Ends the iteration, and leaves the group, within 5 seconds. Another thread or a signal handler may call it."""
+        """Ends the iteration, and leaves the group, within 5 seconds. Another thread or a signal handler may call it.
+
+        Inside `with`, a call on the thread that is working on a page lets that page finish first.
+        """
+        if self._is_entered and self._worker == threading.get_ident():
+            # A signal handler has interrupted the work on a page, whose commit must count. The end of the loop or block leaves.
+            self._member._is_closed = True
+            return
         self._member._abandon()
         self._stop()
         self._join()
@@ -159,13 +174,16 @@ class Member(contextlib.AbstractContextManager["Member", None]):
             while isinstance(result := self._results.get(), GroupPage):
                 if self._member._is_closed:
                     return
+                self._worker = threading.get_ident()
                 yield result
+                self._worker = None
                 if self._member._process != os.getpid():
                     raise RuntimeError("this member belongs to the parent process; call group() again")
                 call_in(self._member._loop, self._wants_page.set)
             if not isinstance(result, StopAsyncIteration):
                 raise result
         finally:
+            self._worker = None
             self.close()
 
     async def _serve(self) -> None:

@@ -60,6 +60,9 @@ def failure_of(error: httpx.RequestError) -> Failure:
         return Failure(f"{address} needs a valid certificate of the client ({reason}); pass one in tls", is_astray=True, cause=cause)
     if isinstance(error, httpx.ConnectError) and reason in ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE"):
         return Failure(f"{address} does not speak TLS; check the scheme and the port of the URL", is_astray=True, cause=cause)
+    if isinstance(error, httpx.PoolTimeout):
+        message = "your transport has no free connection; raise its max_connections: each stream and each partition of a group holds one"
+        return Failure(message, cause=error)
     return Failure(f"no answer from {address}: {error!r}", is_unknown=not isinstance(error, UNREACHED), cause=error)
 
 

@@ -6,6 +6,7 @@ import functools
 import importlib
 import json
 import math
+from collections import deque
 from collections.abc import Mapping, Sequence
 from datetime import UTC, date, datetime, time
 from decimal import Decimal
@@ -65,11 +66,22 @@ def _plain(value: Any) -> Any:
 def _of_object(value: Any) -> Any:
     if serializer := getattr(type(value), "__pydantic_serializer__", None):
         dump = getattr(value, "model_dump", None) or functools.partial(serializer.to_python, value)
-        options = {"by_alias": True, "exclude": _unset_nones(value)}
-        return _of_model(dump(mode="json", **options), dump(**options))
+        whole = dump(mode="json", by_alias=True)
+        if unset := _unset_nones(value):
+            short = dump(mode="json", by_alias=True, exclude=unset)
+            # `exclude` goes by position, so it hits other fields if a serializer sorts or filters a list.
+            if _without_nulls(short) == _without_nulls(whole):
+                return _of_model(short, dump(by_alias=True, exclude=unset))
+        return _of_model(whole, dump(by_alias=True))
     if dataclasses.is_dataclass(type(value)):
         return _plain({field.name: getattr(value, field.name) for field in dataclasses.fields(value)})
     raise TypeError(f"a {type(value).__name__} cannot be written as JSON")
+
+
+def _without_nulls(written: Any) -> Any:
+    if isinstance(written, dict):
+        return {name: _without_nulls(member) for name, member in written.items() if member is not None}
+    return list(map(_without_nulls, written)) if isinstance(written, list) else written
 
 
 def _unset_nones(value: Any) -> dict[Any, Any]:
@@ -89,16 +101,19 @@ def _of_model(written: Any, original: Any) -> Any:
     Times and decimals get the client's spelling, unless the model has its own. A value that pydantic has replaced is refused.
     """
     if isinstance(written, dict) and isinstance(original, dict) and len(written) == len(original):
-        return dict(zip(written, map(_of_model, written.values(), original.values()), strict=True))
-    if isinstance(written, list) and isinstance(original, list | tuple) and len(written) == len(original):
+        names = list(map(_of_model, written, original))
+        return dict(zip(names, map(_of_model, written.values(), original.values()), strict=True))
+    if isinstance(written, list) and isinstance(original, list | tuple | deque) and len(written) == len(original):
         return list(map(_of_model, written, original))
     if hasattr(original, "get_secret_value") and written and written == str(original):
         raise TypeError(f"a {type(original).__name__} cannot be written as JSON, because only its mask would be stored")
     if written is None and isinstance(original, float) and not math.isfinite(original):
         raise ValueError(f"the number {original} cannot be written as JSON")
     if isinstance(written, list) and isinstance(original, set | frozenset):
-        # The order of a set differs between processes.
-        return sorted(written, key=json.dumps)
+        # The order of a set differs between dumps and between processes, so items are paired by their text.
+        spell = importlib.import_module("pydantic_core").to_jsonable_python
+        items = {spell(item) if isinstance(item, datetime) else str(item): item for item in original}
+        return sorted((_of_model(item, items.get(str(item))) for item in written), key=json.dumps)
     if isinstance(original, datetime | Decimal) and written == importlib.import_module("pydantic_core").to_jsonable_python(original):
         return _plain(original)
     return written
