@@ -113,7 +113,7 @@ fn of_bug(bug: Bug) -> Case {
         Bug::ForgetKeysInSnapshots | Bug::ForgetAgendaInSnapshots => (plan!(snapshot), "replicas agree"),
         Bug::PurgePastCheckpoint | Bug::PurgeBeforeCheckpoint => (plan!(interrupted_compactions), DURABLE),
         Bug::IgnoreJournalEnd => (plan!(damage::lost_end_beside_a_lagging_voter), "replicas agree"),
-        Bug::RescueKeepsPartialShard => (plan!(damage::damaged_rows), SAME_EVENTS),
+        Bug::RescueKeepsPartialShard => (plan!(damage::damaged_rows), "replicas agree"),
         Bug::ComparisonIgnoresEvents => (plan!(damage::changed_event), SAME_EVENTS),
         Bug::TwoClusters => (plan!(partitioned_start), "one cluster"),
         Bug::ReuseNodeId => (plan!(lost_disk), "comes to rest"),

@@ -38,7 +38,7 @@ pub(super) struct Damaging {
 #[derive(Clone, Copy, Debug)]
 struct Victim {
     number: usize,
-    /// True if its disk does not show the damage.
+    /// True if its disk does not show the damage. Only the end of the run then shows whether it has recovered.
     has_changed_event: bool,
     repair_began: Option<Duration>,
 }
@@ -154,7 +154,7 @@ impl Run<'_> {
     fn has_recovered(&self, victim: Victim) -> bool {
         let mut replicas = self.reports.iter().flat_map(|report| &report.replicas);
         let disk = &self.disks.borrow()[victim.number];
-        (!victim.has_changed_event || victim.repair_began.is_some())
+        !victim.has_changed_event
             && !damage::may_need_repair(disk)
             && self.reports.len() == self.nodes.borrow().iter().flatten().count()
             && self.reports.iter().all(|report| report.state == NodeState::Ready)
