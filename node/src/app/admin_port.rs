@@ -43,11 +43,11 @@ pub(super) fn access(node: &Node, current: &Current, seams: &Seams) -> Admin {
         match stage.state() {
             NodeState::Ready => Ok(()),
             _ if stage.standing().is_none() => Err("not ready: this node has not joined a cluster; its log says why"),
-            _ if stage.standing().is_some_and(|standing| standing.faults.notice().is_some()) => {
-                Err("not ready: this node has a fault of its disk or its files; `berth status` and its log name it")
-            }
             _ if conflicts > 0 => {
                 Err("not ready: the replicas of a shard contradict each other, see /v1/cluster/hashes")
+            }
+            _ if stage.standing().is_some_and(|standing| standing.faults.notice().is_some()) => {
+                Err("not ready: this node has a fault of its disk or its files; `berth status` and its log name it")
             }
             _ if stage.standing().is_some_and(|standing| standing.ability.obstacle().is_some()) => {
                 Err("not ready: this node cannot run the deployed kinds; check scripts.enabled, or see `berth status`")
