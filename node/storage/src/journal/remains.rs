@@ -26,6 +26,8 @@ struct Sighting {
 
 /// The sightings in each readable batch, by its number.
 type Batches = BTreeMap<u64, Vec<Sighting>>;
+/// An entry, and the term of the one before it if that is known.
+type Candidate = (Option<Term>, Entry);
 
 /// `applied` has the last entry of each shard in the store.
 pub fn remains(disk: &dyn Disk, applied: &BTreeMap<ShardId, LogId>) -> BTreeMap<ShardId, Vec<Entry>> {
@@ -67,8 +69,7 @@ fn sighting(row: &[u8], applied: &BTreeMap<ShardId, LogId>) -> Option<Sighting> 
 }
 
 fn continuations(batches: Batches, applied: &BTreeMap<ShardId, LogId>) -> BTreeMap<ShardId, Vec<Entry>> {
-    // Each entry with the term of the one before it, if that is known.
-    let mut found: BTreeMap<(ShardId, LogIndex), Vec<(Option<Term>, Entry)>> = BTreeMap::new();
+    let mut found: BTreeMap<(ShardId, LogIndex), Vec<Candidate>> = BTreeMap::new();
     let (mut terms, mut expected) = (BTreeMap::new(), 0);
     for (number, sightings) in batches {
         if number != expected {
