@@ -13,7 +13,7 @@ from chaos import memory, wire
 from chaos.elastic import ElasticTrial, elastic_trial
 from chaos.network import Loopback
 from chaos.trial import Report, conclude
-from harness import ROOT, Node, Stuck
+from harness import Node, Stuck
 
 COLUMNS = [
     ("entities", 9),
@@ -71,7 +71,7 @@ async def measure(report: Report, trial: ElasticTrial, entities: int) -> None:
 
 def fill(trial: ElasticTrial, node: Node, entities: int) -> None:
     options = trial.options
-    program = os.path.join(ROOT, "target", "release", "examples", "fill_store")
+    program = os.path.join(options.programs, "examples", "fill_store")
     words = [program, node.data, str(options.shards), str(entities), str(options.bytes)]
     if subprocess.run(words, check=False).returncode:
         raise Stuck(f"{program} has failed; `cargo build --release --workspace -F berth-node/measure --examples` builds it")
