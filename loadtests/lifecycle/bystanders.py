@@ -1,0 +1,87 @@
+"""Cases on entities that no event deletes or erases, and that only releases and restores should affect."""
+
+from collections.abc import Iterator
+
+from harness.watch import Watch
+from lifecycle.cancellations import CANCELLED_BY
+from lifecycle.case import Case, Snapshot
+from lifecycle.world import Entity
+
+
+class WrongRule(Case):
+    """Anyone may read a memo, but only while its kind is served."""
+
+    memo, token = Entity("org.memo", "careless/1"), "<memo>"
+
+    def arm(self) -> None:
+        self.world.command("org", "careless", "set", {})
+        self.world.command(*self.memo, "note", {"token": self.token})
+        self.watch = Watch(self.world.user("stranger"), [], [str(self.memo)])
+
+    def is_pending(self) -> bool:
+        return self.token in str(self.watch.last(str(self.memo)))
+
+    def after_restore(self) -> None:
+        self.close()
+        self.watch = Watch(self.world.user("stranger"), [], [str(self.memo)])
+
+    def probe(self) -> None:
+        for path in (self.memo.path, f"{self.memo.path}/events", f"/v1/entities/{self.memo.kind}?include=state"):
+            is_shown = self.token.encode() in self.world.user("stranger").send("GET", path).body
+            assert is_shown == self.world.release.is_extended, f"Secrecy: a stranger {'reads' if is_shown else 'cannot read'} {path}"
+        if not self.world.release.is_extended:
+            self.world.wait("Secrecy: a stranger's stream no longer shows the memo", lambda: not self.is_pending())
+
+    def close(self) -> None:
+        self.watch.__exit__()
+
+
+class DeletedCart(Case):
+    """It has never had a child, so its id is retired only while a child kind is served."""
+
+    cart = Entity("cart", "emptied")
+
+    def arm(self) -> None:
+        self.world.command(*self.cart, "set", {})
+        self.world.delete(*self.cart)
+
+    def is_pending(self) -> bool:
+        return self.world.call("POST", f"{self.cart.path}/set", {})[1].get("reason") == "id-retired"
+
+    def probe(self) -> None:
+        is_retired = self.is_pending()
+        assert is_retired == self.world.release.is_extended, f"Ownership: its id is {'retired' if is_retired else 'free'}"
+        if not is_retired:
+            self.world.delete(*self.cart)
+
+
+class Voucher(Case):
+    """After the restored time, one command credits a ledger and erases the voucher."""
+
+    org, voucher, ledger = Entity("org", "redeemer"), Entity("org.ledger", "redeemer/voucher"), Entity("org.ledger", "redeemer/1")
+    token, credit = "<voucher>", "<credit>"
+
+    def arm(self) -> None:
+        self.world.command(*self.org, "set", {})
+        self.world.command(*self.voucher, "note", {"token": self.token})
+
+    def is_pending(self) -> bool:
+        return self.world.state(*self.voucher) is not None
+
+    def before_loss(self) -> None:
+        commands = [self.ledger.message("note", {"token": self.credit}), self.voucher.message("erase")]
+        self.world.command(*self.org, "run", {"commands": commands})
+
+    def faults(self, snapshot: Snapshot) -> Iterator[str]:
+        is_redeemed = "restore" in self.suffered
+        if (self.token in snapshot.text) == is_redeemed:
+            yield "Secrecy: the restore has undone an erasure" if is_redeemed else "Value: the voucher is gone"
+        is_lost = bool(self.suffered & CANCELLED_BY["writes after the restored time"])
+        if (credits := snapshot.effects(self.ledger, self.credit)) != int(is_redeemed and not is_lost):
+            yield f"Value: the ledger has {credits} credits"
+        lines = (line for node in self.world.nodes for line in node.log().splitlines())
+        if is_lost and not any("erased after the restored time" in line and self.org.id in line for line in lines):
+            yield "Value: the restore has kept half of a command, and has not reported its family"
+
+
+BYSTANDERS: list[type[Case]] = [WrongRule, DeletedCart, Voucher]
