@@ -20,7 +20,7 @@
 //! | 17 | 0.2.0 | requests about the capacity of a node, the pending messages of an entity, and the changes of indexes |
 //! | 18 | 0.2.0 | plans with shifts, the removal of old plans, requests about load, and brief reports |
 //! | 19 | 0.3.0 | deployments that name their runtime, requests for the busiest entities, tags that name a history, fingerprints of canonical JSON, presence, and the marks, details and shared limits of calls |
-//! | 20 | 0.4.0 | requests to compare what replicas have stored |
+//! | 20 | 0.4.0 | trials of deployments, marks for the renewed timers of scripts, requests to compare what replicas have stored, answers of the feed that name histories |
 
 use std::fmt;
 use std::sync::Arc;
@@ -138,6 +138,15 @@ impl ClusterVersion {
     pub const EARLIER_SNAPSHOTS: Self = Self(19);
     /// Nodes answer requests to compare what their replicas have stored.
     pub const COMPARISONS: Self = Self(20);
+    /// The feed tells of restores, and names the histories of events. Each gateway that supports it gets such answers at once,
+    /// because nothing is stored, and a reader that passed a break before the version rose would miss its notice for good.
+    pub const FEED_HISTORIES: Self = Self(20);
+    /// Parked and postponed messages have the time of their arrival, by which erasures drop them.
+    pub const ARRIVAL_TIMES: Self = Self(20);
+    /// Nodes try a proposed deployment on their entities, and set the timers of scripts anew after one.
+    pub const DEPLOYMENT_TRIALS: Self = Self(20);
+    /// Nodes report findings, which have codes, besides notices.
+    pub const FINDINGS: Self = Self(20);
     /// The newest version that this program supports.
     pub const NEWEST: Self = Self(20);
 

@@ -105,7 +105,14 @@ impl Deployments {
             match self.attempt(&submission, &survey).await {
                 Ok(Decision::Taken { id, changes }) => return Ok((id, changes)),
                 Ok(Decision::NeedsUses(commands)) => {
-                    submission.uses.extend(self.uses(commands, &survey).await);
+                    submission.uses.extend(self.count(commands.clone(), Ask::Uses(commands), &survey).await);
+                    until = self.seams.clock.now() + self.seams.time(STEP_TIME);
+                }
+                Ok(Decision::NeedsTrial { commands, trial }) => {
+                    let uses = self.count(commands.clone(), Ask::Uses(commands), &survey);
+                    let (uses, results) =
+                        join(uses, self.count(trial.counts.clone(), Ask::Trial(trial), &survey)).await;
+                    submission.uses.extend(uses.into_iter().chain(results));
                     until = self.seams.clock.now() + self.seams.time(STEP_TIME);
                 }
                 Err(Refusal::Unavailable(_)) if self.seams.clock.now() < until => self.nodes().report_stale_map(),
@@ -142,17 +149,20 @@ impl Deployments {
         }
     }
 
-    /// Asks all nodes which messages, timers and calls name these commands.
-    async fn uses(&self, commands: Vec<String>, survey: &Survey) -> BTreeMap<String, Uses> {
+    /// Asks all nodes for the counts with these names, and adds them up.
+    async fn count(&self, names: Vec<String>, ask: Ask, survey: &Survey) -> BTreeMap<String, Uses> {
+        if names.is_empty() {
+            return BTreeMap::new();
+        }
         let mut nodes = Nodes::connected(self.nodes());
         nodes.retain(|node| self.nodes().version(node) >= Some(ClusterVersion::DEPLOYMENT_HISTORY));
-        let answers = join_all(nodes.iter().map(|node| self.ask(node, Ask::Uses(commands.clone()), STEP_TIME))).await;
-        let mut all: BTreeMap<_, _> = commands.into_iter().map(|command| (command, Uses::default())).collect();
+        let answers = join_all(nodes.iter().map(|node| self.ask(node, ask.clone(), STEP_TIME))).await;
+        let mut all: BTreeMap<_, _> = names.into_iter().map(|name| (name, Uses::default())).collect();
         let mut searched = Vec::new();
         for answer in answers {
             let Some(Answer::Uses(found)) = answer else { continue };
             searched.extend(found.parts);
-            found.uses.into_iter().for_each(|(command, uses)| all.entry(command).or_default().add(uses));
+            found.uses.into_iter().for_each(|(name, uses)| all.entry(name).or_default().add(uses));
         }
         let is_partial = !survey.is_covered_by(&searched);
         all.values_mut().for_each(|uses| uses.is_partial |= is_partial);

@@ -13,7 +13,7 @@ use super::erased::{self, CommandError, DETAIL_BYTES_MAX, Kind, Rejected, contai
 use super::indexes::{self, Definition, Indexes};
 use super::json::shorten;
 use super::kinds::{Account, Cart, Counter, CrdtCounter, CrdtMap, CrdtSet, Document, Reminder, Topic, Transfer};
-use super::script::{self, Code, Deployment, Host, ScriptKind};
+use super::script::{self, Code, Deployment, Host, NewerFields, ScriptKind};
 use super::system::unique::UniqueValue;
 use super::typed::{Erased, read_event};
 use super::uniqueness::{Transition, UniqueFields};
@@ -293,6 +293,12 @@ impl Registry {
         self.below(kind).next().is_some()
     }
 
+    /// Like [`Self::has_children`], without the kinds that are removed.
+    #[doc(hidden)]
+    pub fn serves_children(&self, kind: &str) -> bool {
+        self.below(kind).any(|child| child.script().is_none_or(|script| !script.definition().is_removed))
+    }
+
     /// The kinds of which this entity can have descendants, parents first. A root whose id has a slash has none: the ids that begin
     /// with it belong to another family.
     #[doc(hidden)]
@@ -326,9 +332,10 @@ impl Registry {
     #[doc(hidden)]
     pub fn with_deployment(&self, deployment: &Deployment, host: Option<&Arc<Host>>) -> Result<Self, Error> {
         let code = Arc::new(Code::new(deployment.modules.clone(), deployment.manifest.runtime));
+        let newer = Arc::new(NewerFields::of(&deployment.manifest, self));
         let mut kinds = deployment.manifest.kinds.iter();
-        let all =
-            kinds.try_fold(self.clone(), |all, (name, definition)| all.add_script(name, definition, &code, host))?;
+        let all = kinds
+            .try_fold(self.clone(), |all, (name, definition)| all.add_script(name, definition, &code, &newer, host))?;
         deployment.manifest.kinds.keys().try_for_each(|name| all.check_family(name))?;
         Ok(all)
     }
@@ -338,12 +345,13 @@ impl Registry {
         name: &str,
         definition: &script::Definition,
         code: &Arc<Code>,
+        newer: &Arc<NewerFields>,
         host: Option<&Arc<Host>>,
     ) -> Result<Self, Error> {
         let name = ScriptKind::lasting_name(name);
         self.check_name(name)?;
         let refused = |source| Error::Types { kind: name, source };
-        self = self.insert(Arc::new(ScriptKind::new(name, definition, code, host).map_err(refused)?), &[])?;
+        self = self.insert(Arc::new(ScriptKind::new(name, definition, code, newer, host).map_err(refused)?), &[])?;
         for index in definition.indexes() {
             self.declare(name, index).map_err(|error| refused(describe::Error::Index(Box::new(error))))?;
         }

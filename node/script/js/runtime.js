@@ -99,7 +99,7 @@ function decideValid(kind, state, input) {
   let decision;
   let hasFailed = false;
   forgetRejection();
-  beginAttempt(input[9]);
+  beginAttempt(input[10]);
   try {
     decision = decider(copy, input[0], new Context(kind.name, input));
   } catch (thrown) {
@@ -144,7 +144,9 @@ function decideValid(kind, state, input) {
   }
   const refused = refusedMessage(messages);
   if (refused !== undefined) json = writeDecision({ ...head, refused }, decider);
-  if (native.isDevelopment) checkResults(kind, decider, decision, state);
+  // A strict schema would refuse the fields of a deployment that was rolled back, which only the node tells from mistakes.
+  const hasNewerFields = input[9];
+  if (native.isDevelopment && !hasNewerFields) checkResults(kind, decider, decision, state);
   setTime(null);
   const isRemoved = decision.delete === true || decision.erase === true;
   if (events.length === 0 || isRemoved || kind.due === undefined) return json + lines;

@@ -6,9 +6,10 @@ use std::sync::Arc;
 use berth_shared::cluster_version::ClusterVersion;
 use berth_shared::ids::ShardId;
 use berth_shared::views::deployment_view::{DeploymentId, Mistake, Refusal, Upload};
-use berth_shared::views::release_view::{Decision, Proposal, Submission, Uses};
+use berth_shared::views::release_view::{Decision, Proposal, Submission, Trial, Uses};
 use bytes::Bytes;
 
+use super::questions::Question;
 use super::{Deployments, review};
 use crate::entity::Registry;
 use crate::entity::script::{Cause, Change, Deployment, Failure, History, Host, Manifest, RUNTIME, Terms};
@@ -26,6 +27,7 @@ struct Case {
     /// The setting `scripts.examples`.
     examples: Vec<String>,
     has_older_nodes: bool,
+    lacks_trials: bool,
     now_micros: u64,
 }
 
@@ -45,6 +47,7 @@ impl Deployments {
                 Decision::NeedsUses(commands) => {
                     submission.uses.extend(commands.into_iter().map(|command| (command, Uses::default())));
                 }
+                Decision::NeedsTrial { .. } => return Err(unavailable("the gateway is too old for this cluster")),
             }
         }
     }
@@ -68,6 +71,7 @@ impl Deployments {
             host,
             examples: self.config.scripts.examples.clone(),
             has_older_nodes: !self.committed.allows(ClusterVersion::DEPLOYMENT_HISTORY),
+            lacks_trials: !self.committed.allows(ClusterVersion::DEPLOYMENT_TRIALS),
             now_micros: self.seams.clock.wall_micros(),
         };
         let (decision, row) = self.seams.spawner.blocking(move || case.decide()).await?;
@@ -84,7 +88,7 @@ impl Deployments {
 impl Case {
     /// Also returns the row to commit, if there is one.
     fn decide(&self) -> Result<(Decision, Option<Bytes>), Refusal> {
-        let Self { submission: Submission { proposal, stored, uses, .. }, previous, own, .. } = self;
+        let Self { submission: Submission { proposal, stored, .. }, previous, own, .. } = self;
         let earlier = previous.deployment.as_ref();
         let history = earlier.map(|earlier| History::of(earlier, &previous.stored));
         let restores = history.as_ref().and_then(|history| history.find(&proposal.modules));
@@ -98,6 +102,7 @@ impl Case {
             is_rollback: restores.is_some(),
             is_development: self.host.options().is_development,
             has_older_nodes: self.has_older_nodes,
+            lacks_trials: self.lacks_trials,
         };
         let (rust, before) = (own.without(|kind| own.is_example(kind)), earlier.map(|earlier| &earlier.manifest));
         let (mut manifest, mut changes) =
@@ -111,10 +116,6 @@ impl Case {
             {
                 return Ok((Decision::Taken { id: previous.id, changes: Vec::new() }, None));
             }
-            match review::of_commands([before, &manifest], uses) {
-                Ok(found) => changes.extend(found),
-                Err(commands) => return Ok((Decision::NeedsUses(commands), None)),
-            }
             changes.extend(Change::of_files(modules, &proposal.modules));
             changes.extend(self.remarks(before, restores));
         }
@@ -124,9 +125,13 @@ impl Case {
         };
         let next =
             Deployment { number: id.number, time_micros: id.time_micros, modules: proposal.modules.clone(), manifest };
+        let kinds =
+            rust.with_deployment(&next, None).map_err(|error| Refusal::Mistake(Mistake::new(error.to_string())))?;
+        match self.effects_on_data(&next, &kinds, &terms) {
+            Ok(found) => changes.extend(found),
+            Err(needed) => return Ok((needed, None)),
+        }
         if !terms.is_development {
-            let kinds =
-                rust.with_deployment(&next, None).map_err(|error| Refusal::Mistake(Mistake::new(error.to_string())))?;
             changes.extend(rehearse::new_access(&previous.registry, &kinds));
         }
         let changes = review::judged(changes, &terms, &proposal.accept);
@@ -139,6 +144,28 @@ impl Case {
             return Err(Refusal::Mistake(Mistake::new(unaccepted.join("\n"))));
         }
         Ok((Decision::Taken { id, changes }, Some(row)))
+    }
+
+    /// The changes that depend on what the shards have stored. The error asks for the counts that the submission lacks.
+    fn effects_on_data(&self, next: &Deployment, kinds: &Registry, terms: &Terms) -> Result<Vec<Change>, Decision> {
+        let (uses, earlier) = (&self.submission.uses, self.previous.deployment.as_ref());
+        let of_commands =
+            earlier.map_or(Ok(Vec::new()), |it| review::of_commands([&it.manifest, &next.manifest], uses));
+        let questions = Question::between(&self.previous.registry, kinds, terms);
+        let mut counts: Vec<_> = questions.iter().flat_map(|(kind, question)| question.counts(kind)).collect();
+        counts.retain(|name| !uses.contains_key(name));
+        // Development refuses nothing, and a saved file should serve at once.
+        if !counts.is_empty() && !terms.lacks_trials && !terms.is_development {
+            let trial = Trial { deployment: next.encode().into(), counts };
+            return Err(Decision::NeedsTrial { commands: of_commands.err().unwrap_or_default(), trial });
+        }
+        let mut changes = of_commands.map_err(Decision::NeedsUses)?;
+        changes.extend(questions.iter().filter_map(|(kind, question)| question.answer(kind, uses)));
+        if !counts.is_empty() && terms.lacks_trials {
+            let text = "the code is not tried on stored entities, because the cluster is not wholly updated".to_owned();
+            changes.push(Change { kind: None, text, is_warning: true, accept: None });
+        }
+        Ok(changes)
     }
 
     /// The changes that concern the whole deployment.

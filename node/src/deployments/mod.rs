@@ -4,9 +4,11 @@
 pub(crate) mod ability;
 mod accepting;
 mod metrics;
+mod questions;
 mod review;
 mod scripts;
 mod spreading;
+mod trying;
 mod uses;
 
 use std::collections::BTreeSet;
@@ -16,8 +18,9 @@ use berth_shared::cluster_version::Committed;
 use berth_shared::seam::Seams;
 use berth_shared::telemetry::Metrics;
 use berth_shared::views::deployment_view::{
-    Answer, Ask, BusyView, CANNOT_RUN, ErrorView, KindView, MigrationView, Report, ShardView, Summary,
+    Answer, Ask, BusyView, ErrorView, KindView, MigrationView, Report, ShardView, Summary,
 };
+use berth_shared::views::finding::{Code, Finding};
 use berth_shared::views::release_view::Kept;
 
 use crate::config::Config;
@@ -47,6 +50,7 @@ impl Deployments {
             Ask::Busiest => Answer::Busiest(self.busiest()),
             Ask::Submit(submission) => Answer::Decided(self.accept(*submission).await),
             Ask::Uses(commands) => Answer::Uses(self.uses(commands).await),
+            Ask::Trial(trial) => Answer::Uses(self.try_out(trial).await),
             Ask::Scripts { lines_after_micros } => Answer::Scripts(self.scripts(lines_after_micros)),
             Ask::History => {
                 let kinds = self.program.newest();
@@ -60,12 +64,20 @@ impl Deployments {
     }
 
     /// What does not fit between the deployment and this node, for operators.
-    pub(crate) fn notices(&self) -> Vec<String> {
+    pub(crate) fn findings(&self) -> Vec<Finding> {
+        let unable =
+            |why| format!("it cannot run the deployed kinds, so it is not ready, and hands over its shards: {why}");
+        let unable = self.ability.obstacle().map(|why| Code::CannotRunKinds.finding(unable(why)));
+        unable
+            .into_iter()
+            .chain(self.mismatches().into_iter().map(|text| Code::DeploymentMismatch.finding(text)))
+            .collect()
+    }
+
+    fn mismatches(&self) -> Vec<String> {
         let kinds = self.program.newest();
         let Kinds { registry, definitions, .. } = &*kinds;
         let mut notices = kinds.notices.clone();
-        let unable = |why| format!("{CANNOT_RUN}, so it is not ready, and hands over its shards: {why}");
-        notices.extend(self.ability.obstacle().map(unable));
         notices.extend(
             definitions.awaited(registry).map(|kind| format!("feed.kinds waits for the kind {kind} to be deployed")),
         );
@@ -106,7 +118,7 @@ impl Deployments {
             summary: kinds.deployment.as_ref().map(summary),
             owned,
             stored,
-            notices: self.notices().into_iter().map(|notice| format!("node {address}: {notice}")).collect(),
+            notices: self.findings().iter().map(|finding| format!("node {address}: {finding}")).collect(),
             errors: incidents.into_iter().map(|incident| self.error_view(incident, &kinds)).collect(),
         }
     }

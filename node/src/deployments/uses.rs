@@ -22,7 +22,7 @@ pub(super) const BODIES: &str = "/bodies";
 /// Limits on one search. Each timer costs the load of an entity and a script.
 const ROWS_MAX: usize = 500_000;
 const TIMERS_MAX: usize = 5000;
-const TIME_MAX: Duration = Duration::from_secs(5);
+pub(super) const TIME_MAX: Duration = Duration::from_secs(5);
 const PAGE_ROWS: usize = 250;
 
 struct Search<'a> {

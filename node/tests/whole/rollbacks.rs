@@ -7,14 +7,14 @@ use berth_testkit::{GatewayConfig, TestCluster};
 use serde_json::{Value, json};
 
 /// The key of an administrator on the admin port, and of an end user on the public one.
-const KEY: (&str, &str) = ("authorization", "Bearer admin-key");
+pub(crate) const KEY: (&str, &str) = ("authorization", "Bearer admin-key");
 const COUPON: &str = "coupon: t.optional(t.string())";
 
-struct Shop(TestCluster);
+pub(crate) struct Shop(pub(crate) TestCluster);
 
 /// The kind `order`, whose command `put` merges its body into the state, and replies with the state that it has seen. `fields` are
 /// added to `profile`, which end users see. `more` may replace members.
-fn order(fields: &str, more: &str) -> Value {
+pub(crate) fn order(fields: &str, more: &str) -> Value {
     let source = format!(
         r#"import {{ allow, kind, t }} from "berth";
         const put = (state, data) => ({{ events: [{{ type: "put", data }}], reply: state }});
@@ -26,13 +26,13 @@ fn order(fields: &str, more: &str) -> Value {
     json!({ "modules": { "order.js": source } })
 }
 
-fn with(mut body: Value, option: &str, value: Value) -> Value {
+pub(crate) fn with(mut body: Value, option: &str, value: Value) -> Value {
     body[option] = value;
     body
 }
 
 impl Shop {
-    async fn start(mut configure: impl FnMut(&mut Config)) -> Self {
+    pub(crate) async fn start(mut configure: impl FnMut(&mut Config)) -> Self {
         // SHA-256 of admin-key.
         let hash = "sha256:69a5265506c94c77b787a7d7377b7685a0eff82e33920a71e7ee22cd6154953e";
         let guard = |role: &str, anonymous: &[&str]| {
@@ -54,33 +54,33 @@ impl Shop {
     }
 
     /// Returns the changes, as text.
-    async fn deploy(&self, body: Value) -> String {
+    pub(crate) async fn deploy(&self, body: Value) -> String {
         let answer = self.admin("PUT", "/v1/deployment", &body).await;
         assert_eq!(answer.status, 200, "{}", answer.text());
         answer.json()["changes"].to_string()
     }
 
-    async fn refuses(&self, body: Value, why: &str) {
+    pub(crate) async fn refuses(&self, body: Value, why: &str) {
         let answer = self.admin("PUT", "/v1/deployment", &body).await;
         assert!(answer.status == 422 && answer.text().contains(why), "{why}: {}", answer.text());
     }
 
-    async fn run(&self, path: &str, body: Value) -> Answer {
+    pub(crate) async fn run(&self, path: &str, body: Value) -> Answer {
         self.0.ask("POST", &format!("/v1/entities/{path}"), &[("prefer", "wait=2")], &body.to_string()).await
     }
 
     /// Returns the profile that the script has seen.
-    async fn put(&self, id: &str, fields: Value) -> Value {
+    pub(crate) async fn put(&self, id: &str, fields: Value) -> Value {
         let answer = self.run(&format!("order/{id}/put"), fields).await;
         assert_eq!(answer.status, 200, "{:?}", self.0.gateways[0].deployment().await.errors);
         answer.json()["reply"]["profile"].take()
     }
 
-    async fn profile(&self, id: &str, headers: &[(&str, &str)]) -> Value {
+    pub(crate) async fn profile(&self, id: &str, headers: &[(&str, &str)]) -> Value {
         self.0.ask("GET", &format!("/v1/entities/order/{id}"), headers, "").await.json()["state"]["profile"].take()
     }
 
-    async fn last_error(&self) -> String {
+    pub(crate) async fn last_error(&self) -> String {
         self.0.gateways[0].deployment().await.errors.remove(0).message
     }
 }
@@ -96,7 +96,7 @@ async fn earlier_files_return_after_a_new_field_was_used() {
 
     let changes = shop.deploy(shop.admin("GET", "/v1/deployments/1", &Value::Null).await.json()).await;
     assert!(
-        changes.contains("the files of deployment 1") && changes.contains("state.profile.coupon is gone"),
+        changes.contains("the files of deployment 1") && changes.contains("state.profile.coupon is not in its schema"),
         "{changes}"
     );
     assert_eq!(shop.put("a", json!({ "n": 2 })).await, json!({ "n": 1, "coupon": "x" }));
@@ -231,7 +231,8 @@ async fn a_replay_is_right_or_stops() {
     let replay = |version: u32, more: &str| order("", &format!("stateVersion: {version}, migrate: 'replay', {more}"));
     shop.deploy(order("", "")).await;
     shop.put("a", json!({ "n": 1 })).await;
-    shop.deploy(replay(1, "events: { put: t.object({ m: t.integer() }) }")).await;
+    shop.deploy(with(replay(1, "events: { put: t.object({ m: t.integer() }) }"), "accept", json!(["order/migrate"])))
+        .await;
     assert!(shop.last_error().await.contains("a stored event put does not fit its schema"));
     assert_eq!(shop.profile("a", &[]).await, json!({ "n": 1 }));
     shop.deploy(replay(1, "")).await;
@@ -255,7 +256,12 @@ async fn a_replay_fills_in_defaults_and_its_failure_is_final() {
     shop.deploy(lines(tax, "")).await;
     shop.deploy(lines(tax, "stateVersion: 1, migrate: 'replay'")).await;
     assert_eq!(shop.profile("a", &[]).await["lines"], json!([{ "tax": 19 }]));
-    shop.deploy(lines("sku: t.string()", "stateVersion: 2, migrate: 'replay'")).await;
+    shop.deploy(with(
+        lines("sku: t.string()", "stateVersion: 2, migrate: 'replay'"),
+        "accept",
+        json!(["order/migrate"]),
+    ))
+    .await;
     assert_eq!(shop.run("order/a/put", json!({})).await.status, 500);
 }
 

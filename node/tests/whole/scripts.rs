@@ -240,8 +240,9 @@ async fn a_deleted_entity_begins_with_the_new_initial_state() {
 async fn a_command_migrates_what_the_pass_has_left() {
     let cluster = start(1, &list(""), |_| {}).await;
     post(&cluster, "list/a/add", json!({ "n": 1 })).await;
-    // It fails for the pass and for the first command.
-    let migrate = "migrate(old) { if (++calls < 3) throw new Error('not yet'); return { all: ['new', ...old.all] }; }";
+    // It passes the deployment's two trials with a state that is not due, and then fails for the pass and for the first command.
+    let migrate = "migrate(old) { if (++calls < 3) return { all: ['rang'] }; if (calls < 5) throw new Error('not yet'); \
+                   return { all: ['new', ...old.all] }; }";
     let due = "due: ({ all }) => (all.includes('rang') ? null : { at: 0, command: 'add', body: { n: 'rang' } })";
     deploy(&cluster, &list(&format!("stateVersion: 1, {migrate}, {due}"))).await;
     assert_eq!(post(&cluster, "list/a/add", json!({ "n": 2 })).await.status, 500);
@@ -254,7 +255,7 @@ async fn a_command_migrates_what_the_pass_has_left() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_replay_repairs_evolve_and_a_failed_one_allows_erasure() {
+async fn a_replay_repairs_evolve_and_a_failed_one_keeps_the_guard() {
     let cluster = start(1, &list(""), |_| {}).await;
     for n in 100..170 {
         post(&cluster, "list/a/add", json!({ "n": n })).await;
@@ -269,7 +270,7 @@ async fn a_replay_repairs_evolve_and_a_failed_one_allows_erasure() {
     assert_eq!(types(&cluster, "list/a").await[69..], ["added", "berth-migrated", "added"]);
     assert_eq!(post(&cluster, "list/b/add", json!({ "n": 1 })).await.status, 500);
     assert_eq!(state(&cluster, "list/b").await, json!({ "all": [null] }));
-    assert_eq!(cluster.ask("DELETE", "/v1/entities/list/b?erase=true", &[], "").await.status, 204);
+    assert_eq!(cluster.ask("DELETE", "/v1/entities/list/b?erase=true", &[], "").await.status, 422);
 }
 
 #[tokio::test(start_paused = true)]

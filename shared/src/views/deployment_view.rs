@@ -8,7 +8,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::release_view::{Change, Decision, FoundUses, Kept, Submission};
+use super::release_view::{Change, Decision, FoundUses, Kept, Submission, Trial};
 use super::script_view::ScriptsView;
 use crate::cluster_version::ClusterVersion;
 use crate::ids::ShardId;
@@ -16,8 +16,6 @@ use crate::part::Part;
 
 /// Limit on a deployment before compression: its modules and its manifest. Nodes also have one after compression.
 pub const BYTES_MAX: usize = 3 * 1024 * 1024;
-/// The beginning of the notice of a node that is not ready for this reason.
-pub const CANNOT_RUN: &str = "it cannot run the deployed kinds";
 /// Limit on the script errors in a view.
 const ERRORS_MAX: usize = 50;
 /// Limit on the busiest entities in a view.
@@ -96,6 +94,8 @@ pub enum Ask {
     Scripts {
         lines_after_micros: Option<u64>,
     },
+    /// Answered with [`Answer::Uses`]. Since [`ClusterVersion::DEPLOYMENT_TRIALS`].
+    Trial(Trial),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

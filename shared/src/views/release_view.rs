@@ -42,7 +42,7 @@ pub struct Submission {
     pub after: DeploymentId,
     /// The kinds that have entities; `None` if a shard has not answered.
     pub stored: Option<BTreeSet<String>>,
-    /// The uses of each command that [`Decision::NeedsUses`] has asked for.
+    /// The uses of each command that [`Decision::NeedsUses`] has asked for, and the counts of a [`Trial`].
     pub uses: BTreeMap<String, Uses>,
 }
 
@@ -53,6 +53,18 @@ pub enum Decision {
     Taken { id: DeploymentId, changes: Vec<Change> },
     /// These commands go away, each named as `kind/command`. Submit again with their uses.
     NeedsUses(Vec<String>),
+    /// The same, and also with the counts of a trial. Since
+    /// [`ClusterVersion::DEPLOYMENT_TRIALS`](crate::cluster_version::ClusterVersion).
+    NeedsTrial { commands: Vec<String>, trial: Trial },
+}
+
+/// A deployment that nodes are to try on their entities, without changing any.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Trial {
+    /// Encoded as shards would store it.
+    pub deployment: Vec<u8>,
+    /// The names of the counts to return. Only nodes know their meaning.
+    pub counts: Vec<String>,
 }
 
 /// One line about a deployment.
@@ -66,11 +78,11 @@ pub struct Change {
     pub accept: Option<String>,
 }
 
-/// The messages, timers and calls that name one command.
+/// The messages, timers and calls that name one command, or the entities that have one result in a [`Trial`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Uses {
     pub count: u64,
-    /// An entity that is going to get the command.
+    /// An entity that is going to get the command, or has that result. The cause of a failure follows it.
     pub example: Option<String>,
     /// True if there may be more, because not all were read.
     pub is_partial: bool,

@@ -102,7 +102,7 @@ async fn deploys_migrates_and_removes(local: &Local, source: &str) {
     let (code, errors) = refused(&deploy).await;
     assert!(code == Some(1) && errors.starts_with(&format!("{}:16:32: ReferenceError", text(&seat))), "{errors}");
     with("stateVersion: 1, migrate: (old) => old.row.seat,").unwrap();
-    let (code, errors) = refused(&deploy).await;
+    let (code, errors) = refused(&[&deploy[..], &["--accept", "seat/migrate"]].concat()).await;
     assert!(code == Some(1) && errors.contains("for 1 of the entities of seat (seat/a1: seat.ts:16:"), "{errors}");
     with(r#"stateVersion: 1, migrate: (old) => ({ ...old, status: "sold", until: null }),"#).unwrap();
     assert!(printed(&deploy).await.starts_with("Deployment 4 serves seat."));

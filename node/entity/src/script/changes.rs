@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use serde_json::{Map, Value};
 
 use super::manifest::Kept;
+use super::newer::{self, Field};
 use super::{Definition, Manifest, Migrate, Modules, Origins, Terms, widening};
 
 /// Limit on the names in one sentence.
@@ -94,14 +95,21 @@ pub(super) fn between(kind: &str, before: Option<&Definition>, after: &Definitio
         (false, true) => {
             return vec![Change::warning(
                 kind,
-                "the kind is removed; its entities can only be read, deleted and erased",
+                "the kind is removed; its entities can only be read, deleted and erased, and not by end users",
             )];
         }
-        (true, false) => vec![Change::note(kind, "the kind is back; timers that came due meanwhile ring soon")],
+        (true, false) => vec![Change::note(kind, "the kind is back")],
         (false, false) => notes(before, after).into_iter().map(|text| Change::note(kind, text)).collect(),
     };
     changes
         .extend(unfilled.into_iter().chain(risks(before, after).into_iter().map(|text| Change::warning(kind, text))));
+    if after.has_due() && !before.has_due() && terms.may_have_entities(kind) {
+        let text = match terms.lacks_trials {
+            true => "`due` sets no timers of stored entities yet; deploy a change once the cluster is wholly updated",
+            false => "`due` now sets the timers of all stored entities, and overdue ones ring at once",
+        };
+        changes.push(Change::warning(kind, text));
+    }
     let (old, new) = (before.state_version, after.state_version);
     if new > old && terms.is_development {
         changes.push(Change::note(kind, format!("stateVersion rises from {old} to {new}")));
@@ -126,6 +134,25 @@ pub(super) fn between(kind: &str, before: Option<&Definition>, after: &Definitio
         changes.push(Change::warning(kind, format!("the retention removes {removed}, which cannot be undone")));
     }
     changes
+}
+
+/// Names every field that `after` no longer knows, and says whether it is safe.
+pub(super) fn of_newer_fields(kind: &str, before: &Definition, after: &Definition) -> impl Iterator<Item = Change> {
+    let fields = newer::between(&before.state, &after.state);
+    let paths = |applies: fn(&Field) -> bool| {
+        let paths: BTreeSet<&str> = fields.iter().filter(|it| applies(it)).map(|it| it.path.as_str()).collect();
+        (!paths.is_empty()).then(|| Vec::from_iter(paths).join(", "))
+    };
+    let warning = |cause: &str, paths: String| {
+        Change::warning(kind, format!("Berth cannot keep these newer fields if `evolve` {cause}: {paths}"))
+    };
+    let changes = [
+        paths(|it| !it.is_in_array && !it.is_in_union)
+            .map(|paths| Change::note(kind, format!("states keep these newer fields: {paths}"))),
+        paths(|it| it.is_in_array).map(|paths| warning("builds an item of their array anew", paths)),
+        paths(|it| it.is_in_union).map(|paths| warning("changes to another form of their union", paths)),
+    ];
+    changes.into_iter().flatten()
 }
 
 /// The changes that only a rehearsal can judge.
@@ -177,7 +204,7 @@ fn notes(before: &Definition, after: &Definition) -> Vec<String> {
         ("shownEvents", before.shown_events != after.shown_events),
         ("presence", before.presence != after.presence),
         ("broadcasts", before.broadcasts != after.broadcasts),
-        ("due", before.functions.contains_key("due") != after.functions.contains_key("due")),
+        ("due", before.has_due() != after.has_due()),
     ];
     let lists = [
         ("new commands", names(only_in(&after.commands, &before.commands))),

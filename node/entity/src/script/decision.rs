@@ -14,6 +14,9 @@ use crate::{Call, Message, Timestamp};
 
 const FORM: &str = "application/x-www-form-urlencoded";
 
+/// Takes a kind, a command and a body. Returns the body without the [newer fields](super::newer) that it must not have, if it has any.
+type Strip<'a> = &'a dyn Fn((&str, &str), &str) -> Option<String>;
+
 /// The first line of a decision.
 #[derive(Default, Deserialize)]
 #[serde(default)]
@@ -144,10 +147,35 @@ impl Millis {
     }
 }
 
+impl Head<'_> {
+    /// Strips the bodies of the messages, and the fields for the results of the calls of the kind `own`.
+    pub(super) fn strip(&mut self, own: &str, strip: Strip<'_>) {
+        for (index, sent) in self.messages.iter_mut().enumerate() {
+            let stripped = strip((&sent.kind, &sent.command), sent.body.get());
+            if let Some(body) = stripped.and_then(|json| RawValue::from_string(json).ok()) {
+                sent.body = body;
+                // A library has judged the body with those fields. The receiver asks it again.
+                self.refused.take_if(|(refused, ..)| *refused == index);
+            }
+        }
+        for called in &mut self.calls {
+            if let Some((answer, fields)) = called.answer.as_ref().zip(called.fields.as_mut())
+                && let Some(json) = strip((own, answer), &fields.to_string())
+                && let Ok(stripped) = serde_json::from_str(&json)
+            {
+                *fields = stripped;
+            }
+        }
+    }
+}
+
 impl Asks {
-    pub(super) fn into_ask(self, written: &str) -> Ask {
+    pub(super) fn into_ask(self, written: &str, strip: Strip<'_>) -> Ask {
         let Self { kind, id, command, body, if_exists } = self;
-        let run = command.map(|command| Run { command, body: body.get().to_owned(), if_exists });
+        let run = command.map(|command| {
+            let body = strip((&kind, &command), body.get()).unwrap_or_else(|| body.get().to_owned());
+            Run { command, body, if_exists }
+        });
         Ask { kind, id, run, written: written.to_owned() }
     }
 }

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
+use super::changes::of_newer_fields;
 use super::defaults::{self, Filled};
 use super::widening::{self, Comparison, members};
 use super::{Change, Definition, History, Migrate, short_hash};
@@ -23,6 +24,8 @@ pub struct Terms {
     pub is_development: bool,
     /// True while the cluster may have nodes of release 0.2.0, which ignore a [`Lineage`].
     pub has_older_nodes: bool,
+    /// True before cluster version 20, when nodes neither try a deployment nor set timers anew after it.
+    pub lacks_trials: bool,
 }
 
 /// What the earlier definitions of a kind have left in its entities. Its JSON is stored.
@@ -48,7 +51,7 @@ impl Terms {
         self.is_rollback || self.is_development
     }
 
-    pub(super) fn may_have_entities(&self, kind: &str) -> bool {
+    pub fn may_have_entities(&self, kind: &str) -> bool {
         self.stored.as_ref().is_none_or(|stored| stored.contains(kind))
     }
 }
@@ -118,10 +121,13 @@ pub(super) fn follow(
     if after.state != before.state && after.state_version == before.state_version && !after.lineage.may_misfit {
         let narrowed =
             widening::check(&before.state, &defaults::optional(&after.state, &after.defaults(after.state_version)));
-        let text = |cause| {
-            format!("states may have values that this code does not expect, and may drop. For example, {cause}")
+        let text = |cause: String| {
+            // The field is gone only from the schema.
+            let example = cause.replace(" is gone", " is not in its schema");
+            format!("states may have values that this code does not expect. For example, {example}")
         };
         changes.extend(narrowed.err().filter(|_| has_entities).map(|cause| Change::warning(kind, text(cause))));
+        changes.extend(of_newer_fields(kind, before, after).filter(|_| has_entities));
     }
     Ok(changes)
 }

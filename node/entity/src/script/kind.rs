@@ -15,7 +15,7 @@ use berth_types::event::EventBody;
 use super::defaults::{self, Filled};
 use super::outline::{LARGE_BYTES, Outline};
 use super::schemas::{self, Schemas};
-use super::{Code, Definition, Failure, Host, Place, delta, interned};
+use super::{Code, Definition, Failure, Host, NewerFields, Place, delta, interned};
 use crate::access::{Access, Declared};
 use crate::erased::{Command, CommandError, Error, Kind, State, Verdict};
 use crate::extract::{Fields, Paths};
@@ -31,6 +31,7 @@ pub struct ScriptKind {
     /// The fields to fill into the states of each version.
     pub(super) defaults: BTreeMap<u32, Vec<Filled>>,
     pub(super) code: Arc<Code>,
+    pub(super) newer: Arc<NewerFields>,
     /// `None` on a node that runs no scripts.
     pub(super) host: Option<Arc<Host>>,
     initial: State,
@@ -80,6 +81,7 @@ impl ScriptKind {
         name: &'static str,
         definition: &Definition,
         code: &Arc<Code>,
+        newer: &Arc<NewerFields>,
         host: Option<&Arc<Host>>,
     ) -> Result<Self, describe::Error> {
         let (schemas, description) =
@@ -100,6 +102,7 @@ impl ScriptKind {
             defaults: definition.versions_with_defaults().map(|it| (it, definition.defaults(it))).collect(),
             definition: definition.clone(),
             code: code.clone(),
+            newer: newer.clone(),
             host: host.cloned(),
             initial: State::new(Stored { is_initial: true, ..initial }),
             access: access.map(Arc::new),

@@ -36,9 +36,13 @@ pub struct Manifest {
 #[serde(default, rename_all = "camelCase")]
 pub struct Definition {
     pub state_version: u32,
-    /// A removed kind has no code any more. Its entities can be read, deleted and erased.
+    /// A removed kind has no code any more. Its entities can be read, deleted and erased, but not by end users.
     pub is_removed: bool,
     pub migrate: Migrate,
+    /// True if shards make the timers of all entities follow this code. It is set for a kind that was deployed before, and has or has
+    /// ever had `due`. Deployments before cluster version 20 lack it, so an upgrade of Berth changes no timer.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub renews_timers: bool,
     /// The place of the call of `kind`.
     pub place: Option<Place>,
     /// The places of the kind's functions, by names such as `due` and `decide.hold`.
@@ -187,6 +191,7 @@ impl Manifest {
                     .map_err(|cause| Failure::invalid(format!("the kind {name} {cause}")).at(after.place.clone()))?,
             );
             after.shown_earlier = before.shown_below(after.state_version);
+            after.renews_timers = !terms.lacks_trials && (before.has_had_due() || after.has_due());
         }
         if terms.has_older_nodes {
             manifest.refuse_new_features()?;
@@ -213,7 +218,7 @@ impl Manifest {
                     "the program has a kind in Rust that is named {name}; choose another name"
                 )));
             }
-            let added = registry.add_script(name, definition, &code, None);
+            let added = registry.add_script(name, definition, &code, &Arc::default(), None);
             registry = added.map_err(|error| refused(in_script_terms(&error.to_string())))?;
         }
         for (name, definition) in &deployment.manifest.kinds {
@@ -306,6 +311,15 @@ impl Manifest {
 }
 
 impl Definition {
+    pub fn has_due(&self) -> bool {
+        self.functions.contains_key("due")
+    }
+
+    /// True if this definition or an earlier one has `due`.
+    pub fn has_had_due(&self) -> bool {
+        self.has_due() || self.renews_timers
+    }
+
     /// The formats that its commands name, but that have no effect.
     pub fn unchecked_formats(&self) -> BTreeSet<String> {
         self.commands.values().flat_map(|schema| violations::unchecked_formats(&libraries::loosened(schema))).collect()
@@ -383,6 +397,7 @@ impl Definition {
         }))
     }
 
+    /// A removed kind grants nothing. Its rules are stored only to tell what users have seen, in case it returns.
     pub(super) fn rules(&self) -> Vec<Allow> {
         let who = Callers::who;
         let rule = |rule: &Rule| match rule {
@@ -391,7 +406,7 @@ impl Definition {
             Rule::Delete { who: callers } => Allow::delete(who(callers)),
             Rule::Signal { who: callers } => Allow::signal(who(callers)),
         };
-        self.access.iter().map(rule).collect()
+        self.access.iter().filter(|_| !self.is_removed).map(rule).collect()
     }
 }
 

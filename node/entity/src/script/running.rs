@@ -16,6 +16,7 @@ use berth_types::key;
 use super::decision::{Asks, Called, Head, Sent, Timer};
 use super::kind::Stored;
 use super::manifest::in_script_terms;
+use super::newer::Names;
 use super::{
     Cause, Failure, Function, Host, Invocation, MIGRATED, Migrate, Pace, Ran, ScriptCommand, ScriptKind, defaults,
     delta, interned, schemas,
@@ -43,6 +44,8 @@ pub struct Request {
     state: State,
     /// Set if the script gets the state with defaults.
     filled: Option<String>,
+    /// The newer fields that the script gets, from its state and from its relatives.
+    newer: Names,
     input: String,
     seed: u128,
 }
@@ -73,8 +76,10 @@ impl ScriptKind {
             Cow::Owned(filled) => Some(filled),
         };
         let ambient = ambient::current(|ambient| ambient.clone()).unwrap_or_default();
-        let (input, seed) = (input(command, context, &ambient), ambient.seed());
-        Ok(Request { kind: self.name, command: command.name, state: state.clone(), filled, input, seed })
+        let answers = ambient.asking.iter().flat_map(|asking| &asking.answers).map(|asked| &asked.json[..]);
+        let newer = self.newer.found_in(answers.chain([&self.stored(state)?.json[..]]));
+        let (input, seed) = (input(command, context, &ambient, !newer.is_empty()), ambient.seed());
+        Ok(Request { kind: self.name, command: command.name, state: state.clone(), filled, newer, input, seed })
     }
 
     /// The second step, for requests of any kinds of this deployment. Returns the result of at least the first one.
@@ -90,8 +95,9 @@ impl ScriptKind {
     /// output is missing if that has not run, or has failed.
     pub(crate) fn run_and_resume(&self, first: &Request, asker: &Request) -> (Result<String, Failure>, Option<String>) {
         let invocations = [first.invocation(), Invocation { function: Function::Resume, ..asker.invocation() }];
-        self.running_host()
-            .map_or_else(|failure| (Err(failure), None), |host| host.invoke_all(&self.code, &invocations))
+        // The worker would pass on a reply that still has its newer fields.
+        let invocations = &invocations[..if first.newer.is_empty() { 2 } else { 1 }];
+        self.running_host().map_or_else(|failure| (Err(failure), None), |host| host.invoke_all(&self.code, invocations))
     }
 
     /// The third step: checks the output of a request. It runs no script.
@@ -116,10 +122,9 @@ impl ScriptKind {
     pub fn migrate(&self, state: &State) -> Result<Accepted, Error> {
         let (before, current) = (self.stored(state)?, self.definition.state_version);
         if self.definition.migrate != Migrate::Function || before.version > current {
-            let (version, kind) = (before.version, self.name);
+            let (version, request) = (before.version, self.removing_request());
             let message = format!(
-                "no function converts a state of the version {version} to {current}. To start afresh, send DELETE \
-                 /v1/entities/{kind}/ID?erase=true"
+                "no function converts a state of the version {version} to {current}. To start afresh, send {request}"
             );
             return Err(self.mistake("migrate", message));
         }
@@ -202,12 +207,15 @@ impl ScriptKind {
     }
 
     fn read_decision(&self, function: &str, request: &Request, output: &str) -> Result<Verdict, Error> {
-        let (state, base) = (&request.state, request.filled.as_deref());
-        let before = self.stored(state)?;
+        let Request { state, newer, .. } = request;
+        let strip = |command: (&str, &str), body: &str| self.newer.strip_body(newer, command, body);
         let mut lines = output.split('\n');
-        let head: Head<'_> = self.read(function, lines.next().unwrap_or_default())?;
+        let mut head: Head<'_> = self.read(function, lines.next().unwrap_or_default())?;
+        if !newer.is_empty() {
+            head.strip(self.name, &strip);
+        }
         if let Some(written) = head.asks.map(RawValue::get) {
-            return Err(Error::Asks(Box::new(self.read::<Asks>(function, written)?.into_ask(written))));
+            return Err(Error::Asks(Box::new(self.read::<Asks>(function, written)?.into_ask(written, &strip))));
         }
         if let Some((pointer, detail)) = head.invalid.first() {
             let violations = head.invalid.iter().map(|(pointer, detail)| Violation::new(pointer, detail.clone()));
@@ -219,13 +227,15 @@ impl ScriptKind {
             return Ok(Verdict::Rejected(Rejected { reason, detail: shorten(head.detail, DETAIL_BYTES_MAX) }));
         }
         let reply = head.reply.map_or("null", |reply| reply.get());
+        let stripped = newer.strip(&self.definition.reply, reply);
+        let reply = stripped.as_deref().unwrap_or(reply);
         check_size(self.name, "the reply", reply.len(), REPLY_BYTES_MAX)?;
         if head.reply.is_some() || self.definition.reply.as_object().is_none_or(|keywords| !keywords.is_empty()) {
             let checked = schemas::check(&self.schemas.reply, reply);
             checked.map_err(|cause| self.mistake(function, format!("the reply {cause}")))?;
         }
         check_size(self.name, "the events", head.types.len() + usize::from(head.delete), EVENTS_MAX)?;
-        let (mut events, after) = self.events(function, before, base, &head.types, lines)?;
+        let (mut events, after) = self.events(function, request, &head.types, lines)?;
         let state = match after {
             _ if head.erase => {
                 if !self.erasing().iter().any(|name| function.strip_prefix("decide.") == Some(name)) {
@@ -240,7 +250,7 @@ impl ScriptKind {
                 self.initial()
             }
             Some(after) => {
-                let due = head.due.map(|timer| self.timer(timer.get())).transpose()?.flatten();
+                let due = head.due.map(|timer| self.timer(timer.get(), newer)).transpose()?.flatten();
                 after.due.get_or_init(|| Box::new((self.code.id, due.map(|(at, _)| at))));
                 State::new(after)
             }
@@ -258,26 +268,11 @@ impl ScriptKind {
     }
 
     pub(super) fn run_due(&self, state: &State) -> Result<Option<(Timestamp, Command)>, Error> {
-        if !self.definition.functions.contains_key("due") {
+        if !self.definition.has_due() {
             return Ok(None);
         }
         let output = self.invoke("due", Function::Due, &self.prepared(self.current("due", state)?)?, "null")?;
-        self.timer(&output)
-    }
-
-    pub(super) fn run_deletable(&self, state: &State) -> Result<bool, Error> {
-        if !self.definition.functions.contains_key("deletable") {
-            return Ok(true);
-        }
-        let state = match self.is_outdated(state).then(|| self.migrate(state)) {
-            None => state.clone(),
-            Some(Ok(migrated)) => migrated.state,
-            Some(Err(error)) if error.is_passing() => return Err(error),
-            // A state that no script can see must not keep its entity from being erased.
-            Some(Err(_)) => return Ok(true),
-        };
-        let Ok(json) = self.prepared(self.stored(&state)?) else { return Ok(true) };
-        self.read("deletable", &self.invoke("deletable", Function::Deletable, &json, "null")?)
+        self.timer(&output, &self.newer.found_in([&self.stored(state)?.json[..]]))
     }
 
     fn replaced(&self, before: &Stored, after: Stored) -> Result<Accepted, Error> {
@@ -286,33 +281,39 @@ impl ScriptKind {
         Ok(Accepted { events, reply: "null".into(), state: State::new(after), messages: Vec::new(), calls: Vec::new() })
     }
 
-    /// Checks the events of a decision, and gives each its delta. Also returns the state after the last one. `filled` is
-    /// `before` as the script got it, if that has further defaults.
+    /// Checks the events of a decision, and gives each its delta. Also returns the state after the last one.
     fn events<'a>(
         &self,
         function: &str,
-        before: &Stored,
-        filled: Option<&str>,
+        Request { state, filled, newer, .. }: &Request,
         types: &[String],
         mut lines: impl Iterator<Item = &'a str>,
     ) -> Result<(SmallVec<[EventBody; 1]>, Option<Stored>), Error> {
         let (mut events, mut last, mut event_bytes, mut delta_bytes) = (SmallVec::new(), None, 0, 0);
-        let mut base = filled.map_or_else(|| before.json.clone(), |filled| filled.to_owned().into());
-        let mut outline = None;
+        let before = self.stored(state)?;
+        // The state as the script has it, to which its patches refer.
+        let mut base = filled.clone().map_or_else(|| before.json.clone(), Bytes::from);
+        let (mut outline, mut base_fits) = (None, true);
         for event_type in types {
             let (data, line) = (lines.next().unwrap_or_default(), lines.next().unwrap_or_default());
+            let stripped = self.definition.events.get(event_type).and_then(|schema| newer.strip(schema, data));
+            let data = stripped.as_deref().unwrap_or(data);
             event_bytes += data.len();
             check_size(self.name, "the event data", event_bytes, EVENT_BYTES_MAX)?;
             let name = self.check_event(event_type, data).map_err(|message| self.mistake(function, message))?;
             let evolve = format!("evolve.{name}");
             let json = Bytes::from(self.patched(&evolve, &base, line, STATE_BYTES_MAX)?);
-            let after = if self.changes_fit(&base, &json, &mut outline) {
-                Stored { checked_by: Some(self.mark()), ..Stored::new(json, self.definition.state_version) }
-            } else {
-                self.checked_state(&evolve, &String::from_utf8_lossy(&json), Some(last.as_ref().unwrap_or(before)))?
-            };
-            base = after.json.clone();
             let previous = last.as_ref().unwrap_or(before);
+            let after = if base_fits && self.changes_fit(&base, &json, &mut outline) {
+                self.with_newer(json.clone(), previous, newer)?
+            } else if newer.is_empty() {
+                self.checked_state(&evolve, &String::from_utf8_lossy(&json), Some(previous))?
+            } else {
+                let placed = self.checked_with_newer(&evolve, &String::from_utf8_lossy(&json), newer)?;
+                base_fits &= placed.is_none();
+                self.with_newer(placed.map_or_else(|| json.clone(), Bytes::from), previous, newer)?
+            };
+            base = json;
             let event = match self.splice(data, previous, &after, line) {
                 Some(data) => EventBody { event_type: name.into(), data },
                 None => self.event(name, data, previous, &after)?,
@@ -355,9 +356,10 @@ impl ScriptKind {
     }
 
     /// Reads the result of `due`.
-    fn timer(&self, json: &str) -> Result<Option<(Timestamp, Command)>, Error> {
+    fn timer(&self, json: &str, newer: &Names) -> Result<Option<(Timestamp, Command)>, Error> {
         let Some(Timer { at, command, body }) = self.read("due", json)? else { return Ok(None) };
-        let decoded = self.decode(&command, body.get().as_bytes());
+        let stripped = self.newer.strip_body(newer, (self.name, &command), body.get());
+        let decoded = self.decode(&command, stripped.as_deref().unwrap_or(body.get()).as_bytes());
         let refused = |error| self.mistake("due", format!("the timer cannot run the command {command:?}: {error}"));
         Ok(Some((at.time(), decoded.map_err(refused)?)))
     }
@@ -383,7 +385,7 @@ impl ScriptKind {
     }
 
     /// `name` is that of the script's function, for failures without a place.
-    fn invoke(&self, name: &str, function: Function, state: &str, input: &str) -> Result<String, Error> {
+    pub(super) fn invoke(&self, name: &str, function: Function, state: &str, input: &str) -> Result<String, Error> {
         let invocation = Invocation { kind: self.name, function, state, input, seed: 0 };
         let output = self.running_host().and_then(|host| host.invoke(&self.code, invocation));
         output.map_err(|failure| self.explained(name, invocation, failure))
@@ -401,7 +403,7 @@ impl ScriptKind {
         self.failed(name, failure)
     }
 
-    fn read<'a, T: Deserialize<'a>>(&self, function: &str, json: &'a str) -> Result<T, Error> {
+    pub(super) fn read<'a, T: Deserialize<'a>>(&self, function: &str, json: &'a str) -> Result<T, Error> {
         serde_json::from_str(json).or_else(|_| {
             // Again, to learn where.
             serde_path_to_error::deserialize(&mut serde_json::Deserializer::from_str(json)).map_err(|error| {
@@ -424,7 +426,7 @@ impl ScriptKind {
 }
 
 /// The input of [`Function::Decide`]: an array, which an engine parses faster than an object.
-fn input(command: &ScriptCommand, context: &Context<'_>, ambient: &Ambient) -> String {
+fn input(command: &ScriptCommand, context: &Context<'_>, ambient: &Ambient, has_newer_fields: bool) -> String {
     let roles: Vec<&str> = Roles::NAMES.into_iter().filter(|role| ambient.roles.contains(role)).collect();
     let answer = ambient.answer.as_ref().and_then(|answer| {
         let tag = answer.tag_json.or(&answer.tag);
@@ -440,6 +442,7 @@ fn input(command: &ScriptCommand, context: &Context<'_>, ambient: &Ambient) -> S
         answer,
         ambient.claims.as_json(),
         roles.join(" "),
+        has_newer_fields,
     );
     // Texts and numbers always encode.
     let mut input =

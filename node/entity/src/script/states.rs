@@ -6,6 +6,7 @@ use std::borrow::Cow;
 use bytes::Bytes;
 
 use super::kind::Stored;
+use super::newer::Names;
 use super::outline::{LARGE_BYTES, Outline};
 use super::{ScriptKind, defaults, delta, excerpt, patch, schemas};
 use crate::erased::{Error, STATE_BYTES_MAX, State, check_size};
@@ -56,12 +57,63 @@ impl ScriptKind {
         let has_leftovers =
             |before: &Stored| schemas::check(&self.schemas.state, &String::from_utf8_lossy(&before.json)).is_err();
         if let Err(cause) = schemas::check(&self.schemas.state, json)
-            && !(self.schemas.fits_wider(json) && before.is_some_and(has_leftovers))
+            && !(self.fits_with_leftovers(json) && before.is_some_and(has_leftovers))
         {
             return Err(self.mistake(function, format!("the state {cause}")));
         }
         let stored = Stored::new(Bytes::copy_from_slice(json.as_bytes()), self.definition.state_version);
         Ok(Stored { checked_by: Some(self.mark()), ..stored })
+    }
+
+    /// Checks a state that `evolve` has made from values with the fields `newer`. If it has copied some to a place where no deployment
+    /// had them, returns the state without those.
+    pub(super) fn checked_with_newer(
+        &self,
+        function: &str,
+        json: &str,
+        newer: &Names,
+    ) -> Result<Option<String>, Error> {
+        if self.fits_any(json) {
+            return Ok(None);
+        }
+        let placed = self.without_misplaced(json, newer);
+        let json = placed.as_deref().unwrap_or(json);
+        if !self.fits_with_leftovers(json) {
+            // Without the newer fields, the error names the script's own mistake.
+            self.checked_state(function, newer.strip(&self.definition.state, json).as_deref().unwrap_or(json), None)?;
+        }
+        Ok(placed)
+    }
+
+    /// The checked state `json`, with the newer fields of `before` that `evolve` has left out.
+    pub(super) fn with_newer(&self, json: Bytes, before: &Stored, newer: &Names) -> Result<Stored, Error> {
+        let restored = match newer.is_empty() {
+            true => None,
+            false => newer.put_back(&self.definition.state, self.text_of(before)?, &String::from_utf8_lossy(&json)),
+        };
+        let json = restored.map_or(json, Bytes::from);
+        check_size(self.name, "the state", json.len(), STATE_BYTES_MAX)?;
+        Ok(Stored { checked_by: Some(self.mark()), ..Stored::new(json, self.definition.state_version) })
+    }
+
+    /// True if only values of deployments that were rolled back keep a state from fitting its schema.
+    fn fits_with_leftovers(&self, json: &str) -> bool {
+        // One form of a union may have fields of several deployments, and then fits none of their schemas.
+        let is_mixed = || {
+            let newer = self.newer.found_in([json.as_bytes()]);
+            self.without_misplaced(json, &newer).is_none()
+                && newer.strip(&self.definition.state, json).is_some_and(|rest| self.fits_any(&rest))
+        };
+        self.schemas.fits_wider(json) || is_mixed()
+    }
+
+    fn fits_any(&self, json: &str) -> bool {
+        self.schemas.fits_wider(json) || schemas::check(&self.schemas.state, json).is_ok()
+    }
+
+    fn without_misplaced(&self, json: &str, newer: &Names) -> Option<String> {
+        let all: Vec<_> = self.definition.lineage.wider.iter().chain([&self.definition.state]).collect();
+        newer.strip_misplaced(&all, json)
     }
 
     /// The state as a script gets it: with the defaults of fields that are newer than it.
@@ -77,9 +129,10 @@ impl ScriptKind {
         let is_doubtful = self.definition.lineage.may_misfit && stored.version == self.definition.state_version;
         if is_doubtful
             && let Err(cause) = schemas::check(&self.schemas.state, &json)
-            && !self.schemas.fits_wider(&json)
+            && !self.fits_with_leftovers(&json)
         {
-            let advice = format!("Send DELETE /v1/entities/{}/ID, or raise stateVersion and add `migrate`", self.name);
+            let advice =
+                format!("Send {} to start afresh, or raise stateVersion and add `migrate`", self.removing_request());
             return Err(self.mistake("state", format!("it was stored under another schema, and {cause}. {advice}")));
         }
         Ok(json)

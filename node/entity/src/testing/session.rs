@@ -168,7 +168,7 @@ impl Session {
         };
         let seen_state = || parsed(&access.map_or_else(|| state.clone(), |access| access.shown_state(&state)));
         let seen_event = |event: &EventBody| match access {
-            Some(access) => event_json(&access.shown_event(event.clone())),
+            Some(access) => event_json(&runner.shown_event(&self.caller, access, event)),
             None => event_json(event),
         };
         Ok(json!({

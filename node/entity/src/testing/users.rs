@@ -8,7 +8,7 @@ use serde_json::{Map, Value, json};
 
 use super::runner::{Effects, Error, Runner};
 use super::{Scenario, or_panic};
-use crate::access::{Access, Audience, FORBIDDEN_DETAIL, Standing};
+use crate::access::{Access, Audience, FORBIDDEN_DETAIL, Shown, Standing};
 use crate::{Entity, EntityKey};
 
 /// The code of the problem that a client gets.
@@ -136,7 +136,8 @@ impl<E: Entity> Scenario<E> {
     pub fn seen_events(&self) -> Option<Vec<(String, Value)>> {
         let access = self.filter().ok().filter(|_| self.runner.version > 0)?;
         let seen = |event: &EventBody| {
-            let event = access.map_or_else(|| event.clone(), |access| access.shown_event(event.clone()));
+            let event =
+                access.map_or_else(|| event.clone(), |access| self.runner.shown_event(&self.caller, access, event));
             (String::from_utf8_lossy(&event.event_type).into_owned(), or_panic(serde_json::from_slice(&event.data)))
         };
         Some(self.runner.history.iter().map(seen).collect())
@@ -156,17 +157,29 @@ impl<E: Entity> Scenario<E> {
 impl Runner {
     /// Checks that `caller` may run `command`, or delete the entity if that is `None`. Otherwise notes the refusal.
     pub(super) fn admit(&self, caller: &Caller, command: Option<&str>, effects: &mut Effects) -> Result<bool, Error> {
-        let audience = match (self.kind.access(), command) {
-            _ if caller.roles.contains("write") => return Ok(true),
-            (Some(access), Some(command)) => access.runners(command),
-            (Some(access), None) => access.deleters().clone(),
-            (None, _) => Audience::default(),
-        };
+        let Some(audience) = self.audience_for(caller, command) else { return Ok(true) };
         let is_allowed = self.is_among(caller, &audience)?;
         if !is_allowed {
             effects.reject(FORBIDDEN, FORBIDDEN_DETAIL.to_owned());
         }
         Ok(is_allowed)
+    }
+
+    /// An event as a reader sees it. Once the entity is deleted, only rules without fields show more than its tombstone.
+    pub(super) fn shown_event(&self, caller: &Caller, access: &Access, event: &EventBody) -> EventBody {
+        match self.exists || access.readers().includes_reader(caller.user(), &self.key, None, &[]) {
+            true => access.shown_event(event.clone()),
+            false => Shown::default().event(event.clone()),
+        }
+    }
+
+    /// The users who may run `command`, or delete the entity without one. `None` if the caller needs no rule.
+    pub(super) fn audience_for(&self, caller: &Caller, command: Option<&str>) -> Option<Audience> {
+        (!caller.roles.contains("write")).then(|| match (self.kind.access(), command) {
+            (Some(access), Some(command)) => access.runners(command),
+            (Some(access), None) => access.deleters().clone(),
+            (None, _) => Audience::default(),
+        })
     }
 
     pub(super) fn is_among(&self, caller: &Caller, audience: &Audience) -> Result<bool, Error> {

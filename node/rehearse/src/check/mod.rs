@@ -4,6 +4,7 @@ mod declarations;
 pub(crate) mod exposure;
 mod histories;
 mod messages;
+mod retiring;
 mod scripts;
 mod states;
 mod timers;
@@ -113,6 +114,7 @@ impl Checks {
                 checks.findings.add_to_kind(kind, checks.to_accept(Check::Declaration, text, name));
             }
         }
+        checks.note_first_children();
         checks
     }
 
@@ -133,6 +135,7 @@ impl Checks {
         }
         walk.timers.finish()?;
         walk.messages()?;
+        self.find_retired_ids(shard, progress)?;
         walk.previous.into_iter().for_each(Connection::release);
         progress.finish_shard();
         Ok(())

@@ -82,9 +82,7 @@ impl Walk<'_> {
             checks.find_unclaimed_values((plan, outline), key, [old, &now]);
         }
         checks.find_exposed_state(plan, key, &now);
-        let is_renewed =
-            if plan.kind.script().is_some() { is_migrated } else { self.timers.is_renewed(&*plan.kind, key) };
-        self.timers.check((&*plan.kind, is_renewed), key, now.due_micros, before.map(|old| old.due_micros))
+        self.timers.check(plan, key, now.due_micros, before.map(|old| old.due_micros))
     }
 }
 
@@ -142,6 +140,7 @@ impl Checks {
         }
         if !is_same_version {
             self.find_dropped_values((plan, before), key, [old, new]);
+            self.find_emptied_fields((plan, before), key, [old, new]);
         }
         // Only another state version rebuilds an index.
         for index in plan.outline.indexes.iter().filter(|index| is_same_version && before.indexes.contains(index)) {
@@ -171,6 +170,24 @@ impl Checks {
             let name = format!("{}/drop{}", key.kind(), pointer.replace("/*", ""));
             let finding = to_review(Check::State, &text, &name, &self.arguments);
             self.findings.add(key, finding.at(&pointer).with_values(values));
+        }
+    }
+
+    /// The users may still be elsewhere in the state, so that no value is dropped, and yet no rule finds them.
+    fn find_emptied_fields(&self, (plan, before): (&Plan, &Outline), key: &EntityKey, [old, new]: [&Value; 2]) {
+        let (earlier, named) = (before.member_fields(), plan.outline.member_fields());
+        let members: BTreeSet<_> = named.iter().flat_map(|field| difference::principals_at(new, field)).collect();
+        // A field that is new to the rules may replace one that they no longer name.
+        let mut former = earlier.difference(&named).flat_map(|field| difference::principals_at(old, field));
+        let left_out = former.find(|member| !members.contains(member));
+        for field in named.iter().filter(|field| difference::principals_at(new, field).is_empty()) {
+            let lost = difference::principals_at(old, field).pop_first();
+            if let Some(member) = lost.or(left_out.filter(|_| !earlier.contains(field))) {
+                let text = format!("the migration leaves {field:?} empty, so the rules that name it allow nobody");
+                let finding =
+                    to_review(Check::Access, &text, &format!("{}/empty/{field}", key.kind()), &self.arguments);
+                self.findings.add(key, finding.with_values(member.to_owned()));
+            }
         }
     }
 

@@ -1,7 +1,7 @@
 //! Compares the times that `due` names with the timers that a shard has stored.
 //!
 //! Nodes set a timer at an entity's event, and for all entities when the kind's state version differs from the shard's
-//! [`TimerMark`](agenda::TimerMark). A script's entity gets it with its migration.
+//! [`TimerMark`](agenda::TimerMark). A script's entities get theirs after every deployment.
 //! A timer that is too early corrects itself. One that is missing or too late does not.
 
 use std::collections::BTreeMap;
@@ -16,7 +16,7 @@ use berth_shared::key::EntityKey;
 use bytes::Bytes;
 
 use super::declarations::to_review;
-use super::{Checks, PAGE_ROWS};
+use super::{Checks, PAGE_ROWS, Plan};
 use crate::Error;
 use crate::copy::CopiedShard;
 use crate::findings::{Check, Finding, Level};
@@ -41,7 +41,6 @@ struct Wanted {
     micros: u64,
     /// The previous release's time, if that release is known.
     before: Before,
-    is_script: bool,
 }
 
 /// `Some(None)` if the previous release names no time.
@@ -58,14 +57,14 @@ impl<'a> Timers<'a> {
         Ok(Self { shard, checks, marks, now_micros, unchecked: Vec::new(), suspects: BTreeMap::new() })
     }
 
-    /// True if nodes would set the timer of this entity of a Rust kind anew.
-    pub(super) fn is_renewed(&self, kind: &dyn Kind, key: &EntityKey) -> bool {
-        self.marks.timer_mark(kind.name()).under(kind.state_version()).is_ahead(key.id())
+    /// True if nodes would set the timer of this entity anew.
+    fn is_renewed(&self, kind: &dyn Kind, key: &EntityKey) -> bool {
+        kind.script().is_some() || self.marks.timer_mark(kind.name()).under(kind.state_version()).is_ahead(key.id())
     }
 
     pub(super) fn check(
         &mut self,
-        (kind, is_renewed): (&dyn Kind, bool),
+        plan: &Plan,
         key: &EntityKey,
         due: Option<u64>,
         before: Before,
@@ -80,11 +79,14 @@ impl<'a> Timers<'a> {
             }
             return Ok(());
         };
-        let wanted = Wanted { micros, before, is_script: kind.script().is_some() };
+        let wanted = Wanted { micros, before };
+        let is_renewed = self.is_renewed(&*plan.kind, key);
+        let replaced = plan.replaced.as_ref().and_then(|kind| Some(kind.script()?.definition()));
+        let is_back = replaced.is_some_and(|replaced| replaced.has_had_due() && !replaced.has_due());
         let rings = is_renewed && micros <= self.now_micros.max(self.checks.now_micros);
         if rings && was_future && before.flatten() > due {
             self.review(key, "a timer that was set for the future rings at once", due, before);
-        } else if rings && before == Some(None) {
+        } else if rings && before == Some(None) && !is_back {
             self.review(key, "a new timer is overdue, and rings at once", due, before);
         } else if is_renewed && micros <= self.now_micros && before != Some(due) {
             self.note(key, "the timer is overdue, and runs at once", due, before);
@@ -132,16 +134,15 @@ impl<'a> Timers<'a> {
             }
             Ok(())
         })?;
-        for (key, Wanted { micros, before, is_script }) in suspects {
-            let version = if is_script { "stateVersion" } else { "STATE_VERSION" };
-            let text = format!("the timer would be missed, because none is stored for that time; raise {version}");
+        for (key, Wanted { micros, before }) in suspects {
+            let text = "the timer would be missed, because none is stored for that time; raise STATE_VERSION";
             let finding = Finding::new(Level::Error, Check::Timer, text).with_values(times(Some(micros), before));
             self.checks.findings.add(&key, finding.unless_old(before == Some(Some(micros))));
         }
         Ok(())
     }
 
-    fn note_change(&self, key: &EntityKey, Wanted { micros, before, .. }: Wanted) {
+    fn note_change(&self, key: &EntityKey, Wanted { micros, before }: Wanted) {
         match before {
             Some(None) => self.note(key, "a timer is set", Some(micros), before),
             Some(Some(old)) if old != micros => self.note(key, "the timer moves", Some(micros), before),

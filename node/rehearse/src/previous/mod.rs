@@ -95,6 +95,10 @@ impl Previous {
         self.kinds.get()?.get(kind)
     }
 
+    pub(crate) fn has_children(&self, kind: &str) -> bool {
+        self.kinds.get().is_some_and(|kinds| kinds.keys().any(|other| berth_shared::key::is_ancestor_kind(kind, other)))
+    }
+
     /// Takes an idle process, or starts one. Blocks.
     pub(crate) fn connect(&self) -> Result<Connection<'_>, Error> {
         if let Some(pipes) = self.idle.lock().pop() {

@@ -151,3 +151,14 @@ fn deployments_keep_families_whole() {
         assert!(refused.as_ref().is_err_and(|message| message.contains(expected)), "{expected}: {refused:?}");
     }
 }
+
+#[test]
+fn scenarios_hide_a_deleted_childs_events() {
+    let source = family("() => set(1)", "access: [allow.read({ in: '@a.n' })], shownEvents: ['set']");
+    let source = source.replacen("t.any() }), initial: { n: 0", "t.string() }), initial: { n: 'jwt:ann'", 1);
+    let mut session = Session::new(load(&crate::host(PATIENT), modules(&source)).unwrap(), "a.b", "x/1").unwrap();
+    go(&mut session, json!({})).unwrap();
+    session.step(json!({ "step": "delete" })).unwrap();
+    let seen = session.step(json!({ "step": "caller", "principal": "jwt:ann", "roles": ["use"] })).unwrap();
+    assert_eq!([0, 1].map(|at| &seen["seenEvents"][at]["type"]), ["berth-hidden", "berth-deleted"]);
+}

@@ -108,3 +108,14 @@ fn a_replay_gives_each_event_its_own_time() {
         "{late}"
     );
 }
+
+#[test]
+fn deployments_before_version_20_renew_no_timers() {
+    let (host, files) = (crate::host(PATIENT), modules(&kind_with("() => set(1)", "due: () => null")));
+    let first = Manifest::compute(&host, &files, &Registry::new(), None, &[]).unwrap();
+    for (lacks_trials, stored) in [(true, Value::Null), (false, json!(true))] {
+        let terms = berth_node_entity::script::Terms { lacks_trials, ..Default::default() };
+        let (next, _) = Manifest::follow(&host, &files, &Registry::new(), Some(&first), &terms).unwrap();
+        assert_eq!(json!(next)["kinds"]["a"]["renewsTimers"], stored);
+    }
+}

@@ -7,7 +7,7 @@ use berth_node_entity::call::{Content, Ending, Received, check_target};
 use berth_node_storage::record::AgendaChange;
 
 use crate::messaging::calls::sharing::Demand;
-use crate::state::agenda::{Agenda, CallKey, MigrationMark, Removal, Request, Sweep, mark, marked_call};
+use crate::state::agenda::{Agenda, CallKey, MigrationMark, Removal, RenewalMark, Request, Sweep, mark, marked_call};
 
 /// Reads a key and a row in every way that the relay does. The first byte is the length of the key.
 pub fn call_rows(data: &[u8]) {
@@ -17,6 +17,9 @@ pub fn call_rows(data: &[u8]) {
     assert!(mark(key, None).is_none_or(|mark| marked_call(&mark.key).as_deref() == Some(key)));
     for demand in Demand::read_all(&String::from_utf8_lossy(row)) {
         assert_eq!(Demand::read_all(&demand.to_string()).next(), Some(demand));
+    }
+    if let Some(mark) = RenewalMark::read(row) {
+        assert_eq!(mark.row("a").row.as_deref(), Some(row));
     }
     if let Some((kind, mark)) = MigrationMark::read(b"\x01migration/a", row) {
         assert_eq!(mark.row(&kind).row.as_deref(), Some(row));

@@ -2,7 +2,7 @@
 //!
 //! The present state decides, also for the history and for past states. It is checked after the read and on the same replica, so
 //! even a stale one shows nothing that was written after a member's removal. That holds for the members of ancestors too, because a
-//! family shares one log.
+//! family shares one log. Of a deleted entity, those members see only the tombstone, which tells their open pages that it is gone.
 //!
 //! A script's states and events stay as the code of their time wrote them, so each is reduced by its own state version.
 
@@ -12,7 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use berth_node_entity::Registry;
-use berth_node_entity::access::{Access, Range};
+use berth_node_entity::access::{Access, Range, Shown};
 use berth_node_entity::script::state_version_of;
 use berth_node_storage::record::{EventBody, SUMMARY};
 use berth_shared::caller::Claims;
@@ -40,6 +40,17 @@ pub struct EndUser {
     pub claims: Claims,
     /// Set for a query or a listing that the states of ancestors must still allow.
     pending: Option<Arc<Pending>>,
+    /// True if the last poll has found that the user may see only a tombstone.
+    hides_events: bool,
+}
+
+/// The part of an entity that a user may see.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Sight {
+    Content,
+    /// A rule on a field allows the user, but the entity does not exist.
+    Tombstone,
+    Nothing,
 }
 
 /// A range of entities below one ancestor.
@@ -63,7 +74,7 @@ pub struct Present {
 
 impl EndUser {
     pub fn new(access: Arc<Access>, principal: &str, claims: Claims) -> Self {
-        Self { access, principal: principal.to_owned(), claims, pending: None }
+        Self { access, principal: principal.to_owned(), claims, pending: None, hides_events: false }
     }
 
     pub fn user(&self) -> User<'_> {
@@ -220,15 +231,11 @@ impl EndUser {
         deadline: BootInstant,
     ) -> Result<EntityState, Error> {
         // Also checked first, so that a stranger cannot make the node fold a history.
-        if self.barred_at(reader, key, consistency, 0).await?.is_some() {
-            return Err(Error::NotFound);
-        }
+        self.check_content(reader, key, consistency, 0).await?;
         let past = reader.past(key, moment, consistency, deadline).await;
         self.catch_up(&reader.shard, key);
         let version = past.as_ref().map_or(0, |past| past.version);
-        if self.barred_at(reader, key, Consistency::Stale, version).await?.is_some() {
-            return Err(Error::NotFound);
-        }
+        self.check_content(reader, key, Consistency::Stale, version).await?;
         past.map(|past| EntityState { state: self.access.shown_at(past.state_version).state(&past.state), ..past })
     }
 
@@ -253,7 +260,9 @@ impl EndUser {
                 Ok(found) if found.page.events.is_empty() && !is_late && !key.has_parent() => {}
                 Ok(found) => {
                     let last = found.page.events.last().map_or(0, |event| event.version);
-                    match self.barred_at(reader, key, Consistency::Stale, last).await? {
+                    let (sight, version) = self.sight(reader, key, Consistency::Stale, last).await?;
+                    self.hides_events = sight != Sight::Content;
+                    match (sight == Sight::Nothing).then_some(version) {
                         None if after != poll.after => {
                             after = poll.after;
                             continue;
@@ -275,17 +284,19 @@ impl EndUser {
 
     /// Reduces a page to what the user may see.
     pub fn shown_events(&self, mut polled: Polled) -> Polled {
+        let nothing = Shown::default();
         for event in &mut polled.page.events {
             let is_summary = event.event_type == SUMMARY;
             let state_version = if is_summary { summary::state_version(event) } else { state_version_of(&event.data) };
             let stored = EventBody { event_type: event.event_type.clone(), data: event.data.clone() };
-            let EventBody { event_type, data } = self.access.shown_at(state_version).event(stored);
+            let shown = if self.hides_events { &nothing } else { self.access.shown_at(state_version) };
+            let EventBody { event_type, data } = shown.event(stored);
             (event.event_type, event.data, event.metadata) = (event_type, data, Bytes::new());
         }
         polled
     }
 
-    /// Returns the entity's present version if the user may not read it, and `None` if it may. The state that decides is at least
+    /// Returns the entity's present version if the user may not see its content, and `None` if it may. The state that decides is at least
     /// as new as `version_min`.
     pub async fn barred_at(
         &mut self,
@@ -294,8 +305,35 @@ impl EndUser {
         consistency: Consistency,
         version_min: Version,
     ) -> Result<Option<Version>, Error> {
+        let (sight, version) = self.sight(reader, key, consistency, version_min).await?;
+        Ok((sight != Sight::Content).then_some(version))
+    }
+
+    /// Like [`Self::barred_at`], and fails as a read of the present state would.
+    async fn check_content(
+        &mut self,
+        reader: &Reader,
+        key: &EntityKey,
+        consistency: Consistency,
+        version_min: Version,
+    ) -> Result<(), Error> {
+        match self.sight(reader, key, consistency, version_min).await? {
+            (Sight::Content, _) => Ok(()),
+            (Sight::Tombstone, 1..) => Err(Error::Deleted),
+            _ => Err(Error::NotFound),
+        }
+    }
+
+    /// Also returns the version for which that holds.
+    async fn sight(
+        &mut self,
+        reader: &Reader,
+        key: &EntityKey,
+        consistency: Consistency,
+        version_min: Version,
+    ) -> Result<(Sight, Version), Error> {
         if self.may_read(key, None) {
-            return Ok(None);
+            return Ok((Sight::Content, version_min));
         }
         let present = reader.present(key, consistency, Duration::ZERO).await?;
         if present.version < version_min {
@@ -305,7 +343,12 @@ impl EndUser {
             true => self.grounds(reader, key, &present).admit(self.access.readers(), self.user(), key)?,
             false => self.may_read_alone(reader, key, present.state.as_ref().ok())?,
         };
-        Ok((!may_read).then_some(present.version))
+        let sight = match present.state {
+            _ if !may_read => Sight::Nothing,
+            Err(Error::Deleted | Error::NotFound) => Sight::Tombstone,
+            _ => Sight::Content,
+        };
+        Ok((sight, present.version))
     }
 
     /// Applies the rules to an entity without a parent. Fails if that depends on a state which has yet to be migrated.

@@ -138,7 +138,7 @@ impl Shard {
     }
 
     /// Like [`Self::load_after`], and only lists them.
-    pub(crate) async fn list_after(
+    pub async fn list_after(
         &self,
         kind: &str,
         after: String,

@@ -136,7 +136,7 @@ async fn changes_are_judged(project: &Project, rehearse: &[&str]) {
     let throws = "stateVersion: 1, migrate: (old) => { throw new Error(old.note); },";
     let replays = format!(r#"stateVersion: 1, migrate: "replay", {DUE}"#);
     for (changes, code, parts) in [
-        (&[(MORE, DUE)][..], 1, &["timer would be missed", "raise stateVersion (cart/ann)"][..]),
+        (&[(MORE, DUE)][..], 0, &["a timer is set (cart/ann)"][..]),
         (&[(MORE, throws)], 1, &["throws an exception, at cart.ts:25:", "cart/ann"]),
         (
             &[(MORE, "stateVersion: 1, migrate: (old) => ({ ...old, cents: old.note }),")],
@@ -165,7 +165,7 @@ async fn changes_are_judged(project: &Project, rehearse: &[&str]) {
             &["1 entity: the new retention", "--accept cart/retention (cart/ann)"],
         ),
         (
-            &[(MORE, "stateVersion: 1, migrate: (old) => old, due: () => ({ at: 1, command: 'remind' }),")],
+            &[(MORE, "due: () => ({ at: 1, command: 'remind' }),")],
             1,
             &["a new timer is overdue", "--accept cart/timers (cart/ann)"],
         ),
@@ -207,6 +207,7 @@ const set = { commands: { set: t.record(t.string()) }, events: { set: t.record(t
 kind({ ...set, name: "co", state: t.object({ boss: t.string(), guest: t.string() }), initial: { boss: "", guest: "" }, /* co */ });
 kind({ ...set, name: "co.ticket", state: t.object({ of: t.ref("co") }), initial: { of: "" }, shownState: ["of"],
   indexes: [{ on: ["@tenant"], with: ["of"] }], access: [allow.read({ in: "@co.boss" })], /* ticket */ });
+for (const name of ["bag"]) kind({ ...set, name, state: t.object({}), initial: {} });
 "#;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -232,5 +233,16 @@ async fn stored_children_are_rehearsed_and_found() {
     .await;
     let widens = [(KIND, FAMILY), ("/* co */", "stateVersion: 1, migrate: (it) => ({ ...it, boss: it.guest })")];
     project.expect(&widens, &rehearse, 1, &["co.ticket: 1 entity", "/boss", "(co/acme)"]).await;
+    let empties = [(KIND, FAMILY), ("/* co */", "stateVersion: 1, migrate: (it) => ({ boss: '', guest: it.boss })")];
+    project.expect(&empties, &rehearse, 1, &["--accept co/empty/boss (co/acme)"]).await;
+
+    local.client().entity("bag", "a").execute("set", json!({})).await.unwrap();
+    local.client().entity("bag", "a").delete().await.unwrap();
+    let first_child = [(KIND, FAMILY), (r#"["bag"]"#, r#"["bag", "bag.note"]"#)];
+    eventually(async || match project.run(&first_child, &rehearse).await {
+        (1, text) if text.contains("--accept bag/retire (bag/a)") => Ok(()),
+        (_, text) => Err(text),
+    })
+    .await;
     local.kill();
 }

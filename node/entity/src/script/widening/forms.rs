@@ -27,7 +27,7 @@ const VALUES: [&Value; 3] = [&Value::Null, &Value::Bool(false), &Value::Bool(tru
 
 /// No value has two of these.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Type {
+pub(in crate::script) enum Type {
     Null,
     Boolean,
     Integer,
@@ -39,8 +39,8 @@ pub(super) enum Type {
 }
 
 #[derive(Clone, Debug)]
-pub(super) struct Form<'a> {
-    pub(super) type_: Type,
+pub(in crate::script) struct Form<'a> {
+    pub(in crate::script) type_: Type,
     /// Set if the form has only this value.
     pub(super) value: Option<&'a Value>,
     keywords: BTreeMap<&'a str, &'a Value>,
@@ -52,7 +52,7 @@ struct Splitter<'a> {
 }
 
 /// `None` if there are too many, or a reference cannot be followed.
-pub(super) fn of<'a>(schema: &'a Value, root: &'a Value) -> Option<Vec<Form<'a>>> {
+pub(in crate::script) fn of<'a>(schema: &'a Value, root: &'a Value) -> Option<Vec<Form<'a>>> {
     let form = |type_, value| Form { type_, value, keywords: BTreeMap::new() };
     let few = VALUES.into_iter().map(|value| form(Type::of(value), Some(value)));
     let all = few.chain(TYPES[2..].iter().map(|(type_, _)| form(*type_, None))).collect();
@@ -103,7 +103,7 @@ impl<'a> Splitter<'a> {
 }
 
 impl<'a> Form<'a> {
-    pub(super) fn get(&self, keyword: &str) -> Option<&'a Value> {
+    pub(in crate::script) fn get(&self, keyword: &str) -> Option<&'a Value> {
         self.keywords.get(keyword).copied()
     }
 
@@ -122,7 +122,7 @@ impl<'a> Form<'a> {
         self.type_ != other.type_ || self.value.zip(other.value).is_some_and(|(own, other)| !may_equal(own, other))
     }
 
-    fn field(&self, name: &str) -> &'a Value {
+    pub(in crate::script) fn field(&self, name: &str) -> &'a Value {
         let rest = || self.get("additionalProperties").filter(|_| self.get("patternProperties").is_none());
         self.get("properties").and_then(|fields| fields.get(name)).or_else(rest).unwrap_or(super::ANYTHING)
     }

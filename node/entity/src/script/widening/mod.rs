@@ -1,7 +1,7 @@
 //! Decides whether a new schema accepts all values of an old one. It never says so wrongly, but it refuses rare constructions that
 //! it cannot compare, such as a changed `not`. Pure.
 
-mod forms;
+pub(super) mod forms;
 mod limits;
 mod merging;
 #[cfg(test)]
@@ -35,7 +35,7 @@ const OPAQUE: [(&[&str], Option<Type>); 8] = [
 const CONTEXTUAL: [&str; 5] =
     ["unevaluatedProperties", "unevaluatedItems", "additionalItems", "$dynamicRef", "$recursiveRef"];
 
-const ANYTHING: &Value = &Value::Bool(true);
+pub(super) const ANYTHING: &Value = &Value::Bool(true);
 
 /// The error names the first place where `new` may refuse a value, as in `state.a is gone`.
 type Verdict = Result<(), String>;
@@ -267,7 +267,7 @@ fn allows(keywords: &Map<String, Value>, value: &Value) -> bool {
         || (!has_reference(&rest) && validator().is_ok_and(|validator| validator.is_valid(value)))
 }
 
-fn list(value: Option<&Value>) -> &[Value] {
+pub(super) fn list(value: Option<&Value>) -> &[Value] {
     value.and_then(Value::as_array).map_or(&[], Vec::as_slice)
 }
 

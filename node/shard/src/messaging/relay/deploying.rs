@@ -39,7 +39,13 @@ impl OutboxRelay {
             let retries = !std::mem::take(&mut is_first);
             let work = async {
                 let retry = async { retries && self.retry_each().await };
-                tokio::join!(self.start_all(part), self.migrate_all(&kinds), self.migrate_wanted(), retry);
+                tokio::join!(
+                    self.start_all(part),
+                    self.migrate_all(&kinds),
+                    self.renew_scripts(&kinds),
+                    self.migrate_wanted(),
+                    retry
+                );
             };
             tokio::select! {
                 biased;

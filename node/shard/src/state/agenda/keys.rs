@@ -5,12 +5,13 @@
 //! | 1 received | sending part (2) | number of the last message received from it (16) |
 //! | | nothing | [Extensions](crate::state::extensions) of idempotency keys |
 //! | | `timers/`, kind | a [`TimerMark`](super::TimerMark) |
+//! | | `renewal/`, kind | see [`super::renewal_mark`] |
 //! | | `deployment`, or `migration/` and a kind | see [`super::deployment`] |
 //! | 2 parked | receiver, a zero byte, sender, a zero byte, number (16) | an [`Envelope`] that the receiver could not handle |
 //! | 3 sent | part of the receiver at the sender's count (2), number (16) | an [`Envelope`] to deliver |
 //! | 4 due | time (8), entity, a zero byte, sender, a zero byte, number (16) | an [`Envelope`] that waits for its time |
 //! | | time (8), entity, a zero byte | empty, for a timer |
-//! | 5 erased | time (8), entity, a zero byte | empty: parked and due messages that were sent to the entity before are to be dropped |
+//! | 5 erased | time (8), entity, a zero byte | empty: parked and due messages that have arrived for the entity before are to be dropped |
 //! | 6 breaks | | the ends of earlier histories, see [`crate::reads::breaks`] |
 //! | 7 sequences | entity, a zero byte, hash of the sender (16) | a [`berth_node_storage::record::SequenceRow`] |
 //! | 8 calls | entity, a zero byte, and more | see [`super::call_rows`] |

@@ -4,11 +4,13 @@ mod call_index;
 mod call_rows;
 mod deployment;
 mod envelope;
+mod erasure;
 pub(crate) mod head_cache;
 mod index;
 mod keys;
 pub mod pending;
 mod received;
+mod renewal_mark;
 mod sending;
 mod sweep;
 mod tally;
@@ -18,6 +20,7 @@ pub use call_index::{Backlog, CallChange, CallIndex};
 pub use call_rows::{CallKey, Removal, Request, calls_of, hold, is_of_call, mark, marked_call};
 pub use deployment::{DEPLOYMENT_KEY, MigrationMark, deployment_id, deployment_row, is_deployment};
 pub use envelope::{Envelope, HOPS_MAX, MESSAGES_MAX};
+pub(crate) use erasure::Erasure;
 pub use index::Agenda;
 pub use keys::{
     Rows, entity_of, erasure, is_foreign, is_parked, number_of, park, parked_between, postpone, put_off, read_due,
@@ -25,6 +28,7 @@ pub use keys::{
 };
 pub use received::ReceivedNumbers;
 pub(crate) use received::overlapping;
+pub(crate) use renewal_mark::RenewalMark;
 pub use sending::Sending;
 pub use sweep::Sweep;
 pub use tally::Tally;

@@ -16,6 +16,7 @@ use berth_node_entity::Registry;
 use berth_node_entity::script::Deployment;
 use berth_node_storage::record::Batch;
 use berth_node_storage::store;
+use berth_shared::key::EntityKey;
 use berth_shared::views::deployment_view::DeploymentId;
 use bytes::Bytes;
 
@@ -74,6 +75,16 @@ impl Shard {
     /// Blocks.
     pub fn kinds_with_entities(&self) -> Result<BTreeSet<String>, store::Error> {
         stored::with_entities(&self.store, self.id)
+    }
+
+    /// See [`stored::reusable_ids`].
+    pub async fn reusable_ids(
+        &self,
+        kind: &'static str,
+        after: String,
+    ) -> Result<(Vec<EntityKey>, Option<String>), store::Error> {
+        let (store, id, registry) = (self.store.clone(), self.id, self.registry());
+        self.scan(move || stored::reusable_ids(&store, id, (&registry, kind), after)).await
     }
 
     /// The passes that run or have left entities behind, by kind.

@@ -1,7 +1,8 @@
-//! Finds the kinds that have entities in a shard. It blocks.
+//! Finds the kinds that have entities in a shard, and the ids that child kinds retire. It blocks.
 
 use std::collections::BTreeSet;
 
+use berth_node_entity::Registry;
 use berth_node_storage::store::{Error, ShardView, Span, Store, StoredEvent};
 use berth_shared::ids::ShardId;
 use berth_shared::key::EntityKey;
@@ -20,6 +21,37 @@ pub fn with_entities(store: &Store, shard: ShardId) -> Result<BTreeSet<String>, 
         }
     }
     Ok(found)
+}
+
+/// True if the entity has a descendant of one of these kinds that is not erased.
+pub fn has_descendants(store: &Store, shard: ShardId, kinds: &Registry, key: &EntityKey) -> Result<bool, Error> {
+    for kind in kinds.descendant_kinds(key) {
+        let span = Span { kind: kind.name().to_owned(), prefix: format!("{}/", key.id()) };
+        if has_entity(store, (shard, &store.shard_view(shard)?), &span)? {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Of one page of a kind's ids, those that a first child kind would retire: deleted ones that no earlier descendants have retired.
+/// Also returns the id after which to continue; `None` at the end.
+pub fn reusable_ids(
+    store: &Store,
+    shard: ShardId,
+    (kinds, kind): (&Registry, &str),
+    after: String,
+) -> Result<(Vec<EntityKey>, Option<String>), Error> {
+    let (span, mut found) = (Span { kind: kind.to_owned(), prefix: String::new() }, Vec::new());
+    let page = store.list_all(&span, &[(shard, after)], PAGE_ROWS_MAX)?.pop().unwrap_or_default();
+    let view = store.shard_view(shard)?;
+    for key in page.entities.iter().filter_map(|(id, _)| EntityKey::new(kind, id).ok()) {
+        let is_deleted = matches!(view.version(&key)?, Some((_, true)));
+        if is_deleted && !is_erased(&view, &key)? && !has_descendants(store, shard, kinds, &key)? {
+            found.push(key);
+        }
+    }
+    Ok((found, page.more_after))
 }
 
 /// True if the entity's last event has erased it.

@@ -1,0 +1,100 @@
+//! Removes newer fields from JSON, and puts them back. All other members keep their order and their text. Each function returns
+//! `None` if it has nothing to change.
+
+use std::collections::BTreeMap;
+use std::ptr;
+
+use serde_json::Value;
+use serde_json::value::RawValue;
+
+use super::shape::Shape;
+use super::{Names, label};
+use crate::STORED_DEPTH_MAX;
+use crate::call::Members;
+
+/// The way to find the forms that an object may have.
+#[derive(Clone, Copy)]
+enum Matching {
+    Fields,
+    /// For a state that mixes the fields of several deployments, and so fits none of their forms exactly.
+    Tags,
+}
+
+impl Names {
+    /// Removes these fields wherever the schema forbids them.
+    pub(in crate::script) fn strip(&self, schema: &Value, json: &str) -> Option<String> {
+        self.stripped(&|| Shape::all(schema, schema), json, Matching::Fields, 0)
+    }
+
+    /// Removes these fields from the places of a state where none of its schemas has them.
+    pub(in crate::script) fn strip_misplaced(&self, schemas: &[&Value], json: &str) -> Option<String> {
+        let shapes = || schemas.iter().flat_map(|schema| Shape::all(schema, schema)).collect();
+        self.stripped(&shapes, json, Matching::Tags, 0)
+    }
+
+    /// Adds the fields that `before` has and the schema forbids to the same objects in `after`.
+    pub(in crate::script) fn put_back(&self, schema: &Value, before: &str, after: &str) -> Option<String> {
+        self.restored(&|| Shape::all(schema, schema), before, after, 0)
+    }
+
+    fn stripped(&self, shapes: Shapes<'_, '_>, json: &str, matching: Matching, depth: usize) -> Option<String> {
+        if depth > STORED_DEPTH_MAX || !self.occur_in(json) {
+            return None;
+        }
+        let (shapes, mut parts, mut is_changed) = (shapes(), Vec::new(), false);
+        if json.starts_with('[') {
+            for (place, item) in serde_json::from_str::<Vec<&RawValue>>(json).ok()?.into_iter().enumerate() {
+                let changed = self.stripped(&|| Shape::of_item(&shapes, place), item.get(), matching, depth + 1);
+                is_changed |= changed.is_some();
+                parts.push(changed.unwrap_or_else(|| item.get().to_owned()));
+            }
+            return is_changed.then(|| format!("[{}]", parts.join(",")));
+        }
+        let object: Members = serde_json::from_str(json).ok()?;
+        let forms = match matching {
+            Matching::Fields => Shape::by_fields(&shapes, &object, self),
+            Matching::Tags => Shape::by_tags(&shapes, &object),
+        };
+        for (name, value) in &object.0 {
+            if self.is_newer(&forms, name) {
+                is_changed = true;
+                continue;
+            }
+            let changed = self.stripped(&|| Shape::of_member(&forms, name), value.get(), matching, depth + 1);
+            is_changed |= changed.is_some();
+            parts.push(label(name) + changed.as_deref().unwrap_or(value.get()));
+        }
+        is_changed.then(|| format!("{{{}}}", parts.join(",")))
+    }
+
+    fn restored(&self, shapes: Shapes<'_, '_>, before: &str, after: &str, depth: usize) -> Option<String> {
+        if depth > STORED_DEPTH_MAX || before == after || !self.occur_in(before) {
+            return None;
+        }
+        let (old, new): (Members, Members) = (serde_json::from_str(before).ok()?, serde_json::from_str(after).ok()?);
+        let shapes = shapes();
+        let (old_forms, mut forms) = (Shape::by_fields(&shapes, &old, self), Shape::by_fields(&shapes, &new, self));
+        forms.retain(|form| old_forms.iter().any(|old| ptr::eq(*old, *form)));
+        let mut left: BTreeMap<&str, &str> = old.0.iter().map(|(name, value)| (name.as_str(), value.get())).collect();
+        let (mut parts, mut is_changed) = (Vec::new(), false);
+        for (name, value) in &new.0 {
+            let restore = |earlier| self.restored(&|| Shape::of_member(&forms, name), earlier, value.get(), depth + 1);
+            let changed = left.remove(name.as_str()).and_then(restore);
+            is_changed |= changed.is_some();
+            parts.push(label(name) + changed.as_deref().unwrap_or(value.get()));
+        }
+        for (name, value) in left.into_iter().filter(|(name, _)| self.is_newer(&old_forms, name) && !forms.is_empty()) {
+            is_changed = true;
+            parts.push(label(name) + value);
+        }
+        is_changed.then(|| format!("{{{}}}", parts.join(",")))
+    }
+
+    /// An object without a known form stays as it is.
+    fn is_newer(&self, forms: &[&Shape<'_>], name: &str) -> bool {
+        !forms.is_empty() && forms.iter().all(|form| form.forbids(name)) && self.has(name)
+    }
+}
+
+/// Returns the forms of a value. Most values have no newer field, and so never need them.
+type Shapes<'f, 'a> = &'f dyn Fn() -> Vec<Shape<'a>>;
