@@ -1,8 +1,6 @@
-// Interprets the gateway's overview of the cluster: what needs attention, and what has changed since the last one. Pure.
+// Interprets the gateway's overview of the cluster: the state of each shard, and what has changed. Pure.
 
-import { count, plural, some } from "./format.js";
-import { WINDOW_SECONDS } from "./rates.js";
-import { link } from "./routes.js";
+import { count, some } from "./format.js";
 
 /**
  * @typedef {object} Member
@@ -39,17 +37,22 @@ import { link } from "./routes.js";
  * @property {{ paused: string | null, nodes: NodeLoad[], shifts: Shift[] }} [balance]
  * @property {Member[]} members
  * @property {{ owner: string | null } | null} system
- * @property {string[]} [notices]
+ * @property {Finding[]} findings The worst first.
+ *
+ * @typedef {object} Finding
+ * @property {string} code
+ * @property {"critical" | "warning" | "info"} severity
+ * @property {string | null} node
+ * @property {string} text
+ * @property {string} runbook
  *
  * @typedef {object} Overview
  * @property {Cluster} cluster
  * @property {Shard[]} shards
- * @property {boolean} systemHasLostQuorum
- * @property {string[]} conflicts
  * @property {import("./rates.js").Traffic} traffic
  *
  * @typedef {(node: string) => string} Namer
- * @typedef {{ tone: "good" | "warn" | "bad" | "plain", text: string, href?: string }} Finding
+ * @typedef {{ tone: "good" | "warn" | "bad" | "plain", text: string }} Change
  */
 
 /**
@@ -150,71 +153,6 @@ export function timesMean(percent) {
 }
 
 /**
- * Lists what needs attention, the worst first.
- * @param {Overview} overview
- * @param {{ parked: number, failed: number, overloaded: number }} counts
- */
-export function attention({ cluster, shards, systemHasLostQuorum, conflicts }, { parked, failed, overloaded }) {
-  const name = namer(cluster.members);
-  const silent = silentOf(cluster.members);
-  if (silent.size === cluster.members.length) {
-    const text = "No node answers. Check that the nodes are running, and the gateway's setting “nodes”.";
-    return [/** @type {Finding} */ ({ tone: "bad", text })];
-  }
-  const lately = `in the last ${WINDOW_SECONDS} s`;
-
-  /** @type {Finding[]} */
-  const findings = [];
-  /** @type {(tone: Finding["tone"], text: string, href?: string) => void} */
-  const add = (tone, text, href) => void findings.push({ tone, text, href });
-  for (const conflict of conflicts) add("bad", conflict);
-  findings.push(...failures(shards, silent, name, cluster.members.length - silent.size));
-  if (cluster.system && !cluster.system.owner) {
-    const lack = systemHasLostQuorum ? "quorum" : "owner";
-    add(systemHasLostQuorum ? "bad" : "warn", `The system shard has no ${lack}, so no moves are planned.`);
-  }
-  if (failed) add("warn", `${plural(failed, "request")} failed at this gateway ${lately}.`);
-  if (overloaded) add("warn", `This gateway refused ${plural(overloaded, "request")} as overload ${lately}.`);
-  if (parked) add("warn", `${plural(parked, "message is", "messages are")} parked.`, link(["messages"]));
-  for (const notice of cluster.notices ?? []) add("warn", notice);
-  if (cluster.version?.waitsFor.length)
-    add("warn", `The next cluster version waits for ${some(cluster.version.waitsFor)}.`);
-  return findings;
-}
-
-/**
- * Says which nodes have failed, what that means for requests, and what happens next.
- * @param {Shard[]} shards
- * @param {Set<string>} silent
- * @param {Namer} name
- * @param {number} answering The number of other nodes.
- * @returns {Finding[]}
- */
-function failures(shards, silent, name, answering) {
-  const groups = Map.groupBy(shards, ({ owner, replicas, hasLostQuorum }) => {
-    if (!owner) return hasLostQuorum ? "stopped" : "electing";
-    return replicas.some((node) => silent.has(node)) ? "weakened" : "whole";
-  });
-  /** @type {(group: "stopped" | "electing" | "weakened", tone: Finding["tone"], text: (shards: string) => string) => Finding[]} */
-  const about = (group, tone, text) => {
-    const numbers = groups.get(group)?.map(({ shard }) => shard);
-    return numbers ? [{ tone, text: text(shardList(numbers)) }] : [];
-  };
-  const hasSpare = groups.get("weakened")?.every(({ replicas }) => replicas.length <= answering);
-  const outlook = hasSpare
-    ? "Unless the node returns within cluster.replace_after, its replicas are rebuilt on other nodes."
-    : "There are too few nodes to rebuild the missing replicas, so start the node again or add one.";
-  const dead = `${some([...silent].map(name))} ${silent.size === 1 ? "does" : "do"} not answer.`;
-  const remedy = "Start the missing nodes. Only if their disks are lost, run “berth recover”.";
-  return [
-    ...(silent.size ? [/** @type {Finding} */ ({ tone: "bad", text: dead })] : []),
-    ...about("stopped", "bad", (list) => `No quorum for ${list}, so requests there fail. ${remedy}`),
-    ...about("electing", "bad", (list) => `No owner for ${list}. Requests wait until the replicas have elected one.`),
-    ...about("weakened", "warn", (list) => `A replica is missing for ${list}. Requests are still served. ${outlook}`),
-  ];
-}
-
-/**
  * Lists the changes between two overviews. Shards with the same change share an entry.
  * @param {Overview} before
  * @param {Overview} after
@@ -222,7 +160,7 @@ function failures(shards, silent, name, answering) {
 export function changes(before, after) {
   const [nameBefore, name] = [namer(before.cluster.members), namer(after.cluster.members)];
   const members = new Map(before.cluster.members.map((member) => [keyOf(member), member]));
-  /** @type {Finding[]} */
+  /** @type {Change[]} */
   const found = [];
   for (const member of after.cluster.members) {
     const [was, node] = [members.get(keyOf(member)), name(keyOf(member))];
@@ -249,7 +187,7 @@ export function changes(before, after) {
  * @param {Shard[]} before
  * @param {Shard[]} after
  * @param {Namer} name
- * @returns {Finding[]}
+ * @returns {Change[]}
  */
 function shardChanges(before, after, name) {
   const LOST = "No owner for";

@@ -2,26 +2,36 @@
 
 import { call, gatewayNow } from "./api.js";
 import { nodeMap, shardTable } from "./cluster-map.js";
-import { attention, changes, describeMove, describeShift, namer, silentOf, timesMean } from "./cluster-model.js";
+import { changes, describeMove, describeShift, namer, silentOf, timesMean } from "./cluster-model.js";
 import { announce, h, render } from "./dom.js";
-import { count, duration, plural, rate, time } from "./format.js";
+import { count, duration, plural, rate, some, time } from "./format.js";
 import { badge, card, heading, progressOf, sentence, stat } from "./notices.js";
 import { poll } from "./poll.js";
 import { READINGS_MAX, WINDOW_SECONDS, recent, record, series } from "./rates.js";
 import { link } from "./routes.js";
 
 /**
- * @import { Finding, Namer, Overview } from "./cluster-model.js"
+ * @import { Change, Finding, Namer, Overview } from "./cluster-model.js"
  * @import { Child } from "./dom.js"
  * @import { Sort, Traffic } from "./rates.js"
- * @typedef {Finding & { key: number, at: string }} Entry
+ * @typedef {Change & { key: number, at: string }} Entry
  */
 
 const POLL_MS = 1000;
-/** Counting parked messages makes every node read its store, so it is done less often. */
-const MESSAGES_POLL_MS = 5000;
 const ENTRIES_MAX = 50;
 const LINES_MAX = 8;
+const TONES = /** @type {const} */ ({ critical: "bad", warning: "warn", info: "plain" });
+/**
+ * The views that say more about a finding.
+ * @type {Record<string, string>}
+ */
+const VIEWS = {
+  "requests-fail": "failures",
+  "messages-parked": "messages",
+  "calls-fail": "messages",
+  "disk-full": "capacity",
+  "cannot-run-kinds": "deployment",
+};
 
 /** These outlive the view, so that charts and activity are still there after a visit to another one. */
 const seen = { readings: /** @type {Traffic[]} */ ([]), entries: /** @type {Entry[]} */ ([]), entryCount: 0 };
@@ -30,8 +40,7 @@ const seen = { readings: /** @type {Traffic[]} */ ([]), entries: /** @type {Entr
 export function clusterView({ root, signal }) {
   /** @type {import("./poll.js").Loaded<Overview>} */
   let loaded = {};
-  let parked = 0;
-  const draw = () => render(root, page(loaded, parked));
+  const draw = () => render(root, page(loaded));
 
   /** @type {(signal: AbortSignal) => Promise<Overview>} */
   const overview = (signal) => call("overview", { signal });
@@ -40,9 +49,6 @@ export function clusterView({ root, signal }) {
     loaded = next;
     draw();
   });
-  /** @type {(signal: AbortSignal) => Promise<{ parkedCount: number }>} */
-  const messages = (signal) => call("messages", { signal });
-  poll(signal, MESSAGES_POLL_MS, messages, ({ data }) => (parked = data?.parkedCount ?? 0));
   draw();
   return draw;
 }
@@ -69,21 +75,20 @@ function remember(before, after) {
 
 /**
  * @param {import("./poll.js").Loaded<Overview>} loaded
- * @param {number} parked
  * @returns {Child}
  */
-function page(loaded, parked) {
+function page(loaded) {
   const { data: overview, error } = loaded;
   if (!overview) return [heading("Cluster"), progressOf(loaded, "the cluster")];
   const { cluster } = overview;
   const name = namer(cluster.members);
-  const [commands, reads] = [recent(seen.readings, "commands"), recent(seen.readings, "reads")];
-  const total = (/** @type {"failed" | "overloaded"} */ what) => (commands?.[what] ?? 0) + (reads?.[what] ?? 0);
-  const findings = attention(overview, { parked, failed: total("failed"), overloaded: total("overloaded") });
-  const health = findings[0] ? badge(findings[0].tone, "Needs attention") : badge("good", "Healthy");
+  const urgent = cluster.findings.filter(({ severity }) => severity !== "info");
+  const notes = cluster.findings.filter(({ severity }) => severity === "info");
+  const health = urgent[0] ? badge(TONES[urgent[0].severity], "Needs attention") : badge("good", "Healthy");
   const facts = [
     cluster.cluster?.slice(0, 8),
     cluster.version && `cluster version ${cluster.version.committed}`,
+    cluster.version?.waitsFor.length && `the next version waits for ${some(cluster.version.waitsFor)}`,
     `plan ${cluster.planEpoch}`,
   ];
   return [
@@ -100,10 +105,11 @@ function page(loaded, parked) {
       h("div.stack", null, nodeMap(overview, name), shardTable(overview, name)),
       h(
         "div.stack",
-        { class: findings.length > 0 && "urgent" },
-        findings.length > 0 && attentionCard(findings),
+        { class: urgent.length > 0 && "urgent" },
+        urgent.length > 0 && findingsCard("Needs attention", urgent),
         movesCard(overview, name),
         loadCard(overview, name),
+        notes.length > 0 && findingsCard("Notes", notes),
         activityCard(),
       ),
     ),
@@ -159,17 +165,22 @@ function sparkline(values) {
   );
 }
 
-/** @param {Finding[]} findings */
-function attentionCard(findings) {
-  const lines = findings.map(({ tone, text, href }) =>
-    h(
-      "li",
-      { key: text },
-      h("span.dot", { class: tone }),
-      href ? h("a", { href }, text) : h("span", null, sentence(text)),
-    ),
-  );
-  return card("Needs attention", null, h("ul.lines.findings", { tabindex: 0, "aria-label": "Findings" }, lines));
+/**
+ * @param {string} title
+ * @param {Finding[]} findings
+ */
+function findingsCard(title, findings) {
+  const lines = [...Map.groupBy(findings, ({ code }) => code)].map(([code, alike]) => {
+    const { severity, runbook } = /** @type {Finding} */ (alike[0]);
+    const view = VIEWS[code];
+    const texts = alike.map(({ node, text }) => {
+      const whole = node ? `${node}: ${text}` : sentence(text);
+      return h("p", null, view ? h("a", { href: link([view]) }, whole) : whole);
+    });
+    const name = h("p", null, badge(TONES[severity], severity), " ", h("code", null, code));
+    return h("li", { key: code }, h("div", null, name, texts, h("p.muted", null, `Runbook: ${runbook}`)));
+  });
+  return card(title, null, h("ul.lines.findings", { tabindex: 0, "aria-label": `${title}: findings` }, lines));
 }
 
 /**

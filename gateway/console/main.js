@@ -8,6 +8,7 @@ import { deploymentView } from "./deployment.js";
 import { h, render } from "./dom.js";
 import { entitiesView } from "./entities.js";
 import { entityView } from "./entity.js";
+import { failuresView } from "./failures.js";
 import { feedView } from "./feed.js";
 import { messagesView } from "./messages.js";
 import { empty, failure, heading, loading, sentence } from "./notices.js";
@@ -24,7 +25,7 @@ import { CREDENTIALS_CHANGED, signIn, signOut } from "./sign-in.js";
  * @property {string[]} path The route after the section's name.
  * @property {Access} access
  * @typedef {(context: Context) => () => unknown} View Returns the function to call when the URL's parameters change.
- * @typedef {{ name: string, title: string, needs: "cluster" | "entities", views: View[] }} Section
+ * @typedef {{ name: string, title: string, needs: "cluster" | "entities" | "messages", views: View[] }} Section
  */
 
 /**
@@ -40,6 +41,7 @@ const SECTIONS = [
   { name: "messages", title: "Messages", needs: "cluster", views: [messagesView] },
   { name: "deployment", title: "Deployment", needs: "cluster", views: [deploymentView] },
   { name: "scripts", title: "Scripts", needs: "cluster", views: [scriptsView] },
+  { name: "failures", title: "Failures", needs: "messages", views: [failuresView] },
 ];
 const THEME_KEY = "berth-theme";
 

@@ -10,7 +10,7 @@ use berth_shared::ids::ClusterId;
 use berth_shared::net::http_port;
 use berth_shared::net::http_port::host::Hosts;
 use berth_shared::net::http_port::origin::Origins;
-use berth_shared::net::tls::PortTls;
+use berth_shared::net::tls::{Certificates, PortTls};
 use berth_shared::process::config::is_loopback;
 use berth_shared::process::watched;
 use berth_shared::protocol::peer::{self, security};
@@ -33,6 +33,7 @@ use crate::api::{self, Api};
 use crate::config::Config;
 use crate::console::{self, Access, Console, Overview};
 use crate::deployments::Deployments;
+use crate::diagnosis::Diagnosis;
 use crate::edge::{self, Edge};
 use crate::forward::Forward;
 use crate::grpc::{self, Grpc};
@@ -114,11 +115,15 @@ async fn begin(
     // The connections set it to what the nodes state.
     let seams = seams.with_round_trip(RoundTrip::ZERO);
     // Keys and certificates come first, so that a gateway that cannot load them starts nothing.
-    let (peer, peer_seams) = std::mem::take(&mut config.peer).start(&seams).await?;
+    let (peer, peer_seams, peer_expiry) = std::mem::take(&mut config.peer).start(&seams).await?;
     config.peer = peer;
     let guards = Guards::start(&config, &metrics, &seams).await?;
     let tls = PortTls::start(&config.tls, &seams).await?;
     let admin_tls = PortTls::start(&config.admin_tls, &seams).await?;
+    let expiry = |tls: &Option<PortTls>| tls.as_ref().map(|tls| tls.expiry(&seams));
+    let ports = [("peer", peer_expiry), ("public", expiry(&tls)), ("admin", expiry(&admin_tls))];
+    let certificates = Certificates::watch(&ports, &seams);
+    certificates.observe(&metrics);
     let (public, admin) = (listen(&config.listen, &seams).await?, listen(&config.admin_listen, &seams).await?);
 
     let admission = Admission::new(admission_config(&config));
@@ -132,22 +137,16 @@ async fn begin(
         operations(&config, &connections, &guards, &metrics, (admission, streams.clone()), tracing, &seams);
     warn_of_bypasses(&config.auth, &operations.forward, seams.spawner);
     let (api, awaits_kinds) = (api(&config, operations.clone()), operations.awaits_kinds.clone());
-    let access = Access {
-        admin: guards.admin.clone(),
-        public: guards.public.clone(),
-        is_exposed: !is_loopback(&config.admin_listen),
-        has_admin_tls: admin_tls.is_some(),
-        has_public_tls: tls.is_some(),
-        public_port: public.local_address().ok().and_then(|address| address.rsplit(':').next()?.parse().ok()),
-    };
-    let both_guards = [guards.public.clone(), guards.admin.clone()];
-    let overview = Overview::new(connections.clone(), both_guards, metrics.clone(), seams.clone());
+    let access = console_access(&config, &guards, &*public, tls.is_some(), admin_tls.is_some());
     let deployments = Arc::new(Deployments::new(operations.forward.clone(), seams.clone()));
+    let admin_state =
+        admin_state(&config, (guards, certificates), connections.clone(), &readiness, &deployments, &metrics, &seams);
+    let diagnosis = admin_state.diagnosis.clone();
+    let overview = Overview::new(connections, diagnosis.clone(), metrics.clone(), seams.clone());
     let console = Arc::new(Console { api: api.clone(), access, overview, deployments: deployments.clone() });
     let mcp = mcp_url(&config, &*public, tls.is_some());
     let protocols = Arc::new(Protocols::new(&config, api, mcp.as_deref(), &readiness)?);
     let answer = move |request| answer_public(protocols.clone(), request);
-    let admin_state = admin_state(&config, guards, connections, &readiness, &deployments, &metrics, &seams);
     let (clock, router) = (admin_state.clock.clone(), admin::router(admin_state));
     let answer_admin = move |request| answer_admin(console.clone(), router.clone(), request);
 
@@ -156,6 +155,7 @@ async fn begin(
     let admin_limits = http_port::Config { connections_max: ADMIN_CONNECTIONS_MAX, tls: admin_tls, ..limits.clone() };
     let public = http_port::serve(public, limits, &seams, metrics.connections.clone(), answer)
         .map_err(listen_error(config.listen))?;
+    diagnosis.watch_port(&public);
     let admin = http_port::serve(admin, admin_limits, &seams, telemetry::Gauge::default(), answer_admin)
         .map_err(listen_error(config.admin_listen))?;
     let (console, docs) = (url(admin.address(), has_admin_tls, console::PATH), url(public.address(), has_tls, "/docs"));
@@ -214,21 +214,43 @@ fn operations(
     })
 }
 
+fn console_access(
+    config: &Config,
+    guards: &Guards,
+    public: &dyn berth_shared::seam::network::Listener,
+    has_public_tls: bool,
+    has_admin_tls: bool,
+) -> Access {
+    Access {
+        admin: guards.admin.clone(),
+        public: guards.public.clone(),
+        is_exposed: !is_loopback(&config.admin_listen),
+        has_admin_tls,
+        has_public_tls,
+        public_port: public.local_address().ok().and_then(|address| address.rsplit(':').next()?.parse().ok()),
+    }
+}
+
 fn admin_state(
     config: &Config,
-    guards: Guards,
+    (guards, certificates): (Guards, Certificates),
     connections: Arc<Connections>,
     readiness: &Readiness,
     deployments: &Arc<Deployments>,
-    metrics: &Metrics,
+    metrics: &Arc<Metrics>,
     seams: &Seams,
 ) -> Admin {
+    let both_guards = [guards.public.clone(), guards.admin.clone()];
+    let diagnosis =
+        Arc::new(Diagnosis::new(connections.clone(), both_guards, certificates, metrics.clone(), seams.clone()));
     Admin {
         readiness: readiness.clone(),
+        started_seconds: seams.clock.wall_micros() / 1_000_000,
         metrics: metrics.registry().clone(),
         connections,
         guard: guards.admin,
         public_guard: guards.public,
+        diagnosis,
         hosts: Hosts::new(&config.allowed_hosts),
         metrics_open: config.admin_metrics_open,
         is_exposed: !is_loopback(&config.admin_listen),

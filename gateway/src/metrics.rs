@@ -4,11 +4,14 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use berth_shared::refused_families::RefusedFamilies;
+use berth_shared::seam::BootInstant;
 use berth_shared::telemetry::{self, Counter, Gauge, Histogram, LATENCY_SECONDS};
 use http::StatusCode;
 
 use crate::admission::{Admission, LimitReached};
+use crate::failed_commands::FailedCommands;
 use crate::operations::streams::Streams;
+use crate::outcomes::Outcomes;
 use crate::traffic::{Outcome, Traffic};
 
 /// Counter of requests refused by authentication or authorization, by port and reason.
@@ -81,10 +84,12 @@ const CALL_RESULTS: [(CallResult, &str); 7] = [
 ];
 const LIMITS: [(LimitReached, &str); 3] =
     [(LimitReached::Gateway, "gateway"), (LimitReached::Entity, "entity"), (LimitReached::Caller, "caller")];
-/// Every status that the gateway returns. A missing one would be counted as the last.
-const STATUSES: [u16; 25] = [
-    101, 200, 201, 202, 204, 302, 304, 400, 401, 403, 404, 405, 406, 408, 409, 410, 412, 413, 415, 422, 429, 431, 503,
-    504, 500,
+/// The status by which proxies count a request whose client has left. It is never sent.
+const CLIENT_LEFT: u16 = 499;
+/// Every status that the gateway counts. A missing one would be counted as the last.
+const STATUSES: [u16; 26] = [
+    101, 200, 201, 202, 204, 302, 304, 400, 401, 403, 404, 405, 406, 408, 409, 410, 412, 413, 415, 422, 429, 431, 499,
+    503, 504, 500,
 ];
 
 #[derive(Debug)]
@@ -113,6 +118,8 @@ pub(crate) struct Metrics {
     pub(crate) commands: Traffic,
     /// Reads that never wait for news, likewise.
     pub(crate) reads: Traffic,
+    pub(crate) outcomes: Outcomes,
+    pub(crate) failed_commands: FailedCommands,
 }
 
 impl Route {
@@ -224,6 +231,8 @@ impl Metrics {
             ),
             commands: Traffic::default(),
             reads: Traffic::default(),
+            outcomes: Outcomes::new(&registry),
+            failed_commands: FailedCommands::default(),
             registry,
         }
     }
@@ -232,24 +241,37 @@ impl Metrics {
         &self.registry
     }
 
-    pub(crate) fn count_request(&self, route: Route, status: StatusCode, duration: Duration) {
-        let position = STATUSES.iter().position(|known| *known == status.as_u16()).unwrap_or(STATUSES.len() - 1);
-        let counter = self.requests[route as usize][position].get_or_init(|| {
-            let labels = [("route", route.label()), ("status", status.as_str())];
-            self.registry.counter("berth_gateway_requests_total", "Requests answered.", &labels)
-        });
-        counter.increment();
-        self.durations[route as usize].record_duration(duration);
+    pub(crate) fn count_request(&self, route: Route, status: StatusCode, started: BootInstant, now: BootInstant) {
+        let duration = now.since(started);
+        self.count_status(route, status.as_u16(), duration);
         let outcome = match status {
             StatusCode::TOO_MANY_REQUESTS => Outcome::Overloaded,
             _ if status.is_server_error() => Outcome::Failed,
             _ => Outcome::Answered,
         };
+        self.outcomes.count(outcome, now);
         match route {
             Route::Command | Route::Create | Route::Delete => self.commands.count(outcome, duration),
             Route::State | Route::Listing | Route::Query | Route::Totals => self.reads.count(outcome, duration),
             _ => {}
         }
+    }
+
+    /// Counts a request whose client has left before the answer. Whether that is a failure is a matter for [`Self::outcomes`].
+    pub(crate) fn count_unanswered(&self, route: Route, duration: Duration) {
+        self.count_status(route, CLIENT_LEFT, duration);
+    }
+
+    fn count_status(&self, route: Route, status: u16, duration: Duration) {
+        let position = STATUSES.iter().position(|known| *known == status).unwrap_or(STATUSES.len() - 1);
+        let counter = self.requests[route as usize][position].get_or_init(|| {
+            let status = status.to_string();
+            let labels = [("route", route.label()), ("status", status.as_str())];
+            let help = "Requests that have ended. The status is 499 if the client left before the answer.";
+            self.registry.counter("berth_gateway_requests_total", help, &labels)
+        });
+        counter.increment();
+        self.durations[route as usize].record_duration(duration);
     }
 
     pub(crate) fn count_limit_reached(&self, limit: LimitReached) {

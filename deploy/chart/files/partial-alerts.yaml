@@ -4,12 +4,14 @@ groups:
   - name: berth-partial
     rules:
       - alert: BerthShardsWithoutOwner
-        expr: max(berth_node_ownerless_shards{namespace="default", service="berth-nodes"}) > 0
+        expr: |
+          max(berth_gateway_findings{namespace="default", service="berth-admin", code=~"no-cluster|quorum-lost|no-owner"}) > 0
+            or max(berth_node_ownerless_shards{namespace="default", service="berth-nodes"}) > 0
         for: 1m
         labels: {severity: critical}
         annotations:
           summary: Some entities cannot be read or written from here.
-          description: A node has known no owner of {{ $value }} of its shards for a minute. Requests to them are answered with 503.
+          description: For a minute, a gateway or a node has known no owner of some shards. Requests to them are answered with 503.
           runbook: >-
             Run `berth status` here and in another region. If the others serve, this region is cut off: send its clients elsewhere, and do not run
             `berth recover`. Otherwise the status names the shards and what they wait for.

@@ -8,8 +8,10 @@
 {{- $variables := dict }}
 {{- range $node.env }}{{ if .value }}{{ $_ := set $variables .name (toString .value | replace "$$" "$") }}{{ end }}{{ end }}
 {{- $tls := .Values.gateways.adminTls.existingSecret }}
-{{- /* The certificate has only the name of the Service …-admin. */}}
-{{- $url := ternary (printf "http://%s-deploy:8090" $full) (include "berth.adminUrl" .) (empty $tls) }}
+{{- /* The certificate may have only the name of the Service …-admin. */}}
+{{- $hasService := or (not $tls) .Values.gateways.adminTls.coversDeploy }}
+{{- $url := ternary (printf "http://%s-deploy:8090" $full) (printf "https://%s-deploy.%s.svc:8090" $full .Release.Namespace) (empty $tls) }}
+{{- if not $hasService }}{{ $url = include "berth.adminUrl" . }}{{ end }}
 {{- $access := list (print "--url=" $url) "--token-file=/etc/berth/deploy/token" }}
 {{- if $tls }}{{ $access = append $access "--ca-file=/etc/berth/deploy/ca.crt" }}{{ end }}
 {{- $words := concat (list "deploy" "/etc/berth/deploy/kinds.json") $access }}
@@ -32,7 +34,7 @@ data:
   berth.toml: |
     {{- include "berth.rehearsalSettings" $variables | nindent 4 }}
   {{- end }}
-{{- if not $tls }}
+{{- if $hasService }}
 ---
 # Unlike …-admin, it lists only ready gateways. The Job starts while those that a release has replaced are still stopping.
 apiVersion: v1
@@ -43,7 +45,7 @@ spec:
     {{- include "berth.selector" (dict "root" . "component" "gateways") | nindent 4 }}
   ports:
     {{- /* With the name http-admin, Prometheus would scrape each gateway twice. */}}
-    - {name: http-deploy, port: 8090, targetPort: admin}
+    - {name: {{ ternary "http" "https" (empty $tls) }}-deploy, port: 8090, targetPort: admin}
 {{- end }}
 ---
 {{- /* It stays until the next one, so that its log can be read. Argo CD runs it as PostSync, once all pods are healthy. */}}
@@ -73,7 +75,7 @@ spec:
           command: [/bin/berth]
           args: {{ concat (list "status" "--check") $access | toJson }}
           env:
-            - {name: BERTHCLI_IGNORE_DISK_FAULTS, value: "true"}
+            - {name: BERTHCLI_ONLY_OWNERS, value: "true"}
           resources:
             requests: {cpu: 10m, memory: 32Mi}
             limits: {memory: 128Mi}

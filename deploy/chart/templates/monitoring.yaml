@@ -13,6 +13,9 @@ spec:
   endpoints:
     - port: http-admin
       path: /metrics
+      {{- with include "berth.metricsAuthorization" $ }}
+      {{- . | nindent 6 }}
+      {{- end }}
       {{- with .Values.serviceMonitor.interval }}
       interval: {{ toYaml . }}
       {{- end }}
@@ -20,6 +23,9 @@ spec:
     - port: https-admin
       path: /metrics
       scheme: https
+      {{- with include "berth.metricsAuthorization" $ }}
+      {{- . | nindent 6 }}
+      {{- end }}
       tlsConfig:
         serverName: {{ $full }}-admin.{{ $.Release.Namespace }}.svc
         ca: {secret: {name: {{ toYaml . }}, key: ca.crt}}
@@ -49,6 +55,11 @@ spec:
 {{- $peers = $peers | replace "< vector(1)" (printf "< %d" (len .)) }}
 {{- $rules = print $rules ($peers | replace "service=\"berth-replicate\"" (printf "service=\"%s-replicate\"" $full)) }}
 {{- end }}
+{{- $gateways := .Values.gateways.autoscaling.enabled | ternary .Values.gateways.autoscaling.minReplicas .Values.gateways.replicas }}
+{{- if eq (toString $gateways) "0" }}
+{{- $rules = regexReplaceAll "      - alert: BerthGateways(Down|Missing)\n(        .*\n)+" $rules "" }}
+{{- end }}
+{{- $rules = $rules | replace "< 1 # gateways" (printf "< %d" (int ($gateways | default 1))) }}
 {{- $scaling := .Values.nodes.autoscaling }}
 {{- if $scaling.enabled }}
 {{- $rules = print $rules (.Files.Get "files/autoscaling-alerts.yaml" | regexFind "(?s)  - name: berth-autoscaling.*") }}

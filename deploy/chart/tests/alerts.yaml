@@ -1,4 +1,4 @@
-# Unit tests of files/alerts.yaml, for promtool. Each alert is tried with what should raise it, and with a healthy cluster.
+# Unit tests of files/alerts.yaml, for promtool. They cover thresholds and delays. loadtests/alerts tries the alerts on real processes.
 rule_files: [../files/alerts.yaml]
 evaluation_interval: 1m
 tests:
@@ -214,7 +214,7 @@ tests:
     promql_expr_test:
       - expr: count(ALERTS{alertstate="firing"})
         eval_time: 35m
-        exp_samples: [{labels: "{}", value: 12}]
+        exp_samples: [{labels: "{}", value: 13}]
     alert_rule_test:
       - eval_time: 35m
         alertname: BerthCopiesContradict
@@ -223,6 +223,7 @@ tests:
             exp_annotations:
               summary: Copies of a shard differ.
               description: "a has 1 shards whose copies differ or have two owners. This must never be, and does not heal."
+              findings: contradiction
               runbook: >-
                 Do not restart or scale nodes. Ask the admin port of a node for /v1/cluster/hashes, which names the shard and the nodes that differ.
                 Save the logs and the data folders of these nodes, and report it as a bug of Berth.

@@ -449,7 +449,7 @@ function withFailingNodes() {
     await first.kill();
     await shows(shards.locator(".badge"), ["2 of 3 replicas", "2 of 3 replicas", "2 of 3 replicas"]);
     await sees(shards, `Failed over: ${first.address} does not answer`);
-    await sees(attention, "Requests are still served. There are too few nodes to rebuild");
+    await sees(attention, `${first.address}: it does not answer, so a replica is missing`);
     assert.doesNotMatch(await page.locator("main").innerText(), /In place|and over to/i);
     await isAccessible(page);
     await visit(["capacity"]);
@@ -458,7 +458,8 @@ function withFailingNodes() {
     await second.kill();
     await visit(["cluster"]);
     await shows(shards.locator(".badge"), ["No quorum", "No quorum", "No quorum"]);
-    await sees(attention, "No quorum for shards 0, 1 and 2");
+    await sees(attention, "quorum-lost");
+    await sees(attention, "No quorum for shards 0, 1, 2 and the system shard");
     for (const node of [first, second]) node.start();
     await shows(shards.getByText("In place"), ["In place", "In place", "In place"]);
   });

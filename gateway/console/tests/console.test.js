@@ -328,9 +328,24 @@ function ofOneNode() {
     assert.equal(await page.getByText("turned").count(), 0);
   });
 
+  it("failed and rejected commands are listed without their bodies", async ({ page, visit }) => {
+    await turnstile("broken").execute("jam", { jammed: true });
+    const send = (times) => turnstile("broken").execute("turn", { times }).catch(({ problem }) => problem);
+    const [failed, rejected] = [await send(1), await send("a private text")];
+    await visit(["failures"]);
+    await sees(card(page, "Failed commands"), failed.traceId);
+    await sees(card(page, "Rejected commands"), rejected.traceId);
+    assert.doesNotMatch(await page.locator("main").innerText(), /private/);
+    await card(page, "Failed commands").getByRole("link", { name: "turnstile/broken" }).click();
+    await sees(page, "jammed");
+  });
+
   it("a parked message can be retried and dropped", async ({ page, visit }) => {
     await Promise.all([park("sender", "dropped"), park("sender", "retried")]);
     await visit(["cluster"]);
+    await sees(card(page, "Needs attention"), "messages-parked");
+    const { findings } = await (await fetch(`${cluster.admin}/v1/cluster`)).json();
+    assert.ok(findings.some(({ code }) => code === "messages-parked"));
     await page.getByRole("link", { name: "2 messages are parked" }).click();
     const retry = page.getByRole("button", { name: "Retry turn to turnstile/retried" });
     await retry.click();
@@ -479,7 +494,7 @@ function ofOneNode() {
     await withinASecond(page, note, "a new owner for every shard", () =>
       page.waitForFunction(() => document.querySelectorAll(".tile.moving").length === 100),
     );
-    await sees(card(page, "Needs attention"), "berth-7 does not answer");
+    await sees(card(page, "Activity"), "berth-7 stopped answering");
     await sees(card(page, "Moves and splits"), "Copying to berth-3");
     await page.unroute("**/api/overview");
   });

@@ -115,5 +115,6 @@ fn refuse(admin: &Admin, mistake: &Mistake, uri: &Uri) -> Response {
     ];
     let trace_id = Traceparent::start(&*admin.seams.random).trace_id();
     let problem = Problem::new(Code::Rejected, mistake.to_string());
+    problem.log(trace_id);
     problem.into_response_with(uri.path(), trace_id, &members).map(axum::body::Body::new)
 }

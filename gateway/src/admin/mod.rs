@@ -15,7 +15,7 @@ use axum::http::{HeaderValue, Method, StatusCode, Uri, header};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{any, delete, get, post};
-use berth_shared::auth::{AUDIT, About, Guard, Role, Target};
+use berth_shared::auth::{AUDIT, About, Guard, KeyState, Role, Target};
 use berth_shared::key::{EntityKey, check_name};
 use berth_shared::net::http_port::host::Hosts;
 use berth_shared::net::http_port::origin::Origins;
@@ -29,6 +29,7 @@ use serde::Serialize;
 
 use crate::calls;
 use crate::deployments::Deployments;
+use crate::diagnosis::Diagnosis;
 use crate::nodes::Connections;
 use crate::operations::guard;
 use crate::operations::problem::Problem;
@@ -43,11 +44,13 @@ const BODY_BYTES_MAX: usize = 1024;
 #[derive(Debug)]
 pub(crate) struct Admin {
     pub(crate) readiness: Readiness,
+    /// The start of the process, in seconds since 1970.
+    pub(crate) started_seconds: u64,
     pub(crate) metrics: telemetry::Metrics,
     pub(crate) connections: Arc<Connections>,
     pub(crate) guard: Arc<Guard>,
-    /// Guard of the public port, for notices in the cluster view.
     pub(crate) public_guard: Arc<Guard>,
+    pub(crate) diagnosis: Arc<Diagnosis>,
     pub(crate) hosts: Hosts,
     /// Serves metrics without a credential.
     pub(crate) metrics_open: bool,
@@ -134,13 +137,22 @@ async fn check_caller(State(admin): State<Arc<Admin>>, request: Request, next: N
 }
 
 async fn ready(State(admin): State<Arc<Admin>>, uri: Uri) -> Response {
-    match admin.readiness.obstacle() {
+    // The gateway cannot tell a wrong address from an outage, but whoever rolls it out knows that the address is new.
+    let until = uri.query().and_then(|query| query.strip_prefix("new-issuers-until="));
+    let Ok(until) = until.map_or(Ok(0), str::parse::<u64>) else {
+        return admin.problem(Problem::new(Code::InvalidRequest, "new-issuers-until takes seconds since 1970"), &uri);
+    };
+    let lacks_keys = [&admin.public_guard, &admin.guard].iter().any(|guard| guard.key_state() != KeyState::Known);
+    let unproven = (lacks_keys && admin.started_seconds < until)
+        .then_some("the settings of an issuer are new, and have not yielded its keys yet; the log has the cause");
+    match admin.readiness.obstacle().or(unproven) {
         None => "ready\n".into_response(),
         Some(why) => admin.problem(Problem::new(Code::Unavailable, format!("not ready: {why}")), &uri),
     }
 }
 
 async fn metrics(State(admin): State<Arc<Admin>>, uri: Uri) -> Response {
+    admin.diagnosis.export().await;
     match admin.metrics.render() {
         Ok(page) => ([(header::CONTENT_TYPE, telemetry::Metrics::CONTENT_TYPE)], page).into_response(),
         Err(error) => {
@@ -151,15 +163,7 @@ async fn metrics(State(admin): State<Arc<Admin>>, uri: Uri) -> Response {
 }
 
 async fn cluster(State(admin): State<Arc<Admin>>) -> Response {
-    let notices = notices(&admin.connections, [&admin.public_guard, &admin.guard]);
-    json(&admin.connections.gather().await.cluster().with_notices(notices))
-}
-
-/// The gateway's notices about itself.
-pub(crate) fn notices(connections: &Connections, guards: [&Arc<Guard>; 2]) -> Vec<String> {
-    let faults = guards.into_iter().flat_map(|guard| guard.faults());
-    let replaced = connections.replacement().map(|replacement| replacement.to_string());
-    replaced.into_iter().chain(faults.map(|fault| fault.to_string())).chain(connections.refused_families()).collect()
+    json(&admin.diagnosis.view(&mut admin.connections.gather().await))
 }
 
 async fn shards(State(admin): State<Arc<Admin>>, uri: Uri) -> Response {

@@ -36,7 +36,7 @@ use berth_shared::net::http_port::host::Hosts;
 use berth_shared::net::http_port::origin::Origins;
 use berth_shared::protocol::tags::History;
 use berth_shared::seam::BootInstant;
-use berth_shared::telemetry::{Role, TraceContext};
+use berth_shared::telemetry::{CommandSpan, Role, TraceContext};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use http::header::{self as names, HeaderValue};
@@ -59,10 +59,12 @@ use crate::metrics::Route;
 use crate::nodes::{Histories, Nodes};
 use crate::operations::body;
 use crate::operations::credential::unless_lapsed;
+use crate::operations::explaining::ABANDONED;
 use crate::operations::guard::{check_framing, check_host};
 use crate::operations::header::{check_feed_size, check_size, put_history, trace_context, tracestate};
 use crate::operations::problem::Problem;
 use crate::operations::{self, HistoryRequest, Operations, StateRequest};
+use crate::outcomes::IfAbandoned;
 
 /// Serves the requests of the public port. Holds no state of any client.
 #[derive(Debug)]
@@ -103,6 +105,7 @@ impl<N: Nodes> Api<N> {
             && accept::prefers_stream(&parts.headers).unwrap_or(false)
             && !accept::names_problems(&parts.headers);
         let mut quota = None;
+        let unanswered = IfAbandoned::new(|| self.note_abandoned(route, &parts, started, &trace.span));
         let served = pin!(async {
             let (principal, spent) = self.check_caller(&parts, resource.as_ref().ok(), started).await;
             quota = spent;
@@ -114,10 +117,16 @@ impl<N: Nodes> Api<N> {
         })
         .instrument(trace.span.clone())
         .await;
+        unanswered.finish();
+        let problem = served.as_ref().err();
+        trace
+            .span
+            .set_outcome(problem.map_or("ok", |problem| problem.code().as_str()), problem.and_then(Problem::reason));
         let mut refused_with = None;
         let mut response = match served {
             Ok(response) => response,
             Err(problem) => {
+                problem.log(trace.traceparent.trace_id());
                 let pause = problem.retry_after().filter(|_| follows);
                 let response = problem.into_response(parts.uri.path(), trace.traceparent.trace_id());
                 refused_with = Some(response.status());
@@ -140,15 +149,32 @@ impl<N: Nodes> Api<N> {
             // The rest of this connection may be a part of the refused request.
             response.headers_mut().insert(names::CONNECTION, HeaderValue::from_static("close"));
         }
-        let duration = seams.clock.now().since(started);
         let status = refused_with.unwrap_or(response.status());
-        metrics.count_request(route, status, duration);
+        metrics.count_request(route, status, started, seams.clock.now());
         trace.answered(status);
         // A client that sent `Expect: 100-continue` has not sent its body yet, and reading would ask for it.
         if !body.is_end_stream() && !parts.headers.contains_key(http::header::EXPECT) {
             seams.spawner.timeout(self.operations.body_timeout, body::discard(&mut body)).await;
         }
         response
+    }
+
+    /// Counts a request whose client has left. That is the normal end of a long poll, and commands judge it themselves.
+    fn note_abandoned(&self, route: Route, parts: &Parts, started: BootInstant, span: &tracing::Span) {
+        let (metrics, now) = (&self.operations.metrics, self.operations.seams.clock.now());
+        span.set_outcome(ABANDONED, None);
+        metrics.count_unanswered(route, now.since(started));
+        let query = parts.uri.query();
+        let is_plain_read = match route {
+            Route::State => !query_string::awaited_state(query).is_ok_and(|(_, until)| !until.is_empty()),
+            Route::Events => query_string::history(query)
+                .is_ok_and(|(page, ..)| Preferences::of(&parts.headers).with_wait(page.wait).0.is_zero()),
+            Route::Listing | Route::Query | Route::Totals | Route::Kinds => true,
+            _ => false,
+        };
+        if is_plain_read {
+            metrics.outcomes.count_abandoned(started, now);
+        }
     }
 
     /// Authenticates, rate-limits and authorizes a request. Returns the caller and its remaining quota. OPTIONS is free, because

@@ -43,7 +43,8 @@ pub(crate) struct Access {
 pub(super) enum Right {
     /// Nodes, shards, rates, and the numbers of messages.
     Cluster,
-    /// Parked messages, which name entities, with retry and drop. Also the errors and the output of scripts, and rollbacks.
+    /// Parked messages, which name entities, with retry and drop. Also failed commands, the errors and the output of scripts, and
+    /// rollbacks.
     Messages,
     /// The API of the public port.
     Entities,
@@ -163,7 +164,7 @@ impl Access {
             let needed = match right {
                 Right::Cluster => "the cluster needs a credential of [admin_auth] with the role read",
                 Right::Messages => {
-                    "parked messages and rollbacks need a credential of [admin_auth] with the role admin"
+                    "failed commands, parked messages and rollbacks need a credential of [admin_auth] with the role admin"
                 }
                 Right::Entities => "entities need a credential of [admin_auth] with the role admin",
             };

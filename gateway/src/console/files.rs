@@ -40,6 +40,7 @@ const PAGES: &[(&str, &str)] = embed!(
         "entity.css",
         "entity.js",
         "export.js",
+        "failures.js",
         "family.js",
         "feed.js",
         "fields.js",

@@ -136,6 +136,10 @@ impl Console {
                 self.access.require(Right::Cluster, &parts).await?;
                 Ok(json(&self.deployments.history().await?))
             }
+            "/failures" => {
+                self.access.require(Right::Messages, &parts).await?;
+                Ok(json(&self.api.operations.metrics.failed_commands.lists()))
+            }
             "/scripts" => self.scripts(&parts).await,
             "/messages" => {
                 let operator = self.access.require(Right::Cluster, &parts).await?;

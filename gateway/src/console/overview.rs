@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_shared::auth::Guard;
 use berth_shared::seam::{BootInstant, Seams};
 use berth_shared::telemetry::LATENCY_SECONDS;
 use berth_shared::views::cluster_view::{ClusterView, ShardView};
@@ -12,7 +11,7 @@ use serde::Serialize;
 use tokio::sync::Mutex;
 
 use super::to_json;
-use crate::admin;
+use crate::diagnosis::Diagnosis;
 use crate::metrics::Metrics;
 use crate::nodes::Connections;
 use crate::traffic::Traffic;
@@ -23,8 +22,7 @@ const AGE_MAX: Duration = Duration::from_millis(250);
 #[derive(Debug)]
 pub(crate) struct Overview {
     connections: Arc<Connections>,
-    /// Of both ports, for their notices.
-    guards: [Arc<Guard>; 2],
+    diagnosis: Arc<Diagnosis>,
     metrics: Arc<Metrics>,
     seams: Seams,
     /// The last view, and when it was finished. It is locked while the next one is collected.
@@ -62,11 +60,11 @@ struct TrafficView<'a> {
 impl Overview {
     pub(crate) fn new(
         connections: Arc<Connections>,
-        guards: [Arc<Guard>; 2],
+        diagnosis: Arc<Diagnosis>,
         metrics: Arc<Metrics>,
         seams: Seams,
     ) -> Self {
-        Self { connections, guards, metrics, seams, last: Mutex::new(None) }
+        Self { connections, diagnosis, metrics, seams, last: Mutex::new(None) }
     }
 
     pub(super) async fn json(&self) -> Bytes {
@@ -81,9 +79,8 @@ impl Overview {
     }
 
     async fn collect(&self) -> Bytes {
-        let gathered = self.connections.gather_connected().await;
-        let [public, admin] = &self.guards;
-        let cluster = gathered.cluster().with_notices(admin::notices(&self.connections, [public, admin]));
+        let mut gathered = self.connections.gather_connected().await;
+        let cluster = self.diagnosis.view(&mut gathered);
         let shards = self.connections.shards().map(|founded| gathered.shards(founded).shards).unwrap_or_default();
         let judge = |shard: ShardView| JudgedShard { has_lost_quorum: cluster.has_lost_quorum(&shard.group), shard };
         to_json(&View {

@@ -4,8 +4,7 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use berth_shared::telemetry::{Counter, Histogram, LATENCY_SECONDS, Metrics};
-use http::Response;
-use tonic::{Code, Status};
+use tonic::Code;
 
 use super::method::{METHODS, Method};
 
@@ -34,15 +33,13 @@ impl Counts {
         }
     }
 
-    /// Counts a call. The response to a failed call has headers alone, which include the code.
-    pub(super) fn count<B>(&self, method: Method, response: &Response<B>, duration: Duration) {
-        let code =
-            response.headers().get(Status::GRPC_STATUS).map_or(Code::Ok, |code| Code::from_bytes(code.as_bytes()));
+    pub(super) fn count(&self, method: Method, code: Code, duration: Duration) {
         let place = (code as usize).min(CODES - 1);
         let counter = self.calls[method as usize][place].get_or_init(|| {
             let code = format!("{code:?}");
             let labels = [("method", method.span()), ("code", code.as_str())];
-            self.registry.counter("berth_gateway_grpc_calls_total", "Calls of gRPC answered.", &labels)
+            let help = "Calls of gRPC that have ended. The code is Cancelled if the client left before the answer.";
+            self.registry.counter("berth_gateway_grpc_calls_total", help, &labels)
         });
         counter.increment();
         self.durations[method as usize].record_duration(duration);

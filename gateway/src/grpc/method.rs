@@ -107,6 +107,11 @@ impl Method {
         matches!(self, Self::HealthCheck | Self::HealthWatch)
     }
 
+    /// Returns whether this is a read that never waits for news.
+    pub(super) fn is_plain_read(self) -> bool {
+        matches!(self, Self::Get | Self::List | Self::Query | Self::QueryReferences | Self::Totals)
+    }
+
     /// Name of the span of a call, and label in metrics.
     pub(super) fn span(self) -> &'static str {
         match self {

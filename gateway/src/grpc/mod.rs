@@ -18,11 +18,10 @@ mod stream;
 mod workflows;
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use berth_shared::auth::{self, Principal};
 use berth_shared::seam::BootInstant;
-use berth_shared::telemetry::{Role, TraceContext};
+use berth_shared::telemetry::{CommandSpan, Role, TraceContext};
 use bytes::Bytes;
 use http::request::Parts;
 use http::{HeaderMap, HeaderName, Request, Response, Version, header as names};
@@ -39,7 +38,7 @@ use self::counts::Counts;
 use self::health::Health;
 use self::method::Method;
 use self::protobuf::entities_server::EntitiesServer;
-use self::protobuf::feed_server::FeedServer;
+use self::protobuf::feed::feed_server::FeedServer;
 use self::protobuf::histories_server::HistoriesServer;
 use self::protobuf::queries_server::QueriesServer;
 use self::protobuf::references_server::ReferencesServer;
@@ -49,9 +48,11 @@ use crate::admission::rate::Quota;
 use crate::nodes::Nodes;
 use crate::operations::body::{self, BODY_BYTES_MAX};
 use crate::operations::credential::Credential;
+use crate::operations::explaining::ABANDONED;
 use crate::operations::problem::Problem;
 use crate::operations::streams::StreamPermit;
 use crate::operations::{Operations, guard, header};
+use crate::outcomes::IfAbandoned;
 use crate::readiness::Readiness;
 use crate::traffic::Outcome;
 
@@ -138,16 +139,22 @@ impl<N: Nodes> Grpc<N> {
             }
             self.serve(method, Request::from_parts(parts, body), call).await
         };
+        let unanswered = IfAbandoned::new(|| self.note_abandoned(method, started, &trace.span));
         let mut response = match served.instrument(trace.span.clone()).await {
             Ok(response) => response,
-            Err(problem) => status::of(problem, None, trace.traceparent).into_http(),
+            Err(problem) => trace.span.in_scope(|| status::of(problem, None, trace.traceparent)).into_http(),
         };
+        unanswered.finish();
         if let (Some(rates), Some(quota)) = (&self.operations.rates, quota) {
             rates.show(quota, response.headers_mut());
         }
-        let duration = seams.clock.now().since(started);
-        self.counts.count(method, &response, duration);
-        self.count_traffic(method, response.headers(), duration);
+        // The response to a failed call has headers alone, which include the code.
+        let code =
+            response.headers().get(Status::GRPC_STATUS).map_or(Code::Ok, |code| Code::from_bytes(code.as_bytes()));
+        if code == Code::Ok {
+            trace.span.set_outcome("ok", None);
+        }
+        self.count(method, code, started);
         trace.answered(response.status());
         if let Some(code) = status::fault(response.headers()) {
             trace.failed(code);
@@ -155,23 +162,32 @@ impl<N: Nodes> Grpc<N> {
         response
     }
 
-    /// Counts commands and reads for the console.
-    fn count_traffic(&self, method: Method, headers: &HeaderMap, duration: Duration) {
-        let code = headers.get(Status::GRPC_STATUS).map(|code| Code::from_bytes(code.as_bytes()));
+    fn count(&self, method: Method, code: Code, started: BootInstant) {
+        let (metrics, now) = (&self.operations.metrics, self.operations.seams.clock.now());
+        let duration = now.since(started);
+        self.counts.count(method, code, duration);
         let outcome = match code {
-            Some(Code::ResourceExhausted) => Outcome::Overloaded,
-            _ if status::fault(headers).is_some() => Outcome::Failed,
+            Code::ResourceExhausted => Outcome::Overloaded,
+            Code::Unknown | Code::DeadlineExceeded | Code::Internal | Code::Unavailable => Outcome::Failed,
             _ => Outcome::Answered,
         };
-        let metrics = &self.operations.metrics;
-        match method {
-            Method::Execute | Method::Delete | Method::Erase | Method::Create | Method::ExecuteUntil => {
-                metrics.commands.count(outcome, duration);
-            }
-            Method::Get | Method::List | Method::Query | Method::QueryReferences | Method::Totals => {
-                metrics.reads.count(outcome, duration);
-            }
-            _ => {}
+        if method.is_ours() {
+            metrics.outcomes.count(outcome, now);
+        }
+        if matches!(method, Method::Execute | Method::Delete | Method::Erase | Method::Create | Method::ExecuteUntil) {
+            metrics.commands.count(outcome, duration);
+        } else if method.is_plain_read() {
+            metrics.reads.count(outcome, duration);
+        }
+    }
+
+    /// Counts a call whose client has left. That is the normal end of a wait, and commands judge it themselves.
+    fn note_abandoned(&self, method: Method, started: BootInstant, span: &tracing::Span) {
+        let now = self.operations.seams.clock.now();
+        span.set_outcome(ABANDONED, None);
+        self.counts.count(method, Code::Cancelled, now.since(started));
+        if method.is_plain_read() {
+            self.operations.metrics.outcomes.count_abandoned(started, now);
         }
     }
 

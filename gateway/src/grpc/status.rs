@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::collections::HashMap;
 
 use berth_shared::problem::Code as Shared;
-use berth_shared::telemetry::Traceparent;
+use berth_shared::telemetry::{CommandSpan, Traceparent};
 use http::{HeaderMap, HeaderValue, Response};
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Status};
@@ -75,8 +75,10 @@ pub(super) fn fault(headers: &HeaderMap) -> Option<&'static str> {
     }
 }
 
-/// Converts a problem to the status of a call in the trace of `traceparent`.
+/// Converts a problem to the status of a call in the trace of `traceparent`, and notes it in the log and the current span.
 pub(super) fn of(problem: Problem, field: Option<&'static str>, traceparent: Traceparent) -> Status {
+    problem.log(traceparent.trace_id());
+    tracing::Span::current().set_outcome(problem.code().as_str(), problem.reason());
     let content = problem.into_content();
     let code = code_of(content.code);
     let is_declaration = content.code == ProblemCode::Shared(Shared::NoIndex);

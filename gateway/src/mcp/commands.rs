@@ -52,10 +52,14 @@ impl Exchange {
             }
         };
         self.authorize(Role::Write, call.kind, Some(&key))?;
+        let started = operations.seams.clock.now();
         let result = match self.repair(&mut call).await {
             Ok(hints) => self.execute(&call, &key, creation.as_ref()).await.map_err(|problem| hints.add_to(problem)),
             Err(problem) => Err(problem),
         };
+        if left.is_cancelled() {
+            operations.metrics.outcomes.count_abandoned(started, operations.seams.clock.now());
+        }
         self.audit(&call, &key, result.as_ref().map(|(executed, _)| executed));
         let (mut executed, wait) = match result {
             Ok(done) => done,

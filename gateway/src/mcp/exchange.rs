@@ -5,7 +5,7 @@ use std::sync::Arc;
 use berth_shared::auth::{About, Principal, Role, Target};
 use berth_shared::key::EntityKey;
 use berth_shared::problem::Code;
-use berth_shared::telemetry::RequestSpan;
+use berth_shared::telemetry::{CommandSpan, RequestSpan};
 use bytes::Bytes;
 use http::header::{CACHE_CONTROL, HeaderValue};
 use http::request::Parts;
@@ -21,6 +21,7 @@ use rmcp::transport::streamable_http_server::session::never::NeverSessionManager
 use rmcp::transport::streamable_http_server::{StreamableHttpServerConfig, StreamableHttpService};
 use rmcp::{ErrorData, RoleServer, ServerHandler};
 use tokio_util::sync::CancellationToken;
+use tracing::Instrument;
 
 use super::call::{Call, Served, Tool};
 use super::message::Message;
@@ -179,15 +180,18 @@ impl Exchange {
         let tool = Tool::parse(full_name.as_ref().ok().and_then(Option::as_deref).unwrap_or(name), self.served());
         let (tool, result) = match (tool, &full_name) {
             (tool, Err(problem)) => (tool.unwrap_or(Tool::Command { kind: "", name }), Err(problem.clone().into())),
-            (Some(tool), Ok(_)) => (tool, self.run(tool, left).await),
+            (Some(tool), Ok(_)) => (tool, self.run(tool, left).instrument(self.trace.span.clone()).await),
             (None, Ok(_)) => return Err(unknown()),
         };
         let code = result.as_ref().err().map(|failure| failure.refused.problem.code());
         self.observe(tool, name, code);
+        let reason = result.as_ref().err().and_then(|failure| failure.refused.problem.reason());
+        self.trace.span.set_outcome(code.map_or("ok", ProblemCode::as_str), reason);
         let Failure { mut refused, members } = match result {
             Ok(object) => return Ok(tool_result(object.finish(), false)),
             Err(failure) => failure,
         };
+        refused.problem.log(self.trace.traceparent.trace_id());
         self.outcome.lock().status = Some(refused.problem.status());
         if let Some(ProblemCode::Shared(Code::UnknownKind | Code::UnknownCommand)) = code {
             if matches!(tool, Tool::Command { .. }) {
@@ -212,17 +216,26 @@ impl Exchange {
         let arguments = arguments.ok_or_else(|| Problem::invalid("the message has a member twice"))?;
         let call = Call::parse(tool, &arguments, self.served(), self.operations().seams.clock.wall_micros())?;
         drop(arguments);
+        let started = self.operations().seams.clock.now();
         let read = match call {
             // It goes on without the client, so that the audit log gets its outcome.
             Call::Command(command) => return self.command(command, &left).await,
-            Call::Get(get) => {
+            // A client may well leave while it waits for a condition.
+            Call::Get(get) if !get.waiting.until.is_empty() => {
                 return Ok(left.run_until_cancelled(self.get(get)).await.transpose()?.unwrap_or_default());
             }
+            Call::Get(get) => match left.run_until_cancelled(self.get(get)).await {
+                Some(result) => return result,
+                None => None,
+            },
             Call::History(history) => left.run_until_cancelled(self.history(history)).await,
             Call::List(request) => left.run_until_cancelled(self.list(request)).await,
             Call::Query(request) => left.run_until_cancelled(self.query(request)).await,
             Call::Totals(request) => left.run_until_cancelled(self.totals(request)).await,
         };
+        if read.is_none() {
+            self.operations().metrics.outcomes.count_abandoned(started, self.operations().seams.clock.now());
+        }
         // Nobody gets the result of a cancelled read.
         Ok(read.transpose()?.unwrap_or_default())
     }

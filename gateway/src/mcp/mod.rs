@@ -63,6 +63,7 @@ use crate::operations::guard::{self, about, check_framing, check_host};
 use crate::operations::header::{check_size, trace_context, tracestate};
 use crate::operations::problem::Problem;
 use crate::operations::{DEADLINE_DEFAULT, Operations};
+use crate::outcomes::IfAbandoned;
 
 /// Maximum size of a request: the arguments of a command, and room for the message around them.
 const MESSAGE_BYTES_MAX: usize = BODY_BYTES_MAX + 64 * 1024;
@@ -119,6 +120,7 @@ impl Mcp {
         let mut quota = None;
         let step = self.receive(&parts, &mut body, started, &mut quota).await;
         let (trace, traceparent) = self.trace(&parts, step.as_ref().ok().and_then(Step::message));
+        let unanswered = IfAbandoned::new(|| metrics.count_unanswered(Route::Mcp, seams.clock.now().since(started)));
         let served = match step {
             Ok(Step::Answered(response)) => Ok((response.status(), response)),
             Ok(Step::Received(received)) => {
@@ -127,7 +129,9 @@ impl Mcp {
             }
             Err(refused) => Err(refused),
         };
+        unanswered.finish();
         let (counted, mut response) = served.unwrap_or_else(|Refused { problem, scope }| {
+            problem.log(trace.traceparent.trace_id());
             let mut response = problem.into_response(parts.uri.path(), trace.traceparent.trace_id());
             if let Some(oauth) = &self.oauth {
                 oauth.complete_challenge(response.headers_mut(), scope.as_deref());
@@ -141,7 +145,7 @@ impl Mcp {
             // The rest of this connection may be a part of the refused request.
             response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
         }
-        metrics.count_request(Route::Mcp, counted, seams.clock.now().since(started));
+        metrics.count_request(Route::Mcp, counted, started, seams.clock.now());
         trace.answered(response.status());
         // A client that sent `Expect: 100-continue` has not sent its body yet, and reading would ask for it.
         if !body.is_end_stream() && !parts.headers.contains_key(header::EXPECT) {

@@ -7,8 +7,10 @@ use berth_shared::protocol::message::{Request, Response};
 use berth_shared::protocol::peer::client::NotSent;
 use berth_shared::protocol::peer::{self, Client};
 use berth_shared::round_trip::TimeLimit;
+use berth_shared::seam::BootInstant;
 use berth_shared::views::balance_view::BalanceView;
 use berth_shared::views::cluster_view::Gathered;
+use berth_shared::views::finding::{Code, Finding};
 use berth_shared::views::region_view::RegionReport;
 use berth_shared::views::report::NodeReport;
 use berth_shared::views::split_view::{Answer, Ask, Refusal, SplitRequest, SplitView};
@@ -44,28 +46,29 @@ impl Connections {
         // Of more nodes than that, only some are asked about the others, once it is known which ones answer.
         let is_brief = clients.len() > WITNESSES;
         let asked = clients.iter().map(|client| async {
-            let (report, notices, version) =
-                (self.report_of(client, is_brief), self.notices_of(client), self.version_of(client));
+            let (report, findings, version) =
+                (self.report_of(client, is_brief), self.findings_of(client), self.version_of(client));
             let splits = self.ask_splits(client, Ask::Report, self.seams.time(GATHER_TIME));
             let regions = async { if is_brief { None } else { self.regions_of(client).await } };
-            let answers = async { tokio::join!(report, notices, version, splits, regions) };
-            // A refused connection fails at once, with the reason as a notice.
+            let answers = async { tokio::join!(report, findings, version, splits, regions) };
+            // A refused connection fails at once, with the reason as a finding.
             let answers = match awaits_connections || client.peer().is_some() {
                 true => answers.await,
                 false => answers.now_or_never().unwrap_or_default(),
             };
             (client.address(), answers)
         });
-        let mut gathered = Gathered { notices: self.refusal.lock().iter().cloned().collect(), ..Gathered::default() };
-        for (address, (report, notices, version, splits, regions)) in join_all(asked).await {
+        let findings = self.refusal.lock().iter().map(|text| Code::PeerRefused.finding(text)).collect();
+        let mut gathered = Gathered { findings, ..Gathered::default() };
+        for (address, (report, findings, version, splits, regions)) in join_all(asked).await {
             let Some(report) = report else {
-                gathered.notices.extend(notices.into_iter().map(|notice| format!("{address}: {notice}")));
+                gathered.findings.extend(findings.into_iter().map(|finding| finding.at(address)));
                 gathered.silent.push(address.to_owned());
                 continue;
             };
             // A node may be connected both by its name and by an address from DNS.
             if gathered.reports.iter().all(|known| known.node != report.node) {
-                gathered.notices.extend(notices.into_iter().map(|notice| format!("{}: {notice}", report.address)));
+                gathered.findings.extend(findings.into_iter().map(|finding| finding.at(&report.address)));
                 gathered.versions.extend(version.map(|version| (report.address.clone(), version)));
                 gathered.regions.extend(regions);
                 if let Some(Answer::Report(splits)) = splits {
@@ -133,18 +136,18 @@ impl Connections {
         Some(answer)
     }
 
-    /// Notices of the node about itself, or the reason why the connection to it was refused.
-    async fn notices_of(&self, client: &Client) -> Vec<String> {
-        let Ok(request) = peer::encode(&Request::Notices) else { return Vec::new() };
-        let answer = match client.call(request, self.seams.clock.now() + self.seams.time(GATHER_TIME)).await {
-            Ok(answer) => answer,
-            Err(peer::CallError::NotSent(NotSent::Refused(refusal))) => return vec![refusal.to_string()],
-            Err(_) => return Vec::new(),
-        };
-        match peer::decode(&answer) {
-            Ok(Response::Notices(notices)) => notices,
-            _ => Vec::new(),
+    /// Findings of the node about itself, or the reason why the connection to it was refused.
+    async fn findings_of(&self, client: &Client) -> Vec<Finding> {
+        let deadline = self.seams.clock.now() + self.seams.time(GATHER_TIME);
+        let has_findings = || client.peer().is_some_and(|peer| peer.versions.supported() >= ClusterVersion::FINDINGS);
+        if !has_findings() {
+            let findings = ask_findings(client, &Request::Notices, deadline).await;
+            // The version is unknown until there is a connection.
+            if !has_findings() {
+                return findings;
+            }
         }
+        ask_findings(client, &Request::Findings, deadline).await
     }
 
     async fn version_of(&self, client: &Client) -> Option<VersionReport> {
@@ -189,6 +192,21 @@ impl Connections {
         let Ok(Response::Report(report)) = peer::decode(&answer) else { return None };
         let known = self.snapshot.load().cluster;
         known.is_none_or(|known| known == report.cluster).then_some(*report)
+    }
+}
+
+async fn ask_findings(client: &Client, request: &Request<'_>, deadline: BootInstant) -> Vec<Finding> {
+    let Ok(request) = peer::encode(request) else { return Vec::new() };
+    match client.call(request, deadline).await {
+        Ok(answer) => match peer::decode(&answer) {
+            Ok(Response::Findings(findings)) => findings,
+            Ok(Response::Notices(notices)) => notices.iter().map(|notice| Finding::of_notice(notice)).collect(),
+            _ => Vec::new(),
+        },
+        Err(peer::CallError::NotSent(NotSent::Refused(refusal))) => {
+            vec![Code::PeerRefused.finding(refusal.to_string())]
+        }
+        Err(_) => Vec::new(),
     }
 }
 

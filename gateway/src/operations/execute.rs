@@ -9,6 +9,7 @@ use berth_shared::problem::Code;
 use berth_shared::protocol::message::{CREATION_NOT_YET, Precondition, Response};
 use berth_shared::protocol::tags::History;
 use berth_shared::protocol::{access, sequence};
+use berth_shared::seam::BootInstant;
 use bytes::Bytes;
 use http::HeaderValue;
 
@@ -18,6 +19,7 @@ use super::{Operations, body, groups, tags};
 use crate::admission::{LimitReached, Turn};
 use crate::forward::{Action, Command, idempotency_key};
 use crate::nodes::Nodes;
+use crate::outcomes::IfAbandoned;
 
 /// Result of a command. Its JSON is a part of the node's response, and not copied.
 #[derive(Debug)]
@@ -56,11 +58,24 @@ pub(crate) fn arguments(action: Action<'_>, body: Bytes) -> Result<Bytes, Proble
 impl<N: Nodes> Operations<N> {
     /// Runs a command, which must be admitted and authorized.
     pub(crate) async fn execute(&self, command: Command<'_>, session: &Session) -> Result<Executed, Problem> {
+        let running = self.begin(&command);
+        let unfinished = IfAbandoned::new(|| self.note_abandoned(&running));
+        let result = self.run_command(command, session, running.started).await;
+        unfinished.finish();
+        result.map_err(|problem| self.note_problem(&running, problem))
+    }
+
+    async fn run_command(
+        &self,
+        command: Command<'_>,
+        session: &Session,
+        began: BootInstant,
+    ) -> Result<Executed, Problem> {
         if command.sequence.is_some() && !command.is_forced && command.acting().is_checked() {
             return Err(Problem::new(Code::Forbidden, access::NO_SEQUENCES).told_to(command.principal));
         }
         self.charge_key(&command)?;
-        let (_turn, time) = self.take_turn(command.key, command.time).await?;
+        let (_turn, time) = self.take_turn(command.key, began, command.time).await?;
         let command = Command { time, ..command };
         // A sequence number makes retries safe by itself.
         let is_keyless = command.idempotency_key.is_none() && command.sequence.is_some();
@@ -126,8 +141,12 @@ impl<N: Nodes> Operations<N> {
 
     /// Waits for the turn of an admitted command, and returns it with the time left. The wait takes at most half of the time,
     /// because a command sent with too little time left would end with an unknown outcome.
-    async fn take_turn(&self, key: &EntityKey, time: Duration) -> Result<(Turn, Duration), Problem> {
-        let began = self.seams.clock.now();
+    async fn take_turn(
+        &self,
+        key: &EntityKey,
+        began: BootInstant,
+        time: Duration,
+    ) -> Result<(Turn, Duration), Problem> {
         let turn = self
             .seams
             .spawner

@@ -6,6 +6,7 @@ pub(crate) mod bypass;
 pub(crate) mod creation;
 pub(crate) mod credential;
 mod execute;
+pub(crate) mod explaining;
 pub(crate) mod feed;
 mod groups;
 pub(crate) mod guard;

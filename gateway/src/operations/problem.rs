@@ -41,6 +41,8 @@ pub(crate) struct Content {
     pub(crate) survived_micros: Option<u64>,
     /// With `history-changed`: a cursor that continues the feed after that event.
     pub(crate) resume: Option<String>,
+    /// The kind and the name of the command that has this problem, for the log.
+    pub(super) command: Option<(Box<str>, Box<str>)>,
     /// Delay before a retry, if it is known more precisely than by `code`.
     retry_in: Option<Duration>,
 }
@@ -247,6 +249,7 @@ impl Problem {
             idempotency_key: None,
             survived_micros: None,
             resume: None,
+            command: None,
             retry_in: None,
         }))
     }
@@ -316,6 +319,15 @@ impl Problem {
     pub(crate) fn with_resume(mut self, survived_micros: u64, cursor: Option<String>) -> Self {
         (self.0.survived_micros, self.0.resume) = (Some(survived_micros), cursor);
         self
+    }
+
+    pub(super) fn with_command(mut self, kind: &str, name: &str) -> Self {
+        self.0.command = Some((kind.into(), name.into()));
+        self
+    }
+
+    pub(super) fn content(&self) -> &Content {
+        &self.0
     }
 
     pub(crate) fn code(&self) -> ProblemCode {

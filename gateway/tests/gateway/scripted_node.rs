@@ -437,6 +437,9 @@ fn answer(incoming: Incoming) {
         Request::Events { .. } => Response::Events { events: vec![], next: None, seen },
         Request::Kinds => Response::Kinds { json: br#"[{"kind":"counter"}]"# },
         Request::Notices => Response::Notices(vec!["its disk is nearly full".to_owned()]),
+        Request::Findings => {
+            Response::Findings(vec![berth_shared::views::finding::Code::DiskFull.finding("its disk is nearly full")])
+        }
         Request::Version => Response::Version(berth_shared::cluster_version::VersionReport::of_first_release()),
         Request::Balance => Response::Balance(None),
         Request::Splits(_)

@@ -16,8 +16,8 @@ use berth_node_transport::wire::NodeRequest;
 /// connections, as after a restart of all nodes, is back within this time.
 pub const SETTLE_TIME: Duration = Duration::from_secs(10);
 
-/// Begins the notice of a node that holds the version. `berth status` merges these notices into one line.
-pub const HOLDS_VERSION: &str = "it holds the cluster version";
+/// Begins the notice of a node that holds the version. `berth status` of release 0.3.0 looks for these words.
+const HOLDS_VERSION: &str = "it holds the cluster version";
 
 /// The versions of this node and of its gateways.
 #[derive(Debug)]

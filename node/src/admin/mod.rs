@@ -31,6 +31,7 @@ use berth_shared::seam::Seams;
 use berth_shared::seam::network::Listener;
 use berth_shared::telemetry::Gauge;
 use berth_shared::views::cluster_view::Gathered;
+use berth_shared::views::finding::Finding;
 use berth_shared::views::split_view::{Refusal, SplitRequest, SplitView};
 use futures_util::future::BoxFuture;
 use serde::Serialize;
@@ -194,10 +195,12 @@ async fn page(State(admin): State<Admin>, uri: Uri) -> Response {
 }
 
 async fn cluster(State(admin): State<Admin>) -> Response {
-    let cluster = (admin.gather)().await.cluster();
-    // A member says so itself, among the notices that it is asked for.
-    let faults = if cluster.members.is_empty() { admin.guard.faults() } else { Vec::new() };
-    json(cluster.with_notices(faults.into_iter().map(|fault| fault.to_string())))
+    let mut gathered = (admin.gather)().await;
+    // A member says so itself, among the findings that it is asked for.
+    if gathered.reports.is_empty() {
+        gathered.findings.extend(Finding::of_keys(&admin.guard, false));
+    }
+    json(gathered.diagnosed((admin.shards)().unwrap_or(0)))
 }
 
 async fn shards(State(admin): State<Admin>) -> Response {

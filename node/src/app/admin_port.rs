@@ -46,7 +46,7 @@ pub(super) fn access(node: &Node, current: &Current, seams: &Seams) -> Admin {
             _ if conflicts > 0 => {
                 Err("not ready: the replicas of a shard contradict each other, see /v1/cluster/hashes")
             }
-            _ if stage.standing().is_some_and(|standing| standing.faults.notice().is_some()) => {
+            _ if stage.standing().is_some_and(|standing| !standing.faults.sentences().is_empty()) => {
                 Err("not ready: this node has a fault of its disk or its files; `berth status` and its log name it")
             }
             _ if stage.standing().is_some_and(|standing| standing.ability.obstacle().is_some()) => {

@@ -30,6 +30,7 @@ use crate::error::Error;
 use crate::health::capacity::Findings;
 use crate::health::gather::Gatherer;
 use crate::health::load::LoadReporter;
+use crate::health::thresholds;
 use crate::health::{clocks, disk_space, observe};
 use crate::journal::Journal;
 use crate::lifecycle::announce::{self, Readings};
@@ -225,6 +226,7 @@ impl NodeContext {
         let (notices, shard_table, config) = (&self.standing.notices, &self.links.shard_table, &node.config);
         notices.of_disk_faults(&self.standing.faults);
         notices.of_keys(&node.guard);
+        notices.of_certificates(&node.certificates);
         notices.of_version(&self.versions);
         notices.of_shortage(&self.standing.shortage);
         notices.of_founding_settings(&config.cluster, &self.links.plans);
@@ -232,9 +234,9 @@ impl NodeContext {
         notices.of_messages(shard_table, &config.shard, &node.seams);
         notices.of_families(&self.capacity.sizes, shard_table, &config.cluster);
         let survey = self.calls.survey.clone();
-        notices.of_calls(move || survey.notice());
+        notices.add_source(move || survey.findings());
         let deployments = self.deployments.clone();
-        notices.of_deployments(move || Some(deployments.notices().join("; ")).filter(|text| !text.is_empty()));
+        notices.add_source(move || deployments.findings());
         notices.of_clock(&self.clock, shard_table);
         notices.of_idempotency_keys(shard_table, &config.shard, &self.versions.committed);
         notices.of_key_filters(&self.residency);
@@ -243,6 +245,8 @@ impl NodeContext {
         notices.of_held_replicas(shard_table);
         notices.of_incarnations(&self.incarnations);
         notices.of_lost_quorums(shard_table, &node.admin_url);
+        notices.of_lagging_replicas(self.links.node, shard_table);
+        thresholds::watch(notices, &node.metrics);
         notices.of_installation(config.bootstrap().installation, self.cluster);
     }
 }

@@ -22,13 +22,14 @@ use tokio_util::sync::CancellationToken;
 
 use berth_shared::auth::Guard;
 use berth_shared::ids::{NodeId, ShardId};
-use berth_shared::net::tls::PortTls;
+use berth_shared::net::tls::{Certificates, PortTls};
 use berth_shared::part::Part;
 use berth_shared::seam::Seams;
 use berth_shared::seam::network::Listener;
 use berth_shared::telemetry::Tracing;
 use berth_shared::views::report::{NodeReport, NodeState};
 
+use crate::archive::LaterErasures;
 use crate::cluster::identity::{self, Identity};
 use crate::cluster::membership;
 use crate::cluster::plan::Plan;
@@ -66,6 +67,7 @@ pub struct Handle {
     /// True if the data directory was already in use before this start.
     had_data: bool,
     has_endpoints: bool,
+    later_erasures: Arc<parking_lot::Mutex<LaterErasures>>,
     drain: CancellationToken,
     shutdown: CancellationToken,
     task: tokio::task::JoinHandle<Result<(), Error>>,
@@ -100,7 +102,7 @@ async fn begin(
     let program = Arc::new(definitions::declare(&config, registry)?);
     let registry = program.own().registry.clone();
     // These seams secure connections between pods. The admin port uses the plain ones and TLS of its own.
-    let (peer, peer_seams) = std::mem::take(&mut config.peer).start(&seams).await?;
+    let (peer, peer_seams, peer_expiry) = std::mem::take(&mut config.peer).start(&seams).await?;
     config.peer = peer;
     // Ports come first: a node that cannot bind them must not touch its data directory.
     let (listener, address) = listen(&config.listen, &peer_seams).await?;
@@ -114,6 +116,9 @@ async fn begin(
     let cluster = config.cluster.clone();
     let (node, had_data, has_endpoints) = (identity.node, identity.hosted, !config.endpoints.is_empty());
     let tls = PortTls::start(&config.admin_tls, &seams).await?;
+    let ports = [("peer", peer_expiry), ("admin", tls.as_ref().map(|tls| tls.expiry(&seams)))];
+    let certificates = Certificates::watch(&ports, &seams);
+    certificates.observe(&metrics.page);
     let is_encrypted = tls.is_some();
     let admin_url = notices::admin_url(&admin_address, config.address(), is_encrypted);
     let running = Node {
@@ -126,14 +131,17 @@ async fn begin(
         seams: peer_seams,
         tracing,
         guard,
+        certificates,
         admin_url,
         identity,
         metrics: metrics.clone(),
+        later_erasures: Arc::default(),
         stage: stage_sender,
         drain: drain.clone(),
         shutdown: shutdown.clone(),
         closing: CancellationToken::new(),
     };
+    let later_erasures = running.later_erasures.clone();
     let (shown, current) = watch::channel(None);
     let current = Current(current);
     admin::start(admin_listener, admin_port::access(&running, &current, &seams), tls, shutdown.clone())
@@ -152,6 +160,7 @@ async fn begin(
         program,
         had_data,
         has_endpoints,
+        later_erasures,
         drain,
         shutdown,
         task,
@@ -169,6 +178,12 @@ impl Handle {
     #[doc(hidden)]
     pub fn kinds(&self) -> Arc<Kinds> {
         self.program.newest()
+    }
+
+    /// The report on the shards that this node has restored since its start.
+    #[doc(hidden)]
+    pub fn later_erasures(&self) -> LaterErasures {
+        self.later_erasures.lock().clone()
     }
 
     /// The kinds that clients can use.
@@ -259,8 +274,8 @@ impl Handle {
         self.finish_attempts().await;
     }
 
-    /// Prepares a restart: lets running calls finish, hands the shards that the node owns to other voters, and keeps its replicas. If nodes that stop
-    /// together would take a shard's majority with them, it drains the node instead, for at most
+    /// Prepares a restart: lets running calls finish, hands the shards that the node owns to other voters, and keeps its replicas. If a shard
+    /// would lose its quorum, the node waits for other nodes or drains instead, for at most
     /// `cluster.drain_deadline`. A drain that has begun before is awaited. [`Self::shutdown`] is due afterwards.
     pub async fn hand_over(&self) {
         if self.drain.is_cancelled() {
@@ -269,14 +284,21 @@ impl Handle {
         let stage = self.stage.borrow().clone();
         let Stage::Hosting(standing) = stage else { return };
         self.finish_attempts().await;
-        if hand_over::run(&standing, &self.seams).await == hand_over::Then::Drain {
-            self.drain();
-            tokio::select! {
-                biased;
-                () = self.left() => {}
-                () = hand_over::until_blocked(&standing, &self.seams) => {}
-                () = self.seams.spawner.sleep(self.cluster.drain_deadline.0) => {}
+        hand_over::give_up_ownership(&standing, &self.seams).await;
+        let spared = async {
+            if hand_over::until_spared(&standing, &self.seams).await == hand_over::Then::Drain {
+                self.drain();
+                tokio::select! {
+                    biased;
+                    () = self.left() => {}
+                    () = hand_over::until_blocked(&standing, &self.seams) => {}
+                }
             }
+        };
+        if self.seams.spawner.timeout(self.cluster.drain_deadline.0, spared).await.is_none() {
+            tracing::warn!(
+                "stopping after cluster.drain_deadline: shards may have no quorum until this node or another is back"
+            );
         }
         // A long hand-over outlasts the pause of the attempts.
         Self::finish_attempts_of(std::slice::from_ref(self)).await;

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use berth_shared::auth::Guard;
 use berth_shared::ids::ClusterId;
+use berth_shared::net::tls::Certificates;
 use berth_shared::protocol::peer;
 use berth_shared::seam::Seams;
 use berth_shared::telemetry::Tracing;
@@ -11,6 +12,7 @@ use berth_shared::views::report::{Load, NodeState};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
+use crate::archive::LaterErasures;
 use crate::backup::beginning::Stance;
 use crate::cluster::identity::Identity;
 use crate::cluster::membership::{self, Gossip, GossipState, Here};
@@ -37,10 +39,13 @@ pub(crate) struct Node {
     pub(crate) tracing: Tracing,
     /// Guards the admin port.
     pub(crate) guard: Arc<Guard>,
+    pub(crate) certificates: Certificates,
     /// URL at which operators reach the admin port.
     pub(crate) admin_url: String,
     pub(crate) identity: Identity,
     pub(crate) metrics: Metrics,
+    /// Set by a restore.
+    pub(crate) later_erasures: Arc<parking_lot::Mutex<LaterErasures>>,
     /// Dropped when the node has ended, for whatever reason.
     pub(crate) stage: watch::Sender<Stage>,
     /// Cancelled when the node is to drain.

@@ -208,7 +208,7 @@ pub(super) fn serve(
         groups: context.standing.groups.clone(),
         answerer,
         reporter: context.reporter.clone(),
-        notices: {
+        findings: {
             let notices = context.standing.notices.clone();
             Arc::new(move || notices.all())
         },

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use berth_shared::seam::Seams;
 use berth_shared::telemetry::Metrics;
 use berth_shared::views::calls_view::{CallsReport, EndpointView, FailureView};
+use berth_shared::views::finding::{Code, Finding};
 
 use crate::health::messages::owned;
 use crate::shard::messaging::calls::{Endpoint, Endpoints};
@@ -32,32 +33,39 @@ impl Survey {
         report
     }
 
-    /// A sentence for `berth status`, if calls are held up.
-    pub(crate) fn notice(&self) -> Option<String> {
+    /// The findings about calls that are held up.
+    pub(crate) fn findings(&self) -> Vec<Finding> {
         let CallsReport { held_shards, endpoints, .. } = self.report();
-        let mut parts = Vec::new();
+        let mut findings = Vec::new();
+        let mut add =
+            |code: Code, text: String| findings.push(code.finding(text + ": see /v1/calls on its admin port"));
         if held_shards > 0 && !endpoints.is_empty() {
             let held: usize = endpoints.iter().map(|endpoint| endpoint.held).sum();
-            parts.push(format!("it sends no calls after a restore until `berth calls release`, and {held} are held"));
+            let code = if held > 0 { Code::CallsHeld } else { Code::CallsPaused };
+            add(code, format!("it sends no calls after a restore until `berth calls release`, and {held} are held"));
         }
         for EndpointView { name, is_configured, pending, held, is_full, oldest_seconds, last_failure, .. } in endpoints
         {
             if !is_configured {
-                parts.push(format!("[endpoints.{name}] is not configured, and {pending} calls wait for it"));
+                add(Code::CallsFail, format!("[endpoints.{name}] is not configured, and {pending} calls wait for it"));
             } else if is_full {
-                parts.push(format!(
-                    "the endpoint {name} has too many pending calls, so commands that call it are refused"
-                ));
+                add(
+                    Code::EndpointFull,
+                    format!("the endpoint {name} has too many pending calls, so commands that call it are refused"),
+                );
             } else if let Some(failure) =
                 last_failure.filter(|failure| pending > held && failure.seconds_ago < oldest_seconds)
             {
-                parts.push(format!(
-                    "{pending} calls to the endpoint {name} are pending, the oldest for {oldest_seconds} s ({})",
-                    failure.cause
-                ));
+                add(
+                    Code::CallsFail,
+                    format!(
+                        "{pending} calls to the endpoint {name} are pending, the oldest for {oldest_seconds} s ({})",
+                        failure.cause
+                    ),
+                );
             }
         }
-        (!parts.is_empty()).then(|| format!("{}: see /v1/calls on its admin port", parts.join("; ")))
+        findings
     }
 
     pub(crate) fn observe(&self, page: &Metrics) {

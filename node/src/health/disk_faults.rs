@@ -1,4 +1,4 @@
-//! What is wrong with this node's disk or files. Each fault is a notice, a gauge, and a reason for `berth status --check` to fail.
+//! What is wrong with this node's disk or files. Each fault is a finding, a gauge, and a reason for `berth status --check` to fail.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 
-use berth_shared::views::cluster_view::DISK_FAULT;
+use berth_shared::views::finding::{Code, Finding};
 
 use crate::cluster::membership::DiskHealth;
 use crate::metrics::Metrics;
@@ -31,22 +31,22 @@ pub(crate) enum Fault {
     Contradiction,
 }
 
-/// Each fault with its value of the gauge's label.
-const LABELS: [(Fault, &str); 8] = [
-    (Fault::Hangs, "hangs"),
-    (Fault::FilesMissing, "files-missing"),
-    (Fault::FilesPutBack, "files-put-back"),
-    (Fault::Repairing, "repairing"),
-    (Fault::NoSoundCopy, "no-sound-copy"),
-    (Fault::WornOut, "worn-out"),
-    (Fault::ReplicasDiffer, "replicas-differ"),
-    (Fault::Contradiction, "contradiction"),
+/// Each fault with its value of the gauge's label, and its finding.
+const LABELS: [(Fault, &str, Code); 8] = [
+    (Fault::Hangs, "hangs", Code::DiskHangs),
+    (Fault::FilesMissing, "files-missing", Code::FilesMissing),
+    (Fault::FilesPutBack, "files-put-back", Code::FilesPutBack),
+    (Fault::Repairing, "repairing", Code::Repairing),
+    (Fault::NoSoundCopy, "no-sound-copy", Code::NoSoundCopy),
+    (Fault::WornOut, "worn-out", Code::WornOut),
+    (Fault::ReplicasDiffer, "replicas-differ", Code::ReplicasDiffer),
+    (Fault::Contradiction, "contradiction", Code::Contradiction),
 ];
 
 #[derive(Debug, Default)]
 pub(crate) struct DiskFaults {
-    /// The present faults, each with a sentence for operators.
-    present: Mutex<BTreeMap<Fault, String>>,
+    /// The present faults, each with a sentence for operators and its shards, if they are known.
+    present: Mutex<BTreeMap<Fault, (String, Vec<u16>)>>,
     keeps_files: AtomicBool,
     /// What other nodes are told.
     pub(crate) health: Mutex<DiskHealth>,
@@ -55,9 +55,13 @@ pub(crate) struct DiskFaults {
 impl DiskFaults {
     /// Sets or ends a fault. Its beginning is logged.
     pub(crate) fn set(&self, fault: Fault, sentence: Option<String>) {
+        self.set_for_shards(fault, sentence, Vec::new());
+    }
+
+    pub(crate) fn set_for_shards(&self, fault: Fault, sentence: Option<String>, shards: Vec<u16>) {
         let Some(sentence) = sentence else { return drop(self.present.lock().remove(&fault)) };
-        if self.present.lock().insert(fault, sentence.clone()).is_none() {
-            tracing::warn!("this node has a {DISK_FAULT}{sentence}");
+        if self.present.lock().insert(fault, (sentence.clone(), shards)).is_none() {
+            tracing::warn!("this node has a disk fault: {sentence}");
         }
     }
 
@@ -80,17 +84,21 @@ impl DiskFaults {
     }
 
     pub(crate) fn sentences(&self) -> Vec<String> {
-        self.present.lock().values().cloned().collect()
+        self.present.lock().values().map(|(sentence, _)| sentence.clone()).collect()
     }
 
-    pub(crate) fn notice(&self) -> Option<String> {
-        let sentences = self.sentences();
-        (!sentences.is_empty()).then(|| format!("{DISK_FAULT}{}", sentences.join("; ")))
+    pub(crate) fn findings(&self) -> Vec<Finding> {
+        let present = self.present.lock();
+        let finding = |(fault, _, code): &(Fault, &str, Code)| {
+            let (sentence, shards) = present.get(fault)?;
+            Some(code.finding(format!("disk fault: {sentence}")).with_shards(shards.clone()))
+        };
+        LABELS.iter().filter_map(finding).collect()
     }
 
     pub(crate) fn observe(self: &Arc<Self>, metrics: &Metrics) {
         let help = "1 while the node's disk or files have this fault.";
-        for (fault, label) in LABELS {
+        for (fault, label, _) in LABELS {
             let faults = self.clone();
             let read = move || f64::from(u8::from(faults.has(fault)));
             metrics.page.observed_gauge("berth_node_disk_faults", help, &[("fault", label)], read);

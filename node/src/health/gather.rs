@@ -10,6 +10,7 @@ use berth_shared::ids::NodeId;
 use berth_shared::protocol::peer::{self, Class};
 use berth_shared::seam::Seams;
 use berth_shared::views::cluster_view::Gathered;
+use berth_shared::views::finding::Finding;
 use berth_shared::views::region_view::RegionReport;
 use berth_shared::views::report::{Member, NodeReport};
 use berth_shared::views::split_view::{Answer, Ask, SplitReport};
@@ -34,11 +35,11 @@ impl Gatherer {
     pub(crate) async fn gather(&self, notices: &Notices, versions: &NodeVersions, time: Duration) -> Gathered {
         let NodeReport { node: own, members, .. } = self.reporter.report();
         let said = members.iter().map(|member| async move {
-            let notices = match member.node == own {
+            let findings = match member.node == own {
                 true => notices.all(),
-                false => self.ask_notices(time, member).await,
+                false => self.ask_findings(time, member.node).await.unwrap_or_default(),
             };
-            notices.into_iter().map(|notice| format!("{}: {notice}", member.address)).collect::<Vec<_>>()
+            findings.into_iter().map(|finding| finding.at(&member.address)).collect::<Vec<_>>()
         });
         let versions = members.iter().map(|member| async move {
             let report = match member.node == own {
@@ -57,7 +58,7 @@ impl Gatherer {
         witnesses::complete(&mut gathered.reports, wholes.into_iter().flatten());
         let regions = regions.into_iter().flatten().chain([self.reporter.regions()]).collect();
         let (versions, splits) = (versions.into_iter().flatten().collect(), splits.into_iter().flatten().collect());
-        Gathered { notices: said.concat(), versions, splits, regions, ..gathered }
+        Gathered { findings: said.concat(), versions, splits, regions, ..gathered }
     }
 
     /// Collects brief reports of the nodes selected by `is_asked`, and this node's whole one.
@@ -77,10 +78,19 @@ impl Gatherer {
         gathered
     }
 
-    async fn ask_notices(&self, time: Duration, member: &Member) -> Vec<String> {
-        let Ok(payload) = peer::encode(&NodeRequest::Notices) else { return Vec::new() };
-        let answer = self.peers.call(member.node, Class::Control, payload, self.seams.clock.now() + time).await;
-        answer.ok().and_then(|answer| peer::decode(&answer).ok()).unwrap_or_default()
+    async fn ask_findings(&self, time: Duration, node: NodeId) -> Option<Vec<Finding>> {
+        let deadline = self.seams.clock.now() + time;
+        let has_findings = || self.peers.version(node).is_some_and(|version| version >= ClusterVersion::FINDINGS);
+        if !has_findings() {
+            let payload = peer::encode(&NodeRequest::Notices).ok()?;
+            let answer = self.peers.call(node, Class::Control, payload, deadline).await.ok()?;
+            // The version is unknown until there is a connection.
+            if !has_findings() {
+                return Some(peer::decode::<Vec<&str>>(&answer).ok()?.into_iter().map(Finding::of_notice).collect());
+            }
+        }
+        let payload = peer::encode(&NodeRequest::Findings).ok()?;
+        peer::decode(&self.peers.call(node, Class::Control, payload, deadline).await.ok()?).ok()
     }
 
     async fn ask_splits(&self, time: Duration, member: &Member) -> Option<SplitReport> {

@@ -3,10 +3,14 @@
 use std::sync::Arc;
 
 use berth_shared::views::agenda_view::WaitingView;
+use berth_shared::views::finding::{Code, Finding};
 
 use crate::config::ShardConfig;
 use crate::shard::messaging::agenda::Tally;
 use crate::shard::table::{Replica, ShardTable};
+
+/// A message that is pending for longer is late.
+const PENDING_SECONDS_MAX: u64 = 60;
 
 /// Sums over the shards that this node owns.
 #[derive(Clone, Copy, Debug, Default)]
@@ -60,29 +64,32 @@ pub(crate) fn waiting(table: &ShardTable, now_micros: u64) -> Vec<WaitingView> {
     waiting
 }
 
-/// A sentence for `berth status`, if messages are held up.
-pub(crate) fn notice(table: &ShardTable, config: &ShardConfig, now_micros: u64) -> Option<String> {
+/// The findings about messages that are held up.
+pub(crate) fn findings(table: &ShardTable, config: &ShardConfig, now_micros: u64) -> Vec<Finding> {
     let Totals { parked, postponed, postponed_bytes, .. } = totals(table);
-    let mut parts = Vec::new();
+    let mut findings = Vec::new();
+    let mut add =
+        |code: Code, text: &str| findings.push(code.finding(format!("{text}: see /v1/agenda on its admin port")));
     if !config.agenda {
-        parts.push("it runs no messages or timers, because shard.agenda is false".to_owned());
+        add(Code::AgendaOff, "it runs no messages or timers, because shard.agenda is false");
     }
     if is_full(table, config) {
-        parts.push("shard.agenda_max is reached, so commands that send messages are refused".to_owned());
+        add(Code::AgendaFull, "shard.agenda_max is reached, so commands that send messages are refused");
     }
     let waiting = waiting(table, now_micros);
     let oldest = waiting.iter().max_by_key(|waiting| waiting.seconds);
     if let Some(WaitingView { to, seconds: seconds @ 1.., .. }) = oldest {
         let pending: usize = waiting.iter().map(|waiting| waiting.messages).sum();
-        parts.push(format!("{pending} messages are pending, the oldest for {seconds} s, to shard {to}"));
+        let code = if *seconds > PENDING_SECONDS_MAX { Code::MessagesLate } else { Code::MessagesWaiting };
+        add(code, &format!("{pending} messages are pending, the oldest for {seconds} s, to shard {to}"));
     }
     if parked > 0 {
-        parts.push(format!("{parked} messages are parked"));
+        add(Code::MessagesParked, &format!("{parked} messages are parked"));
     }
     // Postponed messages are normal, so they are mentioned only if they take much of the room.
     let percent = postponed_bytes * 100 / config.agenda_max.as_usize();
     if percent >= 25 {
-        parts.push(format!("{postponed} postponed messages take {percent} % of shard.agenda_max"));
+        add(Code::MessagesWaiting, &format!("{postponed} postponed messages take {percent} % of shard.agenda_max"));
     }
-    (!parts.is_empty()).then(|| format!("{}: see /v1/agenda on its admin port", parts.join("; ")))
+    findings
 }

@@ -1,4 +1,4 @@
-//! Watches a node's disk, clock and replicas, and reports what it finds as notices and gauges.
+//! Watches a node's disk, clock and replicas, and reports what it finds as findings and gauges.
 
 pub(crate) mod capacity;
 pub(crate) mod clocks;
@@ -19,3 +19,4 @@ pub(crate) mod round_trips;
 pub(crate) mod shard_sizes;
 pub(crate) mod shortage;
 pub(crate) mod stored_size;
+pub(crate) mod thresholds;

@@ -1,14 +1,17 @@
-//! Notices for operators about this node's disk, clock, keys, messages and archive, as `berth status` shows them.
+//! The findings that only this node can make: about its disk, clock, keys, replicas, messages and archive.
 
 use std::fmt;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use berth_shared::auth::Guard;
 use berth_shared::cluster_version::{ClusterVersion, Committed};
 use berth_shared::ids::{ClusterId, NodeId, ShardId};
+use berth_shared::net::tls::Certificates;
 use berth_shared::refused_families::RefusedFamilies;
 use berth_shared::seam::Seams;
+use berth_shared::views::finding::{Code, Finding};
 use parking_lot::Mutex;
 
 use super::clocks;
@@ -26,7 +29,7 @@ use crate::cluster::reconcile::OlderCopies;
 use crate::cluster::version::NodeVersions;
 use crate::config::{ClusterConfig, ShardConfig};
 use crate::raft::Groups;
-use crate::recovery::survey::{ADMIN_PORT_IS, ShardName};
+use crate::recovery::survey::ShardName;
 use crate::replicas::sees_quorum;
 use crate::shard::group::Status;
 use crate::shard::state::residency::{KeyFigures, Residency};
@@ -35,20 +38,32 @@ use crate::shard::table::{Replica, ShardTable};
 /// Limit on the families that a node names.
 const FAMILIES_NAMED_MAX: usize = 3;
 
-type Source = Box<dyn Fn() -> Option<String> + Send + Sync>;
+/// An archive that is further behind is a warning, as in the alert.
+const ARCHIVE_LAG_MAX: Duration = Duration::from_secs(60);
 
-/// Sentences about this node. Each is made when it is asked for.
+type Source = Box<dyn Fn() -> Vec<Finding> + Send + Sync>;
+
+/// The sources of this node's findings. Each finding is made when it is asked for.
 #[derive(Default)]
 pub(crate) struct Notices(Mutex<Vec<Source>>);
 
 impl Notices {
-    pub(crate) fn all(&self) -> Vec<String> {
-        self.0.lock().iter().filter_map(|source| source()).collect()
+    pub(crate) fn all(&self) -> Vec<Finding> {
+        self.0.lock().iter().flat_map(|source| source()).collect()
+    }
+
+    /// Adds a source that has a text while the finding holds.
+    pub(crate) fn add(&self, code: Code, text: impl Fn() -> Option<String> + Send + Sync + 'static) {
+        self.add_source(move || text().map(|text| code.finding(text)));
+    }
+
+    pub(crate) fn add_source<F: IntoIterator<Item = Finding>>(&self, source: impl Fn() -> F + Send + Sync + 'static) {
+        self.0.lock().push(Box::new(move || source().into_iter().collect()));
     }
 
     pub(crate) fn of_disk(&self, watched: &disk_space::Watched) {
         let store = watched.store.clone();
-        self.0.lock().push(Box::new(move || {
+        self.add(Code::FreePagesKept, move || {
             let megabytes = store.statistics().vacuum_lacks_bytes.div_ceil(1_000_000);
             (megabytes > 0).then(|| {
                 format!(
@@ -56,96 +71,109 @@ impl Notices {
                      free space, or one start with a lower store.reserve"
                 )
             })
-        }));
+        });
         let store = watched.store.clone();
-        self.0.lock().push(Box::new(move || {
+        self.add(Code::ErasureBlocked, move || {
             let megabytes = store.erasure_status().lacking_bytes.div_ceil(1_000_000);
             (megabytes > 0).then(|| {
                 format!("its files may have erased data; rewriting them needs {megabytes} MB more of free space")
             })
-        }));
+        });
+        let store = watched.store.clone();
+        self.add(Code::ErasureBlocked, move || {
+            let text = "the damaged files that it keeps for a repair may have erased data";
+            store.erasure_status().is_in_kept_files.then(|| text.to_owned())
+        });
         let (disk, store) = (watched.disk.clone(), watched.store.clone());
         let (reserve, trend) = (watched.reserve, watched.trend.clone());
-        self.0.lock().push(Box::new(move || {
+        self.add_source(move || {
             let now = disk.upgrade()?.space().ok()?;
             if disk_space::is_low_on(now.with_reusable(store.statistics().reusable_bytes), reserve, false) {
-                return Some(format!("its disk is nearly full: {} MB are free", now.free / 1_000_000));
+                return Some(
+                    Code::DiskFull.finding(format!("its disk is nearly full: {} MB are free", now.free / 1_000_000)),
+                );
             }
-            let left = trend.lock().full_in()?;
-            Some(format!("its disk will be full in about {} hours, if it goes on like this", left.as_secs() / 3600))
-        }));
+            let hours = trend.lock().full_in()?.as_secs() / 3600;
+            Some(
+                Code::DiskFilling
+                    .finding(format!("its disk will be full in about {hours} hours, if it goes on like this")),
+            )
+        });
     }
 
     pub(crate) fn of_disk_faults(&self, faults: &Arc<DiskFaults>) {
         let faults = faults.clone();
-        self.0.lock().push(Box::new(move || faults.notice()));
+        self.add_source(move || faults.findings());
     }
 
     pub(crate) fn of_shortage(&self, finding: &Arc<Mutex<shortage::Finding>>) {
         let finding = finding.clone();
-        self.0.lock().push(Box::new(move || finding.lock().notice()));
+        self.add(Code::NoRoomForReplicas, move || finding.lock().notice());
     }
 
     pub(crate) fn of_founding_settings(&self, config: &ClusterConfig, plans: &Plans) {
         let (config, plans) = (config.clone(), plans.clone());
-        self.0.lock().push(Box::new(move || config.ignored_in(&*plans.newest()?)));
+        self.add(Code::SettingIgnored, move || config.ignored_in(&*plans.newest()?));
     }
 
     pub(crate) fn of_round_trips(&self, found: &Arc<RoundTrips>) {
         let found = found.clone();
-        self.0.lock().push(Box::new(move || found.notice()));
-    }
-
-    pub(crate) fn of_deployments(&self, notice: impl Fn() -> Option<String> + Send + Sync + 'static) {
-        self.0.lock().push(Box::new(notice));
+        self.add(Code::SlowLink, move || found.notice());
     }
 
     pub(crate) fn of_keys(&self, guard: &Arc<Guard>) {
         let guard = guard.clone();
-        self.0.lock().push(Box::new(move || guard.faults().first().map(ToString::to_string)));
+        self.add_source(move || Finding::of_keys(&guard, false));
+    }
+
+    pub(crate) fn of_certificates(&self, certificates: &Certificates) {
+        let certificates = certificates.clone();
+        self.add_source(move || Finding::of_certificates(&certificates));
     }
 
     pub(crate) fn of_clock(&self, clock: &Arc<NodeClock>, shard_table: &Arc<ShardTable>) {
         let of = clock.clone();
-        self.0.lock().push(Box::new(move || {
+        self.add(Code::ClockWrong, move || {
             let seconds = of.correction_micros() / 1_000_000;
             let way = if seconds > 0 { "behind" } else { "ahead" };
             (seconds != 0)
                 .then(|| format!("its clock is {} s {way}; it uses the time of the other nodes", seconds.abs()))
-        }));
+        });
         let (clock, table) = (clock.clone(), shard_table.clone());
-        self.0.lock().push(Box::new(move || clocks::ahead_notice(&table, &clock)));
+        self.add(Code::ClockWrong, move || clocks::ahead_notice(&table, &clock));
     }
 
     pub(crate) fn of_stuck_replicas(&self, shard_table: &Arc<ShardTable>) {
         type IsStuck = fn(&Status) -> bool;
-        let causes: [(IsStuck, &str); 2] = [
+        let causes: [(Code, IsStuck, &str); 2] = [
             (
+                Code::OwnerLacksWrites,
                 |status| status.is_contradicted,
                 "has acknowledged writes that the owner lacks, because a node has started from an older copy of its disk. Copy \
                  this node's data directory, which may have the only copy of them, before you empty it",
             ),
             (
+                Code::ReplicaStuck,
                 |status| status.is_below_floor && status.leader.is_none() && !status.voters.is_empty(),
                 "has lost entries, and waits for a node that has them. If there is none, run `berth recover`",
             ),
         ];
-        for (is_stuck, consequence) in causes {
+        for (code, is_stuck, consequence) in causes {
             let table = shard_table.clone();
-            self.0.lock().push(Box::new(move || {
+            self.add(code, move || {
                 let mut stuck =
                     table.all().into_iter().chain(table.system()).filter(|hosted| is_stuck(&hosted.group.status()));
                 let first = ShardName(stuck.next()?.shard.id());
                 let others =
                     Some(stuck.count()).filter(|count| *count > 0).map(|count| format!(" (like {count} more)"));
                 Some(format!("its replica of {first}{} {consequence}", others.unwrap_or_default()))
-            }));
+            });
         }
     }
 
     pub(crate) fn of_held_replicas(&self, shard_table: &Arc<ShardTable>) {
         let table = shard_table.clone();
-        self.0.lock().push(Box::new(move || {
+        self.add(Code::ReplicaStuck, move || {
             let lacks_quorum = |half: &ShardId| table.get(*half).is_some_and(|half| !sees_quorum(&half));
             let held = |hosted: &Arc<Replica>| Some((hosted.shard.id(), hosted.group.is_held().filter(lacks_quorum)?));
             let (shard, half) = table.all().iter().find_map(held)?;
@@ -153,12 +181,12 @@ impl Notices {
                 "its replica of shard {shard} keeps its log and its members until shard {half}, which was split off it, has a \
                  quorum. If that lasts, start the missing nodes or run `berth recover`"
             ))
-        }));
+        });
     }
 
     pub(crate) fn of_too_few_shards(&self, node: NodeId, plans: &Plans) {
         let plans = plans.clone();
-        self.0.lock().push(Box::new(move || {
+        self.add(Code::TooFewShards, move || {
             let plan = plans.newest()?;
             let (shards, nodes) = (plan.shards(), plan.members().len());
             let owns = |shard| plan.owner_of(ShardId(shard)).is_some_and(|owner| owner.node == node);
@@ -168,46 +196,66 @@ impl Notices {
                      writes, run `berth split`, or let cluster.split = \"auto\" do that"
                 )
             })
-        }));
+        });
     }
 
-    /// `berth status` takes the address for `berth recover` from this notice.
+    /// `berth status` takes the address for `berth recover` from this finding.
     pub(crate) fn of_lost_quorums(&self, shard_table: &Arc<ShardTable>, admin_url: &str) {
         let (table, admin_url) = (shard_table.clone(), admin_url.to_owned());
-        self.0.lock().push(Box::new(move || {
+        self.add_source(move || {
             let hosted = table.all().into_iter().chain(table.system());
-            let lost = hosted.filter(|hosted| !hosted.group.status().voters.is_empty() && !sees_quorum(hosted)).count();
-            (lost > 0).then(|| format!("it reaches no quorum for {lost} of its replicas{ADMIN_PORT_IS}{admin_url}"))
-        }));
+            let lost = hosted.filter(|hosted| !hosted.group.status().voters.is_empty() && !sees_quorum(hosted));
+            let lost: Vec<u16> = lost.map(|hosted| hosted.shard.id().0).collect();
+            (!lost.is_empty()).then(|| {
+                let finding =
+                    Code::NodeCutOff.finding(format!("it reaches no quorum for {} of its replicas", lost.len()));
+                Finding { admin_url: Some(admin_url.clone()), ..finding.with_shards(lost) }
+            })
+        });
+    }
+
+    pub(crate) fn of_lagging_replicas(&self, node: NodeId, shard_table: &Arc<ShardTable>) {
+        let table = shard_table.clone();
+        self.add_source(move || {
+            let is_behind = |hosted: &Arc<Replica>| {
+                !hosted.group.is_serving() && sees_quorum(hosted) && hosted.group.status().voters.contains(&node)
+            };
+            let behind = table.all().into_iter().chain(table.system()).filter(is_behind);
+            let behind: Vec<u16> = behind.map(|hosted| hosted.shard.id().0).collect();
+            (!behind.is_empty()).then(|| {
+                let text = format!("it hears no owner for {} of its replicas, or has not caught up", behind.len());
+                Code::ReplicasBehind.finding(text).with_shards(behind)
+            })
+        });
     }
 
     pub(crate) fn of_installation(&self, installation: Option<ClusterId>, cluster: ClusterId) {
         if installation.is_some_and(|installation| !installation.fits(cluster)) {
-            self.0.lock().push(Box::new(|| {
+            self.add(Code::PeerRefused, || {
                 let notice = "its data was written under another cluster.id, so gateways and new nodes with the configured one \
                               are refused. Put the former id back, or remove the id from all nodes and gateways";
                 Some(notice.to_owned())
-            }));
+            });
         }
     }
 
     pub(crate) fn of_version(&self, versions: &Arc<NodeVersions>) {
         let versions = versions.clone();
-        self.0.lock().push(Box::new(move || versions.notice()));
+        self.add(Code::VersionHeld, move || versions.notice());
     }
 
     pub(crate) fn of_stop(&self) {
-        self.0.lock().push(Box::new(|| Some("it is about to stop, and hands over its shards".to_owned())));
+        self.add(Code::Stopping, || Some("it is about to stop, and hands over its shards".to_owned()));
     }
 
     pub(crate) fn of_incarnations(&self, incarnations: &Arc<Incarnations>) {
         let incarnations = incarnations.clone();
-        self.0.lock().push(Box::new(move || incarnations.notice()));
+        self.add(Code::OutdatedOwner, move || incarnations.notice());
     }
 
     pub(crate) fn of_key_filters(&self, residency: &Arc<Residency>) {
         let residency = residency.clone();
-        self.0.lock().push(Box::new(move || {
+        self.add(Code::KeyFiltersTooSmall, move || {
             let KeyFigures { bytes, lacking_bytes, .. } = residency.key_figures();
             (lacking_bytes > 0).then(|| {
                 let needed_mib = (bytes + lacking_bytes).div_ceil(1 << 20);
@@ -216,13 +264,13 @@ impl Notices {
                      shard.keys_size above {needed_mib}MiB, or shorten shard.key_lifetime for later keys"
                 )
             })
-        }));
+        });
     }
 
     pub(crate) fn of_idempotency_keys(&self, shard_table: &Arc<ShardTable>, config: &ShardConfig, version: &Committed) {
         let (table, version) = (shard_table.clone(), version.clone());
         let keys_max = config.window_keys_max.unwrap_or(usize::MAX);
-        self.0.lock().push(Box::new(move || {
+        self.add(Code::IdempotencyKeysFull, move || {
             let needs_memory = !version.allows(ClusterVersion::KEYS_ON_DISK);
             let setting = table.all().iter().find_map(|hosted| match needs_memory && hosted.shard.is_full_of_keys() {
                 true => Some("shard.keys_size"),
@@ -232,66 +280,65 @@ impl Notices {
                 "it has reached its limit of idempotency keys, so commands get 429 until some expire. Raise {setting}, or \
                  lower shard.key_lifetime, which affects only new keys"
             ))
-        }));
+        });
     }
 
     pub(crate) fn of_messages(&self, shard_table: &Arc<ShardTable>, config: &ShardConfig, seams: &Seams) {
         let config = config.clone();
         let (table, clock) = (shard_table.clone(), seams.clock.clone());
-        self.0.lock().push(Box::new(move || messages::notice(&table, &config, clock.wall_micros())));
+        self.add_source(move || messages::findings(&table, &config, clock.wall_micros()));
     }
 
     pub(crate) fn of_families(&self, sizes: &Arc<ShardSizes>, shard_table: &Arc<ShardTable>, config: &ClusterConfig) {
         let (sizes, table, limit_bytes) = (sizes.clone(), shard_table.clone(), config.shard_size.0);
-        self.0.lock().push(Box::new(move || {
+        self.add(Code::HeavyFamily, move || {
             let heavy = sizes.heavy_families(&table, limit_bytes);
             let mut named: Vec<_> = heavy.iter().take(FAMILIES_NAMED_MAX).map(ToString::to_string).collect();
             if heavy.len() > named.len() {
                 named.push(format!("{} more families are too large or too busy", heavy.len() - named.len()));
             }
             Some(named.join("; ")).filter(|text| !text.is_empty())
-        }));
+        });
     }
 
     /// Returns the counter whose families are named.
     pub(crate) fn of_refusals(&self, seams: &Seams) -> Arc<RefusedFamilies> {
         let (refused, clock) = (Arc::<RefusedFamilies>::default(), seams.clock.clone());
         let counted = refused.clone();
-        self.0
-            .lock()
-            .push(Box::new(move || Some(counted.notices(clock.now()).join("; ")).filter(|text| !text.is_empty())));
+        self.add(Code::HeavyFamily, move || {
+            Some(counted.notices(clock.now()).join("; ")).filter(|text| !text.is_empty())
+        });
         refused
-    }
-
-    pub(crate) fn of_calls(&self, notice: impl Fn() -> Option<String> + Send + Sync + 'static) {
-        self.0.lock().push(Box::new(notice));
     }
 
     /// Returns the record from which the notice is made.
     pub(crate) fn of_older_copies(&self, seams: &Seams) -> Arc<OlderCopies> {
         let older_copies = Arc::new(OlderCopies::default());
         let (found, clock) = (older_copies.clone(), seams.clock.clone());
-        self.0.lock().push(Box::new(move || found.notice(clock.now())));
+        self.add(Code::OlderCopy, move || found.notice(clock.now()));
         older_copies
     }
 
     pub(crate) fn of_drain(&self, obstacle: impl Fn() -> Option<String> + Send + Sync + 'static) {
-        self.0.lock().push(Box::new(obstacle));
+        self.add(Code::DrainBlocked, obstacle);
     }
 
     pub(crate) fn of_snapshots(&self, groups: &Groups) {
-        self.0.lock().push(Box::new(groups.snapshot_notice()));
+        self.add(Code::NoRoomForReplicas, groups.snapshot_notice());
     }
 
     pub(crate) fn of_archive(&self, lag: &Arc<Lag>) {
         let (of, lag) = (lag.clone(), lag.clone());
-        self.0.lock().push(Box::new(move || of.obstacle()));
-        self.0.lock().push(Box::new(move || {
-            Some(match lag.known() {
-                Some(lag) => format!("the archive lacks its writes of the last {} s", lag.as_secs()),
-                None => "the archive may lack all writes of some shards; if that stays so, check that all nodes reach the same archive.url".to_owned(),
-            })
-        }));
+        self.add(Code::ArchiveUnusable, move || of.obstacle());
+        self.add_source(move || {
+            let Some(lag) = lag.known() else {
+                let text = "the archive may lack all writes of some shards; if that stays so, check that all nodes reach the \
+                            same archive.url";
+                return [Code::ArchiveBehind.finding(text)];
+            };
+            let code = if lag > ARCHIVE_LAG_MAX { Code::ArchiveBehind } else { Code::ArchiveLag };
+            [code.finding(format!("the archive lacks its writes of the last {} s", lag.as_secs()))]
+        });
     }
 }
 

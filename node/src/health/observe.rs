@@ -22,7 +22,7 @@ use crate::service::backlog::Backlog;
 use crate::service::owners::Owners;
 use crate::shard::derived::{Activity, Definitions};
 use crate::shard::state::residency::Residency;
-use crate::shard::table::ShardTable;
+use crate::shard::table::{Replica, ShardTable};
 use crate::store::Store;
 
 pub(crate) fn files(metrics: &Metrics, journal: &Journal, store: &Store) {
@@ -67,8 +67,15 @@ pub(crate) fn files(metrics: &Metrics, journal: &Journal, store: &Store) {
 
 pub(crate) fn shards(metrics: &Metrics, owners: &Arc<Owners>, shard_table: &Arc<ShardTable>) {
     let page = &metrics.page;
-    let of = owners.clone();
-    page.observed_gauge("berth_node_owned_shards", "Shards this node owns.", &[], move || of.owned().len() as f64);
+    let of = shard_table.clone();
+    let serves = |hosted: &Arc<Replica>| hosted.group.term().is_some_and(|term| hosted.group.holds_lease(term));
+    let owned = move || of.all().into_iter().filter(serves).count() as f64;
+    page.observed_gauge(
+        "berth_node_owned_shards",
+        "Shards that this node owns. A leader without a quorum owns none.",
+        &[],
+        owned,
+    );
     let of = owners.clone();
     let help = "How often this node has become the owner of a shard, by an election or a hand-off, since it started.";
     page.observed_gauge("berth_node_terms_led", help, &[], move || of.terms_led() as f64);

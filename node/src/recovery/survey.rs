@@ -12,8 +12,6 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::halves::Halves;
 use crate::shard::SYSTEM_SHARD;
 
-/// Precedes the URL of a node's admin port at the end of its notice about lost quorums. `berth status` looks for it.
-pub const ADMIN_PORT_IS: &str = "; its admin port is ";
 /// A phrase names up to this many shards in a list.
 const LISTED_MAX: usize = 8;
 

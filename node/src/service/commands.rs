@@ -12,7 +12,7 @@ use berth_shared::protocol::sequence::{self, Sequence};
 use berth_shared::protocol::{canonical, idempotency_key};
 use berth_shared::replicated::{self, Invalid};
 use berth_shared::seam::{BootInstant, Spawner};
-use berth_shared::telemetry::Counter;
+use berth_shared::telemetry::{CommandSpan, Counter, TraceContext};
 use bytes::Bytes;
 use tokio::sync::mpsc::error::TrySendError;
 use tracing::Span;
@@ -117,7 +117,7 @@ impl Service {
         let sequence = sequence.map(|Sequence { sender, number }| {
             Box::new(command::Sequence { key: SequenceRow::key(&key, execute.principal, sender), number })
         });
-        let mut answer = self.answer(execute, key.hash64(), (room, permit), reply);
+        let mut answer = self.answer(write, execute, key.hash64(), (room, permit), reply);
         if let Some(user) = user {
             answer = self.shown_to(user, hosted.reader.clone(), key.clone(), answer);
         }
@@ -153,25 +153,13 @@ impl Service {
         {
             (command.precondition, is_resolved) = (plain, true);
         }
-        let needs_last_state = command.kind.erasing().contains(&execute.command)
-            && command.client.as_ref().is_some_and(|client| client.audience.is_some())
-            && hosted.shard.may_be_deleted(&command.key);
-        if is_resolved && !needs_last_state && execute.body.len() <= Spawner::LARGE_INPUT_BYTES {
+        if is_resolved && execute.body.len() <= Spawner::LARGE_INPUT_BYTES {
             return submission.send(command, execute.command, execute.body, &hosted);
         }
         let (name, body) = (execute.command.to_owned(), execute.body.to_vec());
         let (decoders, seams, replica) = (self.decoders.clone(), self.seams.clone(), hosted.clone());
-        let decode = move |mut command: Command| {
+        let decode = move |command: Command| {
             seams.spawner.spawn(async move {
-                if let Some(client) = command.client.as_mut().filter(|_| needs_last_state) {
-                    match replica.shard.before_deletion(&command.key, &*command.kind, command.deadline).await {
-                        Ok(last) => client.before_deletion = last.map(Arc::new),
-                        Err(error) => {
-                            tracing::error!(%error, "cannot read the store");
-                            return command.answer.refuse(Code::Unavailable, "the node cannot read its store");
-                        }
-                    }
-                }
                 let _permit = decoders.acquire().await;
                 if seams.clock.now() > command.deadline {
                     return command.answer.refuse(Code::Overloaded, "too many large bodies wait to be checked");
@@ -239,12 +227,30 @@ impl Service {
 
     /// Creates the channel for a command's answer, with a span of its own if traces are exported. The resources in `taken` are
     /// released with the answer, or when the command is dropped.
-    fn answer(&self, execute: &Execute<'_>, hash: u64, taken: (Room, EntityPermit), reply: Reply) -> Answer {
-        let &Execute { shard, traceparent, .. } = execute;
-        let traced = self.tracing.exports().then(|| self.trace("execute", traceparent));
-        let (span, trace) = traced.map_or((Span::none(), None), |traced| (traced.span, Some(traced.traceparent)));
+    fn answer(
+        &self,
+        write: Option<Write>,
+        execute: &Execute<'_>,
+        hash: u64,
+        taken: (Room, EntityPermit),
+        reply: Reply,
+    ) -> Answer {
+        let &Execute { shard, kind, command, traceparent, .. } = execute;
+        let (span, trace) = match self.tracing.exports().then(|| self.trace("execute", traceparent)) {
+            Some(traced) => (traced.span, Some(traced.traceparent)),
+            // The log line of a failure names the trace even so.
+            None => (Span::none(), TraceContext::parse(traceparent).map(|trace| trace.parent.unsampled())),
+        };
+        let command = match write {
+            Some(Write::Execute) => command,
+            Some(Write::Delete) => "(delete)",
+            Some(Write::Erase) => "(erase)",
+            None => "(merge)",
+        };
+        span.set_command(kind, command);
         let owners = self.owners.clone();
         let answer = Answer::new(move |response| {
+            span.set_response(&response);
             span.in_scope(|| match response {
                 // The executor knows only that the key does not belong here.
                 Response::WrongOwner { owner: None } => {
@@ -324,7 +330,7 @@ fn refuse_undecoded(answer: Answer, kind: &str, error: CommandError) {
         CommandError::Unknown(detail) => answer.refuse(Code::UnknownCommand, &detail),
         CommandError::Invalid { detail, violations } => refuse_body(answer, Code::InvalidRequest, &detail, &violations),
         CommandError::Failed(error) => {
-            tracing::error!(kind, %error, "a kind failed to parse a command");
+            tracing::error!(kind, %error, trace_id = answer.trace_id(), "a kind failed to parse a command");
             answer.refuse(Code::Internal, "the entity's code failed; nothing was written");
         }
     }

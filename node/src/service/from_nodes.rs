@@ -30,7 +30,8 @@ impl Service {
             Ok(NodeRequest::Bootstrap(ask)) => self.answerer.answer(ask, peer.node, reply),
             Ok(NodeRequest::Report) => send(reply, &self.reporter.report()),
             Ok(NodeRequest::BriefReport) => send(reply, &self.reporter.report().brief()),
-            Ok(NodeRequest::Notices) => send(reply, &(self.notices)()),
+            Ok(NodeRequest::Notices) => send(reply, &self.notices()),
+            Ok(NodeRequest::Findings) => send(reply, &(self.findings)()),
             Ok(NodeRequest::Gossip { from, message }) => {
                 self.gossip.receive(from, payload.slice_ref(message));
                 reply.send(Bytes::new());

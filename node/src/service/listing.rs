@@ -39,7 +39,7 @@ impl Service {
         deadline: BootInstant,
         reply: Reply,
     ) {
-        let _span = self.span("list", list.traceparent).entered();
+        let _span = self.read_span("list", list.kind, list.traceparent).entered();
         let Some(asked) = self.parts(list.parts.iter().copied()) else {
             return refuse(reply, Code::InvalidRequest, OTHER_SHARDS);
         };

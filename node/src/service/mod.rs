@@ -25,6 +25,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use berth_node_entity::catalog;
 use berth_shared::cluster_version::ClusterVersion;
 use berth_shared::entity_permits::EntityPermits;
 use berth_shared::ids::{ClusterId, ShardId, Term};
@@ -36,9 +37,10 @@ use berth_shared::protocol::peer::{self, Class, Handler, Identity, Incoming, Pus
 use berth_shared::protocol::shard_map::ShardOwner;
 use berth_shared::refused_families::RefusedFamilies;
 use berth_shared::seam::{BootInstant, Seams};
-use berth_shared::telemetry::{self, RequestSpan, TraceContext, Tracing};
+use berth_shared::telemetry::{self, CommandSpan, RequestSpan, TraceContext, Tracing};
 use berth_shared::views::agenda_view;
 use berth_shared::views::capacity_view::CapacityReport;
+use berth_shared::views::finding::Finding;
 use berth_shared::views::split_view;
 use futures_util::future::BoxFuture;
 use tokio::sync::Semaphore;
@@ -80,6 +82,7 @@ const EVENTS_MAX: u32 = 1000;
 const WAIT_MAX: Duration = Duration::from_secs(60);
 /// The refusal of a request that names a shard or part which cannot have its keys.
 const OTHER_SHARDS: &str = "the gateway and this node disagree about the number of shards";
+const UNDECODABLE: &str = "the request does not decode";
 
 pub struct Service {
     pub cluster: ClusterId,
@@ -101,8 +104,8 @@ pub struct Service {
     /// The families that have found no permit.
     pub refused: Arc<RefusedFamilies>,
     pub reporter: Arc<Reporter>,
-    /// Notices of this node for operators.
-    pub notices: Notices,
+    /// Findings of this node for operators.
+    pub findings: Findings,
     /// Passes consensus messages of other nodes to the replicas here.
     pub groups: Groups,
     /// Answers nodes that have not found the cluster yet.
@@ -132,7 +135,7 @@ pub struct Service {
 }
 
 /// Sentences for operators.
-pub type Notices = Arc<dyn Fn() -> Vec<String> + Send + Sync>;
+pub type Findings = Arc<dyn Fn() -> Vec<Finding> + Send + Sync>;
 
 /// Reports this node's replicas of the given shards.
 pub type Holdings = Arc<dyn Fn(Vec<ShardId>) -> BoxFuture<'static, Vec<Holding>> + Send + Sync>;
@@ -171,7 +174,7 @@ impl Handler for Service {
         };
         let Ok(request) = request.inspect_err(|error| tracing::warn!(%error, "cannot decode a gateway's request"))
         else {
-            return refuse(reply, Code::InvalidRequest, "the request does not decode");
+            return refuse(reply, Code::InvalidRequest, UNDECODABLE);
         };
         if let Some(refusal) = self.check_replication(&request, gateway.versions.supported()) {
             return send(reply, &refusal);
@@ -179,9 +182,9 @@ impl Handler for Service {
         match caller.map_or_else(|| Ok(Rights::default()), |caller| self.rights(caller, &request)) {
             Ok(_) if matches!(request, Request::Kinds) && self.awaits_kinds() => self.refuse_kind(reply),
             Ok(_) if caller.is_some() && matches!(request, Request::Kinds) => {
-                send(reply, &Response::Kinds { json: &self.shown_kinds() });
+                send(reply, &Response::Kinds { json: &catalog::shown(&self.registry()) });
             }
-            Ok(rights) => self.dispatch(request, rights, upcasts, deadline, reply),
+            Ok(rights) => self.dispatch(request, rights, upcasts, gateway.versions.supported(), deadline, reply),
             Err((code, detail)) => refuse(reply, code, &detail),
         }
     }
@@ -203,7 +206,15 @@ impl Handler for Service {
 
 impl Service {
     /// Serves a gateway's request, once it is unwrapped and its caller is checked.
-    fn dispatch(&self, request: Request<'_>, rights: Rights, upcasts: bool, deadline: BootInstant, reply: Reply) {
+    fn dispatch(
+        &self,
+        request: Request<'_>,
+        rights: Rights,
+        upcasts: bool,
+        gateway: ClusterVersion,
+        deadline: BootInstant,
+        reply: Reply,
+    ) {
         match request {
             Request::Execute(execute) => self.execute(Write::Execute, &execute, None, rights, deadline, reply),
             Request::Delete(execute) => self.execute(Write::Delete, &execute, None, rights, deadline, reply),
@@ -218,7 +229,7 @@ impl Service {
             }
             Request::Origins { parts } => self.origins(&parts, deadline, reply),
             Request::Read { shard, kind, id, consistency, traceparent } => {
-                let span = self.span("read", traceparent);
+                let span = self.read_span("read", kind, traceparent);
                 span.in_scope(|| self.read((shard, kind, id), consistency, rights.user, deadline, reply));
             }
             Request::Follow { shard, kind, id, only } => {
@@ -232,16 +243,15 @@ impl Service {
                 self.presence((shard, kind, id), after, wait_of(wait_millis), reply);
             }
             Request::Events { shard, kind, id, after, limit, bytes_max, wait_millis, consistency, traceparent } => {
-                let span = self.span("events", traceparent);
+                let span = self.read_span("events", kind, traceparent);
                 let (limit, bytes_max) = (limit.clamp(1, EVENTS_MAX) as usize, bytes_max as usize);
                 let (wait, patience) = (wait_of(wait_millis), self.patience(deadline));
                 let poll = Poll { after, limit, bytes_max, consistency, wait, patience };
                 span.in_scope(|| self.events((shard, kind, id), poll, upcasts, rights.user, deadline, reply));
             }
             Request::Past { shard, kind, id, moment, consistency, traceparent } => {
-                let span = self.span("past", traceparent);
-                let wanted = PastRead { moment, consistency, deadline };
-                span.in_scope(|| self.past(shard, kind, id, wanted, rights.user, reply));
+                let _span = self.read_span("past", kind, traceparent).entered();
+                self.past(shard, kind, id, PastRead { moment, consistency, deadline }, rights.user, reply);
             }
             Request::Survival { shard, kind, id, tag, consistency } => {
                 self.survival((shard, kind, id), tag, consistency, deadline, reply);
@@ -252,14 +262,14 @@ impl Service {
             Request::Query(request) => self.query(request, rights.user, deadline, reply),
             Request::Changes(ask) => self.changes(&ask, reply),
             Request::Feed(read) => {
-                self.span("feed", read.traceparent).in_scope(|| self.feed(read, upcasts, deadline, reply));
+                self.span("feed", read.traceparent).in_scope(|| self.feed(read, upcasts, gateway, deadline, reply));
             }
             Request::Splits(ask) => self.respond_later(reply, (self.splits)(ask), Response::Splits),
             Request::Agenda(ask) => self.respond_later(reply, (self.agendas)(ask), Response::Agenda),
             Request::Deployment(ask) => {
                 self.respond_later(reply, self.deployments.clone().answer(ask), Response::Deployment);
             }
-            Request::Kinds => send(reply, &Response::Kinds { json: &self.registry().descriptions() }),
+            Request::Kinds => send(reply, &Response::Kinds { json: &catalog::whole(&self.registry()) }),
             Request::Capacity => {
                 self.respond_later(reply, (self.capacity)(), |report| Response::Capacity(Box::new(report)));
             }
@@ -267,12 +277,11 @@ impl Service {
             Request::Report => send(reply, &Response::Report(Box::new(self.reporter.report()))),
             Request::BriefReport => send(reply, &Response::Report(Box::new(self.reporter.report().brief()))),
             Request::Regions => send(reply, &Response::Regions(self.reporter.regions())),
-            Request::Notices => send(reply, &Response::Notices((self.notices)())),
+            Request::Notices => send(reply, &Response::Notices(self.notices())),
+            Request::Findings => send(reply, &Response::Findings((self.findings)())),
             Request::Version => send(reply, &Response::Version(self.versions.report())),
             Request::Owners => send(reply, &self.known_owners()),
-            Request::Upcast { .. } | Request::As { .. } => {
-                refuse(reply, Code::InvalidRequest, "the request does not decode");
-            }
+            Request::Upcast { .. } | Request::As { .. } => refuse(reply, Code::InvalidRequest, UNDECODABLE),
         }
     }
 
@@ -297,6 +306,17 @@ impl Service {
     /// Span of a request; disabled if traces are not exported.
     fn span(&self, name: &'static str, traceparent: &str) -> Span {
         if self.tracing.exports() { self.trace(name, traceparent).span } else { Span::none() }
+    }
+
+    fn read_span(&self, name: &'static str, kind: &str, traceparent: &str) -> Span {
+        let span = self.span(name, traceparent);
+        span.set_kind(kind);
+        span
+    }
+
+    /// The findings as sentences, for programs of release 0.3.0 and earlier.
+    fn notices(&self) -> Vec<String> {
+        (self.findings)().iter().filter_map(Finding::notice).collect()
     }
 
     fn trace(&self, name: &'static str, traceparent: &str) -> RequestSpan {

@@ -114,6 +114,7 @@ async fn until_repaired(cluster: &TestCluster) {
             && shards.iter().all(|shard| shard["outcome"] == "equal" && shard["running"] == false)
     };
     cluster.until("the replica is rebuilt", is_repaired).await;
+    cluster.until("the finding ends", async || !is_difference_shown(cluster).await).await;
 }
 
 fn metric(cluster: &TestCluster, name: &str) -> [u64; 3] {
@@ -209,6 +210,32 @@ async fn two_wrong_replicas_are_reported_and_kept() {
     assert_eq!(view(&cluster).await["shards"][0]["outcome"], "different", "a restart hides nothing");
 }
 
+async fn is_difference_shown(cluster: &TestCluster) -> bool {
+    let view = berth_testkit::http::get(&cluster.seams, "gateway:90", "/v1/cluster").await.json();
+    view["findings"].as_array().unwrap().iter().any(|finding| finding["code"] == "replicas-differ")
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_difference_stays_visible_while_the_owner_changes() {
+    let mut cluster = start(|_| {}).await;
+    assert!(!is_difference_shown(&cluster).await);
+    falsify(&mut cluster, 1, "a").await;
+    falsify(&mut cluster, 2, "b").await;
+    compare(&cluster).await;
+    let owner = cluster.owner_of("meter", "a");
+    let watch = async {
+        for _ in 0..60 {
+            assert!(is_difference_shown(&cluster).await);
+            cluster.seams.spawner.sleep(Duration::from_millis(50)).await;
+        }
+    };
+    tokio::join!(cluster.node(owner).hand_over(), watch);
+    let next = cluster.owner_of("meter", "a");
+    assert_ne!(next, owner);
+    cluster.stop(next).await;
+    assert!(is_difference_shown(&cluster).await);
+}
+
 #[tokio::test(start_paused = true)]
 async fn different_states_are_only_reported() {
     let mut cluster = start(|_| {}).await;
@@ -269,6 +296,31 @@ async fn retention_erasures_and_splits_raise_no_alarm() {
     }
     let view = view(&cluster).await;
     assert_eq!([0, 1, 2].map(|place| &view["shards"][place]["outcome"]), ["equal"; 3], "{view}");
+    assert_rebuilt(&cluster, None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_recovery_raises_no_alarm() {
+    let mut cluster = start(|_| {}).await;
+    assert_eq!(compare(&cluster).await["outcome"], "equal");
+    cluster.stop(1).await;
+    cluster.stop(2).await;
+    let lost =
+        async || cluster.ask_node(0, "GET", "/v1/recovery", "").await.json()["shards"].as_array().unwrap().clone();
+    let can_recover = async || lost().await.iter().filter(|shard| shard["confirm"].is_string()).count() == 2;
+    cluster.until("both shards can be recovered", can_recover).await;
+    for shard in lost().await {
+        let path = format!("/v1/recovery/{}", shard["shard"].as_str().unwrap());
+        let body = json!({ "confirm": shard["confirm"] }).to_string();
+        assert_eq!(cluster.ask_node(0, "POST", &path, &body).await.status, 200, "{shard}");
+    }
+    for place in [1, 2] {
+        cluster.machines[place].disk = berth_node::disk::SimulatedDisk::new();
+        cluster.run(place).await.unwrap();
+    }
+    cluster.ready().await;
+    read(&cluster, "a", 1).await;
+    assert_eq!(compare(&cluster).await["outcome"], "equal");
     assert_rebuilt(&cluster, None);
 }
 

@@ -91,6 +91,8 @@ pub enum NodeRequest<'a> {
     BriefReport,
     /// A request of the node's module `checks`, which compares replicas. Since version 20.
     Checks(&'a [u8]),
+    /// Like `Notices`, answered with a list of [`berth_shared::views::finding::Finding`]. Since version 20.
+    Findings,
 }
 
 /// The newest events of a replica.

@@ -23,7 +23,9 @@ use crate::seam::Seams;
 use crate::telemetry::Metrics;
 
 pub use config::{Config, JwtConfig, Mode};
+pub use fetch::KeyState;
 pub use grants::{Grants, Role, Target};
+pub use issuers::MissingKeys;
 pub use keys::ApiKey;
 pub use refusals::{AUDIT, About, Refusal};
 pub use stream_token::LIFE as STREAM_TOKEN_LIFE;
@@ -261,7 +263,17 @@ impl Guard {
 
     /// Files and addresses of keys whose present contents cannot be used, so that earlier ones still apply.
     pub fn faults(&self) -> Vec<Fault> {
-        self.policy.faults()
+        self.policy.faults(false)
+    }
+
+    /// The issuers whose tokens cannot be checked at all.
+    pub fn missing_keys(&self) -> Vec<MissingKeys> {
+        self.policy.issuers().map(Issuers::missing_keys).unwrap_or_default()
+    }
+
+    /// The worst state of the keys of all issuers.
+    pub fn key_state(&self) -> KeyState {
+        self.policy.issuers().map_or(KeyState::Known, Issuers::key_state)
     }
 
     fn observe(&self, metrics: &Metrics, port: &'static str) {
@@ -278,7 +290,12 @@ impl Guard {
         let help = "Since when keys are older than their source, because its file is not understood or it cannot be fetched, \
                     in seconds since 1970; 0 if all are current.";
         metrics.observed_gauge("berth_auth_file_fault_since_seconds", help, &labels, move || {
-            policy.faults().iter().map(|fault| fault.since_micros).min().unwrap_or(0) as f64 / 1e6
+            policy.faults(true).iter().map(|fault| fault.since_micros).min().unwrap_or(0) as f64 / 1e6
+        });
+        let policy = self.policy.clone();
+        let help = "Issuers whose keys have never been fetched, so that their tokens get 503.";
+        metrics.observed_gauge("berth_auth_issuers_without_keys", help, &labels, move || {
+            policy.issuers().map_or(0, |issuers| issuers.missing_keys().len()) as f64
         });
     }
 }
@@ -288,6 +305,11 @@ impl Guard {
 pub struct Forbidden {
     pub refusal: Refusal,
     pub why: String,
+}
+
+/// Checks the contents of a `keys_file` as a port does at its start.
+pub fn check_keys_file(contents: &[u8]) -> Result<(), String> {
+    Ring::new(&[], Some(contents), [0; 32]).map(drop)
 }
 
 fn anonymous(roles: &[String]) -> Result<Option<Principal>, String> {
@@ -304,14 +326,20 @@ impl Policy {
         Self::Everybody(Principal::new("", Grants::all()))
     }
 
-    fn faults(&self) -> Vec<Fault> {
+    fn issuers(&self) -> Option<&Issuers> {
+        let Self::Credentials(credentials) = self else { return None };
+        credentials.tokens.as_ref()
+    }
+
+    /// `with_missing` includes the issuers that have no earlier keys.
+    fn faults(&self, with_missing: bool) -> Vec<Fault> {
         let Self::Credentials(credentials) = self else { return Vec::new() };
         let Credentials { keys, tokens, .. } = &**credentials;
         let of_keys = match keys {
             Some(Keys::Watched(ring)) => ring.fault(),
             _ => None,
         };
-        of_keys.into_iter().chain(tokens.iter().flat_map(Issuers::faults)).collect()
+        of_keys.into_iter().chain(tokens.iter().flat_map(|issuers| issuers.faults(with_missing))).collect()
     }
 }
 

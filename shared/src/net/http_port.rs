@@ -10,7 +10,7 @@ mod stalled;
 
 use std::convert::Infallible;
 use std::pin::pin;
-use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -137,12 +137,18 @@ pub struct Handle {
     address: String,
     stop: CancellationToken,
     task: Option<JoinHandle<()>>,
+    is_full: Arc<AtomicBool>,
 }
 
 impl Handle {
     /// `host:port`, with the port that was picked if the configured one is 0.
     pub fn address(&self) -> &str {
         &self.address
+    }
+
+    /// A flag that is true while new connections wait, because of `connections_max` or a lack of file descriptors.
+    pub fn fullness(&self) -> Arc<AtomicBool> {
+        self.is_full.clone()
     }
 
     /// Stops accepting, and waits for requests in flight up to the drain time-out.
@@ -178,8 +184,9 @@ where
     let address = listener.local_address()?;
     let stop = CancellationToken::new();
     let port = Port { config, seams: seams.clone(), connections: connections.into(), answer, stop: stop.clone() };
-    let task = seams.spawner.spawn(port.run(listener));
-    Ok(Handle { address, stop, task: Some(task) })
+    let is_full = Arc::<AtomicBool>::default();
+    let task = seams.spawner.spawn(port.run(listener, is_full.clone()));
+    Ok(Handle { address, stop, task: Some(task), is_full })
 }
 
 struct Port<A> {
@@ -197,7 +204,7 @@ where
     B: hyper::body::Body<Data = Bytes> + Unpin + Send + 'static,
     B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
 {
-    async fn run(self, mut listener: Box<dyn Listener>) {
+    async fn run(self, mut listener: Box<dyn Listener>, is_full: Arc<AtomicBool>) {
         let spawner = self.seams.spawner;
         let abort = CancellationToken::new();
         // Aborts the connections if this task is dropped, too.
@@ -206,7 +213,9 @@ where
         let builder = self.builder();
         let accepting = async {
             loop {
+                is_full.store(places.available_permits() == 0, Ordering::Relaxed);
                 let Ok(place) = places.clone().acquire_owned().await else { return };
+                is_full.store(false, Ordering::Relaxed);
                 match listener.accept().await {
                     Ok((stream, from)) => {
                         let connection = self.connection(stream, from.into(), &builder);
@@ -221,6 +230,7 @@ where
                     }
                     Err(error) => {
                         tracing::warn!("cannot accept a connection: {error}");
+                        is_full.store(true, Ordering::Relaxed);
                         spawner.sleep(ACCEPT_PAUSE).await;
                     }
                 }

@@ -31,6 +31,7 @@ use crate::views::agenda_view;
 use crate::views::balance_view::BalanceView;
 use crate::views::capacity_view::CapacityReport;
 use crate::views::deployment_view;
+use crate::views::finding::Finding;
 use crate::views::region_view::RegionReport;
 use crate::views::report::{Member, NodeReport};
 use crate::views::split_view;
@@ -140,6 +141,8 @@ pub enum Request<'a> {
     Signal { shard: ShardId, kind: &'a str, id: &'a str, signals: presence::Signals },
     /// Waits at the owner for the signals of all gateways; answered with [`Response::Presence`].
     Presence { shard: ShardId, kind: &'a str, id: &'a str, after: Option<presence::Position>, wait_millis: u32 },
+    /// Takes the place of [`Request::Notices`]; answered with [`Response::Findings`]. Since version 20.
+    Findings,
 }
 
 impl Request<'_> {
@@ -343,6 +346,7 @@ pub enum Response<'a> {
     /// The owner has taken all signals but these.
     Signalled(Vec<presence::Refused>),
     Presence(presence::News),
+    Findings(Vec<Finding>),
 }
 
 /// Response to [`List`].

@@ -4,6 +4,8 @@
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::LevelFilter;
 
+use super::AUDIT;
+
 /// Levels as other logging systems call them, and their names here.
 const LEVELS: [(&str, &str); 12] = [
     ("all", "trace"),
@@ -69,6 +71,10 @@ impl Filter {
         if !directives.iter().any(|directive| directive.starts_with(MCP_LIBRARY)) {
             filter = filter.add_directive(format!("{MCP_LIBRARY}=off").parse().map_err(|_| MCP_LIBRARY)?);
         }
+        // A quieter log must not end the audit log. Only a directive that names it does.
+        if !directives.iter().any(|directive| directive.split('=').next() == Some(AUDIT)) {
+            filter = filter.add_directive(format!("{AUDIT}=info").parse().map_err(|_| AUDIT)?);
+        }
         Ok(Self { filter, warning })
     }
 }
@@ -128,6 +134,7 @@ mod tests {
         ] {
             let Filter { filter, warning } = Filter::parse(text).unwrap();
             let meant = EnvFilter::try_new(meant).unwrap().add_directive("rmcp=off".parse().unwrap());
+            let meant = meant.add_directive("berth::audit=info".parse().unwrap());
             assert_eq!((filter.to_string(), warning), (meant.to_string(), None), "{text}");
         }
     }
@@ -144,13 +151,23 @@ mod tests {
     fn a_useless_part_is_ignored_with_a_warning() {
         for text in ["info,hyper:off", "info,berth_node::*=debug"] {
             let Filter { filter, warning } = Filter::parse(text).unwrap();
-            assert!(filter.to_string() == "rmcp=off,info" && warning.unwrap().contains("is ignored"), "{text}");
+            assert!(
+                filter.to_string() == "berth::audit=info,rmcp=off,info" && warning.unwrap().contains("is ignored"),
+                "{text}"
+            );
         }
     }
 
     #[test]
     fn the_mcp_library_logs_when_it_is_named() {
-        assert_eq!(Filter::parse("info,rmcp=debug").unwrap().filter.to_string(), "rmcp=debug,info");
+        assert_eq!(Filter::parse("info,rmcp=debug").unwrap().filter.to_string(), "berth::audit=info,rmcp=debug,info");
+    }
+
+    #[test]
+    fn only_its_own_directive_ends_the_audit_log() {
+        for (text, is_on) in [("off", true), ("error,berth=off", true), ("info,berth::audit=off", false)] {
+            assert_eq!(Filter::parse(text).unwrap().filter.to_string().contains("berth::audit=info"), is_on, "{text}");
+        }
     }
 
     #[test]

@@ -51,7 +51,7 @@ struct Inner {
 /// The time series of one name, by their labels. Bounded by what the code registers.
 type Series<T> = Arc<Mutex<Vec<(Vec<KeyValue>, T)>>>;
 
-/// Reports the series of [`Metrics::observed_counters`].
+/// Reports the series of [`Metrics::observed_counters`] or [`Metrics::observed_gauges`].
 type ReadSeries = Box<dyn Fn(&mut dyn FnMut(&[(&'static str, &str)], f64)) + Send + Sync>;
 
 enum Reading {
@@ -136,6 +136,23 @@ impl Metrics {
         let _ = self.inner.meter.f64_observable_counter(name).with_description(help).with_callback(look).build();
     }
 
+    /// The same for a gauge. A series that `read` leaves out is gone from the page.
+    pub fn observed_gauges(&self, name: &'static str, help: &'static str, read: ReadSeries) {
+        let look = move |observer: &dyn opentelemetry::metrics::AsyncInstrument<f64>| {
+            read(&mut |labels, value| observer.observe(value, &key_values(labels)));
+        };
+        let _ = self.inner.meter.f64_observable_gauge(name).with_description(help).with_callback(look).build();
+    }
+
+    /// Returns a function that reads the highest series of a gauge, once that is registered. It does not keep the metrics alive.
+    pub fn gauge_reader(&self, name: &'static str) -> impl Fn() -> Option<f64> + Send + Sync + use<> {
+        let inner = Arc::downgrade(&self.inner);
+        move || {
+            let series = inner.upgrade()?.gauges.lock().get(name)?.clone();
+            series.lock().iter().map(|(_, reading)| reading.value()).reduce(f64::max)
+        }
+    }
+
     /// A gauge that the code sets.
     pub fn gauge(&self, name: &'static str, help: &'static str, labels: &[(&'static str, &str)]) -> Gauge {
         let labels = key_values(labels);
@@ -174,11 +191,7 @@ impl Metrics {
             let seen = series.clone();
             let look = move |observer: &dyn opentelemetry::metrics::AsyncInstrument<f64>| {
                 for (labels, reading) in seen.lock().iter() {
-                    let value = match reading {
-                        Reading::Cell(cell) => cell.load(Ordering::Relaxed) as f64,
-                        Reading::Function(read) => read(),
-                    };
-                    observer.observe(value, labels);
+                    observer.observe(reading.value(), labels);
                 }
             };
             let _ = self.inner.meter.f64_observable_gauge(name).with_description(help).with_callback(look).build();
@@ -231,6 +244,15 @@ fn key_values(labels: &[(&'static str, &str)]) -> Vec<KeyValue> {
     let mut labels: Vec<_> = labels.iter().map(|(name, value)| KeyValue::new(*name, (*value).to_owned())).collect();
     labels.sort_by(|a, b| a.key.cmp(&b.key));
     labels
+}
+
+impl Reading {
+    fn value(&self) -> f64 {
+        match self {
+            Self::Cell(cell) => cell.load(Ordering::Relaxed) as f64,
+            Self::Function(read) => read(),
+        }
+    }
 }
 
 impl Counter {

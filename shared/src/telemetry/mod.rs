@@ -1,6 +1,7 @@
 //! Logs, traces and metrics of one process. Only the subscriber of `tracing` is global, so several nodes and a gateway can run
 //! in one process and still be told apart. Entity ids are never metric labels.
 
+mod command_span;
 mod exporter;
 mod filter;
 mod http_span;
@@ -9,6 +10,7 @@ mod trace_context;
 mod tracing_setup;
 mod variables;
 
+pub use command_span::CommandSpan;
 pub use metrics::{Counter, Gauge, Histogram, LATENCY_SECONDS, Metrics, SIZE_COUNTS};
 pub use trace_context::{TraceContext, Traceparent, TraceparentText};
 pub use tracing_setup::{Config, LogFormat, RequestSpan, Role, Telemetry, Tracing, init, instance_at};

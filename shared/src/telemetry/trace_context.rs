@@ -67,6 +67,11 @@ impl Traceparent {
         Self { parent_id: random.next_u64().max(1), ..self }
     }
 
+    /// The same trace for a process that records no spans, and needs only the id.
+    pub fn unsampled(self) -> Self {
+        Self { flags: 0, ..self }
+    }
+
     pub fn trace_id(self) -> u128 {
         self.trace_id
     }

@@ -290,6 +290,12 @@ impl Tracing {
         Self { exports: parent.is_sampled() }.request(name, role, Some(received), random)
     }
 
+    /// Makes an internal span below `parent`, which must be recorded.
+    pub fn step(name: &'static str, parent: Traceparent) -> RequestSpan {
+        let span = open(name, Role::Internal, Some(TraceContext { parent, state: "" }));
+        RequestSpan { traceparent: traceparent_of(&span).unwrap_or(parent), span }
+    }
+
     /// Makes the span of one request, which continues the trace `received` or starts one. `name` is one of few, such as
     /// `POST /v1/entities/{kind}/{id}/{command}`: no ids in it.
     ///
@@ -305,21 +311,26 @@ impl Tracing {
             let traceparent = received.map_or_else(|| Traceparent::start(random), |received| received.parent);
             return RequestSpan { span: Span::none(), traceparent };
         }
-        let kind = match role {
-            Role::Server => "server",
-            Role::Client => "client",
-            Role::Internal => "internal",
-        };
-        let span = tracing::info_span!(target: "berth", "request", otel.name = name, otel.kind = kind);
-        if let Some(received) = received {
-            // Fails only if the span is disabled or not exported, and then there is no trace to continue.
-            let _ = span.set_parent(Context::new().with_remote_span_context(remote(received)));
-        }
+        let span = open(name, role, received);
         let made = traceparent_of(&span);
         let traceparent =
             made.or(received.map(|received| received.parent)).unwrap_or_else(|| Traceparent::start(random));
         RequestSpan { span, traceparent }
     }
+}
+
+fn open(name: &'static str, role: Role, received: Option<TraceContext<'_>>) -> Span {
+    let kind = match role {
+        Role::Server => "server",
+        Role::Client => "client",
+        Role::Internal => "internal",
+    };
+    let span = tracing::info_span!(target: "berth", "request", otel.name = name, otel.kind = kind);
+    if let Some(received) = received {
+        // Fails only if the span is disabled or not exported, and then there is no trace to continue.
+        let _ = span.set_parent(Context::new().with_remote_span_context(remote(received)));
+    }
+    span
 }
 
 fn remote(TraceContext { parent, state }: TraceContext<'_>) -> SpanContext {

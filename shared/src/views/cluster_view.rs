@@ -14,16 +14,14 @@ use crate::cluster_version::{VersionReport, VersionView};
 use crate::ids::{ClusterId, LogIndex, NodeId, ShardId, Term};
 use crate::key::EntityKey;
 use crate::views::balance_view::BalanceView;
+use crate::views::finding::{Code, Evidence, Finding, diagnose};
 use crate::views::region_view::{RegionReport, RegionsView, Survey};
 use crate::views::report::{
     LastMovement, Load, Member, Movement, NodeReport, NodeState, Placement, ReplicaReport, Sighting,
 };
 use crate::views::shown;
 use crate::views::split_view::{Existing, SplitReport, SplitsView};
-pub use comparison::{Conflict, HashesView, ReplicaHash, ShardHashes, stored_difference};
-
-/// Begins a node's notice about its disk or its files.
-pub const DISK_FAULT: &str = "disk fault: ";
+pub use comparison::{Conflict, HashesView, ReplicaHash, ShardHashes};
 
 /// Reports of the nodes, from which all views are made.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -31,8 +29,8 @@ pub struct Gathered {
     pub reports: Vec<NodeReport>,
     /// Peer addresses of nodes that did not answer.
     pub silent: Vec<String>,
-    /// Notices of nodes about themselves, for people.
-    pub notices: Vec<String>,
+    /// Findings of the answering program and of nodes about themselves.
+    pub findings: Vec<Finding>,
     /// What nodes know about versions, each with its peer address.
     pub versions: Vec<(String, VersionReport)>,
     /// What nodes know about splits. Older programs say nothing.
@@ -70,18 +68,12 @@ pub struct ClusterView {
     /// Notices of the answering program and of nodes about themselves, for people.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub notices: Vec<String>,
+    /// The diagnosis, the worst finding first. Releases up to 0.3.0 make none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub findings: Option<Vec<Finding>>,
 }
 
 impl ClusterView {
-    pub fn with_notices(self, notices: impl IntoIterator<Item = String>) -> Self {
-        Self { notices: notices.into_iter().chain(self.notices).collect(), ..self }
-    }
-
-    /// True if a node reports a fault of its disk or its files. A node's notice begins with its address.
-    pub fn has_disk_fault(&self) -> bool {
-        self.notices.iter().filter_map(|notice| notice.split_once(": ")).any(|(_, text)| text.starts_with(DISK_FAULT))
-    }
-
     /// True if the group has no owner, and too few of its voters answer to elect one.
     pub fn has_lost_quorum(&self, group: &GroupView) -> bool {
         let answering = self.members.iter().filter(|member| member.answers_for(group)).count();
@@ -227,8 +219,29 @@ type Planned<'a> = BTreeMap<ShardId, &'a Placement>;
 const SYSTEM: ShardId = ShardId(u16::MAX);
 
 impl Gathered {
-    /// All members that any node knows.
+    /// The view with its findings, for a cluster that was founded with `founded` shards.
+    pub fn diagnosed(&self, founded: u16) -> ClusterView {
+        let (cluster, mut reported) = self.merge();
+        // Nodes take some seconds to notice a conflict, and those of release 0.3.0 do not report it.
+        if !reported.iter().any(|finding| finding.is(Code::Contradiction)) {
+            let finding = |conflict: Conflict| {
+                Code::Contradiction.finding(conflict.to_string()).with_shards(vec![conflict.shard.0])
+            };
+            reported.extend(self.conflicts().into_iter().map(finding));
+        }
+        let newest = self.regions.iter().filter(|report| report.plan_epoch > 0).max_by_key(|report| report.plan_epoch);
+        let (shards, replicas) = (&self.shards(founded).shards, newest.map(|report| report.replicas));
+        let findings = diagnose(Evidence { cluster: &cluster, shards, reported, replicas });
+        ClusterView { findings: Some(findings), ..cluster }
+    }
+
+    /// All members that any node knows, without a diagnosis.
     pub fn cluster(&self) -> ClusterView {
+        self.merge().0
+    }
+
+    /// Also returns the findings from which the notices are made.
+    fn merge(&self) -> (ClusterView, Vec<Finding>) {
         let known: BTreeSet<&Member> = self.reports.iter().flat_map(|report| &report.members).collect();
         let mut members: BTreeMap<NodeId, MemberView> =
             known.iter().map(|member| (member.node, MemberView::silent(Some(member.node), &member.address))).collect();
@@ -256,7 +269,9 @@ impl Gathered {
         let named: BTreeSet<&str> = members.values().map(|member| member.address.as_str()).collect();
         let silent: BTreeSet<&str> = self.silent.iter().map(String::as_str).collect();
         let unnamed: Vec<_> = silent.difference(&named).map(|address| MemberView::silent(None, address)).collect();
-        ClusterView {
+        let warnings = warnings.into_iter().flatten().map(|text| Code::RegionsUnsafe.finding(text));
+        let reported: Vec<Finding> = warnings.chain(self.findings.iter().cloned()).collect();
+        let view = ClusterView {
             cluster: self.reports.iter().map(|report| report.cluster).min(),
             plan_epoch: self.reports.iter().map(|report| report.plan_epoch).max().unwrap_or(0),
             version: VersionView::of(&self.versions),
@@ -265,8 +280,10 @@ impl Gathered {
             regions,
             members: members.into_values().chain(unnamed).collect(),
             system: replicas.get(&SYSTEM).map(|replicas| group(replicas, self.planned().get(&SYSTEM).copied())),
-            notices: warnings.into_iter().flatten().chain(self.notices.iter().cloned()).collect(),
-        }
+            notices: reported.iter().filter_map(Finding::notice).collect(),
+            findings: None,
+        };
+        (view, reported)
     }
 
     /// The node that owns the system shard, if it has answered.
@@ -290,7 +307,7 @@ impl Gathered {
         let (replicas, none) = (self.replicas(), Replicas::new());
         let existing = Existing::of_reports(founded, &self.splits);
         let all = existing.shards().chain(replicas.contains_key(&SYSTEM).then_some(SYSTEM));
-        let compare = |shard| comparison::compare(shard, replicas.get(&shard).unwrap_or(&none), &self.notices);
+        let compare = |shard| comparison::compare(shard, replicas.get(&shard).unwrap_or(&none), &self.findings);
         HashesView { shards: all.map(compare).collect() }
     }
 
@@ -481,7 +498,7 @@ fn last_move(replicas: &Replicas<'_>) -> Option<LastMoveView> {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use proptest::prelude::*;
     use serde_json::{Value, json};
 
@@ -494,7 +511,7 @@ mod tests {
         Member { node: NodeId(node), address: format!("n{node}:1") }
     }
 
-    pub(super) fn replica(shard: u16, owns: bool, term: Term, applied: LogIndex) -> ReplicaReport {
+    pub(crate) fn replica(shard: u16, owns: bool, term: Term, applied: LogIndex) -> ReplicaReport {
         ReplicaReport {
             shard: ShardId(shard),
             owns,
@@ -514,7 +531,7 @@ mod tests {
         }
     }
 
-    pub(super) fn report(node: u64, replicas: Vec<ReplicaReport>) -> NodeReport {
+    pub(crate) fn report(node: u64, replicas: Vec<ReplicaReport>) -> NodeReport {
         NodeReport {
             node: NodeId(node),
             cluster: ClusterId(7),
@@ -592,7 +609,7 @@ mod tests {
         assert!(!alone[1]["suspectedSince"].is_null(), "there is nobody who says otherwise");
     }
 
-    pub(super) fn gathered(reports: Vec<NodeReport>) -> Gathered {
+    pub(crate) fn gathered(reports: Vec<NodeReport>) -> Gathered {
         Gathered { reports, ..Gathered::default() }
     }
 
@@ -609,7 +626,7 @@ mod tests {
             balance: None,
             reports: vec![report(2, vec![replica(u16::MAX, true, 4, 9)]), report(1, vec![])],
             silent: vec!["n3:1".to_owned(), "seed:1".to_owned()],
-            notices: vec![],
+            findings: vec![],
         };
         let silent = json!({
             "id": "0000000000000003", "address": "n3:1", "state": null, "zone": null, "version": null, "planEpoch": null,

@@ -7,6 +7,7 @@ pub mod capacity_view;
 pub mod cluster_view;
 pub mod deployment_view;
 pub mod family_view;
+pub mod finding;
 pub mod recovery_view;
 pub mod region_view;
 pub mod release_view;

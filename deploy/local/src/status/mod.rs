@@ -1,6 +1,7 @@
 //! The command `status`: shows the state of a cluster, once or every second. It asks the admin port of any gateway or node and
 //! has no other source. Pure functions write the output.
 
+mod check;
 mod client;
 mod deployment;
 mod load;
@@ -10,6 +11,7 @@ mod show;
 mod tests;
 mod waiting;
 
+use std::borrow::Cow;
 use std::io::IsTerminal;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -18,6 +20,7 @@ use berth_shared::ids::NodeId;
 use berth_shared::seam::Seams;
 use berth_shared::views::cluster_view::{ClusterView, GroupView, ShardsView};
 use berth_shared::views::deployment_view::DeploymentView;
+use berth_shared::views::finding::{Evidence, Finding, diagnose};
 use clap::Args;
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -28,12 +31,8 @@ pub(crate) use waiting::split_reasons;
 
 /// Refresh interval of `--watch`.
 const WATCH_PAUSE: Duration = Duration::from_secs(1);
-/// Exit code of `--check` when a shard has no owner.
-const UNSERVED: u8 = 3;
-/// Exit code of `--check` when all shards are served, but a node has a disk fault.
-const DISK_FAULT: u8 = 4;
 /// A variable and not a flag, because the chart may pass it to an earlier release.
-const IGNORE_DISK_FAULTS: &str = "BERTHCLI_IGNORE_DISK_FAULTS";
+const ONLY_OWNERS: &str = "BERTHCLI_ONLY_OWNERS";
 /// How often `--check` looks again, a second apart. A shard has no owner for a moment during an election or a hand-off,
 /// and a load balancer may pick a gateway that is starting or stopping.
 const CHECK_RETRIES: usize = 3;
@@ -42,7 +41,7 @@ const HOME: &str = "\x1b[H";
 const CLEAR_LINE: &str = "\x1b[K\n";
 const CLEAR_BELOW: &str = "\x1b[J";
 
-/// Shows members, shards per node, moves and splits in progress, and what the cluster is waiting for.
+/// Shows members, shards per node, moves and splits in progress, what the cluster is waiting for, and its findings.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Arguments {
     /// The admin port of any gateway or node of the cluster.
@@ -53,8 +52,8 @@ pub(crate) struct Arguments {
     /// Refresh every second, until Ctrl-C.
     #[arg(long)]
     watch: bool,
-    /// For scripts: exit with 0 if every shard has an owner, with 3 if one has none, with 4 if a node has a disk fault, and
-    /// with 1 if the cluster cannot be asked. With BERTHCLI_IGNORE_DISK_FAULTS=true, only owners count.
+    /// For scripts: exit with 3 if a shard has no owner, with 4 for a disk fault or another critical fault, with 1 if the cluster
+    /// cannot be asked, and otherwise with 0. With BERTHCLI_ONLY_OWNERS=true, it never exits with 4.
     #[arg(long, conflicts_with = "watch")]
     check: bool,
     /// Print one JSON object instead: that of /v1/cluster, with the shards of /v1/cluster/shards.
@@ -82,18 +81,25 @@ impl Seen {
         shards.chain(self.cluster.system.iter().map(|group| ("system shard".to_owned(), group)))
     }
 
+    /// The diagnosis of the program that has answered. An older release makes none, so its views are diagnosed here.
+    fn findings(&self) -> Cow<'_, [Finding]> {
+        match &self.cluster.findings {
+            Some(findings) => findings.into(),
+            None => diagnose(Evidence::of_older_release(&self.cluster, &self.shards.shards)).into(),
+        }
+    }
+
     /// True if there is a cluster, and each of its shards has an owner, the system shard included.
     fn is_served(&self) -> bool {
-        self.cluster.system.is_some() && self.groups().all(|(_, group)| group.owner.is_some())
+        check::exit_code(&self.findings()) != check::UNSERVED
     }
 
     /// The exit code of `--check`.
     fn verdict(&self) -> ExitCode {
-        let ignores_disks = std::env::var_os(IGNORE_DISK_FAULTS).is_some_and(|value| value == "true");
-        match (self.is_served(), self.cluster.has_disk_fault() && !ignores_disks) {
-            (false, _) => ExitCode::from(UNSERVED),
-            (true, true) => ExitCode::from(DISK_FAULT),
-            (true, false) => ExitCode::SUCCESS,
+        let needs_only_owners = std::env::var_os(ONLY_OWNERS).is_some_and(|value| value == "true");
+        match check::exit_code(&self.findings()) {
+            check::FAULTY if needs_only_owners => ExitCode::SUCCESS,
+            code => ExitCode::from(code),
         }
     }
 
@@ -141,6 +147,7 @@ pub(crate) async fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
 
 fn json(seen: &Seen) -> serde_json::Result<String> {
     let mut all = serde_json::to_value(&seen.cluster)?;
+    all["findings"] = serde_json::to_value(seen.findings())?;
     all["shards"] = serde_json::to_value(&seen.shards.shards)?;
     if let Some(deployment) = &seen.deployment {
         all["deployment"] = serde_json::to_value(deployment)?;

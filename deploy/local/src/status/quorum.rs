@@ -1,6 +1,5 @@
 //! Writes the commands that recover the shards which have lost their quorum. Pure.
 
-use berth_node::recovery::survey::ADMIN_PORT_IS;
 use berth_shared::process::config::is_loopback;
 use berth_shared::views::cluster_view::{GroupView, MemberView};
 
@@ -36,9 +35,9 @@ pub(super) fn remedy(seen: &Seen, asked: &Address, pasted: &Pasted) -> String {
 }
 
 fn admin_port(seen: &Seen, member: &MemberView, asked: &Address) -> Address {
-    let prefix = format!("{}: ", member.address);
-    let mut notices = seen.cluster.notices.iter().filter_map(|notice| notice.strip_prefix(&prefix));
-    let named = notices.find_map(|notice| notice.split_once(ADMIN_PORT_IS)?.1.parse().ok());
+    let findings = seen.findings();
+    let mut own = findings.iter().filter(|finding| finding.is_at(&member.address));
+    let named = own.find_map(|finding| finding.admin_url.as_ref()?.parse().ok());
     named.unwrap_or_else(|| {
         let host = member.address.rsplit_once(':').map_or(member.address.as_str(), |(host, _)| host);
         asked.with_authority(format!("{host}:{ADMIN_PORT}"))

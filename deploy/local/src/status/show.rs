@@ -3,10 +3,10 @@
 use std::fmt::Write as _;
 use std::time::Duration;
 
-use berth_node::cluster::version::HOLDS_VERSION;
 use berth_shared::cluster_version::VersionView;
 use berth_shared::ids::NodeId;
 use berth_shared::views::cluster_view::{GroupView, MemberView, MoveView};
+use berth_shared::views::finding::{Code, Finding, Severity};
 use berth_shared::views::region_view::RegionsView;
 use berth_shared::views::report::{Load, NodeState};
 use berth_shared::views::split_view::SplitsView;
@@ -77,12 +77,28 @@ pub(super) fn show(seen: &Seen, style: Style) -> String {
         line(&mut out, &style.paint(Colour::Bold, "Waiting for"));
         waited_for.iter().for_each(|what| line(&mut out, &format!("  - {what}")));
     }
-    let notices: Vec<&String> = seen.cluster.notices.iter().filter(|notice| !notice.contains(HOLDS_VERSION)).collect();
-    if !notices.is_empty() {
-        line(&mut out, &style.paint(Colour::Bold, "Notices"));
-        notices.iter().for_each(|notice| line(&mut out, &format!("  - {notice}")));
-    }
+    findings(&mut out, seen, style);
     out
+}
+
+fn findings(out: &mut String, seen: &Seen, style: Style) {
+    let all = seen.findings();
+    // The title has one line for all nodes that hold the version.
+    let listed: Vec<&Finding> = all.iter().filter(|finding| !finding.is(Code::VersionHeld)).collect();
+    if !listed.is_empty() {
+        line(out, &style.paint(Colour::Bold, "Findings"));
+    }
+    for alike in listed.chunk_by(|one, other| one.code == other.code) {
+        let Finding { severity, code, runbook, .. } = alike[0];
+        let name = format!("{} {code}", severity.as_str());
+        let name = match severity {
+            Severity::Critical => style.paint(Colour::Red, &name),
+            Severity::Warning => style.paint(Colour::Yellow, &name),
+            Severity::Info => name,
+        };
+        line(out, &format!("  {name} ({runbook})"));
+        alike.iter().for_each(|finding| line(out, &format!("    - {finding}")));
+    }
 }
 
 fn line(out: &mut String, text: &str) {
@@ -100,7 +116,7 @@ fn title(out: &mut String, seen: &Seen, style: Style) {
     let committed = version.map(|version| format!(", cluster version {}", version.committed)).unwrap_or_default();
     line(out, &format!("{}: {numbers}{committed}", style.paint(Colour::Bold, &name)));
     // Not among what the cluster waits for: operators wait for that list to be empty between the steps of an update.
-    let holding = seen.cluster.notices.iter().filter(|notice| notice.contains(HOLDS_VERSION)).count();
+    let holding = seen.findings().iter().filter(|finding| finding.is(Code::VersionHeld)).count();
     if holding > 0 {
         let nodes = counted(holding, "node");
         line(

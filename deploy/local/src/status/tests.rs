@@ -53,6 +53,7 @@ fn settled() -> Seen {
         members: (1..=3).map(|node| member(node, NodeState::Ready)).collect(),
         system: Some(group(&replicas[0])),
         notices: vec![],
+        findings: None,
     };
     Seen { cluster, shards: ShardsView { shards }, at_micros: NOW, asked_node: None, deployment: None }
 }
@@ -97,7 +98,7 @@ fn a_held_version_takes_one_line() {
     seen.cluster.notices = vec![format!("n1:7400: {notice}"), format!("n2:7400: {notice}")];
     let shown = show(&seen, Style::of(false, true));
     assert!(shown.contains("The version is held by cluster.hold_version on 2 nodes."), "{shown}");
-    assert!(shown.contains("The cluster waits for nothing.") && !shown.contains("Notices"), "{shown}");
+    assert!(shown.contains("The cluster waits for nothing.") && !shown.contains("Findings"), "{shown}");
 }
 
 #[test]
@@ -361,6 +362,7 @@ fn before_there_is_a_cluster_it_is_said_so() {
             members: vec![],
             system: None,
             notices: vec![],
+            findings: None,
         },
         shards: ShardsView { shards: vec![] },
         at_micros: NOW,

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use berth_shared::ids::NodeId;
 use berth_shared::views::cluster_view::{GroupView, MemberView};
-use berth_shared::views::deployment_view::CANNOT_RUN;
+use berth_shared::views::finding::Code;
 use berth_shared::views::report::NodeState;
 use berth_shared::views::split_view::SplitsView;
 
@@ -148,8 +148,7 @@ fn of_member(seen: &Seen, counts: &Counts, member: &MemberView) -> Option<String
 }
 
 fn cannot_run_kinds(seen: &Seen, member: &MemberView) -> bool {
-    let start = format!("node {}: {CANNOT_RUN}", member.address);
-    seen.deployment.iter().flat_map(|view| &view.notices).any(|notice| notice.starts_with(&start))
+    seen.findings().iter().any(|finding| finding.is(Code::CannotRunKinds) && finding.is_at(&member.address))
 }
 
 fn is_needed_by_regions(seen: &Seen, node: NodeId) -> bool {

@@ -123,6 +123,7 @@ fn make_one_line(out: &mut BytesMut, start: usize) {
 /// The last message of a stream that cannot continue: an event of the type `problem`, with the problem document.
 pub(in crate::api) fn problem_message(problem: Problem, path: &str, traceparent: &str) -> Bytes {
     let trace_id = TraceContext::parse(traceparent).map_or(0, |context| context.parent.trace_id());
+    problem.log(trace_id);
     problem_event(&problem::document(&problem.into_content(), path, trace_id))
 }
 

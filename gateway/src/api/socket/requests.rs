@@ -253,8 +253,10 @@ impl<N: Nodes> Requests<N> {
 
     fn refuse(&self, id: Id, path: &str, problem: Problem, wire: &mut Wire) {
         let operations = &self.api.operations;
-        let response = problem.into_response(path, operations.seams.random.next_u128());
-        operations.metrics.count_request(Route::Socket, response.status(), Duration::ZERO);
+        let (trace_id, now) = (operations.seams.random.next_u128(), operations.seams.clock.now());
+        problem.log(trace_id);
+        let response = problem.into_response(path, trace_id);
+        operations.metrics.count_request(Route::Socket, response.status(), now, now);
         wire.send(message::end(envelope::answer(id, response)));
     }
 

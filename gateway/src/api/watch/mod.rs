@@ -209,6 +209,7 @@ fn put_tag(out: &mut BytesMut, Tag { version, history }: Tag) {
 
 /// `{"kind","id","problem"}`
 pub(super) fn refusal(kind: &str, id: &str, problem: Problem, trace_id: u128) -> Bytes {
+    problem.log(trace_id);
     let mut out = begin(kind, id);
     put_problem(&mut out, ",\"problem\":", problem, trace_id);
     out.put_u8(b'}');

@@ -117,7 +117,10 @@ fn message(name: &str, report: Report<Bytes>, trace_id: u128) -> Bytes {
             out.put_slice(&json);
         }
         Report::Stale(cause) => put_problem(&mut out, "\",\"stale\":true,\"cause\":", cause, trace_id),
-        Report::Refused(problem) => put_problem(&mut out, "\",\"problem\":", problem, trace_id),
+        Report::Refused(problem) => {
+            problem.log(trace_id);
+            put_problem(&mut out, "\",\"problem\":", problem, trace_id);
+        }
     }
     out.put_u8(b'}');
     out.freeze()

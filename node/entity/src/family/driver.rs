@@ -13,9 +13,10 @@ use berth_types::key;
 use super::attempts::Attempts;
 use super::life::drop_idle_tombstone;
 use super::{
-    ASKS_MAX, Ask, Asked, Deciding, ENTITIES_MAX, Group, Halt, Life, Member, NO_PARENT_DETAIL, NOT_FOUND, Relative,
-    Run, retired, settle,
+    ASKS_MAX, Ask, Asked, Deciding, ENTITIES_MAX, Group, Halt, LastState, Life, Member, NO_PARENT_DETAIL, NOT_FOUND,
+    Relative, Run, RunStep, may_erase, only_erases, retired, settle, state_to_erase,
 };
+use crate::access::RETIRED;
 use crate::ambient::{Ambient, random_value};
 use crate::erased::{
     Accepted, Command, CommandError, DETAIL_BYTES_MAX, EVENT_BYTES_MAX, EVENTS_MAX, Error, Kind, MESSAGES_MAX,
@@ -31,10 +32,20 @@ const ABSENT: (Bytes, Option<State>) = (Bytes::from_static(b"null"), None);
 /// Decides a command with all that it runs and reads. `relatives` is called once for each other entity, and returns `None` for one
 /// that is not in memory.
 pub fn decide(deciding: Deciding<'_>, relatives: &mut dyn FnMut(&EntityKey) -> Option<Member>) -> Result<Group, Halt> {
+    decide_observed(deciding, &mut |_| {}, relatives)
+}
+
+/// Like [`decide`], and tells `observer` of each `run`.
+pub fn decide_observed(
+    deciding: Deciding<'_>,
+    observer: &mut dyn FnMut(RunStep<'_>),
+    relatives: &mut dyn FnMut(&EntityKey) -> Option<Member>,
+) -> Result<Group, Halt> {
     let Deciding { registry, kind, own, command, context, ambient, first, may_block } = deciding;
     let mut driver = Driver {
         registry,
         relatives,
+        observer,
         now: context.now,
         seed: ambient.seed(),
         may_block,
@@ -58,6 +69,7 @@ pub fn decide(deciding: Deciding<'_>, relatives: &mut dyn FnMut(&EntityKey) -> O
 struct Driver<'a> {
     registry: &'a Registry,
     relatives: &'a mut dyn FnMut(&EntityKey) -> Option<Member>,
+    observer: &'a mut dyn FnMut(RunStep<'_>),
     now: Timestamp,
     seed: u128,
     may_block: bool,
@@ -80,7 +92,8 @@ struct Entry {
 
 /// The end of the whole command.
 enum End {
-    Rejected(Rejected, Option<&'static str>),
+    /// With the entity whose `decide` has rejected it, if one has.
+    Rejected(Rejected, Option<EntityKey>),
     Halt(Halt),
 }
 
@@ -95,7 +108,8 @@ impl Driver<'_> {
         // An entity whose decision was running counted as existing. It may have ended without creating itself.
         let is_written = |(place, entry): (usize, &Entry)| match place {
             0 => !accepted.events.is_empty(),
-            _ => entry.changes.is_some(),
+            // An erasure needs no parent.
+            _ => entry.changes.is_some() && !(entry.life() == Life::Sweeping && entry.before.version > 0),
         };
         let all = || self.entries.iter().enumerate();
         for (_, absent) in all().filter(|it| it.1.before.life != Life::Exists && !is_written(*it)) {
@@ -133,7 +147,9 @@ impl Driver<'_> {
                     self.entries[place].is_deciding = false;
                     return Ok(accepted);
                 }
-                Ok(Verdict::Rejected(rejected)) => return Err(End::Rejected(rejected, Some(attempts.kind.name()))),
+                Ok(Verdict::Rejected(rejected)) => {
+                    return Err(End::Rejected(rejected, Some(attempts.context.key.clone())));
+                }
                 Err(Error::Asks(ask)) => {
                     let (json, state) = self.answer(&mut attempts, &ask)?;
                     attempts.answers.push(Arc::new(Asked { ask: *ask, json, state }));
@@ -156,7 +172,12 @@ impl Driver<'_> {
             Err(message) => return Err(mistake(kind, message)),
         };
         match &ask.run {
-            Some(run) => Ok((self.run(asker, ask, place, run)?, None)),
+            Some(run) => {
+                (self.observer)(RunStep::Began { kind: &ask.kind, command: &run.command });
+                let reply = self.run(asker, ask, place, run);
+                (self.observer)(reply.as_ref().map_or_else(End::step, |_| RunStep::Accepted));
+                Ok((reply?, None))
+            }
             None => self.read(place),
         }
     }
@@ -189,20 +210,18 @@ impl Driver<'_> {
             CommandError::Invalid { detail, .. } => invalid(detail),
             CommandError::Failed(error) => error.into(),
         })?;
-        self.check_ancestors(place)?;
-        let life = self.entries[place].life();
-        if *if_exists && life != Life::Exists {
-            return Err(End::absent(receiver));
-        }
-        if let Some(rejected) = retired(self.registry, &*kind, life) {
-            return Err(End::Rejected(rejected, None));
+        // The decision's own random values count from zero, so these seeds are none of them.
+        let ambient = Ambient::new(random_value(self.seed, u64::MAX - self.asks as u64));
+        let (key, principal) = (self.entries[place].key.clone(), format!("entity:{}", asker.context.key));
+        match self.admit(place, *if_exists) {
+            Err(refusal @ End::Rejected(..)) if !*if_exists && may_erase(&*kind, &command) => {
+                return self.erase_deleted(place, (&command, &principal), ambient)?.ok_or(refusal);
+            }
+            admitted => admitted?,
         }
         if let Some(migration) = self.migration(place)? {
             self.entries[place].add(migration);
         }
-        // The decision's own random values count from zero, so these seeds are none of them.
-        let ambient = Ambient::new(random_value(self.seed, u64::MAX - self.asks as u64));
-        let (key, principal) = (self.entries[place].key.clone(), format!("entity:{}", asker.context.key));
         let mut attempts = self.begin(place, &key, (&command, &principal), ambient);
         self.check_script(&*kind)?;
         attempts.run_ahead_with(asker, ask);
@@ -213,6 +232,47 @@ impl Driver<'_> {
         let reply = accepted.reply.clone();
         self.entries[place].add(accepted);
         Ok(reply)
+    }
+
+    /// Checks that an entity takes commands now.
+    fn admit(&self, place: usize, if_exists: bool) -> Result<(), End> {
+        self.check_ancestors(place)?;
+        let entry = &self.entries[place];
+        match entry.life() {
+            Life::Exists => Ok(()),
+            _ if if_exists => Err(End::absent(entry.kind.name())),
+            // Waiting would not help, because each attempt would erase it again.
+            Life::Sweeping if entry.changes.is_some() => Err(End::rejected(
+                RETIRED,
+                "the command has erased the entity, so it cannot use that id again".to_owned(),
+            )),
+            Life::Sweeping => Err(End::Halt(Halt::Sweeping)),
+            life => retired(self.registry, &*entry.kind, life).map_or(Ok(()), |it| Err(End::Rejected(it, None))),
+        }
+    }
+
+    /// Erases a deleted entity, if the command [only erases](only_erases) it. Returns the reply in that case.
+    fn erase_deleted(
+        &mut self,
+        place: usize,
+        (command, principal): (&Command, &str),
+        ambient: Ambient,
+    ) -> Result<Option<Bytes>, End> {
+        let entry = &self.entries[place];
+        let ancestors = self.entries.iter().filter(|other| other.is_ancestor_of(&entry.key)).map(Entry::life);
+        let member =
+            Member { version: entry.version(), life: entry.life(), state: entry.state(), last: entry.last_state() };
+        let Some(state) = state_to_erase(&*entry.kind, &entry.key, member, ancestors).map_err(End::Halt)? else {
+            return Ok(None);
+        };
+        self.check_script(&*entry.kind)?;
+        let context = Context { now: self.now, key: &entry.key, version: entry.version(), principal };
+        let Some(erasure) = only_erases(ambient.around(|| entry.kind.decide(&state, command, &context)))? else {
+            return Ok(None);
+        };
+        let reply = erasure.reply.clone();
+        self.entries[place].add(erasure);
+        Ok(Some(reply))
     }
 
     fn read(&self, place: usize) -> Result<(Bytes, Option<State>), End> {
@@ -329,6 +389,16 @@ impl Entry {
         }
     }
 
+    /// The state before the tombstone, which this command may have decided itself.
+    fn last_state(&self) -> LastState {
+        let Some((_, events)) = self.changes.as_ref().and_then(|changes| changes.events.split_last()) else {
+            return self.before.last.clone();
+        };
+        let first = if self.before.life == Life::Exists { self.before.state.clone() } else { self.kind.initial() };
+        let folded = events.iter().try_fold(first, |state, event| self.kind.evolve(state, event));
+        folded.map_or(LastState::Lost, LastState::Known)
+    }
+
     fn add(&mut self, next: Accepted) {
         if next.events.is_empty() {
             return;
@@ -356,6 +426,14 @@ impl Entry {
 }
 
 impl End {
+    fn step(&self) -> RunStep<'_> {
+        match self {
+            Self::Rejected(rejected, _) => RunStep::Rejected { reason: rejected.reason },
+            Self::Halt(Halt::Failed(_) | Halt::Unmigrated(_)) => RunStep::Failed,
+            Self::Halt(_) => RunStep::Interrupted,
+        }
+    }
+
     fn absent(kind: &str) -> Self {
         Self::rejected(NOT_FOUND, format!("the command needs a {kind} that does not exist"))
     }

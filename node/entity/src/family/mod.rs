@@ -7,6 +7,7 @@ mod declarations;
 mod driver;
 mod life;
 mod reference;
+mod removal;
 #[cfg(test)]
 mod tests;
 
@@ -24,9 +25,12 @@ pub use asking::Ask;
 pub(crate) use asking::{Asked, Asking, Run, interruption};
 pub use berth_types::index::schema::REFERENCE as REF;
 pub(crate) use declarations::{check_erasing, check_kind, undeclared_erasure};
-pub use driver::decide;
-pub use life::{Life, only_erases, refuse_deletion, retired, retired_alone, settle};
+pub use driver::{decide, decide_observed};
+pub use life::{Life, retired, retired_alone, retirement, retires_ids, settle};
 pub use reference::Ref;
+pub use removal::{
+    LastState, NOT_DELETABLE, may_erase, only_erases, refuse_deletion, refuse_while_waiting, state_to_erase,
+};
 
 /// Limit on the entities of one command, including its own and all ancestors.
 pub const ENTITIES_MAX: usize = 32;
@@ -46,6 +50,8 @@ pub struct Member {
     pub life: Life,
     /// It does not matter unless the entity exists.
     pub state: State,
+    /// It does not matter unless the entity is deleted.
+    pub last: LastState,
 }
 
 /// A command that has passed its rules and its precondition.
@@ -68,8 +74,8 @@ pub struct Deciding<'a> {
 pub struct Group {
     /// The decision of the command's own entity, or the first rejection of any entity.
     pub verdict: Verdict,
-    /// The kind whose `decide` has rejected the command, if one has.
-    pub refuser: Option<&'static str>,
+    /// The entity whose `decide` has rejected the command, if one has.
+    pub refuser: Option<EntityKey>,
     /// True if the decision has used `run` or `read`.
     pub has_asked: bool,
     /// All other entities on which the verdict rests. Ancestors come before their children.
@@ -87,11 +93,31 @@ pub struct Relative {
     pub json: Option<Bytes>,
 }
 
+/// The beginning or the end of a `run`, for traces. An end belongs to the latest `run` that has not ended.
+#[derive(Clone, Copy, Debug)]
+pub enum RunStep<'a> {
+    Began {
+        kind: &'a str,
+        command: &'a str,
+    },
+    Accepted,
+    Rejected {
+        reason: &'a str,
+    },
+    Failed,
+    /// The whole command is decided again, for example once a relative is loaded.
+    Interrupted,
+}
+
 /// Reasons why a command has no result. Nothing has changed.
 #[derive(Debug)]
 pub enum Halt {
     /// The caller did not have this entity.
     Missing(EntityKey),
+    /// The caller did not have the state of this entity before its tombstone, which has this version.
+    MissingLastState(EntityKey, Version),
+    /// The command runs one on an erased entity whose descendants are not gone yet.
+    Sweeping,
     /// A script must run, but the thread must not block.
     Blocks,
     /// This entity's history must first be replayed for a higher state version.

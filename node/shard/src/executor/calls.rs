@@ -5,10 +5,11 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 
 use berth_node_entity::{Call, call};
-use berth_node_storage::record::{AgendaChange, EventBody, Status};
+use berth_node_storage::record::{AgendaChange, Status};
 use berth_shared::cluster_version::ClusterVersion;
 use berth_shared::ids::Term;
 use berth_shared::key::EntityKey;
+use berth_shared::planted::{self, Bug};
 use berth_shared::problem::Code;
 
 use super::Executor;
@@ -45,19 +46,33 @@ impl Executor {
             *verdict = Verdict::refused(view, Status::Rejected, detail, reason);
             return Ok(());
         }
-        tracing::error!(kind = command.key.kind(), error = detail, "a kind failed to handle a command");
+        let trace_id = command.answer.trace_id();
+        tracing::error!(kind = command.key.kind(), error = detail, trace_id, "a kind failed to handle a command");
         Err(Undecided::Failed(Code::Internal, "its calls do not allow it"))
     }
 
-    /// Parks the result of a call that exceeds a limit, because nobody could repeat it.
-    pub(super) fn check_limit_of_result(command: &Command, verdict: &Verdict) -> Result<(), Undecided> {
+    /// Parks the result of a call that anything but its own entity has refused, because nobody could fetch it again.
+    pub(super) fn check_refused_result(&self, command: &Command, verdict: &Verdict) -> Result<(), Undecided> {
         let key = command.internal.as_ref().and_then(|internal| internal.settles());
-        if verdict.outcome.status != Status::TooLarge || !key.is_some_and(|key| agenda::is_of_call(key)) {
+        let Some(result) = command.envelope().filter(|_| key.is_some_and(|key| agenda::is_of_call(key))) else {
             return Ok(());
-        }
-        let (id, cause) = (command.envelope().map(Envelope::id), &*String::from_utf8_lossy(&verdict.outcome.reply));
-        tracing::warn!(id, cause, "the result of a call is parked, because of a limit");
-        Err(Undecided::Failed(Code::TooLarge, "it exceeds a limit"))
+        };
+        let cause = match verdict.outcome.status {
+            Status::Accepted => return Ok(()),
+            Status::Rejected if verdict.refuser.as_ref() == Some(&command.key) => return Ok(()),
+            Status::Rejected if planted::is(Bug::RelativeDropsResult) => return Ok(()),
+            // The entity or an ancestor is gone.
+            Status::NotFound | Status::VersionMismatch => {
+                self.report_orphaned(result);
+                return Ok(());
+            }
+            // Only the code, because the text may quote hidden fields.
+            Status::Rejected => &verdict.outcome.reason,
+            Status::TooLarge => &verdict.outcome.reply,
+        };
+        let (cause, by) = (&*String::from_utf8_lossy(cause), verdict.refuser.as_ref().map(EntityKey::as_str));
+        tracing::warn!(id = result.id(), cause, by, "the result of a call is parked, because of a relative or a limit");
+        Err(Undecided::Failed(Code::Unavailable, "a relative or a limit refuses it"))
     }
 
     /// The marks that are committed together with these calls, whose rows are `rows`. Other calls get theirs from the relay, which
@@ -82,9 +97,11 @@ impl Executor {
         }
     }
 
-    /// The row that tells an entity's calls about its deletion or erasure, if it has any.
-    pub(super) fn removal_row(&self, entity: &EntityKey, verdict: &Verdict, time_micros: u64) -> Option<AgendaChange> {
-        let last = verdict.events.last().filter(|_| verdict.deleted)?;
+    /// The rows that tell an entity's calls about its deletion or erasure, if it has any.
+    pub(super) fn removal_rows(&self, entity: &EntityKey, verdict: &Verdict, time_micros: u64) -> Vec<AgendaChange> {
+        if !verdict.deleted {
+            return Vec::new();
+        }
         let has_calls = !verdict.calls.is_empty()
             || self.call_keys(entity, 1).iter().any(|key| CallKey::read(key).is_some())
             || self.shard.machine().agenda.has_parked_result(entity)
@@ -92,8 +109,13 @@ impl Executor {
                 .speculation
                 .rows_under(&agenda::parked_between(entity.as_str(), entity.as_str()))
                 .any(|key| agenda::is_of_call(key));
-        let removal = if EventBody::is_erasure(last) { Removal::Erased } else { Removal::Deleted };
-        has_calls.then(|| removal.row(entity, time_micros))
+        if !has_calls {
+            return Vec::new();
+        }
+        // The decision's own calls have its time. An erasure cancels only earlier ones, so its own finish as after a deletion.
+        let until_micros = time_micros.saturating_sub((!planted::is(Bug::ErasureCancelsOwnCalls)).into());
+        let cancelling = verdict.erases().then(|| Removal::Erased.row(entity, until_micros));
+        cancelling.into_iter().chain([Removal::Deleted.row(entity, time_micros)]).collect()
     }
 
     /// Drops the result of a call whose entity was deleted, so that it never reaches a successor under that id.
@@ -104,24 +126,30 @@ impl Executor {
             return Ok(());
         };
         if removal == Removal::Deleted {
-            self.batches.orphaned_results.increment();
-            tracing::warn!(id = envelope.id(), "the result of a call is dropped, because its entity was deleted");
+            self.report_orphaned(envelope);
         }
         Err(Undecided::Discarded)
     }
 
-    /// True if the entity has a call besides the one that is being answered, or if this decision waits for another one.
+    fn report_orphaned(&self, result: &Envelope) {
+        self.batches.orphaned_results.increment();
+        tracing::warn!(id = result.id(), "the result of a call is dropped, because its entity was deleted");
+    }
+
+    /// True if this decision waits for a call, or leaves one pending besides that which is being answered. An erasure cancels those,
+    /// once the [guard](super::guards) has agreed.
     fn awaits_call(&self, command: &Command, verdict: &Verdict) -> bool {
         let (keys, answered) =
             (self.call_keys(&command.key, usize::MAX), command.internal.as_ref().and_then(|of| of.settles()));
         let others = keys.iter().filter(|key| Some(*key) != answered).filter_map(|key| CallKey::read(key));
         verdict.calls.iter().any(|call| call.answer.is_some())
-            || others.into_iter().any(|call| Removal::since(call.made_micros, keys.iter()).is_none())
+            || (!verdict.erases()
+                && others.into_iter().any(|call| Removal::since(call.made_micros, keys.iter()).is_none()))
     }
 
     /// The keys of an entity in the lane of calls, once everything in flight is applied: all removals, and of its applied calls the
     /// first `calls_max`.
-    fn call_keys(&self, entity: &EntityKey, calls_max: usize) -> BTreeSet<Bytes> {
+    pub(super) fn call_keys(&self, entity: &EntityKey, calls_max: usize) -> BTreeSet<Bytes> {
         let (prefix, machine) = (calls_of(entity), self.shard.machine());
         let kept = || machine.agenda.calls.under(&prefix).filter(|key| self.speculation.has_row(key) != Some(false));
         let is_removal = |key: &&Bytes| Removal::read(key).is_some();

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use berth_node_entity::access::Audience;
 use berth_node_entity::erased::{self, Kind};
-use berth_node_entity::family::Life;
+use berth_node_entity::family;
 use berth_node_storage::record::{Fingerprint, Outcome, Received, RequestKey, Scope, Status};
 use berth_shared::caller::{Claims, Roles};
 use berth_shared::ids::{RequestId, Version};
@@ -20,7 +20,7 @@ use berth_shared::telemetry::Traceparent;
 use bytes::Bytes;
 
 use crate::executor::computing::Prepared;
-use crate::executor::decide::View;
+use crate::executor::facts::Facts;
 use crate::executor::internal_command::InternalCommand;
 use crate::executor::migrating::Replayed;
 use crate::state::agenda::{Envelope, Sweep};
@@ -52,9 +52,10 @@ pub struct Command {
     pub ahead: Ahead,
 }
 
-/// The results of a command's scripts, from the end of their job until the command is decided.
+/// The results of a command's scripts, from the end of their job until the command is decided, and the facts that its earlier
+/// decisions have lacked.
 #[derive(Default)]
-pub struct Ahead(pub(super) Option<Box<Prepared>>);
+pub struct Ahead(pub(super) Option<Box<Prepared>>, pub(super) Facts);
 
 /// The caller of a command, besides its name.
 #[derive(Clone, Debug)]
@@ -67,8 +68,6 @@ pub struct Client {
     pub no_creation: bool,
     /// Set if the roles do not suffice: the callers whom the kind's rules allow this command.
     pub audience: Option<Audience>,
-    /// Set if such a caller sends an erasing command to a deleted entity: the version of its tombstone, and its state before.
-    pub before_deletion: Option<Arc<(Version, erased::State)>>,
 }
 
 /// The sequence number of a command.
@@ -120,11 +119,17 @@ impl Command {
         self.client.as_ref().is_some_and(|client| client.is_forced) || self.sweep().is_some()
     }
 
-    /// The last state of the entity, if it is deleted and the command has brought that along.
-    pub(super) fn state_before_deletion(&self, view: &View) -> Option<&erased::State> {
-        let (tombstone, state) =
-            &**self.client.as_ref().filter(|_| view.life == Life::Deleted)?.before_deletion.as_ref()?;
-        (*tombstone == view.version).then_some(state)
+    /// True for a command that its kind lists as erasing.
+    pub(super) fn is_erasing(&self) -> bool {
+        matches!(&self.action, Action::Run(own) if family::may_erase(&*self.kind, own))
+    }
+
+    pub(super) fn needs_rule(&self) -> bool {
+        self.client.as_ref().is_some_and(|client| client.audience.is_some())
+    }
+
+    pub(super) fn facts(&self) -> &Facts {
+        &self.ahead.1
     }
 
     pub(super) fn sweep(&self) -> Option<&Sweep> {
@@ -178,7 +183,7 @@ pub struct Answer {
     send: Sender,
     /// The state version of the state that is sent.
     state_version: Option<u32>,
-    /// The command's span, if it is exported.
+    /// The command's span. If that is not exported, this is the caller's, and is not sampled.
     trace: Option<Traceparent>,
 }
 
@@ -216,6 +221,11 @@ impl Answer {
 
     pub fn trace(&self) -> Option<Traceparent> {
         self.trace
+    }
+
+    /// The id that the client gets with a problem, for log lines.
+    pub fn trace_id(&self) -> Option<String> {
+        self.trace.map(Traceparent::trace_id_text)
     }
 
     /// The command's span, if it is recorded.

@@ -63,7 +63,13 @@ impl Executor {
         if command.is_heard() {
             return Ok(Verdict::refused(view, Status::Rejected, rejected.detail, rejected.reason));
         }
-        tracing::error!(kind = command.key.kind(), error = rejected.detail, "a kind failed to handle a command");
+        let trace_id = command.answer.trace_id();
+        tracing::error!(
+            kind = command.key.kind(),
+            error = rejected.detail,
+            trace_id,
+            "a kind failed to handle a command"
+        );
         Err(Undecided::Failed(Code::Internal, "it sends an invalid message"))
     }
 
@@ -86,11 +92,34 @@ impl Executor {
         }
     }
 
+    /// Reports a rejected message of which neither its sender nor its receiver's code learns. Parking it would hold up later ones,
+    /// and it could reach the next life of its id.
+    pub(super) fn report_unheard(&self, command: &Command, verdict: &Verdict) {
+        let Some(envelope) = command.envelope().filter(|_| !command.is_heard()) else { return };
+        let is_unheard = match verdict.outcome.status {
+            Status::Rejected => verdict.refuser.as_ref() != Some(&command.key),
+            Status::NotFound => !envelope.if_exists,
+            _ => false,
+        };
+        if is_unheard {
+            self.batches.unheard_rejections.increment();
+            let (reason, by) =
+                (&*String::from_utf8_lossy(&verdict.outcome.reason), verdict.refuser.as_ref().map(EntityKey::as_str));
+            tracing::warn!(
+                id = envelope.id(),
+                to = envelope.to,
+                reason,
+                by,
+                "a message is rejected, and its sender has asked for no answer"
+            );
+        }
+    }
+
     /// Lets the timers of a kind be set anew, if that was last done for another release than the one that decides now. The relay
     /// does the same, but this owner may be gone before its relay has written anything.
     fn timer_mark(&self, kind: &dyn erased::Kind) -> Option<AgendaChange> {
         let (name, state_version) = (kind.name(), kind.state_version());
-        // A script's timers are set anew by its migration.
+        // A script's timers are set anew after each deployment.
         let is_due = !kind.is_replicated()
             && kind.script().is_none()
             && self.shard.machine().agenda.timer_mark(name).state_version != state_version
@@ -102,7 +131,8 @@ impl Executor {
     pub(super) fn wake(&self, view: &View, command: &mut Command, time_micros: u64) -> Result<(), Undecided> {
         let due = if view.deleted { Ok(None) } else { command.kind.due(&view.state) };
         let due = due.map_err(|error| {
-            tracing::error!(kind = command.key.kind(), %error, "a kind cannot say when it is due");
+            let trace_id = command.answer.trace_id();
+            tracing::error!(kind = command.key.kind(), %error, trace_id, "a kind cannot say when it is due");
             Undecided::Failed(Code::Internal, "it cannot say when it is due")
         })?;
         self.ring(due, command, time_micros)
@@ -202,9 +232,10 @@ impl Executor {
             rows.extend(calls);
         }
         if !verdict.events.is_empty() {
-            rows.extend(self.removal_row(&command.key, verdict, time_micros));
+            rows.extend(self.removal_rows(&command.key, verdict, time_micros));
             let timers = computed.map_or_else(|| timers_of(view, command, verdict), Ok).map_err(|error| {
-                tracing::error!(kind = command.key.kind(), %error, "a kind cannot say when it is due");
+                let trace_id = command.answer.trace_id();
+                tracing::error!(kind = command.key.kind(), %error, trace_id, "a kind cannot say when it is due");
                 Undecided::Failed(Code::Internal, "it cannot say when it is due")
             })?;
             let now = self.present(time_micros);
@@ -273,14 +304,14 @@ impl Command {
         let later = envelope.at_micros.filter(|at| *at > time_micros && !planted::is(Bug::IgnoreMessageTime));
         match (later, self.received()) {
             (None, _) => Ok(()),
-            (Some(at), Some(received)) => Err(Undecided::Rows(vec![agenda::postpone(envelope, at, received.number)])),
+            (Some(at), Some(_)) => Err(Undecided::Postponed(at)),
             // Its row stays, and the relay tries again.
             (Some(_), None) => Err(Undecided::Refused(Code::InProgress, "its time has not come")),
         }
     }
 
     /// Removes the command's row, if it has one, and writes `next`.
-    fn settled_with(&self, next: Option<AgendaChange>) -> Vec<AgendaChange> {
+    pub(super) fn settled_with(&self, next: Option<AgendaChange>) -> Vec<AgendaChange> {
         match &self.internal {
             Some(internal) => internal.settled_with(next),
             None => next.into_iter().collect(),

@@ -18,10 +18,13 @@ use berth_shared::problem::Code;
 use super::batching::{KIND_FAILED, Undecided};
 use super::command::{Answer, Command};
 use super::decide::{Verdict, View};
+use super::facts::Fact;
 use super::kin::{Kin, Stop};
+use super::loading::Missing;
 use super::migrating::REPLAYING;
 use super::{Executor, Loaded};
 use crate::Shard;
+use crate::state::kinds::stored;
 
 pub(super) const NOT_YET: &str = "kinds with a parent, and commands that erase their entity, work once all nodes and gateways run \
                                   release 0.3.0 or later and the cluster version has risen; nothing was written";
@@ -33,6 +36,9 @@ const UNMIGRATED: &str = "the migration of an ancestor or another relative has f
 
 const SWEEPING: &str = "the entity is being erased, and its id can be used again once its children are gone; nothing was written, \
                         so try again";
+
+const TOO_MANY_WAITING: &str = "too many of the entities that this would remove wait for the results of calls, and nothing was \
+                                written; try again later, or have an admin send DELETE with force=true";
 
 /// The families of one registry.
 #[derive(Default)]
@@ -76,6 +82,12 @@ pub(super) struct Relatives {
 }
 
 impl Relatives {
+    /// Blocks.
+    pub(super) fn has_descendants(&self, key: &EntityKey) -> Option<bool> {
+        let found = stored::has_descendants(&self.shard.store, self.shard.id, &self.registry, key);
+        found.inspect_err(|error| tracing::error!(%error, "cannot read the store")).ok()
+    }
+
     /// Blocks.
     pub(super) fn view(&self, key: &EntityKey, kind: &dyn Kind) -> Option<View> {
         if let Some(view) = self.ahead.get(key) {
@@ -145,23 +157,37 @@ impl Executor {
     /// The fate of a command that has no verdict.
     pub(super) fn stopped(&mut self, command: &Command, stop: Stop) -> Undecided {
         match stop {
-            Stop::Missing(key) => Undecided::Missing(key),
+            Stop::Missing(key) => Undecided::Missing(Missing::Entity(key)),
+            Stop::MissingLastState(key, tombstone) => Undecided::Missing(Missing::LastState(key, tombstone)),
             Stop::Unreadable => Undecided::Failed(Code::Unavailable, UNREADABLE),
-            Stop::Outdated(key) => {
+            Stop::GuardOutdated(key) if self.has_failed_replay(&key) => Undecided::Lacks(Fact::Unmigrated(key)),
+            Stop::Outdated(key) if self.has_failed_replay(&key) => Undecided::Penalized(UNMIGRATED),
+            Stop::Outdated(key) | Stop::GuardOutdated(key) => {
                 if let Some(kind) = self.families.registry.get(key.kind()).cloned() {
                     self.again.push_back(Command::migration(key, kind, command.deadline, Answer::new(|_| {})).into());
                 }
-                Undecided::Failed(Code::Unavailable, REPLAYING)
+                Undecided::Delayed(REPLAYING)
             }
             Stop::Unmigrated(error) => self.unmigrated(command, error),
+            Stop::Sweeping if command.internal.is_some() => Undecided::Delayed(SWEEPING),
             Stop::Sweeping => Undecided::Penalized(SWEEPING),
+            Stop::TooManyWaiting => Undecided::Penalized(TOO_MANY_WAITING),
+            Stop::Guarded => {
+                let to = command.key.as_str();
+                tracing::warn!(
+                    to,
+                    "a message is parked, because it would remove an entity that waits for a call and is not deletable"
+                );
+                Undecided::Failed(Code::Unavailable, "an entity that it would remove is not deletable")
+            }
             Stop::Waits => self.ring_again(command),
             // A script's message may quote hidden fields, which the log must not get.
             Stop::Failed(error) if command.kind.script().is_some() || matches!(error, erased::Error::Script { .. }) => {
                 self.failed(command, error)
             }
             Stop::Failed(error) => {
-                tracing::error!(kind = command.key.kind(), %error, "a kind failed to handle a command");
+                let trace_id = command.answer.trace_id();
+                tracing::error!(kind = command.key.kind(), %error, trace_id, "a kind failed to handle a command");
                 Undecided::Failed(Code::Internal, KIND_FAILED)
             }
         }

@@ -110,7 +110,8 @@ impl Executor {
         self.check_calls(view, follower, &mut change)?;
         if change.outcome.status != Status::Accepted && !command.is_heard() {
             let error = &*String::from_utf8_lossy(&change.outcome.reply);
-            tracing::error!(kind = follower.key.kind(), error, "a kind failed to handle a command");
+            let trace_id = command.answer.trace_id();
+            tracing::error!(kind = follower.key.kind(), error, trace_id, "a kind failed to handle a command");
             return Err(Undecided::Failed(Code::Internal, "the messages or calls of a relative do not allow it"));
         }
         Ok(change)
@@ -190,7 +191,7 @@ fn follower(command: &Command, Seen { key, kind, .. }: &Seen) -> Command {
         request: RequestKey { fingerprint: Fingerprint([0; 16]), origin: KeyOrigin::Internal, ..command.request },
         other_scope: None,
         other_fingerprint: None,
-        answer: Answer::new(|_| {}),
+        answer: Answer::new(|_| {}).traced(command.answer.trace()),
         internal: None,
         sequence: None,
         ahead: Ahead::default(),

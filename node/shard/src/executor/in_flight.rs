@@ -134,8 +134,8 @@ impl Recorded {
 
     pub fn trace(&self) -> Option<Traceparent> {
         match self {
-            Self::Entity(decided) => decided.command.answer.trace(),
-            Self::System(queued) => queued.answer().trace(),
+            Self::Entity(decided) => decided.command.answer.sampled_trace(),
+            Self::System(queued) => queued.answer().sampled_trace(),
             Self::Relative => None,
         }
     }

@@ -9,22 +9,28 @@ use berth_node_entity::Registry;
 use berth_node_entity::erased::{self, Kind};
 use berth_node_entity::family::{self, Ask, Deciding, Halt, Life, Member, NO_PARENT_DETAIL};
 use berth_node_storage::record::{Outcome, Status};
+use berth_shared::ids::Version;
 use berth_shared::key::{EntityKey, NO_PARENT};
 use berth_shared::protocol::message::Precondition;
 
 use super::command::{Action, Command};
 use super::computing::Timers;
 use super::decide::{self, Verdict, View};
+use super::guards;
 use super::migration_step::Step;
 use crate::state::agenda::Sweep;
 
 /// Returns an entity of this kind as the next decision must see it; `None` if it is not at hand.
 pub(super) type Source<'a> = &'a dyn Fn(&EntityKey, &dyn Kind) -> Option<View>;
 
+/// Says whether an entity has stored descendants; `None` if the store cannot be read. Blocks.
+type Descendants<'a> = &'a dyn Fn(&EntityKey) -> Option<bool>;
+
 /// The relatives of one command's entity.
 pub(super) struct Kin<'a> {
     registry: &'a Registry,
     source: Source<'a>,
+    has_descendants: Descendants<'a>,
     /// False on the executor's task.
     may_block: bool,
     /// At most [`family::ENTITIES_MAX`].
@@ -52,22 +58,35 @@ pub(super) struct Relative {
 pub(super) enum Stop {
     /// This relative must be loaded first.
     Missing(EntityKey),
+    /// The state of this deleted entity before the tombstone with this version must be loaded first.
+    MissingLastState(EntityKey, Version),
     /// The history of a relative cannot be folded.
     Unreadable,
     /// The history of this relative must first be replayed with new code.
     Outdated(EntityKey),
+    /// Likewise, for the guard of this entity. If the replay fails, the guard says no.
+    GuardOutdated(EntityKey),
+    /// A guard objects to a removal, and the command's sender would not learn that.
+    Guarded,
+    /// More entities wait for calls than one group can ask.
+    TooManyWaiting,
     /// The `migrate` of a relative has failed.
     Unmigrated(erased::Error),
-    /// The command is a timer that has used `run` or `read`, and changes nothing.
+    /// The command is a timer that changes nothing, perhaps because of a relative.
     Waits,
-    /// The user may run the command once the sweep of its erased entity has ended.
+    /// The command can run once the sweep of an erased entity has ended.
     Sweeping,
     Failed(erased::Error),
 }
 
 impl<'a> Kin<'a> {
     pub(super) fn new(registry: &'a Registry, source: Source<'a>, may_block: bool) -> Self {
-        Self { registry, source, may_block, seen: Vec::new() }
+        Self { registry, source, has_descendants: &|_| Some(false), may_block, seen: Vec::new() }
+    }
+
+    /// Only a job needs this, because only script kinds stay in a family once they are removed.
+    pub(super) fn with_descendants(self, has_descendants: Descendants<'a>) -> Self {
+        Self { has_descendants, ..self }
     }
 
     /// Decides a command. `first` is the result of its kind's `decide`, if that has run already.
@@ -79,7 +98,11 @@ impl<'a> Kin<'a> {
         first: Option<Result<erased::Verdict, erased::Error>>,
     ) -> Result<Verdict, Stop> {
         let mut changes = Vec::new();
-        let mut verdict = match self.refusal(view, command)? {
+        let refusal = match self.refusal(view, command)? {
+            None => guards::ask_own(view, command)?.map(|objection| objection.into_verdict(view)),
+            refusal => refusal,
+        };
+        let mut verdict = match refusal {
             Some(refusal) => self.erasure_of_deleted(view, command, time_micros)?.unwrap_or(refusal),
             None => {
                 let decided = match first {
@@ -106,6 +129,14 @@ impl<'a> Kin<'a> {
             Relative { seen: seen.clone(), change, timers: None }
         };
         verdict.relatives = self.seen.iter().map(relative).collect();
+        match self.ask_waiting(view, command, &verdict)? {
+            Some(_) if command.is_timer() => return Err(Stop::Waits),
+            Some(_) if !command.is_heard() => return Err(Stop::Guarded),
+            Some(objection) => verdict = objection.into_verdict(view),
+            None => {}
+        }
+        let unchanged = self.seen[verdict.relatives.len()..].iter().cloned();
+        verdict.relatives.extend(unchanged.map(|seen| Relative { seen, change: None, timers: None }));
         Ok(verdict)
     }
 
@@ -121,12 +152,10 @@ impl<'a> Kin<'a> {
                 is_orphan |= self.look(&ancestor)?.view.life != Life::Exists;
             }
         }
-        let needs_rule = command.client.as_ref().is_some_and(|client| client.audience.is_some());
-        if view.life == Life::Sweeping && needs_rule && command.is_run() && !is_orphan {
+        if view.life == Life::Sweeping && command.is_run() {
+            // The command waits, unless it would be refused after the sweep too.
             let swept = View { life: Life::Erased, ..view.clone() };
-            if decide::is_allowed(&swept, command, |ancestor| self.state_for_rules(ancestor))? {
-                return Err(Stop::Sweeping);
-            }
+            return self.refusal(&swept, command)?.map(Some).ok_or(Stop::Sweeping);
         }
         // Before all that depends on the entity, so that a stranger learns nothing about it.
         if !decide::is_allowed(view, command, |ancestor| self.state_for_rules(ancestor))? {
@@ -135,30 +164,34 @@ impl<'a> Kin<'a> {
         if is_orphan {
             return Ok(Some(Verdict::refused(view, Status::NotFound, NO_PARENT_DETAIL, NO_PARENT)));
         }
-        Ok(decide::refusal_by_version(view, command, || family::retired(self.registry, &*command.kind, view.life)))
+        let is_retired = view.life == Life::Deleted && command.is_run() && self.retires_id(command)?;
+        Ok(decide::refusal_by_version(view, command, || is_retired.then(family::retirement)))
     }
 
-    /// Lets an end user erase a deleted entity, with a command that would [only erase](family::only_erases) it in its last state.
+    /// True if the command's entity cannot begin again after a deletion. A removed kind gets no new entities, so the store has all.
+    fn retires_id(&self, command: &Command) -> Result<bool, Stop> {
+        Ok(family::retires_ids(self.registry, &*command.kind)
+            || (self.has_descendants)(&command.key).ok_or(Stop::Unreadable)?)
+    }
+
+    /// Erases a deleted entity, if its refused command would [only erase](family::only_erases) it in its last state.
     fn erasure_of_deleted(
         &mut self,
         view: &View,
         command: &Command,
         time_micros: u64,
     ) -> Result<Option<Verdict>, Stop> {
-        let (Some(state), Action::Run(own)) = (command.state_before_deletion(view), &command.action) else {
-            return Ok(None);
-        };
-        let kind = &*command.kind;
-        if command.precondition != Precondition::None
-            || family::retired(self.registry, kind, Life::Deleted).is_none()
-            || self.seen.iter().any(|ancestor| ancestor.view.life != Life::Exists)
-        {
+        let (kind, Action::Run(own)) = (&*command.kind, &command.action) else { return Ok(None) };
+        let ancestors = || self.seen.iter().map(|ancestor| ancestor.view.life);
+        let is_deleted = ancestors().chain([view.life]).any(|life| life == Life::Deleted);
+        // Where the id is free again, the command is meant for its next life.
+        let is_retired = is_deleted && self.retires_id(command)?;
+        if !is_retired || !command.is_erasing() || command.is_timer() || command.precondition != Precondition::None {
             return Ok(None);
         }
-        let state = match kind.script().map(|script| (script, Step::of(script, state))) {
-            Some((_, Step::Replay)) => return Ok(None),
-            Some((script, Step::Convert)) => script.migrate(state)?.state,
-            _ => state.clone(),
+        let state = family::state_to_erase(kind, &command.key, view.member(&command.key, command), ancestors());
+        let Some(state) = state.map_err(|halt| Stop::of(halt, command))? else {
+            return Ok(None);
         };
         let last = View { deleted: false, life: Life::Exists, state, json: None, ..view.clone() };
         if !decide::is_allowed(&last, command, |ancestor| self.state_for_rules(ancestor))? {
@@ -166,7 +199,7 @@ impl<'a> Kin<'a> {
         }
         let decided =
             decide::with_context(&last, command, time_micros, |context| kind.decide(&last.state, own, context));
-        let erasure = decided.ok().filter(family::only_erases);
+        let erasure = family::only_erases(decided)?.map(erased::Verdict::Accepted);
         Ok(erasure.map(|erasure| decide::conclude_run(view, command, Ok(erasure), None)).transpose()?)
     }
 
@@ -189,7 +222,7 @@ impl<'a> Kin<'a> {
         let deciding = Deciding {
             registry: self.registry,
             kind: &command.kind,
-            own: view.member(),
+            own: view.member(&command.key, command),
             command: own,
             context: decide::context_of(view, command, time_micros),
             ambient: decide::ambient_of(command),
@@ -197,22 +230,19 @@ impl<'a> Kin<'a> {
             may_block: self.may_block,
         };
         let mut stop = None;
-        let decided = family::decide(deciding, &mut |key| {
-            self.look(key).map(|seen| seen.view.member()).map_err(|cause| stop = Some(cause)).ok()
+        let mut observer = super::run_spans::observer(command.answer.sampled_trace());
+        let decided = family::decide_observed(deciding, &mut observer, &mut |key| {
+            self.look(key).map(|seen| seen.view.member(key, command)).map_err(|cause| stop = Some(cause)).ok()
         });
-        let decided = match decided {
+        let (decided, refuser) = match decided {
             Ok(group) => {
                 *changes = group.relatives;
-                Ok(group.verdict)
+                (Ok(group.verdict), group.refuser)
             }
-            Err(Halt::Failed(error)) => Err(error),
-            Err(Halt::Missing(key)) => return Err(stop.unwrap_or(Stop::Missing(key))),
-            Err(Halt::Outdated(key)) => return Err(Stop::Outdated(key)),
-            Err(Halt::Unmigrated(error)) => return Err(Stop::Unmigrated(error)),
-            // A family with a script is decided in jobs.
-            Err(Halt::Blocks) => Err(erased::Error::Foreign(command.kind.name())),
+            Err(Halt::Failed(error)) => (Err(error), None),
+            Err(halt) => return Err(stop.unwrap_or_else(|| Stop::of(halt, command))),
         };
-        Ok(decide::conclude_run(view, command, decided, None)?)
+        Ok(Verdict { refuser, ..decide::conclude_run(view, command, decided, None)? })
     }
 
     /// Rules name the fields of the present state version, so an older state is converted for them.
@@ -232,20 +262,41 @@ impl<'a> Kin<'a> {
     }
 
     fn look(&mut self, key: &EntityKey) -> Result<&Seen, Stop> {
+        let seen = self.see(key)?;
+        if seen.view.is_readable || seen.view.deleted { Ok(seen) } else { Err(Stop::Unreadable) }
+    }
+
+    /// Like [`Self::look`], but the entity may be unreadable.
+    pub(super) fn see(&mut self, key: &EntityKey) -> Result<&Seen, Stop> {
         let known = self.seen.iter().position(|seen| seen.key == *key);
         if known.is_none() {
             let kind = self.registry.get(key.kind()).ok_or(Stop::Unreadable)?.clone();
             let view = (self.source)(key, &*kind).ok_or_else(|| Stop::Missing(key.clone()))?;
             self.seen.push(Seen { key: key.clone(), kind, view });
         }
-        let seen = &self.seen[known.unwrap_or(self.seen.len() - 1)];
-        if seen.view.is_readable || seen.view.deleted { Ok(seen) } else { Err(Stop::Unreadable) }
+        Ok(&self.seen[known.unwrap_or(self.seen.len() - 1)])
     }
 }
 
 impl View {
-    fn member(&self) -> Member {
-        Member { version: self.version, life: self.life, state: self.state.clone() }
+    fn member(&self, key: &EntityKey, command: &Command) -> Member {
+        let last = command.facts().last_state(key, self.version);
+        Member { version: self.version, life: self.life, state: self.state.clone(), last }
+    }
+}
+
+impl Stop {
+    fn of(halt: Halt, command: &Command) -> Self {
+        match halt {
+            Halt::Missing(key) => Self::Missing(key),
+            Halt::MissingLastState(key, tombstone) => Self::MissingLastState(key, tombstone),
+            Halt::Sweeping => Self::Sweeping,
+            Halt::Outdated(key) => Self::Outdated(key),
+            Halt::Unmigrated(error) => Self::Unmigrated(error),
+            Halt::Failed(error) => Self::Failed(error),
+            // A family with a script is decided in jobs.
+            Halt::Blocks => Self::Failed(erased::Error::Foreign(command.kind.name())),
+        }
     }
 }
 

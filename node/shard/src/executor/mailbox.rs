@@ -14,7 +14,7 @@ use berth_shared::problem::Code;
 use berth_shared::protocol::message::{Precondition, Response};
 use berth_shared::round_trip::TimeLimit;
 use berth_shared::seam::Seams;
-use berth_shared::telemetry::{Role, Traceparent, Tracing};
+use berth_shared::telemetry::{CommandSpan, Role, Traceparent, Tracing};
 use berth_shared::views::deployment_view::DeploymentId;
 use bytes::Bytes;
 use tokio::sync::{mpsc, oneshot};
@@ -229,6 +229,9 @@ impl InternalMailbox {
         let (sender, done) = oneshot::channel();
         let parent = envelope.and_then(|envelope| Traceparent::parse(envelope.traceparent.as_ref()?));
         let span = parent.map(|parent| Tracing::part("message", Role::Internal, parent, &*self.seams.random));
+        if let Some((traced, envelope)) = span.as_ref().zip(envelope) {
+            traced.span.set_command(envelope.receiver().as_ref().map_or("", EntityKey::kind), &envelope.command);
+        }
         let trace = span.as_ref().map(|span| span.traceparent);
         let answer = Answer::new(move |response| {
             // A refusal by the entity is an outcome, which is recorded; one by the node is not.
@@ -239,7 +242,9 @@ impl InternalMailbox {
             };
             // The caller may have stopped waiting.
             let _ = sender.send(is_decided);
-            drop(span);
+            if let Some(traced) = span {
+                traced.span.set_response(&response);
+            }
         });
         (answer.traced(trace), done)
     }

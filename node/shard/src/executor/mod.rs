@@ -17,13 +17,16 @@ mod computing;
 mod config;
 pub mod decide;
 mod effects;
+mod facts;
 mod families;
 mod grouping;
+mod guards;
 pub mod in_flight;
 mod internal;
 pub mod internal_command;
 mod invalid;
 mod kin;
+mod last_states;
 mod lifecycle;
 mod loading;
 pub mod mailbox;
@@ -34,6 +37,7 @@ mod proposing;
 pub mod queued;
 mod replay_turns;
 mod replicated;
+mod run_spans;
 mod scripts;
 mod senders;
 mod sequences;
@@ -53,7 +57,6 @@ use tokio::sync::{mpsc, watch};
 use berth_node_storage::record::Record;
 use berth_node_storage::store;
 use berth_shared::ids::Term;
-use berth_shared::key::EntityKey;
 use berth_shared::planted::{self, Bug};
 use berth_shared::problem::Code;
 use berth_shared::protocol::message::{ReadPosition, Response};
@@ -73,7 +76,8 @@ use crate::state::time::ShardTime;
 use admission::refuse_expired;
 use busy::Counting;
 use families::Families;
-use loading::Loaded;
+use last_states::LastStates;
+use loading::{Loaded, Missing};
 use migrating::Replays;
 use senders::Senders;
 use turns::Turns;
@@ -155,11 +159,12 @@ pub struct Executor {
     speculation: Speculation,
     senders: Senders,
     replays: Replays,
+    last_states: LastStates,
     turns: Turns,
     families: Families,
     counting: Counting,
-    /// The entity that the first command of `again` has just missed.
-    missing: Option<EntityKey>,
+    /// The data that the first command of `again` has just missed.
+    missing: Option<Missing>,
     /// Set while decisions wait for the batches in flight to settle, after a deployment, or one that was not applied in full.
     settling: bool,
     /// Commands to decide before the mailbox is read. Bounded by the commands in flight, those that joined them, those that
@@ -222,6 +227,7 @@ impl Executor {
             speculation: Speculation::default(),
             senders: Senders::default(),
             replays: Replays::new(internal_sender.downgrade()),
+            last_states: LastStates::default(),
             turns: Turns::default(),
             families: Families::default(),
             counting: Counting::new(seams.clock.now()),
@@ -399,6 +405,7 @@ impl Executor {
         };
         self.renew_kinds(BATCH_RECORDS_MAX);
         self.families.follow(self.shard.registry());
+        self.last_states.expire(|| self.seams.clock.now());
         let count = self.again.len().min(BATCH_RECORDS_MAX);
         let mut loaded = match self.load(count).await {
             Ok(loaded) => loaded,
@@ -449,15 +456,23 @@ impl Executor {
                 Some(Queued::Agenda(command)) => self.decide_agenda(batch, command, loaded, &mut draft),
                 None => {}
             }
-            let Some(key) = self.missing.take() else { continue };
+            let Some(missing) = self.missing.take() else { continue };
             loads += 1;
             if loads > MISSING_MAX {
                 break;
             }
             let shard = self.shard.clone();
-            match Self::load_missing(&shard, key, loaded).await {
-                Ok(()) => count += 1,
-                Err(error) => self.refuse_unread(1, &error),
+            match missing {
+                Missing::Entity(key) => match Self::load_missing(&shard, key, loaded).await {
+                    Ok(()) => count += 1,
+                    Err(error) => self.refuse_unread(1, &error),
+                },
+                Missing::LastState(key, tombstone) => {
+                    let fate = Box::pin(self.load_last_state(key, tombstone, loaded)).await;
+                    if let Some(queued) = self.again.pop_front() {
+                        self.conclude(batch, queued, fate, &mut draft);
+                    }
+                }
             }
             direct::before_long_work().await;
         }

@@ -17,6 +17,7 @@ use super::batching::{KIND_FAILED, Undecided};
 use super::computing::{Computed, Job, Prepared, Scripted, Timers};
 use super::internal::OUT_OF_ORDER;
 use super::kin::Seen;
+use super::loading::Missing;
 use super::turns::Script;
 use super::{Executor, Loaded};
 use crate::executor::command::{Action, Ahead, Answer, Client, Command};
@@ -66,7 +67,7 @@ impl Executor {
             Some(_) => self.check_relatives(&mut command, loaded),
         };
         if let Some(key) = missing {
-            self.load_first(command.into(), key);
+            self.load_first(command.into(), Missing::Entity(key));
             return None;
         }
         let prepared = command.ahead.0.take();
@@ -110,7 +111,7 @@ impl Executor {
             return None;
         }
         if let Queued::Entity(command) = &mut queued {
-            command.ahead = Ahead::default();
+            command.ahead.0 = None;
         }
         let script = queued.command().and_then(|command| self.script_for(command, loaded));
         self.hold(queued, script);
@@ -166,12 +167,17 @@ impl Executor {
         })
     }
 
-    /// Refuses a command whose script must not run now. An erasure always may.
+    /// Refuses a command whose script must not run now. An erasure and a forced deletion always may.
     pub(super) fn check_script(&self, script: &ScriptKind, command: &Command) -> Result<(), Undecided> {
+        // The deployment that brings the kind back sets its timers anew.
+        if script.definition().is_removed && script.definition().renews_timers && command.is_timer() {
+            return Err(Undecided::Rows(command.settled_with(None)));
+        }
         if script.definition().is_removed && matches!(command.action, Action::Run(_) | Action::Wake) {
             return Err(Undecided::Failed(Code::UnknownCommand, "the kind was removed"));
         }
-        let Some(host) = script.host().filter(|_| !matches!(command.action, Action::Erase)) else { return Ok(()) };
+        let is_exempt = matches!(command.action, Action::Erase) || command.is_forced();
+        let Some(host) = script.host().filter(|_| !is_exempt) else { return Ok(()) };
         if host.has_penalty(command.attempt_of(script), self.seams.clock.wall_micros()) {
             let detail = "this command has just crashed on this entity, or passed a limit of time or memory; try again in 5 seconds";
             return Err(Undecided::Penalized(detail));
@@ -199,6 +205,10 @@ impl Executor {
             return Err(Undecided::Later);
         };
         let Scripted { mut verdict, due, timers } = result.map_err(|stop| self.stopped(command, stop))?;
+        if let Some(failure) = verdict.guard_failure.take() {
+            // Only for the report. The caller gets the guard's refusal.
+            self.failed(command, *failure);
+        }
         if command.is_timer() {
             self.ring(due, command, time_micros)?;
         }
@@ -220,7 +230,8 @@ impl Executor {
             );
         };
         if failure.cause == Cause::Busy {
-            tracing::error!(error = failure.message, "cannot run a script");
+            let trace_id = command.answer.trace_id();
+            tracing::error!(error = failure.message, trace_id, "cannot run a script");
             return Undecided::Refused(
                 Code::Unavailable,
                 "the entity's owner cannot start a worker for scripts; try again",
@@ -229,7 +240,8 @@ impl Executor {
         let (attempt, time_micros) = (command.attempt_of(script), self.seams.clock.wall_micros());
         let failure = failure.at(script.place_of(attempt.action));
         let error = if host.options().is_development { failure.to_string() } else { failure.without_data() };
-        tracing::error!(kind = attempt.kind, action = attempt.action, %error, "a script failed");
+        let trace_id = command.answer.trace_id();
+        tracing::error!(kind = attempt.kind, action = attempt.action, %error, trace_id, "a script failed");
         host.note(attempt, failure, time_micros);
         Undecided::Failed(Code::Internal, KIND_FAILED)
     }
@@ -286,10 +298,10 @@ impl Command {
             precondition: self.precondition.clone(),
             principal: self.principal.clone(),
             client: self.client.clone(),
-            answer: Answer::new(|_| {}),
+            answer: Answer::new(|_| {}).traced(self.answer.trace()),
             internal: self.internal.clone(),
             sequence: None,
-            ahead: Ahead::default(),
+            ahead: Ahead(None, self.facts().clone()),
             ..*self
         }
     }

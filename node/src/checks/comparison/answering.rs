@@ -72,6 +72,7 @@ impl Comparison {
             }
             Ask::Keep(record) => {
                 self.with_entry(shard, |entry| (entry.record, entry.is_unsaved) = (record, true));
+                self.publish();
                 Ok(Answer::Done)
             }
             Ask::Record => Ok(Answer::Record(Box::new(self.with_entry(shard, |entry| entry.record.clone())))),

@@ -29,10 +29,9 @@ use berth_shared::cluster_version::Committed;
 use berth_shared::ids::{ShardId, Term};
 use berth_shared::seam::{BootInstant, Seams};
 use berth_shared::telemetry::Counter;
-use berth_shared::views::cluster_view::stored_difference;
 
-use super::ProgressFile;
 use super::view::ReplicaChecks;
+use super::{ProgressFile, Request, call};
 use crate::archive::Activity;
 use crate::health::disk_faults::Fault;
 use crate::health::gather::Gatherer;
@@ -41,6 +40,7 @@ use crate::lifecycle::standing::Standing;
 use crate::links::Links;
 use crate::metrics::Metrics;
 use crate::replicas::Replicas;
+use crate::shard::group::Status;
 
 pub(super) use answering::{Answer, Ask};
 pub(super) use record::{Difference, Record};
@@ -169,26 +169,52 @@ impl Comparison {
                 spawner.sleep(look_interval).await;
                 self.publish();
                 self.save().await;
+                self.follow_owners().await;
             }
         };
         tokio::join!(compare, keep);
     }
 
-    /// Tells operators and the archive about the owned shards. The records of followers may be outdated.
+    /// Tells operators about differences, and the archive about repairs of the owned shards. Followers report a difference too,
+    /// so that it stays visible while the owner changes.
     fn publish(&self) {
-        let mut sentences = Vec::new();
-        for hosted in self.links().hosted().filter(|hosted| hosted.group.term().is_some()) {
+        let mut differing = Vec::new();
+        for hosted in self.links().hosted() {
             let shard = hosted.shard.id();
             let (is_equal, repaired_micros) =
                 self.with_entry(shard, |entry| (entry.record.differences().is_empty(), entry.record.repaired_micros));
-            sentences.extend((!is_equal).then(|| stored_difference(shard)));
-            if let Some(micros) = repaired_micros {
+            differing.extend((!is_equal).then_some(shard.0));
+            if let Some(micros) = repaired_micros.filter(|_| hosted.group.term().is_some()) {
                 self.archive.distrust_bases(shard, micros);
             }
         }
-        let sentence =
-            || format!("{}; /v1/cluster/comparison on a node's admin port names the nodes", sentences.join(", and "));
-        self.standing.faults.set(Fault::ReplicasDiffer, (!sentences.is_empty()).then(sentence));
+        let sentence = (!differing.is_empty()).then(|| {
+            let parts =
+                differing.iter().map(|shard| format!("the replicas of shard {shard} have stored different data"));
+            parts.collect::<Vec<_>>().join(", and ") + "; /v1/cluster/comparison on a node's admin port names the nodes"
+        });
+        self.standing.faults.set_for_shards(Fault::ReplicasDiffer, sentence, differing);
+    }
+
+    /// Asks the owners about the differences that this node reports as a follower, because it may have missed their end.
+    async fn follow_owners(&self) {
+        for hosted in self.links().hosted().filter(|hosted| hosted.group.term().is_none()) {
+            let shard = hosted.shard.id();
+            if self.with_entry(shard, |entry| entry.record.differences().is_empty()) {
+                continue;
+            }
+            let Status { leader: Some(owner), term, .. } = hosted.group.status() else { continue };
+            drop(hosted);
+            let request = Request::Replica { shard, term, ask: Ask::Record };
+            let answer: Option<Result<Answer, String>> = call(self.links(), &self.seams, owner, &request).await;
+            if let Some(Ok(Answer::Record(record))) = answer {
+                self.with_entry(shard, |entry| {
+                    if record.progress() > entry.record.progress() {
+                        (entry.record, entry.is_unsaved) = (*record, true);
+                    }
+                });
+            }
+        }
     }
 
     /// Forgets the replicas that have left this node, and writes the file if it is outdated.

@@ -8,6 +8,7 @@ use serde::Serialize;
 
 use super::Replicas;
 use crate::ids::{LogIndex, NodeId, ShardId, Term};
+use crate::views::finding::{Code, Finding};
 use crate::views::report::ReplicaReport;
 use crate::views::shown;
 
@@ -45,17 +46,13 @@ pub struct ReplicaHash {
     pub content_hash: String,
 }
 
-/// The words by which an owner's notice says that the replicas of a shard have stored different data. Content hashes cannot show
-/// that, because they cover the applied records. Other programs look for these words, so they never change.
-pub fn stored_difference(shard: ShardId) -> String {
-    format!("the replicas of shard {shard} have stored different data")
-}
-
-pub(super) fn compare(shard: ShardId, replicas: &Replicas<'_>, notices: &[String]) -> ShardHashes {
+pub(super) fn compare(shard: ShardId, replicas: &Replicas<'_>, findings: &[Finding]) -> ShardHashes {
     let hashes: Vec<BTreeMap<(u32, LogIndex), u128>> = replicas.values().map(|replica| hashes(replica)).collect();
     let in_all = |at: &&(u32, LogIndex)| hashes.iter().all(|hashes| hashes.contains_key(*at));
     let compared_index = hashes.first().and_then(|first| first.keys().rev().find(in_all)).map(|(_, index)| *index);
-    let stored = Some(stored_difference(shard)).filter(|words| notices.iter().any(|notice| notice.contains(words)));
+    // Content hashes cannot show this, because they cover the applied records.
+    let differs = findings.iter().any(|finding| finding.is(Code::ReplicasDiffer) && finding.shards.contains(&shard.0));
+    let stored = differs.then(|| format!("the replicas of shard {shard} have stored different data"));
     let conflict = conflict(shard, replicas).map(|conflict| conflict.to_string()).or(stored);
     let mut pairs = pairs(replicas).map(|(one, other)| is_compared(one.1, other.1)).peekable();
     let agree = match conflict {

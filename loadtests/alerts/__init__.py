@@ -1,0 +1,1 @@
+"""Tests of findings, alerts, spans and logs, on real processes."""

@@ -1,0 +1,316 @@
+#!/usr/bin/env python3
+"""Injects faults of each class in the catalogue of chaos faults. Each must raise its finding and its alert, and both must end
+afterwards. Needs promtool, curl, openssl, a C compiler, and root or user namespaces."""
+
+import argparse
+import contextlib
+import os
+import resource
+import signal
+import socket
+import subprocess
+import sys
+import tempfile
+import threading
+import traceback
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+from pathlib import Path
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
+
+from alerts import protocols, rules
+from alerts.observer import Observer
+from chaos import catalogue, disks, limits, shim
+from chaos.cluster import Cluster, Shape
+from chaos.network import Namespaces
+from harness import add_programs_option, ask, metric, until
+
+Scenario = Callable[[Cluster, Observer], None]
+
+# As the chart sets them for nodes with volumes, and a reserve that fits the small disks.
+NODES = {"BERTH_CLUSTER__LEAVE_ON_SIGTERM": "false", "BERTH_CLUSTER__REPLACE_AFTER": "5min", "BERTH_STORE__RESERVE": "64MiB"}
+CONNECTIONS_MAX = 32
+GATEWAY = {"BERTH_CONNECTIONS_MAX": str(CONNECTIONS_MAX), "BERTH_HEADER_TIMEOUT": "2min", "BERTH_LEAVE_DELAY": "0s", **protocols.MCP}
+UNSERVED = {"BerthShardsWithoutOwner"}
+SCENARIOS: dict[str, tuple[str, Scenario, dict[str, str]]] = {}
+
+
+def scenario(fault_class: str, **node_settings: str) -> Callable[[Scenario], Scenario]:
+    """A scenario removes its fault before it returns, but may leave processes to be started."""
+
+    def register(run: Scenario) -> Scenario:
+        SCENARIOS[run.__name__] = fault_class, run, node_settings
+        return run
+
+    return register
+
+
+def commands(cluster: Cluster, protocol: str = "rest", seconds: float = 30) -> None:
+    with ThreadPoolExecutor() as pool:
+        list(pool.map(lambda number: protocols.send(protocol, cluster.address, f"counter/{number}/add", seconds), range(5)))
+
+
+@scenario("processes")
+def nodes_killed_in_turn(cluster: Cluster, observer: Observer) -> None:
+    cluster.nodes[0].kill()
+    observer.expect({"node-silent"}, {"BerthWarningFinding:node-silent", "BerthNodesMissing", "BerthCopiesMissing"})
+    assert observer.status("--check").returncode == 0
+    cluster.nodes[1].kill()
+    observer.expect({"quorum-lost", "node-cut-off"}, UNSERVED)
+    assert observer.status("--check").returncode == 3
+    assert metric(cluster.nodes[2].admin, "berth_node_owned_shards") == 0, "a leader without a quorum counts as an owner"
+    cluster.nodes[2].kill()
+    observer.expect({"no-cluster"}, UNSERVED | {"BerthGatewayWithoutNodes"})
+
+
+@scenario("processes")
+def nobody_left_to_report(cluster: Cluster, observer: Observer) -> None:
+    cluster.gateway.kill()
+    observer.expect(None, {"BerthGatewaysDown"})
+    cluster.kill_all()
+    observer.expect(None, UNSERVED | {"BerthGatewaysDown"})
+    assert "BerthGatewaysDown" in rules.firing(observer.scrapes + [{}] * rules.STATE_MINUTES), "no alert fires without any target"
+
+
+@scenario("processes")
+def one_of_two_gateways_killed(cluster: Cluster, observer: Observer) -> None:
+    cluster.gateways.append(cluster.new_gateway(2))
+    cluster.start()
+    cluster.gateways[1].kill()
+    observer.expect(set(), {"BerthGatewaysMissing"})
+
+
+@scenario("links")
+def node_cut_off_from_its_peers(cluster: Cluster, observer: Observer) -> None:
+    alone, *others = cluster.nodes
+    for other in others:
+        cluster.cut(alone, other)
+    observer.expect({"node-cut-off"}, {"BerthWarningFinding:node-cut-off"})
+    for other in others:
+        cluster.heal(alone, other)
+
+
+@scenario("links")
+def one_link_cut(cluster: Cluster, observer: Observer) -> None:
+    cluster.cut(*cluster.nodes[:2])
+    observer.expect({"replicas-behind"}, {"BerthWarningFinding:replicas-behind"})
+    cluster.heal(*cluster.nodes[:2])
+
+
+@scenario("links")
+def gateway_cut_off_from_an_owner(cluster: Cluster, observer: Observer) -> None:
+    cluster.cut(cluster.gateway, cluster.nodes[0])
+    observer.expect({"no-owner"}, UNSERVED)
+    cluster.heal(cluster.gateway, cluster.nodes[0])
+
+
+@scenario("disks")
+def disk_hangs(cluster: Cluster, observer: Observer) -> None:
+    cluster.nodes[0].doom()
+    cluster.nodes[0].control.add(shim.HOLD, shim.WRITE | shim.SYNC)
+    observer.expect({"disk-hangs"}, {"BerthDiskFault"}, lambda: commands(cluster))
+    assert observer.status("--check").returncode == 4
+    cluster.nodes[0].control.clear()
+
+
+@scenario("disks")
+def disks_fill_in_turn(cluster: Cluster, observer: Observer) -> None:
+    first, *others = (node.data for node in cluster.nodes)
+    disks.fill(first, leave=48 << 20)
+    observer.expect({"disk-full"}, {"BerthWarningFinding:disk-full"})
+    for folder in others:
+        disks.fill(folder, leave=48 << 20)
+    observer.expect({"no-room-for-writes"}, {"BerthCriticalFinding:no-room-for-writes"})
+    until("commands are refused", lambda: ask(cluster.address, "POST", "/v1/entities/counter/a/add", {}).status == 429)
+    for folder in (first, *others):
+        disks.make_room(folder)
+
+
+@scenario("disks")
+def store_damaged(cluster: Cluster, observer: Observer) -> None:
+    cluster.nodes[0].stop(signal.SIGINT)
+    disks.cut_tail(next(Path(cluster.nodes[0].data).glob("*.redb")), 0.9)
+    cluster.start()
+    observer.expect({"disk-repaired"}, {"BerthDiskRepaired"})
+    until("the repair ends", lambda: observer.status("--check").returncode == 0)
+    # The finding ends after a day.
+    cluster.kill_all()
+    for process in cluster.processes:
+        process.control.jump(25 * 3600)
+
+
+@scenario("disks")
+def clients_give_up_on_slow_disks(cluster: Cluster, observer: Observer) -> None:
+    for node in cluster.nodes:
+        node.control.add(shim.DELAY, shim.WRITE | shim.SYNC, shim.JOURNAL, seconds=1.5)
+    for protocol in protocols.PROTOCOLS:
+
+        def give_up(protocol: str = protocol) -> None:
+            abandoned = partial(metric, cluster.gateway.admin, "berth_gateway_outcomes_total", outcome="abandoned")
+            before = abandoned()
+            commands(cluster, protocol, seconds=1)
+            until(f"each command through {protocol} counts once", lambda: abandoned() == before + 5, 15)
+
+        observer.expect({"requests-fail"}, {"BerthRequestsFail"}, give_up)
+    assert metric(cluster.gateway.admin, "berth_gateway_requests_total", route="command", status="499") >= 5
+    assert metric(cluster.gateway.admin, "berth_gateway_grpc_calls_total", code="Cancelled") >= 5
+    for node in cluster.nodes:
+        node.control.clear()
+
+
+@scenario("limits")
+def gateway_without_files(cluster: Cluster, observer: Observer) -> None:
+    with limits.limited(cluster.gateway.pid, resource.RLIMIT_NOFILE, 3):
+        observer.expect(None, {"BerthGatewaysDown"})
+
+
+@scenario("limits")
+def gateway_without_connections(cluster: Cluster, observer: Observer) -> None:
+    with contextlib.ExitStack() as connections:
+        for _ in range(CONNECTIONS_MAX):
+            connections.enter_context(socket.create_connection(cluster.address))
+        observer.expect({"connections-wait"}, {"BerthCriticalFinding:connections-wait"})
+
+
+@scenario("clocks")
+def node_clock_ahead(cluster: Cluster, observer: Observer) -> None:
+    cluster.nodes[0].control.jump(3600)
+    observer.expect({"clock-wrong"}, {"BerthWarningFinding:clock-wrong"})
+    cluster.nodes[0].control.clear()
+
+
+@scenario("clocks")
+def gateway_clock_behind(cluster: Cluster, observer: Observer) -> None:
+    """The nodes refuse the idempotency keys that the gateway makes. The clients use only gRPC."""
+    cluster.gateway.control.jump(-3600)
+    observer.expect({"requests-fail"}, {"BerthRequestsFail"}, lambda: commands(cluster, "grpc"))
+    cluster.gateway.control.clear()
+
+
+@scenario("members", BERTH_CLUSTER__LEAVE_ON_SIGTERM="true")
+def nodes_leave_in_turn(cluster: Cluster, observer: Observer) -> None:
+    first, second, _ = cluster.nodes
+    first.stop()
+    cluster.nodes.remove(first)
+    observer.expect({"replicas-missing"}, {"BerthCopiesMissing"})
+    second.leave()
+    observer.expect({"drain-blocked"}, {"BerthDrainCannotFinish"})
+    for _ in range(2):
+        cluster.add_node().start()
+    second.wait()
+    cluster.nodes.remove(second)
+
+
+@scenario("members")
+def healthy_rollout(cluster: Cluster, _: Observer) -> None:
+    """The scrapes are about a second apart, and count as 15 seconds apart."""
+    cluster.gateways.append(cluster.new_gateway(2))
+    cluster.start()
+    scrapes, done = [], threading.Event()
+
+    def record() -> None:
+        while not done.wait(1):
+            scrapes.append(rules.scrape(cluster))
+            for gateway in cluster.gateways:
+                ask(gateway.public, "POST", f"/v1/entities/counter/{len(scrapes)}/add", {})
+
+    with ThreadPoolExecutor() as pool:
+        recording = pool.submit(record)
+        try:
+            for process in cluster.processes:
+                process.stop()
+                enough = len(scrapes) + 3
+                until("the process is missed", lambda: len(scrapes) >= enough)
+                cluster.start()
+        finally:
+            done.set()
+        recording.result()
+    fired = rules.firing(scrapes + scrapes[-1:] * 40, 15, ever=True)
+    assert not fired, f"the rollout has raised {fired}"
+
+
+@scenario("overlaps")
+def kill_beside_a_cut_link(cluster: Cluster, observer: Observer) -> None:
+    """Neither fault alone stops a shard, and a majority still answers the gateway."""
+    cluster.nodes[2].kill()
+    cluster.cut(*cluster.nodes[:2])
+    observer.expect({"no-owner", "node-cut-off", "node-silent"}, UNSERVED)
+    cluster.heal(*cluster.nodes[:2])
+
+
+@scenario("credentials")
+def issuer_never_reached(cluster: Cluster, observer: Observer) -> None:
+    """Nothing listens at that port in the gateway's namespace."""
+    gateway, settings = cluster.gateway, cluster.gateway.settings
+    gateway.kill()
+    issuer = {"BERTH_AUTH__JWT__ISSUER": "http://127.0.0.1:9", "BERTH_AUTH__JWT__AUDIENCE": "shop", "BERTH_AUTH__ALLOW_ANONYMOUS": "false"}
+    gateway.settings = {name: value for name, value in settings.items() if name not in protocols.MCP} | issuer
+    gateway.start()
+    observer.expect({"keys-missing"}, {"BerthTokenKeysMissing"})
+    assert observer.status("--check").returncode == 4
+    gateway.kill()
+    gateway.settings = settings
+
+
+@scenario("credentials")
+def certificate_runs_out(cluster: Cluster, observer: Observer) -> None:
+    certificate, key = f"{cluster.place}/tls.crt", f"{cluster.place}/tls.key"
+    words = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=shop -days 20".split()
+    subprocess.run([*words, "-keyout", key, "-out", certificate], check=True, capture_output=True)
+    cluster.gateway.settings |= {"BERTH_TLS__CERTIFICATE_FILE": certificate, "BERTH_TLS__KEY_FILE": key}
+    cluster.restart(cluster.gateway)
+    cluster.gateway.control.jump(17 * 86400)
+    observer.expect({"certificate-expiring"}, {"BerthCertificateExpiring"})
+    cluster.gateway.control.jump(21 * 86400)
+    observer.expect({"certificate-expired"}, {"BerthCertificateExpired"})
+    cluster.gateway.control.clear()
+
+
+@contextlib.contextmanager
+def started(programs: str, library: str, node_settings: dict[str, str]) -> Iterator[Cluster]:
+    """Three nodes and a gateway, each in a network namespace. Each node has a small disk in memory."""
+    shape = Shape(programs, shards=3, shim=library, node_settings=NODES | node_settings, gateway_settings=GATEWAY)
+    with contextlib.ExitStack() as stack:
+        cluster = Cluster(shape, stack.enter_context(contextlib.closing(Namespaces())), stack.enter_context(tempfile.TemporaryDirectory()))
+        for node in cluster.nodes:
+            os.mkdir(node.data)
+            subprocess.run(["mount", "-t", "tmpfs", "-o", "size=320m", "tmpfs", node.data], check=True)
+            stack.callback(subprocess.run, ["umount", node.data], check=True)
+        stack.enter_context(cluster)
+        until("each node owns a shard", lambda: all(metric(node.admin, "berth_node_owned_shards") for node in cluster.nodes))
+        commands(cluster)
+        yield cluster
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("scenarios", nargs="*", metavar="SCENARIO", help=f"of {', '.join(SCENARIOS)} (default: all)")
+    add_programs_option(parser, "debug")
+    options = parser.parse_args()
+    if unknown := set(options.scenarios) - SCENARIOS.keys():
+        parser.error(f"there is no scenario {', '.join(unknown)}")
+    if untested := {row.kind for row in catalogue.ROWS.values()} - {fault_class for fault_class, *_ in SCENARIOS.values()}:
+        sys.exit(f"these classes of chaos faults have no scenario: {', '.join(untested)}")
+    Namespaces.enter()
+    failed = []
+    with tempfile.TemporaryDirectory() as folder:
+        for name in options.scenarios or SCENARIOS:
+            fault_class, run, settings = SCENARIOS[name]
+            print(f"{name} ({fault_class})", flush=True)
+            try:
+                with started(options.programs, shim.build(folder), settings) as cluster:
+                    observer = Observer(cluster)
+                    observer.expect_sound()
+                    run(cluster, observer)
+                    cluster.start()
+                    observer.expect_sound()
+            except (AssertionError, RuntimeError):
+                traceback.print_exc()
+                failed.append(name)
+    sys.exit(f"failed: {', '.join(failed)}" if failed else None)
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,64 @@
+//! Berth's own attributes of spans, which say what ran and how it ended. They never have an id, a body or a detail.
+
+use opentelemetry::trace::Status;
+use tracing::Span;
+use tracing_opentelemetry::OpenTelemetrySpanExt;
+
+use crate::problem::Code;
+use crate::protocol::message::Response;
+
+/// Describes the work of a span. Each method does nothing if the span is disabled.
+pub trait CommandSpan {
+    fn set_kind(&self, kind: &str);
+
+    fn set_command(&self, kind: &str, command: &str);
+
+    /// `outcome` is `ok` or the code of a problem. `reason` is the kind's own code of a rejection.
+    fn set_outcome(&self, outcome: &str, reason: Option<&str>);
+
+    /// Sets an outcome that is no fault of the caller, and marks the span as failed.
+    fn set_failure(&self, outcome: &str);
+
+    /// Sets the outcome from a node's response to a command.
+    fn set_response(&self, response: &Response<'_>) {
+        match response {
+            Response::Refused(refusal) => match refusal.code {
+                Code::Internal | Code::Unavailable | Code::UnknownOutcome => self.set_failure(refusal.code.as_str()),
+                code => self.set_outcome(code.as_str(), refusal.reason),
+            },
+            Response::WrongOwner { .. } => self.set_outcome("wrong-owner", None),
+            Response::Executed(executed) if executed.replayed => self.set_outcome("replayed", None),
+            _ => self.set_outcome("ok", None),
+        }
+    }
+}
+
+impl CommandSpan for Span {
+    fn set_kind(&self, kind: &str) {
+        set(self, "berth.kind", kind);
+    }
+
+    fn set_command(&self, kind: &str, command: &str) {
+        self.set_kind(kind);
+        set(self, "berth.command", command);
+    }
+
+    fn set_outcome(&self, outcome: &str, reason: Option<&str>) {
+        set(self, "berth.outcome", outcome);
+        if let Some(reason) = reason {
+            set(self, "berth.reason", reason);
+        }
+    }
+
+    fn set_failure(&self, outcome: &str) {
+        self.set_outcome(outcome, None);
+        set(self, "error.type", outcome);
+        self.set_status(Status::error(""));
+    }
+}
+
+fn set(span: &Span, name: &'static str, value: &str) {
+    if !span.is_disabled() {
+        span.set_attribute(name, value.to_owned());
+    }
+}

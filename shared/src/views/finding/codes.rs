@@ -1,0 +1,175 @@
+//! The table of all findings. The manual's list of runbooks is generated from it, so each row has the same four parts.
+//!
+//! Codes are public: operators route alerts by them. A code is never renamed, and never gets another meaning.
+
+use super::Severity;
+
+macro_rules! codes {
+    ($(#[doc = $meaning:literal] $variant:ident: $name:literal, $severity:ident, $runbook:literal;)*) => {
+        /// The findings that this release can make.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub enum Code {
+            $(#[doc = $meaning] $variant,)*
+        }
+
+        impl Code {
+            pub const ALL: &[Self] = &[$(Self::$variant),*];
+
+            pub const fn as_str(self) -> &'static str {
+                match self {
+                    $(Self::$variant => $name,)*
+                }
+            }
+
+            pub const fn severity(self) -> Severity {
+                match self {
+                    $(Self::$variant => Severity::$severity,)*
+                }
+            }
+
+            /// The path of the page that says what to do.
+            pub const fn runbook(self) -> &'static str {
+                match self {
+                    $(Self::$variant => concat!("shared/manual/operate/", $runbook),)*
+                }
+            }
+        }
+    };
+}
+
+codes! {
+    /// No node of a cluster answers.
+    NoCluster: "no-cluster", Critical, "unreachable.md";
+    /// Too few replicas of a shard answer to elect an owner.
+    QuorumLost: "quorum-lost", Critical, "lost-quorum.md";
+    /// A shard has no owner that answers.
+    NoOwner: "no-owner", Critical, "unreachable.md";
+    /// More than 1 % of a gateway's requests fail, or hang until their clients give up.
+    RequestsFail: "requests-fail", Critical, "failed-requests.md";
+    /// A gateway accepts no more connections.
+    ConnectionsWait: "connections-wait", Critical, "unreachable.md";
+    /// A gateway has no keys to check the credentials of some clients with.
+    KeysMissing: "keys-missing", Critical, "token-keys.md";
+    /// A certificate has expired.
+    CertificateExpired: "certificate-expired", Critical, "certificates.md";
+    /// Most disks of a shard are nearly full, so its commands are refused.
+    NoRoomForWrites: "no-room-for-writes", Critical, "full-disk.md";
+    /// The limit of idempotency keys is reached, so commands are refused.
+    IdempotencyKeysFull: "idempotency-keys-full", Critical, "sizing.md";
+    /// The limit of messages is reached, so commands that send one are refused.
+    AgendaFull: "agenda-full", Critical, "parked-messages.md";
+    /// An endpoint has too many pending calls, so commands that call it are refused.
+    EndpointFull: "endpoint-full", Critical, "endpoints.md";
+    /// A restored cluster holds calls until an operator releases them.
+    CallsHeld: "calls-held", Critical, "endpoints.md";
+    /// An empty cluster has replaced the one that had the data.
+    ClusterReplaced: "cluster-replaced", Critical, "all-nodes-lost.md";
+    /// A stopping node has nobody to hand its replicas to.
+    DrainBlocked: "drain-blocked", Critical, "stop-a-node.md#a-drain-does-not-end";
+    /// Replicas of a shard have different histories.
+    Contradiction: "contradiction", Critical, "old-disk-copy.md";
+    /// A replica has acknowledged writes that its owner lacks.
+    OwnerLacksWrites: "owner-lacks-writes", Critical, "old-disk-copy.md";
+    /// A node owns a shard as it was before a recovery.
+    OutdatedOwner: "outdated-owner", Critical, "lost-quorum.md";
+    /// Files of a running node were removed, and are not back yet.
+    FilesMissing: "files-missing", Critical, "damaged-disk.md";
+    /// A repair finds no sound majority.
+    NoSoundCopy: "no-sound-copy", Critical, "damaged-disk.md";
+
+    /// A node with replicas does not answer, or the other nodes do not hear it.
+    NodeSilent: "node-silent", Warning, "unreachable.md";
+    /// A node reaches no quorum for some of its replicas.
+    NodeCutOff: "node-cut-off", Warning, "unreachable.md";
+    /// A gateway and a node refuse each other, or a node has data of another `cluster.id`.
+    PeerRefused: "peer-refused", Warning, "unreachable.md";
+    /// Shards have fewer replicas than `cluster.replicas`.
+    ReplicasMissing: "replicas-missing", Warning, "unreachable.md";
+    /// Replicas on a node do not follow an owner.
+    ReplicasBehind: "replicas-behind", Warning, "unreachable.md";
+    /// A replica waits for entries that it has lost, or for the quorum of a shard that was split off it.
+    ReplicaStuck: "replica-stuck", Warning, "lost-quorum.md";
+    /// Replicas of a shard have stored different data.
+    ReplicasDiffer: "replicas-differ", Warning, "compare-replicas.md";
+    /// Stored data has not been checked for a week.
+    CheckOverdue: "check-overdue", Warning, "compare-replicas.md";
+    /// An operation on a disk does not return.
+    DiskHangs: "disk-hangs", Warning, "damaged-disk.md";
+    /// A node has put removed files back.
+    FilesPutBack: "files-put-back", Warning, "damaged-disk.md";
+    /// Damaged replicas are being rebuilt.
+    Repairing: "repairing", Warning, "damaged-disk.md";
+    /// A node has replaced damaged files within the last day.
+    DiskRepaired: "disk-repaired", Warning, "damaged-disk.md";
+    /// A disk has needed too many repairs.
+    WornOut: "worn-out", Warning, "damaged-disk.md";
+    /// A node lacked acknowledged data at its start.
+    OlderCopy: "older-copy", Warning, "old-disk-copy.md";
+    /// A disk has less room than `store.reserve`.
+    DiskFull: "disk-full", Warning, "full-disk.md";
+    /// A disk will soon be full.
+    DiskFilling: "disk-filling", Warning, "full-disk.md";
+    /// Replicas do not fit on a node's disk.
+    NoRoomForReplicas: "no-room-for-replicas", Warning, "full-disk.md";
+    /// Erased data cannot leave a node's files.
+    ErasureBlocked: "erasure-blocked", Warning, "erased-data.md";
+    /// A node's files may have data that was erased more than 18 hours ago.
+    ErasureLate: "erasure-late", Warning, "erased-data.md";
+    /// The archive lacks more than a minute of writes.
+    ArchiveBehind: "archive-behind", Warning, "backup.md#the-lag-is-high";
+    /// A restore would not bring back this cluster, or it is not archived.
+    ArchiveUnusable: "archive-unusable", Warning, "backup.md#the-lag-is-high";
+    /// A restored cluster has replaced the earlier one.
+    ClusterRestored: "cluster-restored", Warning, "all-nodes-lost.md";
+    /// A gateway refuses more than 5 % of its requests as overload.
+    RequestsRefused: "requests-refused", Warning, "failed-requests.md";
+    /// A node cannot run the deployed kinds.
+    CannotRunKinds: "cannot-run-kinds", Warning, "deploy-kinds.md";
+    /// Receivers cannot handle some messages.
+    MessagesParked: "messages-parked", Warning, "parked-messages.md";
+    /// A message has been on its way for more than a minute.
+    MessagesLate: "messages-late", Warning, "parked-messages.md";
+    /// A node runs no messages or timers.
+    AgendaOff: "agenda-off", Warning, "crashing-message.md";
+    /// Calls wait for an endpoint that fails or is not configured.
+    CallsFail: "calls-fail", Warning, "endpoints.md";
+    /// An admin port has no keys to check some credentials with.
+    AdminKeysMissing: "admin-keys-missing", Warning, "token-keys.md";
+    /// New keys cannot be loaded, so the previous ones apply.
+    KeysOutdated: "keys-outdated", Warning, "token-keys.md";
+    /// A certificate will soon expire.
+    CertificateExpiring: "certificate-expiring", Warning, "certificates.md";
+    /// A node's clock differs from the others, or from the time of its shards.
+    ClockWrong: "clock-wrong", Warning, "wrong-clock.md";
+    /// A round trip is longer than `cluster.round_trip`.
+    SlowLink: "slow-link", Warning, "stretched-cluster.md";
+    /// Shards may not survive the loss of a region.
+    RegionsUnsafe: "regions-unsafe", Warning, "stretched-cluster.md";
+
+    /// An address without replicas does not answer.
+    AddressSilent: "address-silent", Info, "unreachable.md";
+    /// A node is about to stop.
+    Stopping: "stopping", Info, "stop-a-node.md";
+    /// A node has `cluster.hold_version`.
+    VersionHeld: "version-held", Info, "upgrades.md";
+    /// A setting differs from the one with which the cluster was founded.
+    SettingIgnored: "setting-ignored", Info, "configuration.md";
+    /// A node's settings do not fit the deployed kinds.
+    DeploymentMismatch: "deployment-mismatch", Info, "deploy-kinds.md";
+    /// The cluster has more nodes than shards.
+    TooFewShards: "too-few-shards", Info, "scaling.md";
+    /// A family is too large or too busy.
+    HeavyFamily: "heavy-family", Info, "uneven-load.md";
+    /// The filters of idempotency keys do not fit into memory.
+    KeyFiltersTooSmall: "key-filters-too-small", Info, "sizing.md";
+    /// A store lacks the room to give its free pages back.
+    FreePagesKept: "free-pages-kept", Info, "full-disk.md";
+    /// Messages are on their way, or many are postponed.
+    MessagesWaiting: "messages-waiting", Info, "parked-messages.md";
+    /// A restored cluster will hold calls, but has none yet.
+    CallsPaused: "calls-paused", Info, "endpoints.md";
+    /// The archive is at most a minute behind.
+    ArchiveLag: "archive-lag", Info, "backup.md";
+    /// A program of release 0.3.0 or earlier reports something else.
+    Notice: "notice", Info, "upgrades.md";
+}

@@ -1,0 +1,26 @@
+//! The findings about keys and certificates, which nodes and gateways make alike.
+
+use super::{Code, Finding};
+use crate::auth::Guard;
+use crate::net::tls::Certificates;
+
+impl Finding {
+    /// Keys that a port cannot load. Only those of the public port fail users.
+    pub fn of_keys(guard: &Guard, is_public: bool) -> Vec<Self> {
+        let mut missing: Vec<String> = guard.missing_keys().iter().map(ToString::to_string).collect();
+        if missing.is_empty() && guard.is_locked() {
+            missing.push("no credential can be accepted, because no API key or signing key is known".to_owned());
+        }
+        let code = if is_public { Code::KeysMissing } else { Code::AdminKeysMissing };
+        let outdated = guard.faults().into_iter().map(|fault| Code::KeysOutdated.finding(fault.to_string()));
+        outdated.chain(missing.into_iter().map(|text| code.finding(text))).collect()
+    }
+
+    pub fn of_certificates(certificates: &Certificates) -> Vec<Self> {
+        let findings = certificates.expiring().into_iter().map(|certificate| {
+            let code = if certificate.has_expired { Code::CertificateExpired } else { Code::CertificateExpiring };
+            code.finding(certificate.to_string())
+        });
+        findings.collect()
+    }
+}

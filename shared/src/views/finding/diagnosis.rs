@@ -1,0 +1,137 @@
+//! The one function that judges the health of a cluster.
+
+use std::collections::BTreeSet;
+
+use super::{Code, Finding};
+use crate::ids::NodeId;
+use crate::views::cluster_view::{ClusterView, GroupView, MemberView, ShardView};
+
+const SYSTEM: u16 = u16::MAX;
+/// A text names this many shards, and counts the rest.
+const NAMED_MAX: usize = 6;
+
+/// All that is known of a cluster at one moment.
+#[derive(Debug)]
+pub struct Evidence<'a> {
+    pub cluster: &'a ClusterView,
+    pub shards: &'a [ShardView],
+    /// The findings of programs about themselves.
+    pub reported: Vec<Finding>,
+    /// The cluster's `cluster.replicas`, if a node has told it.
+    pub replicas: Option<u16>,
+}
+
+/// Returns all findings, the worst first, and otherwise in the order of their codes.
+pub fn diagnose(evidence: Evidence<'_>) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    if evidence.cluster.cluster.is_none() {
+        findings.push(Code::NoCluster.finding("no node of a cluster answers, so all requests fail"));
+    } else {
+        findings.extend(evidence.unserved());
+        findings.extend(evidence.without_room());
+        findings.extend(evidence.cluster.members.iter().filter_map(|member| evidence.silence(member)));
+        findings.extend(evidence.incomplete());
+        findings.extend(evidence.differing());
+    }
+    findings.extend(evidence.reported.into_iter().filter(|finding| !finding.is(Code::ReplicasDiffer)));
+    findings.sort_by_cached_key(|finding| (finding.severity, Code::ALL.iter().position(|code| finding.is(*code))));
+    findings
+}
+
+impl<'a> Evidence<'a> {
+    /// The evidence in the answers of release 0.3.0 or earlier, which have no findings.
+    pub fn of_older_release(cluster: &'a ClusterView, shards: &'a [ShardView]) -> Self {
+        let is_member = |address: &str| cluster.members.iter().any(|member| member.address == address);
+        let convert = |notice: &String| match notice.split_once(": ") {
+            Some((address, text)) if is_member(address) => Finding::of_notice(text).at(address),
+            _ => Finding::of_notice(notice),
+        };
+        Self { cluster, shards, reported: cluster.notices.iter().map(convert).collect(), replicas: None }
+    }
+
+    fn unserved(&self) -> impl Iterator<Item = Finding> {
+        let lost = self.select(|group| self.cluster.has_lost_quorum(group));
+        let mut ownerless = self.select(|group| group.owner.is_none() && !self.cluster.has_lost_quorum(group));
+        if self.cluster.system.is_none() {
+            ownerless.push(SYSTEM);
+        }
+        let lost = about(Code::QuorumLost, lost, |shards| {
+            format!("no quorum for {shards}, so requests there fail. Start the missing nodes")
+        });
+        let ownerless = about(Code::NoOwner, ownerless, |shards| {
+            format!("no owner answers for {shards}, so requests there wait, and fail at their deadlines")
+        });
+        lost.into_iter().chain(ownerless)
+    }
+
+    fn without_room(&self) -> Option<Finding> {
+        let reports: Vec<&Finding> = self.reported.iter().filter(|finding| finding.is(Code::DiskFull)).collect();
+        let is_full = |member: &&MemberView| reports.iter().any(|finding| finding.is_at(&member.address));
+        let full: Vec<NodeId> = self.cluster.members.iter().filter(is_full).filter_map(|member| member.id).collect();
+        let mut shards = self.select(|group| {
+            2 * group.replicas.iter().filter(|node| full.contains(node)).count() > group.replicas.len()
+        });
+        shards.retain(|shard| *shard != SYSTEM);
+        about(Code::NoRoomForWrites, shards, |shards| {
+            format!("most disks of {shards} are nearly full, so commands there are refused")
+        })
+    }
+
+    fn silence(&self, member: &MemberView) -> Option<Finding> {
+        let symptom = match (member.answered, &member.suspected_since) {
+            (true, None) => return None,
+            (true, Some(_)) => "the other nodes do not hear it",
+            (false, _) => "it does not answer",
+        };
+        let held = self.select(|group| member.id.is_some_and(|node| group.replicas.contains(&node)));
+        let finding =
+            about(Code::NodeSilent, held, |shards| format!("{symptom}, so a replica is missing for {shards}"));
+        Some(finding.unwrap_or_else(|| Code::AddressSilent.finding(symptom)).at(&member.address))
+    }
+
+    /// A silent voter counts as present here. Its own finding ends when it returns, so that a rollout is not one long loss.
+    fn incomplete(&self) -> Option<Finding> {
+        let shards = self.select(|group| {
+            let planned = group.planned.as_ref().map_or(0, |planned| planned.replicas.len());
+            // No loss takes a plan below a majority of the setting. A smaller cluster was founded that small.
+            let wanted = self.replicas.map(usize::from).filter(|replicas| 2 * planned > *replicas).unwrap_or(planned);
+            (1..wanted).contains(&group.replicas.len())
+        });
+        about(Code::ReplicasMissing, shards, |shards| {
+            format!("there are fewer replicas of {shards} than cluster.replicas")
+        })
+    }
+
+    /// Every voter reports a difference, whichever of them is wrong. So the finding names no node.
+    fn differing(&self) -> Option<Finding> {
+        let reports = self.reported.iter().filter(|finding| finding.is(Code::ReplicasDiffer));
+        let shards: BTreeSet<u16> = reports.flat_map(|finding| &finding.shards).copied().collect();
+        about(Code::ReplicasDiffer, shards.into_iter().collect(), |shards| {
+            format!(
+                "the replicas of {shards} have stored different data; /v1/cluster/comparison on a node's admin port names \
+                 the nodes"
+            )
+        })
+    }
+
+    /// The shards whose groups meet a condition, the system shard last.
+    fn select(&self, is_meant: impl Fn(&GroupView) -> bool) -> Vec<u16> {
+        let groups = self.shards.iter().map(|shard| (shard.shard, &shard.group));
+        let groups = groups.chain(self.cluster.system.iter().map(|group| (SYSTEM, group)));
+        groups.filter(|(_, group)| is_meant(group)).map(|(shard, _)| shard).collect()
+    }
+}
+
+/// A finding about these shards, if there are any. `text` gets their names.
+fn about(code: Code, shards: Vec<u16>, text: impl FnOnce(&str) -> String) -> Option<Finding> {
+    let numbers: Vec<String> = shards.iter().filter(|shard| **shard != SYSTEM).map(u16::to_string).collect();
+    let ordinary = match numbers.len() {
+        0 => None,
+        1 => Some(format!("shard {}", numbers[0])),
+        2..=NAMED_MAX => Some(format!("shards {}", numbers.join(", "))),
+        count => Some(format!("{count} shards")),
+    };
+    let system = shards.contains(&SYSTEM).then(|| "the system shard".to_owned());
+    let names = ordinary.into_iter().chain(system).reduce(|first, second| format!("{first} and {second}"))?;
+    Some(code.finding(text(&names)).with_shards(shards))
+}
