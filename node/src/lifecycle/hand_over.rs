@@ -3,7 +3,8 @@
 //!
 //! A node cannot tell a restart from a scale-down. If several nodes go at once, a shard could lose its majority for good, so
 //! they drain instead, provided that enough other nodes stay. If too few stay, or a planned node is away, no drain can finish. A
-//! node that a shard needs then waits a little for the others to return. Nobody waits when the whole cluster stops.
+//! node that a shard needs then keeps voting until the others have returned or been replaced, which the planner does early for its
+//! sake. Nobody waits when the whole cluster stops.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -25,7 +26,7 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(50);
 pub(super) const HEARD_AFTER: TimeLimit = TimeLimit::from_secs(1).plus_trips(2);
 /// Time limit for the successor to take a shard that was offered to it.
 const OFFER_MAX: TimeLimit = TimeLimit::from_millis(500).plus_trips(3);
-/// Time limit for the hand-offs and the wait for absent nodes, below the 30 s that Kubernetes grants by default.
+/// Time limit for the hand-offs, below the 30 s that Kubernetes grants by default.
 const HAND_OVER_MAX: Duration = Duration::from_secs(20);
 
 /// What the node does after the hand-over.
@@ -35,34 +36,36 @@ pub(crate) enum Then {
     Drain,
 }
 
-/// Prepares the stop, within [`HAND_OVER_MAX`].
-pub(crate) async fn run(standing: &Standing, seams: &Seams) -> Then {
-    let (node, began) = (standing.links.node, seams.clock.now());
-    give_up_ownership(standing, seams).await;
-    let mut has_said = false;
+/// Waits until the node can stop without the loss of a quorum, or until a drain would allow that. The caller limits the time.
+pub(crate) async fn until_spared(standing: &Standing, seams: &Seams) -> Then {
+    let (node, mut has_said) = (standing.links.node, false);
     loop {
-        let (staying, absent) = (staying(standing), absent(standing));
-        if absent.is_none() && enough_stay(standing) && is_needed(standing, &staying) {
+        let absent = absent(standing);
+        if absent.is_none() && enough_stay(standing) && is_needed(standing, &staying(standing)) {
             tracing::warn!(%node, "other nodes stop too, and shards would lose their majority: this node drains first");
             return Then::Drain;
         }
-        if staying.is_empty() || !is_needed(standing, &dependable(standing)) {
-            break;
-        }
-        if seams.clock.now().since(began) >= HAND_OVER_MAX {
-            tracing::warn!(%node, absent, "stopping although a node is away: shards have no quorum until one of the two is back");
-            break;
+        if !must_wait(standing) {
+            return Then::Stop;
         }
         if !std::mem::replace(&mut has_said, true) {
-            tracing::warn!(%node, absent, "shards need this node while another one is away: waiting for that one");
+            tracing::warn!(
+                %node,
+                absent,
+                "shards need this node while another one is away: waiting for that one or its replacement. A second signal stops \
+                 this node at once"
+            );
         }
         seams.spawner.sleep(LOOK_INTERVAL).await;
     }
-    Then::Stop
+}
+
+fn must_wait(standing: &Standing) -> bool {
+    !staying(standing).is_empty() && holds_a_quorum(standing)
 }
 
 /// Announces the stop, and returns when no shard is left that another node could take.
-async fn give_up_ownership(standing: &Standing, seams: &Seams) {
+pub(crate) async fn give_up_ownership(standing: &Standing, seams: &Seams) {
     let node = standing.links.node;
     standing.stops.store(true, Ordering::Relaxed);
     standing.facts_changed.notify_one();
@@ -96,6 +99,20 @@ async fn give_up_ownership(standing: &Standing, seams: &Seams) {
     }
 }
 
+/// True if a shard has a quorum now, and would lose it with this node.
+fn holds_a_quorum(standing: &Standing) -> bool {
+    let (links, dependable) = (&standing.links, dependable(standing));
+    let present = others(standing, |member| member.suspected.is_none() || links.peers.is_connected(member.node));
+    // A shard with two voters is worth the wait only if it is about to get a third.
+    let is_refilled = links.plans.newest().is_some_and(|plan| plan.replicas > 2) && enough_stay(standing);
+    links.hosted().any(|hosted| {
+        let voters = hosted.group.status().voters;
+        let among = |nodes: &BTreeSet<NodeId>| voters.iter().filter(|voter| nodes.contains(voter)).count();
+        let is_decisive = among(&present) >= voters.len() / 2 && among(&dependable) <= voters.len() / 2;
+        voters.contains(&links.node) && is_decisive && (voters.len() > 2 || is_refilled)
+    })
+}
+
 /// True if a shard would have no majority among the nodes that `remain`.
 fn is_needed(standing: &Standing, remain: &BTreeSet<NodeId>) -> bool {
     let needs_this_node = |hosted: Arc<Replica>| {
@@ -107,9 +124,9 @@ fn is_needed(standing: &Standing, remain: &BTreeSet<NodeId>) -> bool {
     standing.links.hosted().any(needs_this_node)
 }
 
-/// Returns when a drain can no longer finish.
+/// Returns when a drain can no longer finish, and no quorum depends on this node.
 pub(crate) async fn until_blocked(standing: &Standing, seams: &Seams) {
-    while enough_stay(standing) && absent(standing).is_none() {
+    while (enough_stay(standing) && absent(standing).is_none()) || must_wait(standing) {
         seams.spawner.sleep(LOOK_INTERVAL).await;
     }
 }

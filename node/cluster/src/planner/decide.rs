@@ -4,7 +4,8 @@
 //! One change of members should cause one plan, and a mere disturbance none. So a new node must be present for [`SETTLE`]
 //! first. A silent node is replaced only after `replace_after` without gossip and without a connection. Changes within
 //! [`GATHER`] share one plan. Only a node that announces its leaving is dropped at once. One that merely stops is treated like
-//! any silent node.
+//! any silent node. But a node cannot stop while a quorum depends on it, and will be killed if it takes too long. So once it has
+//! waited for [`STOP_WAIT`], silent nodes are replaced early, provided that enough others stay.
 //!
 //! A dead or leaving node stays in the plan if the others would otherwise have a shard's majority in one region. Such a majority
 //! commits by itself, so the loss of that region would lose acknowledged writes. A lost region is therefore replaced only once
@@ -32,6 +33,8 @@ pub const GATHER: Duration = Duration::from_secs(1);
 pub const GATHER_MAX: Duration = Duration::from_secs(5);
 /// Minimum time between two plans that differ only in addresses.
 pub const ADDRESS_PAUSE: Duration = Duration::from_secs(10);
+/// Time for which a stopping node and a silent one must have been so, before the silent one is replaced early.
+pub const STOP_WAIT: Duration = Duration::from_secs(20);
 /// Limit on the nodes that a reason lists per cause. The rest are only counted.
 const NAMED_MAX: usize = 5;
 /// Stands for the region of dead members that this planner has never heard. Most likely they were lost together. No node can be
@@ -55,6 +58,8 @@ pub struct Seen<'a> {
 pub struct Decider {
     node: NodeId,
     replace_after: Duration,
+    /// The silence after which a node counts as dead at present: `replace_after`, or less while a stop waits.
+    patience: Duration,
     began: BootInstant,
     /// Members of the plan, and nodes known by gossip.
     traces: BTreeMap<NodeId, Trace>,
@@ -107,6 +112,8 @@ struct Trace {
     here_since: Option<BootInstant>,
     /// Since when it has been neither.
     silent_since: Option<BootInstant>,
+    /// Since when it has been here and about to stop.
+    stopping_since: Option<BootInstant>,
     /// True if any plan seen in this term has included it.
     was_planned: bool,
 }
@@ -144,6 +151,7 @@ impl Decider {
         Self {
             node,
             replace_after,
+            patience: replace_after,
             began: now,
             traces: BTreeMap::new(),
             placed: None,
@@ -199,7 +207,13 @@ impl Decider {
             let is_us = node == self.node;
             let is_heard = is_us || member.is_some_and(|member| member.suspected.is_none());
             let is_connected = is_us || seen.connected.contains(&node);
-            let nothing = || Trace { facts: None, here_since: None, silent_since: None, was_planned: false };
+            let nothing = || Trace {
+                facts: None,
+                here_since: None,
+                silent_since: None,
+                stopping_since: None,
+                was_planned: false,
+            };
             let trace = self.traces.entry(node).or_insert_with(nothing);
             if let Some(member) = member {
                 trace.facts = Some(member.facts.clone());
@@ -208,14 +222,26 @@ impl Decider {
             let since = |before: Option<BootInstant>, is_so: bool| is_so.then(|| before.unwrap_or(seen.now));
             trace.here_since = since(trace.here_since, is_heard && is_connected);
             trace.silent_since = since(trace.silent_since, !is_heard && !is_connected);
+            let stops = trace.here_since.is_some() && member.is_some_and(|member| member.facts.is_stopping);
+            trace.stopping_since = since(trace.stopping_since, stops);
         }
+        self.patience = if self.is_stop_waiting(seen) { self.replace_after.min(STOP_WAIT) } else { self.replace_after };
+    }
+
+    /// True if a node has long been about to stop, and the nodes that stay could hold the majority of every shard.
+    fn is_stop_waiting(&self, seen: Seen<'_>) -> bool {
+        let waits = |trace: &Trace| trace.stopping_since.is_some_and(|since| seen.now.since(since) >= STOP_WAIT);
+        let stays =
+            |trace: &&Trace| trace.here_since.is_some() && trace.stopping_since.is_none() && !trace.is_leaving();
+        let majority = seen.plan.majority();
+        majority > 1 && self.traces.values().any(waits) && self.traces.values().filter(stays).count() >= majority
     }
 
     /// True if enough is known to plan. If a plan member was never heard, its region, zone and weight are unknown, and the others would
     /// get wrong shares. And all founding members must start the groups of the first plan before there is a second one. Each
     /// such member is waited for until it counts as dead.
     fn may_plan(&self, seen: Seen<'_>) -> bool {
-        let has_waited = seen.now.since(self.began) >= self.replace_after;
+        let has_waited = seen.now.since(self.began) >= self.patience;
         let has_begun = |facts: &GossipState| seen.plan.epoch > 1 || facts.state != NodeState::Joining;
         seen.plan.members().iter().all(|member| {
             let Some(trace) = self.traces.get(&member.node) else { return false };
@@ -303,7 +329,7 @@ impl Decider {
     }
 
     fn is_dead(&self, trace: &Trace, at: BootInstant) -> bool {
-        trace.silent_since.is_some_and(|since| at.since(since) >= self.replace_after)
+        trace.silent_since.is_some_and(|since| at.since(since) >= self.patience)
     }
 
     fn is_succeeded(&self, member: &report::Member, trace: &Trace, now: BootInstant) -> bool {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use berth_shared::process::config::HumanDuration;
-use berth_shared::views::report::{NodeReport, NodeState};
+use berth_shared::views::report::NodeReport;
 use futures_util::future::join_all;
 
 use super::cluster::{Cluster, IDS, SHARDS};
@@ -100,15 +100,35 @@ async fn nodes_that_would_take_a_majority_with_them_drain() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_stop_beside_an_absent_node_waits_a_little_and_moves_nothing() {
-    let mut cluster = Cluster::start(4, |_| {}).await;
+async fn two_nodes_that_go_in_turn_leave_every_quorum() {
+    let mut cluster = Cluster::start(4, |config| config.cluster.replace_after = HumanDuration::from_secs(300)).await;
     let voters = report(&cluster, 0).replicas[0].voters.clone();
-    let places: Vec<usize> = (0..4).filter(|place| voters.contains(&cluster.node(*place).node)).collect();
-    cluster.stop(places[0]).await;
+    let going: Vec<usize> = (0..4).filter(|place| voters[..2].contains(&cluster.node(*place).node)).collect();
+    for place in going {
+        let handed = cluster.seams.spawner.timeout(Duration::from_secs(60), cluster.node(place).hand_over()).await;
+        assert!(handed.is_some(), "the absent node is replaced early");
+        cluster.stop(place).await;
+        cluster.pass(5).await;
+    }
+    for id in IDS {
+        assert_eq!(cluster.add(id, id).await, Ok(1));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_needed_node_waits_for_the_deadline_or_the_stop_of_all() {
+    let mut cluster = Cluster::start(3, |config| {
+        config.cluster.replace_after = HumanDuration::from_secs(300);
+        config.cluster.drain_deadline = HumanDuration::from_secs(40);
+    })
+    .await;
+    cluster.stop(0).await;
     let began = cluster.seams.clock.now();
-    cluster.node(places[1]).hand_over().await;
-    assert_eq!(cluster.seams.clock.now().since(began).as_secs(), 20);
-    assert_eq!(report(&cluster, places[1]).state, NodeState::Recovering, "it has not begun to drain");
+    cluster.node(1).hand_over().await;
+    assert!((40..62).contains(&cluster.seams.clock.now().since(began).as_secs()));
+    assert_eq!(report(&cluster, 1).plan_epoch, 1, "no node could take the replicas of the absent one");
+    let both = join_all([1, 2].map(|place| cluster.node(place).hand_over()));
+    assert!(cluster.seams.spawner.timeout(Duration::from_secs(3), both).await.is_some());
 }
 
 #[tokio::test(start_paused = true)]
