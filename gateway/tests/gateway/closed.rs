@@ -73,7 +73,7 @@ async fn a_key_set_that_is_emptied_lets_nobody_in_within_seconds() {
 async fn connections_end_whose_authority_is_taken_away() {
     let (seams, ours, theirs) = (Seams::simulated(1), Authority::new(), Authority::new());
     let (node_files, gateway_files) = (ours.files("node"), ours.files("gateway"));
-    let (_, node_seams) = mutual(&node_files).start(&seams).await.unwrap();
+    let (_, node_seams, _) = mutual(&node_files).start(&seams).await.unwrap();
     let node = ScriptedNode::start(&node_seams, "node-1:1", CLUSTER, SHARDS, owners("node-1:1", 1)).await;
     let config = Config { nodes: vec!["node-1:1".to_owned()], peer: mutual(&gateway_files), ..Config::default() };
     let gateway = gateway(&seams, config).await;

@@ -108,7 +108,7 @@ async fn gateway_and_node_talk_over_tls_if_one_authority_vouches_for_both() {
     for (authority, status) in [(&ours, 200), (&theirs, 503)] {
         let seams = Seams::simulated(1);
         let (node_files, gateway_files) = (ours.files("node"), authority.files("gateway"));
-        let (_, node_seams) = mutual(&node_files).start(&seams).await.unwrap();
+        let (_, node_seams, _) = mutual(&node_files).start(&seams).await.unwrap();
         let node = ScriptedNode::start(&node_seams, "node-1:1", CLUSTER, SHARDS, owners("node-1:1", 1)).await;
         let config = Config { nodes: vec!["node-1:1".to_owned()], peer: mutual(&gateway_files), ..Config::default() };
         let gateway = gateway(&seams, config).await;
@@ -123,7 +123,7 @@ async fn gateway_and_node_talk_over_tls_if_one_authority_vouches_for_both() {
 async fn a_gateway_without_tls_is_no_peer_of_a_node_with_it() {
     let (seams, authority) = (Seams::simulated(1), Authority::new());
     let files = authority.files("node");
-    let (_, node_seams) = mutual(&files).start(&seams).await.unwrap();
+    let (_, node_seams, _) = mutual(&files).start(&seams).await.unwrap();
     let node = ScriptedNode::start(&node_seams, "node-1:1", CLUSTER, SHARDS, owners("node-1:1", 1)).await;
     let gateway = gateway(&seams, Config { nodes: vec!["node-1:1".to_owned()], ..Config::default() }).await;
     seams.spawner.sleep(Duration::from_secs(5)).await;

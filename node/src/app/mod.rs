@@ -129,6 +129,7 @@ async fn begin(
         disk: disk.clone(),
         membership,
         seams: peer_seams,
+        outside_seams: seams.clone(),
         tracing,
         guard,
         certificates,

@@ -35,7 +35,10 @@ pub(crate) struct Node {
     pub(crate) endpoints: Arc<Endpoints>,
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) membership: Arc<dyn membership::Engine>,
+    /// Their network reaches only other pods, because it may wrap every connection in mTLS.
     pub(crate) seams: Seams,
+    /// For servers outside the cluster, such as the archive's.
+    pub(crate) outside_seams: Seams,
     pub(crate) tracing: Tracing,
     /// Guards the admin port.
     pub(crate) guard: Arc<Guard>,

@@ -77,7 +77,7 @@ fn last_state(node: &Node, has_started: bool) -> NodeState {
 
 async fn live(node: &Node, listener: Box<dyn Listener>, shown: &Shown, running: &mut Running) -> Result<(), Error> {
     let (config, seams, shutdown) = (&node.config, &node.seams, &node.shutdown);
-    let archives = Archives::open(&config.archive, &node.identity, &node.metrics, seams).await?;
+    let archives = Archives::open(&config.archive, &node.identity, &node.metrics, &node.outside_seams).await?;
     let (identity, disk, archived) = (node.identity.clone(), node.disk.clone(), archives.shards(&config.archive));
     let joining = bootstrap::run(config.bootstrap(), identity, disk, listener, archived, seams.clone());
     let Some(joined) = shutdown.run_until_cancelled(joining).await.transpose()? else { return Ok(()) };

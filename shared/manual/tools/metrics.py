@@ -6,7 +6,7 @@ from dataclasses import dataclass
 
 from .pages import ROOT, Defect
 
-PROGRAMS = {"node": "Nodes", "gateway": "Gateways", "auth": "Nodes and gateways", "connect": "Connectors"}
+PROGRAMS = {"node": "Nodes", "gateway": "Gateways", "auth": "Nodes and gateways", "certificate": "Certificates", "connect": "Connectors"}
 STRING = r'"(?:[^"\\]|\\.)*"'
 NAME = re.compile(rf'"(berth_(?:{"|".join(PROGRAMS)})_\w+)"')
 CALL = re.compile(r"(\w+)\(\s*$")

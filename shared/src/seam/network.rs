@@ -29,6 +29,19 @@ pub trait Network: Send + Sync + fmt::Debug {
     fn resolver(&self) -> Option<&dyn Resolver> {
         None
     }
+    /// Present if the streams of this network are plain, but may be turned into mutual TLS.
+    fn optional_tls(&self) -> Option<&dyn OptionalTls> {
+        None
+    }
+}
+
+/// Mutual TLS for the peers that speak it.
+pub trait OptionalTls: Send + Sync {
+    /// Does a client's handshake on a new stream.
+    fn offer(&self, stream: Stream) -> BoxFuture<'_, io::Result<Stream>>;
+    /// Waits for the first byte of an accepted stream. Returns true if the client speaks TLS; the returned stream then passes no
+    /// data unless the client's certificate is accepted.
+    fn detect(&self, stream: Stream) -> BoxFuture<'_, io::Result<(Stream, bool)>>;
 }
 
 /// True if the host of `host:port` is a name, which may have several addresses.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use berth_shared::net::http_port;
-use berth_shared::net::tls::{PortConfig, PortTls};
+use berth_shared::net::tls::{Certificates, PortConfig, PortTls};
 use berth_shared::process::config::{HumanDuration, Validate};
 use berth_shared::seam::Seams;
 use berth_shared::seam::network::{self, Listener};
@@ -60,6 +60,8 @@ enum Signature {
 struct WebhookSource {
     address: String,
     tls: Option<PortTls>,
+    /// Logs warnings before the certificate expires.
+    _certificates: Certificates,
     seams: Seams,
     port: Arc<Port>,
     /// Outlives the readers, so that the port stays open during an outage of the sink.
@@ -92,9 +94,11 @@ pub(crate) async fn source(mut settings: Settings, context: &Context) -> Result<
     let tls = PortTls::start(&settings.tls, &context.seams).await.map_err(|error| Invalid::new("tls", error))?;
     let keys = Rotating::new("secret", settings.secret, sender.key_parser(), context)?;
     let (port, arrivals) = Port::new(keys, sender, context.incidents.clone());
+    let expiry = tls.as_ref().map(|tls| tls.expiry(&context.seams));
     Ok(Box::new(WebhookSource {
         address: settings.webhook,
         tls,
+        _certificates: Certificates::watch(&[("webhook", expiry)], &context.seams),
         seams: context.seams.clone(),
         port: Arc::new(port),
         serving: OnceCell::new(),

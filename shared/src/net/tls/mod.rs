@@ -2,8 +2,10 @@
 //! change. The clock is the seam's. Sessions are never resumed, so that no connection outlives the certificate it was
 //! authenticated with.
 
+mod expiry;
 mod identity;
 mod network;
+mod permissive;
 mod port;
 mod roots;
 mod stream;
@@ -28,7 +30,9 @@ use crate::process::watched;
 use crate::seam::network::Stream;
 use crate::seam::{Clock, Seams};
 
+pub use expiry::{Certificates, Expiring, Expiry};
 pub use network::{MutualConfig, TlsNetwork};
+pub(crate) use permissive::PermissiveNetwork;
 pub use port::{PortConfig, PortTls};
 
 /// Failure to set up TLS.
@@ -40,6 +44,16 @@ pub enum Error {
     Rustls(#[from] rustls::Error),
     #[error("{file}: {why}")]
     Senseless { file: String, why: String },
+}
+
+/// Checks that a certificate and a key, both in PEM form, can be read and belong together.
+pub fn check_pair(certificates: &[u8], key: &[u8]) -> Result<(), String> {
+    certified(certificates, key).map(drop)
+}
+
+fn certified(certificates: &[u8], key: &[u8]) -> Result<CertifiedKey, String> {
+    let identity::Identity { chain, key } = identity::Identity::parse(certificates, key)?;
+    CertifiedKey::from_der(chain, key, &provider()).map_err(|error| error.to_string())
 }
 
 fn provider() -> Arc<CryptoProvider> {
@@ -89,8 +103,7 @@ impl Trust {
 
     /// Also presents this certificate and key, both in PEM form, to servers that ask for one.
     pub fn with_identity(&self, certificates: &[u8], key: &[u8]) -> Result<Self, String> {
-        let identity::Identity { chain, key } = identity::Identity::parse(certificates, key)?;
-        let certified = CertifiedKey::from_der(chain, key, &provider()).map_err(|error| error.to_string())?;
+        let certified = certified(certificates, key)?;
         let mut config = self.config();
         config.client_auth_cert_resolver = Arc::new(SingleCertAndKey::from(certified));
         Ok(Self(Arc::new(config)))

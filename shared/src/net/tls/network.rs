@@ -15,6 +15,7 @@ use rustls::time_provider::TimeProvider;
 use rustls::{ClientConfig, ServerConfig};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
+use super::expiry::{Expiry, Validity};
 use super::identity::{self, Identity};
 use super::stream::ServerStream;
 use super::trusted::{Other, Trusted};
@@ -38,6 +39,7 @@ pub struct MutualConfig {
 }
 
 /// Wraps the streams of another network in mutual TLS.
+#[derive(Clone)]
 pub struct TlsNetwork {
     inner: Arc<dyn Network>,
     configs: Watched<TlsConfigs>,
@@ -51,6 +53,8 @@ pub(super) struct TlsConfigs {
     servers: Arc<Servers>,
     clients: Arc<Clients>,
     clock: Arc<dyn TimeProvider>,
+    validity: Option<Validity>,
+    chain: Vec<CertificateDer<'static>>,
 }
 
 impl TlsNetwork {
@@ -66,6 +70,34 @@ impl TlsNetwork {
         let configs = Watched::start(vec![certificate_file, key_file, ca_file], seams, parse).await?;
         Ok(Self { inner: seams.network.clone(), configs })
     }
+
+    pub fn expiry(&self, seams: &Seams) -> Expiry {
+        let configs = self.configs.clone();
+        Expiry::new(move || configs.get().validity, seams)
+    }
+
+    /// Checks that a pod with the same authorities and names would let this one connect.
+    pub(crate) fn check_own(&self) -> Result<(), rustls::Error> {
+        let configs = self.configs.get();
+        configs.judge(Other::Client, &configs.chain)
+    }
+
+    /// Does a client's handshake.
+    pub(super) async fn encrypt(&self, stream: Stream) -> io::Result<Stream> {
+        // Sent, but not compared with the certificate; see `verify`. A constant, because addresses of pods need not be names.
+        let name = ServerName::try_from("berth").map_err(invalid)?;
+        let configs = self.configs.get();
+        let connected = TlsConnector::from(configs.client.clone()).connect(name, stream).await;
+        let connected = connected.map_err(|error| io::Error::new(error.kind(), format!("TLS: {error}")))?;
+        Ok(Box::new(Trusted::new(connected, self.configs.clone(), configs)))
+    }
+
+    /// Wraps an accepted stream. The handshake runs with its first read or write.
+    pub(super) fn accept(&self, stream: Stream) -> Stream {
+        let configs = self.configs.get();
+        let greeting = TlsAcceptor::from(configs.server.clone()).accept(stream);
+        Box::new(Trusted::new(ServerStream::Greeting(Box::new(greeting)), self.configs.clone(), configs))
+    }
 }
 
 impl TlsConfigs {
@@ -78,6 +110,7 @@ impl TlsConfigs {
     ) -> Result<Self, String> {
         let Identity { chain, key } = Identity::parse(certificates, key)?;
         let roots = Arc::new(identity::authorities(authorities)?);
+        let validity = Validity::of(&chain, &identity::certificates_of(authorities)?);
         let (names, provider) = (Names::parse(names)?, provider());
         let said = |error: rustls::Error| error.to_string();
         // All pods speak the newest version, so no other is allowed.
@@ -96,11 +129,19 @@ impl TlsConfigs {
             .with_protocol_versions(versions)
             .map_err(said)?
             .with_client_cert_verifier(clients.clone())
-            .with_single_cert(chain, key)
+            .with_single_cert(chain.clone(), key)
             .map_err(said)?;
         server.session_storage = Arc::new(NoServerSessionStorage {});
         server.send_tls13_tickets = 0;
-        Ok(Self { client: Arc::new(client), server: Arc::new(server), servers, clients, clock: wall(seams) })
+        Ok(Self {
+            client: Arc::new(client),
+            server: Arc::new(server),
+            servers,
+            clients,
+            clock: wall(seams),
+            validity,
+            chain,
+        })
     }
 
     /// Verifies the certificates of a connected peer again, by the present authorities and time.
@@ -116,21 +157,13 @@ impl TlsConfigs {
 
 impl Network for TlsNetwork {
     fn connect<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Stream>> {
-        Box::pin(async move {
-            let stream = self.inner.connect(address).await?;
-            // Sent, but not compared with the certificate; see `verify`. A constant, because addresses of pods need not be names.
-            let name = ServerName::try_from("berth").map_err(invalid)?;
-            let configs = self.configs.get();
-            let connected = TlsConnector::from(configs.client.clone()).connect(name, stream).await;
-            let connected = connected.map_err(|error| io::Error::new(error.kind(), format!("TLS: {error}")))?;
-            Ok(Box::new(Trusted::new(connected, self.configs.clone(), configs)) as Stream)
-        })
+        Box::pin(async move { self.encrypt(self.inner.connect(address).await?).await })
     }
 
     fn listen<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>> {
         Box::pin(async move {
             let inner = self.inner.listen(address).await?;
-            Ok(Box::new(TlsListener { inner, configs: self.configs.clone() }) as Box<dyn Listener>)
+            Ok(Box::new(TlsListener { inner, tls: self.clone() }) as Box<dyn Listener>)
         })
     }
 
@@ -141,17 +174,14 @@ impl Network for TlsNetwork {
 
 struct TlsListener {
     inner: Box<dyn Listener>,
-    configs: Watched<TlsConfigs>,
+    tls: TlsNetwork,
 }
 
 impl Listener for TlsListener {
     fn accept(&mut self) -> BoxFuture<'_, io::Result<(Stream, String)>> {
         Box::pin(async move {
             let (stream, address) = self.inner.accept().await?;
-            let configs = self.configs.get();
-            let greeting = TlsAcceptor::from(configs.server.clone()).accept(stream);
-            let stream = ServerStream::Greeting(Box::new(greeting));
-            Ok((Box::new(Trusted::new(stream, self.configs.clone(), configs)) as Stream, address))
+            Ok((self.tls.accept(stream), address))
         })
     }
 

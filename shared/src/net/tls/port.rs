@@ -10,6 +10,7 @@ use rustls::server::NoServerSessionStorage;
 use serde::{Deserialize, Serialize};
 use tokio_rustls::TlsAcceptor;
 
+use super::expiry::{Expiry, Validity};
 use super::identity::Identity;
 use super::{provider, wall};
 use crate::process::config::{self, Validate, allow};
@@ -37,7 +38,12 @@ impl Validate for PortConfig {
 
 /// Server side of TLS on a port. Cheap to clone.
 #[derive(Clone)]
-pub struct PortTls(Watched<Arc<ServerConfig>>);
+pub struct PortTls(Watched<Loaded>);
+
+struct Loaded {
+    config: Arc<ServerConfig>,
+    validity: Option<Validity>,
+}
 
 impl PortTls {
     /// Reads the certificate; `None` if none is configured. The files are read again when they change, for new connections.
@@ -48,21 +54,27 @@ impl PortTls {
         private::warn_if_open(vec![key.clone()], seams).await;
         let of = seams.clone();
         let parse = move |contents: &[Vec<u8>]| match contents {
-            [certificates, key] => server_config(certificates, key, &of).map(Arc::new),
+            [certificates, key] => load(certificates, key, &of),
             _ => Err("two files are needed".to_owned()),
         };
         Ok(Some(Self(Watched::start(vec![certificate, key], seams, parse).await?)))
     }
 
+    pub fn expiry(&self, seams: &Seams) -> Expiry {
+        let loaded = self.0.clone();
+        Expiry::new(move || loaded.get().validity, seams)
+    }
+
     /// Does the handshake with one client. The caller limits the time.
     pub async fn greet(&self, stream: Stream) -> io::Result<Stream> {
-        let config = Arc::clone(&*self.0.get());
+        let config = self.0.get().config.clone();
         Ok(Box::new(TlsAcceptor::from(config).accept(stream).await?))
     }
 }
 
-fn server_config(certificates: &[u8], key: &[u8], seams: &Seams) -> Result<ServerConfig, String> {
+fn load(certificates: &[u8], key: &[u8], seams: &Seams) -> Result<Loaded, String> {
     let Identity { chain, key } = Identity::parse(certificates, key)?;
+    let validity = Validity::of(&chain, &[]);
     let said = |error: rustls::Error| error.to_string();
     let mut config = ServerConfig::builder_with_details(provider(), wall(seams))
         .with_safe_default_protocol_versions()
@@ -73,7 +85,7 @@ fn server_config(certificates: &[u8], key: &[u8], seams: &Seams) -> Result<Serve
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.send_tls13_tickets = 0;
-    Ok(config)
+    Ok(Loaded { config: Arc::new(config), validity })
 }
 
 impl fmt::Debug for PortTls {

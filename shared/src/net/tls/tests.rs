@@ -317,3 +317,28 @@ fn files_from_windows_are_read_and_a_passphrase_is_named() {
     let error = identity::Identity::parse(certificate.as_bytes(), protected.as_bytes()).unwrap_err();
     assert!(error.contains("passphrase"), "{error}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_expired_certificate_is_reported_until_it_is_replaced() {
+    let (seams, ours) = (Seams::simulated(1), Authority::new());
+    let files = ours.files("node");
+    files.write(&ours.issue("node", 2001), &ours.certificate);
+    let (peer, port) =
+        (mutual(&files, &[], &seams).await, PortTls::start(&files.port(), &seams).await.unwrap().unwrap());
+    let ports = [("peer", Some(peer.expiry(&seams))), ("public", Some(port.expiry(&seams))), ("admin", None)];
+    let certificates = Certificates::watch(&ports, &seams);
+    let expiring = certificates.expiring();
+    assert!(expiring.len() == 2 && expiring.iter().all(|expiring| expiring.has_expired));
+    assert!(expiring[0].to_string().contains("peer port expired at 2001-01-01T00:00:00Z"), "{}", expiring[0]);
+
+    files.write(&ours.issue("node", 5000), &ours.certificate);
+    seams.spawner.sleep(watched::LOOK_PAUSE * 2).await;
+    assert!(certificates.expiring().is_empty());
+    let metrics = crate::telemetry::Metrics::new(&[]).unwrap();
+    certificates.observe(&metrics);
+    let page = metrics.render().unwrap();
+    // The authority ends in 4096, and only the peer port has its file.
+    for (port, year) in [("peer", 4096), ("public", 5000)] {
+        assert!(page.contains(&format!("\"{port}\"}} {}", date_time_ymd(year, 1, 1).unix_timestamp())), "{page}");
+    }
+}

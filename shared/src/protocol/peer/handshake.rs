@@ -12,8 +12,8 @@ use super::proof::{NONCE_BYTES, Nonce, Proofs};
 use super::{Class, Identity, Role, Versions};
 use crate::cluster_version::{ClusterVersion, Committed};
 use crate::ids::ClusterId;
-use crate::seam::Random;
 use crate::seam::network::Stream;
+use crate::seam::{Random, Seams};
 
 const MAGIC: [u8; 4] = *b"BRTH";
 /// First bytes of a TLS handshake, whatever its version.
@@ -145,6 +145,23 @@ pub(super) async fn client(
         }
     }
     judge(ours, version, greeting).map_err(Error::Refused)
+}
+
+/// Runs [`server`] on an accepted stream. Where TLS is optional, a client that has a certificate need not prove the secret.
+pub(super) async fn accept(
+    stream: Stream,
+    ours: &Identity,
+    frame_bytes_max: usize,
+    admits: Admits<'_>,
+    seams: &Seams,
+) -> Result<(Stream, Peer), Error> {
+    let (mut stream, is_tls) = match seams.network.optional_tls() {
+        Some(tls) => tls.detect(stream).await?,
+        None => (stream, false),
+    };
+    let ours = Identity { credential: ours.credential.clone().filter(|_| !is_tls), ..ours.clone() };
+    let peer = server(&mut stream, &ours, frame_bytes_max, admits, &*seams.random).await?;
+    Ok((stream, peer))
 }
 
 /// Server side: checks the greeting, and answers it with a welcome or with a refusal.

@@ -1,12 +1,14 @@
 //! The client's connection task: connects, performs the handshake, runs the connection, fails its pending calls when it ends,
 //! and reconnects.
 
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::Waker;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use tokio::sync::mpsc;
 
 use super::client::{CallError, Link, NotSent, Pushed, Shared};
@@ -18,7 +20,7 @@ use super::{Class, HANDSHAKE_TRIPS, Identity};
 use crate::backoff::Backoff;
 use crate::seam::BootInstant;
 use crate::seam::dns::LOOKUP_MAX;
-use crate::seam::network::{Stream, is_name};
+use crate::seam::network::{OptionalTls, Stream, is_name};
 
 /// Time that a peer may be unreachable without a warning, as it is while it starts or stops.
 const AWAY_MAX: Duration = Duration::from_secs(1);
@@ -98,14 +100,41 @@ impl Reconnecting {
     }
 
     async fn connect(&self) -> Result<(Stream, Peer), NotSent> {
-        let Shared { seams, config, address, .. } = &*self.shared;
+        if let Some(tls) = self.shared.seams.network.optional_tls() {
+            match Box::pin(self.greet_with_tls(tls, self.open().await?)).await {
+                // The peer has no certificate yet, or one side does not accept the other's.
+                Err(NotSent::Unreachable(why)) => {
+                    let greeted = self.greet(self.open().await?, self.identity.credential.clone()).await?;
+                    tracing::warn!(address = %self.shared.address, "the connection is not encrypted, because mTLS failed: {why}");
+                    return Ok(greeted);
+                }
+                greeted => return greeted,
+            }
+        }
+        self.greet(self.open().await?, self.identity.credential.clone()).await
+    }
+
+    async fn open(&self) -> Result<Stream, NotSent> {
+        self.in_time(self.shared.seams.network.connect(&self.shared.address)).await
+    }
+
+    async fn in_time(&self, connecting: BoxFuture<'_, io::Result<Stream>>) -> Result<Stream, NotSent> {
+        match self.shared.seams.spawner.timeout(self.connect_time(), connecting).await {
+            Some(Ok(stream)) => Ok(stream),
+            Some(Err(error)) => Err(NotSent::Unreachable(error.to_string().into())),
+            None => Err(NotSent::Unreachable("the time-out for connecting passed".into())),
+        }
+    }
+
+    /// The certificates take the place of the secret, which the peer may no longer have.
+    async fn greet_with_tls(&self, tls: &dyn OptionalTls, stream: Stream) -> Result<(Stream, Peer), NotSent> {
+        self.greet(self.in_time(tls.offer(stream)).await?, None).await
+    }
+
+    async fn greet(&self, mut stream: Stream, credential: Option<String>) -> Result<(Stream, Peer), NotSent> {
+        let Shared { seams, config, .. } = &*self.shared;
         let unreachable = |why: String| NotSent::Unreachable(why.into());
-        let mut stream = match seams.spawner.timeout(self.connect_time(), seams.network.connect(address)).await {
-            Some(Ok(stream)) => stream,
-            Some(Err(error)) => return Err(unreachable(error.to_string())),
-            None => return Err(unreachable("the time-out for connecting passed".to_owned())),
-        };
-        let identity = Identity { cluster: self.shared.state.lock().cluster, ..self.identity.clone() };
+        let identity = Identity { cluster: self.shared.state.lock().cluster, credential, ..self.identity.clone() };
         let greeting = handshake::client(&mut stream, &identity, self.class, config.frame_bytes_max, &*seams.random);
         let handshake_time = seams.round_trip.get().extend(config.handshake_timeout, HANDSHAKE_TRIPS);
         match seams.spawner.timeout(handshake_time, greeting).await {
@@ -275,10 +304,6 @@ impl Asking<'_> {
 
 #[cfg(test)]
 mod tests {
-    use std::io;
-
-    use futures_util::future::BoxFuture;
-
     use super::*;
     use crate::protocol::peer::client::{self, Client};
     use crate::protocol::peer::tests;

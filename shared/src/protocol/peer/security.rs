@@ -5,6 +5,7 @@
 //! | `mtls` | pods with a certificate of the authority, and its key | nothing but cut connections |
 //! | `secret` | pods with the secret | read and alter all traffic after the greeting |
 //! | `off` | everybody | the same |
+//! | `permissive` | as for `mtls`, and as for `secret` or `off` | the same, after making TLS fail |
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -14,12 +15,12 @@ use serde::{Deserialize, Serialize};
 
 use super::Versions;
 use super::handshake::SECRETS_APART;
-use crate::net::tls::{MutualConfig, TlsNetwork};
+use crate::net::tls::{Expiry, MutualConfig, PermissiveNetwork, TlsNetwork};
 use crate::process::config::{self, Validate, allow};
 use crate::process::private;
 use crate::process::text;
 use crate::process::watched;
-use crate::seam::Seams;
+use crate::seam::{Network, Seams};
 
 /// Minimum length of a secret, so that it cannot be guessed from a recorded handshake.
 const SECRET_BYTES_MIN: usize = 16;
@@ -27,12 +28,14 @@ const SECRET_BYTES_MIN: usize = 16;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Mode {
-    /// `mtls` if there are certificates, `secret` if there is one, otherwise `off`.
+    /// `mtls` if there are certificates, `secret` if there is one, `permissive` with both, and `off` with neither.
     #[default]
     Auto,
     Off,
     Secret,
     Mtls,
+    /// The step on the way to `mtls`: uses it with the pods that have it, and `secret` or `off` with the others.
+    Permissive,
 }
 
 impl Mode {
@@ -42,6 +45,7 @@ impl Mode {
             Self::Off => "off",
             Self::Secret => "secret",
             Self::Mtls => "mtls",
+            Self::Permissive => "permissive",
         }
     }
 }
@@ -91,6 +95,8 @@ pub enum Error {
     Short { file: String, found: usize },
     #[error("between pods: {file} is not UTF-8")]
     NotUtf8 { file: String },
+    #[error("between pods: peer.certificate_file does not fit peer.ca_file and peer.names, so mTLS would fail: {0}")]
+    OwnCertificate(rustls::Error),
 }
 
 impl Config {
@@ -102,16 +108,26 @@ impl Config {
         self.certificate_file.is_some() || self.key_file.is_some() || self.ca_file.is_some()
     }
 
+    fn uses_secret(&self) -> bool {
+        match self.mode() {
+            Mode::Permissive => self.has_secret() || !self.allow_insecure,
+            mode => mode == Mode::Secret,
+        }
+    }
+
+    fn uses_certificate(&self) -> bool {
+        matches!(self.mode(), Mode::Mtls | Mode::Permissive)
+    }
+
     /// Settings that the mode in effect ignores.
     fn without_effect(&self) -> impl Iterator<Item = &'static str> {
-        let mode = self.mode();
         let other_secret = self.other_secret.is_some() || self.other_secret_file.is_some();
         let settings = [
-            (self.has_secret() && mode != Mode::Secret, "secret"),
-            (other_secret && mode != Mode::Secret, "other_secret"),
-            (self.has_certificate() && mode != Mode::Mtls, "certificate_file"),
-            (!self.names.is_empty() && mode != Mode::Mtls, "names"),
-            (self.allow_insecure && mode != Mode::Off, "allow_insecure"),
+            (self.has_secret() && !self.uses_secret(), "secret"),
+            (other_secret && !self.uses_secret(), "other_secret"),
+            (self.has_certificate() && !self.uses_certificate(), "certificate_file"),
+            (!self.names.is_empty() && !self.uses_certificate(), "names"),
+            (self.allow_insecure && (self.uses_secret() || self.mode() == Mode::Mtls), "allow_insecure"),
         ];
         settings.into_iter().filter(|(is_void, _)| *is_void).map(|(_, setting)| setting)
     }
@@ -119,6 +135,7 @@ impl Config {
     /// The mode in effect, never [`Mode::Auto`].
     pub fn mode(&self) -> Mode {
         match self.security {
+            Mode::Auto if self.has_certificate() && self.has_secret() => Mode::Permissive,
             Mode::Auto if self.has_certificate() => Mode::Mtls,
             Mode::Auto if self.has_secret() => Mode::Secret,
             Mode::Auto => Mode::Off,
@@ -126,41 +143,48 @@ impl Config {
         }
     }
 
-    /// In the mode [`Mode::Secret`], the secret that this pod proves, followed by a zero byte and the second secret if there is
+    /// In a mode with a secret, the secret that this pod proves, followed by a zero byte and the second secret if there is
     /// one. [`Self::start`] reads them from their files.
     pub fn credential(&self) -> Option<String> {
-        let secret = self.secret.as_ref().filter(|_| self.mode() == Mode::Secret)?;
+        let secret = self.secret.as_ref().filter(|_| self.uses_secret())?;
         Some(match &self.other_secret {
             Some(other) => format!("{}{SECRETS_APART}{}", secret.0, other.0),
             None => secret.0.clone(),
         })
     }
 
-    /// Reads secrets and certificates. Returns this configuration with its secrets, and the seams whose network connects pods.
-    pub async fn start(mut self, seams: &Seams) -> Result<(Self, Seams), Error> {
+    /// Reads secrets and certificates. Returns this configuration with its secrets, the seams whose network connects pods, and
+    /// the expiry of its certificate.
+    pub async fn start(mut self, seams: &Seams) -> Result<(Self, Seams, Option<Expiry>), Error> {
         let secrets = [&self.secret_file, &self.other_secret_file, &self.key_file];
         private::warn_if_open(secrets.into_iter().flatten().cloned().collect(), seams).await;
         for setting in self.without_effect() {
             tracing::warn!("peer.{setting} has no effect, because peer.security is {:?}", self.mode().name());
         }
-        match self.mode() {
-            Mode::Secret => {
-                // Fixes the mode that `auto` has selected.
-                self.security = Mode::Secret;
-                if let Some(file) = &self.secret_file {
-                    self.secret = Some(read_secret(file, seams).await?);
-                }
-                if let Some(file) = &self.other_secret_file {
-                    self.other_secret = Some(read_secret(file, seams).await?);
-                }
-                Ok((self, seams.clone()))
+        if self.uses_secret() {
+            if let Some(file) = &self.secret_file {
+                self.secret = Some(read_secret(file, seams).await?);
             }
-            Mode::Mtls => {
-                let network = TlsNetwork::start(self.mutual(), seams).await?;
-                Ok((self, Seams { network: Arc::new(network), ..seams.clone() }))
+            if let Some(file) = &self.other_secret_file {
+                self.other_secret = Some(read_secret(file, seams).await?);
             }
-            Mode::Auto | Mode::Off => Ok((self, seams.clone())),
         }
+        if !self.uses_certificate() {
+            return Ok((self, seams.clone(), None));
+        }
+        let tls = TlsNetwork::start(self.mutual(), seams).await?;
+        let expiry = tls.expiry(seams);
+        let network: Arc<dyn Network> = if self.mode() == Mode::Permissive {
+            // Otherwise the fallback would hide a wrong certificate until other pods enforce TLS.
+            tls.check_own().map_err(Error::OwnCertificate)?;
+            tracing::warn!(
+                "peer.security is \"permissive\", so TLS is not enforced; set \"mtls\" once all pods have certificates"
+            );
+            Arc::new(PermissiveNetwork { plain: seams.network.clone(), tls })
+        } else {
+            Arc::new(tls)
+        };
+        Ok((self, Seams { network, ..seams.clone() }, Some(expiry)))
     }
 
     /// Refuses an open peer port that other machines can reach, unless `allow_insecure` permits it.
@@ -217,37 +241,28 @@ async fn read_secret(file: &Path, seams: &Seams) -> Result<Secret, Error> {
 
 impl Validate for Config {
     fn validate(&self) -> Result<(), config::Error> {
-        let is_both = self.security == Mode::Auto && self.has_secret() && self.has_certificate();
-        allow(
-            !is_both,
-            "security",
-            "\"auto\"",
-            "\"secret\" and \"mtls\", because there are a secret and certificates",
-        )?;
-        match self.mode() {
-            Mode::Auto | Mode::Off => Ok(()),
-            Mode::Secret => {
-                let one = self.secret.is_some() != self.secret_file.is_some();
-                allow(one, "secret", "none or two values", "texts, or a secret_file, because security is \"secret\"")?;
-                let one = self.other_secret.is_none() || self.other_secret_file.is_none();
-                allow(one, "other_secret", "a value beside other_secret_file", "texts where there is no such file")?;
-                for (key, secret) in [("secret", &self.secret), ("other_secret", &self.other_secret)] {
-                    let long = secret.as_ref().is_none_or(|secret| secret.0.len() >= SECRET_BYTES_MIN);
-                    allow(long, key, "a short value", format!("random texts of {SECRET_BYTES_MIN} bytes or more"))?;
-                }
-                Ok(())
-            }
-            Mode::Mtls => {
-                for (key, file) in [
-                    ("certificate_file", &self.certificate_file),
-                    ("key_file", &self.key_file),
-                    ("ca_file", &self.ca_file),
-                ] {
-                    allow(file.is_some(), key, "no value", "files, because security is \"mtls\"")?;
-                }
-                Ok(())
+        let because = format!("because security is {:?}", self.mode().name());
+        if self.uses_secret() {
+            let one = self.secret.is_some() != self.secret_file.is_some();
+            allow(one, "secret", "none or two values", format!("texts, or a secret_file, {because}"))?;
+            let one = self.other_secret.is_none() || self.other_secret_file.is_none();
+            allow(one, "other_secret", "a value beside other_secret_file", "texts where there is no such file")?;
+            for (key, secret) in [("secret", &self.secret), ("other_secret", &self.other_secret)] {
+                let long = secret.as_ref().is_none_or(|secret| secret.0.len() >= SECRET_BYTES_MIN);
+                allow(long, key, "a short value", format!("random texts of {SECRET_BYTES_MIN} bytes or more"))?;
             }
         }
+        if self.uses_certificate() {
+            let files = [
+                ("certificate_file", &self.certificate_file),
+                ("key_file", &self.key_file),
+                ("ca_file", &self.ca_file),
+            ];
+            for (key, file) in files {
+                allow(file.is_some(), key, "no value", format!("files, {because}"))?;
+            }
+        }
+        Ok(())
     }
 }
 

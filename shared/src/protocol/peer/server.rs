@@ -336,14 +336,13 @@ impl Server {
             .await;
     }
 
-    async fn connection(self: Arc<Self>, mut stream: Stream, address: String) {
-        let Config { frame_bytes_max, .. } = self.config;
+    async fn connection(self: Arc<Self>, stream: Stream, address: String) {
         let greeting =
-            handshake::server(&mut stream, &self.identity, frame_bytes_max, self.admits(), &*self.seams.random);
+            handshake::accept(stream, &self.identity, self.config.frame_bytes_max, self.admits(), &self.seams);
         let handshake_time = self.seams.round_trip.get().extend(self.config.handshake_timeout, super::HANDSHAKE_TRIPS);
         let greeting = self.seams.spawner.timeout(handshake_time, greeting);
         match self.shutdown.run_until_cancelled(greeting).await {
-            Some(Some(Ok(peer))) => match self.seams.consensus.filter(|_| peer.identity.role == Role::Node) {
+            Some(Some(Ok((stream, peer)))) => match self.seams.consensus.filter(|_| peer.identity.role == Role::Node) {
                 // Awaited, so that a shutdown waits for it. A panic has been printed, and has closed the connection.
                 Some(consensus) => {
                     drop(consensus.spawn_direct(async move { self.answer(stream, &address, peer).await }).await);

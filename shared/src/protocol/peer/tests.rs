@@ -4,6 +4,7 @@ mod bounds;
 mod ending;
 mod gathering;
 mod liveness;
+mod switching;
 
 use std::collections::HashSet;
 use std::io;
