@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use berth_shared::auth::Guard;
+use berth_shared::auth::{Guard, KeyState};
 use tokio::sync::watch;
 
 #[derive(Clone, Debug)]
@@ -25,6 +25,14 @@ impl Readiness {
 
     /// The reason why the gateway is not ready, if it is not.
     pub(crate) fn obstacle(&self) -> Option<&'static str> {
+        match self.guard.key_state() {
+            KeyState::Fetching => return Some("the keys that verify tokens are being fetched"),
+            KeyState::Misdirected => {
+                return Some("an issuer's keys are not at the address that auth.jwt names; the log has the answer");
+            }
+            // An outage of one provider must not take the gateway from callers with other credentials.
+            KeyState::Known | KeyState::Unreachable => {}
+        }
         if self.guard.is_locked() {
             return Some("no credential can be accepted, because no API key or signing key is known");
         }

@@ -67,6 +67,19 @@ pub(super) struct Fetched {
     _fetching: DropGuard,
 }
 
+/// Whether a process has the keys of an issuer, from the best state to the worst.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum KeyState {
+    /// They were loaded at least once.
+    Known,
+    /// No fetch has succeeded yet. The provider may be down, or its address may be wrong.
+    Unreachable,
+    /// The first fetch is under way.
+    Fetching,
+    /// No fetch has succeeded yet, and the last answer points to a wrong setting.
+    Misdirected,
+}
+
 /// Progress of the background task.
 #[derive(Clone, Copy, Debug)]
 struct Progress {
@@ -74,6 +87,7 @@ struct Progress {
     asked: Option<BootInstant>,
     /// Earliest time of the next fetch.
     next: BootInstant,
+    state: KeyState,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -90,6 +104,18 @@ enum Error {
     OtherIssuer { expected: String, found: String },
     #[error("the issuer's key set is at {0}, which is neither https:// nor an address of this machine")]
     Address(String),
+}
+
+impl Error {
+    /// True if a working server has said that the keys are not at this address. All other failures may be an outage, also the
+    /// temporary redirect to a maintenance page, and the 403 of a firewall.
+    fn is_misdirected(&self) -> bool {
+        match self {
+            Self::Late | Self::Unanswered(_) => false,
+            Self::Status(status) => matches!(status.as_u16(), 301 | 308 | 400 | 401 | 404 | 405 | 410),
+            Self::Senseless(_) | Self::OtherIssuer { .. } | Self::Address(_) => true,
+        }
+    }
 }
 
 /// The only members of an issuer's description that are used.
@@ -126,7 +152,8 @@ impl Fetched {
     pub(super) fn start(source: Source, client: Client, refresh: Duration, seams: &Seams) -> Self {
         let (keys, wanted, stop) =
             (Arc::new(ArcSwapOption::empty()), Arc::new(Notify::new()), CancellationToken::new());
-        let (told, progress) = watch::channel(Progress { asked: None, next: seams.clock.now() });
+        let (told, progress) =
+            watch::channel(Progress { asked: None, next: seams.clock.now(), state: KeyState::Fetching });
         let fault = Arc::new(Mutex::new(None));
         let fetching = Fetching {
             source,
@@ -160,6 +187,10 @@ impl Fetched {
     /// Reason why the keys are not fetched anew, if so.
     pub(super) fn fault(&self) -> Option<Fault> {
         self.fault.lock().clone()
+    }
+
+    pub(super) fn state(&self) -> KeyState {
+        self.progress.borrow().state
     }
 
     /// Returns once the keys are newer than the first token of this unknown signer; waits for that up to `WAIT_MAX`. An error
@@ -222,6 +253,11 @@ impl Fetching {
             let began = self.seams.clock.now();
             let mut asked = self.told.borrow().asked;
             let fetched = spawner.timeout(TIME_MAX, self.fetch()).await.unwrap_or(Err(Error::Late));
+            let state = match &fetched {
+                Err(error) if asked.is_none() && error.is_misdirected() => KeyState::Misdirected,
+                Err(_) if asked.is_none() => KeyState::Unreachable,
+                _ => KeyState::Known,
+            };
             let pause = match fetched {
                 Ok(keys) => {
                     self.keys.store(Some(Arc::new(keys)));
@@ -239,7 +275,7 @@ impl Fetching {
                     PAUSE_MIN
                 }
             };
-            self.told.send_replace(Progress { asked, next: self.seams.clock.now() + PAUSE_MIN });
+            self.told.send_replace(Progress { asked, next: self.seams.clock.now() + PAUSE_MIN, state });
             spawner.sleep(PAUSE_MIN).await;
             spawner.timeout(pause.saturating_sub(PAUSE_MIN), self.wanted.notified()).await;
         }
@@ -340,8 +376,10 @@ mod tests {
         let sleep = async |seconds| seams.spawner.sleep(Duration::from_secs(seconds)).await;
         sleep(1).await;
         assert!(asked() == 1 && fetched.keys().is_none(), "nonsense is no key set");
+        assert_eq!(fetched.state(), KeyState::Misdirected);
         sleep(30).await;
         assert!(asked() == 2 && fetched.keys().is_some());
+        assert_eq!(fetched.state(), KeyState::Known);
         for signer in 0..100_u8 {
             let signer = blake3::hash(&[signer]);
             let come_again = fetched.seek(signer).await.unwrap_err();

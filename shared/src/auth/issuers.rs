@@ -3,7 +3,7 @@
 
 use std::path::Path;
 
-use super::fetch::{Fetched, Source, Url};
+use super::fetch::{Fetched, KeyState, Source, Url};
 use super::token::{self, KeySet, Rules};
 use super::{Error, JwtConfig, Principal, Refusal, grants, signature};
 use crate::net::outgoing::{self, Proxies};
@@ -14,6 +14,14 @@ use crate::seam::Seams;
 
 /// Invariant: there is at least one, and fixed issuers come before those with a placeholder.
 pub(super) struct Issuers(Vec<Issuer>);
+
+/// An issuer whose keys could never be fetched, so that its tokens cannot be checked.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("tokens of {issuer} cannot be checked, because its keys have never been fetched: {why}")]
+pub struct MissingKeys {
+    issuer: String,
+    why: String,
+}
 
 struct Issuer {
     rules: Rules,
@@ -55,11 +63,30 @@ impl Issuers {
         self.0.iter().map(count).sum()
     }
 
-    pub(super) fn faults(&self) -> impl Iterator<Item = Fault> {
-        self.0.iter().filter_map(|issuer| match &issuer.keys {
+    pub(super) fn faults(&self, with_missing: bool) -> impl Iterator<Item = Fault> {
+        self.0.iter().filter_map(move |issuer| match &issuer.keys {
             Keys::File(keys) => keys.fault(),
-            Keys::Url(fetched) => fetched.fault(),
+            Keys::Url(fetched) => fetched.fault().filter(|_| with_missing || fetched.keys().is_some()),
         })
+    }
+
+    pub(super) fn missing_keys(&self) -> Vec<MissingKeys> {
+        let missing = |issuer: &Issuer| match &issuer.keys {
+            Keys::Url(fetched) if fetched.keys().is_none() => {
+                Some(MissingKeys { issuer: issuer.rules.issuer.clone(), why: fetched.fault()?.why })
+            }
+            _ => None,
+        };
+        self.0.iter().filter_map(missing).collect()
+    }
+
+    /// The worst state of all issuers.
+    pub(super) fn key_state(&self) -> KeyState {
+        let state = |issuer: &Issuer| match &issuer.keys {
+            Keys::File(_) => KeyState::Known,
+            Keys::Url(fetched) => fetched.state(),
+        };
+        self.0.iter().map(state).max().unwrap_or(KeyState::Known)
     }
 }
 

@@ -181,6 +181,8 @@ async fn until_keys_could_be_fetched_tokens_are_not_called_wrong() {
     };
     let guard = guard(&Config { mode: Mode::Jwt, jwt, ..Config::default() }, &seams).await;
     assert_eq!(guard.authenticate(header("Bearer a.b.c")).await.unwrap_err(), Refusal::NoKeys);
+    assert_eq!((guard.0.key_state(), guard.0.missing_keys().len()), (KeyState::Unreachable, 1));
+    assert!(guard.0.faults().is_empty(), "there are no earlier keys that stay in use");
 }
 
 /// Collects log lines.
