@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use anyhow::{Context, ensure};
-use berth_node::archive::{KeyFiles, Location, Request, Restored, Source, check_whole, restore_aside};
+use berth_node::archive::{KeyFiles, LaterErasures, Location, Request, Restored, Source, check_whole, restore_aside};
 use berth_node::config::{ArchiveConfig, Restore};
 use berth_node::disk::DirectoryDisk;
 use berth_node::entity::script::shown_slice;
@@ -109,11 +109,11 @@ pub(crate) async fn restore(
     let restored = async {
         let started = Cluster::start(&options, &staging.folder(), seams, tracing, &CancellationToken::new()).await?;
         let cluster = started.context("the cluster did not start")?;
-        let kinds = cluster.kinds();
-        cluster.shutdown().await.map(|()| kinds)
+        let found = (cluster.kinds(), cluster.later_erasures());
+        cluster.shutdown().await.map(|()| found)
     };
-    let kinds = match restored.await {
-        Ok(kinds) => kinds,
+    let (kinds, later_erasures) = match restored.await {
+        Ok(found) => found,
         Err(error) => {
             if let Err(left) = staging.abandon() {
                 eprintln!("berth: {left:#}");
@@ -132,6 +132,9 @@ pub(crate) async fn restore(
     if kinds.registry.iter().any(|kind| !kind.endpoints().is_empty()) {
         text +=
             "\nAdd your --config with its endpoints. The cluster sends no call until `berth calls release --confirm`.";
+    }
+    if !later_erasures.is_empty() {
+        let _ = write!(text, "\n{later_erasures}");
     }
     output::line(&text).context("the cluster is restored")?;
     Ok(())
@@ -218,6 +221,10 @@ fn listed(restored: &[Restored]) -> String {
     }
     let whole = restored.iter().filter(|restored| restored.lost.is_none()).count();
     let _ = write!(out, "{whole} of {} shards are whole", restored.len());
+    let later_erasures = LaterErasures::of(restored);
+    if !later_erasures.is_empty() {
+        let _ = write!(out, "\n{later_erasures}");
+    }
     out
 }
 

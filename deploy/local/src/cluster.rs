@@ -119,6 +119,11 @@ impl Cluster {
         self.nodes.iter().map(app::Handle::kinds).max_by_key(|kinds| kinds.id).unwrap_or_default()
     }
 
+    /// The report of the restore with which the cluster has begun.
+    pub(crate) fn later_erasures(&self) -> berth_node::archive::LaterErasures {
+        self.nodes.iter().flat_map(|node| node.later_erasures().into_entities()).collect()
+    }
+
     /// The address of the REST API.
     pub(crate) fn url(&self, options: &Options) -> String {
         url_of(&options.settings.gateway.tls, self.gateway.public_address())

@@ -12,6 +12,7 @@ mod cluster;
 mod command_line;
 mod entities;
 mod fixture;
+mod k6;
 mod listen;
 mod names;
 mod output;
@@ -157,6 +158,8 @@ fn run(
             Command::Calls(arguments) => runtime.block_on(calls::run(arguments)),
             Command::Recover(arguments) => runtime.block_on(recover::run(arguments)),
             Command::Types(arguments) => types::run(arguments, kinds, &runtime).map(|()| ExitCode::SUCCESS),
+            Command::K6(arguments) => k6::run(arguments, kinds, &runtime).map(|()| ExitCode::SUCCESS),
+            Command::Secrets(arguments) => secure::kubernetes::run(arguments).map(|()| ExitCode::SUCCESS),
             Command::Secure(arguments) => secure::run(arguments).map(|()| ExitCode::SUCCESS),
             Command::Rehearse(command) => Ok(rehearse::run(command, arguments, kinds, indexes).into()),
             Command::Restore(_) | Command::Verify(_) => {
@@ -273,8 +276,11 @@ async fn log_of_subcommand(name: &str, filter: String, seams: &Seams) -> anyhow:
 }
 
 async fn read_archive(command: &Command, kinds: Registry, has_own_kinds: bool) -> anyhow::Result<()> {
-    // These commands read no configuration, so every endpoint would be reported as missing.
-    let (filter, seams) = (format!("{LOG_FILTER},berth_node::calls=error"), Seams::system());
+    // These commands read no configuration, so every endpoint would be reported as missing. They print later erasures themselves.
+    let (filter, seams) = (
+        format!("{LOG_FILTER},berth_node::calls=error,berth_node_archive::restore::later_erasures=error"),
+        Seams::system(),
+    );
     let telemetry = log_of_subcommand("archive", filter, &seams).await?;
     match command {
         Command::Restore(arguments) => archive::restore(arguments, kinds, &seams, telemetry.tracing()).await,

@@ -102,6 +102,7 @@ pub async fn divide(
         // Its keys may have come from any of them.
         filling.time_micros = time_micros;
         let last = write(shard, &mut filling, outcomes, target).await?;
+        let erased_later = shards.iter().flat_map(|restored| &restored.erased_later);
         divided.push(Restored {
             shard,
             part,
@@ -111,6 +112,7 @@ pub async fn divide(
             key_micros: key_micros.clone(),
             lost: None,
             ended: Vec::new(),
+            erased_later: erased_later.filter(|key| part.holds(key)).cloned().collect(),
         });
     }
     Ok(divided)

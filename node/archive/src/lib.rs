@@ -77,7 +77,7 @@ pub use keys::KeyFiles;
 pub use lag::Lag;
 pub use location::{Error, Location, Requests};
 pub use maintenance::maintain;
-pub use restore::{Failed, Lost, Restored, Target, check_whole, restore, restore_aside};
+pub use restore::{Failed, LaterErasures, Lost, Restored, Target, check_whole, restore, restore_aside};
 pub use source::{Incomplete, Request, Source};
 
 /// Default time between two writes to the archive.

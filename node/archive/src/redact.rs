@@ -109,9 +109,10 @@ impl<'a> Redactor<'a> {
 
     fn message(&self, shard: ShardId, AgendaChange { key, row }: &AgendaChange) -> Option<Bytes> {
         let envelope = Envelope::read(row.as_ref()?)?;
-        let sent_micros = MessageNumber(u128::from_be_bytes(*key.last_chunk()?)).time_micros();
-        let is_erased = |entity: &str| self.erasures.covers(entity, sent_micros);
-        let may_go = is_erased(&envelope.from)
+        let number = MessageNumber(u128::from_be_bytes(*key.last_chunk()?));
+        // The messages and calls of an erasing decision have its time, and may have the entity's data too.
+        let is_sender_erased = self.erasures.covers(&envelope.from, number.time_micros().saturating_sub(1));
+        let may_go = is_sender_erased
             && match &self.messages {
                 Messages::None => false,
                 Messages::Settled(settled) => {
@@ -124,8 +125,13 @@ impl<'a> Redactor<'a> {
                 }
                 Messages::All => true,
             };
+        let is_erased = |entity: &str| self.erasures.covers(entity, envelope.stored_micros(number));
+        // The erasure of an ancestor does not cancel the calls with which an entity has erased itself.
+        let outlasts_ancestors = is_sender_erased && agenda::is_of_call(key);
         let mut ancestors = envelope.receiver().into_iter().flat_map(|receiver| receiver.ancestors());
-        (may_go || is_erased(&envelope.to) || ancestors.any(|key| is_erased(key.as_str()))).then(|| envelope.erased())
+        let is_dropped =
+            is_erased(&envelope.to) || (!outlasts_ancestors && ancestors.any(|key| is_erased(key.as_str())));
+        (may_go || is_dropped).then(|| envelope.erased())
     }
 
     /// The shards that may remove a row which `shard` has: itself, and the halves that splits give the row to. Other relatives do
@@ -166,6 +172,33 @@ mod tests {
             Redactor::new(&erasures, (64, 64), Messages::None).message(ShardId(0), &change).is_some()
         };
         assert_eq!(["org.issue.note/acme/1/2", "org.issue/acme2/1", "cart/acme/1"].map(goes), [true, false, false]);
+    }
+
+    #[test]
+    fn an_erasures_own_call_stays_while_it_is_pending() {
+        let erasures: Erasures = serde_json::from_str(r#"{"org.file/a/1":9,"org/a":10}"#).unwrap();
+        let goes = |made_micros, is_settled: bool| {
+            let number = MessageNumber::new(0, made_micros, 1 << 31).0.to_be_bytes();
+            let key = Bytes::from([&b"\x08org.file/a/1\0files\0"[..], &[0; 8], &number].concat());
+            let row =
+                r#"{"from":"org.file/a/1","version":1,"place":0,"to":"org.file/a/1","command":"","body":7,"left":1}"#;
+            let settled = Messages::Settled(is_settled.then(|| (ShardId(0), key.clone())).into_iter().collect());
+            let change = AgendaChange { key, row: Some(row.into()) };
+            Redactor::new(&erasures, (1, 1), settled).message(ShardId(0), &change).is_some()
+        };
+        assert_eq!([goes(8, false), goes(9, false), goes(9, true)], [true, false, true]);
+    }
+
+    #[test]
+    fn a_message_that_arrived_after_an_erasure_keeps_its_content() {
+        let erasures: Erasures = serde_json::from_str(r#"{"org/a":9}"#).unwrap();
+        let row = br#"{"from":"job/1","version":1,"place":0,"to":"org/a","command":"found","body":7,"left":1}"#;
+        let goes = |arrived_micros| {
+            let envelope = Envelope { arrived_micros, ..Envelope::read(row).unwrap() };
+            let parked = agenda::park(&envelope, MessageNumber::new(0, 5, 0));
+            Redactor::new(&erasures, (1, 1), Messages::None).message(ShardId(0), &parked).is_some()
+        };
+        assert_eq!([None, Some(8), Some(10)].map(goes), [true, true, false]);
     }
 
     #[test]

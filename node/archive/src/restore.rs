@@ -7,6 +7,7 @@
 //! still later one.
 
 mod growing;
+mod later_erasures;
 mod replay;
 mod selection;
 mod sweeps;
@@ -26,6 +27,7 @@ use berth_node_shard::state::residency::Residency;
 use berth_node_storage::disk::Disk;
 use berth_node_storage::store::{self, Changes, RowBounds, ShardHead, Store};
 use berth_shared::ids::{LogId, ShardId};
+use berth_shared::key::EntityKey;
 use berth_shared::part::Part;
 use berth_shared::process::cause::in_one_line;
 use berth_shared::seam::Seams;
@@ -35,6 +37,7 @@ use super::names::Base;
 use super::objects::Chunks;
 use super::source::Source;
 use growing::Growing;
+pub use later_erasures::LaterErasures;
 
 /// Bases installed at the same time.
 const BASES_AT_ONCE: usize = 4;
@@ -71,6 +74,8 @@ pub struct Restored {
     pub lost: Option<Lost>,
     /// Breaks that the store does not have yet: where the archived history was cut, and earlier breaks that were moved.
     pub ended: Vec<Break>,
+    /// The entities that had events at the restored time, and are erased because of a later erasure.
+    pub erased_later: Vec<EntityKey>,
 }
 
 /// Missing parts of a restored shard.
@@ -184,7 +189,7 @@ async fn delete(shards: Vec<ShardId>, target: &Target) -> Result<(), Failed> {
 }
 
 /// An entity that was erased after the restored time gets no new tombstone: its restored events become tombstones. All breaks are
-/// moved before the last of them, so that no reader of the feed continues without seeing it.
+/// moved before the last of them, so that no reader of the feed continues without seeing it. Such entities are noted for the report.
 async fn end_before_erased(restored: &mut Restored, source: &Source, target: &Target) -> Result<(), Failed> {
     let (store, shard) = (target.store.clone(), restored.shard);
     let erased = source.erasures.after(restored.time_micros, restored.part);
@@ -194,15 +199,17 @@ async fn end_before_erased(restored: &mut Restored, source: &Source, target: &Ta
     let mut ended = std::mem::take(&mut restored.ended);
     let moved = move || {
         ended.extend(breaks::all(&store, shard)?);
+        let mut applied = Vec::new();
         for key in &erased {
             let Some(stored) = store.entity(shard, key)? else { continue };
+            applied.push(key.clone());
             for ended in ended.iter_mut().filter(|ended| ended.hashes.contains(&key.hash64())) {
                 ended.time_micros = ended.time_micros.min(stored.last_event_time_micros.saturating_sub(1));
             }
         }
-        Ok::<_, store::Error>(ended)
+        Ok::<_, store::Error>((ended, applied))
     };
-    restored.ended = target.seams.spawner.blocking(moved).await?;
+    (restored.ended, restored.erased_later) = target.seams.spawner.blocking(moved).await?;
     Ok(())
 }
 
@@ -241,6 +248,7 @@ async fn substitute(
             key_micros: BTreeSet::new(),
             lost: None,
             ended: Vec::from_iter(source.break_of(part, incarnation, 0)),
+            erased_later: Vec::new(),
         });
     }
     for Restored { part, time_micros, lost, .. } in restored.iter_mut().filter(|restored| restored.lost.is_none()) {

@@ -13,6 +13,8 @@ mod allow;
 pub mod ambient;
 #[doc(hidden)]
 pub mod call;
+#[doc(hidden)]
+pub mod catalog;
 mod commands;
 #[doc(hidden)]
 pub mod cron;
@@ -259,6 +261,9 @@ pub trait Entity: Send + Sync + 'static {
 
     /// True if an entity in this state may be deleted. One that waits for an answer should stay until it has come: it would otherwise
     /// reach nobody, or a new entity with the same id.
+    ///
+    /// It is asked when a client deletes or erases the entity. While a call is pending, it is also asked before an ancestor is
+    /// removed, and before a command erases the entity.
     fn deletable(state: &Self::State) -> bool {
         let _ = state;
         true
@@ -361,7 +366,7 @@ impl<E, R> Decision<E, R> {
     }
 
     /// Erases the entity with its whole history, and its descendants with theirs. The decision's own events are not written, but
-    /// its messages are sent. [`Entity::ERASING`] must list the command.
+    /// its messages and calls are sent. Earlier calls are cancelled. [`Entity::ERASING`] must list the command.
     #[must_use]
     pub fn erase(self) -> Self {
         Self { erases: true, ..self }

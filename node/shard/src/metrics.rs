@@ -11,6 +11,7 @@ pub struct Batches {
     pub stopped_timers: Counter,
     pub stopped_messages: Counter,
     pub orphaned_results: Counter,
+    pub unheard_rejections: Counter,
 }
 
 impl Batches {
@@ -20,7 +21,9 @@ impl Batches {
             "Calls of timers that a limit has refused, or that failed and were put off. The log has the cause.";
         let messages = "Messages between entities that a limit has refused or parked. The log has the cause.";
         let orphaned = "Results of calls that were dropped, because their entity was deleted.";
+        let unheard = "Messages without an answer that were rejected, but not by their receiver's own code. The log has the cause.";
         Self {
+            unheard_rejections: page.counter("berth_node_unheard_rejections_total", unheard, &[]),
             orphaned_results: page.counter("berth_node_orphaned_call_results_total", orphaned, &[]),
             stopped_timers: page.counter("berth_node_stopped_timers_total", timers, &[]),
             stopped_messages: page.counter("berth_node_stopped_messages_total", messages, &[]),

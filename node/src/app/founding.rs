@@ -113,6 +113,7 @@ fn restore<'a>(node: &'a Node, context: &'a NodeContext) -> Restore<'a> {
         store: &context.store,
         residency: &context.residency,
         replicas: &context.replicas,
+        later_erasures: &node.later_erasures,
         seams: &node.seams,
     }
 }

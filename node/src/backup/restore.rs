@@ -11,7 +11,7 @@ use tokio::sync::Notify;
 
 use super::archives::{Archives, find, request};
 use super::beginning::{Agreement, Beginning, Founder, Stance, agree};
-use crate::archive::{self, Restored, Source, Target};
+use crate::archive::{self, LaterErasures, Restored, Source, Target};
 use crate::cluster::identity::{self, Identity};
 use crate::cluster::membership::ArchiveGossip;
 use crate::cluster::plan::Plan;
@@ -25,6 +25,7 @@ use crate::links::Links;
 use crate::replicas::Replicas;
 use crate::shard::messaging::agenda;
 use crate::shard::reads::breaks::Break;
+use crate::shard::reads::histories::RestorePoint;
 use crate::shard::reads::survival;
 use crate::shard::state::residency::Residency;
 use crate::store::{self, Store};
@@ -56,6 +57,8 @@ pub(crate) struct Restore<'a> {
     pub(crate) store: &'a Store,
     pub(crate) residency: &'a Arc<Residency>,
     pub(crate) replicas: &'a Arc<Replicas>,
+    /// Receives the report.
+    pub(crate) later_erasures: &'a Mutex<LaterErasures>,
     pub(crate) seams: &'a Seams,
 }
 
@@ -164,6 +167,9 @@ impl Restore<'_> {
             true => self.accepted(archive::restore(source, &shards, &target).await?)?,
             false => self.restore_divided(source, founded, &shards, &target).await?,
         };
+        let later_erasures = LaterErasures::of(&restored);
+        later_erasures.log();
+        *self.later_erasures.lock() = later_erasures;
         let until_micros = restored.iter().map(|restored| restored.time_micros).max().unwrap_or(0);
         self.require_version_of_rows(&shards).await?;
         self.require_version_of_kinds(&shards).await?;
@@ -174,8 +180,9 @@ impl Restore<'_> {
             let only_voter = (replica, node, self.identity.address.as_str());
             let common_micros = ended.first().map_or(time_micros, |ended| ended.time_micros);
             let time = survival::row(self.seams.clock.wall_micros(), common_micros);
-            let rows =
-                ended.iter().map(Break::row).chain([time]).chain(holds_calls.then(|| agenda::hold(true))).collect();
+            let point = source.restore_point(time_micros).map(RestorePoint::row);
+            let hold = holds_calls.then(|| agenda::hold(true));
+            let rows = ended.iter().map(Break::row).chain([time]).chain(point).chain(hold).collect();
             recovery::begin_restored(self.journal, self.store, shard, only_voter, last, rows).await?;
         }
         self.store.checkpoint().await?;

@@ -74,14 +74,8 @@ impl Service {
                 return Err(forbidden("force=true needs the role admin"));
             }
         }
-        let mut client = Client {
-            roles,
-            claims: claims_of(caller)?,
-            is_forced,
-            no_creation: caller.no_creation,
-            audience: None,
-            before_deletion: None,
-        };
+        let mut client =
+            Client { roles, claims: claims_of(caller)?, is_forced, no_creation: caller.no_creation, audience: None };
         if roles.contains(role_for(write)) {
             return Ok(Rights { client: Some(client), user: None });
         }
@@ -117,13 +111,6 @@ impl Service {
     fn check_cluster(&self) -> Result<(), Refused> {
         let is_ready = self.versions.committed.allows(ClusterVersion::END_USERS);
         if is_ready { Ok(()) } else { Err((Code::NeedsUpdate, NOT_YET.to_owned())) }
-    }
-
-    /// The descriptions of the kinds that have rules, as their users see them.
-    pub(super) fn shown_kinds(&self) -> Vec<u8> {
-        let registry = self.registry();
-        let shown: Vec<&[u8]> = registry.iter().filter_map(|kind| Some(&**kind.access()?.description())).collect();
-        [b"[", &*shown.join(&b','), b"]"].concat()
     }
 
     /// Makes the answer to a command include only the shown fields, and those only if the user may read the entity now.

@@ -131,10 +131,15 @@ async fn a_restore_keeps_a_group_whole_and_finishes_an_erasure() {
     cluster.ready().await;
     assert_eq!(cluster.ask("DELETE", "/v1/entities/team/gone?erase=true", &[], "").await.status, 204);
     cluster.pass(10).await;
-    assert_eq!(post(&cluster, "team/gone/act", json!({ "deeds": [] })).await.json()["reason"], "id-retired");
+    assert_eq!(post(&cluster, "team/gone/act", json!({ "deeds": [] })).await.status, 503);
     cluster.shutdown().await;
 
     let cluster = restored(archive.path(), inside).await;
+    let report = cluster.running().next().unwrap().later_erasures().to_string();
+    assert!(
+        report.starts_with("2 entities were erased") && report.ends_with("\n  team/gone: team.task/gone/a, team/gone"),
+        "{report}"
+    );
     assert_eq!(cluster.get("/v1/entities/team/t").await.json()["state"]["count"], 1);
     assert_eq!(cluster.get("/v1/entities/team.task/t/b").await.status, 200);
     cluster.pass(5).await;

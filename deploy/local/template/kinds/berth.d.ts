@@ -163,7 +163,7 @@ declare module "berth" {
     };
     /** The entity's timer: the command to run if nothing happens before. Only an event changes it. */
     due?: (state: Infer<State>) => Returned<({ at: number } & Invocation<Commands>) | null | undefined, State>;
-    /** Whether a client may delete the entity. By default, it may. */
+    /** Whether a client may delete the entity, as it may by default. During a call, ancestors ask it too. */
     deletable?: (state: Infer<State>) => boolean;
     /** Raise it, and add `migrate`, when the state changes by more than optional fields. The default is 0. */
     stateVersion?: number;

@@ -165,7 +165,17 @@ impl Growing {
             });
             let ended = Vec::from_iter(source.break_of(wanted, self.incarnation, time_micros));
             let (shard, last, key_micros) = (wanted.shard(), self.last, self.key_micros.clone());
-            restored.push(Restored { shard, part: wanted, last, time_micros, content_hash, key_micros, lost, ended });
+            restored.push(Restored {
+                shard,
+                part: wanted,
+                last,
+                time_micros,
+                content_hash,
+                key_micros,
+                lost,
+                ended,
+                erased_later: Vec::new(),
+            });
         }
         if let Some(count) = self.wanted.first().map(|wanted| wanted.count()).filter(|count| *count > part.count()) {
             let create = self.wanted.iter().map(|wanted| wanted.shard()).filter(|id| *id != part.shard()).collect();

@@ -6,7 +6,7 @@ use berth_types::event::is_tombstone;
 
 use crate::Registry;
 use crate::access::{RETIRED, RETIRED_DETAIL};
-use crate::erased::{Accepted, Error, Kind, Rejected, STATE_BYTES_MAX, State, Verdict, check_size};
+use crate::erased::{Accepted, Error, Kind, Rejected, STATE_BYTES_MAX, check_size};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Life {
@@ -20,40 +20,28 @@ pub enum Life {
     Erased,
 }
 
-/// The rejection for a command to an id that cannot be used now. A deleted entity's history continues, so in a family, new members
-/// would read its old events.
+/// True if no deleted id of the kind can be used again. A deleted entity's history continues, so in a family, new members would
+/// read its old events.
+pub fn retires_ids(registry: &Registry, kind: &dyn Kind) -> bool {
+    kind.name().contains('.')
+        || registry.serves_children(kind.name())
+        || kind.access().is_some_and(|access| access.retires_ids())
+}
+
+/// The rejection for a command to an id that its kind retires. Stored descendants of removed kinds retire an id too, but only a
+/// shard knows of those.
 pub fn retired(registry: &Registry, kind: &dyn Kind, life: Life) -> Option<Rejected> {
-    if life == Life::Deleted && registry.is_in_family(kind.name()) {
-        return Some(Rejected { reason: RETIRED, detail: RETIRED_DETAIL.to_owned() });
-    }
-    retired_alone(kind, life)
+    (life == Life::Deleted && retires_ids(registry, kind)).then(retirement)
+}
+
+pub fn retirement() -> Rejected {
+    Rejected { reason: RETIRED, detail: RETIRED_DETAIL.to_owned() }
 }
 
 /// Like [`retired`], for a kind without parent or children.
 pub fn retired_alone(kind: &dyn Kind, life: Life) -> Option<Rejected> {
-    let detail = match life {
-        Life::Deleted if kind.access().is_some_and(|access| access.retires_ids()) => RETIRED_DETAIL,
-        Life::Sweeping => "the entity is being erased; its id can be used again once its children are gone",
-        _ => return None,
-    };
-    Some(Rejected { reason: RETIRED, detail: detail.to_owned() })
-}
-
-/// The rejection for a client's deletion or erasure, if the kind's `deletable` objects. Blocks for a script.
-pub fn refuse_deletion(kind: &dyn Kind, life: Life, state: &State) -> Result<Option<Rejected>, Error> {
-    let detail = "the entity's kind does not allow a deletion in its present state";
-    let objects = life == Life::Exists && !kind.deletable(state)?;
-    Ok(objects.then(|| Rejected { reason: "not-deletable", detail: detail.to_owned() }))
-}
-
-/// True if a decision erases its entity, and does nothing else. Only such a one counts if it is made on the last state of a deleted
-/// entity. Any other could give a user what the deletion has taken away, as by accepting a withdrawn invitation.
-pub fn only_erases(verdict: &Verdict) -> bool {
-    let Verdict::Accepted(Accepted { events, reply, messages, calls, .. }) = verdict else { return false };
-    matches!(events.as_slice(), [only] if only.is_erasure())
-        && reply == "null"
-        && messages.is_empty()
-        && calls.is_empty()
+    let is_retired = life == Life::Deleted && kind.access().is_some_and(|access| access.retires_ids());
+    is_retired.then(retirement)
 }
 
 /// Completes a decision on an entity that had this life, and returns the JSON of the state after it. `json` is that of the state

@@ -37,7 +37,8 @@ impl Runner {
     /// The reason why a node would refuse a decision for its calls.
     pub(super) fn refuse_calls(&self, events: &[EventBody], calls: &[Call]) -> Option<Rejected> {
         let deletes = events.last().is_some_and(|last| is_tombstone(&last.event_type));
-        let waits = !self.calls.is_empty() || calls.iter().any(|call| call.answer.is_some());
+        let cancels = events.last().is_some_and(EventBody::is_erasure);
+        let waits = (!cancels && !self.calls.is_empty()) || calls.iter().any(|call| call.answer.is_some());
         let pending = || Rejected { reason: "not-deletable", detail: call::PENDING_AT_DELETION.to_owned() };
         call::refuse_invalid(calls).or_else(|| (deletes && waits).then(pending))
     }
@@ -60,10 +61,32 @@ impl Runner {
     pub(super) fn answer_call(&mut self, call: Call, result: &CallResult, effects: &mut Effects) -> Result<(), Error> {
         let Some((command, fields)) = call.answer else { return Ok(()) };
         let message = Message::new(self.key.kind(), self.key.id(), command, result.added_to(&fields));
-        self.runs_result = true;
-        let received = self.receive(&self.key.clone(), &message, effects);
+        if !self.run_result(&message, effects)? {
+            self.parked_results.push(message);
+        }
+        Ok(())
+    }
+
+    /// Runs the oldest parked result that no relative rejects any more. Returns false if there is none.
+    pub(super) fn retry_result(&mut self, effects: &mut Effects) -> Result<bool, Error> {
+        for place in 0..self.parked_results.len() {
+            let message = self.parked_results.remove(place);
+            if self.run_result(&message, effects)? {
+                return Ok(true);
+            }
+            // The test has seen this rejection when the call ended.
+            effects.refusals.pop_back();
+            self.parked_results.insert(place, message);
+        }
+        Ok(false)
+    }
+
+    /// Returns false if the result must wait for a relative.
+    fn run_result(&mut self, message: &Message, effects: &mut Effects) -> Result<bool, Error> {
+        (self.runs_result, self.is_obstructed) = (true, false);
+        let received = self.receive(&self.key.clone(), message, effects);
         self.runs_result = false;
-        received.map(drop)
+        received.map(|_| !self.is_obstructed)
     }
 
     /// The outcome of a command that exceeds a limit.

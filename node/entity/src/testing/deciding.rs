@@ -9,9 +9,10 @@ use super::lifecycle::Claims;
 use super::runner::{Effects, Error, Runner};
 use super::users::Caller;
 use super::watch::Watch;
+use crate::access::Audience;
 use crate::ambient::Ambient;
 use crate::erased::{self, Accepted, Command, Rejected, Verdict};
-use crate::family::{self, Deciding, Group, Halt, Life, Member, NO_PARENT_DETAIL, NOT_FOUND, Relative};
+use crate::family::{self, Deciding, Group, Halt, LastState, Life, Member, NO_PARENT_DETAIL, NOT_FOUND, Relative};
 use crate::{Context, EntityKey, Message, Outcome};
 
 /// The change of one entity, before it is committed.
@@ -68,10 +69,11 @@ impl Runner {
         let mut accepted = match verdict {
             Verdict::Accepted(accepted) => accepted,
             Verdict::Rejected(Rejected { reason, detail }) => {
-                if refuser.is_some_and(|kind| !self.may_reject_with(kind, reason)) {
+                if refuser.as_ref().is_some_and(|key| !self.may_reject_with(key.kind(), reason)) {
                     return Err(Error::Unlisted(reason.to_owned()));
                 }
                 self.waits_for_relative = has_asked;
+                self.is_obstructed = has_asked && refuser.as_ref() != Some(&self.key);
                 return Ok(effects.reject(reason, detail));
             }
         };
@@ -87,6 +89,14 @@ impl Runner {
         self.waits_for_relative = has_asked && changes.is_empty() && accepted.events.is_empty();
         let reply = accepted.reply.clone();
         changes.push(self.change(accepted, json)?);
+        if let Some(Rejected { reason, detail }) = self.ask_waiting(&changes)? {
+            // A timer has no principal. It rings again, and a result is tried again.
+            if !is_answered && !principal.is_empty() && !self.runs_result {
+                return Err(Error::InvalidCall(detail));
+            }
+            (self.waits_for_relative, self.is_obstructed) = (true, true);
+            return Ok(effects.reject(reason, detail));
+        }
         for Change { key, accepted, messages, .. } in &changes {
             let runner = self.runner_of(key);
             if let Some(rejected) = runner.refuse_invalid(messages).filter(|_| is_answered) {
@@ -114,7 +124,7 @@ impl Runner {
             effects.reject(rejected.reason, rejected.detail);
         } else if self.exists || tombstone.is_erasure() {
             let change = self.removal(tombstone)?;
-            match self.refuse_invalid(&change.messages) {
+            match self.ask_waiting(std::slice::from_ref(&change))?.or_else(|| self.refuse_invalid(&change.messages)) {
                 Some(rejected) => drop(effects.reject(rejected.reason, rejected.detail)),
                 None => self.commit_all(vec![change], effects)?,
             }
@@ -122,32 +132,81 @@ impl Runner {
         Ok(())
     }
 
-    /// True if this command of an end user erases the deleted entity, as judged on its last state.
-    pub(super) fn erases_deleted(&mut self, name: &str, command: &Command, caller: &Caller) -> Result<bool, Error> {
-        let applies = self.life() == Life::Deleted
-            && self.kind.erasing().contains(&name)
-            && !caller.roles.contains("write")
-            && !self.is_orphan()
-            && family::retired(&self.registry, &*self.kind, Life::Deleted).is_some();
-        let Some((last, access)) = self.last_state.clone().zip(self.kind.access().cloned()).filter(|_| applies) else {
-            return Ok(false);
-        };
-        let initial = std::mem::replace(&mut self.state, last);
-        (self.exists, self.client) = (true, Some(caller.clone()));
-        let is_allowed = self.is_among(caller, &access.runners(name));
-        let erases = |group: Group| !group.has_asked && family::only_erases(&group.verdict);
-        let erases = matches!(is_allowed, Ok(true)) && self.decide(command, &caller.principal).is_ok_and(erases);
-        (self.state, self.exists, self.client) = (initial, false, None);
-        is_allowed.map(|_| erases)
+    /// Asks the guards of the entities with pending calls that these changes would erase, or remove with an ancestor.
+    fn ask_waiting(&self, changes: &[Change]) -> Result<Option<Rejected>, Error> {
+        let change_of =
+            |key: &EntityKey| changes.iter().find(|change| change.key == *key).map(|change| &change.accepted);
+        let deletes = |accepted: &Accepted| accepted.events.last().is_some_and(|last| is_tombstone(&last.event_type));
+        if !changes.iter().any(|change| deletes(&change.accepted)) {
+            return Ok(None);
+        }
+        for runner in self.relatives.values().chain([self]) {
+            let change = change_of(&runner.key).filter(|accepted| !accepted.events.is_empty());
+            let has_calls = runner.calls.iter().any(|(deadline, call)| call.answer.is_some() || *deadline >= self.now);
+            let waits = has_calls || !runner.parked_results.is_empty() || change.is_some_and(|it| !it.calls.is_empty());
+            let follows = waits && runner.key.ancestors().any(|ancestor| change_of(&ancestor).is_some_and(deletes));
+            let state = match change {
+                Some(own) if has_calls && own.events.iter().any(EventBody::is_erasure) => &runner.state,
+                Some(own) if follows && !deletes(own) => &own.state,
+                None if follows => &runner.state,
+                _ => continue,
+            };
+            if let Some(rejected) = family::refuse_while_waiting(&*runner.kind, Life::Exists, state)? {
+                return Ok(Some(rejected));
+            }
+        }
+        Ok(None)
     }
 
-    fn decide(&mut self, command: &Command, principal: &str) -> Result<Group, Halt> {
+    /// Erases the deleted entity and returns true, if the command only erases it in its last state. `audience` is set if the caller
+    /// needs a rule.
+    pub(super) fn erase_deleted(
+        &mut self,
+        command: &Command,
+        (principal, client): (&str, Option<&Caller>),
+        audience: Option<Audience>,
+        effects: &mut Effects,
+    ) -> Result<bool, Error> {
+        if !family::may_erase(&*self.kind, command)
+            || family::retired(&self.registry, &*self.kind, self.life()).is_none()
+        {
+            return Ok(false);
+        }
+        let ancestors = self.key.ancestors().map(|key| self.relatives.get(&key).map_or(Life::Unused, Self::life));
+        let Ok(Some(last)) = family::state_to_erase(&*self.kind, &self.key, self.member(), ancestors) else {
+            return Ok(false);
+        };
+        if let Some((caller, audience)) = client.zip(audience) {
+            let initial = std::mem::replace(&mut self.state, last.clone());
+            self.exists = true;
+            let is_allowed = self.is_among(caller, &audience);
+            (self.state, self.exists) = (initial, false);
+            if !is_allowed? {
+                return Ok(false);
+            }
+        }
+        self.client = client.cloned();
+        let ambient = self.next_ambient();
+        let context = Context { now: self.now, key: &self.key, version: self.version, principal };
+        let Some(erasure) = family::only_erases(ambient.around(|| self.kind.decide(&last, command, &context)))? else {
+            return Ok(false);
+        };
+        effects.reply = Some(erasure.reply);
+        self.remove(EventBody::erasure(), effects).map(|()| true)
+    }
+
+    fn next_ambient(&mut self) -> Ambient {
         self.decisions += 1;
         let mut ambient = Ambient::new(self.decisions);
         ambient.answer = self.answer.take();
         if let Some(client) = self.client.take() {
             (ambient.claims, ambient.roles) = (client.claims, client.roles);
         }
+        ambient
+    }
+
+    fn decide(&mut self, command: &Command, principal: &str) -> Result<Group, Halt> {
+        let ambient = self.next_ambient();
         let orphaned = self.is_orphan().then(|| Rejected { reason: NOT_FOUND, detail: NO_PARENT_DETAIL.to_owned() });
         if let Some(rejected) = orphaned.or_else(|| family::retired(&self.registry, &*self.kind, self.life())) {
             return Ok(Group {
@@ -169,7 +228,12 @@ impl Runner {
         };
         family::decide(deciding, &mut |key| match self.relatives.get(key) {
             Some(relative) => Some(relative.member()),
-            None => Some(Member { version: 0, life: Life::Unused, state: self.registry.get(key.kind())?.initial() }),
+            None => Some(Member {
+                version: 0,
+                life: Life::Unused,
+                state: self.registry.get(key.kind())?.initial(),
+                last: LastState::Lost,
+            }),
         })
     }
 
@@ -178,7 +242,8 @@ impl Runner {
     }
 
     fn member(&self) -> Member {
-        Member { version: self.version, life: self.life(), state: self.state.clone() }
+        let last = self.last_state.clone().map_or(LastState::Lost, LastState::Known);
+        Member { version: self.version, life: self.life(), state: self.state.clone(), last }
     }
 
     fn may_reject_with(&self, kind: &str, code: &str) -> bool {
@@ -248,6 +313,7 @@ impl Runner {
         if !runner.exists {
             // They still finish, but do not concern a new entity with this id.
             runner.calls.clear();
+            runner.parked_results.clear();
         }
         runner.send(messages, effects)?;
         effects.events.extend(accepted.events.into_iter().filter(|event| !is_tombstone(&event.event_type)));

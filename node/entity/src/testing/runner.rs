@@ -56,6 +56,10 @@ pub(super) struct Runner {
     pub(super) answer: Option<Box<Answer>>,
     /// True while the result of a call runs, which a limit parks.
     pub(super) runs_result: bool,
+    /// True if the last command was rejected, but not by its own `decide`.
+    pub(super) is_obstructed: bool,
+    /// The results of calls that were rejected in that way, oldest first.
+    pub(super) parked_results: Vec<Message>,
     /// Number of decisions so far. It seeds their random values, so these are the same in every run of a test.
     pub(super) decisions: u128,
     /// Undelivered messages from the entity to itself, by time of delivery, and then in the order in which they were sent.
@@ -145,6 +149,8 @@ impl Runner {
             client: None,
             claims: ValueClaims::default(),
             runs_result: false,
+            is_obstructed: false,
+            parked_results: Vec::new(),
             answer: None,
             decisions: 0,
             own,
@@ -176,7 +182,7 @@ impl Runner {
         effects: &mut Effects,
     ) -> Result<(), Error> {
         self.assume_ancestors()?;
-        let body = body.to_string();
+        let (body, audience) = (body.to_string(), self.audience_for(caller, Some(name)));
         let refusal = match self.kind.decode_request(name, body.as_bytes()) {
             _ if body.len() > BODY_BYTES_MAX => {
                 Refusal::Rejected { code: "too-large", detail: "the body is larger than 1 MiB".to_owned() }
@@ -184,9 +190,8 @@ impl Runner {
             _ if self.kind.is_internal(name) => {
                 Refusal::Unknown("it is internal, so only messages and timers may run it".to_owned())
             }
-            Ok(command) if self.erases_deleted(name, &command, caller)? => {
-                effects.reply = Some("null".into());
-                return self.remove(EventBody::erasure(), effects);
+            Ok(command) if self.erase_deleted(&command, (&caller.principal, Some(caller)), audience, effects)? => {
+                return Ok(());
             }
             Ok(_) if !self.admit(caller, Some(name), effects)? => return Ok(()),
             Ok(command) => {
@@ -221,7 +226,11 @@ impl Runner {
             }
             return Ok(effects.reject("not-found", "the entity does not exist".to_owned()));
         }
-        self.execute(&command, &format!("entity:{}", from.as_str()), message.answer.is_some(), effects)
+        let principal = format!("entity:{from}");
+        if self.erase_deleted(&command, (&principal, None), None, effects)? {
+            return Ok(Outcome::Accepted(Value::Null));
+        }
+        self.execute(&command, &principal, message.answer.is_some(), effects)
     }
 
     pub(super) fn answer(
@@ -248,6 +257,7 @@ impl Runner {
     /// Moves the clock, and runs the entity's own messages and its timer in the order of their times.
     pub(super) fn advance(&mut self, duration: Duration, effects: &mut Effects) -> Result<(), Error> {
         let end = self.now + duration;
+        while self.retry_result(effects)? {}
         for _ in 0..=COMMANDS_MAX {
             let message_at = self.own.keys().next().copied();
             let deadline = self.next_deadline();

@@ -4,7 +4,6 @@
 use berth_node_entity::erased;
 use berth_node_entity::family::Life;
 use berth_shared::ids::{Term, Version};
-use berth_shared::key::EntityKey;
 use berth_shared::planted::{self, Bug};
 use berth_shared::problem::Code;
 use berth_shared::protocol::access::WOULD_CREATE;
@@ -14,10 +13,12 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 
 use super::computing::Computed;
+use super::facts::Fact;
 use super::families::NOT_YET;
 use super::grouping::Group;
 use super::kin::Stop;
 use super::lifecycle::report_start;
+use super::loading::Missing;
 use super::{Draft, Executor, Loaded};
 use crate::executor::command::{Action, Command};
 use crate::executor::decide::{Verdict, View, decide};
@@ -42,16 +43,22 @@ pub(super) struct Decision {
 pub(super) enum Undecided {
     /// Only these rows of the agenda change.
     Rows(Vec<AgendaChange>),
+    /// The message that arrives is stored until this time.
+    Postponed(u64),
     /// The message is dropped, and its sender is told.
     Discarded,
     /// The entity cannot handle it now. A message is parked, a timer is put off, and a client is refused.
     Failed(Code, &'static str),
+    /// Likewise, for an obstacle that passes by itself, so the command is tried again soon.
+    Delayed(&'static str),
     /// Likewise, for the seconds after a script has passed a limit, until a relative's migration is repaired, or until a sweep
     /// has ended. Waiting for that would use up the request's time.
     Penalized(&'static str),
     Refused(Code, &'static str),
-    /// This entity is not in memory. It is loaded, and the command is decided again before any other.
-    Missing(EntityKey),
+    /// This is loaded, and the command is decided again before any other.
+    Missing(Missing),
+    /// The command gets this fact, and is decided again before any other.
+    Lacks(Fact),
     /// The command is decided again with the next batch.
     Later,
 }
@@ -109,7 +116,8 @@ impl Executor {
     ) -> Result<Decision, Undecided> {
         self.check_internal(command, loaded)?;
         let origin = self.origin_for(command)?;
-        let view = self.view(command, loaded).ok_or_else(|| Undecided::Missing(command.key.clone()))?;
+        let view =
+            self.view(command, loaded).ok_or_else(|| Undecided::Missing(Missing::Entity(command.key.clone())))?;
         // The background pass would repeat a migration for ever after any other code.
         let code = if matches!(command.action, Action::Migrate(_)) { Code::Internal } else { Code::Unavailable };
         let view = view.map_err(|detail| Undecided::Failed(code, detail))?;
@@ -122,9 +130,10 @@ impl Executor {
                 (self.direct_verdict(&view, command, time_micros, origin, loaded)?, None)
             };
         self.check_family_version(command, &verdict)?;
+        self.check_waiting(&view, command, &verdict)?;
         let relatives = std::mem::take(&mut verdict.relatives);
         let mut verdict = self.check_messages(&view, command, verdict)?;
-        Self::check_limit_of_result(command, &verdict)?;
+        self.check_refused_result(command, &verdict)?;
         self.check_calls(&view, command, &mut verdict)?;
         if view.version == 0
             && !verdict.events.is_empty()
@@ -144,6 +153,7 @@ impl Executor {
             self.check_room(command, &agenda.rows)?;
         }
         self.report_limit(command, &verdict.outcome);
+        self.report_unheard(command, &verdict);
         report_start(&view, command, &verdict);
         Ok(Decision { verdict, base_version: view.version, time_micros, agenda, group })
     }
@@ -180,7 +190,10 @@ impl Executor {
         if let Some(verdict) = self.verdict_without_kind(view, command)? {
             return Ok(verdict);
         }
-        let mut verdict = match self.families.has(&command.key) || command.state_before_deletion(view).is_some() {
+        // Replicated kinds have neither guards nor erasing commands.
+        let may_remove =
+            origin.is_none() && (matches!(command.action, Action::Delete | Action::Erase) || command.is_erasing());
+        let mut verdict = match self.families.has(&command.key) || may_remove {
             true => self.decide_with_kin(view, command, time_micros, loaded)?,
             false => match decide(view, command, time_micros, origin) {
                 // The family's rules say what is wrong with that.
@@ -271,6 +284,9 @@ impl Executor {
             // Before the commit, so that no crash can keep an erasure out of the log.
             let (principal, entity) = (command.principal.as_str(), command.key.as_str());
             tracing::info!(target: AUDIT, principal, entity, "erasure decided by a command");
+        }
+        if verdict.deleted && verdict.erases() {
+            self.last_states.forget(&command.key);
         }
         let Verdict { events, state, json, wanted, .. } = verdict;
         self.speculation.wanted_since.note(&command.key, wanted);

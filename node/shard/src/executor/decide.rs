@@ -71,13 +71,29 @@ pub struct Verdict {
     pub(super) wanted: WantedChanges,
     /// The other entities of the family on which the decision rests, or which it changes.
     pub(super) relatives: Vec<Relative>,
+    /// The entity whose `decide` has rejected the command, if one has.
+    pub(super) refuser: Option<EntityKey>,
+    /// The cause, if a removal is refused because a script's guard has failed.
+    pub(super) guard_failure: Option<Box<erased::Error>>,
 }
 
 impl Verdict {
     pub(super) fn without_events(view: &View, outcome: Outcome) -> Self {
         let (state, deleted) = (view.state.clone(), view.deleted);
         let (events, messages, calls, wanted, relatives) = Default::default();
-        Self { outcome, events, state, deleted, json: None, messages, calls, wanted, relatives }
+        Self {
+            outcome,
+            events,
+            state,
+            deleted,
+            json: None,
+            messages,
+            calls,
+            wanted,
+            relatives,
+            refuser: None,
+            guard_failure: None,
+        }
     }
 
     /// `json` is the state after the decision.
@@ -86,7 +102,19 @@ impl Verdict {
         let outcome = Outcome { status: Status::Accepted, reply, reason: Bytes::new() };
         let deleted = events.last().map_or(view.deleted, |last| !is_replicated && is_tombstone(&last.event_type));
         let (wanted, relatives) = Default::default();
-        Self { outcome, events, state, deleted, json: Some(json), calls, messages, wanted, relatives }
+        Self {
+            outcome,
+            events,
+            state,
+            deleted,
+            json: Some(json),
+            calls,
+            messages,
+            wanted,
+            relatives,
+            refuser: None,
+            guard_failure: None,
+        }
     }
 
     pub(super) fn erases(&self) -> bool {
@@ -121,20 +149,13 @@ pub fn decide(
     decide_admitted(view, command, time_micros, origin)
 }
 
-/// Decides a command that has passed its rules and its precondition.
+/// Decides a command that has passed its rules, its precondition and its guard.
 pub(super) fn decide_admitted(
     view: &View,
     command: &Command,
     time_micros: u64,
     origin: Option<Origin>,
 ) -> Result<Verdict, erased::Error> {
-    if matches!(command.action, Action::Delete | Action::Erase)
-        && !command.is_forced()
-        && view.is_readable
-        && let Some(rejected) = family::refuse_deletion(&*command.kind, view.life, &view.state)?
-    {
-        return Ok(Verdict::rejected(view, rejected));
-    }
     let verdict = match &command.action {
         Action::Run(own) => {
             let decided = with_context(view, command, time_micros, |context| match origin {
@@ -258,7 +279,9 @@ fn verdict_of(
 ) -> Result<Verdict, erased::Error> {
     let mut accepted = match decided {
         erased::Verdict::Accepted(accepted) => accepted,
-        erased::Verdict::Rejected(rejected) => return Ok(Verdict::rejected(view, rejected)),
+        erased::Verdict::Rejected(rejected) => {
+            return Ok(Verdict { refuser: Some(command.key.clone()), ..Verdict::rejected(view, rejected) });
+        }
     };
     let json = family::settle(&*command.kind, view.life, &mut accepted, view.json.clone())?;
     Ok(Verdict::accepted(view, accepted, json, origin.is_some()))

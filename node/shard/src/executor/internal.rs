@@ -2,6 +2,7 @@
 //! a timer is put off, so that neither holds up others.
 
 use berth_node_storage::record::{Agenda, AgendaChange, MessageNumber, Received, Record, SystemRecord};
+use berth_shared::cluster_version::ClusterVersion;
 use berth_shared::key::EntityKey;
 use berth_shared::part::Part;
 use berth_shared::planted::{self, Bug};
@@ -20,6 +21,8 @@ use crate::state::agenda::{self, Envelope, Sending};
 
 /// Interval at which a timer is retried that its entity cannot handle.
 const FAILED_TIMER_MICROS: u64 = 60 * 1_000_000;
+/// The same while a sweep or a replay is in its way.
+const DELAYED_TIMER_MICROS: u64 = 5 * 1_000_000;
 /// Limit on the unknown kinds that the log names for one shard.
 const UNKNOWN_KINDS_MAX: usize = 64;
 pub(super) const OUT_OF_ORDER: &str = "the message does not follow the last one";
@@ -52,9 +55,7 @@ impl Executor {
         }
         self.report_unknown_kind(&command.internal);
         let undecided = self.check_row(&command.internal, loaded).err().unwrap_or_else(|| match &command.internal {
-            InternalCommand::Postpone { envelope, received, at_micros } => {
-                Undecided::Rows(vec![agenda::postpone(envelope, *at_micros, received.number)])
-            }
+            InternalCommand::Postpone { at_micros, .. } => Undecided::Postponed(*at_micros),
             InternalCommand::ChangeRows { rows, .. } => {
                 // The relay may have read them before a split.
                 let part = self.shard.part();
@@ -105,23 +106,48 @@ impl Executor {
     }
 
     /// Deals with a command that got no decision of an entity.
-    pub(super) fn conclude(&mut self, batch: BatchNumber, queued: Queued, undecided: Undecided, draft: &mut Draft) {
+    pub(super) fn conclude(&mut self, batch: BatchNumber, mut queued: Queued, undecided: Undecided, draft: &mut Draft) {
         let (rows, time_micros) = match undecided {
             Undecided::Rows(rows) => (rows, self.next_time()),
             Undecided::Discarded => {
                 let time_micros = self.next_time();
                 (self.discarded(&queued, time_micros).unwrap_or_default(), time_micros)
             }
-            Undecided::Failed(code, detail) => match queued.internal().and_then(|internal| self.set_aside(internal)) {
-                Some(rows) => (rows, self.next_time()),
+            Undecided::Postponed(at_micros) => {
+                let time_micros = self.next_time();
+                let row = queued.internal().and_then(|internal| {
+                    Some(agenda::postpone(&self.to_store(internal, time_micros)?, at_micros, internal.number()))
+                });
+                (Vec::from_iter(row), time_micros)
+            }
+            Undecided::Failed(code, detail) => match self.set_aside(&queued, FAILED_TIMER_MICROS) {
+                Some(record) => record,
                 None => return queued.into_answer().refuse(code, detail),
             },
-            Undecided::Penalized(detail) => match queued.internal().and_then(|internal| self.set_aside(internal)) {
-                Some(rows) => (rows, self.next_time()),
-                None => return queued.into_answer().refuse_at(Code::Unavailable, detail, Some(self.shard.seen())),
-            },
+            Undecided::Delayed(detail) => {
+                self.shard.machine().agenda.has_delayed_message |=
+                    queued.internal().is_some_and(|it| it.envelope().is_some());
+                let Some(record) = self.set_aside(&queued, DELAYED_TIMER_MICROS) else {
+                    return queued.into_answer().refuse(Code::Unavailable, detail);
+                };
+                record
+            }
+            Undecided::Penalized(detail) => {
+                let Some(record) = self.set_aside(&queued, FAILED_TIMER_MICROS) else {
+                    // The relay would take a refusal with a position for a decision.
+                    let seen = queued.internal().is_none().then(|| self.shard.seen());
+                    return queued.into_answer().refuse_at(Code::Unavailable, detail, seen);
+                };
+                record
+            }
             Undecided::Refused(code, detail) => return queued.into_answer().refuse(code, detail),
-            Undecided::Missing(key) => return self.load_first(queued, key),
+            Undecided::Missing(missing) => return self.load_first(queued, missing),
+            Undecided::Lacks(fact) => {
+                if let Queued::Entity(command) = &mut queued {
+                    command.ahead.1.add(fact);
+                }
+                return self.again.push_front(queued);
+            }
             Undecided::Later => return self.again.push_back(queued),
         };
         let received = queued.internal().and_then(InternalCommand::received);
@@ -136,7 +162,8 @@ impl Executor {
     /// Checks that the command's row still exists (rule M3), because an operator or the relay of an earlier term may have read
     /// the same row. The owner can tell, because only its own records are applied in its term; replicas need not read the row.
     pub(super) fn check_row(&self, internal: &InternalCommand, loaded: &Loaded) -> Result<(), Undecided> {
-        let erased = |key: EntityKey| self.speculation.erased_micros(&key).max(loaded.erased.get(&key).copied());
+        let erased =
+            |key: EntityKey| self.speculation.erased_micros(&key).max(loaded.erased.get(&key).map(|it| it.time_micros));
         let Some(key) = internal.settles() else {
             // A message that was under way within an erased family must not reach its successor.
             let erased_micros = self.erasable_with(internal).into_iter().filter_map(erased).max();
@@ -149,10 +176,17 @@ impl Executor {
         }
         self.check_result(internal)?;
         // The relay drops messages whose receiver or its ancestor was erased while they waited, but a retry may come first.
-        match internal.retried_receiver().and_then(|receiver| receiver.lineage().filter_map(erased).max()) {
-            Some(micros) if internal.number().time_micros() <= micros => Err(Undecided::Discarded),
-            _ => Ok(()),
+        let Some((receiver, envelope)) = internal.retried_receiver().zip(internal.envelope()) else { return Ok(()) };
+        if receiver.lineage().filter_map(|key| loaded.erased.get(&key)).any(|it| it.drops(envelope, internal.number()))
+        {
+            return Err(Undecided::Discarded);
         }
+        // Its row stays until it is known whether that erasure is applied, and which message has caused it.
+        let in_flight = receiver.lineage().filter_map(|key| self.speculation.erased_micros(&key)).max();
+        if in_flight.is_some_and(|micros| envelope.stored_micros(internal.number()) <= micros) {
+            return Err(Undecided::Refused(Code::InProgress, "its receiver is being erased"));
+        }
+        Ok(())
     }
 
     /// The entities with whose erasure a message is dropped that arrives just now. Only one within a family has any.
@@ -177,18 +211,21 @@ impl Executor {
         Ok(())
     }
 
-    /// The rows that park a message or put off a timer; `None` if the message is parked already.
-    fn set_aside(&self, internal: &InternalCommand) -> Option<Vec<AgendaChange>> {
+    /// The rows that park a message or put off a timer, and the time of their record. `None` for any other command, and if the message
+    /// is parked already.
+    fn set_aside(&mut self, queued: &Queued, timer_interval_micros: u64) -> Option<(Vec<AgendaChange>, u64)> {
+        let internal = queued.internal()?;
+        let time_micros = self.next_time();
         if let InternalCommand::Timer { entity, .. } = internal {
             self.batches.stopped_timers.increment();
             self.shard.executor.failed_due.lock().get_or_insert_with(|| format!("the timer of {}", entity.as_str()));
-            let later = agenda::put_off(self.seams.clock.wall_micros(), FAILED_TIMER_MICROS, entity);
-            return Some(internal.settled_with(Some(later)));
+            let later = agenda::put_off(self.seams.clock.wall_micros(), timer_interval_micros, entity);
+            return Some((internal.settled_with(Some(later)), time_micros));
         }
         if internal.settles().is_some_and(|key| agenda::is_parked(key)) {
             return None;
         }
-        let mut envelope = internal.envelope()?.clone();
+        let mut envelope = self.to_store(internal, time_micros)?;
         if internal.settles().is_some_and(|key| agenda::read_due(key).is_some()) {
             self.shard.executor.failed_due.lock().get_or_insert_with(|| format!("a message to {}", envelope.to));
         }
@@ -196,7 +233,16 @@ impl Executor {
         if envelope.chain.is_some_and(|chain| self.config.chains.is_exhausted(chain)) {
             envelope.end_chain();
         }
-        Some(internal.settled_with(Some(agenda::park(&envelope, internal.number()))))
+        Some((internal.settled_with(Some(agenda::park(&envelope, internal.number()))), time_micros))
+    }
+
+    /// The command's envelope, with this time of arrival if it arrives just now.
+    fn to_store(&self, internal: &InternalCommand, time_micros: u64) -> Option<Envelope> {
+        let mut envelope = internal.envelope()?.clone();
+        if internal.received().is_some() && self.config.version.allows(ClusterVersion::ARRIVAL_TIMES) {
+            envelope.arrived_micros = Some(time_micros);
+        }
+        Some(envelope)
     }
 
     /// The rows that remove a message and tell its sender.

@@ -56,7 +56,7 @@ impl Executor {
             // In the region that decided the command.
             Action::Merge(_) => !planted::is(Bug::MergeRunsReactions),
             Action::Erase => view.deleted,
-            Action::Run(_) => view.deleted && verdict.erases(),
+            Action::Run(_) | Action::Follow => view.deleted && verdict.erases(),
             _ => false,
         };
         if let Some(host) = command.kind.script().and_then(ScriptKind::host).filter(|_| verdict.erases()) {

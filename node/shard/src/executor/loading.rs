@@ -8,6 +8,7 @@ use berth_node_entity::family::Life;
 use berth_shared::ids::Version;
 use berth_shared::key::EntityKey;
 use berth_shared::planted::{self, Bug};
+use berth_shared::seam::BootInstant;
 use bytes::Bytes;
 use futures_util::future::try_join4;
 use hashbrown::HashMap;
@@ -17,12 +18,12 @@ use crate::Shard;
 use crate::executor::command::{Action, Command};
 use crate::executor::decide::View;
 use crate::executor::queued::Queued;
-use crate::state::agenda::{CallKey, Rows};
+use crate::state::agenda::{CallKey, Erasure, Rows};
 use crate::state::entities::Resident;
 use crate::state::window::RowId;
 use berth_node_storage::record::{KeyOrigin, Scope};
 use berth_node_storage::store::keys::KeyRow;
-use berth_node_storage::store::{self, OutcomeRow, StoredEvent};
+use berth_node_storage::store::{self, OutcomeRow};
 
 const UNREADABLE: &str = "the owner cannot read the entity's history, and nothing was written; its log has the \
                           cause. Repair the kind, or erase the entity";
@@ -51,10 +52,10 @@ impl Executor {
         Some(View::of(resident, kind, tombstone))
     }
 
-    /// Puts a command back at the head of the queue, so that none overtakes it while `key` is loaded.
-    pub(super) fn load_first(&mut self, queued: Queued, key: EntityKey) {
+    /// Puts a command back at the head of the queue, so that none overtakes it while its data is loaded.
+    pub(super) fn load_first(&mut self, queued: Queued, missing: Missing) {
         self.again.push_front(queued);
-        self.missing = Some(key);
+        self.missing = Some(missing);
     }
 
     /// Reads an entity that a decision has missed.
@@ -122,10 +123,10 @@ impl Executor {
             try_join4(shard.load_here(keys), shard.keys(lookup), outcomes, sequences).await?;
         let agenda = if settled.is_empty() { HashMap::new() } else { self.shard.agenda_rows(settled).await? };
         let erased = self.load_erasures(count).await?;
-        Ok(Loaded { entities, on_disk, rows, outcomes, agenda, has_due, erased, sequences, lives: HashMap::new() })
+        Ok(Loaded { entities, on_disk, rows, outcomes, agenda, has_due, erased, sequences, ..Loaded::default() })
     }
 
-    async fn load_erasures(&mut self, count: usize) -> Result<HashMap<EntityKey, u64>, store::Error> {
+    async fn load_erasures(&mut self, count: usize) -> Result<HashMap<EntityKey, Erasure>, store::Error> {
         let mut receivers = BTreeSet::new();
         for internal in self.again.iter().take(count).filter_map(Queued::internal) {
             receivers.extend(internal.retried_receiver().iter().flat_map(EntityKey::lineage));
@@ -133,8 +134,7 @@ impl Executor {
         }
         let mut erased = HashMap::new();
         for key in receivers.into_iter().filter(|key| !self.shard.has_lost(key)) {
-            let first = self.shard.events_within(&key, 0, 1, 0).await?.and_then(|page| page.events.into_iter().next());
-            erased.extend(first.filter(StoredEvent::is_erasure).map(|first| (key, first.time_micros)));
+            erased.extend(self.shard.last_erasure(&key).await?.map(|erasure| (key, erasure)));
         }
         Ok(erased)
     }
@@ -160,6 +160,13 @@ impl View {
     }
 }
 
+/// Data that a decision needs, and memory does not have.
+pub(super) enum Missing {
+    Entity(EntityKey),
+    /// The state of a deleted entity before the tombstone with this version.
+    LastState(EntityKey, Version),
+}
+
 /// Data read from the store for one round of decisions. Entities are as new as the machine's at the time of the read, and
 /// cannot have changed since: only this task proposes, and speculation has the changes in flight.
 #[derive(Default)]
@@ -178,7 +185,9 @@ pub(super) struct Loaded {
     /// True if the due lane has rows. Read for erasures only.
     pub(super) has_due: bool,
     /// When the receivers of messages and their ancestors were erased, as far as that can drop a message.
-    pub(super) erased: HashMap<EntityKey, u64>,
+    pub(super) erased: HashMap<EntityKey, Erasure>,
     /// The rows of the commands' senders. Each is current unless a record of its sender is under way.
     pub(super) sequences: HashMap<Bytes, Option<Bytes>>,
+    /// The time until which this round may wait for last states, once it has needed one.
+    pub(super) waits_until: Option<BootInstant>,
 }

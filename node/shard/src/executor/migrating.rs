@@ -18,6 +18,7 @@ use berth_shared::seam::{BootInstant, Seams};
 
 use super::batching::{KIND_FAILED, Undecided};
 use super::computing::Computed;
+use super::facts::Fact;
 use super::migration_step::{SLICE_BYTES, SLICE_EVENTS, Step, replayable};
 use super::replay_turns::ReplayTurns;
 use super::{Draft, Executor, Loaded};
@@ -49,7 +50,7 @@ pub struct Replayed {
 pub(super) struct Replays {
     /// The executor's own queue.
     queue: mpsc::WeakSender<Queued>,
-    turns: Arc<ReplayTurns>,
+    pub(super) turns: Arc<ReplayTurns>,
     claims: BTreeMap<EntityKey, Weak<()>>,
     failures: Arc<parking_lot::Mutex<BTreeMap<EntityKey, Failed>>>,
 }
@@ -103,11 +104,22 @@ impl Command {
     pub(super) fn needs_migration(&self, view: &View) -> bool {
         let needs_state = match self.action {
             Action::Erase | Action::PassTime(_) => false,
-            Action::Delete => !self.is_forced(),
+            Action::Delete => !self.is_forced() && !self.facts().is_unmigrated(&self.key),
             _ => true,
         };
         let is_outdated = |script: &ScriptKind| Step::of(script, &view.state) != Step::Keep;
         needs_state && view.exists() && self.kind.script().is_some_and(is_outdated)
+    }
+
+    /// The fate of the command if its migration has this one. A deletion is left to its guard, unless rules need the state.
+    fn without_migration(&self, fate: Undecided) -> Undecided {
+        let is_guarded = matches!(self.action, Action::Delete) && self.kind.script().is_some_and(ScriptKind::has_guard);
+        match fate {
+            Undecided::Failed(Code::Internal, _) if is_guarded && !self.needs_rule() => {
+                Undecided::Lacks(Fact::Unmigrated(self.key.clone()))
+            }
+            fate => fate,
+        }
     }
 
     /// True if that migration is a replay, whose result the command does not bring.
@@ -132,7 +144,8 @@ impl Executor {
     ) -> Result<(), Undecided> {
         self.check_internal(command, loaded)?;
         let mut migration = Self::migration_for(command);
-        let decision = self.decision(&mut migration, Some(computed), loaded)?;
+        let decision =
+            self.decision(&mut migration, Some(computed), loaded).map_err(|fate| command.without_migration(fate))?;
         self.record(term, batch, migration, decision, draft);
         Ok(())
     }
@@ -158,12 +171,19 @@ impl Executor {
             }
             Ok(claim) => {
                 self.spawn_replay(Self::migration_for(&command), view.version, claim);
-                Undecided::Failed(Code::Unavailable, REPLAYING)
+                Undecided::Delayed(REPLAYING)
             }
-            Err(undecided) => undecided,
+            Err(undecided) => command.without_migration(undecided),
         };
         self.conclude(batch, command.into(), undecided, draft);
         None
+    }
+
+    /// True if the entity's replay has just failed with the present code.
+    pub(super) fn has_failed_replay(&self, key: &EntityKey) -> bool {
+        let code = self.families.registry.get(key.kind()).and_then(|kind| kind.script()).map(ScriptKind::code_id);
+        let failures = self.replays.failures.lock();
+        failures.get(key).is_some_and(|failed| Some(failed.code) == code && self.seams.clock.now() < failed.until)
     }
 
     fn migration_for(command: &Command) -> Command {
@@ -185,7 +205,7 @@ impl Executor {
         let claims = &mut self.replays.claims;
         claims.retain(|_, claim| claim.strong_count() > 0);
         if claims.len() >= REPLAYS_MAX || claims.contains_key(&command.key) {
-            return Err(Undecided::Failed(Code::Unavailable, REPLAYING));
+            return Err(Undecided::Delayed(REPLAYING));
         }
         let claim = Arc::new(());
         claims.insert(command.key.clone(), Arc::downgrade(&claim));
@@ -225,7 +245,7 @@ impl Executor {
 }
 
 /// The state after all events up to `version`, by the kind's `evolve`. `None` if they cannot be read now.
-async fn replay(
+pub(super) async fn replay(
     shard: &Shard,
     seams: &Seams,
     turns: &ReplayTurns,

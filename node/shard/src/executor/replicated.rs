@@ -107,5 +107,7 @@ pub(super) fn verdict_of(Step { events, state }: Step) -> Verdict {
         messages: Vec::new(),
         wanted: WantedChanges::default(),
         relatives: Vec::new(),
+        refuser: None,
+        guard_failure: None,
     }
 }

@@ -1,16 +1,13 @@
 //! Tells a deleted entity from an erased one, which only the store knows.
 
-use berth_node_entity::erased::{Kind, State};
 use berth_node_entity::family::Life;
+use berth_node_storage::record::metadata;
 use berth_node_storage::store::{self, StoredEvent};
 use berth_shared::ids::Version;
 use berth_shared::key::EntityKey;
-use berth_shared::protocol::message::Moment;
-use berth_shared::seam::BootInstant;
 
-use super::agenda::Sweep;
+use super::agenda::{Erasure, Sweep};
 use super::entities::Resident;
-use super::history::Past;
 use super::refold::{self, Read};
 use crate::Shard;
 
@@ -31,30 +28,14 @@ impl Shard {
         page.is_some_and(|page| page.events.first().is_some_and(|event| event.version == version && event.is_erasure()))
     }
 
-    /// False if the entity is known not to be deleted.
-    pub fn may_be_deleted(&self, key: &EntityKey) -> bool {
-        self.machine().entities.peek(key).is_none_or(|resident| resident.deleted)
-    }
-
-    /// The version of a deleted entity's tombstone, and its state before. `None` if it is not deleted, or that state cannot be read
-    /// by the deadline.
-    pub async fn before_deletion(
-        &self,
-        key: &EntityKey,
-        kind: &dyn Kind,
-        deadline: BootInstant,
-    ) -> Result<Option<(Version, State)>, store::Error> {
-        let (store, id, entity) = (self.store.clone(), self.id, key.clone());
-        let Some((tombstone @ 2.., true)) = self.blocking(move || store.shard_view(id)?.version(&entity)).await? else {
-            return Ok(None);
-        };
-        let Past::State { json, state_version, .. } = self.past(key, Moment::Version(tombstone - 1), deadline).await?
-        else {
-            return Ok(None);
-        };
-        let state =
-            state_version.map_or_else(|| kind.state_from_json(&json), |version| kind.upcast_state(version, &json));
-        Ok(state.ok().map(|state| (tombstone, state)))
+    /// An erasure removes all events before it, so it is the first one.
+    pub(crate) async fn last_erasure(&self, key: &EntityKey) -> Result<Option<Erasure>, store::Error> {
+        let first = self.events_within(key, 0, 1, 0).await?.and_then(|page| page.events.into_iter().next());
+        Ok(first.filter(StoredEvent::is_erasure).map(|first| Erasure {
+            entity: key.clone(),
+            time_micros: first.time_micros,
+            cause: metadata::decode(&first.metadata).cause.into_owned(),
+        }))
     }
 
     /// An entity as it is applied, without loading it into memory. `None` if that takes more than one read of the store. Blocks.

@@ -79,14 +79,20 @@ impl CallTransport for Provider {
 /// Returns a shard with a relay, and a function that counts the requests.
 async fn stage() -> (Stage, impl Fn() -> usize) {
     let registry = Registry::new().add(Payer).unwrap();
-    let (stage, provider) =
-        (Stage::leading_with(Options { registry, ..Options::default() }).await, Arc::new(Provider::default()));
+    let stage = Stage::leading_with(Options { registry, ..Options::default() }).await;
+    let requests = start_provider(&stage);
+    (stage, requests)
+}
+
+/// Begins to send and answer the calls of the endpoint `pay`. Returns a function that counts the requests.
+pub(crate) fn start_provider(stage: &Stage) -> impl Fn() -> usize + use<> {
+    let provider = Arc::new(Provider::default());
     let settings =
         Settings { transport: provider.clone(), origin: String::new(), concurrency: 64, rate: None, retry_on: None };
     let endpoints = Arc::new(Endpoints::new([("pay".to_owned(), settings)], &Metrics::new(&[]).unwrap(), &stage.seams));
     let relay = CallRelay { shard: stage.shard.clone(), internal: stage.internal(), endpoints };
     stage.seams.spawner.spawn(relay.run(stage.group.clone()));
-    (stage, move || provider.0.load(Ordering::Relaxed))
+    move || provider.0.load(Ordering::Relaxed)
 }
 
 fn ask(command: &str) -> Ask<'_> {

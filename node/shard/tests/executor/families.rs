@@ -60,17 +60,16 @@ async fn count(stage: &Stage, id: &str) -> Option<i64> {
 async fn send_as(stage: &Stage, user: &str, ask: Ask<'_>) -> Pending {
     let (sender, answer) = oneshot::channel();
     let mut command = stage.command(&ask, Answer::new(move |response| drop(sender.send(Answered::from(response)))));
-    let audience = Some(command.kind.access().unwrap().runners("act"));
+    let audience = Some(command.kind.access().unwrap().runners(ask.command));
     let (roles, claims) = (Roles::default(), Claims::default());
-    command.client =
-        Some(Client { roles, claims, is_forced: false, no_creation: false, audience, before_deletion: None });
+    command.client = Some(Client { roles, claims, is_forced: false, no_creation: false, audience });
     user.clone_into(&mut command.principal);
     stage.mailbox().try_send(command).unwrap();
     stage.settle().await;
     Pending(answer)
 }
 
-async fn run_as(stage: &Stage, user: &str, ask: Ask<'_>) -> Answered {
+pub(crate) async fn run_as(stage: &Stage, user: &str, ask: Ask<'_>) -> Answered {
     let pending = send_as(stage, user, ask).await;
     stage.apply_all().await;
     pending.unwrap()
@@ -129,7 +128,7 @@ async fn a_removal_in_flight_already_counts_for_children() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_a_member_is_told_to_wait_for_a_sweep() {
+async fn only_permitted_callers_are_told_to_wait_for_a_sweep() {
     // This stage has no relay, so the sweep never ends.
     let stage = Stage::leading_with(options()).await;
     run_as(&stage, "ann", act("t", JOIN)).await;
@@ -137,6 +136,9 @@ async fn only_a_member_is_told_to_wait_for_a_sweep() {
     stage.run(act("t/a", ERASE)).await;
     for _ in 0..2 {
         assert_eq!(run_as(&stage, "ann", act("t/a", NOTHING).key("k")).await, Answered::refused(Code::Unavailable));
+    }
+    for ask in [act("t/a", NOTHING), act("t", WITH_CHILDREN)] {
+        assert_eq!(stage.run(ask).await, Answered::refused(Code::Unavailable));
     }
     assert_eq!(run_as(&stage, "bob", act("t/a", NOTHING)).await, Answered::refused(Code::Forbidden));
 }
@@ -257,7 +259,7 @@ async fn each_child_is_erased_once_through_a_failover_and_a_split() {
     let _erasure = stage.send(act(&team, ERASE)).await;
     stage.apply_next().await;
     stage.apply_next().await;
-    assert_eq!(stage.send(act(&team, NOTHING)).await.unwrap(), Answered::rejected("id-retired"));
+    assert_eq!(stage.send(act(&team, NOTHING)).await.unwrap(), Answered::refused(Code::Unavailable));
     stage.step_down().await;
     let lost: Vec<Arc<_>> = std::iter::from_fn(|| stage.group.take()).map(Held::lose).collect();
     for batch in &lost {

@@ -38,4 +38,5 @@ mod split_messages;
 mod split_reads;
 mod terms;
 mod timers;
+mod under_way;
 mod unknown;

@@ -326,9 +326,11 @@ async fn a_retry_meets_an_erasure_that_is_not_applied_yet() {
     stage.run(Ask::add("a", "{}")).await;
     let parked = park(&stage, 1, &addition("")).await;
     stage.send(Ask::new("counter", "a", "?erase", "")).await;
-    stage.internal().again(&parked[0].0, &parked[0].1).unwrap();
-    stage.apply_all().await;
-    assert_eq!(stage.shard.machine().agenda.parked(), 0);
+    for left in [1, 0] {
+        stage.internal().again(&parked[0].0, &parked[0].1).unwrap();
+        stage.apply_all().await;
+        assert_eq!(stage.shard.machine().agenda.parked(), left, "it goes once the erasure is applied");
+    }
     assert_eq!(stage.counter("a").await.unwrap().0, 2, "the erasure is its last event");
 }
 

@@ -42,6 +42,9 @@ async fn a_refusal_never_hides_an_earlier_attempt() {
         ("/turns/502/403", unknown(403), 2),
         ("/turns/hang/201", repeated(201), 2),
         ("/turns/hang/402", repeated(402), 2),
+        ("/turns/422", response(422), 1),
+        ("/turns/hang/422", unknown(422), 2),
+        ("/turns/hang/422,idempotent-replayed=true", repeated(422), 2),
         ("/turns/hang/400,idempotent-replayed=true", repeated(400), 2),
         ("/turns/429/404", response(404), 2),
     ];

@@ -2,6 +2,7 @@
 
 mod deleting;
 mod doubting;
+mod guards;
 mod moving;
 mod pacing;
 mod provider;

@@ -28,7 +28,12 @@ fn run(kind: &str, id: &str, command: &str) -> Value {
 }
 
 fn unused(registry: &Registry, key: &EntityKey) -> Member {
-    Member { version: 0, life: Life::Unused, state: registry.get(key.kind()).unwrap().initial() }
+    Member {
+        version: 0,
+        life: Life::Unused,
+        state: registry.get(key.kind()).unwrap().initial(),
+        last: super::LastState::Lost,
+    }
 }
 
 /// Decides `try` on the issue acme/1 with the driver alone. The org exists with two credits, and nothing else does.
@@ -42,7 +47,7 @@ fn attempt(steps: Value, relatives: impl Fn(&EntityKey) -> bool) -> Result<Group
         Deciding { registry: &registry, kind, own, command: &command, context, ambient, first: None, may_block: false };
     decide(deciding, &mut |key| {
         let state = registry.get("org").unwrap().state_from_json(br#"{"members":[],"credits":2}"#).unwrap();
-        let org = Member { version: 5, life: Life::Exists, state };
+        let org = Member { version: 5, life: Life::Exists, state, last: super::LastState::Lost };
         relatives(key).then(|| if key.kind() == "org" { org } else { unused(&registry, key) })
     })
 }
@@ -91,7 +96,7 @@ fn runs_on_one_entity_are_merged() {
 #[test]
 fn a_rejected_group_only_reads() {
     let group = attempt(vec![run("org", "acme", "spend"); 3].into(), |_| true).unwrap();
-    assert!(matches!(group.verdict, Verdict::Rejected(_)) && group.refuser == Some("org"));
+    assert!(matches!(group.verdict, Verdict::Rejected(_)) && group.refuser == EntityKey::new("org", "acme").ok());
     assert!(matches!(&group.relatives[..], [Relative { accepted: None, .. }]));
 }
 

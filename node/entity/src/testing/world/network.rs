@@ -82,7 +82,28 @@ impl Network {
         Ok(())
     }
 
+    /// Takes a step, and then runs the parked results for which it has cleared the way.
     pub(in crate::testing) fn take(&mut self, step: &Step) -> Result<Done, Stop> {
+        let done = self.run(step)?;
+        while self.retry_result()? {}
+        Ok(done)
+    }
+
+    /// Returns false if no parked result can run.
+    fn retry_result(&mut self) -> Result<bool, Stop> {
+        for key in self.with_parked_results().cloned().collect::<Vec<_>>() {
+            if let (true, effects) = self.decide(&key, Runner::retry_result)? {
+                return self.conclude(&key, effects).map(|()| true);
+            }
+        }
+        Ok(false)
+    }
+
+    fn with_parked_results(&self) -> impl Iterator<Item = &EntityKey> {
+        self.entities.runners.iter().filter(|(_, runner)| !runner.parked_results.is_empty()).map(|(key, _)| key)
+    }
+
+    fn run(&mut self, step: &Step) -> Result<Done, Stop> {
         match step {
             Step::Command { to, caller, name, body, .. } => {
                 let ((), effects) = self.decide(to, |runner, effects| runner.request(name, body, caller, effects))?;
@@ -143,7 +164,10 @@ impl Network {
     /// True if nothing is under way. Timers may be set.
     pub(in crate::testing) fn is_at_rest(&self) -> bool {
         let mut answers = self.entities.runners.values().flat_map(Runner::call_answers);
-        self.letters.is_empty() && self.starts.is_empty() && answers.all(str::is_empty)
+        self.letters.is_empty()
+            && self.starts.is_empty()
+            && answers.all(str::is_empty)
+            && self.with_parked_results().next().is_none()
     }
 
     fn start(&mut self, key: &EntityKey) -> Result<(), Stop> {

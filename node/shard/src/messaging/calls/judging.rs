@@ -44,9 +44,9 @@ impl Response {
     }
 
     /// True if only the provider itself gives this response. Any other refusal may come from a proxy, which knows nothing of
-    /// earlier attempts.
+    /// earlier attempts, or concern only the repetition: some providers answer 422 while the first attempt still runs.
     fn is_providers_own(&self) -> bool {
-        self.is_replayed || matches!(self.received.status, 200..300 | 303 | 304 | 402 | 422)
+        self.is_replayed || matches!(self.received.status, 200..300 | 303 | 304 | 402)
     }
 }
 

@@ -1,17 +1,18 @@
 //! Drops the parked and postponed messages to erased entities and to all ids below them, which would keep their data and bring them back. Due rows are in
-//! the order of time, so all must be read: that happens here, where no command waits for it.
+//! the order of time, so all must be read if the family has a postponed message. That happens here, where no command waits for it.
 //!
 //! Messages that an erased entity has sent stay. They were committed, and their receivers may count on them.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use berth_node_storage::record::AgendaChange;
+use berth_node_storage::record::{AgendaChange, PARKED_LANE};
 use berth_shared::key::EntityKey;
 use hashbrown::HashMap;
 
 use super::OutboxRelay;
 use crate::messaging::dropping::drop_messages;
-use crate::state::agenda::{Rows, entity_of, number_of, read_erasure};
+use crate::state::agenda::{Envelope, Erasure, Rows, entity_of, number_of, read_erasure};
 
 /// Erasures that are worked off together.
 const ERASURES_MAX: usize = 256;
@@ -27,10 +28,11 @@ impl OutboxRelay {
                 self.until(|agenda| agenda.has_new_erasure).await;
                 continue;
             }
-            let erased = rows.iter().filter_map(|(key, _)| read_erasure(key)).collect();
+            let erased: HashMap<_, _> = rows.iter().filter_map(|(key, _)| read_erasure(key)).collect();
+            let has_postponed = erased.keys().any(|entity| self.shard.machine().agenda.may_have_postponed(entity));
             // In this order, because a due message may be parked meanwhile.
-            let are_dropped =
-                self.drop_erased(Rows::due(), &erased).await && self.drop_erased(Rows::parked(&[]), &erased).await;
+            let are_dropped = (!has_postponed || self.drop_erased(Rows::due(), &erased).await)
+                && self.drop_erased(Rows::parked(&[]), &erased).await;
             let settled = rows.into_iter().map(|(key, _)| AgendaChange { key, row: None }).collect();
             if are_dropped
                 && let Some(done) = self.internal.change(settled, 0)
@@ -42,12 +44,36 @@ impl OutboxRelay {
         }
     }
 
-    /// Drops the messages of a lane that were sent to these entities, or below them, before these times. False if one may be left.
+    /// Drops the messages of a lane that the erasures of these entities at these times cover. False if one may be left.
     async fn drop_erased(&self, lane: Rows, erased: &HashMap<EntityKey, u64>) -> bool {
-        let is_erased = |key: &[u8]| {
-            let erased_micros = entity_of(key)?.lineage().filter_map(|key| erased.get(&key)).max()?;
-            Some(number_of(key)?.time_micros() <= *erased_micros)
+        // Only a parked message can have waited behind the erasing one.
+        let needs_causes = lane.prefix == [PARKED_LANE];
+        if needs_causes && self.shard.machine().agenda.parked() == 0 {
+            return true;
+        }
+        let erasure = |(entity, micros): (&EntityKey, &u64)| {
+            (entity.clone(), Erasure { entity: entity.clone(), time_micros: *micros, cause: String::new() })
         };
-        drop_messages(&self.shard, &self.internal, lane, |key, _| is_erased(key) == Some(true)).await.is_complete
+        let mut erasures: BTreeMap<_, _> = erased.iter().map(erasure).collect();
+        if needs_causes {
+            for erasure in erasures.values_mut() {
+                match self.shard.last_erasure(&erasure.entity).await {
+                    Ok(stored) => erasure.cause = stored.map(|stored| stored.cause).unwrap_or_default(),
+                    Err(error) => {
+                        tracing::warn!(shard = %self.shard.id(), %error, "cannot read an erasure; it is tried again");
+                        return false;
+                    }
+                }
+            }
+        }
+        let is_dropped = |key: &[u8], row: &[u8]| {
+            let mut covering = entity_of(key)?.lineage().filter_map(|key| erasures.get(&key)).peekable();
+            covering.peek()?;
+            let (envelope, number) = (Envelope::read(row)?, number_of(key)?);
+            Some(covering.any(|erasure| erasure.drops(&envelope, number)))
+        };
+        drop_messages(&self.shard, &self.internal, lane, |key, row| is_dropped(key, row) == Some(true))
+            .await
+            .is_complete
     }
 }

@@ -1,11 +1,11 @@
-//! Retries parked messages from time to time, because repaired code may handle them.
+//! Retries parked messages from time to time, because repaired code may handle them, and soon if their obstacle passes by itself.
 
 use std::time::Duration;
 
 use futures_util::future::join_all;
 
 use super::{CALLS_MAX, OutboxRelay, PAUSE_MIN};
-use crate::state::agenda::Rows;
+use crate::state::agenda::{Rows, is_of_call};
 
 /// Pause after a page of parked messages of which none could be handled, and the longest one between two rounds.
 const RETRY_PAUSE_MIN: Duration = Duration::from_secs(1);
@@ -15,10 +15,19 @@ impl OutboxRelay {
     pub(super) async fn retry_all(&self) {
         let mut pause = RETRY_PAUSE_MIN;
         loop {
+            if self.shard.machine().agenda.parked() == 0 {
+                pause = pause.min(RETRY_PAUSE_MIN);
+            }
             self.until(|agenda| agenda.parked() > 0).await;
             let parked = self.shard.machine().agenda.parked();
             // When an operator drops one, those behind it follow at once.
-            self.seams().spawner.timeout(pause, self.until(|agenda| agenda.parked() < parked)).await;
+            let news = self.until(|agenda| agenda.parked() < parked || agenda.has_delayed_message);
+            self.seams().spawner.timeout(pause, news).await;
+            let is_delayed = std::mem::take(&mut self.shard.machine().agenda.has_delayed_message);
+            if is_delayed {
+                pause = PAUSE_MIN;
+                self.seams().spawner.sleep(pause).await;
+            }
             pause = if self.retry_each().await { PAUSE_MIN } else { (pause * 2).min(RETRY_PAUSE_MAX) };
         }
     }
@@ -34,8 +43,8 @@ impl OutboxRelay {
             if join_all(calls).await.contains(&Ok(true)) {
                 has_moved = true;
             } else {
-                // The highest number skips the rest between the same two entities, which must wait anyway.
-                if let Some(number) = after.last_chunk_mut() {
+                // The highest number skips the rest between the same two entities, which must wait anyway. Results have no order.
+                if let Some(number) = after.last_chunk_mut().filter(|_| !is_of_call(last)) {
                     *number = u128::MAX.to_be_bytes();
                 }
                 self.seams().spawner.sleep(RETRY_PAUSE_MIN).await;

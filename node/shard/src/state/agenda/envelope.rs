@@ -7,6 +7,7 @@ use serde_json::value::RawValue;
 use berth_node_entity::system::unique::UniqueValue;
 use berth_node_entity::uniqueness::Notice;
 use berth_node_entity::{Answer, Entity};
+use berth_node_storage::record::MessageNumber;
 use berth_shared::ids::Version;
 use berth_shared::key::EntityKey;
 
@@ -61,6 +62,9 @@ pub struct Envelope {
     /// In an answer, the text of the rejection.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub detail: Option<String>,
+    /// The time at which the receiver's shard has parked or postponed it. Stored from cluster version 20 on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub arrived_micros: Option<u64>,
 }
 
 impl Envelope {
@@ -68,6 +72,20 @@ impl Envelope {
     pub fn id(&self) -> String {
         let sender = if self.answers { &self.to } else { &self.from };
         format!("{sender}@{}.{}", self.version, self.place)
+    }
+
+    /// True if its sender has sent it after the message with this [id](Self::id).
+    pub(super) fn follows(&self, id: &str) -> bool {
+        let position = || {
+            let (version, place) = id.strip_prefix(&self.from)?.strip_prefix('@')?.split_once('.')?;
+            Some((version.parse::<Version>().ok()?, place.parse::<u32>().ok()?))
+        };
+        !self.answers && position().is_some_and(|position| position < (self.version, self.place))
+    }
+
+    /// The time of its arrival, or else that of its sending. A later erasure of its receiver covers it.
+    pub fn stored_micros(&self, number: MessageNumber) -> u64 {
+        self.arrived_micros.unwrap_or_else(|| number.time_micros())
     }
 
     pub fn receiver(&self) -> Option<EntityKey> {
@@ -171,7 +189,8 @@ mod tests {
         let forked = SHORT.replace(":7}", r#":7,"chain":18446744073709551615,"loans":2}"#);
         let deep = SHORT.replace(":7}", r#":7,"chain":1,"hops":3}"#);
         let tagged = SHORT.replace(":7}", r#":7,"tag":{"line":3},"detail":"only 2 are left"}"#);
-        for text in [ENVELOPE, SHORT, &traced, &forked, &deep, &tagged] {
+        let arrived = SHORT.replace(":7}", r#":7,"arrivedMicros":12}"#);
+        for text in [ENVELOPE, SHORT, &traced, &forked, &deep, &tagged, &arrived] {
             assert_eq!(Envelope::read(text.as_bytes()).unwrap().write(), text);
         }
         let with_object = SHORT.replace(":7}", r#":7,"chain":{"id":3,"share":9}}"#);

@@ -56,6 +56,8 @@ pub struct Agenda {
     pub(crate) has_new_erasure: bool,
     /// Likewise for an entity whose descendants are to be swept.
     pub(crate) has_new_sweep: bool,
+    /// True if a message has met an obstacle that passes by itself, such as a sweep, since the relay looked.
+    pub(crate) has_delayed_message: bool,
     /// Messages that wait for each part, as the relay has counted them. Empty unless this node is the owner.
     pub pending: BTreeMap<Part, Pending>,
     /// True while any node holds more messages than `shard.agenda_max`.
@@ -187,6 +189,11 @@ impl Agenda {
         self.postponed.is_some() && self.removed_while_counting.is_none()
     }
 
+    /// False if it is certain that no postponed message is addressed to this entity or to a relative.
+    pub(crate) fn may_have_postponed(&self, entity: &EntityKey) -> bool {
+        !self.has_counted_postponed() || self.postponed.as_ref().is_some_and(|tally| tally.has_family_of(entity))
+    }
+
     /// Discards the counts that only an owner keeps. A new owner then passes all due rows to [`Self::count_due_page`].
     pub(crate) fn set_owned(&mut self, is_owned: bool) {
         self.pending.clear();
@@ -247,6 +254,25 @@ mod tests {
 
     use super::*;
     use crate::state::agenda::{Envelope, postpone};
+
+    #[test]
+    fn a_complete_count_tells_the_families_with_postponed_messages() {
+        let text = r#"{"from":"a/1","version":1,"place":0,"to":"b.c/1/2","command":"go","body":{},"left":7}"#;
+        let envelope = Envelope::read(text.as_bytes()).unwrap();
+        let rows = [1, 2].map(|number| postpone(&envelope, 9, MessageNumber(number)));
+        let families =
+            |agenda: &Agenda| ["1", "2"].map(|id| agenda.may_have_postponed(&EntityKey::new("b", id).unwrap()));
+        let mut agenda = Agenda::default();
+        agenda.set_owned(true);
+        rows.iter().chain(&rows).for_each(|row| agenda.apply(row));
+        assert_eq!(families(&agenda), [true, true]);
+        agenda.count_due_page(&[]);
+        for row in rows {
+            assert_eq!(families(&agenda), [true, false]);
+            agenda.apply(&AgendaChange { row: None, ..row });
+        }
+        assert_eq!(families(&agenda), [false, false]);
+    }
 
     #[test]
     fn changes_during_the_count_are_counted_once() {

@@ -53,6 +53,7 @@ impl Sending<'_> {
                 traceparent: self.traceparent(),
                 tag: message.tag_json().and_then(|tag| RawValue::from_string(tag).ok()),
                 detail: None,
+                arrived_micros: None,
             })
         });
         envelopes.filter_map(|envelope| self.row(&envelope, 1 + envelope.place)).collect()
@@ -85,6 +86,7 @@ impl Sending<'_> {
             traceparent: self.traceparent(),
             tag: question.tag.clone(),
             detail,
+            arrived_micros: None,
         };
         self.row(&envelope, 0)
     }
@@ -109,6 +111,7 @@ impl Sending<'_> {
             traceparent: self.traceparent(),
             tag: None,
             detail: None,
+            arrived_micros: None,
         }
     }
 

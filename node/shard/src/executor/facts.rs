@@ -1,0 +1,44 @@
+//! Facts that few decisions need. A decision that lacks one is dropped, and made again once its command carries the fact. So the
+//! same code serves the executor's task and its jobs. Pure.
+
+use berth_node_entity::family::LastState;
+use berth_shared::ids::Version;
+use berth_shared::key::EntityKey;
+
+#[derive(Clone, Debug)]
+pub(super) enum Fact {
+    /// The state of a deleted entity before the tombstone with this version.
+    LastState(EntityKey, Version, LastState),
+    /// The entities with pending calls that the command would remove.
+    Waiting(Vec<EntityKey>),
+    /// The migration of this entity has failed, so its guard cannot answer.
+    Unmigrated(EntityKey),
+}
+
+/// The facts of one command, in proportion to its entities. A later one replaces an earlier one.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Facts(Vec<Fact>);
+
+impl Facts {
+    pub(super) fn add(&mut self, fact: Fact) {
+        self.0.push(fact);
+    }
+
+    pub(super) fn last_state(&self, entity: &EntityKey, tombstone: Version) -> LastState {
+        let found = self.0.iter().rev().find_map(|fact| match fact {
+            Fact::LastState(key, version, last) if key == entity && *version == tombstone => Some(last.clone()),
+            _ => None,
+        });
+        found.unwrap_or(LastState::NotLoaded)
+    }
+
+    pub(super) fn waiting(&self) -> &[EntityKey] {
+        let found =
+            self.0.iter().rev().find_map(|fact| if let Fact::Waiting(keys) = fact { Some(&keys[..]) } else { None });
+        found.unwrap_or_default()
+    }
+
+    pub(super) fn is_unmigrated(&self, entity: &EntityKey) -> bool {
+        self.0.iter().any(|fact| matches!(fact, Fact::Unmigrated(key) if key == entity))
+    }
+}

@@ -1,0 +1,179 @@
+//! Asks the guards of a removal, which are the kinds' functions `deletable`. A client's deletion or erasure asks that of its entity.
+//! Any removal asks those of the entities whose pending calls it would cut off. Other descendants are not asked, because their number
+//! has no bound.
+
+use std::collections::BTreeMap;
+
+use berth_node_entity::erased::{self, Kind, Rejected, State};
+use berth_node_entity::family::{self, ENTITIES_MAX, Life, NOT_DELETABLE};
+use berth_node_entity::script::ScriptKind;
+use berth_node_storage::record::{CALL_LANE, PARKED_LANE};
+use berth_shared::key::EntityKey;
+use berth_shared::planted::{self, Bug};
+
+use super::Executor;
+use super::batching::Undecided;
+use super::command::{Action, Command};
+use super::decide::{Verdict, View};
+use super::facts::Fact;
+use super::kin::{Kin, Stop};
+use super::migration_step::Step;
+use crate::state::agenda::{self, Removal};
+
+/// The refusal of a guard.
+pub(super) struct Objection {
+    rejected: Rejected,
+    /// Set if a script has failed to answer.
+    failure: Option<Box<erased::Error>>,
+}
+
+/// An entity that a decision changes.
+struct Change<'a> {
+    key: &'a EntityKey,
+    kind: &'a dyn Kind,
+    before: &'a View,
+    verdict: &'a Verdict,
+}
+
+impl Objection {
+    pub(super) fn into_verdict(self, view: &View) -> Verdict {
+        Verdict { guard_failure: self.failure, ..Verdict::rejected(view, self.rejected) }
+    }
+}
+
+impl Change<'_> {
+    fn removes(&self) -> bool {
+        self.verdict.deleted && self.before.life == Life::Exists
+    }
+}
+
+/// Asks the guard of the entity that a client deletes or erases.
+pub(super) fn ask_own(view: &View, command: &Command) -> Result<Option<Objection>, Stop> {
+    if !matches!(command.action, Action::Delete | Action::Erase) || command.is_forced() {
+        return Ok(None);
+    }
+    ask((&command.key, &*command.kind, view), command, family::refuse_deletion)
+}
+
+impl Kin<'_> {
+    /// Asks the guards of the entities with pending calls that the verdict would remove, as far as the command's facts name them.
+    /// [`Executor::check_waiting`] makes sure that they name all.
+    pub(super) fn ask_waiting(
+        &mut self,
+        view: &View,
+        command: &Command,
+        verdict: &Verdict,
+    ) -> Result<Option<Objection>, Stop> {
+        let waiting = command.facts().waiting();
+        if waiting.is_empty() || planted::is(Bug::DescendantsNotAsked) {
+            return Ok(None);
+        }
+        let is_unseen = |key: &&EntityKey| **key != command.key && self.seen.iter().all(|seen| seen.key != **key);
+        if 1 + self.seen.len() + waiting.iter().filter(is_unseen).count() > ENTITIES_MAX {
+            return Err(Stop::TooManyWaiting);
+        }
+        let change_of = |key: &EntityKey| changes(view, command, verdict).find(|change| change.key == key);
+        for key in waiting.iter().filter(|key| key.lineage().any(|it| change_of(&it).is_some_and(|it| it.removes()))) {
+            let (kind, entity) = match change_of(key) {
+                Some(change) if change.verdict.erases() => (change.kind, change.before.clone()),
+                Some(change) => (change.kind, View::after(change.before.version, change.verdict, Life::Erased)),
+                None if *key == command.key => (&*command.kind, view.clone()),
+                None => self.see(key).map(|seen| (&*seen.kind, seen.view.clone()))?,
+            };
+            if let Some(objection) = ask((key, kind, &entity), command, family::refuse_while_waiting)? {
+                return Ok(Some(objection));
+            }
+        }
+        Ok(None)
+    }
+}
+
+impl Executor {
+    /// Has a removal decided again if it has not asked an entity that waits for a call. The call may be newer than the command's job.
+    pub(super) fn check_waiting(&self, view: &View, command: &Command, verdict: &Verdict) -> Result<(), Undecided> {
+        let mut waiting = Vec::new();
+        for removal in changes(view, command, verdict).filter(|change| change.removes() && !command.is_forced()) {
+            if command.is_run() && removal.verdict.erases() && may_object(removal.kind) {
+                waiting.extend(self.waiting_under(&agenda::calls_of(removal.key), command));
+            }
+            for kind in self.families.registry.descendant_kinds(removal.key).filter(|kind| may_object(&***kind)) {
+                let below = format!("{}/{}/", kind.name(), removal.key.id());
+                for lane in [CALL_LANE, PARKED_LANE] {
+                    waiting.extend(self.waiting_under(&[&[lane][..], below.as_bytes()].concat(), command));
+                }
+                let calling =
+                    changes(view, command, verdict).filter(|it| !it.verdict.deleted && !it.verdict.calls.is_empty());
+                waiting.extend(calling.map(|change| change.key.clone()).filter(|key| key.as_str().starts_with(&below)));
+            }
+        }
+        if waiting.iter().all(|key| command.facts().waiting().contains(key)) {
+            return Ok(());
+        }
+        waiting.sort_unstable();
+        waiting.dedup();
+        Err(Undecided::Lacks(Fact::Waiting(waiting)))
+    }
+
+    /// The entities with a call or a parked result under this prefix, besides the one that `command` answers. It returns no more than
+    /// it takes to exceed a group. A result in flight still counts, so that the removal rests on its entity.
+    fn waiting_under(&self, prefix: &[u8], command: &Command) -> Vec<EntityKey> {
+        let answered = command.internal.as_ref().and_then(|internal| internal.settles());
+        let mut last_calls = BTreeMap::new();
+        {
+            let applied = &self.shard.machine().agenda;
+            let keys = applied
+                .calls
+                .under(prefix)
+                .chain(applied.parked_under(prefix))
+                .chain(self.speculation.rows_under(prefix));
+            let calls = keys.filter(|key| agenda::is_of_call(key) && Some(*key) != answered);
+            for (entity, number) in calls.filter_map(|key| agenda::entity_of(key).zip(agenda::number_of(key))) {
+                let made_micros = last_calls.entry(entity).or_insert(0);
+                *made_micros = number.time_micros().max(*made_micros);
+            }
+        }
+        let is_alive =
+            |(entity, made): &(EntityKey, u64)| Removal::since(*made, self.call_keys(entity, 0).iter()).is_none();
+        last_calls.into_iter().filter(is_alive).map(|(entity, _)| entity).take(ENTITIES_MAX + 1).collect()
+    }
+}
+
+/// Every kind in Rust has the function, if only as a default.
+fn may_object(kind: &dyn Kind) -> bool {
+    kind.script().is_none_or(ScriptKind::has_guard)
+}
+
+fn changes<'a>(view: &'a View, command: &'a Command, verdict: &'a Verdict) -> impl Iterator<Item = Change<'a>> {
+    let relatives = verdict.relatives.iter().filter_map(|relative| {
+        let (seen, verdict) = (&relative.seen, relative.change.as_ref()?);
+        Some(Change { key: &seen.key, kind: &*seen.kind, before: &seen.view, verdict })
+    });
+    let own = Change { key: &command.key, kind: &*command.kind, before: view, verdict };
+    relatives.chain([own]).filter(|change| !change.verdict.events.is_empty())
+}
+
+/// A script's guard that cannot answer says no. An unreadable entity in Rust is not asked, because its kind may have no guard at all.
+fn ask(
+    (key, kind, view): (&EntityKey, &dyn Kind, &View),
+    command: &Command,
+    refuse: impl FnOnce(&dyn Kind, Life, &State) -> Result<Option<Rejected>, erased::Error>,
+) -> Result<Option<Objection>, Stop> {
+    let unanswered = |failure| {
+        let detail = format!(
+            "deletable of the kind {} cannot answer, because it fails or cannot use the stored state; repair the kind, or have an \
+             admin send DELETE with force=true",
+            kind.name()
+        );
+        Ok(Some(Objection { rejected: Rejected { reason: NOT_DELETABLE, detail }, failure }))
+    };
+    match kind.script() {
+        _ if view.life != Life::Exists || !may_object(kind) => Ok(None),
+        None if !view.is_readable => Ok(None),
+        Some(_) if !view.is_readable || command.facts().is_unmigrated(key) => unanswered(None),
+        Some(script) if Step::of(script, &view.state) == Step::Replay => Err(Stop::GuardOutdated(key.clone())),
+        script => match refuse(kind, view.life, &view.state) {
+            Err(error) if script.is_some() && !error.is_passing() => unanswered(Some(Box::new(error))),
+            answer => Ok(answer?.map(|rejected| Objection { rejected, failure: None })),
+        },
+    }
+}

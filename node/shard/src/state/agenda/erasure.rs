@@ -1,0 +1,28 @@
+//! Decides which parked and postponed messages an erasure drops. Pure.
+
+use berth_node_storage::record::MessageNumber;
+use berth_shared::key::EntityKey;
+
+use super::envelope::Envelope;
+
+/// The last erasure of an entity.
+#[derive(Clone, Debug)]
+pub(crate) struct Erasure {
+    pub(crate) entity: EntityKey,
+    pub(crate) time_micros: u64,
+    /// The [id](Envelope::id) of the message that has caused it; empty if none has.
+    pub(crate) cause: String,
+}
+
+impl Erasure {
+    /// True if it drops this stored message, whose receiver is the entity or a descendant.
+    ///
+    /// The erasing message may have been parked itself. Those that waited behind it stay, because without that delay they would
+    /// have arrived after the erasure.
+    pub(crate) fn drops(&self, envelope: &Envelope, number: MessageNumber) -> bool {
+        let has_waited_behind = envelope.at_micros.is_none()
+            && envelope.follows(&self.cause)
+            && envelope.sender().is_some_and(|sender| sender.lineage().all(|key| key != self.entity));
+        envelope.stored_micros(number) <= self.time_micros && !has_waited_behind
+    }
+}

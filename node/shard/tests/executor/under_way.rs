@@ -1,0 +1,347 @@
+//! Messages and calls that are under way while entities of a family are deleted or erased, on a shard and in a test's world.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use berth_node_entity::testing::World;
+use berth_node_entity::{Allow, Call, CallResult, Context, Decision, Entity, Message, Registry, Who};
+use berth_node_shard::executor;
+use berth_node_shard::messaging::agenda::{Envelope, Rows};
+use berth_node_shard::messaging::relay::OutboxRelay;
+use berth_shared::cluster_version::{ClusterVersion, Committed};
+use berth_shared::key::EntityKey;
+use berth_shared::problem::Code;
+use berth_testkit_base::Warnings;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use crate::calls::start_provider;
+use crate::families::run_as;
+use crate::messages::receive;
+use crate::scripted::{Answered, Ask, Options, Stage, TERM};
+use crate::teams::Negative;
+use crate::timers::{Nowhere, pass};
+
+const KINDS: [&str; 3] = ["clinic", "clinic.patient", "clinic.patient.invoice"];
+const SECONDS: Duration = Duration::from_secs(5);
+
+/// Each kind takes all commands. A payment is posted to the clinic.
+struct Level<const DEPTH: usize>;
+
+#[derive(Clone, Default, Serialize, Deserialize, JsonSchema)]
+struct State {
+    owner: Option<String>,
+    is_locked: bool,
+    is_charging: bool,
+    posted: u32,
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+enum Command {
+    Open,
+    Lock,
+    Unlock,
+    Pay,
+    Paid {
+        result: CallResult,
+    },
+    Post,
+    Notify,
+    Close,
+    /// Only erases, and only an entity that was opened.
+    Forget,
+    /// Erases with a call.
+    Purge,
+    Run {
+        id: String,
+        command: String,
+    },
+    Send {
+        id: String,
+        command: String,
+    },
+}
+
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+enum Event {
+    Changed(State),
+}
+
+impl<const DEPTH: usize> Entity for Level<DEPTH> {
+    const KIND: &'static str = KINDS[DEPTH];
+    const INTERNAL: &'static [&'static str] = &["paid"];
+    const ERASING: &'static [&'static str] = &["forget", "purge"];
+    const ENDPOINTS: &'static [&'static str] = &["pay"];
+    const ACCESS: &'static [Allow] = &[Allow::run(&["forget"], Who::In("owner"))];
+    type State = State;
+    type Command = Command;
+    type Event = Event;
+    type Reply = ();
+    type Rejection = Negative;
+
+    fn decide(&self, state: &State, command: &Command, context: &Context<'_>) -> Result<Decision<Event>, Negative> {
+        let (state, to) = (state.clone(), |id: &str, command: &str| Message::new(kind_of(id), id, command, json!({})));
+        let set = |next| Decision::event(Event::Changed(next));
+        Ok(match command {
+            Command::Post | Command::Paid { .. } if state.is_locked => return Err(Negative),
+            Command::Forget if state.owner.is_none() => return Err(Negative),
+            Command::Open => set(State { owner: Some("ann".to_owned()), ..state }),
+            Command::Lock => set(State { is_locked: true, ..state }),
+            Command::Unlock => set(State { is_locked: false, ..state }),
+            Command::Pay => {
+                set(State { is_charging: true, ..state }).call(Call::get("pay", "").answer("paid", json!({})))
+            }
+            Command::Paid { result } => {
+                if *result != CallResult::Unsent {
+                    context.run(to(context.key.root().1, "post"));
+                }
+                set(State { is_charging: false, ..state })
+            }
+            Command::Post => set(State { posted: state.posted + 1, ..state }),
+            Command::Notify => set(state).call(Call::get("pay", "/notice")),
+            Command::Close => Decision::no_change().delete(),
+            Command::Forget => Decision::no_change().erase(),
+            Command::Purge => Decision::no_change().erase().call(Call::get("pay", "/purge")),
+            Command::Run { id, command } => {
+                context.run(to(id, command));
+                set(state)
+            }
+            Command::Send { id, command } => set(state).send(to(id, command)),
+        })
+    }
+
+    fn evolve(state: &mut State, Event::Changed(next): &Event) {
+        state.clone_from(next);
+    }
+
+    fn deletable(state: &State) -> bool {
+        !state.is_charging
+    }
+}
+
+fn kinds() -> Registry {
+    Registry::new().add(Level::<0>).unwrap().add(Level::<1>).unwrap().add(Level::<2>).unwrap()
+}
+
+fn kind_of(id: &str) -> &'static str {
+    KINDS[id.matches('/').count()]
+}
+
+fn ask<'a>(id: &'a str, command: &'a str) -> Ask<'a> {
+    Ask::new(kind_of(id), id, command, "")
+}
+
+/// A clinic with a patient and an invoice. No relay runs yet.
+async fn clinic_with(executor: executor::Config) -> Stage {
+    let stage = Stage::leading_with(Options { registry: kinds(), executor, ..Options::default() }).await;
+    for id in ["c", "c/p", "c/p/i"] {
+        stage.run(ask(id, "open")).await.version();
+    }
+    stage
+}
+
+async fn clinic() -> Stage {
+    clinic_with(Options::default().executor).await
+}
+
+fn start_relay(stage: &Stage) {
+    let relay = OutboxRelay { shard: stage.shard.clone(), internal: stage.internal(), transport: Arc::new(Nowhere) };
+    stage.seams.spawner.spawn(relay.run(stage.group.clone()));
+}
+
+/// Delivers the messages of one decision, which was made long ago.
+async fn deliver(stage: &Stage, id: &str, commands: &[&str]) {
+    for (place, command) in (0_u32..).zip(commands) {
+        let to = format!("{}/{id}", kind_of(id));
+        let row = json!({ "from": "job/1", "version": 1, "place": place, "to": to, "command": command, "body": {}, "left": 9 });
+        receive(stage, place.into(), (place + 1).into(), row.to_string().as_bytes());
+    }
+    stage.apply_all().await;
+}
+
+async fn state(stage: &Stage, id: &str) -> State {
+    serde_json::from_str(&stage.applied(kind_of(id), id).await.unwrap().1).unwrap()
+}
+
+async fn is_erased(stage: &Stage, id: &str) -> bool {
+    let page = stage.shard.events(&EntityKey::new(kind_of(id), id).unwrap(), 0, 9).await.unwrap().unwrap();
+    page.events.last().unwrap().is_erasure()
+}
+
+fn parked(stage: &Stage) -> usize {
+    stage.shard.machine().agenda.parked()
+}
+
+#[tokio::test(start_paused = true)]
+async fn founding_messages_outlast_sweeps_and_a_failover() {
+    for commands in [&["forget", "open", "post"][..], &["forget", "open", "post", "forget", "open", "post"]] {
+        let stage = clinic().await;
+        deliver(&stage, "c", commands).await;
+        assert_eq!(parked(&stage), commands.len() - 1);
+        stage.step_down().await;
+        stage.lead(TERM + 1).await;
+        start_relay(&stage);
+        pass(&stage, SECONDS).await;
+        assert_eq!((parked(&stage), state(&stage, "c").await.posted), (0, 1), "{commands:?}");
+        assert!(is_erased(&stage, "c/p/i").await);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn arrival_times_wait_for_their_cluster_version() {
+    for (version, is_stored) in [(ClusterVersion::FAMILIES, false), (ClusterVersion::ARRIVAL_TIMES, true)] {
+        let stage =
+            clinic_with(executor::Config { version: Committed::new(version), ..Options::default().executor }).await;
+        stage.run(ask("c", "?erase")).await;
+        deliver(&stage, "c", &["open"]).await;
+        let rows = stage.shard.agenda(Rows::parked(&[]), 1).await.unwrap();
+        assert_eq!(Envelope::read(&rows[0].1).unwrap().arrived_micros.is_some(), is_stored);
+        start_relay(&stage);
+        pass(&stage, SECONDS).await;
+        assert_eq!((parked(&stage), is_erased(&stage, "c").await), (0, !is_stored));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_unlocked_ledger_gets_the_parked_payment_once() {
+    let stage = clinic().await;
+    let requests = start_provider(&stage);
+    start_relay(&stage);
+    stage.send_all([ask("c", "lock"), ask("c/p/i", "pay")]).await;
+    pass(&stage, SECONDS).await;
+    assert_eq!(parked(&stage), 1);
+    assert_eq!(stage.run(Ask::delete(KINDS[1], "c/p")).await, Answered::rejected("not-deletable"));
+    stage.run(ask("c", "unlock")).await;
+    pass(&stage, 4 * SECONDS).await;
+    assert_eq!((parked(&stage), requests(), state(&stage, "c").await.posted), (0, 1, 1));
+    assert_eq!(stage.run(Ask::delete(KINDS[1], "c/p")).await.version(), 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_entitys_own_rejection_ends_its_result() {
+    let stage = clinic().await;
+    let requests = start_provider(&stage);
+    stage.send_all([ask("c/p/i", "lock"), ask("c/p/i", "pay")]).await;
+    pass(&stage, SECONDS).await;
+    assert_eq!((parked(&stage), requests()), (0, 1));
+    assert_eq!(stage.run(ask("c/p", "close")).await.version(), 2, "a guard without a call is not asked");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_charging_invoice_stops_every_removal_above_it() {
+    let stage = clinic().await;
+    let by_run = Ask::new("clinic", "c", "run", r#"{"id":"c/p","command":"close"}"#);
+    let removals =
+        [Ask::delete(KINDS[1], "c/p"), ask("c", "?erase"), ask("c/p", "close"), ask("c/p/i", "forget"), by_run];
+    // The call is still in flight.
+    let answers = stage.send_all([ask("c/p/i", "pay")].into_iter().chain(removals)).await;
+    stage.apply_all().await;
+    for answer in answers.into_iter().skip(1) {
+        assert_eq!(answer.unwrap(), Answered::rejected("not-deletable"));
+    }
+    deliver(&stage, "c/p", &["forget"]).await;
+    assert_eq!(parked(&stage), 1);
+    let _requests = start_provider(&stage);
+    start_relay(&stage);
+    pass(&stage, SECONDS).await;
+    assert_eq!((state(&stage, "c").await.posted, is_erased(&stage, "c/p/i").await), (1, true));
+}
+
+#[tokio::test(start_paused = true)]
+async fn more_waiting_descendants_than_a_group_delay_a_removal() {
+    for (count, is_deleted) in [(30, true), (31, false)] {
+        let (stage, ids) = (clinic().await, (0..count).map(|n| format!("c/p/{n}")).collect::<Vec<_>>());
+        stage.send_all(ids.iter().map(|id| ask(id, "notify"))).await;
+        stage.apply_all().await;
+        match stage.run(Ask::delete(KINDS[1], "c/p")).await {
+            answer if is_deleted => assert_eq!(answer.version(), 2),
+            answer => assert_eq!(answer, Answered::refused(Code::Unavailable)),
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn every_sender_erases_a_deleted_child() {
+    for deleted in ["c/p/i", "c/p"] {
+        for sender in ["user", "server", "message", "run"] {
+            let stage = clinic().await;
+            start_relay(&stage);
+            stage.run(ask(deleted, "close")).await;
+            assert_eq!(run_as(&stage, "bob", ask("c/p/i", "forget")).await, Answered::refused(Code::Forbidden));
+            assert!(
+                matches!(stage.run(ask("c/p/i", "purge")).await, Answered::Refused { .. }),
+                "it does more than erase"
+            );
+            assert!(!is_erased(&stage, "c/p/i").await);
+            match sender {
+                "user" => drop(run_as(&stage, "ann", ask("c/p/i", "forget")).await),
+                "server" => drop(stage.run(ask("c/p/i", "forget")).await),
+                "message" => deliver(&stage, "c/p/i", &["forget"]).await,
+                _ => drop(stage.run(Ask::new("clinic", "c", "run", r#"{"id":"c/p/i","command":"forget"}"#)).await),
+            }
+            assert!(is_erased(&stage, "c/p/i").await, "{sender}, after the deletion of {deleted}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_erasing_message_waits_for_events_in_flight() {
+    let stage = clinic().await;
+    start_relay(&stage);
+    deliver(&stage, "c/p/i", &["post", "close", "forget", "post"]).await;
+    pass(&stage, SECONDS).await;
+    let next = state(&stage, "c/p/i").await;
+    assert_eq!((parked(&stage), next.owner, next.posted), (0, None, 1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_erasure_cancels_earlier_calls_and_sends_its_own() {
+    let stage = clinic().await;
+    stage.send_all(["notify", "notify", "purge"].map(|command| ask("c/p/i", command))).await;
+    stage.apply_all().await;
+    let requests = start_provider(&stage);
+    pass(&stage, SECONDS).await;
+    assert_eq!((requests(), is_erased(&stage, "c/p/i").await), (1, true));
+    assert_eq!(stage.shard.machine().agenda.calls.under(&[]).count(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_unheard_rejection_is_logged() {
+    let (stage, log) = (clinic().await, Warnings::of_any_level("berth_node_shard::executor::effects"));
+    deliver(&stage, "c/p/i", &["lock", "post", "close", "open"]).await;
+    assert_eq!(log.take(), ["a message is rejected, and its sender has asked for no answer"]);
+}
+
+const PATIENT: &str = "clinic.patient/c/p";
+const INVOICE: &str = "clinic.patient.invoice/c/p/i";
+
+fn world() -> World {
+    ["clinic/c", PATIENT, INVOICE]
+        .into_iter()
+        .fold(World::new(kinds()), |world, key| world.when(key, "open", json!({})))
+}
+
+#[test]
+fn a_world_parks_results_and_asks_waiting_descendants() {
+    let world = world().when("clinic/c", "lock", json!({})).when(INVOICE, "pay", json!({}));
+    let world = world.when_deleted(PATIENT).then_rejected("not-deletable");
+    let world = world.when(INVOICE, "forget", json!({})).then_rejected("not-deletable");
+    let world = world.when_call_ends(INVOICE, "paid", CallResult::unknown());
+    let world = world.when(PATIENT, "close", json!({})).then_rejected("not-deletable");
+    let world = world.when("clinic/c", "unlock", json!({})).when_deleted(PATIENT).then_accepted();
+    assert_eq!(world.entities().get::<Level<0>>("c").unwrap().posted, 1);
+}
+
+#[test]
+fn a_world_lets_every_sender_erase_a_deleted_child() {
+    let forget: Value = json!({ "id": "c/p/i", "command": "forget" });
+    for (to, command, body) in
+        [(INVOICE, "forget", json!({})), (PATIENT, "run", forget.clone()), (PATIENT, "send", forget)]
+    {
+        let world = world().when_deleted(INVOICE).when(INVOICE, "purge", json!({})).then_rejected("id-retired");
+        world.when(to, command, body).when_all_messages_arrive().when(INVOICE, "open", json!({})).then_accepted();
+    }
+}
