@@ -230,7 +230,8 @@ async fn an_erasure_is_finished_by_the_half_with_the_entity() {
     let lower = Stage::leading_with(options).await;
     let later = Some(lower.seams.clock.wall_micros() + 60_000_000);
     lower.internal().message(received(part(0, 2), 0, 1), &note(&id, 0, later)).unwrap();
-    let erasure = agenda::erasure(1, &key(&id));
+    lower.apply_all().await;
+    let erasure = agenda::erasure(lower.shard.time_micros() + 1, &key(&id));
     lower.internal().change(vec![erasure.clone()], 0).unwrap();
     lower.apply_all().await;
     let upper = lower.split().await;
