@@ -2,12 +2,12 @@
 // status 99, and the summary names the last sustained rate. Status 0 means that all were sustained: set a higher PEAK. The abort
 // cuts requests off, so acknowledged commands are not counted up as in the other scripts.
 //
-//   RATE=100 PEAK=1000 DURATION=10m k6 run loadtests/k6/breakpoint.js
+//   RATE=100 PEAK=1000 DURATION=10m k6 run breakpoint.js
 //
 //   setting   meaning                                                          default
 //   BASE_URL  URL of the gateway                                               http://127.0.0.1:8080
 //   API_KEY   sent as Authorization: Bearer                                    none
-//   RATE      journeys per second in the first step, of about 3 requests each  100
+//   RATE      journeys per second in the first step                            100
 //   PEAK      the same in the last step                                        10 times RATE
 //   DURATION  total duration                                                   10m
 //   P95_MS    limit of the p95 latency, in milliseconds, in each step          500
@@ -15,12 +15,14 @@
 //   RETRY     time for retries before a request counts as failed or refused    30s
 //   VUS       most virtual users                                               twice the highest rate, 20 to 2000
 //   REPORT    also write the summary as HTML to this file: report.html         none
+//
+// workload.js has the journey. A test that `berth k6` has written also takes the settings in lib/application.js.
 
-import { journeyIn, plan } from './lib/phases.js';
+import { OPERATIONS, journeyIn, plan } from './lib/phases.js';
 import { summary } from './lib/report.js';
 import { duration, whole } from './lib/settings.js';
 
-export { setup, teardown } from './lib/journeys.js';
+export { audit, setup, teardown } from './lib/phases.js';
 
 const STEPS = 10;
 const RATE = whole('RATE', 100, 1, 100000);
@@ -40,7 +42,7 @@ export const options = plan(phases, { judged, thresholds, isWhole: false });
 for (const [metric, rules] of Object.entries(options.thresholds)) {
   // The first seconds, in which connections are opened, do not count.
   const aborting = (threshold) => ({ threshold, abortOnFail: true, delayAbortEval: '5s' });
-  if (metric !== 'journeys') options.thresholds[metric] = rules.map(aborting);
+  if (!['journeys', 'rejected_commands'].includes(metric)) options.thresholds[metric] = rules.map(aborting);
 }
 
 function limit({ metrics }) {
@@ -48,7 +50,8 @@ function limit({ metrics }) {
     Object.entries(metrics)
       .filter(([metric]) => metric.includes(`phase:${name}}`))
       .every(([, { thresholds }]) => Object.values(thresholds || {}).every(({ ok }) => ok));
-  const begun = phases.filter(({ name }) => metrics[`http_req_duration{operation:command,phase:${name}}`].values.count > 0);
+  const requests = (operation, phase) => metrics[`http_req_duration{operation:${operation},phase:${phase}}`].values.count;
+  const begun = phases.filter(({ name }) => OPERATIONS.some((operation) => requests(operation, name) > 0));
   const isCutOff = Object.values(metrics).some(({ thresholds }) => Object.values(thresholds || {}).some(({ ok }) => !ok));
   // A run is always aborted in the last step that began, by whichever threshold.
   const kept = (isCutOff ? begun.slice(0, -1) : begun).filter(({ name }) => isKept(name));

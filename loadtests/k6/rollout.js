@@ -1,31 +1,32 @@
 // Proves that nodes and gateways can be replaced under load. Start it, replace all of them, and let it run to its end:
 //
-//   DURATION=20m k6 run loadtests/k6/rollout.js &
-//   kubectl rollout restart deployment/berth-nodes deployment/berth-gateways
-//   kubectl rollout status deployment/berth-nodes --timeout=20m
-//   kubectl rollout status deployment/berth-gateways
+//   DURATION=20m k6 run rollout.js &
+//   workloads=$(kubectl get deployment,statefulset --selector app.kubernetes.io/instance=berth --output name)
+//   echo "$workloads" | xargs kubectl rollout restart
+//   echo "$workloads" | xargs -n 1 kubectl rollout status --timeout=20m
 //   wait $!
 //
-// It passes if requests kept the latency limit, none failed or was refused for longer than RETRY, each acknowledged command had
-// exactly one effect, and no money was created or lost. DURATION must exceed the time of the replacement, whose end the run
-// cannot see. A cluster with scripts needs account, cart and document in scripts.examples.
+// It passes if requests kept the latency limit, none failed or was refused for longer than RETRY, and every check of the journey
+// held. DURATION must exceed the time of the replacement, whose end the run cannot see.
 //
 //   setting   meaning                                                        default
 //   BASE_URL  URL of the gateway                                             http://127.0.0.1:8080
 //   API_KEY   sent as Authorization: Bearer                                  none
-//   RATE      journeys per second, of about 3 requests each                  50
+//   RATE      journeys per second                                            50
 //   DURATION  duration of the load                                           20m
 //   P95_MS    limit of the p95 latency, in milliseconds                      500
 //   ENTITIES  shared entities of each kind                                   200
 //   RETRY     time for retries before a request counts as failed or refused  30s
 //   VUS       most virtual users                                             twice the highest rate, 20 to 2000
 //   REPORT    also write the summary as HTML to this file: report.html       none
+//
+// workload.js has the journey. A test that `berth k6` has written also takes the settings in lib/application.js.
 
 import { fewDropped, journeyIn, plan } from './lib/phases.js';
 import { summary } from './lib/report.js';
 import { duration, whole } from './lib/settings.js';
 
-export { setup, teardown } from './lib/journeys.js';
+export { audit, setup, teardown } from './lib/phases.js';
 
 const RATE = whole('RATE', 50, 1, 100000);
 const SECONDS = duration('DURATION', 1200, 1);

@@ -19,9 +19,10 @@ import { check } from 'k6';
 import exec from 'k6/execution';
 import { Counter, Trend } from 'k6/metrics';
 
-import { read, waitUntilServed } from './lib/client.js';
+import { read } from './lib/client.js';
 import { requireExamples } from './lib/examples.js';
 import { summary } from './lib/report.js';
+import { waitUntilServed } from './lib/requests.js';
 import { P95_MS, RETRY_SECONDS, duration, whole } from './lib/settings.js';
 import { Client } from './lib/socket.js';
 

@@ -47,6 +47,15 @@ spec:
             - { key: breakpoint.js, path: breakpoint.js }
             - { key: rollout.js, path: rollout.js }
             - { key: sockets.js, path: sockets.js }
+            - { key: erase.js, path: erase.js }
+            - { key: workload.js, path: workload.js }
+            - { key: application.js, path: lib/application.js }
+            - { key: audit.js, path: lib/audit.js }
+            - { key: cluster.js, path: lib/cluster.js }
+            - { key: entities.js, path: lib/entities.js }
+            - { key: outcomes.js, path: lib/outcomes.js }
+            - { key: requests.js, path: lib/requests.js }
+            - { key: tour.js, path: lib/tour.js }
             - { key: client.js, path: lib/client.js }
             - { key: examples.js, path: lib/examples.js }
             - { key: journeys.js, path: lib/journeys.js }

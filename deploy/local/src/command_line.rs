@@ -9,10 +9,10 @@ use clap_complete::Shell;
 
 use crate::arguments::Arguments;
 use crate::typescript::{deploy, history, project, testing};
-use crate::{archive, calls, entities, output, recover, secure, split, status, types};
+use crate::{archive, calls, entities, k6, output, recover, secure, split, status, types};
 
 /// The subcommands that call the REST API. All others with `--token-file` call an admin port.
-const PUBLIC: [&str; 5] = ["call", "get", "history", "find", "types"];
+const PUBLIC: [&str; 6] = ["call", "get", "history", "find", "types", "k6"];
 
 /// Runs a Berth cluster in one process: some nodes and a gateway.
 #[derive(Clone, Debug, Parser)]
@@ -36,11 +36,13 @@ pub(crate) enum Command {
     #[command(flatten)]
     Entities(entities::Command),
     Types(types::Arguments),
+    K6(k6::Arguments),
     Status(status::Arguments),
     Split(split::Arguments),
     Calls(calls::Arguments),
     Recover(recover::Arguments),
     Secure(secure::Arguments),
+    Secrets(secure::kubernetes::Arguments),
     Restore(archive::RestoreArguments),
     Verify(archive::VerifyArguments),
     Rehearse(Box<crate::rehearse::Arguments>),

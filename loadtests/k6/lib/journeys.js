@@ -3,15 +3,13 @@
 
 import { check } from 'k6';
 import exec from 'k6/execution';
-import { Counter } from 'k6/metrics';
 
-import { GaveUp, command, history, poll, read, repeat, seenHistory, seenVersion, waitUntilServed, wholeHistory } from './client.js';
+import { command, history, poll, read, repeat, seenHistory, seenVersion, wholeHistory } from './client.js';
+import { endingEarly, waitUntilServed } from './requests.js';
 import { tag } from './responses.js';
 import { requireExamples } from './examples.js';
 import { find, move } from './ledger.js';
 import { ENTITIES } from './settings.js';
-
-const journeys = new Counter('journeys');
 
 const DEPOSIT_CENTS = 10000;
 const PRICES = { tea: 450, cup: 1200, pot: 3900, spoon: 250 };
@@ -171,15 +169,6 @@ const MIX = [
   [1, followHistory],
 ];
 
-// Goes on after a request that was given up: it has been counted and fails the run by its threshold.
-function endingEarly(act) {
-  try {
-    act();
-  } catch (error) {
-    if (!(error instanceof GaveUp)) throw error;
-  }
-}
-
 export function setup() {
   requireExamples(waitUntilServed(), ['account', 'cart', 'document']);
   const run = `${Date.now().toString(36)}-${Math.floor(Math.random() * 1e9).toString(36)}`;
@@ -189,15 +178,7 @@ export function setup() {
 
 export async function journey({ run }) {
   const dice = Math.random();
-  try {
-    await MIX.find(([below]) => dice < below)[1](run);
-    journeys.add(1);
-  } catch (error) {
-    if (error instanceof GaveUp) return;
-    // k6 continues after an exception and reports success, so a failed check is needed.
-    check(error, { 'journey: came to its end': () => false });
-    throw error;
-  }
+  await MIX.find(([below]) => dice < below)[1](run);
 }
 
 // Cents that an event adds to its entity.

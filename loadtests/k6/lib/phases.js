@@ -1,15 +1,20 @@
 // Open-model load: k6 options for journeys that begin at a given rate, whether or not earlier ones have ended, in named phases.
 
+import { check } from 'k6';
 import exec from 'k6/execution';
+import { Counter } from 'k6/metrics';
 
-import * as journeys from './journeys.js';
-import { THRESHOLDS } from './ledger.js';
-import { P95_MS, whole } from './settings.js';
+import workload from '../workload.js';
+import { SHOWN } from './outcomes.js';
+import { GaveUp } from './requests.js';
+import { P95_MS, RETRY_SECONDS, whole } from './settings.js';
 
-const OPERATIONS = ['command', 'read', 'history'];
+export const OPERATIONS = ['command', 'read', 'history', 'query'];
 
-// k6 keeps the latencies of a phase only if a threshold refers to them. This one always passes.
-export const SHOWN = 'max>=0';
+export const { setup, teardown, audit = () => {} } = workload;
+
+const journeys = new Counter('journeys');
+const unfinished = new Counter('unfinished_journeys');
 
 // `phases` are `{ name, rate, seconds }`, in order. The rate is constant, or reached at the end of the phase if `isRamp` is set.
 // `judged` names the phases that must keep the latency limit and refuse nothing. Without it, the whole run must.
@@ -32,9 +37,16 @@ export function plan(phases, { judged = [], thresholds = {}, isWhole = true } = 
     }
     if (name && isJudged) quick[`refused_requests{phase:${name}}`] = ['rate==0'];
   }
+  // Every iteration gets time to finish, because an interrupted one may leave an acknowledged command uncounted.
+  const scenarios = { journeys: { ...scenario, gracefulStop: isWhole ? '5m' : '10s' } };
+  if (isWhole && workload.audit) {
+    // Only each virtual user knows what was acknowledged to it. k6 hands them on to a scenario that cannot overlap with theirs.
+    scenarios.journeys.gracefulStop = `${RETRY_SECONDS}s`;
+    const startTime = `${seconds + RETRY_SECONDS + 1}s`;
+    scenarios.audit = { executor: 'per-vu-iterations', vus, iterations: 1, startTime, maxDuration: '1h', exec: 'audit' };
+  }
   return {
-    // Every iteration gets time to finish, because an interrupted one may leave an acknowledged command uncounted.
-    scenarios: { journeys: { ...scenario, gracefulStop: isWhole ? '5m' : '10s' } },
+    scenarios,
     setupTimeout: '10m',
     // The audit reads every event.
     teardownTimeout: '1h',
@@ -45,7 +57,8 @@ export function plan(phases, { judged = [], thresholds = {}, isWhole = true } = 
       // A run without a completed journey has checked nothing.
       journeys: ['count>0'],
       ...quick,
-      ...(isWhole ? THRESHOLDS : {}),
+      ...workload.thresholds,
+      ...(isWhole ? { ...workload.finalThresholds, unfinished_journeys: ['count==0'] } : {}),
       ...thresholds,
     },
   };
@@ -68,6 +81,22 @@ export function journeyIn(phases) {
     let left = (Date.now() - exec.scenario.startTime) / 1000;
     const phase = phases.find(({ seconds }) => (left -= seconds) < 0) || phases[phases.length - 1];
     exec.vu.metrics.tags.phase = phase.name;
-    await journeys.journey(data);
+    await runCounted(workload.journey, data);
   };
+}
+
+// Runs a journey, and counts how it ended.
+export async function runCounted(journey, data) {
+  unfinished.add(1);
+  try {
+    await journey(data);
+    journeys.add(1);
+  } catch (error) {
+    if (error instanceof GaveUp) return;
+    // k6 continues after an exception and reports success, so a failed check is needed.
+    check(error, { 'journey: came to its end': () => false });
+    throw error;
+  } finally {
+    unfinished.add(-1);
+  }
 }

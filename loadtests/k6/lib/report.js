@@ -1,6 +1,6 @@
 // Summary of a run as text, and with REPORT=file.html as a self-contained page.
 
-import { SHOWN } from './phases.js';
+import { SHOWN, commandTable, isTally, remarks } from './outcomes.js';
 import { BASE_URL, REPORT } from './settings.js';
 
 const OUTCOMES = ['journeys', 'dropped_iterations', 'failed_requests', 'refused_requests', 'retries'];
@@ -8,9 +8,12 @@ const OUTCOMES = ['journeys', 'dropped_iterations', 'failed_requests', 'refused_
 // `notes` returns additional lines, given k6's data.
 export function summary(title, notes = () => []) {
   return (data) => {
-    const tables = [thresholds(data), latencies(data), checks(data), outcomes(data)];
-    const isPassed = tables[0].rows.every((row) => row[0] === 'ok');
+    const [verdicts, counted] = [thresholds(data), allChecks(data.root_group)];
+    const all = [commandTable(counted, data.metrics), verdicts, latencies(data), checks(counted), outcomes(data)];
+    const tables = all.filter(({ rows }) => rows.length > 0);
+    const isPassed = verdicts.rows.every((row) => row[0] === 'ok');
     const head = [`${title}: ${isPassed ? 'passed' : 'FAILED'}`, `${BASE_URL}, ${seconds(data)} s`, ...notes(data)];
+    head.push(...remarks(counted, data.setup_data));
     const files = { stdout: asText(head, tables) };
     if (REPORT) files[REPORT] = asPage(head, tables, isPassed);
     return files;
@@ -53,11 +56,14 @@ function latencies(data) {
   return { title: 'Latency, ms', columns: ['of', 'requests', 'p50', 'p95', 'p99', 'max'], rows };
 }
 
-function checks(data) {
-  const all = (group) => [...group.checks, ...group.groups.flatMap(all)];
+function allChecks(group) {
+  return [...group.checks, ...group.groups.flatMap(allChecks)];
+}
+
+function checks(counted) {
   // k6 counts a check separately in setup, journeys and teardown, which are groups.
   const sums = {};
-  for (const { name, passes, fails } of all(data.root_group)) {
+  for (const { name, passes, fails } of counted.filter((each) => !isTally(each))) {
     const [right, wrong] = sums[name] || [0, 0];
     sums[name] = [right + passes, wrong + fails];
   }
@@ -93,7 +99,7 @@ function escaped(text) {
   return text.replace(/[&<>"']/g, (character) => named[character]);
 }
 
-const STYLE = `:root{color-scheme:light dark}body{font:15px/1.5 system-ui,sans-serif;max-width:60rem;margin:2rem auto}
+const STYLE = `:root{color-scheme:light dark}body{font:15px/1.5 system-ui,sans-serif;max-width:60rem;margin:2rem auto;padding:0 1rem}
 table{border-collapse:collapse;width:100%}th,td{text-align:left;padding:.25rem .75rem .25rem 0;border-bottom:1px solid #8884}
 h1.failed,tr.failed td{color:#d33}`;
 

@@ -9,7 +9,7 @@ export function header(response, name) {
 export function body(response) {
   try {
     return response.json() || {};
-  } catch (_) {
+  } catch {
     return {};
   }
 }
@@ -33,4 +33,17 @@ export function tag(version, history) {
 // The query parameter that belongs beside `after`.
 export function historyParameter(history) {
   return history ? `&history=${history}` : '';
+}
+
+// The keys of a JSON object have no order, so states are compared with sorted keys.
+function canonical(value) {
+  if (Array.isArray(value)) return value.map(canonical);
+  if (value !== null && typeof value === 'object') {
+    return Object.fromEntries(Object.keys(value).sort().map((key) => [key, canonical(value[key])]));
+  }
+  return value;
+}
+
+export function same(a, b) {
+  return JSON.stringify(canonical(a)) === JSON.stringify(canonical(b));
 }

@@ -15,6 +15,10 @@ export function whole(name, fallback, min, max) {
   });
 }
 
+export function flag(name) {
+  return setting(name, false, 'true or false', (text) => (['true', 'false'].includes(text) ? text === 'true' : undefined));
+}
+
 // Returns seconds.
 export function duration(name, fallback, min) {
   return setting(name, fallback, `a time such as 90s, 10m or 1h30m, of ${min} s or more`, (text) => {

@@ -9,7 +9,7 @@ from .pages import MANUAL, ROOT, Block, Page, everything, listed
 TASK_WORDS_MAX = 800
 PAGE_WORDS_MAX = {ROOT / "README.md": 750, MANUAL / "internals/measurements.md": 2000}
 WORDS = {"needs", "background", "eventually", "body", "from", "file"}
-NEEDS = {"kubernetes", "docker", "machines", "kafka", "nats", "postgresql", "object-store", "network", "cargo", "grpcurl"}
+NEEDS = {"kubernetes", "docker", "machines", "kafka", "nats", "postgresql", "object-store", "network", "cargo", "grpcurl", "k6"}
 
 
 def defects() -> Iterator[str]:

@@ -6,7 +6,7 @@ mod go;
 mod python;
 mod python_inputs;
 mod shape;
-mod text;
+pub(crate) mod text;
 mod typescript;
 
 use std::collections::BTreeMap;
@@ -17,6 +17,7 @@ use berth_node::entity::Registry;
 use berth_shared::seam::Seams;
 use clap::{Args, ValueEnum};
 use serde::Deserialize;
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::runtime::Runtime;
 
@@ -60,8 +61,8 @@ enum Language {
 }
 
 #[derive(Debug, Deserialize)]
-struct Kinds {
-    kinds: Vec<Kind>,
+struct Kinds<K> {
+    kinds: Vec<K>,
 }
 
 /// A kind as `/v1/kinds` describes it. Each schema is a document of its own.
@@ -96,7 +97,9 @@ pub(crate) fn run(
         "--package needs a name in lower case that is no keyword, and not {package:?}"
     );
     let (mut kinds, source): (Vec<Kind>, _) = match folder {
-        Some(path) => (serde_json::from_slice(&Folder::read(path, &own()?)?.descriptions)?, path.display().to_string()),
+        Some(path) => {
+            (serde_json::from_slice(&Folder::read(path, &own()?)?.registry.descriptions())?, path.display().to_string())
+        }
         None => (runtime.block_on(served(address, access))?, address.to_string()),
     };
     if let Some(missing) = wanted.iter().find(|name| kinds.iter().all(|kind| kind.name != **name)) {
@@ -116,7 +119,8 @@ pub(crate) fn run(
     Ok(())
 }
 
-async fn served(address: &Address, access: &Access) -> anyhow::Result<Vec<Kind>> {
+/// The kinds that a gateway describes.
+pub(crate) async fn served<K: DeserializeOwned>(address: &Address, access: &Access) -> anyhow::Result<Vec<K>> {
     let asked = ask(&Seams::system(), address, access, HINT, async |asking| asking.get("/v1/kinds").await).await;
     let Kinds { kinds } = asked.map_err(|error| match error {
         Error::Refused { address, path, status } => {

@@ -1,7 +1,7 @@
 //! Writes text from schemas into source code. All such text passes through here, so that none of it can become code. Pure.
 
 /// A string literal of TypeScript.
-pub(super) fn literal(text: &str) -> String {
+pub(crate) fn literal(text: &str) -> String {
     escaped(text, |code| format!("\\u{{{code:x}}}"))
 }
 
@@ -25,14 +25,14 @@ fn escaped(text: &str, escape: fn(u32) -> String) -> String {
 }
 
 /// The name of a property, quoted unless it is a plain identifier.
-pub(super) fn property(name: &str) -> String {
+pub(crate) fn property(name: &str) -> String {
     let is_plain = name.starts_with(|first: char| first.is_ascii_alphabetic() || first == '_')
         && name.chars().all(|character| character.is_ascii_alphanumeric() || character == '_');
     if is_plain { name.to_owned() } else { literal(name) }
 }
 
 /// The name of a type in Pascal case. It begins with a capital letter, so it is no keyword.
-pub(super) fn type_name(words: &str) -> String {
+pub(crate) fn type_name(words: &str) -> String {
     let mut name = String::new();
     for word in words.split(|character: char| !character.is_ascii_alphanumeric()).filter(|word| !word.is_empty()) {
         name.push_str(&word[..1].to_ascii_uppercase());
@@ -57,7 +57,7 @@ pub(super) fn snake_case(words: &str) -> String {
 }
 
 /// The lines of a text for a comment, without characters that could end it or make it look like code to its reader.
-pub(super) fn lines(text: &str) -> Vec<String> {
+pub(crate) fn lines(text: &str) -> Vec<String> {
     let is_hidden = |character: char| {
         character.is_control() || matches!(character, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}' | '\u{feff}')
     };

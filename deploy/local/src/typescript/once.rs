@@ -21,8 +21,8 @@ pub(crate) struct Folder {
     path: PathBuf,
     sources: Sources,
     modules: Modules,
-    /// The array of `/v1/kinds`.
-    pub(crate) descriptions: bytes::Bytes,
+    /// These kinds, and the program's own.
+    pub(crate) registry: Registry,
 }
 
 impl Folder {
@@ -34,7 +34,7 @@ impl Folder {
         let loaded = sources.modules().and_then(|modules| Ok((compiler.load(&modules)?, modules)));
         let (all, modules) = loaded.map_err(|mistake| refused(&sources, path, &mistake))?;
         ensure!(all.iter().any(|kind| kind.script().is_some()), "{} has no kinds; correct --kinds", path.display());
-        Ok(Self { path: path.to_owned(), sources, modules, descriptions: all.descriptions() })
+        Ok(Self { path: path.to_owned(), sources, modules, registry: all })
     }
 
     /// Returns once commands and queries work. It repeats the upload until then, which makes no second deployment.

@@ -119,6 +119,11 @@ impl Audience {
         readers
     }
 
+    /// True if some rule is for entities that do not exist yet.
+    pub(crate) fn has_rule_for_new(&self) -> bool {
+        self.rules.iter().any(|rule| rule.has(Condition::New))
+    }
+
     /// Names each rule's users, such as `anyone`, `claim:roles=staff` or `in:@org.members&new`. Rehearsals compare these names
     /// between releases, so they never change.
     pub fn names(&self) -> Vec<String> {

@@ -31,13 +31,14 @@ use plan::Plan;
 use search::Finding;
 use subject::{Inner, Subject};
 
-/// The parts of a search, for `berth test` and for the comparison with the executor.
+/// The parts of a search, for `berth test`, `berth k6` and the comparison with the executor.
 #[doc(hidden)]
 pub mod parts {
     pub use super::generator::Generator;
     pub use super::plan::Plan;
     pub use super::scripted::{Exploration, Judge};
     pub use super::subject::Subject;
+    pub use super::values::generate_body;
     pub use crate::testing::step::{Caller, Done, Step, Stop};
 }
 

@@ -54,6 +54,12 @@ struct Place<'a> {
     hops: usize,
 }
 
+/// A body without extreme values, from the schema alone.
+pub fn generate_body(schema: &Value, seed: u64) -> Value {
+    let (random, now) = (&mut Random::new(seed, 0), crate::testing::start());
+    Values { random, root: schema, own: &[], seen: &[], ids: &[], principals: &[], now, extremes: 0 }.body()
+}
+
 /// The texts and numbers in a value.
 pub(super) fn leaves(value: &Value) -> Vec<Leaf> {
     fn collect(value: &Value, name: &str, pointer: String, leaves: &mut Vec<Leaf>) {

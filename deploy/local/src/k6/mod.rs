@@ -1,0 +1,138 @@
+//! The command `k6`: writes a load test for the kinds of a folder or of a running cluster, to which it sends no command.
+//!
+//! `journey` chooses the steps, with candidates from `bodies`. Where the kinds' code is at hand, it tries them in a `trial`.
+//! `script` prints the result, and `files` writes it beside the library from `loadtests/k6`.
+
+mod bodies;
+mod files;
+mod journey;
+mod script;
+#[cfg(test)]
+mod tests;
+mod trial;
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use anyhow::{bail, ensure};
+use berth_node::entity::{Registry, catalog};
+use berth_shared::key::is_ancestor_kind;
+use clap::Args;
+use serde::Deserialize;
+use serde_json::Value;
+use tokio::runtime::Runtime;
+
+use crate::admin_port::{Access, Address};
+use crate::typescript::once::Folder;
+use crate::{output, types};
+use journey::Journey;
+
+/// Writes a k6 load test for your kinds: a journey to edit, and profiles from smoke to soak that run it.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct Arguments {
+    /// The folder for the test. Files that you have edited are never overwritten.
+    #[arg(value_name = "FOLDER")]
+    output: PathBuf,
+    /// The REST API of a gateway, which is only asked for its kinds.
+    #[arg(long = "url", value_name = "URL", default_value = "http://127.0.0.1:8080")]
+    address: Address,
+    /// Read the kinds in TypeScript from this folder, instead of asking a cluster.
+    #[arg(long = "kinds", value_name = "FOLDER", conflicts_with = "address")]
+    folder: Option<PathBuf>,
+    /// Put only this kind and its ancestors into the journey. May be repeated.
+    #[arg(long = "kind", value_name = "KIND")]
+    wanted: Vec<String>,
+    #[command(flatten)]
+    access: Access,
+}
+
+/// A kind as `/v1/kinds` describes it.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct Kind {
+    #[serde(rename = "kind")]
+    name: String,
+    commands: BTreeMap<String, Value>,
+    command_order: Vec<String>,
+    erasing: Vec<String>,
+    indexes: Vec<Index>,
+    /// Absent for end users, and before release 0.4.0.
+    makes_calls: Option<bool>,
+    replicated: bool,
+}
+
+#[derive(Debug, Deserialize)]
+struct Index {
+    on: Vec<String>,
+}
+
+pub(crate) fn run(
+    Arguments { output: target, address, folder, wanted, access }: &Arguments,
+    own: impl FnOnce() -> anyhow::Result<Registry>,
+    runtime: &Runtime,
+) -> anyhow::Result<()> {
+    let (mut kinds, code) = match folder {
+        Some(path) => {
+            let inside = std::path::absolute(target)?.starts_with(std::path::absolute(path)?);
+            ensure!(!inside, "the test would be deployed with the kinds; choose a folder outside {}", path.display());
+            let registry = Folder::read(path, &own()?)?.registry;
+            (described(&registry)?, Some(registry))
+        }
+        // A program may be unable to build its kinds without its settings. The steps then stay untried.
+        None => (runtime.block_on(types::served(address, access))?, own().ok()),
+    };
+    kinds.retain(|kind| !kind.name.starts_with("berth-"));
+    kinds.sort_by(|one, other| one.name.cmp(&other.name));
+    ensure!(!kinds.is_empty(), "{address} shows no kinds; pass a credential that may read them with --token-file");
+    ensure!(
+        kinds.iter().all(|kind| kind.makes_calls.is_some()),
+        "{address} does not say which kinds make HTTP calls. That needs release 0.4.0 and a credential with the role read; \
+         or use --kinds"
+    );
+    let chosen = choose(&kinds, wanted)?;
+    let known = code.as_ref().map(described).transpose()?.unwrap_or_default();
+    let is_known = |kind: &&Kind| known.iter().any(|own| own.name == kind.name && own.commands == kind.commands);
+    let journey = Journey::plan(&chosen, code.filter(|_| chosen.iter().all(is_known)))?;
+    let kept = files::write(target, &script::journey(&journey, &chosen), &script::workload(&kinds))?;
+
+    let mut lines: Vec<String> = kept
+        .iter()
+        .map(|name| format!("Kept your {}. Delete it to get a new one.", target.join(name).display()))
+        .collect();
+    if !kept.contains(&files::JOURNEY) {
+        lines.push(format!("Wrote {}. {}", target.join(files::JOURNEY).display(), summary(&journey)));
+    }
+    let smoke = target.join("smoke.js");
+    output::line(&format!(
+        "{}\n\nRun it against a cluster without other data:\n\n  k6 run {}",
+        lines.join("\n"),
+        smoke.display()
+    ))
+    .map(drop)
+}
+
+fn described(registry: &Registry) -> serde_json::Result<Vec<Kind>> {
+    serde_json::from_slice(&catalog::whole(registry))
+}
+
+fn choose<'a>(kinds: &'a [Kind], wanted: &[String]) -> anyhow::Result<Vec<&'a Kind>> {
+    if let Some(missing) = wanted.iter().find(|name| kinds.iter().all(|kind| kind.name != **name)) {
+        let names: Vec<&str> = kinds.iter().map(|kind| kind.name.as_str()).collect();
+        bail!("there is no kind {missing:?}; correct --kind to one of {names:?}");
+    }
+    let is_wanted = |kind: &Kind| wanted.iter().any(|name| *name == kind.name || is_ancestor_kind(&kind.name, name));
+    Ok(kinds.iter().filter(|kind| wanted.is_empty() || is_wanted(kind)).collect())
+}
+
+fn summary(journey: &Journey) -> String {
+    let (sent, all) = (journey.steps.len(), journey.steps.len() + journey.left_out.len());
+    let advice = match (sent, journey.is_tried) {
+        (0, _) => " It only reads, until you add commands.",
+        (_, false) => {
+            " They fit the schemas, but are untried: that needs --kinds, or the program with the kinds in Rust."
+        }
+        _ => "",
+    };
+    let rest = if sent < all { ", and has the others as comments" } else { "" };
+    format!("It sends {sent} of {all} commands{rest}.{advice}")
+}

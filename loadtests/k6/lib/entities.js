@@ -1,0 +1,233 @@
+// The functions of a journey. They check what holds for every kind: a read sees the caller's own writes, versions never go back,
+// and a retry has no second effect. audit.js checks at the end that no acknowledged version is lost.
+// @ts-check
+
+import { check, sleep } from 'k6';
+
+import { acknowledge, isRemovedSince } from './audit.js';
+import { countCommand, countForbidden } from './outcomes.js';
+import { path, send } from './requests.js';
+import { body, header, same } from './responses.js';
+import { BASE_URL, ENTITIES, RETRY_SECONDS } from './settings.js';
+
+/**
+ * @typedef {{ accepted: boolean, reason?: string, version?: number, reply?: any, state?: any }} Outcome
+ * @typedef {{ id: string, version: number, fields?: any, state?: any }} Listed
+ * @typedef {{ prefix: string, commands: Record<string, string[]>, probedShare: number, token: string }} Visit
+ */
+
+// The codes with which a kind, its rules or its family decline a well-formed command.
+const REJECTIONS = ['rejected', 'forbidden', 'not-found', 'deleted'];
+
+/** @type {Visit} */
+let visit;
+/** @type {Map<string, Entity>} The entities of this journey, and the shared ones of this virtual user. */
+const known = new Map();
+
+/**
+ * An entity, which need not exist yet. Its id must begin with that of the journey, or with the prefix of the run.
+ * @type {(kind: string, id: string) => Entity}
+ */
+export function entity(kind, id) {
+  if (!String(id).startsWith(visit.prefix)) {
+    throw new Error(`${kind}/${id} may be a real entity; begin its id with that of the journey, or use shared("${kind}")`);
+  }
+  const found = known.get(`${kind}/${id}`) ?? new Entity(kind, id);
+  known.set(`${kind}/${id}`, found);
+  return found;
+}
+
+/**
+ * One of the ENTITIES roots of a kind for which all journeys compete. Without a number, a few get most of the traffic.
+ * @param {string} kind
+ */
+export function shared(kind, number = Math.floor(ENTITIES * Math.random() ** 4)) {
+  return Object.assign(entity(kind, `${visit.prefix}shared-${number}`), { isShared: true });
+}
+
+/**
+ * The first page of a query, such as `{ where: ["status:eq:open"], order: "-@updated", limit: 20 }`.
+ * @type {(kind: string, parameters: Record<string, string | number | string[]>) => Listed[]}
+ */
+export function query(kind, parameters) {
+  /** @type {Listed[]} */
+  const entities = body(get('query', kind, `${BASE_URL}/v1/entities/${kind}${search(parameters)}`, [200])).entities;
+  if (!['stale', 'session'].includes(String(parameters.consistency))) {
+    for (const { id, version } of entities) known.get(`${kind}/${id}`)?.see(version, 'query: versions never go back');
+  }
+  return entities;
+}
+
+/**
+ * The first page of the entities whose ids have a prefix. It needs no index.
+ * @type {(kind: string, prefix: string) => Listed[]}
+ */
+export function list(kind, prefix) {
+  return query(kind, { prefix });
+}
+
+/** This time tomorrow, as in RFC 3339. */
+export function tomorrow() {
+  return new Date(Date.now() + 86400000).toISOString();
+}
+
+class Entity {
+  /**
+   * @param {string} kind
+   * @param {string} id
+   */
+  constructor(kind, id) {
+    this.kind = kind;
+    this.id = id;
+    this.isShared = false;
+    /** The highest version that this virtual user has seen. */
+    this.version = 0;
+    /** @type {{ token: string, version: number, state: unknown } | undefined} The answer to its last accepted command. */
+    this.written = undefined;
+  }
+
+  /**
+   * A child, such as `org.child("org.issue", "17")`.
+   * @type {(kind: string, segment: string) => Entity}
+   */
+  child(kind, segment) {
+    return entity(kind, `${this.id}/${segment}`);
+  }
+
+  /**
+   * The first child of a kind, which a command or a message has created.
+   * @type {(kind: string) => Entity}
+   */
+  find(kind) {
+    for (const deadline = Date.now() + 1000 * RETRY_SECONDS; Date.now() < deadline; sleep(0.2)) {
+      const [first] = list(kind, `${this.id}/`);
+      if (first) return entity(kind, first.id);
+      // The creation of the parent was rejected, and so will the commands to this child be.
+      if (this.version === 0) return this.child(kind, '1');
+    }
+    throw new Error(`${this.kind}/${this.id} has no child of the kind ${kind}`);
+  }
+
+  /**
+   * Sends a command, and counts its outcome. The journey goes on after a rejection.
+   * @param {string} command
+   * @param {object} [content]
+   * @param {{ asService?: boolean }} [options] `asService` sends API_KEY in place of the end user's token.
+   * @returns {Outcome}
+   */
+  send(command, content = {}, { asService = false, ...unknown } = {}) {
+    const name = `${this.kind}/${command}`;
+    refuseOptions(unknown, 'asService');
+    if (!visit.commands[this.kind]?.includes(command)) {
+      throw new Error(`workload.js lists no command ${name}; correct the name, or run \`berth k6\` again`);
+    }
+    const token = asService ? '' : visit.token;
+    const headers = { 'Idempotency-Key': crypto.randomUUID(), ...credential(token) };
+    const [url, text, begun] = [`${path(this)}/${command}`, JSON.stringify(content), Date.now()];
+    const post = (/** @type {string} */ operation) => send('POST', url, text, operation, name, headers, [200, 403, 404, 410, 422]);
+    const response = post('command');
+    const { version, reply, state, code, reason = code } = body(response);
+    if (response.status !== 200) {
+      if (!REJECTIONS.includes(code)) throw new Error(`${name}: ${response.status} ${response.body}`);
+      countCommand(name, Date.now() - begun, reason);
+      return { accepted: false, reason };
+    }
+    countCommand(name, Date.now() - begun);
+    this.noteWrite({ token, version, state });
+    if (Math.random() < visit.probedShare) {
+      this.checkRead(send('GET', path(this), null, 'probe', `read ${this.kind}`, {}, [200, 404, 410]));
+      const again = post('probe');
+      this.expect('retry: has no second effect', header(again, 'Idempotency-Replayed') === 'true' && body(again).version === version);
+    }
+    return { accepted: true, version, reply, state };
+  }
+
+  /**
+   * Returns the state, or null if the entity does not exist.
+   * @param {{ until?: string | string[] }} [options] `until` waits for conditions such as `status:eq:paid`.
+   * @returns {any}
+   */
+  read({ until = [], ...unknown } = {}) {
+    refuseOptions(unknown, 'until');
+    for (const deadline = Date.now() + 1000 * RETRY_SECONDS; Date.now() < deadline; ) {
+      const response = get(until.length ? 'wait' : 'read', this.kind, path(this) + search({ until }), [200, 202, 404, 410]);
+      this.checkRead(response);
+      if (response.status !== 202) return body(response).state ?? null;
+    }
+    throw new Error(`${this.kind}/${this.id} has not reached ${until} in ${RETRY_SECONDS} s`);
+  }
+
+  // ---- Checks
+
+  /** @param {NonNullable<Entity['written']>} answer */
+  noteWrite(answer) {
+    this.see(answer.version, 'command: versions never go back');
+    // A command without events keeps the version. So does one that takes the place of a lost write, but its state differs.
+    const last = this.written;
+    if (last?.version === answer.version && last.token === answer.token && last.state !== undefined && answer.state !== undefined) {
+      this.expect('command: a version has only one state', same(last.state, answer.state));
+    }
+    this.written = answer;
+    acknowledge(this, answer.version);
+  }
+
+  /** @param {import('./requests.js').Response} response */
+  checkRead(response) {
+    const [rule, { version, code }] = ["read: sees the caller's own writes", body(response)];
+    if (response.status < 300) this.see(version, rule);
+    else if (REJECTIONS.includes(code)) this.expect(rule, this.version === 0 || isRemovedSince(this, this.version));
+    else throw new Error(`read ${this.kind}: ${response.status} ${response.body}`);
+  }
+
+  /** @type {(version: number, rule: string) => void} */
+  see(version, rule) {
+    this.expect(rule, version >= this.version);
+    this.version = Math.max(this.version, version);
+  }
+
+  /** @type {(rule: string, holds: boolean) => void} */
+  expect(rule, holds) {
+    if (!check(holds, { [rule]: Boolean })) console.error(`${this.kind}/${this.id} at version ${this.version} breaks "${rule}"`);
+  }
+}
+
+/**
+ * Begins a journey. application.js calls it.
+ * @param {Visit} next
+ */
+export function begin(next) {
+  visit = next;
+  for (const [key, { isShared }] of known) if (!isShared) known.delete(key);
+}
+
+/**
+ * Reads as the end user. If the rules refuse that, it reads with API_KEY, and the report says so.
+ * @type {(operation: string, kind: string, url: string, accepted: number[]) => import('./requests.js').Response}
+ */
+function get(operation, kind, url, accepted) {
+  const name = `${operation} ${kind}`;
+  if (visit.token) {
+    // A query gets 400 if it names a hidden field, or an index that is not for this user.
+    const response = send('GET', url, null, operation, name, credential(visit.token), [...accepted, 400, 403]);
+    if (accepted.includes(response.status)) return response;
+    countForbidden(operation, kind);
+  }
+  return send('GET', url, null, operation, name, {}, accepted);
+}
+
+/** @type {(token: string) => Record<string, string>} */
+function credential(token) {
+  return token ? { Authorization: `Bearer ${token}` } : {};
+}
+
+/** @type {(parameters: Record<string, string | number | string[]>) => string} */
+function search(parameters) {
+  const pairs = Object.entries(parameters).flatMap(([name, all]) => [all].flat().map((one) => `${name}=${encodeURIComponent(one)}`));
+  return pairs.length ? `?${pairs.join('&')}` : '';
+}
+
+/** @type {(unknown: object, allowed: string) => void} */
+function refuseOptions(unknown, allowed) {
+  const [name] = Object.keys(unknown);
+  if (name) throw new Error(`there is no option ${name}; the only one is ${allowed}`);
+}

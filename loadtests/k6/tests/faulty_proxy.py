@@ -1,0 +1,71 @@
+"""A proxy before a real gateway, with one fault that a generated test must notice. It knows nothing of k6."""
+
+import contextlib
+import json
+import threading
+from collections.abc import Iterator
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+
+from harness import HOST, Answer, Client, ask
+
+
+class Faults:
+    """Each public method answers one request. `command` is the one whose writes are dropped."""
+
+    def __init__(self, gateway: Client, command: str) -> None:
+        self.gateway, self.command = gateway, command
+        self.invented: dict[str, bytes] = {}
+
+    def none(self, method: str, path: str, body: bytes | None, headers: dict[str, str]) -> tuple[int, bytes, bool]:
+        """Returns the status, the body, and whether it is a replay."""
+        answer: Answer = ask(self.gateway.address, method, path, body, headers)
+        return answer.status, answer.body, "idempotency-replayed" in answer.headers
+
+    def stripped_keys(self, method: str, path: str, body: bytes | None, _: dict[str, str]) -> tuple[int, bytes, bool]:
+        return self.none(method, path, body, {})
+
+    def stale_read(self, method: str, path: str, body: bytes | None, headers: dict[str, str]) -> tuple[int, bytes, bool]:
+        answer = self.none(method, path, body, headers)
+        version = json.loads(answer[1]).get("version", 0)
+        return self.none(method, f"{path}?version={version - 1}", body, headers) if method == "GET" and version > 1 else answer
+
+    def dropped_write(self, method: str, path: str, body: bytes | None, headers: dict[str, str]) -> tuple[int, bytes, bool]:
+        """Acknowledges one command without passing it on, and replays that answer as Berth would."""
+        entity, _, command = path.rpartition("/")
+        key = headers.get("idempotency-key", "")
+        if key in self.invented:
+            return 200, self.invented[key], True
+        if command != self.command or self.invented:
+            return self.none(method, path, body, headers)
+        current = json.loads(self.none("GET", entity, None, {})[1])
+        self.invented[key] = json.dumps(current | {"version": current["version"] + 1, "reply": None}).encode()
+        return 200, self.invented[key], False
+
+
+@contextlib.contextmanager
+def proxy(gateway: Client, fault: str, command: str) -> Iterator[str]:
+    """Yields its URL. `fault` names a method of `Faults`."""
+    answer = getattr(Faults(gateway, command), fault)
+
+    class Handler(BaseHTTPRequestHandler):
+        def do_GET(self) -> None:
+            sent = self.rfile.read(int(self.headers.get("content-length", 0))) or None
+            key = self.headers.get("idempotency-key")
+            status, body, is_replay = answer(self.command, self.path, sent, {"idempotency-key": key} if key else {})
+            self.send_response_only(status)
+            self.send_header("content-length", str(len(body)))
+            if status in (429, 503):
+                self.send_header("retry-after", "1")
+            if is_replay:
+                self.send_header("idempotency-replayed", "true")
+            self.end_headers()
+            self.wfile.write(body)
+
+        do_POST = do_GET
+
+    with ThreadingHTTPServer((HOST, 0), Handler) as server:
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        try:
+            yield f"http://{HOST}:{server.server_port}"
+        finally:
+            server.shutdown()
