@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Describes the libraries in Berth's programs. `loadtests/run --install notices` installs the tools.
 
-  libraries.py notices        writes THIRD-PARTY-NOTICES.txt with cargo-about. It is committed, so that packing needs no tool
+  libraries.py notices        writes THIRD-PARTY-NOTICES.txt with cargo-about and npm. It is committed, so that packing needs no tool
   libraries.py check          fails unless that file names exactly the crates of the programs; needs only Cargo
   libraries.py sbom FOLDER    writes an SBOM of each program with Syft, in the format CycloneDX
 """
@@ -14,6 +14,7 @@ import subprocess
 import sys
 import tempfile
 import tomllib
+import zipfile
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -98,6 +99,29 @@ def texts() -> Iterator[tuple[str, str]]:
             if pattern := BUNDLED.get(crate["name"]):
                 files += list(source.glob(pattern)) or sys.exit(f"{name} has no {pattern}; correct BUNDLED in {__file__}")
             yield from ((f"{name} ({file.relative_to(source)})", file.read_text(encoding="utf-8")) for file in files)
+            if crate["name"] == "utoipa-swagger-ui-vendored":
+                yield from ((f"{name} ({part})", text) for part, text in swagger_texts(source))
+
+
+def swagger_texts(crate: Path) -> Iterator[tuple[str, str]]:
+    """The texts of Swagger UI, which the crate has as an archive, and of the npm packages that its script is built from."""
+    [archive] = crate.glob("res/*.zip")
+    with tempfile.TemporaryDirectory() as folder, zipfile.ZipFile(archive) as zipped:
+        top = zipped.namelist()[0].split("/")[0]
+        zipped.extractall(folder, [f"{top}/{name}" for name in ("LICENSE", "NOTICE", "package.json", "package-lock.json")])
+        project = Path(folder, top)
+        run("npm", "ci", f"--prefix={project}", "--omit=dev", "--omit=optional", "--ignore-scripts", "--no-audit", "--legacy-peer-deps")
+        for place in json.loads((project / "package-lock.json").read_text())["packages"]:
+            if not (manifest := project / place / "package.json").exists():
+                continue
+            package = json.loads(manifest.read_text(encoding="utf-8"))
+            name = f"{package['name']} {package['version']}"
+            named = [path for path in manifest.parent.iterdir() if re.match("licen[cs]e|notice|copying", path.name, re.IGNORECASE)]
+            files = [file for path in named for file in (path.iterdir() if path.is_dir() else [path])]
+            yield from ((name, file.read_text(encoding="utf-8")) for file in files)
+            if not files:
+                licence = package.get("license") or package["licenses"][0]["type"]
+                yield name, f"The package has no licence file. Its manifest names the licence {licence}."
 
 
 def write_notices(out: Path) -> None:

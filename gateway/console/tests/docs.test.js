@@ -1,24 +1,82 @@
-// The page /docs in Chromium.
+// The page /docs in Chromium, which can reach nothing but the gateway. With SCREENSHOTS=FOLDER, it saves pictures there.
 
 import assert from "node:assert/strict";
-import { execSync } from "node:child_process";
+import { join } from "node:path";
 import { test } from "node:test";
-import { launch, openPage, startBerth } from "../../../loadtests/javascript/harness.js";
+import { launch, openPage, root, startBerth, until } from "../../../loadtests/javascript/harness.js";
+import { keyOf, secret } from "./scenarios.js";
 
-test("/docs opens with a first call that works, and shows bodies before headers", async (context) => {
-  const [cluster, browser] = await Promise.all([startBerth({ nodes: 1, shards: 1 }), launch()]);
+async function openDocs(context, kinds, settings) {
+  const config = `node.scripts.time_max = "5s"\n${settings}`;
+  const [cluster, browser] = await Promise.all([startBerth({ shards: 1, config, args: ["--kinds", join(root, kinds)] }), launch()]);
   context.after(() => Promise.all([browser.close(), cluster.stop()]));
+  await until("the kinds", () => cluster.gateway.log().includes("/docs"));
   const { page, problems } = await openPage(browser);
+  page.setDefaultTimeout(120_000);
+  await page.route(
+    ({ origin }) => origin !== cluster.url,
+    (route) => problems.push(route.request().url()) && route.abort(),
+  );
   await page.goto(`${cluster.url}/docs`);
-  const first = page.locator("#first");
-  await first.getByLabel(/^id/).fill("it's/<b>");
-  await first.getByRole("button", { name: "Send" }).click();
-  await first.getByText('"version": 1').waitFor();
+  return { page, problems };
+}
 
-  const text = await page.locator("body").innerText();
-  const places = ["A first call", "Body", "Request headers", '"version": 1', "Response headers", "All calls\n"].map((part) => text.indexOf(part));
-  assert.ok(places.every((place, index) => place > (places[index - 1] ?? 0)), text);
-  assert.doesNotMatch(text, /\b50[34]\b/);
-  const answer = JSON.parse(execSync(await first.getByLabel("The same call with curl").innerText(), { encoding: "utf8", stdio: "pipe" }));
-  assert.deepEqual([answer.id, answer.version, problems], ["it's/<b>", 2, []]);
+async function picture(page, name) {
+  if (process.env.SCREENSHOTS) await page.screenshot({ path: join(process.env.SCREENSHOTS, `${name}.png`) });
+}
+
+/** Sends an operation as the page has filled it in, apart from `fields`. */
+async function execute(page, block, fields = {}) {
+  // Every open operation is drawn again after each change.
+  for (const open of await page.locator(".opblock.is-open .opblock-summary-control").all()) await open.click();
+  await block.locator(".opblock-summary-control").click();
+  await block.locator("[data-param-name=traceparent]").waitFor();
+  for (const [name, value] of Object.entries(fields)) {
+    await block.locator(`[data-param-name="${name}"] input`).fill(value);
+    await page.keyboard.press("Enter");
+  }
+  const [response] = await Promise.all([page.waitForResponse(/\/v1\//), block.getByRole("button", { name: "Execute" }).click()]);
+  await block.locator(".live-responses-table").waitFor();
+  assert.ok(response.ok(), await response.text());
+  return { answer: await response.json(), sent: response.request().headers() };
+}
+
+test("/docs sends commands with a key, to a root and to a child", async (context) => {
+  const keys = `gateway.auth.keys = [${keyOf("ann", "write")}]`;
+  const { page, problems } = await openDocs(context, "deploy/local/examples/tracker/kinds", keys);
+  await page.getByText("requires an API key").waitFor();
+  await page.getByLabel("API key or token").fill(secret("ann"));
+  await page.keyboard.press("Enter");
+  const first = page.locator(".opblock").first();
+  await first.waitFor();
+  await picture(page, "docs");
+  const groups = await page.locator(".opblock-tag").evaluateAll((all) => all.map(({ dataset }) => dataset.tag));
+  assert.deepEqual([groups[0], groups[6], groups[7]], ["org", "org.project", "entities"]);
+
+  const founded = await execute(page, first);
+  await picture(page, "docs-command");
+  assert.deepEqual(founded.answer.state.admins, ["key:ann"]);
+  assert.deepEqual(Object.keys(founded.sent).filter((name) => /^(if-|idempotency|prefer|trace|berth)/.test(name)), []);
+
+  const operation = (method, path) => page.locator(`.opblock-${method}:has([data-path="/v1/entities/org.invitation${path}"])`);
+  const invited = await execute(page, operation("post", "/{orgId}/{id}/send"), { "Idempotency-Key": "once" });
+  assert.deepEqual([invited.answer.id, invited.sent["idempotency-key"]], ["acme/17", "once"]);
+  assert.match((await execute(page, operation("post", ""))).answer.id, /^acme\/\w{32}$/);
+  assert.equal((await execute(page, operation("get", ""))).answer.entities.length, 2);
+  assert.equal((await execute(page, operation("get", "/{orgId}/{id}"))).answer.version, 1);
+  assert.equal((await execute(page, operation("get", "/{orgId}/{id}/events"))).answer.events[0].type, "sent");
+  assert.deepEqual([problems, await page.evaluate(() => localStorage.length + sessionStorage.length)], [[], 0]);
+});
+
+test("/docs shows text from schemas as text", async (context) => {
+  const { page, problems } = await openDocs(context, "loadtests/k6/tests/kinds", 'node.endpoints.mail.url = "http://127.0.0.1:1"');
+  const first = page.locator(".opblock").first();
+  await execute(page, first);
+  const body = first.locator(".opblock-section-request-body");
+  await body.getByRole("tab", { name: "Schema" }).click();
+  await body.getByRole("button", { name: "Expand all" }).first().click();
+  await picture(page, "docs-text");
+  for (const place of [".opblock-description", ".json-schema-2020-12-keyword--description"])
+    assert.ok((await first.locator(place).first().innerText()).includes("<img src=x onerror=alert(1)> [link](/elsewhere)"));
+  assert.deepEqual([await page.locator('img, a[href*="elsewhere"], .errors-wrapper').count(), problems], [0, []]);
 });

@@ -7,7 +7,7 @@ use utoipa::openapi::security::{HttpAuthScheme, HttpBuilder, SecurityRequirement
 use utoipa::openapi::tag::TagBuilder;
 use utoipa::openapi::{ComponentsBuilder, InfoBuilder, LicenseBuilder, OpenApiBuilder};
 
-use super::{generators, kind, operation, parameter, response, schema};
+use super::{collection, generators, kind, operation, parameter, response, schema};
 
 const TITLE: &str = "Berth";
 const DESCRIPTION: &str = "Event-sourced entities, each addressed by kind and id. A command runs on the node that owns the \
@@ -29,7 +29,9 @@ pub(super) const DESCRIPTIONS: &str = "descriptions";
 
 /// Composes the document from the nodes' description of their kinds.
 pub(super) fn compose(kinds: &[u8]) -> serde_json::Result<Bytes> {
-    let kinds: Vec<kind::Description> = serde_json::from_slice(kinds)?;
+    let mut kinds: Vec<kind::Description> = serde_json::from_slice(kinds)?;
+    // Viewers keep the order of the tags. Deployed kinds come first, since those in Rust may be the examples.
+    kinds.sort_by_key(|kind| (kind.is_system(), kind.language.is_none()));
     let mut schemas = schema::all();
     let mut paths = operation::all();
     let mut tags = vec![
@@ -40,10 +42,11 @@ pub(super) fn compose(kinds: &[u8]) -> serde_json::Result<Bytes> {
         ),
         tag(DESCRIPTIONS, "API descriptions, for people and programs."),
     ];
-    for kind in &kinds {
+    for (place, kind) in kinds.iter().enumerate() {
         paths = kind.add_paths(paths);
         kind.add_schemas(&mut schemas);
-        tags.push(tag(&kind.kind, &format!("Entities of the kind {}.", kind.kind)));
+        let place = if kind.is_system() { tags.len() } else { place };
+        tags.insert(place, tag(&kind.kind, &format!("Entities of the kind {}.", kind.kind)));
     }
     let document = OpenApiBuilder::new()
         .info(
@@ -64,6 +67,14 @@ pub(super) fn compose(kinds: &[u8]) -> serde_json::Result<Bytes> {
     // Schemas are inserted as JSON: schemars, which makes them here and in the nodes, knows more keywords than utoipa's types.
     document["components"]["schemas"] = Value::Object(schemas);
     document["servers"] = json!([{ "url": "/" }]);
+    for kind in kinds.iter().filter(|kind| !kind.is_system()) {
+        kind.number_commands(&mut document);
+        collection::add(kind, &mut document);
+    }
+    if let Some(root) = kinds.iter().find(|kind| !kind.kind.contains('.')) {
+        document["paths"]["/v1/watch"]["post"]["requestBody"]["content"]["application/json"]["example"] =
+            json!({ "entities": [{ "kind": root.kind, "id": parameter::ID_EXAMPLE }] });
+    }
     generators::adapt(&mut document);
     serde_json::to_vec(&document).map(Bytes::from)
 }

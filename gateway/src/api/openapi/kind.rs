@@ -13,6 +13,10 @@ use utoipa::openapi::path::{HttpMethod, PathItem};
 use super::document::Paths;
 use super::operation::{command, delete, state};
 use super::parameter;
+use super::schema::IndexDescription;
+
+/// The extension by which `/docs` sorts the operations of a kind.
+pub(super) const ORDER: &str = "x-berth-order";
 
 /// A kind as nodes describe it.
 #[derive(Deserialize)]
@@ -21,12 +25,41 @@ pub(super) struct Description {
     state: Value,
     commands: BTreeMap<String, Value>,
     reply: Value,
+    #[serde(default)]
+    pub(super) events: BTreeMap<String, Value>,
+    #[serde(default)]
+    pub(super) indexes: Vec<IndexDescription>,
+    #[serde(default, rename = "commandOrder")]
+    command_order: Vec<String>,
+    pub(super) language: Option<String>,
 }
 
 impl Description {
+    /// True for the kinds that every node adds, such as `berth-consumer`.
+    pub(super) fn is_system(&self) -> bool {
+        self.kind.starts_with("berth-")
+    }
+
+    pub(super) fn entity_path(&self) -> String {
+        format!("/v1/entities/{}/{}", self.kind, parameter::id_template(&self.kind))
+    }
+
+    /// The commands, beginning with one that a new entity is likely to accept.
+    pub(super) fn ordered_commands(&self) -> Vec<&str> {
+        let mut names: Vec<&str> = self.commands.keys().map(String::as_str).collect();
+        names.sort_by_key(|name| self.command_order.iter().position(|listed| listed == name));
+        names
+    }
+
+    pub(super) fn number_commands(&self, document: &mut Value) {
+        for (place, name) in self.ordered_commands().into_iter().enumerate() {
+            document["paths"][format!("{}/{name}", self.entity_path())]["post"][ORDER] = json!(place);
+        }
+    }
+
     pub(super) fn add_paths(&self, paths: Paths) -> Paths {
         let kind = &self.kind;
-        let entity = format!("/v1/entities/{kind}/{}", parameter::id_template(kind));
+        let entity = self.entity_path();
         let mut item = PathItem::new(HttpMethod::Get, state::of_kind(kind, &self.named("Entity")));
         item.delete = Some(delete::of_kind(kind));
         self.commands.iter().fold(paths.path(&entity, item), |paths, (name, schema)| {
@@ -67,16 +100,16 @@ impl Description {
         }
     }
 
-    fn reference(&self, name: &str) -> Value {
+    pub(super) fn reference(&self, name: &str) -> Value {
         json!({ "$ref": format!("#/components/schemas/{}", self.named(name)) })
     }
 
-    fn named(&self, name: &str) -> String {
+    pub(super) fn named(&self, name: &str) -> String {
         format!("{}.{name}", self.kind)
     }
 
     /// Copies a schema into the components. Its references to parts of itself become references from the document's root.
-    fn component(&self, name: &str, schema: &Value) -> Value {
+    pub(super) fn component(&self, name: &str, schema: &Value) -> Value {
         let mut schema = schema.clone();
         move_references(&mut schema, &format!("#/components/schemas/{}", self.named(name)));
         if let Ok(schema) = <&mut Schema>::try_from(&mut schema) {

@@ -1,6 +1,7 @@
 //! `/openapi.json`: the description of the public port, generated from code. The common part is defined here, one operation per
 //! file; kinds and their commands come from the nodes on request. Everything except [`OpenApi`] is pure.
 
+mod collection;
 mod document;
 mod generators;
 mod kind;

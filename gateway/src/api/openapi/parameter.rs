@@ -12,6 +12,8 @@ use crate::operations::header::IDEMPOTENCY_KEY_BYTES_MAX;
 use crate::operations::query::CONDITIONS_MAX;
 use crate::operations::{DEADLINE_DEFAULT, DEADLINE_SECONDS_MAX};
 
+/// The id of a root in all examples, so that a child finds the parent that another example has created.
+pub(super) const ID_EXAMPLE: &str = "acme";
 /// Names of commands.
 pub(super) const NAME_PATTERN: &str = "^[a-z][a-z0-9-]{0,63}$";
 /// One name, or for a child several with dots between them.
@@ -48,11 +50,11 @@ macro_rules! shared {
 }
 
 shared! {
-    kind => "kind", in_path("kind", "The kind of the entity.", kind_name().build(), "cart");
+    kind => "kind", in_path("kind", "The kind of the entity.", kind_name().build(), None);
     id => "id", in_path("id", "The id of the entity: 1 to 512 bytes of UTF-8. Percent-encode it as one path segment, with \
         `%2F` for a slash. The id of a child has one part per name in its kind, and the slashes between them may also be plain.",
-        text().min_length(Some(1)).max_length(Some(ID_BYTES_MAX)).pattern(Some(ID_PATTERN)).build(), "alice");
-    command => "command", in_path("command", "The command.", name().build(), "add-item");
+        text().min_length(Some(1)).max_length(Some(ID_BYTES_MAX)).pattern(Some(ID_PATTERN)).build(), Some(ID_EXAMPLE));
+    command => "command", in_path("command", "The command.", name().build(), None);
     consistency => "consistency", in_query("consistency", consistency_description(), consistency_levels());
     conditions => "where", in_query("where",
         "Conditions of the form `FIELD:OPERATOR:VALUE`, all of which must hold. A field is a dotted path in the state, `@updated`, \
@@ -81,35 +83,33 @@ shared! {
         number(1).maximum(Some(LIMIT_MAX as usize)).default(Some(json!(LIMIT_DEFAULT))).build());
     if_match => "If-Match", in_header("If-Match",
         "The command runs only if the entity is at one of these versions (entity tags), or exists (`*`); otherwise 412.",
-        entity_tags(), Some(json!("\"3\"")));
+        entity_tags());
     if_none_match => "If-None-Match", in_header("If-None-Match",
         "The versions that the client has cached. The response is 304 if the entity is at one of them.",
-        entity_tags(), None);
+        entity_tags());
     if_absent => "If-Absent", in_header("If-None-Match",
         "The command runs only if the entity does not exist (`*`), or is at none of these versions; otherwise 412.",
-        entity_tags(), Some(json!("*")));
+        entity_tags());
     idempotency_key => "Idempotency-Key", in_header("Idempotency-Key",
         "Retries with the same key get the outcome of the first request, for 24 hours by default. `k` and `\"k\"` are the same key; a quoted one \
          may contain blanks. Without this header the gateway generates a key and returns it.",
-        text().min_length(Some(1)).max_length(Some(2 * IDEMPOTENCY_KEY_BYTES_MAX + 2)).pattern(Some(KEY_PATTERN)).build(),
-        None);
+        text().min_length(Some(1)).max_length(Some(2 * IDEMPOTENCY_KEY_BYTES_MAX + 2)).pattern(Some(KEY_PATTERN)).build());
     berth_sequence => "Berth-Sequence", in_header("Berth-Sequence",
         "`SENDER;n=OFFSET` or `SENDER;n=OFFSET-OUTPUT`. The command runs only if its number is higher than all earlier ones of \
          this sender and credential at this entity, and needs no idempotency key. The highest number gets its outcome again, \
          without the reply, and a lower one gets 409.",
-        text().pattern(Some(SEQUENCE_PATTERN)).format(Some(SchemaFormat::Custom("berth-sequence".into()))).build(), None);
+        text().pattern(Some(SEQUENCE_PATTERN)).format(Some(SchemaFormat::Custom("berth-sequence".into()))).build());
     sequenced => "sequenced", in_query("sequenced",
         "Refuses the request unless `Berth-Sequence` arrives at a gateway that supports it.",
         ObjectBuilder::new().schema_type(Type::Boolean).build());
     berth_session => "Berth-Session", in_header("Berth-Session",
         "The session token from an earlier response. Reads are then at least as recent as that response.",
-        text().max_length(Some(session::TEXT_BYTES_MAX)).format(Some(SchemaFormat::Custom("berth-session".into()))).build(),
-        None);
-    prefer => "Prefer", in_header("Prefer", prefer_description(), text().build(), Some(json!("return=minimal, wait=10")));
-    prefer_wait => "Prefer-Wait", in_header("Prefer", wait_description(), text().build(), Some(json!("wait=10")));
+        text().max_length(Some(session::TEXT_BYTES_MAX)).format(Some(SchemaFormat::Custom("berth-session".into()))).build());
+    prefer => "Prefer", in_header("Prefer", prefer_description(), text().build());
+    prefer_wait => "Prefer-Wait", in_header("Prefer", wait_description(), text().build());
     traceparent => "traceparent", in_header("traceparent", "The trace to continue (W3C Trace Context).",
-        text().build(), Some(json!("00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01")));
-    tracestate => "tracestate", in_header("tracestate", "Vendor-specific trace data (W3C Trace Context), which is passed on.", text().build(), None);
+        text().build());
+    tracestate => "tracestate", in_header("tracestate", "Vendor-specific trace data (W3C Trace Context), which is passed on.", text().build());
 }
 
 /// Parameters of every operation.
@@ -131,8 +131,8 @@ pub(super) fn with_id(operation: OperationBuilder, kind: &str) -> OperationBuild
     segments.fold(operation, |operation, (name, kind)| {
         let schema = text().min_length(Some(1)).max_length(Some(ID_BYTES_MAX)).pattern(Some(SEGMENT_PATTERN)).build();
         let (part, example) =
-            if parent_kind(kind).is_some() { ("last segment of the id", "17") } else { ("id", "acme") };
-        operation.parameter(in_path(&name, &format!("The {part} of the {kind}."), schema, example))
+            if parent_kind(kind).is_some() { ("last segment of the id", "17") } else { ("id", ID_EXAMPLE) };
+        operation.parameter(in_path(&name, &format!("The {part} of the {kind}."), schema, Some(example)))
     })
 }
 
@@ -168,18 +168,14 @@ pub(super) fn in_query(name: &str, description: impl Into<String>, schema: impl 
     of(ParameterIn::Query, name, description, schema).build()
 }
 
-pub(super) fn in_header(
-    name: &str,
-    description: impl Into<String>,
-    schema: impl Into<Schema>,
-    example: Option<Value>,
-) -> Parameter {
-    of(ParameterIn::Header, name, description, schema).example(example).build()
+/// A header has no example, because tools would send that with every request.
+pub(super) fn in_header(name: &str, description: impl Into<String>, schema: impl Into<Schema>) -> Parameter {
+    of(ParameterIn::Header, name, description, schema).build()
 }
 
-fn in_path(name: &str, description: &str, schema: impl Into<Schema>, example: &str) -> Parameter {
+fn in_path(name: &str, description: &str, schema: impl Into<Schema>, example: Option<&str>) -> Parameter {
     let parameter = of(ParameterIn::Path, name, description, schema);
-    parameter.required(Required::True).example(Some(example.into())).build()
+    parameter.required(Required::True).example(example.map(Value::from)).build()
 }
 
 fn of(place: ParameterIn, name: &str, description: impl Into<String>, schema: impl Into<Schema>) -> ParameterBuilder {

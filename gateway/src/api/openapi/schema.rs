@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use schemars::JsonSchema;
 use schemars::generate::SchemaSettings;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 use super::super::problem::Document as Problem;
@@ -102,7 +102,7 @@ struct Kinds {
 /// A kind, with a JSON Schema (2020-12) for its state, commands, events and reply.
 #[derive(JsonSchema)]
 // In Go, the name `Kind` would clash with the parameter `kind`.
-#[schemars(rename = "KindDescription")]
+#[schemars(rename = "KindDescription", rename_all = "camelCase")]
 #[expect(clippy::struct_field_names, reason = "the names are those of the answer")]
 struct Kind {
     kind: String,
@@ -129,6 +129,27 @@ struct Kind {
     /// True for a kind whose states merge between clusters, and absent otherwise.
     #[serde(skip_serializing_if = "Option::is_none")]
     replicated: Option<bool>,
+    /// The commands in an order in which a new entity is likely to accept them. It is a guess from their rules and names.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    command_order: Option<Vec<String>>,
+    /// Absent for end users.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    indexes: Option<Vec<IndexDescription>>,
+    /// True if the kind may make HTTP calls. Absent for end users.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    makes_calls: Option<bool>,
+    /// The ids of the entities that the cluster creates by itself. Absent for end users.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    start_ids: Option<Vec<String>>,
+}
+
+/// An index of a kind.
+#[derive(Deserialize, JsonSchema)]
+pub(super) struct IndexDescription {
+    /// The fields by which it is sorted.
+    pub(super) on: Vec<String>,
+    /// Further fields for conditions and totals.
+    pub(super) with: Vec<String>,
 }
 
 /// A JSON Schema: an object, or true for anything.

@@ -72,6 +72,34 @@ fn a_kind_has_an_operation_for_each_command() {
     assert_eq!(schemas["Outcome"]["properties"]["kind"], json!({ "type": "string" }));
 }
 
+#[test]
+fn creation_queries_and_events_are_typed() {
+    let document = document(&lamp());
+    let follow = |start: &Value, pointers: &[&str]| {
+        pointers.iter().fold(start.clone(), |value, pointer| {
+            document.pointer(&value.pointer(pointer).unwrap()["$ref"].as_str().unwrap()[1..]).unwrap().clone()
+        })
+    };
+    let (schemas, all) = (&document["components"]["schemas"], &document["paths"]["/v1/entities/lamp"]);
+    let page = "/get/responses/200/content/application~1json/schema";
+    assert_eq!(follow(all, &["/post/requestBody/content/application~1json/schema", "/anyOf/0"]), schemas["lamp.dim"]);
+    assert_eq!(follow(all, &[page, "/properties/entities/items", "/properties/state"]), schemas["lamp.State"]);
+    let history = &document["paths"]["/v1/entities/lamp/{id}/events"];
+    let tag = follow(history, &[page, "/properties/events/items", "/oneOf/0", "/properties/type"]);
+    assert_eq!((&tag["enum"], &document["tags"][0]["name"]), (&json!(["toggled"]), &json!("lamp")));
+}
+
+#[test]
+fn optional_parameters_have_no_examples() {
+    let document = document(&family());
+    let operations =
+        document["paths"].as_object().unwrap().values().flat_map(|item| item.as_object().unwrap().values());
+    let own = operations.filter_map(|operation| operation["parameters"].as_array()).flatten();
+    for parameter in own.chain(document["components"]["parameters"].as_object().unwrap().values()) {
+        assert!(parameter["required"] == true || !parameter.to_string().contains("\"example"), "{parameter}");
+    }
+}
+
 /// Kinds whose names differ only in dots and hyphens.
 fn family() -> Value {
     let kind = |kind| json!({ "kind": kind, "state": {}, "commands": { "issue": {}, "issue-issue": {} }, "reply": {} });

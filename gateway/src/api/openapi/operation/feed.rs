@@ -31,6 +31,9 @@ struct FeedPage {
     cursor: String,
     /// True if the reader now has everything that was acknowledged before its request.
     caught_up: bool,
+    /// Present if the cursor has passed a restore or recovery, which may have lost events after this time (RFC 3339).
+    #[serde(skip_serializing_if = "Option::is_none")]
+    restored_to: Option<String>,
 }
 
 /// An event with its entity. The data of a `berth-summary` is the entity's state, and a `berth-deleted` deletes the entity. Versions
@@ -40,6 +43,9 @@ struct FeedPage {
 struct FeedEvent {
     kind: String,
     id: String,
+    /// Present if the event was written after a restore or recovery. With kind, id and version, it identifies the event.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    history: Option<String>,
     #[serde(flatten)]
     event: Event,
 }
@@ -78,7 +84,7 @@ fn operation() -> OperationBuilder {
     let last_event_id = "Replaces `cursor`. Clients of an event stream send it when they reconnect.";
     let operation = response::untagged(OperationBuilder::new())
         .tag(ENTITIES)
-        .parameter(in_header("Last-Event-ID", last_event_id, formatted("berth-feed-cursor"), None))
+        .parameter(in_header("Last-Event-ID", last_event_id, formatted("berth-feed-cursor")))
         .parameter_ref(parameter::prefer_wait())
         .response("200", page);
     response::refused(parameter::common().into_iter().fold(operation, OperationBuilder::parameter_ref), &REFUSALS)

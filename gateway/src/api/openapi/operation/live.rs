@@ -1,6 +1,5 @@
 //! Live history: server-sent events, if `Accept` asks for them. Pure.
 
-use serde_json::json;
 use utoipa::openapi::ContentBuilder;
 use utoipa::openapi::path::{HttpMethod, OperationBuilder, PathItem};
 use utoipa::openapi::response::ResponseBuilder;
@@ -30,7 +29,6 @@ pub(super) fn add(operation: OperationBuilder, page: ResponseBuilder) -> Operati
             "Last-Event-ID",
             "The id of the event after which a live history starts. Clients send it when they reconnect.",
             version,
-            Some(json!("7")),
         ))
         .response("200", page.content("text/event-stream", live))
 }

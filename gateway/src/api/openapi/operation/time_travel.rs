@@ -1,6 +1,5 @@
 //! `?version=` and `?at=`: the state of an entity at a past version or time. Pure.
 
-use serde_json::json;
 use utoipa::openapi::path::OperationBuilder;
 use utoipa::openapi::schema::{KnownFormat, SchemaFormat};
 
@@ -8,8 +7,7 @@ use super::super::parameter::{in_query, number, text};
 
 pub(super) fn add(operation: OperationBuilder) -> OperationBuilder {
     let version = number(0).maximum(Some(usize::MAX)).build();
-    let at =
-        text().format(Some(SchemaFormat::KnownFormat(KnownFormat::DateTime))).examples([json!("2026-01-01T00:00:00Z")]);
+    let at = text().format(Some(SchemaFormat::KnownFormat(KnownFormat::DateTime)));
     operation
         .parameter(in_query(
             "version",

@@ -57,9 +57,7 @@ struct WatchQueryMessage<'a> {
 }
 
 pub(super) fn add(paths: Paths) -> Paths {
-    let entities = ContentBuilder::new()
-        .schema(Some(Ref::from_schema_name("WatchRequest")))
-        .example(Some(serde_json::json!({ "entities": [{ "kind": "counter", "id": "visits" }] })));
+    let entities = ContentBuilder::new().schema(Some(Ref::from_schema_name("WatchRequest")));
     let body = RequestBodyBuilder::new().required(Some(Required::True)).content("application/json", entities.build());
     let stream = text().description(Some(
         "A stream of server-sent events, each with a `WatchMessage` or a `WatchQueryMessage` in JSON as its `data`. A comment \
