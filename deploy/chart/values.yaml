@@ -1,4 +1,5 @@
 # The values of the chart. Each is shown with its default. `helm install berth deploy/chart` needs none of them.
+# production.yaml has the values for production.
 #
 # A value or table that is left empty (null) has its default. The exceptions are those where null means "none": resources, security
 # contexts, annotations, labels and timeouts, with their entries; single settings; disruptionBudget, networkPolicy.enabled,
@@ -80,15 +81,24 @@ force:
   maxReplicas: null
   clusterId: null
   fullname: null
+  # "https" or "http", to switch gateways.tls on or off, although requests fail until all gateways are replaced.
+  scheme: null
 
 # How nodes and gateways know each other.
 peer:
   # "secret": each proves that it has the cluster's secret; data between pods is not encrypted. "mtls": TLS with certificates on both
-  # sides. "off": everybody who reaches the peer port is trusted.
+  # sides. "off": everybody who reaches the peer port is trusted. A running cluster changes it in steps: see
+  # shared/manual/operate/switch-on-security.md.
   security: secret
   # 16 characters or more. Without a value it is made at random at the first install, and kept.
   secret: ""
+  # The entry of the chart's Secret, or of existingSecret, with the secret that pods prove. `secret` above sets only peer-secret.
+  secretEntry: peer-secret
+  # An entry with a second secret that pods accept during a rotation, such as peer-secret-2. In its own Secret, the chart makes it at random.
+  otherSecretEntry: ""
   mtls:
+    # The step before security "mtls": pods use mTLS with those that have certificates too, and `security` with the others.
+    permissive: false
     # A Secret with tls.crt, tls.key and ca.crt, as cert-manager makes it. The certificate must be good for servers and for clients.
     existingSecret: ""
     # Another one for gateways. Without it they use the same.
@@ -331,9 +341,12 @@ gateways:
   tls:
     existingSecret: ""
   # TLS on the admin port, which the console needs to show entities if the public port has TLS: a Secret with tls.crt, tls.key and ca.crt.
-  # The certificate needs the name …-admin.NAMESPACE.svc for `helm test` and Prometheus, and localhost for a forwarded port.
+  # The certificate needs the name …-admin.NAMESPACE.svc for `helm test` and Prometheus, and localhost for a forwarded port and for
+  # `berth` in the pod.
   adminTls:
     existingSecret: ""
+    # True if the certificate also has the name …-deploy.NAMESPACE.svc. The Job of kinds.file then avoids gateways that are stopping.
+    coversDeploy: false
   service:
     type: ClusterIP
     port: 80
@@ -466,6 +479,8 @@ ingress:
   hosts: []
   # Such as [{secretName: berth-tls, hosts: [berth.example.com]}].
   tls: []
+  # Short for a `tls` with this Secret for all hosts.
+  tlsSecret: ""
   # A second Ingress for gRPC with the same hosts and annotations, for Traefik and ingress-nginx. It is off by default, because some
   # controllers make a load balancer for each Ingress, or allow only one for a host. ingress-nginx serves gRPC only with `tls`.
   grpc:
@@ -511,6 +526,11 @@ serviceMonitor:
   interval: 15s
   # Labels that your Prometheus selects by, such as {release: prometheus}.
   labels: {}
+  # For adminAuth.metricsOpen=false: the Secret and its entry with an API key or token that has the role "read" on the admin ports.
+  # Without a Secret, the chart makes such a key.
+  token:
+    secret: ""
+    key: metrics-key
 prometheusRule:
   enabled: false
   labels: {}

@@ -16,7 +16,7 @@ fn main() -> std::process::ExitCode {
         Ok("rust-client") => std::process::Termination::report(build_rust_client::main()),
         Ok("settings") => std::process::Termination::report(build_settings::main()),
         Ok("unique") => std::process::Termination::report(build_unique::main()),
-        Ok("go-to-production") => std::process::Termination::report(start_go_to_production::main()),
+        Ok("rust-in-production") => std::process::Termination::report(start_rust_in_production::main()),
         Ok("write-a-kind") => std::process::Termination::report(start_write_a_kind::main()),
         Ok(page) => panic!("{page} has no main"),
         Err(_) => {
@@ -1015,9 +1015,9 @@ pub fn only_staff_describe_products() {
 }
 }
 
-// shared/manual/start/go-to-production.md
+// shared/manual/start/rust-in-production.md
 #[rustfmt::skip]
-mod start_go_to_production {
+mod start_rust_in_production {
 use crate::start_write_a_kind as library;
 
 // Optional, but Berth's published figures were measured with this allocator.

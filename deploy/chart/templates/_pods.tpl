@@ -4,7 +4,7 @@
 {{- define "berth.secretVolumes" -}}
 {{- $values := .root.Values -}}
 {{- $items := list -}}
-{{- if eq $values.peer.security "secret" }}{{ $items = append $items "peer-secret" }}{{ end -}}
+{{- if eq $values.peer.security "secret" }}{{ $items = list $values.peer.secretEntry $values.peer.otherSecretEntry | compact | uniq }}{{ end -}}
 {{- if include "berth.takesKeys" $values.adminAuth }}{{ $items = append $items "admin-keys.toml" }}{{ end -}}
 {{- if and (eq .component "gateways") (include "berth.takesKeys" $values.auth) }}{{ $items = append $items "keys.toml" }}{{ end -}}
 {{- if $items }}
@@ -18,11 +18,11 @@
       - {key: {{ . }}, path: {{ . }}}
     {{- end }}
 {{- end }}
-{{- if eq $values.peer.security "mtls" }}
+{{- if include "berth.hasPeerTls" $values.peer }}
 {{- $own := ternary $values.peer.mtls.gatewaysExistingSecret "" (eq .component "gateways") }}
 - name: peer
   secret:
-    secretName: {{ $own | default $values.peer.mtls.existingSecret | required "peer.mtls.existingSecret: name the Secret with tls.crt, tls.key and ca.crt, because peer.security is mtls" | toYaml }}
+    secretName: {{ $own | default $values.peer.mtls.existingSecret | required "peer.mtls.existingSecret: name the Secret with tls.crt, tls.key and ca.crt, because peer.security is mtls, or peer.mtls.permissive is set" | toYaml }}
     defaultMode: 288
 {{- end }}
 {{- if and (eq .component "gateways") $values.gateways.adminTls.existingSecret }}
@@ -68,20 +68,20 @@
 {{- end }}
 {{- end -}}
 
-{{/* Takes the scheme, or "" for HTTP. /livez says whether the process works, /readyz whether it should be sent requests. */}}
+{{/* Takes {scheme, readiness}, both optional. /livez says whether the process works, /readyz whether it should be sent requests. */}}
 {{- define "berth.probes" -}}
 startupProbe:
-  httpGet: {path: /livez, port: admin{{ with . }}, scheme: {{ . }}{{ end }}}
+  httpGet: {path: /livez, port: admin{{ with .scheme }}, scheme: {{ . }}{{ end }}}
   periodSeconds: 2
   timeoutSeconds: 5
   failureThreshold: 150
 livenessProbe:
-  httpGet: {path: /livez, port: admin{{ with . }}, scheme: {{ . }}{{ end }}}
+  httpGet: {path: /livez, port: admin{{ with .scheme }}, scheme: {{ . }}{{ end }}}
   periodSeconds: 10
   timeoutSeconds: 5
   failureThreshold: 6
 readinessProbe:
-  httpGet: {path: /readyz, port: admin{{ with . }}, scheme: {{ . }}{{ end }}}
+  httpGet: {path: {{ if contains "?" (toString .readiness) }}{{ quote .readiness }}{{ else }}/readyz{{ end }}, port: admin{{ with .scheme }}, scheme: {{ . }}{{ end }}}
   periodSeconds: 2
   timeoutSeconds: 2
   failureThreshold: 2

@@ -107,26 +107,7 @@
 - name: BERTH_ADMIN_METRICS_OPEN
   value: {{ $values.adminAuth.metricsOpen | quote }}
 {{- include "berth.authVariables" (dict "table" "BERTH_ADMIN_AUTH" "where" "adminAuth" "auth" $values.adminAuth "extraEnv" (get $values .component).extraEnv "file" "admin-keys.toml") }}
-- name: BERTH_PEER__SECURITY
-  value: {{ $values.peer.security | quote }}
-{{- if eq $values.peer.security "secret" }}
-- name: BERTH_PEER__SECRET_FILE
-  value: /etc/berth/secrets/peer-secret
-{{- else if eq $values.peer.security "mtls" }}
-- name: BERTH_PEER__CERTIFICATE_FILE
-  value: /etc/berth/peer/tls.crt
-- name: BERTH_PEER__KEY_FILE
-  value: /etc/berth/peer/tls.key
-- name: BERTH_PEER__CA_FILE
-  value: /etc/berth/peer/ca.crt
-{{- with $values.peer.mtls.names }}
-- name: BERTH_PEER__NAMES
-  value: {{ toJson . | quote }}
-{{- end }}
-{{- else }}
-- name: BERTH_PEER__ALLOW_INSECURE
-  value: "true"
-{{- end }}
+{{ include "berth.peerVariables" $values.peer }}
 {{- end -}}
 
 {{/* Refuses an archive folder that the nodes do not share: each would write a part of the archive, and lose it with its pod. */}}
@@ -240,7 +221,7 @@ printf %s "$TOKEN" | {{ $kubectl }} exec -i deploy/{{ $full }}-gateways --
 {{- $where := printf "%s.%s.%s" $.where $path . -}}
 {{- if kindIs "float64" $value }}{{ include "berth.refuseNumber" $where }}{{ end -}}
 {{- if not (or $value (has (printf "%s.%s.%s" $.table $path . | replace "." "__" | upper) $given)) -}}
-{{- fail (printf "%s is missing. Tokens need both an issuer and an audience: set them, or remove %s.jwt and the mode \"jwt\"" $where $.where) -}}
+{{- fail (printf "%s is missing. Tokens need both an issuer and an audience: set them, or remove %s.jwt and the mode \"jwt\". With production.yaml, set it to null" $where $.where) -}}
 {{- end -}}
 {{- end -}}
 {{- end -}}

@@ -151,7 +151,7 @@ be made anew, which its pods survive. Merely keeping the old template would give
 {{- /* A node with a volume cannot tell its removal from a restart, so it does not hand over its copies. */ -}}
 {{- $least := sub $installed.nodes (div (sub $copies 1) 2) -}}
 {{- if and $installed.volumes (lt $wanted (int $least)) -}}
-{{- $step := printf "Set nodes.replicas=%d, wait until `helm test` shows that the cluster waits for nothing, which takes more than cluster.replaceAfter, and repeat" $least -}}
+{{- $step := printf "Set nodes.replicas=%d, wait until the removed pod is gone, and repeat" $least -}}
 {{- if eq (int $least) (int $installed.nodes) }}{{ $step = "For a smaller cluster, install a second release that restores this one's archive (archive.restoreFrom)" }}{{ end -}}
 {{- fail (printf "nodes.replicas: nodes with volumes end without handing over their copies, so going from %d nodes to %d at once could take the majority of a shard's copies. %s. %s" $installed.nodes $wanted $step $force) -}}
 {{- end -}}

@@ -91,7 +91,7 @@ spec:
           {{- range $ports }}
             - {containerPort: {{ . }}}
           {{- end }}
-          {{- include "berth.probes" "" | nindent 10 }}
+          {{- include "berth.probes" dict | nindent 10 }}
           resources:
             {{- include "berth.resources" $connect.resources | nindent 12 }}
           securityContext:

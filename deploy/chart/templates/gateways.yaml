@@ -8,6 +8,8 @@
 {{- $adminTls := not (empty $gateways.adminTls.existingSecret) }}
 {{- if $adminTls }}{{ $_ := set $owned "admin_tls" "use gateways.adminTls" }}{{ end }}
 {{- include "berth.checkOwned" (dict "where" "gateways.settings" "settings" $settings "owned" $owned) }}
+{{- include "berth.checkPublicTls" . }}
+{{- $given := include "berth.variablesByName" $gateways.extraEnv | fromJson }}
 # Where clients go.
 apiVersion: v1
 kind: Service
@@ -81,6 +83,20 @@ spec:
               value: /etc/berth/admin/tls.crt
             - name: BERTH_ADMIN_TLS__KEY_FILE
               value: /etc/berth/admin/tls.key
+            {{- /* For `berth` in this pod. Releases before 0.3.0 refuse these variables. */}}
+            {{- if not (regexMatch ":v?0\\.[12]\\.[0-9]+(@|$)" (include "berth.image" (dict "root" .))) }}
+            {{- range $name, $value := dict "BERTH_ADMIN_URL" "https://localhost:8090" "BERTH_CA_FILE" "/etc/berth/admin/ca.crt" }}
+            {{- if not (hasKey $given $name) }}
+            - name: {{ $name }}
+              value: {{ $value }}
+            {{- end }}
+            {{- end }}
+            {{- end }}
+            {{- end }}
+            {{- if and (eq .Values.peer.security "mtls") (not $settings.stream_secret) (not (hasKey $given "BERTH_STREAM_SECRET")) }}
+            # Signs the tokens of live histories, as it does without mTLS. So they stay valid through the switch.
+            - name: BERTH_STREAM_SECRET
+              valueFrom: {secretKeyRef: {name: {{ include "berth.secret" . | toYaml }}, key: {{ .Values.peer.secretEntry }}, optional: true}}
             {{- end }}
             {{- with include "berth.variables" (dict "where" "gateways.settings" "prefix" "BERTH_" "settings" $settings) | trim }}
             {{- . | nindent 12 }}
@@ -91,7 +107,7 @@ spec:
           ports:
             - {name: public, containerPort: 8080}
             - {name: admin, containerPort: 8090}
-          {{- include "berth.probes" (ternary "HTTPS" "" $adminTls) | nindent 10 }}
+          {{- include "berth.probes" (dict "scheme" (ternary "HTTPS" "" $adminTls) "readiness" (include "berth.gatewayReadiness" .)) | nindent 10 }}
           resources:
             {{- include "berth.resources" $gateways.resources | nindent 12 }}
           securityContext:

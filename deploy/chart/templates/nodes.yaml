@@ -12,6 +12,7 @@
 {{- include "berth.checkExtraSeeds" . }}
 {{- include "berth.checkAutoscaling" . }}
 {{- include "berth.checkChanges" . }}
+{{- include "berth.checkPeers" . }}
 {{- include "berth.checkRollout" . }}
 {{- /* A number that an earlier install has set stays set, so that later changes can be compared with it. */}}
 {{- $shards := .Values.cluster.shards | default .berthInstalled.shards | int }}

@@ -6,6 +6,11 @@
 {{- $grpcIngress := and .Values.ingress.enabled .Values.ingress.grpc.enabled }}
 {{- with .Values.ingress }}
 {{- if .enabled }}
+{{- $certificates := .tls }}
+{{- if .tlsSecret }}
+{{- if not (compact .hosts) }}{{ fail "ingress.hosts: name the host that the certificate in ingress.tlsSecret is for, such as [api.example.com]" }}{{ end }}
+{{- $certificates = .tls | default (list (dict "secretName" .tlsSecret "hosts" (compact .hosts))) }}
+{{- end }}
 apiVersion: networking.k8s.io/v1
 kind: Ingress
 {{- $annotations := .annotations | default dict }}
@@ -17,7 +22,7 @@ spec:
   {{- with .className }}
   ingressClassName: {{ toYaml . }}
   {{- end }}
-  {{- with .tls }}
+  {{- with $certificates }}
   tls:
     {{- toYaml . | nindent 4 }}
   {{- end }}
@@ -47,7 +52,7 @@ spec:
   {{- with .className }}
   ingressClassName: {{ toYaml . }}
   {{- end }}
-  {{- with .tls }}
+  {{- with $certificates }}
   tls:
     {{- toYaml . | nindent 4 }}
   {{- end }}

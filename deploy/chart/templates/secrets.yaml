@@ -12,7 +12,7 @@
 {{- fail (printf "clusterId: this cluster has the id %q, and pods with another one would be strangers to it: set that or none. If %q is itself wrong for the data on the volumes, set force.clusterId=%s and then restart all pods. If the right id is lost, uninstall, run `kubectl --namespace %s delete secret %s`, and install without clusterId" $id $id .Values.clusterId .Release.Namespace (include "berth.secret" .)) }}
 {{- end }}
 {{- if and .berthInstalled.running $secret .Values.peer.secret (ne $secret .Values.peer.secret) }}
-{{- fail "peer.secret: this cluster has another secret, and new pods could not join it: set that or none" }}
+{{- fail "peer.secret: this cluster has another secret, and new pods could not join it: set that or none. To replace the secret, use peer.otherSecretEntry, as in shared/manual/operate/switch-on-security.md" }}
 {{- end }}
 {{- $keep := include "berth.keptWithVolumes" . | fromYaml }}
 {{- $ports := list }}
@@ -23,9 +23,22 @@
 {{- $ports = append $ports (dict "file" "admin-keys.toml" "plain" "admin-key" "role" "admin" "auth" .Values.adminAuth) }}
 {{- end }}
 {{- $isRandom := or (not (or .Values.clusterId $id $lost)) (and (eq .Values.peer.security "secret") (not (or .Values.peer.secret $secret))) }}
+{{- /* Further peer secrets stay for as long as a pod reads them. */}}
+{{- include "berth.findServing" . }}
+{{- $entries := list .Values.peer.secretEntry .Values.peer.otherSecretEntry }}
+{{- range .berthServing }}{{ $entries = concat $entries (include "berth.acceptedSecrets" .variables | fromJsonArray) }}{{ end }}
+{{- $entries = without $entries "" "peer-secret" | uniq | sortAlpha }}
+{{- if and $entries .Values.cluster.extraSeeds }}
+{{- fail "existingSecret: with cluster.extraSeeds, all releases need the same new peer secret, but the chart would make it at random. Put it into a Secret of your own" }}
+{{- end }}
+{{- range $entries }}{{ $isRandom = or $isRandom (not (get $kept .)) }}{{ end }}
 {{- range $ports }}
 {{- $isRandom = or $isRandom (not (or .auth.key (get $keptKeys .plain))) }}
 {{- $_ := set . "key" (.auth.key | default (get $keptKeys .plain | b64dec) | default (randAlphaNum 48)) }}
+{{- if and (eq .role "admin") (include "berth.metricsAreClosed" $) (not $.Values.serviceMonitor.token.secret) }}
+{{- /* Derived from the admin key, so that values which name all credentials still render the same each time. */}}
+{{- $_ := set . "metricsKey" (print "berth metrics key:" .key | sha256sum) }}
+{{- end }}
 {{- /* Old pods read the new file too, and none would start with it. */}}
 {{- $where := ternary "auth" "adminAuth" (eq .role "write") }}
 {{- $hashes := list (print "sha256:" (sha256sum .key)) }}
@@ -56,12 +69,22 @@ immutable: true
 stringData:
   cluster-id: {{ .Values.clusterId | default $id | default (ternary (randAlphaNum 16 | lower) "" (empty $lost)) | quote }}
   peer-secret: {{ .Values.peer.secret | default $secret | default (randAlphaNum 48) | quote }}
+{{- range $entries }}
+  {{ . }}: {{ get $kept . | b64dec | default (randAlphaNum 48) | quote }}
+{{- end }}
 {{- range $ports }}
   {{ .file }}: |
     [[keys]]
     name = "default"
     hash = "sha256:{{ sha256sum .key }}"
     roles = [{{ .role | quote }}]
+  {{- with .metricsKey }}
+
+    [[keys]]
+    name = "service-monitor"
+    hash = "sha256:{{ sha256sum . }}"
+    roles = ["read"]
+  {{- end }}
   {{- range .auth.keys }}
 
     [[keys]]
@@ -86,6 +109,9 @@ immutable: true
 stringData:
 {{- range $ports }}
   {{ .plain }}: {{ .key | quote }}
+  {{- with .metricsKey }}
+  metrics-key: {{ quote . }}
+  {{- end }}
 {{- end }}
 {{- end }}
 {{- end }}

@@ -6,7 +6,7 @@ versions and compared with the file in `golden`. Bad values must be refused, wit
 of names and values as people write them, flows.py those of connect.flows, regions.py those of regions and meshes, upgrades.py
 those of changes to a cluster that exists, rollouts.py those of wrong and ill-timed upgrades, rehearsals.py those of the Job before one,
 kinds.py those of kinds in TypeScript, syncs.py those of repeated renders and reinstallations, and autoscaling.py those of the nodes'
-autoscaler.
+autoscaler. security.py checks changes of security on a running cluster, and production.yaml.
 """
 
 import argparse
@@ -28,6 +28,7 @@ import kubernetes_validate
 import regions
 import rehearsals
 import rollouts
+import security
 import syncs
 import upgrades
 import yaml
@@ -239,7 +240,7 @@ def main() -> None:
         check_upgrade(options.helm),
         check_refusals(options.helm),
         *(inputs.faults(check, options.helm) for module in (inputs, flows, regions, upgrades, rollouts) for check in module.CHECKS),
-        *(inputs.faults(check, options.helm) for module in (rehearsals, kinds, syncs, autoscaling) for check in module.CHECKS),
+        *(inputs.faults(check, options.helm) for module in (rehearsals, kinds, syncs, autoscaling, security) for check in module.CHECKS),
     ]
     with ThreadPoolExecutor(4) as pool:
         faults += [fault for found in pool.map(lambda check: list(check), checks if options.short else checks + longer) for fault in found]

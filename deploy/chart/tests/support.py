@@ -16,6 +16,7 @@ import yaml
 TESTS = Path(__file__).resolve().parent
 CHART = TESTS.parent
 SERVICES = "/api/v1/namespaces/default/services"
+PODS = "/api/v1/namespaces/default/pods"
 
 Object = dict[str, Any]
 
@@ -82,6 +83,7 @@ class Cluster(http.server.BaseHTTPRequestHandler):
                 "kind": "ServiceList",
                 "items": [item for path, item in self.objects.items() if path.startswith(SERVICES)],
             },
+            PODS: {"apiVersion": "v1", "kind": "PodList", "items": [item for path, item in self.objects.items() if path.startswith(PODS)]},
             **self.objects,
         }
         found = known.get(self.path.partition("?")[0])

@@ -5,6 +5,7 @@ mod certificates;
 mod edit;
 mod existing;
 mod files;
+pub(crate) mod kubernetes;
 
 use std::collections::BTreeMap;
 use std::io::Write as _;

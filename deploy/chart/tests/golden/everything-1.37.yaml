@@ -917,12 +917,17 @@ spec:
     - name: berth
       rules:
         - alert: BerthShardsWithoutOwner
-          expr: (sum(berth_node_owned_shards{namespace="default", service="berth-nodes"}) or vector(0)) < (max(berth_node_cluster_shards{namespace="default", service="berth-nodes"}) or vector(1))
+          # The nodes' numbers count only while no gateway makes a diagnosis.
+          expr: |
+            max(berth_gateway_findings{namespace="default", service="berth-admin", code=~"no-cluster|quorum-lost|no-owner"}) > 0
+              or ((sum(berth_node_owned_shards{namespace="default", service="berth-nodes"}) or vector(0)) < (max(berth_node_cluster_shards{namespace="default", service="berth-nodes"}) or vector(1))
+                unless on () berth_gateway_findings{namespace="default", service="berth-admin"})
           for: 1m
           labels: {severity: critical}
           annotations:
             summary: Some entities cannot be read or written.
-            description: Only {{ $value }} shards have had an owner for a minute. Requests to the others are answered with 503.
+            description: For a minute, some shards have had no owner, or a gateway has not reached theirs. Requests to them are answered with 503.
+            findings: no-cluster, quorum-lost, no-owner
             runbook: >-
               Run `berth status` (`helm test` shows it too); it names the shards and what they wait for. If node pods are gone or not ready, see
               `kubectl describe pod`, and give them room to start. With two of three copies alive a shard recovers by itself. If the disks of a majority
@@ -934,6 +939,7 @@ spec:
           annotations:
             summary: A node that is stopping cannot hand over its shards.
             description: "{{ $labels.pod }} still holds copies that the shards need. Kubernetes kills it when its grace period ends, and shards may then lose their quorum."
+            findings: drain-blocked
             runbook: >-
               Act within nodes.terminationGracePeriodSeconds of the pod's deletion, 10 minutes by default, and do not delete the pod with --force. If the nodes
               were scaled down, by hand or by an autoscaler, scale them back to at least cluster.replicas; if a new pod is pending, give it room. The drain then
@@ -944,6 +950,7 @@ spec:
           annotations:
             summary: An empty cluster has replaced the one that had the data.
             description: All nodes were lost with their data, and new nodes have founded a cluster without restoring an archive. Earlier entities answer 404.
+            findings: cluster-replaced
             runbook: >-
               Stop the clients that write, because they now build on empty entities. If an archive exists, install a release with archive.restoreFrom; name the
               folder of the old cluster, whose id is in the gateways' logs. To prevent another loss, set archive.url or install with nodes.persistence.enabled.
@@ -954,6 +961,7 @@ spec:
           annotations:
             summary: A cluster that was restored from the archive has replaced the earlier one.
             description: All nodes were lost with their data. The new cluster serves what the archive had, which may lack the last acknowledged writes.
+            findings: cluster-restored
             runbook: >-
               The nodes' logs say up to which time each shard was restored. Repeat or reconcile the writes after that time, and find out why all node pods were
               lost at once. The alert ends when the gateways are restarted.
@@ -964,6 +972,7 @@ spec:
           annotations:
             summary: A node has a fault of its disk or its files.
             description: "{{ $labels.pod }} has the fault {{ $labels.fault }}."
+            findings: disk-hangs, files-put-back, worn-out, replicas-differ
             runbook: Run `berth status`, which describes the fault, and follow the runbook "A damaged disk" in the manual.
         - alert: BerthLastCopyAtRisk
           expr: max by (pod, fault) (berth_node_disk_faults{namespace="default", service="berth-nodes", fault=~"no-sound-copy|files-missing"}) > 0
@@ -972,6 +981,7 @@ spec:
           annotations:
             summary: A node cannot repair its files, and may have the last copy of some data.
             description: "{{ $labels.pod }} has had the fault {{ $labels.fault }} for two minutes."
+            findings: no-sound-copy, files-missing
             runbook: Delete neither the pod nor its volume. Run `berth status`, and follow the runbook "A damaged disk" in the manual.
         - alert: BerthDiskRepaired
           expr: max by (pod) (berth_node_recent_repairs{namespace="default", service="berth-nodes"}) > 0
@@ -979,6 +989,7 @@ spec:
           annotations:
             summary: A node has found damaged files.
             description: "{{ $labels.pod }} has replaced damaged files {{ $value }} times within the last day."
+            findings: disk-repaired, repairing
             runbook: >-
               The node rebuilds its replicas from the others, and `berth status --check` passes once that is done. Check the machine's disk and memory.
               The alert ends after a day.
@@ -989,6 +1000,7 @@ spec:
           annotations:
             summary: Stored data has not been checked for a week.
             description: "{{ $labels.pod }} has not finished verifying its files, or comparing the replicas of a shard, for more than a week."
+            findings: check-overdue
             runbook: Ask the admin port of a node for /v1/cluster/comparison, which says what the pass waits for. See "Compare replicas" in the manual.
         - alert: BerthCopiesContradict
           expr: sum by (pod) (berth_node_conflicting_shards{namespace="default", service="berth-nodes"}) > 0
@@ -997,6 +1009,7 @@ spec:
           annotations:
             summary: Copies of a shard differ.
             description: "{{ $labels.pod }} has {{ $value }} shards whose copies differ or have two owners. This must never be, and does not heal."
+            findings: contradiction
             runbook: >-
               Do not restart or scale nodes. Ask the admin port of a node for /v1/cluster/hashes, which names the shard and the nodes that differ.
               Save the logs and the data folders of these nodes, and report it as a bug of Berth.
@@ -1017,6 +1030,7 @@ spec:
           annotations:
             summary: Some shards have fewer copies than they should.
             description: There are {{ $value }} copies of shards, fewer than configured, for 15 minutes. Another loss could make data unavailable.
+            findings: replicas-missing
             runbook: >-
               Run `berth status`, which shows moves with their progress. If nodes are missing, bring them back. If moves do not get on, look for full disks
               and for warnings in the logs of nodes.
@@ -1072,6 +1086,7 @@ spec:
           annotations:
             summary: Erased data may stay in a node's files for more than a day.
             description: "{{ $labels.pod }} may still have data that was erased {{ $value | humanizeDuration }} ago."
+            findings: erasure-late
             runbook: >-
               Run `berth status`, and look for a lack of room, an unfinished repair, or an archive that is behind. See
               shared/manual/operate/erased-data.md.
@@ -1082,6 +1097,7 @@ spec:
           annotations:
             summary: A node cannot take erased data out of its files.
             description: "{{ $labels.pod }} may keep erased data, for the cause {{ $labels.cause }}."
+            findings: erasure-blocked
             runbook: >-
               For no-room, enlarge the disk by what `berth status` names, so that a copy of the store fits. For kept-files, finish the repair of
               the damaged disk. See shared/manual/operate/erased-data.md.
@@ -1092,6 +1108,7 @@ spec:
           annotations:
             summary: New writes are not archived.
             description: "{{ $labels.pod }} has not archived the writes of the last {{ $value | humanizeDuration }}. They would be lost with all disks."
+            findings: archive-behind
             runbook: >-
               Its log or `berth status` names the reason: the storage does not answer or refuses the credentials, the nodes do not see the same
               folder, or another cluster uses the same URL. Writers notice nothing, and what is missing is archived as soon as the storage takes it.
@@ -1106,21 +1123,28 @@ spec:
               Its log names the reason. Check that node pods run, that the nodes' headless Service lists their addresses, that a NetworkPolicy lets the
               gateway reach port 7400, and that nodes and gateways have the same cluster id and peer secret or certificates.
         - alert: BerthRequestsFail
+          # The second half is for gateways of release 0.3.0 and earlier.
           expr: |
-            sum(rate(berth_gateway_requests_total{namespace="default", service="berth-admin", status=~"500|503|504"}[5m]))
+            sum(rate(berth_gateway_outcomes_total{namespace="default", service="berth-admin", outcome=~"failed|abandoned"}[5m]))
+              / sum(rate(berth_gateway_outcomes_total{namespace="default", service="berth-admin"}[5m])) > 0.01
+            or sum(rate(berth_gateway_requests_total{namespace="default", service="berth-admin", status=~"500|503|504"}[5m]))
               / sum(rate(berth_gateway_requests_total{namespace="default", service="berth-admin"}[5m])) > 0.01
           for: 5m
           labels: {severity: critical}
           annotations:
             summary: Requests fail.
-            description: "{{ $value | humanizePercentage }} of all requests have been answered with 500, 503 or 504 for 5 minutes."
+            description: "{{ $value | humanizePercentage }} of all requests have failed, or hung until their clients gave up, for 5 minutes."
+            findings: requests-fail
             runbook: >-
               503 means that a shard has no owner: see BerthShardsWithoutOwner. 504 means that a node did not answer in time: compare the nodes' processor time
-              and disk latency. The field `detail` of an answer, and the logs of gateways, say more.
+              and disk latency. 500 means that a kind's code has failed. The console lists the commands under Failures. See
+              shared/manual/operate/failed-requests.md.
         - alert: BerthCommandsSlow
           expr: |
             histogram_quantile(0.99, sum by (le) (
               rate(berth_gateway_request_seconds_bucket{namespace="default", service="berth-admin", route="command"}[5m]))) > 1
+            or histogram_quantile(0.99, sum by (le) (
+              rate(berth_gateway_grpc_call_seconds_bucket{namespace="default", service="berth-admin", method="berth.v1.Entities/Execute"}[5m]))) > 1
           for: 10m
           labels: {severity: warning}
           annotations:
@@ -1131,14 +1155,18 @@ spec:
               the machine, and delete the pod. A volume stays with its pod, so if that is slow, replace it as in shared/manual/operate/full-disk.md.
               If all are slow, add nodes or faster disks.
         - alert: BerthRequestsRefused
+          # The second half is for gateways of release 0.3.0 and earlier.
           expr: |
-            sum(rate(berth_gateway_requests_total{namespace="default", service="berth-admin", status="429"}[5m]))
+            sum(rate(berth_gateway_outcomes_total{namespace="default", service="berth-admin", outcome="overloaded"}[5m]))
+              / sum(rate(berth_gateway_outcomes_total{namespace="default", service="berth-admin"}[5m])) > 0.05
+            or sum(rate(berth_gateway_requests_total{namespace="default", service="berth-admin", status="429"}[5m]))
               / sum(rate(berth_gateway_requests_total{namespace="default", service="berth-admin"}[5m])) > 0.05
           for: 10m
           labels: {severity: warning}
           annotations:
             summary: There is more load than the cluster takes on.
             description: "{{ $value | humanizePercentage }} of all requests have been refused with 429 for 10 minutes. Nothing of them was applied."
+            findings: requests-refused
             runbook: >-
               If berth_gateway_full_total{bound="entity"} grows, one entity is asked for too often: spread its load over several. If bound="gateway" grows, add
               nodes, or gateways where their processors are busy. If neither grows, a caller exceeds rate_limit, or a node's own limits are reached: its log
@@ -1173,6 +1201,7 @@ spec:
           annotations:
             summary: Messages between entities cannot be handled.
             description: "{{ $value }} messages are parked. Later ones between the same entities wait behind them."
+            findings: messages-parked
             runbook: >-
               GET /v1/agenda on the nodes' admin ports lists them, and the logs name the causes. Deploy code that handles them, and they run by themselves.
               Or drop them with DELETE /v1/agenda/parked/CAUSE.
@@ -1183,6 +1212,7 @@ spec:
           annotations:
             summary: A restored cluster sends no calls to endpoints.
             description: "{{ $value }} calls to {{ $labels.endpoint }} wait for an operator."
+            findings: calls-held
             runbook: >-
               If this is the real cluster and not a copy, reconcile with the provider, and run `berth calls release`. It shows what would be sent,
               and sends it with --confirm.
@@ -1195,6 +1225,7 @@ spec:
           annotations:
             summary: An endpoint does not answer calls.
             description: "The oldest call to {{ $labels.endpoint }} has waited for {{ $value | humanizeDuration }}."
+            findings: calls-fail
             runbook: "`berth calls` shows the last failure. Calls end at their deadlines, or at once with `berth calls end ENDPOINT --confirm`."
         - alert: BerthTimersOrMessagesStopped
           expr: |
@@ -1219,6 +1250,85 @@ spec:
             runbook: >-
               The label `reason` says what is wrong, and the logs name it too. After a key was replaced, a client may still use the old one: put its hash back
               into auth.keys until all have the new one. Otherwise somebody may be guessing: see who connects.
+        - alert: BerthCriticalFinding
+          expr: |
+            max by (code, node) (berth_gateway_findings{namespace="default", service="berth-admin", severity="critical",
+              code!~"no-cluster|quorum-lost|no-owner|drain-blocked|cluster-replaced|no-sound-copy|files-missing|contradiction|requests-fail|calls-held|keys-missing|certificate-expired"}) > 0
+          for: 1m
+          labels: {severity: critical}
+          annotations:
+            summary: Requests fail, or data may be lost.
+            description: "The finding {{ $labels.code }}{{ with $labels.node }} on {{ . }}{{ end }} has lasted for a minute."
+            runbook: >-
+              Run `berth status` (`helm test --logs` shows it too), which describes the finding and names its runbook. If it shows none, ask the other
+              gateways. shared/manual/operate/runbooks.md lists all codes.
+        - alert: BerthWarningFinding
+          expr: |
+            max by (code, node) (berth_gateway_findings{namespace="default", service="berth-admin", severity="warning",
+              code!~"cluster-restored|disk-hangs|files-put-back|worn-out|replicas-differ|disk-repaired|repairing|check-overdue|replicas-missing|erasure-late|erasure-blocked|archive-behind|requests-refused|messages-parked|calls-fail|certificate-expiring"}) > 0
+          for: 10m
+          labels: {severity: warning}
+          annotations:
+            summary: The cluster has lost redundancy, or needs attention.
+            description: "The finding {{ $labels.code }}{{ with $labels.node }} on {{ . }}{{ end }} has lasted for 10 minutes."
+            runbook: >-
+              Run `berth status` (`helm test --logs` shows it too), which describes the finding and names its runbook. If it shows none, ask the other
+              gateways. shared/manual/operate/runbooks.md lists all codes.
+        - alert: BerthGatewaysDown
+          expr: |
+            absent(berth_gateway_nodes_connected{namespace="default", service="berth-admin"})
+          for: 1m
+          labels: {severity: critical}
+          annotations:
+            summary: No gateway answers.
+            description: "Prometheus has had no metrics of any gateway for a minute, so probably all requests fail."
+            runbook: >-
+              See `kubectl get pods` and the last log lines of the gateways. If they run, see why Prometheus cannot scrape them, because most other alerts
+              depend on that. See shared/manual/operate/unreachable.md.
+        - alert: BerthGatewaysMissing
+          expr: |
+            max by (pod) (up{namespace="default", service="berth-admin"}) == 0
+              or count(berth_gateway_nodes_connected{namespace="default", service="berth-admin"}) < 2
+          for: 10m
+          labels: {severity: warning}
+          annotations:
+            summary: A gateway is missing.
+            description: "{{ or $labels.pod \"A gateway\" }} has not answered Prometheus for 10 minutes."
+            runbook: >-
+              See `kubectl get pods`. A pending pod lacks room; a crashing one says why in its last log line. See shared/manual/operate/unreachable.md.
+        - alert: BerthTokenKeysMissing
+          expr: |
+            max by (pod) (berth_gateway_findings{namespace="default", service="berth-admin", code="keys-missing"}) > 0
+          for: 1m
+          labels: {severity: critical}
+          annotations:
+            summary: A gateway cannot check some credentials.
+            description: "{{ $labels.pod }} has had no keys of an issuer for a minute, so its tokens are answered with 503."
+            findings: keys-missing
+            runbook: >-
+              The gateway's log names the issuer and the cause. See shared/manual/operate/token-keys.md.
+        - alert: BerthCertificateExpiring
+          expr: |
+            max by (node) (berth_gateway_findings{namespace="default", service="berth-admin", code="certificate-expiring"}) > 0
+          for: 10m
+          labels: {severity: warning}
+          annotations:
+            summary: A certificate will soon expire.
+            description: "{{ or $labels.node \"A gateway\" }} has a certificate that has not been renewed."
+            findings: certificate-expiring
+            runbook: >-
+              `berth status` names the port and the time. Replace the certificate as in shared/manual/operate/certificates.md.
+        - alert: BerthCertificateExpired
+          expr: |
+            max by (node) (berth_gateway_findings{namespace="default", service="berth-admin", code="certificate-expired"}) > 0
+          for: 1m
+          labels: {severity: critical}
+          annotations:
+            summary: A certificate has expired.
+            description: "{{ or $labels.node \"A gateway\" }} has an expired certificate, so new connections fail."
+            findings: certificate-expired
+            runbook: >-
+              `berth status` names the port and the time. Replace the certificate as in shared/manual/operate/certificates.md.
 ---
 # Source: berth/templates/monitoring.yaml
 # Finds the port http-admin of both Services that have one.

@@ -381,6 +381,9 @@ spec:
               value: "api-keys"
             - name: BERTH_AUTH__KEYS_FILE
               value: /etc/berth/secrets/keys.toml
+            # Signs the tokens of live histories, as it does without mTLS. So they stay valid through the switch.
+            - name: BERTH_STREAM_SECRET
+              valueFrom: {secretKeyRef: {name: berth-own, key: peer-secret, optional: true}}
             - name: BERTH_HEADER_TIMEOUT
               value: "100s"
           ports:

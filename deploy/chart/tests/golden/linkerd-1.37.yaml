@@ -387,6 +387,10 @@ spec:
               value: /etc/berth/admin/tls.crt
             - name: BERTH_ADMIN_TLS__KEY_FILE
               value: /etc/berth/admin/tls.key
+            - name: BERTH_ADMIN_URL
+              value: https://localhost:8090
+            - name: BERTH_CA_FILE
+              value: /etc/berth/admin/ca.crt
             - name: BERTH_HEADER_TIMEOUT
               value: "100s"
           ports:

@@ -302,6 +302,9 @@ spec:
               value: "https://id.example.com/"
             - name: BERTH_AUTH__JWT__JWKS_URL
               value: "https://id.example.com/keys"
+            # Signs the tokens of live histories, as it does without mTLS. So they stay valid through the switch.
+            - name: BERTH_STREAM_SECRET
+              valueFrom: {secretKeyRef: {name: berth-own, key: peer-secret, optional: true}}
             - name: BERTH_HEADER_TIMEOUT
               value: "100s"
           ports:

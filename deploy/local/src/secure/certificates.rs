@@ -58,6 +58,19 @@ impl Authority {
         let mut params = CertificateParams::new(vec![host.to_owned(), POD_NAME.to_owned()])?;
         params.distinguished_name.push(DnType::CommonName, host);
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+        self.sign(&params)
+    }
+
+    /// Issues a certificate for an HTTPS port with these names or addresses. Its holder cannot pass for a pod.
+    pub(super) fn issue_to_server(&self, hosts: &[&str]) -> anyhow::Result<Certificate> {
+        let mut params = CertificateParams::new(hosts.iter().map(|host| (*host).to_owned()).collect::<Vec<_>>())?;
+        params.distinguished_name.push(DnType::CommonName, "Berth");
+        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
+        params.use_authority_key_identifier_extension = true;
+        self.sign(&params)
+    }
+
+    fn sign(&self, params: &CertificateParams) -> anyhow::Result<Certificate> {
         let key = KeyPair::generate()?;
         let certificate = params.signed_by(&key, &self.issuer)?;
         Ok(Certificate { certificate: certificate.pem(), key: key.serialize_pem() })

@@ -78,8 +78,7 @@ impl Program {
 
 impl Keys {
     pub(super) fn new(random: &dyn Random) -> Self {
-        let key = || format!("{:032x}{:016x}", random.next_u128(), random.next_u64());
-        Self { application: key(), operator: key() }
+        Self { application: random_key(random), operator: random_key(random) }
     }
 
     /// Secret of the gateways for the tokens of live histories. It stays the same when files are written for more machines.
@@ -91,17 +90,27 @@ impl Keys {
     /// The name and the hash of each key.
     pub(super) fn hashes(&self) -> [(&'static str, String); 2] {
         let keys = [("application", &self.application), ("operator", &self.operator)];
-        keys.map(|(name, key)| (name, format!("blake3:{}", blake3::hash(key.as_bytes()).to_hex())))
+        keys.map(|(name, key)| (name, hash(key)))
     }
 
     /// Contents of the keys file for the programs. It has hashes only, which authenticate nobody.
     fn hashed(&self) -> String {
         let keys = self.hashes().into_iter().zip(["write", "admin"]);
-        keys.map(|((name, hash), role)| {
-            format!("[[keys]]\nname = \"{name}\"\nhash = \"{hash}\"\nroles = [\"{role}\"]\n")
-        })
-        .collect()
+        keys.map(|((name, hash), role)| key_entry(name, &hash, role)).collect()
     }
+}
+
+pub(super) fn random_key(random: &dyn Random) -> String {
+    format!("{:032x}{:016x}", random.next_u128(), random.next_u64())
+}
+
+pub(super) fn hash(key: &str) -> String {
+    format!("blake3:{}", blake3::hash(key.as_bytes()).to_hex())
+}
+
+/// One key in a keys file.
+pub(super) fn key_entry(name: &str, hash: &str, role: &str) -> String {
+    format!("[[keys]]\nname = \"{name}\"\nhash = \"{hash}\"\nroles = [\"{role}\"]\n")
 }
 
 /// The programs at these addresses, the nodes first.

@@ -48,3 +48,40 @@ async fn only_the_new_machine_is_not_enough_for_a_second_run() {
     assert!(!folder.path().join("10.0.0.2").exists());
     crate::program::printed(&secure("10.0.0.1:7400,10.0.0.2:7400")).await;
 }
+
+#[tokio::test]
+async fn secrets_stay_the_same_and_mistakes_write_nothing() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = |name: &str| folder.path().join(name).display().to_string();
+    let (out, storage) = (path("out"), path("storage.toml"));
+    let words = ["secrets", &out, "--namespace", "shop", "--host", "api.example.com", "--storage", &storage];
+    let written = || fs::read_to_string(path("out/secrets.json")).unwrap();
+    fs::write(&storage, "AWS_SECRET_ACCESS_KEY=hunter2").unwrap();
+    let (code, errors) = refused(&words).await;
+    assert!(code == Some(1) && errors.contains("line 1") && !errors.contains("hunter2"), "{errors}");
+    assert!(!Path::new(&out).exists());
+
+    fs::write(&storage, "AWS_SECRET_ACCESS_KEY = \"hunter2\"").unwrap();
+    crate::program::printed(&words).await;
+    let first = written();
+    assert_eq!(fs::metadata(path("out/secrets.json")).unwrap().permissions().mode() & 0o777, 0o600);
+    for secret in serde_json::from_str::<serde_json::Value>(&first).unwrap()["items"].as_array().unwrap() {
+        let name = secret["metadata"]["name"].as_str().unwrap();
+        assert!(include_str!("../../../chart/production.yaml").contains(name), "{name}");
+    }
+    let other_key = fs::read_to_string(path("out/pod.key")).unwrap();
+    for (name, text) in
+        [("archive.key", None), ("keys.toml", Some("[[keys]]")), ("api.example.com.key", Some(&*other_key))]
+    {
+        let file = path(&format!("out/{name}"));
+        fs::rename(&file, path("kept")).unwrap();
+        if let Some(text) = text {
+            fs::write(&file, text).unwrap();
+        }
+        let (code, errors) = refused(&words).await;
+        assert!(code == Some(1) && errors.contains(name) && written() == first, "{errors}");
+        fs::rename(path("kept"), file).unwrap();
+    }
+    crate::program::printed(&words).await;
+    assert_eq!(written(), first);
+}
