@@ -110,7 +110,7 @@ class Split(ShardEvent):
         world = self.world
         # A shard does not split while one of its nodes is away.
         world.start()
-        count = 2 * len(world.view("/v1/deployment")["shards"])
+        count = world.shard_count = 2 * world.shard_count
         until("the split is accepted", lambda: world.admin("POST", "/v1/cluster/split", {"to": count, "confirm": True})[0] == 200)
         until("the shards have doubled", lambda: len(world.view("/v1/deployment")["shards"]) == count)
 
@@ -137,7 +137,7 @@ class FailOver(ShardEvent):
 
 
 class Restore(ShardEvent):
-    """Loses all disks, and restores a time before the last writes."""
+    """Loses all disks, and restores a time before the last writes. One of those erases a family whose work is pending."""
 
     @staticmethod
     def prepare(shape: Shape, place: str) -> None:
@@ -145,9 +145,11 @@ class Restore(ShardEvent):
 
     def apply(self) -> None:
         world = self.world
+        doomed = self.population.arm_doomed()
         # An archive reaches back only to its first snapshots.
         self.await_archive()
         moment = datetime.fromtimestamp(world.now(), UTC).isoformat()
+        doomed.remove(doomed.org, erases=True)
         self.population.for_cases(lambda case: case.before_loss())
         self.await_archive()
         world.kill_all()

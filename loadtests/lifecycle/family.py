@@ -34,7 +34,8 @@ class Family:
     def __init__(self, world: World, name: str, route: Route) -> None:
         self.world, self.name, self.route = world, name, route
         self.org, self.order, self.ledger = Entity("org", name), Entity("org.order", f"{name}/1"), Entity("org.ledger", f"{name}/1")
-        self.lives: dict[Entity, Life] = {}
+        # An unused id behaves like an erased one.
+        self.lives: dict[Entity, Life] = {self.org: "erased", self.order: "erased"}
         self.things: list[Thing] = []
         self.numbers = itertools.count(1)
 
@@ -46,6 +47,11 @@ class Family:
         """True if the order exists, and has code that can use its state."""
         is_unmigrated = self.world.release.migration == "fails-for-funds" and any(thing.breaks_migration() for thing in self.things)
         return self.lives[self.order] == "exists" and self.world.release.has_orders and not is_unmigrated
+
+    @property
+    def member_has_rights(self) -> bool:
+        """The order's rules need its code, and the members of an org that exists."""
+        return self.world.release.has_orders and self.lives[self.org] == "exists"
 
     def found(self) -> None:
         self.world.command(*self.org, "set", FOUNDING)
@@ -61,6 +67,9 @@ class Family:
         """Deletes or erases the org or the order, and asserts that exactly the documented guards object."""
         if self.lives[entity] == "exists" or (self.lives[entity] == "deleted" and erases):
             removal = Removal(entity, erases, self.route_to(entity))
+            if removal.route == "user" and entity == self.order and not self.member_has_rights:
+                assert self.send(removal, {}, []) != [ACCEPTED], f"Secrecy: a user could {removal.verb} {entity} without a rule"
+                removal = removal._replace(route="server")
             asks_guards = removal.route != "force" and self.world.release.has_orders
             is_refused = asks_guards and any(thing.objects_to(removal) for thing in self.things if not thing.is_cancelled)
             # The erasure of a deleted entity may do nothing else.
@@ -80,7 +89,7 @@ class Family:
 
     def route_to(self, entity: Entity) -> Route:
         """The family's own route, unless that lacks the code or the relative that it needs."""
-        if entity == self.order and not self.world.release.has_orders:
+        if entity == self.order and self.route in ("message", "run") and not self.world.release.has_orders:
             return "server"
         return "message" if self.route == "run" and self.lives[self.org] != "exists" else self.route
 

@@ -136,7 +136,8 @@ if (release.has_orders) {
     },
     commands: { ...payer.commands, claimed: t.object({ outcome: t.outcome() }) },
     internal: [...payer.internal, "claimed", "ring"],
-    events: { shipped: t.object({ address }) },
+    // A replay must also accept the events of the first release.
+    events: { shipped: t.object({ address: t.object({ street: t.string(), ...extended({ floor: t.optional(t.integer()) }) }) }) },
     evolve: { shipped: (order) => order },
     reply: t.nullable(address),
     unique: [{ field: "code", claimedFrom: "wanted", answer: "claimed" }],

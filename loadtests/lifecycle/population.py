@@ -20,6 +20,7 @@ class Population:
         self.others: list[Case] = []
         # They go through the events without work, until `arm_late` takes them.
         self.spares: list[Family] = []
+        self.doomed: set[str] = set()
         self.observed = 0
 
     @property
@@ -58,7 +59,16 @@ class Population:
 
     def arm_late(self) -> None:
         """Arms all that is possible on a family that has been through the events so far."""
-        family = self.spares.pop(0)
+        self.arm_possible(self.spares.pop(0))
+
+    def arm_doomed(self) -> Family:
+        """A new family with pending work, which is erased after the time that will be restored."""
+        family = self.found(f"doomed-{len(self.families)}", "force")
+        self.doomed.add(str(family.order))
+        self.arm_possible(family)
+        return family
+
+    def arm_possible(self, family: Family) -> None:
         things = [thing(family) for thing in YIELDING + OBJECTING + READ if thing.is_late]
         self.arm([thing for thing in things if thing.can_be_armed()])
 
@@ -87,6 +97,8 @@ class Population:
             if "." in entity.kind and Entity(entity.kind.rpartition(".")[0], entity.id.rpartition("/")[0]) not in snapshot.states:
                 yield f"{entity} has no parent"
         holders = sorted(state["holder"] for entity, state in snapshot.states.items() if entity.kind == "berth-unique")
+        # A restore brings back the claims of an entity that was erased later. They end when somebody wants the value.
+        holders = [holder for holder in holders if holder not in self.doomed]
         owners = sorted(str(entity) for entity, state in snapshot.states.items() if state.get("code"))
         if holders != owners:
             yield f"unique values are reserved for {holders}, but belong to {owners}"

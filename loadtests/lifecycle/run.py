@@ -26,7 +26,7 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 from chaos import shim
-from harness import WAIT_SECONDS_MAX, Shape, Stuck, add_programs_option, until
+from harness import WAIT_SECONDS_MAX, Shape, Stuck, add_programs_option
 from lifecycle.events import EVENTS, FIRST_RELEASE, Event, RemovalEvent, ShardEvent
 from lifecycle.family import Family
 from lifecycle.population import Population
@@ -35,8 +35,7 @@ from lifecycle.world import Release, Service, World
 
 def cross(population: Population, events: list[Event]) -> None:
     world = population.world
-    # A new cluster refuses families until it has committed its version.
-    until("the cluster takes families", lambda: world.admin("PUT", "/v1/deployment", {"modules": FIRST_RELEASE.modules()})[0] == 200)
+    world.deploy(FIRST_RELEASE)
     world.deploy(Release())
     population.arm_early(
         spares=len(events) + 1,

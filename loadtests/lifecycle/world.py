@@ -80,6 +80,7 @@ class World(Cluster):
         self.service, self.patience = service, patience
         self.clock, self.steps = shim.Control(str(place / "clock")), 0
         self.release, self.are_calls_held = Release(), False
+        self.shard_count = shape.shards
         self.faults: list[str] = []
         keys = place / "keys.toml"
         keys.touch(0o600)
@@ -98,10 +99,10 @@ class World(Cluster):
 
     @contextlib.contextmanager
     def judging(self, subject: object) -> Iterator[None]:
-        """Records a failed assertion as a fault, so that the other cases go on."""
+        """Records a failed assertion or a crashed program as a fault, so that the other cases go on."""
         try:
             yield
-        except AssertionError as error:
+        except (AssertionError, RuntimeError) as error:
             self.faults.append(f"{subject}: {error}".splitlines()[0])
 
     def admin(self, method: str, path: str, body: Any = None) -> tuple[int, Any]:
@@ -121,8 +122,14 @@ class World(Cluster):
     def deploy(self, release: Release, accept: tuple[str, ...] = ()) -> None:
         """Deploys a release. Berth takes it as a rollback if it has served before."""
         removed = ["org.order", "org.order.item"] if self.release.has_orders and not release.has_orders else []
-        status, answer = self.admin("PUT", "/v1/deployment", {"modules": release.modules(), "remove": removed, "accept": accept})
-        assert status == 200, f"{release} is refused: {answer}"
+
+        def attempt() -> Any:
+            status, answer = self.admin("PUT", "/v1/deployment", {"modules": release.modules(), "remove": removed, "accept": accept})
+            assert status == 200, answer
+            return answer
+
+        # A new cluster refuses families until it has committed its version, and a busy one may not finish its review in time.
+        answer = self.wait(f"{release} is accepted", attempt)
         until("all nodes have the deployment", lambda: answer["complete"] or self.view("/v1/deployment")["complete"])
         self.release = release
 
@@ -140,10 +147,10 @@ class World(Cluster):
         return [Client(node.admin).get("/v1/agenda") for node in self.nodes if node.is_running()]
 
     def retry_parked(self) -> None:
-        """Does at once what the nodes would do within a minute."""
+        """Does at once what the nodes would do within a minute. Drops the messages that a restore has left without content."""
         for node in self.nodes:
             for parked in Client(node.admin).get("/v1/agenda")["parked"]:
-                ask(node.admin, "POST", f"/v1/agenda/{parked['id']}")
+                ask(node.admin, "DELETE" if parked["command"] == "(erased)" else "POST", f"/v1/agenda/{parked['id']}")
 
     def pages(self, **request: Any) -> Iterator[Any]:
         """Reads the feed until it has caught up. The problem `history-changed` becomes an empty page with `restoredTo`."""
