@@ -132,9 +132,10 @@ impl Search<'_> {
         let is_overdue = |due: Option<Timestamp>| due.is_some_and(|at| at.as_micros() <= now_micros);
         match self.due_after_migration(shard, (key, version), state.clone()).await {
             Ok(due) if !is_migration && is_overdue(due) => {
-                let was_overdue =
-                    self.run(&self.serving, move |script| script.due_at(&state)).await.is_ok_and(is_overdue);
-                self.count(if was_overdue { Tally::Fine } else { Tally::Harmed }, key.as_str());
+                // A deployment of an earlier release may have had the same `due`, without setting the timer.
+                let has_rung = self.serving.script().is_some_and(|script| script.definition().renews_timers)
+                    && self.run(&self.serving, move |script| script.due_at(&state)).await.is_ok_and(is_overdue);
+                self.count(if has_rung { Tally::Fine } else { Tally::Harmed }, key.as_str());
             }
             Ok(_) => self.count(Tally::Fine, key.as_str()),
             Err(Stop::Failed(error)) if is_migration => {
