@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::rollbacks::{Shop, with};
+use crate::rollbacks::{Shop, order, with};
 
 /// A cart and its parcels. The command `set` replaces a state. `pack` has the schema of a library, which refuses unknown fields.
 const KINDS: &str = r#"import { kind, t } from "berth";
@@ -97,4 +97,20 @@ async fn newer_carts_check_out() {
             shop.0.until(way, async || shop.0.get(&path).await.json()["state"] == lines).await;
         }
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_union_keeps_fields_of_two_releases() {
+    let shop = Shop::start(|_| {}).await;
+    let paid_by = |field: &str| {
+        let forms = format!("t.object({{ by: t.literal('card'), {field} }}), t.object({{ by: t.literal('cash') }})");
+        order(&format!("paid: t.optional(t.union([{forms}]))"), "")
+    };
+    shop.deploy(paid_by("")).await;
+    shop.deploy(paid_by("fee: t.optional(t.integer())")).await;
+    shop.put("a", json!({ "paid": { "by": "card", "fee": 1 } })).await;
+    assert!(shop.deploy(paid_by("")).await.contains("another form of their union: state.profile.paid.fee"));
+    shop.deploy(paid_by("tip: t.optional(t.integer())")).await;
+    shop.put("a", json!({ "paid": { "by": "card", "tip": 2 } })).await;
+    assert_eq!(shop.put("a", json!({})).await["paid"], json!({ "by": "card", "fee": 1, "tip": 2 }));
 }

@@ -123,9 +123,13 @@ async fn a_removed_kind_grants_nothing() {
     let paths =
         ["order.note/a/1", "order.note/a/1/events", "order.note?where=profile.n:eq:1", "order.note?include=state"];
     let mut streams = Vec::new();
-    for path in &paths[..3] {
-        let (mut connection, path) = (shop.0.gateway().await, format!("/v1/entities/{path}"));
-        let response = connection.begin("GET", &path, &[KEY, ("accept", "text/event-stream")], "").await.unwrap();
+    let watch = ("POST", "/v1/watch".to_owned(), r#"{"entities":[{"kind":"order.note","id":"a/1"}]}"#);
+    let headers = [KEY, ("accept", "text/event-stream"), ("content-type", "application/json")];
+    for (method, path, body) in
+        paths[1..3].iter().map(|path| ("GET", format!("/v1/entities/{path}"), "")).chain([watch])
+    {
+        let mut connection = shop.0.gateway().await;
+        let response = connection.begin(method, &path, &headers, body).await.unwrap();
         assert_eq!(response.status(), 200, "{path}");
         streams.push((path, connection, response.into_body()));
     }

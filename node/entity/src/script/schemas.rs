@@ -7,6 +7,7 @@ use serde_json::{Map, Value, json};
 
 use berth_types::key;
 
+use super::widening::{has_reference, members};
 use super::{Definition, MIGRATED, Migrate, defaults, interned, libraries};
 use crate::json::{self, push_segment};
 use crate::signals::Signals;
@@ -24,6 +25,9 @@ pub(super) struct Schemas {
     pub(super) state: BodySchema,
     /// Those for states with values of a deployment that was rolled back.
     wider: Vec<BodySchema>,
+    /// Unions and recursive schemas are not merged field by field. A state that mixes the fields of several deployments there fits
+    /// none of `wider`.
+    pub(super) has_unmerged_parts: bool,
     pub(super) reply: BodySchema,
 }
 
@@ -50,6 +54,7 @@ impl Schemas {
             events: compile_all("event", &definition.events, false)?,
             state: compile("state", &definition.state, false)?,
             wider: definition.lineage.wider.iter().map(|it| compile("state", it, false)).collect::<Result<_, _>>()?,
+            has_unmerged_parts: definition.lineage.wider.iter().any(|it| has_union(it) || has_reference(it)),
             reply: compile("reply", &definition.reply, false)?,
         };
         let initial = check(&schemas.state, &definition.initial.to_string());
@@ -60,6 +65,10 @@ impl Schemas {
     pub(super) fn fits_wider(&self, state: &str) -> bool {
         self.wider.iter().any(|wider| check(wider, state).is_ok())
     }
+}
+
+fn has_union(schema: &Value) -> bool {
+    members(Some(schema)).any(|(keyword, inner)| keyword == "anyOf" || has_union(inner))
 }
 
 fn check_names(definition: &Definition) -> Result<(), describe::Error> {

@@ -98,13 +98,12 @@ impl ScriptKind {
 
     /// True if only values of deployments that were rolled back keep a state from fitting its schema.
     fn fits_with_leftovers(&self, json: &str) -> bool {
-        // One form of a union may have fields of several deployments, and then fits none of their schemas.
         let is_mixed = || {
             let newer = self.newer.found_in([json.as_bytes()]);
             self.without_misplaced(json, &newer).is_none()
                 && newer.strip(&self.definition.state, json).is_some_and(|rest| self.fits_any(&rest))
         };
-        self.schemas.fits_wider(json) || is_mixed()
+        self.schemas.fits_wider(json) || (self.schemas.has_unmerged_parts && is_mixed())
     }
 
     fn fits_any(&self, json: &str) -> bool {
