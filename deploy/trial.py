@@ -27,6 +27,11 @@ These install their own:
 | --- | --- |
 | notes | the commands that Helm prints work when they are pasted at once |
 | rollout-volumes | nodes with volumes are restarted three times under load: no request fails, and no replica is copied |
+| shrink-volumes | from 5 nodes with volumes to 3, one after the other, under load: no request fails |
+| switch-on-mtls | Helm refuses mTLS in one step. The two steps fail no request |
+| rotate-secret | the same for the three steps to another peer secret |
+| wrong-issuer | a wrong jwks_url stops the rollout, and fails no request. An outage stops no rollout, and fails `helm test` |
+| production | the page "Go to production" gives a secured, backed-up tracker, on which the commands of other pages work |
 | status-after-rollout | `berth status` lists no node that has left |
 | too-few-nodes | Helm refuses one node. After `kubectl scale` the blocked drain is reported, and finishes when nodes return |
 | fixed-values | Helm refuses other numbers of shards and copies, and another name |
@@ -49,7 +54,8 @@ These install their own:
 | restore-kinds | all objects are deleted: a new install restores kinds and data, has a new API key, and holds calls |
 | sync-twice | a second sync without existingSecret is refused, and the first credentials keep working |
 
-The steps for kinds need git, --berth and --archive-url.
+The steps for kinds need git, --berth and --archive-url. wrong-issuer needs --own-address. production needs all of these,
+--storage, --https-address and the Prometheus operator. The steps for security need openssl.
 
 These install their own too, and need the metrics server, Prometheus and its adapter, as in shared/manual/operate/autoscaling.md:
 
@@ -71,7 +77,7 @@ import sys
 import time
 from pathlib import Path
 
-from trials import autoscaling, daily, grpc, kinds, load, losses, mistakes, shop
+from trials import autoscaling, daily, grpc, kinds, load, losses, mistakes, production, security, shop
 from trials.release import Failure, Release
 
 STEPS = {
@@ -83,6 +89,7 @@ STEPS = {
         (load.rollout_volumes, load.upgrade, load.upgrade_volumes, losses.restore, losses.replaced),
         (losses.kept_volumes, losses.old_volumes, losses.lost_quorum, grpc.grpc_ingress, grpc.grpc_routes),
         (mistakes.node_away, mistakes.wrong_flow, mistakes.wrong_install, shop.shop, shop.rehearse),
+        (load.shrink_volumes, security.switch_on_mtls, security.rotate_secret, security.wrong_issuer, production.production),
         (kinds.sync_kinds, kinds.upgrade_kinds, kinds.restore_kinds, kinds.sync_twice),
         (autoscaling.autoscale, autoscaling.autoscale_enable, autoscaling.autoscale_blocked),
     )
@@ -105,6 +112,9 @@ def main() -> int:
     parser.add_argument("--rate", type=int, default=20, help="journeys per second while something changes")
     parser.add_argument("--duration", default="5m", help="longer than a change takes")
     parser.add_argument("--archive-url", metavar="URL", help="as the value archive.url; each run makes a folder of its own in it")
+    parser.add_argument("--storage", metavar="FILE", help="the credentials for --archive-url, as `berth secrets` takes them")
+    parser.add_argument("--https-address", metavar="HOST:PORT", help="where the ingress controller serves HTTPS")
+    parser.add_argument("--own-address", metavar="IP", help="an address of this machine that pods reach, for an identity provider")
     parser.add_argument("--gateway", metavar="[NAMESPACE/]NAME", help="a Gateway that takes HTTPRoutes and GRPCRoutes")
     parser.add_argument("--gateway-url", metavar="URL", help="where that Gateway is reached (default: --url)")
     parser.add_argument("--old-chart", type=Path, metavar="FOLDER", help="the chart of an earlier release")

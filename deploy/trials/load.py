@@ -25,13 +25,16 @@ def seconds_of(duration: str) -> int:
 
 
 @contextlib.contextmanager
-def load(release: Release, rate: int | None = None, duration: str | None = None, script: Path = SCRIPT) -> Iterator[None]:
+def load(
+    release: Release, rate: int | None = None, duration: str | None = None, script: Path = SCRIPT, credential: str | None = None
+) -> Iterator[None]:
     """Runs the load around the block. Unlike rollout.js itself, it also fails if a request succeeded only when it was sent again."""
     options = release.options
     seconds = seconds_of(duration or options.duration)
     with socket.create_server(("127.0.0.1", 0)) as free:
         address = f"127.0.0.1:{free.getsockname()[1]}"
-    settings = {"BASE_URL": release.url, "API_KEY": release.key(), "RATE": str(rate or options.rate), "DURATION": f"{seconds}s"}
+    key = credential or release.key()
+    settings = {"BASE_URL": release.url, "API_KEY": key, "RATE": str(rate or options.rate), "DURATION": f"{seconds}s"}
     command = [*options.k6.split(), "run", "--quiet", "--address", address, *(f"--env={name}={value}" for name, value in settings.items())]
 
     def has_begun() -> bool:
@@ -125,6 +128,17 @@ def scale(release: Release) -> None:
             release.scale(count)
             release.wait()
             print(f"there are {count} nodes")
+
+
+def shrink_volumes(release: Release) -> None:
+    release.install_anew(VOLUMES, "nodes.replicas=5")
+    counters = Counters(release).write()
+    with load(release):
+        for count in (4, 3):
+            began = time.monotonic()
+            release.upgrade(VOLUMES, f"nodes.replicas={count}")
+            print(f"there are {count} nodes after {time.monotonic() - began:.0f} s")
+    counters.require_all()
 
 
 def upgrade_from_old(release: Release, persistence: str) -> Counters:
