@@ -137,7 +137,7 @@ async fn a_restore_keeps_a_group_whole_and_finishes_an_erasure() {
     let cluster = restored(archive.path(), inside).await;
     let report = cluster.running().next().unwrap().later_erasures().to_string();
     assert!(
-        report.starts_with("2 entities were erased") && report.ends_with("\n  team/gone: team.task/gone/a, team/gone"),
+        report.starts_with("2 entities were erased") && report.ends_with("\n  team/gone: team/gone, team.task/gone/a"),
         "{report}"
     );
     assert_eq!(cluster.get("/v1/entities/team/t").await.json()["state"]["count"], 1);

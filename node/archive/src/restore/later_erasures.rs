@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use berth_shared::entity_permits::root_of;
-use berth_shared::key::EntityKey;
+use berth_shared::key::{EntityKey, segments_of};
 
 use super::Restored;
 
@@ -65,10 +65,26 @@ impl fmt::Display for LaterErasures {
     }
 }
 
+/// Parents come first, because most descendants have only followed them.
 fn named(erased: &BTreeSet<EntityKey>) -> String {
-    let names = erased.iter().take(NAMED_MAX).map(EntityKey::as_str).collect::<Vec<_>>().join(", ");
+    let mut sorted = Vec::from_iter(erased);
+    sorted.sort_by_key(|key| segments_of(key.kind()));
+    let names = sorted.into_iter().take(NAMED_MAX).map(EntityKey::as_str).collect::<Vec<_>>().join(", ");
     match erased.len().saturating_sub(NAMED_MAX) {
         0 => names,
         more => format!("{names} and {more} more"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_parent_is_named_before_its_many_children() {
+        let notes = (0..30).map(|number| EntityKey::new("org.issue.note", &format!("a/1/{number}")));
+        let report: LaterErasures = notes.chain([EntityKey::new("org.issue", "a/1")]).map(Result::unwrap).collect();
+        let text = report.to_string();
+        assert!(text.contains("\n  org/a: org.issue/a/1, ") && text.ends_with(" and 11 more"), "{text}");
     }
 }
