@@ -131,7 +131,8 @@ impl Job {
     fn request_of(&self, view: &View, command: &Command) -> Option<Request> {
         let (Action::Run(own), Some(script)) = (&command.action, command.kind.script()) else { return None };
         let source = |key: &EntityKey, kind: &dyn Kind| self.relative(key, kind);
-        let mut kin = Kin::new(&self.relatives.registry, &source, true);
+        let has_descendants = |key: &EntityKey| self.relatives.has_descendants(key);
+        let mut kin = Kin::new(&self.relatives.registry, &source, true).with_descendants(&has_descendants);
         if command.needs_migration(view) || !matches!(kin.refusal(view, command), Ok(None)) {
             return None;
         }
@@ -157,7 +158,8 @@ impl Job {
         let earlier = decided.as_ref().map_or(Duration::ZERO, |(_, ran, _)| ran.processor_time);
         let decided = decided.filter(|(.., version)| *version == view.version).map(|(request, ran, _)| (request, ran));
         let source = |key: &EntityKey, kind: &dyn Kind| self.relative(key, kind);
-        let kin = Kin::new(&self.relatives.registry, &source, true);
+        let has_descendants = |key: &EntityKey| self.relatives.has_descendants(key);
+        let kin = Kin::new(&self.relatives.registry, &source, true).with_descendants(&has_descendants);
         let began = self.clock.now();
         let (prepared, spent) =
             Host::measure(self.pace, || prepare(&mut view, &mut command, decided, kin, self.time_micros));
