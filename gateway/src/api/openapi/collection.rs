@@ -66,13 +66,16 @@ fn add_queries(kind: &Description, document: &mut Value) {
 
 fn add_event_schemas(kind: &Description, schemas: &mut Value) {
     let own = kind.events.iter().filter(|(name, _)| !COMMON_EVENTS.contains(&name.as_str()));
-    let own = own.map(|(name, data)| (name.as_str(), json!([name]), Some(data)));
+    let own = own.map(|(name, data)| (name.as_str(), vec![name.as_str()], Some(data)));
     let mut forms = Vec::new();
-    for (name, types, data) in own.chain([("berth-common", json!(COMMON_EVENTS), None)]) {
+    for (name, types, data) in own.chain([("berth-common", COMMON_EVENTS.to_vec(), None)]) {
         let [whole, tag, content] = ["StoredEvent", "EventType", "EventData"].map(|part| format!("{name}.{part}"));
         let mut event = schemas["Event"].clone();
-        // Clients for Go check an enum only if it has a name, and nothing else may tell two events apart.
-        schemas[kind.named(&tag)] = json!({ "type": "string", "enum": types });
+        // Clients for Go check an enum only if it has a name, and nothing else may tell two events apart. The
+        // constants of all enums share one package there.
+        let constant = |name: &&str| format!("{}_EVENT_{name}", kind.kind).replace(['.', '-'], "_").to_uppercase();
+        let constants: Vec<String> = types.iter().map(constant).collect();
+        schemas[kind.named(&tag)] = json!({ "type": "string", "enum": types, "x-enum-varnames": constants });
         event["properties"]["type"] = kind.reference(&tag);
         // Some generators write invalid code for a member whose only type is null.
         if let Some(data) = data.filter(|data| data["type"] != "null") {

@@ -197,6 +197,7 @@ struct Included {
     /// After a restore or a recovery: what follows the version and a dot in the entity's `ETag`.
     #[serde(skip_serializing_if = "Option::is_none")]
     history: Option<String>,
+    /// As its kind defines it.
     state: Value,
 }
 

@@ -30,5 +30,12 @@ func main() {
 		if held.State.GetUntil() < 1<<32 || added.GetReply() != 2 || edited.Id != "acme/17" {
 			log.Fatal(held, added, edited)
 		}
+		first := api.SeatCreationBody{SeatHold: &api.SeatHold{Guest: "bob"}}
+		created := must(client.SeatAPI.CreateEntitySeat(ctx).Command("hold").SeatCreationBody(first).Execute())
+		found := must(client.SeatAPI.ListEntitiesSeat(ctx).Where([]string{"guest:eq:bob"}).Include([]string{"state"}).Execute())
+		history := must(client.SeatAPI.GetHistorySeat(ctx, created.Id).Upcast(true).Execute())
+		if found.Entities[0].State.GetGuest() != "bob" || history.Events[0].SeatHeldStoredEvent.Data.Guest != "bob" {
+			log.Fatal(found, history)
+		}
 	}
 }
