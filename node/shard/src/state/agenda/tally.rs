@@ -1,8 +1,10 @@
-//! Counts stored messages and their bytes, in total and by [cause](Envelope::cause).
+//! Counts stored messages and their bytes, in total, by [cause](Envelope::cause) and by the family of their receiver.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use berth_node_storage::record::agenda_entity_hash;
+use berth_shared::key::EntityKey;
 use hashbrown::HashMap;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -13,8 +15,10 @@ use super::envelope::Envelope;
 pub struct Tally {
     /// The size and cause of each row, by the hash of its key. A collision only makes the counts too low by one.
     rows: HashMap<u64, (usize, Arc<str>)>,
-    /// Invariant: this and `bytes` are sums over `rows`.
+    /// Invariant: this, `families` and `bytes` are sums over `rows`.
     causes: BTreeMap<Arc<str>, usize>,
+    /// By the hash that all entities of a family share.
+    families: HashMap<u64, usize>,
     bytes: usize,
 }
 
@@ -32,12 +36,21 @@ impl Tally {
         &self.causes
     }
 
+    /// False if no message is addressed to this entity or to a relative.
+    pub(super) fn has_family_of(&self, entity: &EntityKey) -> bool {
+        self.families.contains_key(&entity.hash64())
+    }
+
     /// Counts a row as at least `bytes_min`, so that a limit on the bytes also bounds the memory of the tally.
     pub(super) fn add(&mut self, key: &[u8], row: &[u8], bytes_min: usize) {
-        self.remove(key);
         let cause = Envelope::read(row).map_or_else(|| "unreadable".to_owned(), |envelope| envelope.cause());
         let cause = self.causes.get_key_value(&cause[..]).map_or_else(|| cause[..].into(), |(known, _)| known.clone());
-        let bytes = row.len().max(bytes_min);
+        self.insert(key, row.len().max(bytes_min), cause);
+    }
+
+    fn insert(&mut self, key: &[u8], bytes: usize, cause: Arc<str>) {
+        self.remove(key);
+        *self.families.entry(family_of(key)).or_default() += 1;
         *self.causes.entry(cause.clone()).or_default() += 1;
         self.bytes += bytes;
         self.rows.insert(xxh3_64(key), (bytes, cause));
@@ -46,10 +59,9 @@ impl Tally {
     /// The tally of those rows that have one of these keys.
     pub(super) fn of_keys<'a>(&self, keys: impl Iterator<Item = &'a [u8]>) -> Self {
         let mut tally = Self::default();
-        for (hash, (bytes, cause)) in keys.filter_map(|key| self.rows.get_key_value(&xxh3_64(key))) {
-            if tally.rows.insert(*hash, (*bytes, cause.clone())).is_none() {
-                *tally.causes.entry(cause.clone()).or_default() += 1;
-                tally.bytes += bytes;
+        for key in keys {
+            if let Some((bytes, cause)) = self.rows.get(&xxh3_64(key)) {
+                tally.insert(key, *bytes, cause.clone());
             }
         }
         tally
@@ -62,5 +74,14 @@ impl Tally {
             Some(count @ 2..) => *count -= 1,
             _ => drop(self.causes.remove(&cause)),
         }
+        let family = family_of(key);
+        match self.families.get_mut(&family) {
+            Some(count @ 2..) => *count -= 1,
+            _ => drop(self.families.remove(&family)),
+        }
     }
+}
+
+fn family_of(key: &[u8]) -> u64 {
+    agenda_entity_hash(key).unwrap_or_default()
 }
