@@ -2,7 +2,7 @@ package berth
 
 // A member of a consumer group is a goroutine that renews the lease, and one for each partition that reads its next page.
 //
-//  1. A partition has one page at a time, and its cursor moves only when that page is committed or empty.
+//  1. A partition has one page at a time, and its cursor moves only when that page is committed or has no news.
 //  2. Pages are delivered only under a lease, and never from a partition that is lost or surplus.
 //  3. A partition is released only while the user has no page of it.
 
@@ -47,6 +47,9 @@ type GroupPage struct {
 	Partition int
 	// If HistoryChanged is set, undo the partition's events after its Time, and commit the page to resume.
 	HistoryChanged *Problem
+	// RestoredTo is not zero if a restore or a recovery may have lost events after this time. If you have processed such events,
+	// read their entities again. The page may have no events.
+	RestoredTo time.Time
 
 	cursor string
 	member *member
@@ -437,9 +440,9 @@ func (m *member) keepPage(slot *slot, page FeedPage, err error) bool {
 	var refused *Refused
 	switch {
 	case errors.As(err, &refused) && refused.Resume != "" && m.group.AcceptHistoryChanges:
-		slot.page = &GroupPage{nil, slot.Partition, &refused.Problem, refused.Resume, m, slot}
-	case err == nil && len(page.Events) > 0:
-		slot.page = &GroupPage{page.Events, slot.Partition, nil, page.Cursor, m, slot}
+		slot.page = &GroupPage{nil, slot.Partition, &refused.Problem, time.Time{}, refused.Resume, m, slot}
+	case err == nil && page.hasNews():
+		slot.page = &GroupPage{page.Events, slot.Partition, nil, page.RestoredTo, page.Cursor, m, slot}
 	case err == nil:
 		slot.cursor = page.Cursor
 	}

@@ -188,9 +188,16 @@ type FeedPage struct {
 	Cursor string
 	// CaughtUp is true if the reader has everything that was acknowledged before its request.
 	CaughtUp bool
+	// RestoredTo is not zero if the cursor has passed a restore or a recovery, which may have lost events after this time.
+	RestoredTo time.Time `json:",omitzero"`
 }
 
-// Feed yields the pages that have events, and the first that is caught up. After its first answer, it waits through outages.
+func (p FeedPage) hasNews() bool {
+	return len(p.Events) > 0 || !p.RestoredTo.IsZero()
+}
+
+// Feed yields the pages that have events or tell of a restore, and the first that is caught up.
+// After its first answer, it waits through outages.
 func (c *Client) Feed(ctx context.Context, filter Filter, start Position) iter.Seq2[FeedPage, error] {
 	return sequence(func(yield func(FeedPage) bool) error {
 		// The first request does not wait: if a long poll from "now" were lost, its retry would begin later, and miss events.
@@ -207,7 +214,7 @@ func (c *Client) Feed(ctx context.Context, filter Filter, start Position) iter.S
 			if err != nil {
 				return err
 			}
-			if (len(page.Events) > 0 || (page.CaughtUp && !hasCaughtUp)) && !yield(page) {
+			if (page.hasNews() || (page.CaughtUp && !hasCaughtUp)) && !yield(page) {
 				return nil
 			}
 			if page.CaughtUp {
@@ -235,5 +242,8 @@ func (c *Client) feedPage(ctx context.Context, filter Filter, position Position,
 	call.wait = time.Duration(wait) * time.Second
 	call.setBody(request)
 	err = c.send(ctx, call, func(_ *http.Response, body []byte) error { return decodeWith(body, "cursor", &page) })
+	if err == nil && !page.RestoredTo.IsZero() {
+		c.config.Logger.Warn("berth: the cluster was restored or recovered, and may have lost later events", "restoredTo", page.RestoredTo)
+	}
 	return page, err
 }

@@ -187,7 +187,8 @@ fn message(page: &Page) -> Bytes {
     live::message(&page.cursor, &json(page))
 }
 
-/// `{"events":[{"kind","id","version","type","time","principal"?,"causation"?,"traceparent"?,"data"}],"cursor","caughtUp"}`
+/// `{"events":[{"kind","id","version","history"?,"type","time","principal"?,"causation"?,"traceparent"?,"data"}],"cursor",
+/// "restoredTo"?,"caughtUp"}`
 fn json(page: &Page) -> Bytes {
     let bytes = page.events.iter().map(FeedEvent::bytes).sum::<usize>();
     let mut out = BytesMut::with_capacity(PAGE_OVERHEAD_BYTES + page.cursor.len() + bytes);
@@ -198,6 +199,9 @@ fn json(page: &Page) -> Bytes {
         out.put_slice(b"\",\"id\":\"");
         put_text(&mut out, event.key.id());
         put_number(&mut out, "\",\"version\":", event.version);
+        if let Some(history) = event.history {
+            out.put_slice(format!(",\"history\":\"{history}\"").as_bytes());
+        }
         out.put_slice(b",\"type\":\"");
         put_text(&mut out, &event.event_type);
         out.put_slice(b"\",\"time\":\"");
@@ -209,6 +213,10 @@ fn json(page: &Page) -> Bytes {
     }
     out.put_slice(b"],\"cursor\":\"");
     out.put_slice(page.cursor.as_bytes());
+    if let Some(time_micros) = page.restored_micros {
+        out.put_slice(b"\",\"restoredTo\":\"");
+        put_time(&mut out, time_micros);
+    }
     out.put_slice(if page.is_caught_up { b"\",\"caughtUp\":true}" } else { b"\",\"caughtUp\":false}" });
     out.freeze()
 }

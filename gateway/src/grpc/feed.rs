@@ -9,9 +9,9 @@ use tonic::{Request, Response, Status};
 
 use super::call::Call;
 use super::histories::timestamp;
-use super::protobuf::feed_request::End;
-use super::protobuf::feed_server::Feed;
-use super::protobuf::{FeedEvent, FeedPage, FeedRequest, FeedView, HistoryChange};
+use super::protobuf::feed::feed_request::End;
+use super::protobuf::feed::feed_server::Feed;
+use super::protobuf::feed::{FeedEvent, FeedPage, FeedRequest, FeedView, HistoryChange};
 use super::service::{self, Service};
 use super::status::Refusal;
 use super::stream::Source;
@@ -155,7 +155,14 @@ fn message(page: Page) -> FeedPage {
         principal: event.principal,
         causation: event.causation,
         traceparent: event.traceparent,
+        history: event.history.map(|history| history.to_string()).unwrap_or_default(),
     };
     let events = page.events.into_iter().map(event).collect();
-    FeedPage { events, cursor: page.cursor, caught_up: page.is_caught_up, history_change: None }
+    FeedPage {
+        events,
+        cursor: page.cursor,
+        caught_up: page.is_caught_up,
+        history_change: None,
+        restored_to: page.restored_micros.map(timestamp),
+    }
 }

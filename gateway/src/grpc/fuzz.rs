@@ -16,10 +16,10 @@ use tonic_types::StatusExt;
 
 use super::call::Call;
 use super::method::Method;
+use super::protobuf::feed::FeedRequest;
 use super::protobuf::precondition::Condition;
 use super::protobuf::{
-    DeleteRequest, ExecuteRequest, FeedRequest, GetRequest, ListRequest, Precondition, QueryRequest, TotalsRequest,
-    WatchRequest,
+    DeleteRequest, ExecuteRequest, GetRequest, ListRequest, Precondition, QueryRequest, TotalsRequest, WatchRequest,
 };
 use super::status::Refusal;
 use super::{feed, queries, service};

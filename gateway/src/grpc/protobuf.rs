@@ -19,3 +19,9 @@ pub const OPERATOR_IN: i32 = 8;
 pub const OPERATOR_HAS: i32 = 9;
 
 include!("generated/berth.v1.rs");
+
+/// The service `Feed` with all fields of its messages. The types of the same names outside this module lack `restored_to` and
+/// `history`, because programs may construct them. Both speak the same protocol.
+pub mod feed {
+    include!("generated/feed.rs");
+}

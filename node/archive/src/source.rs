@@ -2,6 +2,7 @@
 
 use berth_node_entity::Timestamp;
 use berth_node_shard::reads::breaks::Break;
+use berth_node_shard::reads::histories::RestorePoint;
 use berth_shared::ids::{ClusterId, LogIndex, ShardId};
 use berth_shared::key::EntityKey;
 use berth_shared::part::Part;
@@ -149,6 +150,12 @@ impl Source {
     pub(super) fn break_of(&self, part: Part, incarnation: u32, time_micros: u64) -> Option<Break> {
         let origin = Origin { cluster: self.cluster().parse().ok()?, incarnation };
         Some(Break::of_part(origin, part, time_micros))
+    }
+
+    /// The point of this restore, for a shard whose own time it leaves at `shard_micros`. `None` if earlier writes may be missing.
+    pub fn restore_point(&self, shard_micros: u64) -> Option<RestorePoint> {
+        let archived = self.cluster().parse().ok().filter(|_| !self.accept_loss)?;
+        Some(RestorePoint { archived, restored_micros: self.until_micros.unwrap_or(self.reached_micros), shard_micros })
     }
 
     /// The cluster's `archive.interval`.

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use berth_shared::cluster_version::ClusterVersion;
 use berth_shared::part;
 use berth_shared::problem::Code;
 use berth_shared::protocol::feed::{self, Answer, Body, Hashes, Range, Read, Selection};
@@ -17,7 +18,14 @@ use crate::shard::derived::Definitions;
 use crate::shard::reads::feed::{Entry, FeedFilter, RangeScan, Request, Status};
 
 impl Service {
-    pub(super) fn feed(&self, read: Read<'_>, upcasts: bool, deadline: BootInstant, reply: Reply) {
+    pub(super) fn feed(
+        &self,
+        read: Read<'_>,
+        upcasts: bool,
+        gateway: ClusterVersion,
+        deadline: BootInstant,
+        reply: Reply,
+    ) {
         let Read { cluster, selection, view, horizons, ranges, limit, bytes_max, wait_millis, .. } = read;
         if !ranges.iter().all(|range| latest_part(&self.owners, range).is_some()) {
             return refuse(reply, Code::InvalidRequest, OTHER_SHARDS);
@@ -50,7 +58,7 @@ impl Service {
                     if let Some(registry) = upcasting {
                         super::upcast::feed(&registry, &mut request.parts);
                     }
-                    answer(&owners, &ranges, request, reply);
+                    answer(&owners, &ranges, request, gateway, reply);
                 }
                 Some(Err(error)) => {
                     tracing::error!(%error, "cannot read the store");
@@ -107,30 +115,31 @@ struct Texts<'a> {
     progress: String,
 }
 
-fn answer(owners: &Owners, ranges: &[Range], request: Request, reply: Reply) {
+fn answer(owners: &Owners, ranges: &[Range], request: Request, gateway: ClusterVersion, reply: Reply) {
     let Request { parts, horizons, .. } = request;
     let texts: Vec<_> = parts.iter().map(Texts::of).collect();
     let lost = parts.iter().zip(ranges).filter(|(part, _)| part.status == Status::NotOwner);
     let answer = Answer {
-        parts: parts.iter().zip(&texts).map(|(part, texts)| convert(part, texts)).collect(),
+        parts: parts.iter().zip(&texts).map(|(part, texts)| convert(part, texts, gateway)).collect(),
         horizons,
         owners: owners.redirect_parts(lost.filter_map(|(_, range)| latest_part(owners, range))),
     };
     send(reply, &Response::Feed(answer));
 }
 
-fn convert<'a>(part: &'a RangeScan, texts: &'a Texts<'_>) -> feed::RangeAnswer<'a> {
+fn convert<'a>(part: &'a RangeScan, texts: &'a Texts<'_>, gateway: ClusterVersion) -> feed::RangeAnswer<'a> {
     match (&part.status, part.position) {
-        (Status::Behind | Status::CaughtUp, Some(position)) => feed::RangeAnswer::Read {
-            entries: part
-                .entries
-                .iter()
-                .zip(&texts.causes)
-                .map(|(entry, causes)| convert_entry(entry, causes))
-                .collect(),
-            position,
-            is_caught_up: part.status == Status::CaughtUp,
-        },
+        (Status::Behind | Status::CaughtUp, Some(position)) => {
+            let entries = part.entries.iter().zip(&texts.causes).map(|(entry, causes)| convert_entry(entry, causes));
+            let histories = || part.entries.iter().map(|entry| entry.history);
+            let (is_caught_up, restored_micros) = (part.status == Status::CaughtUp, part.restored_micros);
+            let follows_break = restored_micros.is_some() || histories().any(|history| history.is_some());
+            if follows_break && gateway >= ClusterVersion::FEED_HISTORIES {
+                let entries = entries.zip(histories()).collect();
+                return feed::RangeAnswer::ReadAfterBreak { entries, position, is_caught_up, restored_micros };
+            }
+            feed::RangeAnswer::Read { entries: entries.collect(), position, is_caught_up }
+        }
         (Status::Unread | Status::Behind | Status::CaughtUp, _) => feed::RangeAnswer::Unread,
         (Status::NotOwner, _) => feed::RangeAnswer::NotOwner,
         (Status::Building { .. }, _) => feed::RangeAnswer::Building(&texts.progress),

@@ -93,6 +93,9 @@ pub struct FeedPage {
     pub cursor: String,
     /// True if the reader now has everything that was acknowledged before its request.
     pub caught_up: bool,
+    /// Set if the cursor has passed a restore or a recovery, which may have lost events after this time (RFC 3339). If you have
+    /// processed later events than those before your cursor, read their entities again.
+    pub restored_to: Option<String>,
 }
 
 /// A page whose events are still JSON text, for readers that pass them on.
@@ -103,6 +106,7 @@ pub struct RawFeedPage {
     pub events: Vec<Box<RawValue>>,
     pub cursor: String,
     pub caught_up: bool,
+    pub restored_to: Option<String>,
 }
 
 /// An event in the feed.
@@ -112,6 +116,8 @@ pub struct FeedEvent {
     pub kind: String,
     pub id: String,
     pub version: u64,
+    /// Set if the event was written after a restore or a recovery. With kind, id and version, it identifies the event.
+    pub history: Option<String>,
     /// One of the kind's types, `berth-summary` with the entity's state as its data, or `berth-deleted`.
     #[serde(rename = "type")]
     pub event_type: String,
@@ -225,6 +231,7 @@ impl Feed {
     /// [`Error::history_changed`], continue with its `resume` as the [`cursor`](Self::cursor).
     pub async fn next(&mut self) -> Result<FeedPage, Error> {
         let page: FeedPage = answer::json(&self.fetch().await?)?;
+        self.log_restore(page.restored_to.as_deref());
         self.advance(&page.cursor, page.caught_up)?;
         Ok(page)
     }
@@ -232,8 +239,16 @@ impl Feed {
     /// Like [`next`](Self::next), but leaves the events as text, which is faster and keeps every digit of their numbers.
     pub async fn next_raw(&mut self) -> Result<RawFeedPage, Error> {
         let page: RawFeedPage = answer::json(&self.fetch().await?)?;
+        self.log_restore(page.restored_to.as_deref());
         self.advance(&page.cursor, page.caught_up)?;
         Ok(page)
+    }
+
+    fn log_restore(&self, restored_to: Option<&str>) {
+        if let Some(time) = restored_to {
+            let partition = self.parameters.partition.as_deref();
+            tracing::warn!(partition, "Berth was restored or recovered, and may have lost events after {time}");
+        }
     }
 
     pub(crate) async fn fetch(&mut self) -> Result<Answer, Error> {

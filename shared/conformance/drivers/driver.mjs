@@ -74,7 +74,8 @@ const operations = {
   "watch-totals": (berth, { kind, where, take }, emit) =>
     listen((listener, options) => berth.watchTotals(kind, { where }, listener, options), take, (totals) => emit(counts(totals))),
   async feed(berth, { kind, prefix, take }, emit) {
-    for await (const { events } of berth.followFeed(defined({ kinds: [kind], prefix }))) {
+    for await (const { events, restoredTo } of berth.followFeed(defined({ kinds: [kind], prefix }))) {
+      if (restoredTo) emit({ restoredTo });
       events.forEach(emit);
       if ((take -= events.length) <= 0) return {};
     }

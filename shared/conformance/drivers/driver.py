@@ -100,7 +100,9 @@ async def follow(berth: Any, entity: Any, call: Any, emit: Callable[[Any], int])
     selected, uncommitted = {"kinds": [call["kind"]], **options_of(call, "prefix")}, [call.get("uncommitted", 0)]
 
     def emit_events(page: Any) -> int:
-        return sum(emit({"id": event["id"], "version": event["version"]}) for event in page.events)
+        if page.restored_to:
+            emit({"restoredTo": page.restored_to})
+        return sum(emit({"id": event["id"], "version": event["version"], "history": event.get("history")}) for event in page.events)
 
     async def work(page: Any) -> int:
         await pause(call)

@@ -98,7 +98,8 @@ async fn perform(client: &Client, call: &Value, emit: &(impl Fn(Value) + Sync)) 
         "feed" => {
             let (mut feed, mut count) = (feed(client, call), 0);
             while count < take {
-                count += emit_events(&feed.next().await?.events, emit);
+                let page = feed.next().await?;
+                count += emit_events(&page.events, page.restored_to.as_deref(), emit);
             }
             Ok(json!({}))
         }
@@ -166,7 +167,7 @@ async fn consume(client: &Client, call: &Value, emit: &(impl Fn(Value) + Sync)) 
         }
         let Some(page) = next? else { break };
         tokio::time::sleep(millis(&call["workMs"])).await;
-        count += emit_events(page.events(), emit);
+        count += emit_events(page.events(), page.restored_to(), emit);
         if Some(skipped) < call["uncommitted"].as_u64() {
             skipped += 1;
         } else {
@@ -176,8 +177,11 @@ async fn consume(client: &Client, call: &Value, emit: &(impl Fn(Value) + Sync)) 
     member.leave().await.map(|()| json!({}))
 }
 
-fn emit_events(events: &[FeedEvent], emit: &impl Fn(Value)) -> u64 {
-    events.iter().for_each(|event| emit(json!({ "id": event.id, "version": event.version })));
+fn emit_events(events: &[FeedEvent], restored_to: Option<&str>, emit: &impl Fn(Value)) -> u64 {
+    if let Some(time) = restored_to {
+        emit(json!({ "restoredTo": time }));
+    }
+    events.iter().for_each(|event| emit(json!({ "id": event.id, "version": event.version, "history": event.history })));
     events.len() as u64
 }
 

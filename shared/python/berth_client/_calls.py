@@ -163,7 +163,14 @@ def feed_request(options: FilterOptions) -> dict[str, Any]:
 def feed_page(session: Session, request: Mapping[str, Any], cursor: str | None, wait: int) -> Operation[FeedPage]:
     body = {name: value for name, value in {**request, "cursor": cursor, "wait": wait}.items() if value}
     call = Call("POST", "/v1/feed", body=to_json(body), wait=wait, queue=None if wait else Queue.PROMPT)
-    return session.send(call, lambda _, answer: FeedPage(answer["events"], answer["cursor"], answer["caughtUp"]))
+    return session.send(call, lambda _, answer: _feed_page_of(answer))
+
+
+def _feed_page_of(answer: Mapping[str, Any]) -> FeedPage:
+    page = FeedPage(answer["events"], answer["cursor"], answer["caughtUp"], answer.get("restoredTo"))
+    if page.restored_to:
+        LOG.warning("Berth was restored or recovered, and may have lost events after %s", page.restored_to)
+    return page
 
 
 def _read(path: str, parameters: Any, options: ReadOptions) -> Call:

@@ -72,7 +72,7 @@ def feed(session: Session, options: FeedOptions) -> Emitter[FeedPage]:
             wait = 0
             yield Sleep(outage_pause(error))
             continue
-        if page.events or (page.caught_up and not has_caught_up):
+        if page.events or page.restored_to or (page.caught_up and not has_caught_up):
             yield Emit(page)
         elif not page.caught_up and page.cursor == cursor:
             yield Sleep(STALL_PAUSE)

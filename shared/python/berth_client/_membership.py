@@ -1,7 +1,7 @@
 """One membership in a consumer group, from joining to leaving. The protocol is in the manual's reference. A membership has a task
 that renews the lease, and one for each partition that reads its next page.
 
-1. A partition has one page at a time, and its cursor moves only when that page is committed or empty.
+1. A partition has one page at a time, and its cursor moves only when that page is committed or has no news.
 2. Pages are delivered only under a lease, and never from a partition that is lost or surplus.
 3. A partition is released only while the user has no page of it.
 """
@@ -63,6 +63,9 @@ class GroupPage:
     _cursor: str = field(repr=False)
     _slot: _Slot = field(repr=False)
     _is_committed: bool = field(default=False, repr=False)
+    restored_to: str | None = None
+    """Set if a restore or a recovery may have lost events after this time. If you have processed such events, read their entities
+    again. The page may have no events."""
 
     def commit(self) -> None:
         """Marks the page as processed. The group stores its cursor within about 2 seconds, unless the partition is lost by then."""
@@ -246,8 +249,8 @@ class Membership:
             return False
         finally:
             slot.idle = (0, 0)
-        if page.events:
-            slot.page = GroupPage(page.events, slot.partition, None, page.cursor, slot)
+        if page.events or page.restored_to:
+            slot.page = GroupPage(page.events, slot.partition, None, page.cursor, slot, restored_to=page.restored_to)
         elif page.cursor != slot.cursor:
             slot.cursor = page.cursor
         elif not page.caught_up:

@@ -136,6 +136,8 @@ class FeedPage:
     cursor: str
     """The position after this page. It never expires."""
     caught_up: bool
+    restored_to: str | None = None
+    """Set if the cursor has passed a restore or a recovery, which may have lost events after this time."""
 
 
 def members(item: Mapping[str, Any]) -> dict[str, Any]:

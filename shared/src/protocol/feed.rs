@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::{ClusterId, ShardId, Version};
 use crate::protocol::shard_map::ShardOwner;
+use crate::protocol::tags::History;
 
 /// Maximum number of events that a request may ask for.
 pub const LIMIT_MAX: u32 = 1000;
@@ -139,6 +140,17 @@ pub enum RangeAnswer<'a> {
     ChangedAfter(u64),
     /// The shard's history does not descend from the position's origin.
     UnknownOrigin,
+    /// Sent in place of [`Self::Read`] if there is something to tell about a recovery or restore. Since
+    /// [`crate::cluster_version::ClusterVersion::FEED_HISTORIES`].
+    ReadAfterBreak {
+        /// Each with the history in which it was written, unless that is its shard's first.
+        #[serde(borrow)]
+        entries: Vec<(Entry<'a>, Option<History>)>,
+        position: Position,
+        is_caught_up: bool,
+        /// Set if the request's position was one of an earlier history, whose events after this time may be lost.
+        restored_micros: Option<u64>,
+    },
 }
 
 /// The events of one command, or one summary or tombstone. The fields are as in [`crate::protocol::message::Event`].

@@ -20,7 +20,9 @@ const FEED_OPTIONS = ["kinds", "prefix", "view", "from", "cursor", "limit", "par
  */
 export async function readFeed(transport, query) {
   checkOptions(query, [...FEED_OPTIONS, ...CALL_OPTIONS, "waitSeconds"]);
-  return (await transport.call(feedCall(query, query.waitSeconds ?? 0), query)).body;
+  const page = (await transport.call(feedCall(query, query.waitSeconds ?? 0), query)).body;
+  logRestore(page);
+  return page;
 }
 
 /**
@@ -33,11 +35,17 @@ export async function* followFeed(transport, query) {
   let { cursor } = query;
   let hasCaughtUp = false;
   for await (const page of poll(transport, (seconds) => feedCall({ ...query, cursor }, seconds), query)) {
-    const isNews = page.events.length > 0 || (page.caughtUp && !hasCaughtUp);
+    logRestore(page);
+    const isNews = page.events.length > 0 || page.restoredTo || (page.caughtUp && !hasCaughtUp);
     cursor = page.cursor;
     hasCaughtUp ||= page.caughtUp;
     if (isNews) yield page;
   }
+}
+
+/** @param {FeedPage} page */
+function logRestore({ restoredTo }) {
+  if (restoredTo) console.warn(`berth: the cluster was restored or recovered, and may have lost events after ${restoredTo}`);
 }
 
 /**

@@ -577,6 +577,8 @@ export interface FeedPage<Kinds extends KindsShape<Kinds> = AnyKinds, Name exten
   /** The position after this page. It never expires. */
   cursor: string;
   caughtUp: boolean;
+  /** Present if the cursor has passed a restore or a recovery, which may have lost events after this time. */
+  restoredTo?: string;
 }
 
 // Errors. A mistake in the arguments is a `TypeError`, and nothing is sent.

@@ -1,6 +1,7 @@
 //! Feed cursors of a lost cluster, used on clusters that were restored from its archive.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use berth_client::{FeedEvent, Group, HistoryChanged};
 use berth_node::entity::Timestamp;
@@ -49,6 +50,20 @@ async fn read_resuming(gateway: &mut Connection, mut cursor: String) -> (Vec<u64
     panic!("four shards have refused five cursors");
 }
 
+/// `cursor` is after the first versions, which have survived a restore to `time`. The second versions are new.
+async fn assert_readers_are_told(restored: &Local, cursor: &str, time: &str) {
+    let mut feed = restored.client().feed().cursor(cursor).wait(Duration::ZERO);
+    let told = feed.next().await.unwrap().restored_to.unwrap();
+    assert_eq!(told.parse::<Timestamp>().unwrap(), time.parse::<Timestamp>().unwrap());
+    while !feed.next().await.unwrap().caught_up {}
+    assert_eq!(feed.next().await.unwrap().restored_to, None);
+
+    let page = restored.client().feed().prefix("0").next().await.unwrap();
+    let present = restored.client().entity("counter", "0").get().await.unwrap().history.unwrap();
+    let histories: Vec<_> = page.events.into_iter().map(|event| event.history).collect();
+    assert_eq!((histories, page.restored_to), (vec![None, Some(present)], None));
+}
+
 /// Starts a cluster, and waits until its feed is built.
 pub(crate) async fn start(arguments: &[&str]) -> (Local, Connection) {
     let local = Local::greeted(berth(&[&["--nodes", "1"], arguments].concat(), &[])).await;
@@ -91,6 +106,7 @@ async fn a_cursor_continues_after_a_restore_unless_its_events_were_lost() {
     printed(&["restore", "--nodes", "1", "--from", &archive, "--at", &between, "--data", &data]).await;
     let (earlier, mut gateway) = start(&["--data", &data]).await;
     count(&mut gateway).await;
+    assert_readers_are_told(&earlier, &early, &between).await;
     let (versions, foreign) = read(&mut gateway, early.clone()).await.unwrap();
     assert_eq!(versions, [2; COUNTERS]);
     assert_eq!(read_resuming(&mut gateway, late.clone()).await, (vec![2; COUNTERS], true));

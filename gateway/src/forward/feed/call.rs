@@ -7,9 +7,10 @@ use berth_shared::cluster_version::ClusterVersion;
 use berth_shared::ids::ShardId;
 use berth_shared::key::EntityKey;
 use berth_shared::problem::Code;
-use berth_shared::protocol::feed::{self, Entry, Horizons, Range, RangeAnswer, Read};
+use berth_shared::protocol::feed::{self, Entry, Horizons, Position, Range, RangeAnswer, Read};
 use berth_shared::protocol::message::{Request, Response, UPCAST_NOT_YET};
 use berth_shared::protocol::peer;
+use berth_shared::protocol::tags::History;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
@@ -131,26 +132,12 @@ impl<N: Nodes> Forward<N> {
 fn outcome(frame: &Bytes, part: RangeAnswer<'_>, range: &Range) -> Option<Outcome> {
     Some(match part {
         RangeAnswer::Read { entries, position, is_caught_up } => {
-            let follows = |first: &Entry<'_>| range.after.is_some_and(|after| after.time_micros < first.time_micros);
-            let times = entries.iter().map(|entry| entry.time_micros).chain([position.time_micros]);
-            if !entries.first().is_none_or(follows) || !times.is_sorted() {
-                return None;
-            }
-            let mut events = Vec::with_capacity(entries.len());
-            for entry in entries {
-                let key = EntityKey::new(entry.kind, entry.id).ok()?;
-                events.extend(entry.events.iter().map(|body| FeedEvent {
-                    key: key.clone(),
-                    version: body.version,
-                    time_micros: entry.time_micros,
-                    event_type: body.event_type.to_owned(),
-                    data: frame.slice_ref(body.data),
-                    principal: entry.principal.to_owned(),
-                    causation: entry.causation.to_owned(),
-                    traceparent: entry.traceparent.to_owned(),
-                }));
-            }
-            Outcome::Read(Offer { events, position, is_caught_up })
+            let events = events(frame, entries.into_iter().map(|entry| (entry, None)), range, position)?;
+            Outcome::Read(Offer { events, position, is_caught_up, restored_micros: None })
+        }
+        RangeAnswer::ReadAfterBreak { entries, position, is_caught_up, restored_micros } => {
+            let events = events(frame, entries.into_iter(), range, position)?;
+            Outcome::Read(Offer { events, position, is_caught_up, restored_micros })
         }
         RangeAnswer::Unread => Outcome::Unread,
         RangeAnswer::NotOwner => Outcome::Delayed(Delay::NoOwner),
@@ -159,4 +146,34 @@ fn outcome(frame: &Bytes, part: RangeAnswer<'_>, range: &Range) -> Option<Outcom
         RangeAnswer::ChangedAfter(time_micros) => Outcome::ChangedAfter(time_micros),
         RangeAnswer::UnknownOrigin => Outcome::UnknownOrigin,
     })
+}
+
+/// The events of `entries`; `None` unless they lead from the range's position to `end` in the order of their times.
+fn events<'a>(
+    frame: &Bytes,
+    entries: impl ExactSizeIterator<Item = (Entry<'a>, Option<History>)>,
+    range: &Range,
+    end: Position,
+) -> Option<Vec<FeedEvent>> {
+    let (mut events, mut previous_micros) = (Vec::with_capacity(entries.len()), 0);
+    for (entry, history) in entries {
+        let time_micros = entry.time_micros;
+        if time_micros <= range.after?.time_micros || !(previous_micros..=end.time_micros).contains(&time_micros) {
+            return None;
+        }
+        previous_micros = time_micros;
+        let key = EntityKey::new(entry.kind, entry.id).ok()?;
+        events.extend(entry.events.iter().map(|body| FeedEvent {
+            key: key.clone(),
+            version: body.version,
+            history,
+            time_micros,
+            event_type: body.event_type.to_owned(),
+            data: frame.slice_ref(body.data),
+            principal: entry.principal.to_owned(),
+            causation: entry.causation.to_owned(),
+            traceparent: entry.traceparent.to_owned(),
+        }));
+    }
+    Some(events)
 }

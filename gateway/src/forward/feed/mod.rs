@@ -75,6 +75,8 @@ pub(crate) struct Page {
     pub(crate) events: Vec<FeedEvent>,
     pub(crate) cursor: Cursor,
     pub(crate) is_caught_up: bool,
+    /// Set if the cursor has passed a recovery or restore, which may have lost events after this time.
+    pub(crate) restored_micros: Option<u64>,
 }
 
 /// Failure of a page. No event is lost by it.
@@ -133,28 +135,28 @@ impl<N: Nodes> Reading<N> {
     /// dropped too, because it may have passed events.
     pub(crate) async fn page(&mut self, patience: Patience, ending: &CancellationToken) -> Result<Page, Failure> {
         if let Some(cursor) = self.rewound.take() {
-            return Ok(Page { events: Vec::new(), cursor, is_caught_up: false });
+            return Ok(Page { events: Vec::new(), cursor, is_caught_up: false, restored_micros: None });
         }
         let (began, mut draft, mut rounds) = (self.now(), Draft::new(self.wanted.limit), 0);
         loop {
             self.follow_cluster();
             // A request that lingers for a delayed range takes new events of the others meanwhile.
             let lingers = !patience.wait.is_zero() || self.progress.delay().is_some();
-            self.ask(&draft, lingers && draft.events.is_empty() && self.progress.is_placed());
+            self.ask(&draft, lingers && !draft.has_news() && self.progress.is_placed());
             let end = began + self.time_without_events(patience);
             let first_until = self.next_retry().map_or(end, |retry| retry.min(end));
-            let first_until = draft.events.is_empty().then_some(first_until);
+            let first_until = (!draft.has_news()).then_some(first_until);
             let gathering = self.gather(first_until, began + patience.time);
             let Some(answers) = ending.run_until_cancelled(gathering).await else { return self.finish(draft) };
             if let Err(failure) = self.take_in(answers, &mut draft) {
                 // Events of earlier rounds are delivered first. The next page meets the failure again.
-                return if draft.events.is_empty() { Err(failure) } else { self.finish(draft) };
+                return if draft.has_news() { self.finish(draft) } else { Err(failure) };
             }
-            let is_done = if draft.events.is_empty() {
-                self.now() >= began + self.time_without_events(patience)
-            } else {
+            let is_done = if draft.has_news() {
                 rounds += 1;
                 draft.is_full() || rounds >= ROUNDS_MAX || !self.has_more() || self.now() >= began + patience.time
+            } else {
+                self.now() >= began + self.time_without_events(patience)
             };
             if is_done {
                 return self.finish(draft);
@@ -188,10 +190,10 @@ impl<N: Nodes> Reading<N> {
     }
 
     fn finish(&self, draft: Draft) -> Result<Page, Failure> {
-        let is_caught_up = self.progress.is_caught_up();
+        let (is_caught_up, restored_micros) = (self.progress.is_caught_up(), draft.restored_micros);
         let advances = self.progress.tracks.iter().any(|track| track.status == Status::Behind);
-        match self.progress.cursor().filter(|_| is_caught_up || advances || !draft.events.is_empty()) {
-            Some(cursor) => Ok(Page { events: draft.into_events(), cursor, is_caught_up }),
+        match self.progress.cursor().filter(|_| is_caught_up || advances || draft.has_news()) {
+            Some(cursor) => Ok(Page { events: draft.into_events(), cursor, is_caught_up, restored_micros }),
             None => Err(Failure::Delayed(self.progress.delay().cloned().unwrap_or(Delay::NoOwner))),
         }
     }

@@ -10,6 +10,7 @@ use berth_shared::part::Part;
 use berth_shared::planted::{self, Bug};
 use berth_shared::protocol::feed::{self, Hashes, Horizons, Position, Range, View};
 use berth_shared::protocol::message::Event;
+use berth_shared::protocol::tags::History;
 use bytes::Bytes;
 
 use super::cursor::{self, Cursor};
@@ -78,6 +79,8 @@ pub(super) struct Offer {
     pub(super) events: Vec<FeedEvent>,
     pub(super) position: Position,
     pub(super) is_caught_up: bool,
+    /// Set if the range has left an earlier history, whose events after this time may be lost.
+    pub(super) restored_micros: Option<u64>,
 }
 
 /// An event with its entity. The other fields are as in [`Event`].
@@ -85,6 +88,8 @@ pub(super) struct Offer {
 pub(crate) struct FeedEvent {
     pub(crate) key: EntityKey,
     pub(crate) version: Version,
+    /// The history in which it was written, unless that is its shard's first.
+    pub(crate) history: Option<History>,
     pub(crate) time_micros: u64,
     pub(crate) event_type: String,
     pub(crate) data: Bytes,
@@ -99,6 +104,8 @@ pub(super) struct Draft {
     pub(super) events: Vec<FeedEvent>,
     pub(super) events_left: usize,
     pub(super) bytes_left: usize,
+    /// The earliest of the offers' times of this name.
+    pub(super) restored_micros: Option<u64>,
 }
 
 /// A recovery or restore has lost events that the reader has passed.
@@ -220,6 +227,7 @@ impl Progress {
             track.status = if offer.is_caught_up && first_cut.is_none() { Status::CaughtUp } else { Status::Behind };
             offer.events.truncate(count);
             draft.events.append(&mut offer.events);
+            draft.restored_micros = draft.restored_micros.into_iter().chain(offer.restored_micros).min();
         }
         Ok(())
     }
@@ -289,7 +297,17 @@ impl FeedEvent {
 
 impl Draft {
     pub(super) fn new(limit: usize) -> Self {
-        Self { events: Vec::new(), events_left: limit, bytes_left: feed::PAGE_BYTES_MAX as usize }
+        Self {
+            events: Vec::new(),
+            events_left: limit,
+            bytes_left: feed::PAGE_BYTES_MAX as usize,
+            restored_micros: None,
+        }
+    }
+
+    /// True if the page must be delivered, because the ranges have passed something that no later page would tell.
+    pub(super) fn has_news(&self) -> bool {
+        !self.events.is_empty() || self.restored_micros.is_some()
     }
 
     pub(super) fn is_full(&self) -> bool {
@@ -352,6 +370,7 @@ mod tests {
                 events.push(FeedEvent {
                     key: EntityKey::new("counter", &id.to_string()).unwrap(),
                     version: *versions.entry(id).and_modify(|version| *version += 1).or_insert(1),
+                    history: None,
                     time_micros,
                     event_type: String::new(),
                     data: Bytes::new(),
@@ -379,7 +398,7 @@ mod tests {
         if times == 0 {
             Outcome::Delayed(Delay::NoOwner)
         } else {
-            Outcome::Read(Offer { events, position, is_caught_up })
+            Outcome::Read(Offer { events, position, is_caught_up, restored_micros: None })
         }
     }
 

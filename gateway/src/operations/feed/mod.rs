@@ -34,6 +34,8 @@ pub(crate) struct Page {
     pub(crate) events: Vec<FeedEvent>,
     pub(crate) cursor: String,
     pub(crate) is_caught_up: bool,
+    /// Set if the cursor has passed a recovery or restore, which may have lost events after this time.
+    pub(crate) restored_micros: Option<u64>,
 }
 
 /// Reads the pages of one reader.
@@ -162,7 +164,12 @@ impl<N: Nodes> Follower<N> {
                 (event.principal, event.causation, event.traceparent) = Default::default();
             }
         }
-        Ok(Page { events: page.events, cursor: page.cursor.encode(self.filter), is_caught_up: page.is_caught_up })
+        Ok(Page {
+            events: page.events,
+            cursor: page.cursor.encode(self.filter),
+            is_caught_up: page.is_caught_up,
+            restored_micros: page.restored_micros,
+        })
     }
 
     fn problem(&self, failure: Failure) -> Problem {

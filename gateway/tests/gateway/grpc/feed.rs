@@ -5,6 +5,7 @@ use berth_gateway::grpc::protobuf::feed_request::End;
 use berth_gateway::grpc::protobuf::{FeedPage, FeedPartition, FeedRequest};
 use berth_shared::key::EntityKey;
 use berth_shared::protocol::feed::{Answer, Body, Entry, Horizons, Origin, Position, Range, RangeAnswer, Read};
+use berth_shared::protocol::tags::History;
 use tonic::Streaming;
 
 use super::guarded::{code_of, with, with_role};
@@ -140,6 +141,55 @@ async fn a_changed_history_ends_the_stream_after_a_page_that_says_where_to_resum
         assert_eq!((events.len(), repeated, change.time.unwrap().nanos), (0, &cursor, 3000));
         let resumed = read(&seams, FeedRequest { cursor: change.resume.clone(), ..single.clone() }).await.unwrap();
         assert_eq!(versions(&rest_of(resumed).await.0[0]), [4, 5]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_restore_ends_a_long_poll_and_new_events_name_their_history() {
+    use berth_gateway::grpc::protobuf::feed;
+
+    let seams = Seams::simulated(1);
+    let (node, _gateway) = node_and_gateway(&seams, Config::default()).await;
+    has_feed(&node, 1, None);
+    let mut cursor = read(&seams, counters()).await.unwrap().message().await.unwrap().unwrap().cursor;
+    let (origin, history) = (Some(Origin { cluster: CLUSTER, incarnation: 1 }), History::of(CLUSTER, 1));
+    let part = move |range: &Range| {
+        let crosses = range.after.unwrap().origin != origin;
+        let events = vec![Body { version: 2, event_type: "added", data: b"{}" }];
+        let entry = Entry {
+            kind: "counter",
+            id: "alice",
+            time_micros: 9,
+            principal: "",
+            causation: "",
+            traceparent: "",
+            events,
+        };
+        RangeAnswer::ReadAfterBreak {
+            entries: Vec::from_iter((!crosses).then_some((entry, Some(history)))),
+            position: Position { origin, time_micros: if crosses { 1 } else { 9 }, promised_micros: 0 },
+            is_caught_up: true,
+            restored_micros: crosses.then_some(3 + u64::from(range.shard.0)),
+        }
+    };
+    says(&node, move |request| match request {
+        Request::Feed(read) => Response::Feed(Answer {
+            parts: read.ranges.iter().map(part).collect(),
+            horizons: Horizons::new(),
+            owners: vec![],
+        }),
+        _ => Response::Kinds { json: br#"[{"kind":"counter"}]"# },
+    });
+    let mut client = feed::feed_client::FeedClient::with_origin(channel(&seams).await, ORIGIN.parse().unwrap());
+    for expected in [(Some(3000), None), (None, Some(history.to_string()))] {
+        let end = Some(feed::feed_request::End::WaitSeconds(20));
+        let asked = feed::FeedRequest { kinds: counters().kinds, cursor, end, ..Default::default() };
+        let page = client.read(asked).await.unwrap().into_inner().message().await.unwrap().unwrap();
+        assert_eq!(
+            (page.restored_to.map(|time| time.nanos), page.events.first().map(|event| event.history.clone())),
+            expected
+        );
+        cursor = page.cursor;
     }
 }
 

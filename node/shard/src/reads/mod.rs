@@ -7,6 +7,7 @@ pub mod event_check;
 pub mod family;
 pub mod feed;
 pub mod grounds;
+pub mod histories;
 mod in_view;
 pub mod listing;
 pub mod origin;

@@ -1,6 +1,6 @@
 //! A member's partitions, and the progress in each. Pure: the time is passed in, and the tasks do the requests.
 //!
-//! 1. A partition has one page at a time, and its cursor moves only when that page is committed or empty.
+//! 1. A partition has one page at a time, and its cursor moves only when that page is committed or has no news.
 //! 2. Pages are delivered only under a lease, and never from a partition that is lost or being released.
 //! 3. A partition is released only while the user has no page of it.
 
@@ -128,7 +128,7 @@ impl Holdings {
         let Some(slot) = self.slots.get_mut(&grant) else { return };
         slot.idle = None;
         match result {
-            Ok(page) if page.events.is_empty() => slot.cursor = Some(page.cursor),
+            Ok(page) if page.events.is_empty() && page.restored_to.is_none() => slot.cursor = Some(page.cursor),
             Err(error) if error.is_outage() => {}
             result => slot.stage = Stage::Ready(result),
         }
@@ -155,7 +155,7 @@ impl Holdings {
     pub(super) fn give_back(&mut self, grant: Grant, page: FeedPage, is_committed: bool) {
         let Some(slot) = self.slots.get_mut(&grant) else { return };
         if is_committed {
-            slot.up_to = page.events.into_iter().map(|event| event.time).max();
+            slot.up_to = page.events.into_iter().map(|event| event.time).max().or(slot.up_to.take());
             (slot.cursor, slot.stage) = (Some(page.cursor), Stage::Reading);
         } else {
             slot.stage = Stage::Ready(Ok(page));

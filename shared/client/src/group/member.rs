@@ -38,7 +38,7 @@ impl Member {
         Ok(Self { holdings })
     }
 
-    /// Waits for a page with events, through outages of any length, which [`Feed::on_status`](crate::Feed::on_status) reports.
+    /// Waits for a page, through outages of any length, which [`Feed::on_status`](crate::Feed::on_status) reports.
     /// Returns `None` after [`leave`](Self::leave). Dropping the future loses nothing.
     ///
     /// If the feed refuses a partition, the error is returned, and the member goes on and tries again. After
@@ -94,9 +94,16 @@ impl Drop for Member {
 }
 
 impl Page {
-    /// The events, of which there is at least one. Those of one entity are in version order.
+    /// The events, of which there is at least one unless the page tells of a [restore](Self::restored_to).
+    /// Those of one entity are in version order.
     pub fn events(&self) -> &[FeedEvent] {
         &self.content.events
+    }
+
+    /// Set if Berth was restored or recovered, and may have lost events after this time (RFC 3339). The group's cursors went back
+    /// too, so you may have processed such events. Read their entities again, and then commit the page.
+    pub fn restored_to(&self) -> Option<&str> {
+        self.content.restored_to.as_deref()
     }
 
     pub fn partition(&self) -> u16 {

@@ -170,9 +170,12 @@ func (c call) perform(ctx context.Context, client *berth.Client, emit func(any) 
 
 func (c call) follow(ctx context.Context, client *berth.Client, emit func(any) int) (object, error) {
 	entity, filter := client.Entity(c.Kind, c.ID), berth.Filter{Kinds: []string{c.Kind}, Prefix: c.Prefix}
-	emitEvents := func(events []berth.Event) int {
+	emitEvents := func(events []berth.Event, restoredTo time.Time) int {
+		if !restoredTo.IsZero() {
+			emit(object{"restoredTo": restoredTo})
+		}
 		for _, event := range events {
-			emit(object{"id": event.ID, "version": event.Version})
+			emit(object{"id": event.ID, "version": event.Version, "history": event.History})
 		}
 		return len(events)
 	}
@@ -185,7 +188,9 @@ func (c call) follow(ctx context.Context, client *berth.Client, emit func(any) i
 		totals := client.WatchTotals(ctx, c.Kind, berth.TotalsQuery{Where: conditions(c.Where)})
 		return take(totals, c.Take, func(totals berth.Totals) int { return emit(counts(totals)) })
 	case "feed":
-		return take(client.Feed(ctx, filter, berth.Position{}), c.Take, func(page berth.FeedPage) int { return emitEvents(page.Events) })
+		return take(client.Feed(ctx, filter, berth.Position{}), c.Take, func(page berth.FeedPage) int {
+			return emitEvents(page.Events, page.RestoredTo)
+		})
 	case "group":
 		group := berth.Group{Name: c.Name, Filter: filter, AcceptHistoryChanges: c.Resumes}
 		pages := client.Consume(ctx, group)
@@ -197,7 +202,7 @@ func (c call) follow(ctx context.Context, client *berth.Client, emit func(any) i
 			if c.Uncommitted--; c.Uncommitted < 0 {
 				defer page.Commit()
 			}
-			return emitEvents(page.Events)
+			return emitEvents(page.Events, page.RestoredTo)
 		})
 	}
 	return nil, fmt.Errorf("the driver has no operation %s", c.Op)

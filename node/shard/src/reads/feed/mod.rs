@@ -11,6 +11,7 @@ use berth_node_storage::store::{self, StoredEvent};
 use berth_shared::ids::{ClusterId, Term};
 use berth_shared::key::EntityKey;
 use berth_shared::protocol::feed::{self, Hashes, Horizons, Origin, Position, Selection, View};
+use berth_shared::protocol::tags::History;
 use berth_shared::seam::{BootInstant, Seams};
 use tokio::sync::Notify;
 
@@ -50,6 +51,8 @@ pub struct RangeScan {
     /// Ascending by time.
     pub entries: Vec<Entry>,
     pub status: Status,
+    /// Set if the first position was one of an earlier history, whose events after this time may be lost.
+    pub restored_micros: Option<u64>,
 }
 
 /// The events of one command, or one summary or tombstone.
@@ -58,6 +61,8 @@ pub struct Entry {
     pub key: EntityKey,
     /// Not empty. All have the same time and metadata.
     pub events: Vec<StoredEvent>,
+    /// The history in which they were written, unless that is the shard's first.
+    pub history: Option<History>,
 }
 
 /// How far a range was read.
@@ -92,7 +97,7 @@ pub struct Request {
 
 impl RangeScan {
     pub fn new(reader: Option<Reader>, hashes: Hashes, position: Option<Position>) -> Self {
-        Self { reader, hashes, position, entries: Vec::new(), status: Status::Unread }
+        Self { reader, hashes, position, entries: Vec::new(), status: Status::Unread, restored_micros: None }
     }
 
     /// The term in which this node owns the shard, if it holds the lease and none of the hashes has left the shard.
@@ -207,6 +212,7 @@ impl Request {
             if is_read || part.status == Status::Unread {
                 (part.position, part.status) = (Some(scanned.position), scanned.status);
                 part.entries.append(&mut scanned.entries);
+                part.restored_micros = part.restored_micros.or(scanned.restored_micros);
             }
             if left.is_spent() || self.seams.clock.now() >= until {
                 break;

@@ -18,6 +18,7 @@ use bytes::Bytes;
 use super::{Entry, FeedFilter, Status};
 use crate::Shard;
 use crate::reads::breaks::{self, Continuity};
+use crate::reads::histories::Histories;
 use crate::reads::presence::Caller;
 use crate::state::derived::{Progress, View};
 use crate::state::history::{Past, state_in};
@@ -61,6 +62,7 @@ pub(super) struct Scan {
     pub(super) horizons: Horizons,
     pub(super) entries: Vec<Entry>,
     pub(super) status: Status,
+    pub(super) restored_micros: Option<u64>,
 }
 
 /// A selected feed row.
@@ -109,7 +111,7 @@ impl Scan {
         budget: Budget,
     ) -> Self {
         let (spent, entries, status) = (Budget::default(), Vec::new(), Status::Behind);
-        Self { shard, wanted, hashes, budget, spent, position, horizons, entries, status }
+        Self { shard, wanted, hashes, budget, spent, position, horizons, entries, status, restored_micros: None }
     }
 
     pub(super) fn run(mut self, view: &View, timer: &Timer) -> Result<Self, store::Error> {
@@ -118,19 +120,34 @@ impl Scan {
         // After a split, the view also has the kinds that only the other half uses.
         kinds.retain(|kind| !self.shard.machine().derived.is_unused(kind));
         self.spent.rows = kinds.len() + 1;
-        self.status = match self.check_position(view)? {
+        let (earlier, current) =
+            (self.position.origin, Origin { cluster: self.wanted.cluster, incarnation: view.head().incarnation });
+        self.status = match self.check_position(view, current)? {
             Some(obstacle) => obstacle,
             None => match self.apply_horizons(view, &kinds)? {
                 Some(obstacle) => obstacle,
                 None => self.read(view, &kinds, timer)?,
             },
         };
+        self.name_histories(earlier.filter(|earlier| *earlier != current), current)?;
         Ok(self)
     }
 
+    /// Notes where each entry was written, and how much has survived of the history that the reader has `left`.
+    fn name_histories(&mut self, left: Option<Origin>, current: Origin) -> Result<(), store::Error> {
+        if left.is_none() && (current.incarnation == 0 || self.entries.is_empty()) {
+            return Ok(());
+        }
+        let histories = Histories::read(&self.shard.store, self.shard.id, current)?;
+        self.restored_micros = left.and_then(|origin| histories.survived_micros(origin, self.hashes));
+        for Entry { key, events, history } in &mut self.entries {
+            *history = histories.of_event(key.hash64(), events[0].time_micros, events[0].is_erasure());
+        }
+        Ok(())
+    }
+
     /// Checks that everything on which the position rests is a part of this history, and makes it a position of this history.
-    fn check_position(&mut self, view: &View) -> Result<Option<Status>, store::Error> {
-        let current = Origin { cluster: self.wanted.cluster, incarnation: view.head().incarnation };
+    fn check_position(&mut self, view: &View, current: Origin) -> Result<Option<Status>, store::Error> {
         let (present_micros, needed_micros) = (view.head().shard_time_micros, self.position.rests_on_micros());
         let continuity = match self.position.origin {
             Some(origin) if origin != current => {
@@ -246,7 +263,7 @@ impl Scan {
             match self.yield_of(view, row, caller)? {
                 Yield::Events(events) if events.is_empty() => {}
                 Yield::Events(events) => {
-                    let entry = Entry { key: row.key.clone(), events };
+                    let entry = Entry { key: row.key.clone(), events, history: None };
                     self.spent.events += entry.events.len();
                     self.spent.bytes += entry.bytes();
                     self.entries.push(entry);
