@@ -6,6 +6,7 @@ use std::borrow::Cow;
 use std::time::Duration;
 
 use berth_client::{Code, Feed};
+use berth_shared::key::parent_kind;
 use berth_shared::protocol::feed::Hashes;
 use serde::Deserialize;
 use serde_json::value::RawValue;
@@ -156,6 +157,11 @@ impl Source for FeedSource {
         })
     }
 
+    /// A command changes at most one entity of a kind without a parent.
+    fn splits_commands(&self) -> bool {
+        self.kind == "*" || parent_kind(&self.kind).is_some()
+    }
+
     fn feed(&self) -> Option<Feed> {
         Some(self.feed.clone())
     }
@@ -179,6 +185,9 @@ impl Reader for FeedReader {
             let FeedSource { feed, changes, .. } = &mut self.source;
             *feed = feed.clone().limit(limit.clamp(1, LIMIT_MAX) as u32);
             let page = changes.in_turn(feed.next_raw()).await.map_err(|error| classify(&error))?;
+            if let Some(time) = &page.restored_to {
+                self.source.incidents.restored(time);
+            }
             (self.caught_up_at, self.idle_pages) = (page.caught_up.then(|| page.cursor.clone()), 0);
             let records = page.events.into_iter().map(|event| self.source.record(event)).collect::<Result<_, _>>()?;
             Ok(Page { records, position: Some(page.cursor), caught_up: page.caught_up, ..Page::default() })

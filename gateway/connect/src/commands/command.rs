@@ -49,6 +49,10 @@ impl Command {
         Ok(Self { key, name: command, body })
     }
 
+    pub(super) fn key(&self) -> &EntityKey {
+        &self.key
+    }
+
     /// Its kind and id.
     pub(crate) fn entity(&self) -> (&str, &str) {
         (self.key.kind(), self.key.id())

@@ -4,10 +4,11 @@
 //! Berth tells only the outcome of a sender's highest number, so a rejection must be recorded before the next number is sent.
 //!
 //! `command` parses a record, `order` sends one command until its outcome is known, `sink` is the sink of flows, and [`send`]
-//! serves callers that record failures themselves.
+//! serves callers that record failures themselves. Those may let siblings run concurrently (`schedule`).
 
 mod command;
 mod order;
+mod schedule;
 mod sink;
 #[cfg(test)]
 mod tests;
@@ -19,13 +20,18 @@ use std::time::Duration;
 use berth_client::Client;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
+use tokio::sync::Semaphore;
 
 pub(crate) use command::Command;
 pub(crate) use order::{Once, Order, Outcome};
+use schedule::Schedule;
+pub(crate) use schedule::Scope;
 pub(crate) use sink::sink;
 
 /// Limit on unanswered commands, per sink and per call of [`send`].
 const IN_FLIGHT_MAX: usize = 256;
+/// The same per family. A gateway runs no more at once, and the family's other users need room below its limit.
+const FAMILY_IN_FLIGHT_MAX: usize = 64;
 /// The pause of [`send`] after the client has given up. The client has its own pauses before that.
 const PAUSE: Duration = Duration::from_secs(1);
 
@@ -40,7 +46,7 @@ pub(crate) enum Sent {
     Passed,
     /// Berth refuses this command, now or when it first arrived.
     Failed(String),
-    /// An earlier order of its family has failed or stopped.
+    /// An order that it waits for has failed or stopped.
     NotSent,
     /// No command like this one can succeed until somebody acts, for example because the credential lacks a role.
     Stopped {
@@ -50,9 +56,9 @@ pub(crate) enum Sent {
     },
 }
 
-/// Sends the orders, and returns what became of each. A family's orders end at its first failure, which the caller must record
-/// before it sends the others. Outages are retried for ever; the future may be dropped at any time.
-pub(crate) async fn send(client: &Client, orders: &[Order]) -> Vec<Sent> {
+/// Sends the orders, and returns what became of each. A failure holds back the orders that wait for it, and the caller must
+/// record it before it sends them. Outages are retried for ever; the future may be dropped at any time.
+pub(crate) async fn send(client: &Client, orders: &[Order], scope: Scope) -> Vec<Sent> {
     let logged = AtomicU32::new(0);
     let pause = |attempt: u32, cause: String| {
         // An outage hits all commands in flight, and is logged once per round.
@@ -61,32 +67,27 @@ pub(crate) async fn send(client: &Client, orders: &[Order]) -> Vec<Sent> {
         }
         tokio::time::sleep(PAUSE).boxed()
     };
-    let pause = &pause;
-    let send_queue = |queue: Vec<usize>| async move {
-        let mut results = Vec::with_capacity(queue.len());
-        for place in queue {
-            let sent = Sent::from(orders[place].send(client, None, pause).await);
-            let goes_on = matches!(sent, Sent::Applied | Sent::Repeated | Sent::Passed);
-            results.push((place, sent));
-            if !goes_on {
-                break;
-            }
-        }
-        results
+    let turns: HashMap<_, _> =
+        orders.iter().map(|order| (order.command.family(), Semaphore::new(FAMILY_IN_FLIGHT_MAX))).collect();
+    let (pause, turns) = (&pause, &turns);
+    let send_one = |place: usize| async move {
+        let _turn = turns[&orders[place].command.family()].acquire().await;
+        (place, Sent::from(orders[place].send(client, None, pause).await))
     };
     let mut sent = vec![Sent::NotSent; orders.len()];
-    let mut queues = queues(orders).into_iter();
+    let mut schedule = Schedule::new(&scope.predecessors(orders));
     let mut running = FuturesUnordered::new();
     loop {
         while running.len() < IN_FLIGHT_MAX
-            && let Some(queue) = queues.next()
+            && let Some(place) = schedule.take()
         {
-            running.push(send_queue(queue));
+            running.push(send_one(place));
         }
-        let Some(results) = running.next().await else { return sent };
-        for (place, result) in results {
-            sent[place] = result;
+        let Some((place, result)) = running.next().await else { return sent };
+        if matches!(result, Sent::Applied | Sent::Repeated | Sent::Passed) {
+            schedule.succeeded(place);
         }
+        sent[place] = result;
     }
 }
 

@@ -108,6 +108,29 @@ fn a_child_waits_for_the_earlier_commands_of_its_family() {
     assert_eq!(queues(&keys.map(order)), [vec![0, 2, 3], vec![1, 4]]);
 }
 
+#[test]
+fn siblings_run_together_between_their_ancestors_commands() {
+    let orders = ["a", "a/1", "a/1/1", "a/2", "a/2", "a", "a/3", "b/1"].map(|id| {
+        let kind = ["org", "org.issue", "org.issue.comment"][id.matches('/').count()];
+        let command = Command::parse(&json!({ "kind": kind, "id": id, "command": "open" }).to_string()).unwrap();
+        Order { command, once: Once::Key(String::new()) }
+    });
+    let rounds = |scope: Scope, failing: Option<usize>| {
+        let (mut schedule, mut rounds) = (Schedule::new(&scope.predecessors(&orders)), Vec::new());
+        loop {
+            let round: Vec<usize> = std::iter::from_fn(|| schedule.take()).collect();
+            if round.is_empty() {
+                return json!(rounds);
+            }
+            round.iter().filter(|place| Some(**place) != failing).for_each(|place| schedule.succeeded(*place));
+            rounds.push(round);
+        }
+    };
+    assert_eq!(rounds(Scope::Entity, None), json!([[0, 7], [1, 3], [2, 4], [5], [6]]));
+    assert_eq!(rounds(Scope::Entity, Some(1)), json!([[0, 7], [1, 3], [4]]));
+    assert_eq!(rounds(Scope::Family, Some(3)), json!([[0, 7], [1], [2], [3]]));
+}
+
 #[tokio::test]
 async fn a_command_continues_the_trace_of_its_record() {
     let parent = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
@@ -222,7 +245,7 @@ async fn send_ends_an_entity_at_its_first_failure() {
         once: Once::Key(record.position.clone()),
     };
     let orders: Vec<Order> = records(&["a", "b", "c", "d", "e", "a", "b"]).iter().map(order).collect();
-    let sent = send(&client, &orders).await;
+    let sent = send(&client, &orders, Scope::Family).await;
     assert!(
         matches!(
             sent[..],

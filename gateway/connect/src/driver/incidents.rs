@@ -18,6 +18,7 @@ struct Shared {
     losses: Sort,
     refusals: Sort,
     sink_losses: Sort,
+    restores: Sort,
 }
 
 #[derive(Debug, Default)]
@@ -44,6 +45,17 @@ impl Incidents {
         tracing::warn!(flow = self.0.flow, "the sink has lost records: {}", presentable(cause));
     }
 
+    /// Reports that a partition of the feed has passed a restore or recovery of Berth.
+    pub(crate) fn restored(&self, time: &str) {
+        if self.0.restores.note(1) {
+            tracing::warn!(
+                flow = self.0.flow,
+                "the flow goes on after a restore or recovery of Berth. Unless its sink stores positions, the sink may have \
+                 events from after {time} that Berth has lost"
+            );
+        }
+    }
+
     /// Reports a request that the source has not accepted.
     pub fn refused(&self, cause: &str) {
         if self.0.refusals.note(1) {
@@ -52,7 +64,7 @@ impl Incidents {
     }
 
     pub(crate) fn observe(&self, metrics: &Metrics) {
-        let Shared { flow, losses, refusals, sink_losses } = &*self.0;
+        let Shared { flow, losses, refusals, sink_losses, restores } = &*self.0;
         let counter = |name, help| metrics.counter(name, help, &[("flow", flow)]);
         let help = "Records or files that a source has removed before they were read.";
         losses.counter.get_or_init(|| counter("berth_connect_source_losses_total", help));
@@ -60,6 +72,8 @@ impl Incidents {
         refusals.counter.get_or_init(|| counter("berth_connect_refusals_total", help));
         let help = "Times that records have vanished from the sink while the flow went on.";
         sink_losses.counter.get_or_init(|| counter("berth_connect_sink_losses_total", help));
+        let help = "Pages of the feed that told of a restore or recovery of Berth.";
+        restores.counter.get_or_init(|| counter("berth_connect_source_restores_total", help));
     }
 }
 

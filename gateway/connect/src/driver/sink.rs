@@ -11,6 +11,11 @@ pub trait Sink: Send + Sync {
     /// True if [`Writer::write`] stores the position atomically with the records. That position then wins over the source's own.
     fn stores_positions(&self) -> bool;
 
+    /// True if others query what the sink commits, so that it should get whole commands. It must store positions.
+    fn is_database(&self) -> bool {
+        false
+    }
+
     fn receipts(&self) -> Receipts {
         Receipts::UntilReset
     }

@@ -49,6 +49,12 @@ pub trait Source: Send + Sync {
         Box::pin(async { Err(Error::Fatal(format!("{} cannot be read again", self.name()))) })
     }
 
+    /// True if a page may end between the records of one command, unless it has [`Page::caught_up`]. Such a source needs no
+    /// acknowledgements.
+    fn splits_commands(&self) -> bool {
+        false
+    }
+
     /// Only for Berth's feed, whose consumer group also defines the partitions and stores their positions.
     fn feed(&self) -> Option<berth_client::Feed> {
         None

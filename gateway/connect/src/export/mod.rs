@@ -1,6 +1,7 @@
-//! `berth-connect export`: writes the events or the current states of some kinds to one file, and ends. It includes everything that
-//! was acknowledged before it began, and stores no position.
+//! `berth-connect export`: writes the events or the current states of some kinds or of a family to one file, and ends. It includes
+//! everything that was acknowledged before it began, and stores no position.
 
+mod family;
 mod output;
 
 use std::io::IsTerminal;
@@ -8,7 +9,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail};
-use berth_client::{Client, Code, Listed};
+use berth_client::{Client, Code};
+use family::Family;
 use indicatif::{ProgressBar, ProgressFinish};
 use output::Output;
 use serde::{Deserialize, Serialize};
@@ -21,13 +23,15 @@ use crate::files::{Columns, Format, count};
 use crate::jq::Jq;
 
 const PAGE_RECORDS: u32 = 1000;
+/// The most kinds that one reader of the feed may name.
+const FEED_KINDS_MAX: usize = 64;
 /// How long an export that has begun waits for a cluster that does not answer.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Arguments {
-    /// The kinds to export.
-    #[arg(required = true, value_name = "KIND")]
+    /// The kinds to export. With --family, the default is all of its kinds.
+    #[arg(required_unless_present = "family", value_name = "KIND")]
     kinds: Vec<String>,
     /// Writes one record {kind, id, version, state} for each entity that exists, instead of all events.
     #[arg(long)]
@@ -35,6 +39,9 @@ pub(crate) struct Arguments {
     /// Exports only the ids that begin with this text.
     #[arg(long, default_value = "", hide_default_value = true)]
     prefix: String,
+    /// Exports only this entity and its descendants, such as org/acme.
+    #[arg(long, value_name = "KIND/ID", conflicts_with = "prefix")]
+    family: Option<Family>,
     /// Begins at this time, such as 2026-01-31T12:00:00Z.
     #[arg(long, value_name = "TIME", conflicts_with = "states")]
     from: Option<jiff::Timestamp>,
@@ -71,7 +78,19 @@ struct Current<'a> {
     state: Value,
 }
 
+#[derive(Default, Deserialize)]
+struct Head {
+    kind: String,
+    id: String,
+    version: u64,
+}
+
 pub(crate) async fn run(mut arguments: Arguments, client: Client) -> anyhow::Result<()> {
+    if let Some(family) = &arguments.family {
+        let kinds = family.kinds(&client, &arguments.kinds).await;
+        arguments.kinds = kinds.with_context(|| format!("cannot export the family of {}", family.top))?;
+        arguments.prefix = format!("{}/", family.top.id());
+    }
     arguments.kinds.sort();
     arguments.kinds.dedup();
     arguments.to.take_if(|to| to.as_os_str() == "-");
@@ -118,14 +137,30 @@ impl Arguments {
 
 impl Export {
     async fn events(&mut self, client: &Client, arguments: &Arguments) -> anyhow::Result<()> {
-        let feed = arguments.kinds.iter().fold(client.feed(), berth_client::Feed::kind);
+        for kinds in arguments.kinds.chunks(FEED_KINDS_MAX) {
+            self.events_of(kinds, client, arguments).await?;
+        }
+        Ok(())
+    }
+
+    async fn events_of(&mut self, kinds: &[String], client: &Client, arguments: &Arguments) -> anyhow::Result<()> {
+        let feed = kinds.iter().fold(client.feed(), berth_client::Feed::kind);
         let mut feed = feed.prefix(&arguments.prefix).limit(PAGE_RECORDS).deadline(PATIENCE);
+        if let Some(family) = &arguments.family {
+            feed = family.narrow(feed);
+        }
         if let Some(time) = arguments.from {
             feed = feed.from_time(time.to_string());
         }
         let (mut cursor, mut moved) = (String::new(), Instant::now());
         loop {
-            let page = feed.next_raw().await?;
+            let mut page = feed.next_raw().await?;
+            if let Some(family) = &arguments.family {
+                page.events.retain(|event| {
+                    let Head { kind, id, .. } = head_of(event);
+                    family.contains(&kind, &id)
+                });
+            }
             self.write(page.events)?;
             if page.caught_up {
                 return Ok(());
@@ -140,13 +175,21 @@ impl Export {
 
     /// Uses listings, because the feed would give an entity again whenever it changes during the export.
     async fn states(&mut self, client: &Client, arguments: &Arguments) -> anyhow::Result<()> {
+        let family = arguments.family.as_ref();
         for kind in &arguments.kinds {
+            if let Some(Family { top }) = family.filter(|family| family.top.kind() == kind) {
+                self.write(Vec::from_iter(state_of(client, kind, top.id(), None).await?))?;
+                continue;
+            }
             let list = client.list(kind).prefix(&arguments.prefix).with_states().limit(PAGE_RECORDS).deadline(PATIENCE);
             let mut request = Some(list.clone());
             while let Some(page) = request {
                 let (page, mut records) = (page.await?, Vec::new());
                 for entity in page.entities {
-                    records.extend(state_of(client, kind, entity).await?);
+                    if family.is_none_or(|family| family.contains(kind, &entity.id)) {
+                        let listed = entity.state.map(|state| (entity.version, state));
+                        records.extend(state_of(client, kind, &entity.id, listed).await?);
+                    }
                 }
                 self.write(records)?;
                 request = page.next.map(|cursor| list.clone().cursor(cursor));
@@ -172,25 +215,23 @@ impl Export {
 }
 
 /// A listing has no state if that is null, or if it cannot be read. Only a read of the entity tells which.
-async fn state_of(client: &Client, kind: &str, entity: Listed) -> anyhow::Result<Option<Json>> {
-    let (version, state) = match entity.state {
-        Some(state) => (entity.version, state),
-        None => match client.entity(kind, &entity.id).get().deadline(PATIENCE).await {
+async fn state_of(client: &Client, kind: &str, id: &str, listed: Option<(u64, Value)>) -> anyhow::Result<Option<Json>> {
+    let (version, state) = match listed {
+        Some(listed) => listed,
+        None => match client.entity(kind, id).get().deadline(PATIENCE).await {
             Ok(found) => (found.version, found.state),
             Err(error) if error.code() == Some(&Code::Deleted) => return Ok(None),
-            Err(error) => return Err(error).with_context(|| format!("cannot read {kind}/{}", entity.id)),
+            Err(error) => return Err(error).with_context(|| format!("cannot read {kind}/{id}")),
         },
     };
-    Ok(Some(to_raw_value(&Current { kind, id: &entity.id, version, state })?))
+    Ok(Some(to_raw_value(&Current { kind, id, version, state })?))
+}
+
+fn head_of(record: &RawValue) -> Head {
+    serde_json::from_str(record.get()).unwrap_or_default()
 }
 
 fn name_of(record: &RawValue) -> String {
-    #[derive(Default, Deserialize)]
-    struct Head {
-        kind: String,
-        id: String,
-        version: u64,
-    }
-    let Head { kind, id, version } = serde_json::from_str(record.get()).unwrap_or_default();
+    let Head { kind, id, version } = head_of(record);
     format!("at {kind}/{id}, version {version}")
 }

@@ -1,7 +1,7 @@
 //! Sends the lines of a file in windows. Each window is claimed in the ledger, sent, and settled together with the next claim, so a
 //! restart repeats one window at most. `ledger.rs` has the rules.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use super::ledger::{Key, Ledger, Standing};
 use super::report::Report;
 use super::scan::{Input, Line, Scan};
 use super::target::Target;
-use crate::commands::{Command, Once, Order, Sent};
+use crate::commands::{Command, Once, Order, Scope, Sent};
 use crate::files::Place;
 
 /// Limits on a window. The first has one line and each next one four times as many, so that a wrong program stops early.
@@ -28,9 +28,12 @@ pub(super) const BEHIND: &str = "A recovery or restore may have taken the import
                                  they could now count as imported, and their repairs could run twice. Add --trust-progress to go \
                                  on, and if any did fail, check the entities of the lines from the first failure on";
 
-/// How failures are treated.
+/// How commands are ordered, and how failures are treated.
 #[derive(Clone, Copy, Debug, Default, clap::Args)]
 pub(super) struct Policy {
+    /// Which commands keep the order of their lines.
+    #[arg(long, value_enum, default_value_t)]
+    pub(super) order: Scope,
     /// Goes on after lines that fail, up to 1000 of them. Their entities' later lines then take effect first.
     #[arg(long)]
     pub(super) keep_going: bool,
@@ -111,6 +114,7 @@ impl<T: Target> Importer<'_, T> {
             let keys: Vec<Key> = keys.filter(|key| !self.is_doubted(*key)).collect();
             let last_line = window.commands.last().map(|(key, ..)| key.line);
             self.ledger.claim(&keys, &window.unread, sender(self.name, self.target.version().unwrap_or_default()));
+            self.ledger.is_by_entity = self.policy.order == Scope::Entity;
             if last_line.is_some() {
                 self.target.save(&self.ledger).await?;
             }
@@ -214,14 +218,15 @@ impl<T: Target> Importer<'_, T> {
 
     /// Sends the orders, except those whose effects another region returns.
     async fn deliver(&mut self, keys: &[(Key, Place)], orders: &[Order]) -> anyhow::Result<Vec<Sent>> {
-        let Some(last) = self.ledger.replicated_through else { return self.target.send(orders).await };
+        let scope = self.scope();
+        let Some(last) = self.ledger.replicated_through else { return self.target.send(orders, scope).await };
         let (mut are_returned, mut rest) = (Vec::new(), Vec::new());
         for ((key, _), order) in keys.iter().zip(orders) {
             let is_returned = key.line <= last && self.target.is_replicated(order.command.entity().0).await?;
             are_returned.push(is_returned);
             rest.extend((!is_returned).then(|| order.clone()));
         }
-        let mut sent = self.target.send(&rest).await?.into_iter();
+        let mut sent = self.target.send(&rest, scope).await?.into_iter();
         let outcome = |is_returned| if is_returned { Sent::Applied } else { sent.next().unwrap_or(Sent::NotSent) };
         Ok(are_returned.into_iter().map(outcome).collect())
     }
@@ -259,16 +264,16 @@ impl<T: Target> Importer<'_, T> {
 
     /// Ends a window early. Commands that certainly had no effect are released, so that their lines can still be changed.
     fn hold_back(&mut self, keys: &[(Key, Place)], orders: &[Order], sent: &[Sent], attempt: Attempt) {
-        let (mut failed, mut unknown) = (HashSet::new(), Vec::new());
-        for ((&(key, _), order), sent) in keys.iter().zip(orders).zip(sent) {
-            let family = order.command.family();
+        let (mut are_blocked, mut unknown) = (Vec::<bool>::with_capacity(sent.len()), Vec::new());
+        for ((&(key, _), earlier), sent) in keys.iter().zip(self.scope().predecessors(orders)).zip(sent) {
+            let follows_failure = earlier.iter().any(|place| are_blocked[*place]);
+            are_blocked.push(follows_failure || matches!(sent, Sent::Failed(_)));
             match sent {
-                Sent::Applied | Sent::Repeated | Sent::Passed => {}
-                Sent::Failed(_) => drop(failed.insert(family)),
+                Sent::Applied | Sent::Repeated | Sent::Passed | Sent::Failed(_) => {}
                 // It stays in doubt, and may have taken effect long ago.
                 _ if self.is_doubted(key) => {}
                 // No run gets past a failure without storing it.
-                Sent::NotSent if failed.contains(&family) => self.ledger.release(key, None),
+                Sent::NotSent if follows_failure => self.ledger.release(key, None),
                 Sent::NotSent | Sent::Stopped { may_have_applied: false, .. } if attempt == Attempt::First => {
                     self.ledger.release(key, None);
                 }
@@ -276,6 +281,11 @@ impl<T: Target> Importer<'_, T> {
             }
         }
         self.ledger.settle(&unknown);
+    }
+
+    /// The order of the commands in flight, which an earlier run may have chosen.
+    fn scope(&self) -> Scope {
+        if self.ledger.is_by_entity { Scope::Entity } else { Scope::Family }
     }
 
     fn is_doubted(&self, key: Key) -> bool {

@@ -70,6 +70,10 @@ pub(super) struct Ledger {
     /// Commands to replicated kinds up to this line count as applied. It is set until a run has reached the file's end.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) replicated_through: Option<u64>,
+    /// True if the commands in flight were sent with `--order entity`. A run that resumes them must know, because they may have
+    /// got past the failure of a sibling.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_by_entity: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -229,5 +233,6 @@ impl Ledger {
     pub(super) fn settle(&mut self, unknown: &[Key]) {
         self.settled = self.claimed;
         self.in_flight = unknown.iter().map(|key| key.number()).collect();
+        self.is_by_entity &= !unknown.is_empty();
     }
 }

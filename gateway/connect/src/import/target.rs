@@ -8,7 +8,7 @@ use berth_client::{Client, Code};
 use tokio::time::{Instant, sleep};
 
 use super::ledger::Ledger;
-use crate::commands::{self, Order, Sent};
+use crate::commands::{self, Order, Scope, Sent};
 use crate::files::store::{Error, Store};
 use crate::lineage::{self, Lineage, Seen};
 
@@ -30,7 +30,7 @@ pub(super) trait Target {
     async fn is_replicated(&mut self, kind: &str) -> anyhow::Result<bool>;
 
     /// Fails if the lineage changes meanwhile.
-    async fn send(&mut self, orders: &[Order]) -> anyhow::Result<Vec<Sent>>;
+    async fn send(&mut self, orders: &[Order], scope: Scope) -> anyhow::Result<Vec<Sent>>;
 }
 
 pub(super) struct Cluster {
@@ -102,8 +102,8 @@ impl Target for Cluster {
         Ok(is_replicated)
     }
 
-    async fn send(&mut self, orders: &[Order]) -> anyhow::Result<Vec<Sent>> {
+    async fn send(&mut self, orders: &[Order], scope: Scope) -> anyhow::Result<Vec<Sent>> {
         let this = &*self;
-        lineage::watch(commands::send(&this.client, orders), || async { Ok(this.confirm(true).await?.at) }).await
+        lineage::watch(commands::send(&this.client, orders, scope), || async { Ok(this.confirm(true).await?.at) }).await
     }
 }

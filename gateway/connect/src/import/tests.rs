@@ -1,6 +1,6 @@
 //! Imports into a model of Berth, which has its rules for sequence numbers and can kill the importer between any two steps.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures_util::future::pending;
@@ -11,14 +11,20 @@ use tokio::sync::Notify;
 use super::digests::{Digests, digest};
 use super::ledger::Ledger;
 use super::{Input, Policy, Target, import};
-use crate::commands::{Once, Order, Sent};
+use crate::commands::{Once, Order, Scope, Sent};
 use crate::files::Options;
 use crate::files::store::Error;
 
 /// A line `ENTITY,TEXT` appends the text to the entity. `bad` is rejected, and so is `late` while the entity is empty.
 const JQ: &str = r#"{kind: "list", id: .id, command: "add", body: (.text | split("+")[])}"#;
-const STOP: Policy =
-    Policy { keep_going: false, retry: false, accept_loss: false, trust_progress: false, replicated_through: None };
+const STOP: Policy = Policy {
+    order: Scope::Family,
+    keep_going: false,
+    retry: false,
+    accept_loss: false,
+    trust_progress: false,
+    replicated_through: None,
+};
 const TRUST: Policy = Policy { trust_progress: true, ..STOP };
 const KEEP_GOING: Policy = Policy { keep_going: true, ..STOP };
 
@@ -141,15 +147,13 @@ impl Target for Model {
         Ok(self.is_replicated)
     }
 
-    async fn send(&mut self, orders: &[Order]) -> anyhow::Result<Vec<Sent>> {
-        let (mut ended, mut all) = (HashSet::new(), Vec::new());
-        for order in orders {
+    async fn send(&mut self, orders: &[Order], scope: Scope) -> anyhow::Result<Vec<Sent>> {
+        let mut all = Vec::new();
+        for (order, earlier) in orders.iter().zip(scope.predecessors(orders)) {
             self.step().await;
-            let sent = if ended.contains(&order.command.entity()) { Sent::NotSent } else { self.execute(order) };
-            if !matches!(sent, Sent::Applied | Sent::Repeated | Sent::Passed) {
-                ended.insert(order.command.entity());
-            }
-            all.push(sent);
+            let is_ready =
+                earlier.iter().all(|place| matches!(all[*place], Sent::Applied | Sent::Repeated | Sent::Passed));
+            all.push(if is_ready { self.execute(order) } else { Sent::NotSent });
         }
         Ok(all)
     }
@@ -232,6 +236,19 @@ async fn stopping_keeps_the_order_whenever_the_importer_is_killed() {
         model.kill_after(second, repaired, STOP).await;
         model.run(repaired, STOP).await.unwrap();
         assert_eq!(model.lists(), "a=123456 b=123", "killed after {first} and {second} steps");
+    }
+}
+
+#[tokio::test]
+async fn siblings_count_once_if_a_killed_import_resumes_in_another_order() {
+    let jq = r#"{kind: "shelf.list", id: ("s/" + .id), command: "add", body: .text}"#;
+    let (broken, repaired) = ("a,1 a,bad b,1 a,3 b,2", "a,1 a,2 b,1 a,3 b,2");
+    for steps in 0..14 {
+        let mut model = Model { steps_left: Some(steps), ..Model::default() };
+        model.run_with(broken, jq, Policy { order: Scope::Entity, ..STOP }).await;
+        assert_fails(model.run_with(broken, jq, STOP).await.unwrap(), "stopped at a failure");
+        model.run_with(repaired, jq, STOP).await.unwrap().unwrap();
+        assert_eq!(model.lists(), "s/a=123 s/b=12", "killed after {steps} steps");
     }
 }
 

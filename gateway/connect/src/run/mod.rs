@@ -4,13 +4,14 @@
 //! 1. A position advances only after every record before it is in the sink or the dead letters.
 //! 2. If the sink stores positions, only its position counts. Leases then merely keep processes from fencing each other.
 //! 3. A partition has at most one page at the sink and one that is read ahead, besides the few records that wait for a retry
-//!    (`held.rs`). A stalled sink therefore stops the source.
+//!    (`held.rs`) and the pages that a database gets together (`joining.rs`). A stalled sink therefore stops the source.
 //! 4. Outages are retried for ever, and make no dead letter, unless a sink has a time limit.
 //! 5. A record that has a dead letter, or the receipt of its replay, is not sent again when its page is read again.
 
 mod binding;
 mod guard;
 mod held;
+mod joining;
 mod leases;
 mod operator;
 mod position;

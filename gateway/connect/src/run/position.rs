@@ -93,7 +93,7 @@ async fn open_stored(runtime: &Runtime, source: &dyn Source, partition: &str) ->
     Ok(Opened { writer, position: position.filter(|position| position != UNUSED) })
 }
 
-async fn store(runtime: &Runtime, writer: &mut dyn Writer, position: &str) -> Result<(), Error> {
+pub(super) async fn store(runtime: &Runtime, writer: &mut dyn Writer, position: &str) -> Result<(), Error> {
     writer.write(Batch { records: &[], position: Some(position), delivery: &runtime.handle(None) }).await
 }
 

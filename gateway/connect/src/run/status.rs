@@ -31,6 +31,8 @@ pub(super) struct State {
     /// Until then, records may have waited for longer than `behind_since` says.
     pub(super) has_caught_up: bool,
     pub(super) is_stopped: bool,
+    /// True while the sink may hold a part of a command.
+    pub(super) is_incomplete: bool,
     /// The records that wait in the source, if it knows.
     pub(super) backlog: u64,
 }
@@ -84,6 +86,11 @@ impl Meters {
         gauge("berth_connect_partitions_stopped", "Partitions that wait for an operator.", |count, state| {
             count + f64::from(state.is_stopped)
         });
+        gauge(
+            "berth_connect_partitions_incomplete",
+            "Partitions whose database may hold a part of a command.",
+            |count, state| count + f64::from(state.is_incomplete),
+        );
         gauge("berth_connect_lag_seconds", "Longest time since a partition was last up to date.", |lag, state| {
             lag.max(state.lag().as_secs_f64())
         });

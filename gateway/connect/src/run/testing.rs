@@ -27,6 +27,11 @@ pub(crate) struct Contents {
     /// Reading from a key fails with a gap that ends at the value.
     pub(crate) gaps: BTreeMap<usize, Option<usize>>,
     pub(crate) is_feed: bool,
+    pub(crate) splits_commands: bool,
+    /// The sink fails to write more records at once.
+    pub(crate) batch_max: Option<usize>,
+    /// After each commit of records, the number of rows, and whether the sink was marked as incomplete.
+    pub(crate) commits: Vec<(usize, bool)>,
     pub(crate) rows: Vec<String>,
     pub(crate) ids: Vec<String>,
     pub(crate) largest_batch_bytes: usize,
@@ -96,6 +101,10 @@ impl World {
 }
 
 impl Contents {
+    pub(crate) fn is_marked_incomplete(&self) -> bool {
+        self.positions.values().any(|position| position == "!incomplete")
+    }
+
     fn maybe_fail(&mut self) -> Result<(), Error> {
         let fails = self.faults.as_mut().is_some_and(|random| random.random_ratio(1, 25));
         if fails { Err(Error::Outage("a planned fault".to_owned())) } else { Ok(()) }
@@ -114,6 +123,10 @@ impl Source for World {
     fn open<'a>(&'a self, _: &'a str, position: Option<&'a str>) -> Reply<'a, Box<dyn Reader>> {
         let (world, position) = (self.clone(), position.map(|position| position.parse().unwrap()));
         self.call(move |contents| Ok(Box::new(Lines(world, position.unwrap_or(contents.acknowledged))) as _))
+    }
+
+    fn splits_commands(&self) -> bool {
+        self.0.lock().splits_commands
     }
 
     fn feed(&self) -> Option<berth_client::Feed> {
@@ -166,6 +179,10 @@ impl Reader for Lines {
 }
 
 impl Sink for World {
+    fn is_database(&self) -> bool {
+        true
+    }
+
     fn stores_positions(&self) -> bool {
         !self.0.lock().is_at_least_once
     }
@@ -195,7 +212,7 @@ impl Writer for Rows {
             }
             let (partition, epoch, position) = (partition.clone(), *epoch, batch.position.map(str::to_owned));
             let commit = world.call(move |contents| {
-                if contents.is_sink_down {
+                if contents.is_sink_down || contents.batch_max.is_some_and(|max| accepted.len() > max) {
                     return Err(Error::Outage("the sink is down".to_owned()));
                 }
                 if contents.epochs[&partition] != epoch {
@@ -204,6 +221,9 @@ impl Writer for Rows {
                 contents.largest_batch_bytes =
                     contents.largest_batch_bytes.max(accepted.iter().map(Record::size).sum());
                 contents.rows.extend(accepted.iter().map(|record| record.value.to_string()));
+                if !accepted.is_empty() {
+                    contents.commits.push((contents.rows.len(), contents.is_marked_incomplete()));
+                }
                 contents.ids.extend(accepted.iter().map(|record| record.id("test")));
                 if let Some(position) = position.filter(|_| !contents.is_at_least_once) {
                     contents.positions.insert(partition, position);

@@ -248,3 +248,27 @@ async fn resuming_passes_every_gap() {
     assert_eq!(after("1").await, Ok(Some(("gap at 1".to_owned(), "5".to_owned()))));
     assert!(after("7").await.unwrap_err().to_string().contains("only reset"));
 }
+
+/// One test, because the memory for joined pages is shared by the whole process.
+#[tokio::test(start_paused = true)]
+async fn joined_pages_are_committed_together_or_marked() {
+    let commits = async |world: World, jq: &str| {
+        world.0.lock().splits_commands = true;
+        run(world.flow(jq)).await.unwrap();
+        let contents = world.0.lock();
+        assert_eq!((contents.rows.len(), contents.is_marked_incomplete()), (contents.lines.len(), false));
+        contents.commits.clone()
+    };
+    for seed in 0..10 {
+        assert_eq!(commits(World::of(0..30).with_faults(seed), ".").await, [(30, false)], "seed {seed}");
+    }
+    let with_large_page = r#"if . >= 40 then "x" * 500000 else . end"#;
+    assert_eq!(commits(World::of(0..50), with_large_page).await, [(50, false)]);
+
+    let slow = World::of(0..1500);
+    slow.0.lock().batch_max = Some(1000);
+    for (world, jq) in [(slow, "."), (World::of(0..100), r#""x" * 200000"#)] {
+        let commits = commits(world, jq).await;
+        assert!(commits.len() > 1 && commits.iter().all(|(_, is_marked)| *is_marked), "{commits:?}");
+    }
+}

@@ -13,6 +13,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::Instrument;
 
 use super::held::{Ending, Entry, Held};
+use super::joining::{Joiner, Results};
 use super::status::Status;
 use super::{Runtime, position};
 use crate::driver::{Batch, Error, Opened, PAGE_BYTES, Page, Record, Sharing, Source, Stage, Writer};
@@ -60,6 +61,9 @@ pub(super) struct Worker<'a> {
     finish: CancellationToken,
     /// Records per page.
     limit: usize,
+    /// Lowered from a page that was too large until the next commit, because joined pages are all read again.
+    limit_max: usize,
+    joiner: Option<Joiner<'a>>,
     /// Failed attempts since the last page that was done.
     failures: u32,
     read_since_opening: usize,
@@ -82,6 +86,7 @@ impl<'a> Worker<'a> {
         WORKERS.fetch_add(1, Ordering::Relaxed);
         status.lock().is_partition = true;
         status.lock().fall_behind();
+        let joiner = Joiner::new(runtime, source, &partition, &status);
         Self {
             runtime,
             source,
@@ -90,6 +95,8 @@ impl<'a> Worker<'a> {
             origin,
             finish,
             limit: LIMIT_FIRST,
+            limit_max: LIMIT_MAX,
+            joiner,
             failures: 0,
             read_since_opening: 0,
             may_meet_dead: None,
@@ -154,6 +161,9 @@ impl<'a> Worker<'a> {
         let (runtime, source, finish) = (self.runtime, self.source, self.finish.clone());
         let opening = async {
             let Opened { writer, position } = position::open(runtime, source, &self.partition).await?;
+            if let Some(joiner) = &mut self.joiner {
+                joiner.open().await?;
+            }
             let done = held.position().or_else(|| self.status.lock().position.clone());
             let position = if runtime.flow.sink.stores_positions() { position } else { done };
             let mut reader = source.open(&self.partition, position.as_deref().or(self.origin.as_deref())).await?;
@@ -190,7 +200,7 @@ impl<'a> Worker<'a> {
     }
 
     /// Waits for a pull. One that hangs must not look like a source without records.
-    async fn await_page(&self, mut pull: impl Future<Output = ()> + Unpin) {
+    async fn await_page(&mut self, mut pull: impl Future<Output = ()> + Unpin) {
         while tokio::time::timeout(PULL_MAX, &mut pull).await.is_err() {
             self.status.lock().fall_behind();
             let name = position::name(self.source, &self.partition);
@@ -212,6 +222,7 @@ impl<'a> Worker<'a> {
         let bytes_max = if can_shrink { RESULT_BYTES_MAX } else { usize::MAX };
         let Some(Applied { mut outputs, failed }) = runtime.flow.steps.apply(records, bytes_max).await? else {
             self.limit = (self.limit.min(count) / 8).max(1);
+            self.limit_max = self.limit;
             return Ok(false);
         };
         let page_bytes = read_bytes.max(bytes(&outputs));
@@ -225,6 +236,36 @@ impl<'a> Worker<'a> {
         for (stage, record, cause) in failed {
             runtime.reject(stage, &record, &cause).await?;
         }
+        let results = match &mut self.joiner {
+            Some(joiner) => joiner.add(Results { outputs, read }, caught_up).await?,
+            None => Some(Results { outputs, read }),
+        };
+        if let Some(results) = results {
+            self.commit(results, Ending { position, acknowledge }, writer, held).await?;
+        }
+        self.set_busy(!caught_up && read > 0);
+        self.adapt_limit(count, page_bytes, began.elapsed());
+        if caught_up {
+            if let Some(joiner) = &mut self.joiner {
+                joiner.caught_up().await?;
+            }
+            self.may_meet_dead = Some(false);
+            let mut status = self.status.lock();
+            (status.behind_since, status.has_caught_up) = (None, true);
+        }
+        Ok(true)
+    }
+
+    /// Writes the results, and advances the position.
+    async fn commit(
+        &mut self,
+        results: Results,
+        ending: Ending,
+        writer: &mut dyn Writer,
+        held: &Held<'_>,
+    ) -> Result<(), Error> {
+        let (runtime, Results { mut outputs, read }, Ending { position, acknowledge }) =
+            (self.runtime, results, ending);
         let has_moved = read > 0 || acknowledge.is_some() || self.stored_at.elapsed() >= IDLE_STORE_INTERVAL;
         let must_store = runtime.flow.sink.stores_positions() && position.is_some() && has_moved;
         let (mut written, mut entries) = (0, held.divert(&mut outputs));
@@ -242,15 +283,8 @@ impl<'a> Worker<'a> {
                 acknowledge.await?;
             }
         }
-        self.failures = 0;
-        self.set_busy(!caught_up && read > 0);
-        self.adapt_limit(count, page_bytes, began.elapsed());
-        if caught_up {
-            self.may_meet_dead = Some(false);
-            let mut status = self.status.lock();
-            (status.behind_since, status.has_caught_up) = (None, true);
-        }
-        Ok(true)
+        (self.failures, self.limit_max) = (0, LIMIT_MAX);
+        Ok(())
     }
 
     /// Looking for dead letters costs a query per page. It is needless if there are none, or once the partition has caught up,
@@ -312,7 +346,7 @@ impl<'a> Worker<'a> {
         let share = (PAGES_BYTES / sharers.load(Ordering::Relaxed).max(1)).min(PAGE_BYTES);
         if let Some(record_bytes) = bytes.checked_div(count) {
             let in_time = (count * PAGE_MILLIS / (time.as_millis() as usize + 1)).max(LIMIT_FIRST);
-            self.limit = (share / record_bytes).min(in_time).clamp(1, LIMIT_MAX);
+            self.limit = (share / record_bytes).min(in_time).clamp(1, self.limit_max);
         }
     }
 }

@@ -101,6 +101,10 @@ pub(super) fn build(
 }
 
 impl Sink for SqlSink {
+    fn is_database(&self) -> bool {
+        true
+    }
+
     fn stores_positions(&self) -> bool {
         true
     }
