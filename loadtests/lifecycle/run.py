@@ -136,7 +136,7 @@ def main() -> None:
     parser.add_argument("sequences", nargs="*", type=sequence_of, metavar="EVENT[,EVENT]", help=f"default: each of {', '.join(EVENTS)}")
     parser.add_argument("--pairs", action="store_true", help="also run all ordered pairs of events")
     parser.add_argument("--seed", type=int, default=1, help="chooses the routes of removals (default: %(default)s)")
-    parser.add_argument("--jobs", type=int, default=4, help="clusters at the same time (default: %(default)s)")
+    parser.add_argument("--jobs", type=int, default=6, help="clusters at the same time (default: %(default)s)")
     parser.add_argument("--patience", type=float, default=WAIT_SECONDS_MAX, help="seconds to wait for an outcome (default: %(default)s)")
     options = parser.parse_args()
     if options.jobs < 1:
