@@ -27,6 +27,34 @@ function plainText({ React: { createElement } }) {
 }
 
 /**
+ * The viewer parses the whole description whenever an operation is opened, which takes seconds. This gives it only that operation,
+ * and the components that it refers to.
+ * @param {{ fn: { resolveSubtree: (description: any, place: string[], options: unknown) => unknown } }} system
+ */
+function quickResolver({ fn: { resolveSubtree } }) {
+  /** @type {typeof resolveSubtree} */
+  const resolve = (description, place, options) => {
+    const [section, path, method] = place;
+    if (section !== "paths" || !method) return resolveSubtree(description, place, options);
+    const operation = description.paths[path][method];
+    /** @type {Record<string, Record<string, unknown>>} */
+    const components = {};
+    const reached = new Set([operation]);
+    for (const value of reached) {
+      if (typeof value !== "object" || value === null) continue;
+      for (const inner of Object.values(value)) reached.add(inner);
+      const [, , sort, name] = typeof value.$ref === "string" ? value.$ref.split("/") : [];
+      const target = description.components[sort]?.[name];
+      if (target === undefined) continue;
+      components[sort] = { ...components[sort], [name]: target };
+      reached.add(target);
+    }
+    return resolveSubtree({ ...description, paths: { [path]: { [method]: operation } }, components }, place, options);
+  };
+  return { fn: { resolveSubtree: resolve } };
+}
+
+/**
  * Commands come first, beginning with one that creates the entity.
  * @param {{ getIn: (path: string[]) => any }} entry
  * @returns {number}
@@ -68,7 +96,7 @@ async function load() {
     Reflect.get(window, "SwaggerUIBundle")({
       domNode: place,
       spec: adapt(answer),
-      plugins: [plainText],
+      plugins: [plainText, quickResolver],
       validatorUrl: null,
       filter: true,
       // Each operation has a dozen sample responses, and colouring them makes the page slow.
