@@ -129,6 +129,12 @@ pub enum Bug {
     OmitReadRecord,
     /// A rule on an ancestor is checked before a read waits, and not again after it.
     RuleBeforeRead,
+    /// A call's result is dropped if a relative rejects its `run`.
+    RelativeDropsResult,
+    /// A deletion or erasure does not ask the descendants that await a result.
+    DescendantsNotAsked,
+    /// An erasure cancels its own calls too.
+    ErasureCancelsOwnCalls,
     /// A node takes every tag for a version of the present history, although a recovery or a restore has lost it.
     EveryTagSurvives,
     /// An owner uses its own lease length with a follower that has promised less.
@@ -182,7 +188,7 @@ pub enum Bug {
 }
 
 impl Bug {
-    pub const ALL: [Self; 83] = [
+    pub const ALL: [Self; 86] = [
         Self::SkipFsync,
         Self::AcknowledgeBeforeCommit,
         Self::DropBaseVersionCheck,
@@ -241,6 +247,9 @@ impl Bug {
         Self::HalfAGroup,
         Self::OmitReadRecord,
         Self::RuleBeforeRead,
+        Self::RelativeDropsResult,
+        Self::DescendantsNotAsked,
+        Self::ErasureCancelsOwnCalls,
         Self::EveryTagSurvives,
         Self::LeaseIgnoresShorterPromise,
         Self::RestartWaitsNewTimeout,
@@ -330,6 +339,9 @@ impl Bug {
             Self::HalfAGroup => "half-a-group",
             Self::OmitReadRecord => "omit-read-record",
             Self::RuleBeforeRead => "rule-before-read",
+            Self::RelativeDropsResult => "relative-drops-result",
+            Self::DescendantsNotAsked => "descendants-not-asked",
+            Self::ErasureCancelsOwnCalls => "erasure-cancels-own-calls",
             Self::EveryTagSurvives => "every-tag-survives",
             Self::LeaseIgnoresShorterPromise => "lease-ignores-shorter-promise",
             Self::RestartWaitsNewTimeout => "restart-waits-new-timeout",

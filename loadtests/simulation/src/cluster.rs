@@ -19,7 +19,7 @@ use crate::payer::Payer;
 use crate::plan::Configure;
 use crate::plan::stretch::Site;
 use crate::relay::Relay;
-use crate::{family, lifecycle, provider, ticket};
+use crate::{family, firm, lifecycle, provider, ticket};
 
 /// Number of seed nodes, unless the cluster has more founders. Further nodes are numbered after them.
 pub const NODES: usize = 3;
@@ -108,7 +108,7 @@ pub struct Settings {
     pub has_lifecycle: bool,
     /// True if it has payers, and the endpoint that they call.
     pub has_calls: bool,
-    /// True if it has the kinds of [`family`].
+    /// True if it has the kinds of [`family`] and [`firm`], and that endpoint too.
     pub has_families: bool,
     /// True if it runs scripts.
     pub has_scripts: bool,
@@ -164,7 +164,7 @@ fn node_config(number: usize, settings: Settings) -> berth_node::config::Config 
             config.indexes.extend(ticket::INDEXES.map(index));
         }
     }
-    if settings.has_calls {
+    if settings.has_calls || settings.has_families {
         config.endpoints.insert(provider::ENDPOINT.to_owned(), provider::endpoint());
     }
     if settings.has_scripts {
@@ -201,7 +201,7 @@ pub async fn start_node(
         kinds = kinds.add(Payer)?;
     }
     if settings.has_families {
-        kinds = family::add(kinds)?;
+        kinds = firm::add(family::add(kinds)?)?;
     }
     if settings.pace.is_some() {
         kinds = kinds.add(ticket::Kind::<false>)?.add(ticket::Kind::<true>)?;

@@ -55,6 +55,9 @@ pub fn of(history: &History) -> Vec<(&'static str, usize)> {
     ]);
     counts.extend(of_calls(&history.calls));
     counts.extend(of_families(&history.families));
+    let mut episodes: Vec<&str> = history.families.episodes.iter().flatten().copied().collect();
+    episodes.sort_unstable();
+    counts.extend(episodes.chunk_by(|one, other| one == other).map(|alike| (alike[0], alike.len())));
     counts.retain(|(_, count)| *count > 0);
     counts
 }

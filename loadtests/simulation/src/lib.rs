@@ -45,7 +45,8 @@
 //!
 //! **Families.** In some plans, members work in the [`family`] of an organization while one of them is removed and admitted again.
 //! Their commands are atomic and serializable, the feed has each of their events once, a removed member changes and reads nothing,
-//! and an erased organization takes its children along ([`check::families`]).
+//! and an erased organization takes its children along ([`check::families`]). In the family of a [`firm`], deletions and erasures
+//! meet calls, timers and guards.
 //!
 //! **Sockets.** In some plans, a client sends commands over a socket without waiting, and cuts it at random. They take effect once
 //! and in order, and its watch never shows an effect before the answer.
@@ -85,6 +86,7 @@ pub mod coverage;
 pub mod damage;
 pub mod echo;
 pub mod family;
+pub mod firm;
 pub mod frames;
 pub mod growth;
 pub mod history;

@@ -311,7 +311,8 @@ fn run(seed: u64, arguments: &Arguments, summary: &Mutex<Summary>) {
             (arguments.shifts, " --shifts"),
         ];
         let flags: String = flags.into_iter().filter_map(|(is_set, flag)| is_set.then_some(flag)).collect();
-        lines.push(format!("again: {}{plan}{flags}", command(seed)));
+        let knobs: Vec<_> = arguments.set.iter().map(|(name, number)| format!(" --set {name}={number}")).collect();
+        lines.push(format!("again: {}{plan}{flags}{}", command(seed), knobs.concat()));
     }
     // The lock keeps the lines of a seed together.
     let mut summary = summary.lock();

@@ -193,7 +193,7 @@ impl Plan {
         let mut plan = Self::without_splits(seed);
         // Seven has no factor in common with ten or three, so shifts meet all clients and faults. Small disks fit only few shards.
         plan.balances = matches!(seed % 7, 2..=4) && seed % 10 != 9;
-        // These seeds have no unique values and no calls, so all cost about the same.
+        // These seeds have no unique values and no payers, so all cost about the same.
         plan.family_pause = (seed % 3 == 1).then_some(workloads::FAMILY_PAUSE);
         if seed % 3 == 2 {
             plan = plan.with_sockets();

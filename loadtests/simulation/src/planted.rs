@@ -23,7 +23,7 @@ use parking_lot::Mutex;
 
 use crate::check::calls::{COMMITTED, UNSENT};
 use crate::check::deployments::RULES;
-use crate::check::families::{MEMBERS_READ, SERIAL, WHOLE};
+use crate::check::families::{ERASED_ALIKE, GUARDED, MEMBERS_READ, ONLY_DELAYED, SERIAL, WHOLE};
 use crate::check::lifecycle::{NO_LEAK, ONE_HOLDER, STARTS_ONCE};
 use crate::check::regions::NO_MAJORITY;
 use crate::check::repairs::SAME_EVENTS;
@@ -94,7 +94,11 @@ pub fn cases() -> Vec<Case> {
 pub fn directed_plans() -> BTreeMap<&'static str, Directed> {
     let of_load = [plan!(shifts::skewed_load), plan!(shifts::even_load), plan!(shifts::old_plans_are_removed)];
     let plans = cases().into_iter().map(|case| case.plan).chain(splits::plain()).chain(of_load);
-    let of_families = [plan!(families::families_fail_over_and_split), plan!(families::families_are_restored)];
+    let of_families = [
+        plan!(families::families_fail_over_and_split),
+        plan!(families::families_are_restored),
+        plan!(families::firms_meet_faults),
+    ];
     plans.chain(of_families).chain([plan!(replicated::tags_meet_restores)]).map(|plan| (plan.name, plan)).collect()
 }
 
@@ -143,6 +147,9 @@ fn of_bug(bug: Bug) -> Case {
         Bug::HalfAGroup => (plan!(families::members_come_and_go), WHOLE),
         Bug::OmitReadRecord => (plan!(families::members_come_and_go), SERIAL),
         Bug::RuleBeforeRead => (plan!(families::members_come_and_go), MEMBERS_READ),
+        Bug::RelativeDropsResult => (plan!(families::firms_pay_and_close), ONLY_DELAYED),
+        Bug::DescendantsNotAsked => (plan!(families::firms_pay_and_close), GUARDED),
+        Bug::ErasureCancelsOwnCalls => (plan!(families::firms_pay_and_close), ERASED_ALIKE),
         Bug::EveryTagSurvives => (plan!(replicated::tags_meet_recoveries), LOST_TAGS),
         Bug::RejectionLeavesNoSequence => (plan!(replayed_sequences), sequences::ONCE),
         Bug::EraseInOneTransaction => (plan!(erasure_on_small_disks), "processes run"),

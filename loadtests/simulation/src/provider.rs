@@ -95,7 +95,7 @@ impl Provider {
     async fn respond(&self, request: Request<Incoming>, sender: &str) -> io::Result<Response<Body>> {
         let (head, body) = request.into_parts();
         let body = body.collect().await.map_err(io::Error::other)?.to_bytes();
-        let charge: Charge = serde_json::from_slice(&body).expect("only payers call the provider");
+        let charge: Charge = serde_json::from_slice(&body).expect("every call has a charge");
         let key = head.headers["idempotency-key"].to_str().expect("keys are text").to_owned();
         let (reply, delay) = self.draw_reply(charge);
         let place = self.record(charge, key, sender, reply);

@@ -143,7 +143,7 @@ fn host_names(plan: &Plan) -> Vec<String> {
     names.extend(plan.loss.iter().flat_map(|_| recovery::HOSTS.map(str::to_owned)));
     names.extend(plan.derived.iter().map(|_| derived::INSPECTOR.to_owned()));
     names.push(scripts::HOST.to_owned());
-    names.extend(plan.call_pause.map(|_| crate::provider::HOST.to_owned()));
+    names.extend(plan.call_pause.or(plan.family_pause).map(|_| crate::provider::HOST.to_owned()));
     names
 }
 
@@ -152,7 +152,7 @@ fn tick(plan: &Plan) -> Duration {
     match plan.large {
         Some(large) => large.tick,
         None if plan.has_incidents() => Duration::from_millis(knob("tick", 5)),
-        None => TICK,
+        None => Duration::from_millis(knob("tick", TICK.as_millis() as u64)),
     }
 }
 
@@ -312,7 +312,7 @@ impl<'a> Run<'a> {
         (0..nodes).for_each(|number| run.put_disk(number, SimulatedDisk::new(), Stop::Wipe));
         (0..plan.founders).for_each(|number| run.add_node(number));
         (0..plan.gateways).for_each(|number| run.add_gateway(number));
-        plan.call_pause.iter().for_each(|_| run.add_provider());
+        plan.call_pause.or(plan.family_pause).iter().for_each(|_| run.add_provider());
         run
     }
 

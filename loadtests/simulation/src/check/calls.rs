@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use berth_node::entity::CallResult;
 
+use crate::firm;
 use crate::history::calls::{Attempt, Calls, End, Life, Reply};
 use crate::history::{History, Violation};
 use crate::payer::{Charge, Fate};
@@ -27,7 +28,7 @@ pub(super) fn check(history: &History) -> Vec<Violation> {
     violations.extend(repeated(&calls.attempts));
     let lives: BTreeMap<&Charge, &Life> =
         calls.lives.iter().flat_map(|life| life.state.charges.iter().map(move |charge| (charge, life))).collect();
-    for attempt in &calls.attempts {
+    for attempt in calls.attempts.iter().filter(|attempt| attempt.charge.order.number < firm::FIRST_NUMBER) {
         let broken = wrong_attempt(attempt, lives.get(&attempt.charge).map(|life| life.end));
         violations.extend(broken.map(|promise| Violation::new(promise, format!("{attempt:?}"))));
     }

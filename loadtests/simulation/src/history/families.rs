@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
+use super::Violation;
 use crate::family::{Job, Work};
 
 #[derive(Clone, Debug, Default)]
@@ -14,6 +15,8 @@ pub struct Families {
     pub logs: BTreeMap<String, Vec<Work>>,
     pub sightings: Vec<Sighting>,
     pub closings: Vec<Closing>,
+    /// The scripts of firms, each with the name of what has happened in it.
+    pub episodes: Vec<Result<&'static str, Violation>>,
     /// The partitions of a reader of the feed. Empty in a cluster without one.
     pub partitions: Vec<Partition>,
     /// When the cluster last lost data. Commands that began earlier may be gone, although they were acknowledged.

@@ -1,4 +1,4 @@
-//! Runs the provider that payers call. No fault of a plan concerns its host; it makes its own.
+//! Runs the provider that payers and firms call. No fault of a plan concerns its host; it makes its own.
 
 use super::Run;
 use crate::provider::{HOST, Provider};

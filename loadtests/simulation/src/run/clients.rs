@@ -58,13 +58,16 @@ impl Run<'_> {
             let sharing = family_pause.map(|pause| {
                 seams.spawner.spawn(client(count + 10).use_families_until(healed, pause, derived.is_some(), timeout))
             });
+            let billing = family_pause.map(|_| {
+                seams.spawner.spawn(client(count + 12).use_firms_until(last, Duration::from_nanos(end) + timeout))
+            });
             let dragging = socket_pause.map(|pause| client(count + 11).drag_until([last, end], pause, timeout));
             let dragging = dragging.map(|dragging| seams.spawner.spawn(Box::pin(dragging)));
             if probes_timers {
                 let probes = client(count + 4).probe_until(end).await;
                 history.lock().probes = probes;
             }
-            for worker in working.into_iter().chain(using).chain(deploying).chain(sharing) {
+            for worker in working.into_iter().chain(using).chain(deploying).chain(sharing).chain(billing) {
                 worker.await?;
             }
             if let Some(transfers) = transfers {

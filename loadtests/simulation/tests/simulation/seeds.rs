@@ -21,7 +21,13 @@ fn the_same_seed_gives_the_same_trace_and_another_seed_another() {
     assert_eq!(first.trace_hash, second.trace_hash, "two runs differ\n{}", command(1));
     assert_eq!(first.history.operations, second.history.operations);
     let covered = coverage::of(&first.history);
-    for what in ["commands that changed several entities", "commands of removed members refused", "families erased"] {
+    for what in [
+        "commands that changed several entities",
+        "commands of removed members refused",
+        "families erased",
+        "payments posted after their ledger was unlocked",
+        "deleted bills erased",
+    ] {
         assert!(covered.iter().any(|(name, _)| *name == what), "no {what} in {covered:?}");
     }
     assert!(first.trace_events > 5000, "a trace of {} events says little", first.trace_events);

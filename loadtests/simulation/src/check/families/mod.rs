@@ -19,7 +19,10 @@ pub(crate) const MEMBERS_WRITE: &str = "only members change a family";
 pub(crate) const MEMBERS_READ: &str = "a removed member reads nothing later";
 pub(crate) const FED_ONCE: &str = "the feed has each event of a group once";
 pub(crate) const SWEPT: &str = "children are erased with their parent";
-const ANSWERED: &str = "commands of families are answered";
+pub(crate) const ONLY_DELAYED: &str = "a passing obstacle only delays work";
+pub(crate) const GUARDED: &str = "a removal asks the guards of waiting descendants";
+pub(crate) const ERASED_ALIKE: &str = "an erasure does the same on every path";
+pub(crate) const ANSWERED: &str = "commands of families are answered";
 
 pub fn check(history: &History) -> Vec<Violation> {
     let seen = &history.families;
@@ -27,7 +30,8 @@ pub fn check(history: &History) -> Vec<Violation> {
     if !seen.failures.is_empty() {
         return seen.failures.iter().map(|failure| Violation::new(ANSWERED, failure)).collect();
     }
-    [whole, serial::check, members::check, fed].iter().flat_map(|check| check(seen)).collect()
+    let of_firms = seen.episodes.iter().filter_map(|episode| episode.clone().err());
+    [whole, serial::check, members::check, fed].iter().flat_map(|check| check(seen)).chain(of_firms).collect()
 }
 
 fn whole(seen: &Families) -> Vec<Violation> {

@@ -1,7 +1,9 @@
 //! The users of families. Members work at the two desks of an organization, all at the same moment, so that their commands meet in
 //! one batch. A server removes one of them and admits him again, while he reads in every way (`spy`). Another server founds and
-//! erases organizations, and a `reader` follows the feed. They record what they get, and judge nothing.
+//! erases organizations, and a `reader` follows the feed. They record what they get, and judge nothing. `firms` has the
+//! scripts for a second family.
 
+mod firms;
 mod reader;
 mod spy;
 
