@@ -29,8 +29,11 @@ from harness import add_programs_option, ask, metric, until
 
 Scenario = Callable[[Cluster, Observer], None]
 
-# As the chart sets them for nodes with volumes, and a reserve that fits the small disks.
-NODES = {"BERTH_CLUSTER__LEAVE_ON_SIGTERM": "false", "BERTH_CLUSTER__REPLACE_AFTER": "5min", "BERTH_STORE__RESERVE": "64MiB"}
+# As the chart sets them for nodes with volumes.
+NODES = {"BERTH_CLUSTER__LEAVE_ON_SIGTERM": "false", "BERTH_CLUSTER__REPLACE_AFTER": "5min"}
+DISK_BYTES = 320 << 20
+# On a small disk, the reserve is a twentieth.
+BELOW_RESERVE_BYTES = DISK_BYTES // 25
 CONNECTIONS_MAX = 32
 GATEWAY = {"BERTH_CONNECTIONS_MAX": str(CONNECTIONS_MAX), "BERTH_HEADER_TIMEOUT": "2min", "BERTH_LEAVE_DELAY": "0s", **protocols.MCP}
 UNSERVED = {"BerthShardsWithoutOwner"}
@@ -118,10 +121,10 @@ def disk_hangs(cluster: Cluster, observer: Observer) -> None:
 @scenario("disks")
 def disks_fill_in_turn(cluster: Cluster, observer: Observer) -> None:
     first, *others = (node.data for node in cluster.nodes)
-    disks.fill(first, leave=48 << 20)
+    disks.fill(first, leave=BELOW_RESERVE_BYTES)
     observer.expect({"disk-full"}, {"BerthWarningFinding:disk-full"})
     for folder in others:
-        disks.fill(folder, leave=48 << 20)
+        disks.fill(folder, leave=BELOW_RESERVE_BYTES)
     observer.expect({"no-room-for-writes"}, {"BerthCriticalFinding:no-room-for-writes"})
     until("commands are refused", lambda: ask(cluster.address, "POST", "/v1/entities/counter/a/add", {}).status == 429)
     for folder in (first, *others):
@@ -227,7 +230,7 @@ def healthy_rollout(cluster: Cluster, _: Observer) -> None:
         finally:
             done.set()
         recording.result()
-    fired = rules.firing(scrapes + scrapes[-1:] * 40, 15, ever=True)
+    fired = rules.firing(scrapes + [rules.scrape(cluster)] * 40, 15, ever=True)
     assert not fired, f"the rollout has raised {fired}"
 
 
@@ -238,6 +241,16 @@ def kill_beside_a_cut_link(cluster: Cluster, observer: Observer) -> None:
     cluster.cut(*cluster.nodes[:2])
     observer.expect({"no-owner", "node-cut-off", "node-silent"}, UNSERVED)
     cluster.heal(*cluster.nodes[:2])
+
+
+@scenario("credentials")
+def gateway_of_another_cluster(cluster: Cluster, observer: Observer) -> None:
+    cluster.gateway.kill()
+    cluster.gateway.settings["BERTH_CLUSTER_ID"] = "another"
+    cluster.gateway.start()
+    observer.expect({"no-cluster", "peer-refused"}, {"BerthGatewayWithoutNodes"})
+    cluster.gateway.kill()
+    del cluster.gateway.settings["BERTH_CLUSTER_ID"]
 
 
 @scenario("credentials")
@@ -276,7 +289,7 @@ def started(programs: str, library: str, node_settings: dict[str, str]) -> Itera
         cluster = Cluster(shape, stack.enter_context(contextlib.closing(Namespaces())), stack.enter_context(tempfile.TemporaryDirectory()))
         for node in cluster.nodes:
             os.mkdir(node.data)
-            subprocess.run(["mount", "-t", "tmpfs", "-o", "size=320m", "tmpfs", node.data], check=True)
+            subprocess.run(["mount", "-t", "tmpfs", "-o", f"size={DISK_BYTES}", "tmpfs", node.data], check=True)
             stack.callback(subprocess.run, ["umount", node.data], check=True)
         stack.enter_context(cluster)
         until("each node owns a shard", lambda: all(metric(node.admin, "berth_node_owned_shards") for node in cluster.nodes))

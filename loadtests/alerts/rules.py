@@ -41,8 +41,8 @@ def scrape(cluster: Cluster) -> Samples:
         samples[f"up{{{target}}}"] = 1.0 if text else 0.0
         for name, labels, value in re.findall(r"^(\w+)\{(.*)\} (\S+)$", text, re.MULTILINE):
             if name in USED:
-                # Prometheus drops empty labels when it scrapes.
-                own = ",".join(re.findall(r'\w+="[^"]+"', labels))
+                # Prometheus drops empty labels when it scrapes. The order of labels changes with each start of a process.
+                own = ",".join(sorted(re.findall(r'\w+="[^"]+"', labels)))
                 samples[f"{name}{{{target},{own}}}"] = float(value)
     return samples
 

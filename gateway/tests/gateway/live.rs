@@ -153,13 +153,14 @@ async fn a_client_that_reads_nothing_loses_its_connection() {
     node.does(Does::Tell(100_000));
     let mut stream = open_stream(&seams).await;
     seams.spawner.sleep(Duration::from_secs(25)).await;
+    // Requests are counted between the scrapes, which ask the node too.
+    assert!(node.asked() < 20, "{} pages were fetched", node.asked());
     assert_eq!(metric(&seams, "berth_gateway_http_connections").await, Some(1.0));
-    let fetched = node.asked();
-    assert!(fetched < 20, "{fetched} pages were fetched");
+    let asked = node.asked();
     seams.spawner.sleep(Duration::from_secs(10)).await;
+    assert!(node.asked() <= asked + 1, "{} more pages were fetched", node.asked() - asked);
     assert_eq!(metric(&seams, "berth_gateway_http_connections").await, Some(0.0));
     assert_eq!(metric(&seams, "berth_gateway_streams").await, Some(0.0));
-    assert!(node.asked() <= fetched + 1, "{} pages were fetched", node.asked());
     let mut text = Vec::new();
     // The response ends without its last chunk.
     let _ = stream.read_to_end(&mut text).await;

@@ -203,7 +203,8 @@ async fn a_typo_in_a_file_of_keys_is_told_while_the_old_keys_go_on() {
     let view = answer.text();
     assert_eq!(answer.status, 200);
     let told = view.contains("node:7400: since ") && view.contains("keys.toml") && !view.contains("1234567890");
-    assert!(told && view.matches("is not understood").count() == 1, "{view}");
+    let count = |list: &str| answer.json()[list].to_string().matches("is not understood").count();
+    assert!(told && count("notices") == 1 && count("findings") == 1, "{view}");
     let metrics = ask(&seams, "GET", ADMIN, "/metrics", &with_key, "").await.text().to_owned();
     let since = metrics.lines().find(|line| line.starts_with("berth_auth_file_fault_since_seconds{"));
     assert!(since.is_some_and(|line| !line.ends_with(" 0")), "{metrics}");

@@ -2,6 +2,7 @@
 
 use berth_shared::cluster_version::ClusterVersion;
 use berth_shared::seam::Seams;
+use berth_shared::views::cluster_view::{ClusterView, ShardsView};
 use berth_shared::views::deployment_view::DeploymentView;
 use berth_shared::views::recovery_view::RecoveryView;
 
@@ -12,8 +13,12 @@ const HINT: &str = "Give the admin port of a gateway or a node with --url URL";
 
 pub(super) async fn look(seams: &Seams, address: &Address, access: &Access) -> Result<Seen, Error> {
     let mut seen = ask(seams, address, access, HINT, async |asking| {
-        let cluster = asking.get("/v1/cluster").await?;
-        let shards = asking.get("/v1/cluster/shards").await?;
+        let cluster: ClusterView = asking.get("/v1/cluster").await?;
+        let shards = match asking.get("/v1/cluster/shards").await {
+            // A gateway that has never reached a node knows no shards. Its findings say why.
+            Err(_) if cluster.cluster.is_none() => ShardsView { shards: Vec::new() },
+            shards => shards?,
+        };
         Ok(Seen { cluster, shards, at_micros: seams.clock.wall_micros(), asked_node: None, deployment: None })
     })
     .await?;
