@@ -121,7 +121,7 @@ impl Positions {
     /// The furthest position of each shard.
     pub(super) fn furthest(&self) -> BTreeMap<ShardId, Position> {
         let mut all = self.all.clone();
-        all.sort_by_key(|(_, position)| (position.incarnation, position.index, position.reached()));
+        all.sort_by_key(|(_, position)| (position.incarnation, position.index, position.is_forked, position.reached()));
         all.into_iter().collect()
     }
 

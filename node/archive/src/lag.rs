@@ -26,6 +26,8 @@ pub struct Lag {
     /// True if a base or the positions of some owner were missing when this node last looked.
     is_incomplete: AtomicBool,
     obstacle: Mutex<Option<String>>,
+    /// Set while the writer refuses to continue the archive.
+    fork: Mutex<Option<String>>,
     seams: Seams,
 }
 
@@ -46,6 +48,7 @@ impl Lag {
             known: Mutex::default(),
             is_incomplete: AtomicBool::new(false),
             obstacle: Mutex::default(),
+            fork: Mutex::default(),
             seams,
         }
     }
@@ -53,7 +56,7 @@ impl Lag {
     /// The lag of the owned shard that is furthest behind. `None` if one of them is not known to be archived at all.
     pub fn known(&self) -> Option<Duration> {
         let (now, hosted) = (self.seams.clock.now(), self.shard_table.all());
-        let is_restorable = !self.is_incomplete.load(Ordering::Relaxed) && self.obstacle.lock().is_none();
+        let is_restorable = !self.is_incomplete.load(Ordering::Relaxed) && self.obstacle().is_none();
         let mut known = self.known.lock();
         let mut owned = hosted.iter().filter(|hosted| hosted.group.leading().borrow().is_some());
         owned.try_fold(Duration::ZERO, |most, hosted| {
@@ -68,9 +71,13 @@ impl Lag {
         self.known().unwrap_or_else(|| Duration::from_micros(self.seams.clock.wall_micros()))
     }
 
-    /// Says why `latest` would not restore this cluster, although it is archived.
+    /// Says why `latest` would not restore this cluster, although the storage works.
     pub fn obstacle(&self) -> Option<String> {
-        self.obstacle.lock().clone()
+        self.fork.lock().clone().or_else(|| self.obstacle.lock().clone())
+    }
+
+    pub(super) fn set_fork(&self, fork: Option<String>) {
+        *self.fork.lock() = fork;
     }
 
     pub(super) fn set_obstacle(&self, obstacle: Option<String>) {

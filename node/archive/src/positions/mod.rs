@@ -6,7 +6,8 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use berth_shared::ids::{LogIndex, ShardId};
+use berth_node_storage::journal::{Entry, Payload};
+use berth_shared::ids::{LogIndex, ShardId, Term};
 
 use super::coverage::is_unsplit;
 use super::names::Base;
@@ -57,6 +58,21 @@ pub(super) struct Position {
     /// The shard's count at `index`, or a later one.
     #[serde(default, skip_serializing_if = "is_unsplit")]
     pub(super) count: u16,
+    /// The last entry that went into a log object.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) last_entry: Option<EntryMark>,
+    /// True if the shard has gone on without some of the archived entries, so that nothing may follow them.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_forked: bool,
+}
+
+/// Tells an entry from another one at the same index. The term is not enough, because an older copy of a disk repeats terms too.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct EntryMark {
+    pub(super) index: LogIndex,
+    term: Term,
+    /// The time of its last record; 0 if it has none.
+    micros: u64,
 }
 
 /// The positions that one node stores, by shard.
@@ -98,6 +114,16 @@ struct Place {
     is_taken_over: bool,
     /// When a base was begun, in microseconds since 1970; 0 if never.
     tried_micros: u64,
+}
+
+impl EntryMark {
+    pub(super) fn of(entry: &Entry) -> Self {
+        let micros = match &entry.payload {
+            Payload::Batch(batch) => batch.records().last().map_or(0, |record| record.time_micros),
+            Payload::Blank | Payload::Membership(_) => 0,
+        };
+        Self { index: entry.log_id.index, term: entry.log_id.term, micros }
+    }
 }
 
 impl Taken {
@@ -235,6 +261,13 @@ impl Progress {
             position.index = position.index.max(index);
             position.log_bytes += bytes;
             position.count = position.count.max(count);
+        }
+    }
+
+    /// Notes the last entry of a log object.
+    pub(super) fn mark(&self, shard: ShardId, last: EntryMark) {
+        if let Some(position) = self.0.lock().get_mut(&shard).and_then(|place| place.position.as_mut()) {
+            position.last_entry = Some(last);
         }
     }
 

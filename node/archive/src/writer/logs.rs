@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use berth_node_shard::table::Replica;
 use berth_node_storage::journal;
-use berth_shared::ids::{LogIndex, ShardId};
+use berth_shared::ids::ShardId;
 use berth_shared::process::cause::in_one_line;
 use berth_shared::seam::BootInstant;
 
@@ -18,7 +18,7 @@ use crate::folder::Positions;
 use crate::index::Mentions;
 use crate::names::{self, Log};
 use crate::objects::Stretch;
-use crate::positions::{HEARTBEAT, Position, Stored};
+use crate::positions::{EntryMark, HEARTBEAT, Position, Stored};
 
 /// Log bytes read at once.
 const READ_BYTES_MAX: u64 = 4 << 20;
@@ -42,7 +42,7 @@ struct Draft {
     /// The highest count of its shards, and of those that they have heard from.
     count: u16,
     /// The last entry, the bytes and the count of each shard in the draft.
-    reached: Vec<(ShardId, LogIndex, u64, u16)>,
+    reached: Vec<(ShardId, EntryMark, u64, u16)>,
 }
 
 impl Writer {
@@ -87,6 +87,7 @@ impl Writer {
         if self.take_over(rounds).await? {
             rounds.audits.demand();
         }
+        lag.set_fork(None);
         self.look_for_writes().await;
         let is_busy = activity.others_write() || activity.writes(seams.clock.now());
         self.audit(&mut rounds.audits, is_busy).await?;
@@ -121,8 +122,7 @@ impl Writer {
             has_moved(&positions, stored) || (!whole.is_empty() && is_due(*since))
         });
         if has_news {
-            let count = positions.values().map(|position| position.count).max().unwrap_or(0);
-            self.location.for_count(count).put(&names::positions(*node), positions.clone(), Vec::new()).await?;
+            self.put_positions(positions.clone()).await?;
             rounds.stored = Some((positions, when));
         }
         for (shard, observed) in whole {
@@ -132,6 +132,12 @@ impl Writer {
                 self.progress.release(shard);
             }
         }
+        Ok(())
+    }
+
+    pub(super) async fn put_positions(&self, positions: Stored) -> Result<(), Failed> {
+        let count = positions.values().map(|position| position.count).max().unwrap_or(0);
+        self.location.for_count(count).put(&names::positions(self.parts.node), positions, Vec::new()).await?;
         Ok(())
     }
 
@@ -153,6 +159,11 @@ impl Writer {
         for shard in new {
             let position = furthest.get(&shard).copied();
             if let Some(position) = position {
+                if let Some(hosted) = self.parts.shard_table.get(shard)
+                    && !self.can_continue(&hosted, position).await?
+                {
+                    continue;
+                }
                 self.parts.lag.read(shard, position.whole_micros.max(position.base.map_or(0, |base| base.micros)));
             }
             let new = self.parts.shard_table.get(shard).filter(|_| self.progress.get(shard).is_none());
@@ -209,7 +220,7 @@ impl Writer {
                 hash: is_last.then(|| format!("{:032x}", head.content_hash)),
                 redacted: BTreeMap::new(),
             });
-            draft.reached.push((shard, last.log_id.index, rows.len() as u64, count));
+            draft.reached.push((shard, EntryMark::of(last), rows.len() as u64, count));
             draft.body.extend_from_slice(&rows);
             next = last.log_id.index + 1;
             if draft.body.len() >= OBJECT_BYTES {
@@ -228,8 +239,9 @@ impl Writer {
         let next = Draft::new(Log { part: draft.log.part + 1, ..draft.log });
         let Draft { log, mentions, stretches, body, reached, .. } = std::mem::replace(draft, next);
         self.location.put(&log.name(), stretches, body).await?;
-        for (shard, index, bytes, count) in reached {
-            self.progress.advance(shard, index, bytes, count);
+        for (shard, last, bytes, count) in reached {
+            self.progress.advance(shard, last.index, bytes, count);
+            self.progress.mark(shard, last);
         }
         self.index(log.name(), mentions).await;
         Ok(())

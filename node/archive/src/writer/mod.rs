@@ -3,6 +3,7 @@
 
 mod audit;
 mod bases;
+mod forks;
 mod halves;
 mod logs;
 mod rivals;
@@ -95,6 +96,11 @@ enum Failed {
     Disk(#[from] std::io::Error),
     #[error("the store cannot be read: {0}")]
     Store(#[from] store::Error),
+    #[error(
+        "the archive has writes that shard {0} lacks, so the cluster probably runs on older copies of its disks. New writes are not \
+         archived. Restore from the archive to get the missing writes back, or set a new archive.url to keep the present data"
+    )]
+    Forked(ShardId),
 }
 
 impl Writer {
@@ -225,7 +231,7 @@ impl Writer {
         let applied = hosted.shard.machine().head().applied.map_or(0, |applied| applied.index);
         self.progress
             .get(hosted.shard.id())
-            .is_some_and(|position| position.base.is_some() && position.index >= applied)
+            .is_some_and(|position| position.base.is_some() && !position.is_forked && position.index >= applied)
     }
 
     async fn put_marker(&self, erasures: &mut Erasures) -> Result<(), Error> {

@@ -6,6 +6,7 @@ mod choosing;
 mod cost;
 mod cutting;
 mod erasing;
+mod forks;
 mod keys;
 mod lag;
 mod repairing;

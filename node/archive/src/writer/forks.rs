@@ -1,0 +1,50 @@
+//! Keeps two histories of a shard out of one archive. They come about when nodes start from older copies of their disks: the shard
+//! then writes other entries under indexes that are archived already.
+
+use berth_node_shard::table::Replica;
+
+use super::{Failed, Parts, Writer};
+use crate::positions::{EntryMark, Position};
+
+impl Writer {
+    /// Fails if the archive has entries up to `position` that the shard lacks. Returns false if this node cannot tell.
+    pub(super) async fn can_continue(&self, hosted: &Replica, position: Position) -> Result<bool, Failed> {
+        let (shard, Parts { lag, shard_table, .. }) = (hosted.shard.id(), &self.parts);
+        if self.has_archived_entries(hosted, position).await? {
+            return Ok(true);
+        }
+        // A former owner may just be behind its successor.
+        let Some(term) = hosted.group.term() else {
+            self.progress.release(shard);
+            return Ok(false);
+        };
+        if !hosted.group.confirm(term).await {
+            return Ok(false);
+        }
+        if self.has_archived_entries(hosted, position).await? {
+            return Ok(true);
+        }
+        lag.set_fork(Some(Failed::Forked(shard).to_string()));
+        if !position.is_forked && position.incarnation == hosted.shard.machine().head().incarnation {
+            // The log will grow past that position and be purged, and then nothing else would show the fork.
+            self.progress.set(shard, Some(Position { is_forked: true, ..position }));
+            self.put_positions(self.progress.stored(shard_table.founded())).await?;
+        }
+        Err(Failed::Forked(shard))
+    }
+
+    async fn has_archived_entries(&self, hosted: &Replica, position: Position) -> Result<bool, Failed> {
+        let head = hosted.shard.machine().head().clone();
+        if position.incarnation != head.incarnation {
+            // A recovery begins a new history, which gets a base of its own.
+            return Ok(position.incarnation < head.incarnation);
+        }
+        if position.is_forked || position.index > head.applied.map_or(0, |applied| applied.index) {
+            return Ok(false);
+        }
+        let Some(last) = position.last_entry else { return Ok(true) };
+        let entries =
+            self.parts.journal.entries_within(hosted.shard.id(), last.index..last.index + 1, u64::MAX).await?;
+        Ok(entries.iter().all(|entry| EntryMark::of(entry) == last))
+    }
+}
