@@ -104,6 +104,8 @@ pub enum Error {
          with an empty data directory"
     )]
     Foreign { file: String },
+    #[error("{file} is not one of Berth's files, and this release needs that name: move it out of the data directory")]
+    NameTaken { file: String },
     #[error(
         "the data directory has layout version 1, of the program that kept one copy of every shard: it cannot be taken over; \
          start with an empty data directory"

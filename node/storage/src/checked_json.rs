@@ -25,6 +25,11 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> serde_json::Result<T> {
     }
 }
 
+/// True if the file begins like one that [`encode`] has written.
+pub fn has_checksum(bytes: &[u8]) -> bool {
+    bytes.starts_with(START)
+}
+
 fn checksum(bytes: &[u8]) -> String {
     format!("{:08x}", crc32c::crc32c(bytes))
 }
