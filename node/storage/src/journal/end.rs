@@ -38,7 +38,11 @@ impl End {
     pub(super) fn read(disk: &dyn Disk) -> Option<Self> {
         let mut bytes = [0; BYTES];
         disk.open_plain(FILE).ok()??.read_at(0, &mut bytes).ok()?;
-        let number = |at: usize| bytes[at..].first_chunk().copied().map(u64::from_le_bytes);
+        Self::decode(&bytes)
+    }
+
+    pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
+        let number = |at: usize| bytes.get(at..)?.first_chunk().copied().map(u64::from_le_bytes);
         Some(Self { log: number(4)?, batch: number(12)? }).filter(|end| end.encode() == bytes)
     }
 

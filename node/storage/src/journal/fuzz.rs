@@ -5,17 +5,21 @@ use bytes::Bytes;
 use berth_shared::ids::ShardId;
 
 use super::Payload;
+use super::end::End;
 use super::import::layout as before;
 use super::layout::{self, Header, RowKind, Rows};
+use crate::checked_json;
 use crate::record::Batch;
 
 const SEQUENCE: u64 = 7;
 
-/// Parses a log batch, a row of an earlier release's journal, and a batch of records: as they are, and with valid checksums.
+/// Parses a log batch, a row of an earlier release's journal, a batch of records, and the small files beside the journal: as they
+/// are, and with valid checksums.
 pub fn record(data: &[u8]) {
     records(data);
     log_batch(data);
     legacy_row(data);
+    small_files(data);
     let Some((layout_version, rest)) = data.split_first() else { return };
     let sealed = [&[*layout_version][..], &crc32c::crc32c(rest).to_le_bytes(), rest].concat();
     records(&sealed);
@@ -36,6 +40,20 @@ pub fn record(data: &[u8]) {
         assert!(before::read_metadata(ShardId(4), &again).is_err(), "it belongs to one shard");
     }
     log_rows(data);
+}
+
+fn small_files(data: &[u8]) {
+    let sealed = [&crc32c::crc32c(data).to_le_bytes(), data].concat();
+    assert_eq!(End::decode(&sealed).is_some(), data.len() == 16, "the record of the end has two numbers");
+    let _ = (End::decode(data), checked_json::decode::<serde_json::Value>(data));
+
+    let text = String::from_utf8_lossy(data);
+    let file = checked_json::encode(&serde_json::json!({ "text": text })).expect("a text can be encoded");
+    let read = |bytes: &[u8]| checked_json::decode::<serde_json::Value>(bytes).ok();
+    assert!(read(&file).is_some_and(|value| value["text"] == *text));
+    let cut = usize::from(data.first().copied().unwrap_or_default()) % file.len();
+    assert_eq!(read(&file[..cut]), None, "a shortened file is refused");
+    read(&[&file[..cut], data].concat());
 }
 
 /// Parses a batch as it is. Its checksums are hardly ever valid, so this is about lengths.

@@ -161,6 +161,10 @@ impl Shared {
             && let Ok(disk) = self.disk()
         {
             let written = record.write(&*disk).inspect_err(|error| tracing::warn!(%error, "cannot write {FILE}"));
+            if written.is_err() {
+                // After a crash, an outdated file would hide erasures. A missing one has all files cleaned.
+                drop(disk.remove(FILE));
+            }
             *saved = written.is_ok().then_some(record);
         }
     }
