@@ -130,6 +130,10 @@ def flipped_stores(programs: str) -> None:
             overwrite(node, "store.redb", number, flip)
         cluster.start_all()
         cluster.heals(*cluster.nodes)
+        for node, number in chosen:
+            skipped = [line for line in node.log().splitlines() if "shards are not copied from a damaged store" in line]
+            shard = cluster.view(f"/v1/cluster/explain/document/{number}")["shard"]
+            assert len(skipped) == 1 and f"[{shard}]" in skipped[0], f"{node.name} did not lose just shard {shard}: {skipped}"
 
 
 def flipped_files(programs: str) -> None:
