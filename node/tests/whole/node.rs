@@ -300,22 +300,21 @@ async fn a_node_needs_one_copy_of_its_identity() {
 
 #[tokio::test(start_paused = true)]
 async fn an_upgrade_overwrites_no_file_of_the_operator() {
-    use berth_node::disk::Disk;
-
-    let (seams, disk) = (Seams::simulated(6), SimulatedDisk::new());
-    start(config(), Arc::new(disk.clone()), &seams).await.shutdown().await.unwrap();
+    let (seams, folder) = (Seams::simulated(6), tempfile::tempdir().unwrap());
+    let open = || Arc::new(DirectoryDisk::open(folder.path()).unwrap());
+    start(config(), open(), &seams).await.shutdown().await.unwrap();
     // Release 0.3.0 wrote one copy, without a checksum.
     let mut identity: serde_json::Value =
-        serde_json::from_slice(&disk.read_small("identity.json").unwrap().unwrap()).unwrap();
+        serde_json::from_slice(&open().read_small("identity.json").unwrap().unwrap()).unwrap();
     identity.as_object_mut().unwrap().remove("checksum").unwrap();
-    disk.write_small("identity.json", identity.to_string().as_bytes()).unwrap();
-    disk.remove("identity.copy.json").unwrap();
-    disk.write_small("erasures.json", br#"["ann"]"#).unwrap();
-    let error = refusal(Arc::new(disk.clone()), &seams).await;
+    open().write_small("identity.json", identity.to_string().as_bytes()).unwrap();
+    open().remove("identity.copy.json").unwrap();
+    open().write_small("erasures.json", br#"["ann"]"#).unwrap();
+    let error = refusal(open(), &seams).await;
     assert!(error.contains("erasures.json is not one of Berth's files"), "{error}");
-    assert_eq!(disk.read_small("erasures.json").unwrap().unwrap(), br#"["ann"]"#);
-    disk.remove("erasures.json").unwrap();
-    start(config(), Arc::new(disk), &seams).await.shutdown().await.unwrap();
+    assert_eq!(open().read_small("erasures.json").unwrap().unwrap(), br#"["ann"]"#);
+    open().remove("erasures.json").unwrap();
+    start(config(), open(), &seams).await.shutdown().await.unwrap();
 }
 
 /// The disk of a killed node whose counter is 3 in the store and 9 in the journal, and whose journal was then purged too far.
