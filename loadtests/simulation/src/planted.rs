@@ -148,8 +148,7 @@ fn of_bug(bug: Bug) -> Case {
         Bug::OmitReadRecord => (plan!(families::members_come_and_go), SERIAL),
         Bug::RuleBeforeRead => (plan!(families::members_come_and_go), MEMBERS_READ),
         // Without its result, the bill no longer keeps its firm, and the script sees that first.
-        Bug::RelativeDropsResult => (plan!(families::firms_pay_and_close), GUARDED),
-        Bug::DescendantsNotAsked => (plan!(families::firms_pay_and_close), GUARDED),
+        Bug::RelativeDropsResult | Bug::DescendantsNotAsked => (plan!(families::firms_pay_and_close), GUARDED),
         Bug::ErasureCancelsOwnCalls => (plan!(families::firms_pay_and_close), ERASED_ALIKE),
         Bug::EveryTagSurvives => (plan!(replicated::tags_meet_recoveries), LOST_TAGS),
         Bug::RejectionLeavesNoSequence => (plan!(replayed_sequences), sequences::ONCE),
