@@ -82,8 +82,10 @@ pub(crate) fn combine(release: &Release, stored: Option<Bytes>, terms: Terms) ->
     let rust = release.kinds.without(|kind| release.kinds.is_example(kind));
     let previous = running.deployment.as_ref().map(|deployment| &deployment.manifest);
     let history = running.deployment.as_ref().map(|deployment| History::of(deployment, &running.stored));
-    let is_rollback = history.is_some_and(|history| history.find(modules).is_some());
-    let (manifest, changes) = Manifest::follow(host, modules, &rust, previous, &Terms { is_rollback, ..terms })?;
+    let is_rollback = history.as_ref().is_some_and(|history| history.find(modules).is_some());
+    let restores_earlier_rules = history.is_some_and(|history| history.restores_earlier_rules(modules));
+    let terms = Terms { is_rollback, restores_earlier_rules, ..terms };
+    let (manifest, changes) = Manifest::follow(host, modules, &rust, previous, &terms)?;
     let (number, time_micros) = (running.id.number + 1, running.id.time_micros + 1);
     let row = Deployment { number, time_micros, modules: modules.clone(), manifest }.encode();
     Ok(Combined {

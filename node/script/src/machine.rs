@@ -49,8 +49,8 @@ impl Machine {
         let own = shared.clone();
         runtime.set_interrupt_handler(Some(Box::new(move || own.is_late())));
         let context = Context::custom::<Intrinsics>(&runtime).map_err(failed)?;
-        let setting =
-            Setting { sources: sources.clone(), purpose, is_strict: code.is_strict(), outside: outside.clone() };
+        let (is_strict, is_uniform) = (code.is_strict(), code.is_uniform());
+        let setting = Setting { sources: sources.clone(), purpose, is_strict, is_uniform, outside: outside.clone() };
         context.with(|ctx| natives::install(&ctx, &shared, setting)).map_err(failed)?;
         Ok(Self { context, sources, shared, outside })
     }

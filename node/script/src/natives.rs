@@ -86,15 +86,17 @@ pub(crate) struct Setting {
     pub(crate) sources: Sources,
     pub(crate) purpose: Purpose,
     pub(crate) is_strict: bool,
+    pub(crate) is_uniform: bool,
     pub(crate) outside: Arc<dyn Outside>,
 }
 
 /// Sets `globalThis.berthNative`, which the module "berth/shared" takes.
 pub(crate) fn install(ctx: &Ctx<'_>, shared: &Shared, setting: Setting) -> rquickjs::Result<()> {
-    let (native, Setting { sources, purpose, is_strict, outside }) = (Object::new(ctx.clone())?, setting);
+    let (native, Setting { sources, purpose, is_strict, is_uniform, outside }) = (Object::new(ctx.clone())?, setting);
     native.set("runsKinds", purpose != Purpose::Tests)?;
     native.set("isDevelopment", purpose == Purpose::Development)?;
     native.set("isStrict", is_strict)?;
+    native.set("isUniform", is_uniform)?;
     native.set("nextTime", Function::new(ctx.clone(), next_time)?)?;
     native.set("state", Function::new(ctx.clone(), state)?)?;
     native.set("evaluate", Function::new(ctx.clone(), crate::modules::evaluate)?)?;

@@ -103,6 +103,7 @@ impl Case {
             is_development: self.host.options().is_development,
             has_older_nodes: self.has_older_nodes,
             lacks_trials: self.lacks_trials,
+            restores_earlier_rules: history.as_ref().is_some_and(|it| it.restores_earlier_rules(&proposal.modules)),
         };
         let (rust, before) = (own.without(|kind| own.is_example(kind)), earlier.map(|earlier| &earlier.manifest));
         let (mut manifest, mut changes) =
@@ -117,7 +118,7 @@ impl Case {
                 return Ok((Decision::Taken { id: previous.id, changes: Vec::new() }, None));
             }
             changes.extend(Change::of_files(modules, &proposal.modules));
-            changes.extend(self.remarks(before, restores));
+            changes.extend(self.remarks(before, &manifest, restores));
         }
         let id = DeploymentId {
             time_micros: self.now_micros.max(previous.id.time_micros + 1),
@@ -169,7 +170,7 @@ impl Case {
     }
 
     /// The changes that concern the whole deployment.
-    fn remarks(&self, before: &Manifest, restores: Option<u64>) -> Vec<Change> {
+    fn remarks(&self, before: &Manifest, after: &Manifest, restores: Option<u64>) -> Vec<Change> {
         let remark = |text: String, is_warning| Change { kind: None, text, is_warning, accept: None };
         let restores = restores.filter(|number| *number != self.previous.id.number);
         let mut all = Vec::from_iter(restores.map(|it| {
@@ -177,6 +178,13 @@ impl Case {
         }));
         if self.has_older_nodes {
             all.push(remark("the earlier files are not kept, because the cluster is not wholly updated".into(), true));
+        } else if self.lacks_trials {
+            let text = "the scripts run under the rules of release 0.3.0, because the cluster is not wholly updated";
+            all.push(remark(text.into(), false));
+        } else if after.runtime < RUNTIME {
+            let text =
+                "these files keep the rules of release 0.3.0 until one of them changes; see Upgrades in the manual";
+            all.push(remark(text.into(), false));
         } else if before.runtime < RUNTIME {
             all.push(remark(
                 "the scripts now run under the rules of this release; see Upgrades in the manual".into(),

@@ -9,7 +9,9 @@ use super::decision::Head;
 use super::{Failure, Modules};
 
 /// The rules under which new deployments run. See [`Manifest::runtime`](super::Manifest::runtime).
-pub const RUNTIME: u32 = 2;
+pub const RUNTIME: u32 = 3;
+/// The rules of release 0.3.0.
+pub const STRICT_RUNTIME: u32 = 2;
 /// No further script of a batch starts after this time, so that other entities wait little. A script that needs longer by
 /// itself is [slow](Pace::Slow).
 pub const BATCH_TIME_MAX: Duration = Duration::from_millis(10);
@@ -170,6 +172,11 @@ impl Code {
 
     /// False for code that release 0.2.0 has deployed, which keeps the rules of that release.
     pub fn is_strict(&self) -> bool {
+        self.runtime >= STRICT_RUNTIME
+    }
+
+    /// False for code that keeps the checks, the sorting and the date parsing of release 0.3.0 or earlier.
+    pub fn is_uniform(&self) -> bool {
         self.runtime >= RUNTIME
     }
 }

@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 
 use super::changes::of_newer_fields;
 use super::defaults::{self, Filled};
+use super::engine::{RUNTIME, STRICT_RUNTIME};
 use super::widening::{self, Comparison, members};
 use super::{Change, Definition, History, Migrate, short_hash};
 
@@ -26,6 +27,8 @@ pub struct Terms {
     pub has_older_nodes: bool,
     /// True before cluster version 20, when nodes neither try a deployment nor set timers anew after it.
     pub lacks_trials: bool,
+    /// See [`History::restores_earlier_rules`].
+    pub restores_earlier_rules: bool,
 }
 
 /// What the earlier definitions of a kind have left in its entities. Its JSON is stored.
@@ -49,6 +52,12 @@ impl Terms {
     /// True if changes that would need consent get only a warning.
     pub fn only_warns(&self) -> bool {
         self.is_rollback || self.is_development
+    }
+
+    /// The rules for the modules. Before cluster version 20, a node of release 0.3.0 may come to run them.
+    pub(super) fn runtime(&self) -> u32 {
+        let keeps_earlier = self.lacks_trials || (self.restores_earlier_rules && !self.is_development);
+        if keeps_earlier { STRICT_RUNTIME } else { RUNTIME }
     }
 
     pub fn may_have_entities(&self, kind: &str) -> bool {

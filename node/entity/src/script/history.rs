@@ -7,7 +7,7 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use serde::{Deserialize, Serialize};
 
-use super::{Deployment, Modules, Unreadable, delta, short_hash};
+use super::{Deployment, Modules, RUNTIME, Unreadable, delta, short_hash};
 
 /// Limit on the compressed modules. Older deployments are forgotten to keep it, but never the one before the present one.
 const BYTES_MAX: usize = 1024 * 1024;
@@ -30,6 +30,9 @@ pub struct Entry {
     pub restores: Option<u64>,
     /// The state version of each kind that it serves.
     pub kinds: BTreeMap<String, u32>,
+    /// Its [rules](super::Manifest::runtime), unless they are those of release 0.3.0 or earlier.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    runtime: Option<u32>,
     hash: String,
     /// A zstd frame in Base64, of the modules' JSON. Empty for the present deployment.
     modules: String,
@@ -75,6 +78,14 @@ impl History {
         self.0.iter().find(|entry| entry.hash == hash).map(|entry| entry.number)
     }
 
+    /// True if deploying these modules is a rollback to code that last ran under the rules of release 0.3.0 or earlier. It is to work
+    /// as it did then, also if the request for that rollback is repeated.
+    pub fn restores_earlier_rules(&self, modules: &Modules) -> bool {
+        let hash = short_hash(&json_of(modules));
+        let latest = self.0.iter().enumerate().find(|(_, entry)| entry.hash == hash);
+        latest.is_some_and(|(place, entry)| entry.runtime.is_none() && (place > 0 || entry.restores.is_some()))
+    }
+
     /// The modules of a deployment; `None` if it is not kept.
     pub fn modules(&self, present: &Deployment, number: u64) -> Result<Option<Modules>, Unreadable> {
         let Some(place) = self.0.iter().position(|entry| entry.number == number) else { return Ok(None) };
@@ -96,6 +107,7 @@ impl Entry {
             message: None,
             restores: None,
             kinds: served.map(|(name, kind)| (name.clone(), kind.state_version)).collect(),
+            runtime: Some(deployment.manifest.runtime).filter(|runtime| *runtime >= RUNTIME),
             hash: short_hash(&json_of(&deployment.modules)),
             modules: String::new(),
         }

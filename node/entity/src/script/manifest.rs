@@ -26,7 +26,8 @@ pub struct Manifest {
     pub examples: BTreeSet<String>,
     /// The rules under which the code runs. Release 0.2.0 wrote none, which is 0. With 2, keys keep their order, commands are
     /// checked for `format`, and the arguments of methods such as `toLocaleString` work or throw. Scripts then also have the
-    /// globals of browsers, and may use the schemas of libraries.
+    /// globals of browsers, and may use the schemas of libraries. With 3, they sort and parse dates as Node.js does, and production
+    /// makes the same checks as tests.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub runtime: u32,
 }
@@ -172,7 +173,7 @@ impl Manifest {
         terms: &Terms,
     ) -> Result<(Self, Vec<Change>), Failure> {
         check_size(modules.iter().map(|(path, source)| path.len() + source.len()).sum())?;
-        let mut manifest = Self::read(&host.engine.describe(&Code::new(modules.clone(), RUNTIME))?)?;
+        let mut manifest = Self::describe(host, modules, terms)?;
         manifest.keep_removed(previous, terms)?;
         let (mut all, mut inherited) = (Vec::new(), BTreeMap::<String, Inherited>::new());
         for (kind, path) in previous.into_iter().flat_map(Self::inherited_fields) {
@@ -207,7 +208,7 @@ impl Manifest {
         }
         let deployment = Deployment { number: 0, time_micros: 0, modules: modules.clone(), manifest };
         deployment.check_size(terms.has_older_nodes).map_err(Failure::invalid)?;
-        let (code, mut registry) = (Arc::new(Code::new(Modules::new(), RUNTIME)), rust.clone());
+        let (code, mut registry) = (Arc::new(Code::new(Modules::new(), terms.runtime())), rust.clone());
         for (name, definition) in &deployment.manifest.kinds {
             let refused = |message| Failure::invalid(message).at(definition.place.clone());
             if name.starts_with("berth-") {
@@ -265,6 +266,17 @@ impl Manifest {
             definition.start.iter_mut().for_each(|started| started.body_json = None);
         }
         Self { runtime: 0, ..self }
+    }
+
+    fn describe(host: &Host, modules: &Modules, terms: &Terms) -> Result<Self, Failure> {
+        let runtime = terms.runtime();
+        let described = host.engine.describe(&Code::new(modules.clone(), runtime)).map_err(|mut failure| {
+            if terms.lacks_trials && host.engine.describe(&Code::new(modules.clone(), RUNTIME)).is_ok() {
+                failure.message += "; that needs release 0.4.0, so finish the upgrade of the cluster first";
+            }
+            failure
+        })?;
+        Ok(Self { runtime, ..Self::read(&described)? })
     }
 
     fn read(described: &str) -> Result<Self, Failure> {

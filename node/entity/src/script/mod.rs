@@ -36,7 +36,9 @@ mod widening;
 pub use changes::Change;
 pub use delta::{is_splice, shown, shown_slice, state_version_of};
 pub use deployment::{Deployment, Modules, Unreadable};
-pub use engine::{Activity, BATCH_TIME_MAX, Code, Engine, Function, Invocation, Options, Output, Pace, RUNTIME, Ran};
+pub use engine::{
+    Activity, BATCH_TIME_MAX, Code, Engine, Function, Invocation, Options, Output, Pace, RUNTIME, Ran, STRICT_RUNTIME,
+};
 pub use evolution::Terms;
 pub use failure::{Cause, Failure, Place};
 pub use history::{Entry, History};

@@ -18,7 +18,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use berth_node_entity::Registry;
-use berth_node_entity::script::{Deployment, Failure, Host, Manifest, Modules, Options};
+use berth_node_entity::script::{Deployment, Failure, Host, Manifest, Modules, Options, Terms};
 use berth_node_entity::testing::Session;
 
 /// No busy machine makes a script miss this limit.
@@ -29,7 +29,16 @@ fn modules(source: &str) -> Modules {
 }
 
 fn load(host: &Arc<Host>, modules: Modules) -> Result<Registry, Failure> {
-    let manifest = Manifest::compute(host, &modules, &Registry::new(), None, &[])?;
+    load_under(&Terms::default(), host, modules)
+}
+
+/// The kinds under the rules of release 0.3.0.
+fn load_earlier(host: &Arc<Host>, modules: Modules) -> Result<Registry, Failure> {
+    load_under(&Terms { lacks_trials: true, ..Terms::default() }, host, modules)
+}
+
+fn load_under(terms: &Terms, host: &Arc<Host>, modules: Modules) -> Result<Registry, Failure> {
+    let (manifest, _) = Manifest::follow(host, &modules, &Registry::new(), None, terms)?;
     let deployment = Deployment::decode(&Deployment { number: 1, time_micros: 1, modules, manifest }.encode()).unwrap();
     Ok(Registry::new().with_deployment(&deployment, Some(host)).unwrap())
 }

@@ -1,7 +1,7 @@
 //! What a later deployment makes of earlier states: the fields that it shows, and replays.
 
 use berth_node_entity::erased::Kind;
-use berth_node_entity::script::{Activity, Cause, Code, Engine, Invocation, Pace, Ran};
+use berth_node_entity::script::{Activity, Cause, Code, Engine, History, Invocation, Pace, Ran};
 use berth_types::event::EventBody;
 
 use super::*;
@@ -118,4 +118,28 @@ fn deployments_before_version_20_renew_no_timers() {
         let (next, _) = Manifest::follow(&host, &files, &Registry::new(), Some(&first), &terms).unwrap();
         assert_eq!(json!(next)["kinds"]["a"]["renewsTimers"], stored);
     }
+}
+
+#[test]
+fn earlier_rules_last_until_a_deployment_and_return_with_a_rollback() {
+    let host = crate::host(PATIENT);
+    // Each step has the mark of its files, and whether the cluster is still below version 20. Returns the rules of each.
+    let runtimes = |steps: &[(&str, bool)]| {
+        let mut last: Option<(Deployment, History)> = None;
+        let deploy = |(number, &(mark, lacks_trials)): (u64, &(&str, bool))| {
+            let modules = modules(&format!("{} // {mark}", kind_with("() => set(1)", "")));
+            let restores_earlier_rules = last.as_ref().is_some_and(|last| last.1.restores_earlier_rules(&modules));
+            let terms = Terms { lacks_trials, restores_earlier_rules, ..Terms::default() };
+            let (manifest, _) = Manifest::follow(&host, &modules, &Registry::new(), None, &terms).unwrap();
+            let next = Deployment { number, time_micros: number, modules, manifest };
+            let before = last.as_ref().map(|(deployment, history)| (deployment, history.clone()));
+            let row = next.encode_with(Some(&History::up_to(&next, (None, None), before).unwrap()));
+            let (stored, history) = (Deployment::decode(&row).unwrap(), History::of(&next, &row));
+            last.insert((stored, history)).0.manifest.runtime
+        };
+        (1..).zip(steps).map(deploy).collect::<Vec<_>>()
+    };
+    assert_eq!(runtimes(&[("a", true), ("b", true), ("b", false)]), [2, 2, 3]);
+    assert_eq!(runtimes(&[("a", true), ("b", false), ("a", false), ("a", false), ("b", false)]), [2, 3, 2, 2, 3]);
+    assert!(load_earlier(&host, modules(&kind_with("() => set(1)", ""))).is_ok());
 }
