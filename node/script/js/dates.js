@@ -63,18 +63,21 @@ const UTC = /^(Etc\/)?(UTC|UCT|GMT|Universal|Zulu)$/i;
  * @type {(method: string, locales: unknown, given: Options, shown: "any" | "date" | "time" | "all") => Record<string, Function>}
  */
 export function formatter(method, locales, given, shown) {
-  const locale = first(locales) ?? "en-US";
+  const tag = first(locales) ?? "en-US";
+  const [, locale = tag, cycle] = (native.isUniform && /^(en(?:-US)?)-u-hc-(h11|h12|h23|h24)$/.exec(tag)) || [];
   const style = /^en(-US)?$/i.test(locale) ? null : styleOf(method, locale);
   /** @type {Options} */
   const asked = {};
   for (const [name, choices] of /** @type {[string, unknown[]][]} */ (Object.entries(CHOICES))) {
     if (given[name] === undefined) continue;
+    // A polyfill of Temporal learns offsets in this way. It reads only the parts, whose order differs between versions of Node.js.
+    if (native.isUniform && name === "calendar" && given.calendar === "iso8601" && given.era) continue;
     if (!choices.includes(given[name])) throw unsupported(method, `${name}: ${given[name]}`);
     asked[name] = given[name];
   }
   const [zone, options] = [zoneOf(given.timeZone), fieldsOf(method, asked, shown)];
   options.hourCycle =
-    given.hour12 === undefined ? (asked.hourCycle ?? style?.hourCycle ?? "h12") : given.hour12 ? "h12" : "h23";
+    given.hour12 === undefined ? (asked.hourCycle ?? cycle ?? style?.hourCycle ?? "h12") : given.hour12 ? "h12" : "h23";
   if (options.timeZoneName === "long" && zone.name !== "UTC") throw unsupported(method, "the long names of time zones");
   const layout = style === null ? layoutOf(method, options) : style.layoutOf(options, asked);
   const formatToParts = (/** @type {Date | number} */ date = Date.now()) => {
@@ -86,7 +89,7 @@ export function formatter(method, locales, given, shown) {
   };
   const { hourCycle, ...fields } = options;
   const resolved = {
-    locale: "en-US",
+    locale: cycle ? tag : "en-US",
     calendar: "gregory",
     numberingSystem: "latn",
     timeZone: zone.name,

@@ -1,6 +1,7 @@
 // The module "berth/globals": gives time and randomness to decisions only. Packages also read both while they load, and then
 // get the time 0 and a fixed sequence. Some also read them later without need, which `timeless` allows.
 
+import { withTextParsed } from "berth/parsing";
 import { native, parse, stringify, warn } from "berth/shared";
 
 /** @type {number | null} The time of the decision that is running. */
@@ -180,8 +181,20 @@ if (native.runsKinds) {
   RealDate.now = () => now("Date.now()");
   globalThis.Date = RealDate.prototype.constructor = new Proxy(RealDate, {
     construct: (target, values, newTarget) =>
-      Reflect.construct(target, values.length > 0 ? values : [now("new Date()")], newTarget),
+      Reflect.construct(target, values.length > 0 ? withTextParsed(values) : [now("new Date()")], newTarget),
     apply: () => new RealDate(now("Date()")).toString(),
   });
   Math.random = random;
+}
+
+// With `Promise.resolve().then(work)`, a package such as Effect puts off work that it then does at once. What runs after a function
+// cannot change its result, so that callback is dropped. Waiting for it, like any other use of a promise, still fails the call.
+if (native.runsKinds && native.isUniform) {
+  const plainResolve = Promise.resolve;
+  /** @type {any} */ (Promise).resolve = function resolve(/** @type {any} */ value = undefined) {
+    const promise = plainResolve.call(this, value);
+    if (value !== undefined || isLoading || ownCaller(new Error()) !== null) return promise;
+    // oxlint-disable-next-line unicorn/no-thenable -- It is a promise.
+    return Object.defineProperty(promise, "then", { value: () => plainResolve.call(Promise, undefined) });
+  };
 }

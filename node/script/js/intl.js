@@ -9,6 +9,7 @@ import { native } from "berth/shared";
 /** The options of `NumberFormat`. A browser ignores all other names. */
 const OF_NUMBERS =
   /^(style|notation|signDisplay|useGrouping|numberingSystem|trailingZeroDisplay|rounding.*|m(in|ax)imum.*Digits)$/;
+const isOfMoney = (/** @type {string} */ name) => native.isUniform && /^currency(Display|Sign)?$/.test(name);
 
 /** @typedef {string | string[] | undefined} Locales */
 
@@ -28,7 +29,9 @@ export const Intl = {
     formatter("Intl.DateTimeFormat", locales, options, "any"),
   ),
   NumberFormat: service("NumberFormat", (locales, options) => {
-    const known = Object.fromEntries(Object.entries(options).filter(([name]) => OF_NUMBERS.test(name)));
+    const known = Object.fromEntries(
+      Object.entries(options).filter(([name]) => OF_NUMBERS.test(name) || isOfMoney(name)),
+    );
     const format = (/** @type {any} */ value) =>
       formatNumber(typeof value === "bigint" ? value : Number(value), locales, known, "Intl.NumberFormat");
     format(0);

@@ -6,6 +6,8 @@ import { native, stringify } from "berth/shared";
 
 const COLLATION = ["sensitivity", "numeric", "caseFirst", "ignorePunctuation"];
 const DIGITS = ["minimumIntegerDigits", "minimumFractionDigits", "maximumFractionDigits", "useGrouping", "signDisplay"];
+/** Deployments of release 0.3.0 lack these options. */
+const STYLES = native.isUniform ? ["style", "currency", "currencyDisplay"] : [];
 const SIGN_DISPLAYS = ["auto", "always", "exceptZero", "negative", "never"];
 /** These languages have their own rules for upper and lower case. */
 const SPECIAL_CASES = /^(az|el|hy|lt|tr)(-|$)/i;
@@ -53,8 +55,10 @@ const changeCase = (method, plain) => (text, locales) => {
 
 export function formatNumber(number, locales, options, method = "toLocaleString") {
   checkEnglish(method, locales);
-  const given = checked(method, options, DIGITS);
-  const { minimumFractionDigits: least = 0, maximumFractionDigits: most = Math.max(least, 3) } = given;
+  const given = checked(method, options, [...DIGITS, ...STYLES]);
+  const { before, gap, after, power, usual } = styleOf(method, given);
+  const { minimumFractionDigits: least = Math.min(usual[0], given.maximumFractionDigits ?? usual[0]) } = given;
+  const { maximumFractionDigits: most = Math.max(least, usual[1]) } = given;
   if (!Number.isInteger(least) || !Number.isInteger(most) || least < 0 || most < least || most > 100) {
     throw new RangeError("the numbers of fraction digits must be integers from 0 to 100, the minimum first");
   }
@@ -64,13 +68,29 @@ export function formatNumber(number, locales, options, method = "toLocaleString"
   if (typeof useGrouping !== "boolean") throw unsupported(method, `useGrouping: ${useGrouping}`);
   const { signDisplay = "auto" } = given;
   if (!SIGN_DISPLAYS.includes(signDisplay)) throw unsupported(method, `signDisplay: ${signDisplay}`);
-  if (Number.isNaN(number)) return `${signOf(number, true, signDisplay)}NaN`;
-  if (number === Infinity || number === -Infinity) return `${signOf(number, false, signDisplay)}∞`;
-  const digits = String(scaled(number < 0 ? -number : number, most)).padStart(most + width, "0");
+  if (Number.isNaN(number)) return `${signOf(number, true, signDisplay)}${before}NaN${after}`;
+  if (number === Infinity || number === -Infinity) return `${signOf(number, false, signDisplay)}${before}∞${after}`;
+  const digits = String(scaled(number < 0 ? -number : number, most + power)).padStart(most + width, "0");
   const whole = digits.slice(0, digits.length - most);
   const fraction = digits.slice(whole.length).replace(/0+$/, "").padEnd(least, "0");
   const sign = signOf(number, !/[1-9]/.test(digits), signDisplay);
-  return sign + (useGrouping ? grouped(whole) : whole) + (fraction === "" ? "" : `.${fraction}`);
+  return sign + before + gap + (useGrouping ? grouped(whole) : whole) + (fraction === "" ? "" : `.${fraction}`) + after;
+}
+
+/**
+ * The texts around a number, the power of ten by which it is multiplied, and its usual range of fraction digits.
+ * @type {(method: string, given: any) => { before: string, gap: string, after: string, power: number, usual: number[] }}
+ */
+function styleOf(method, { style = "decimal", currency, currencyDisplay = "symbol" }) {
+  const plain = { before: "", gap: "", after: "", power: 0, usual: [0, 3] };
+  if (style === "decimal") return plain;
+  if (style === "percent") return { ...plain, after: "%", power: 2, usual: [0, 0] };
+  if (style !== "currency") throw unsupported(method, `style: ${style}`);
+  if (currencyDisplay !== "symbol" && currencyDisplay !== "code") {
+    throw unsupported(method, `currencyDisplay: ${currencyDisplay}`);
+  }
+  const { symbol, gap, digits } = lazily("berth/currencies").currencyOf(currency, currencyDisplay === "code");
+  return { ...plain, before: symbol, gap, usual: [digits, digits] };
 }
 
 /** @type {(number: number | bigint, isZero: boolean, display: string) => string} `isZero` is about the rounded number. */

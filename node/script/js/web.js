@@ -5,6 +5,8 @@ import { cloneOfUntouched } from "berth/drafts";
 import { randomBytes } from "berth/globals";
 import { defineLazily, lazily } from "berth/sealing";
 import { native, write } from "berth/shared";
+// oxlint-disable-next-line import/no-unassigned-import -- It replaces methods of arrays.
+import "berth/sorting";
 
 /** The globals of each module. */
 const LAZY = {

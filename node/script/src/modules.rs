@@ -10,11 +10,12 @@ use berth_node_entity::script::{Modules, Origins, Place};
 use crate::bundle::Bundle;
 use crate::failures::place_in;
 
-const BUILT_IN: [(&str, &str); 20] = [
+const BUILT_IN: [(&str, &str); 24] = [
     ("berth", include_str!("../js/berth.js")),
     ("berth/advice", include_str!("../js/advice.js")),
     ("berth/cloning", include_str!("../js/cloning.js")),
     ("berth/console", include_str!("../js/console.js")),
+    ("berth/currencies", include_str!("../js/currencies.js")),
     ("berth/dates", include_str!("../js/dates.js")),
     ("berth/definition", include_str!("../js/definition.js")),
     ("berth/drafts", include_str!("../js/drafts.js")),
@@ -24,10 +25,13 @@ const BUILT_IN: [(&str, &str); 20] = [
     ("berth/intl", include_str!("../js/intl.js")),
     ("berth/judging", include_str!("../js/judging.js")),
     ("berth/locale", include_str!("../js/locale.js")),
+    ("berth/parsing", include_str!("../js/parsing.js")),
     ("berth/regions", include_str!("../js/regions.js")),
     ("berth/runtime", include_str!("../js/runtime.js")),
     ("berth/sealing", include_str!("../js/sealing.js")),
     ("berth/shared", include_str!("../js/shared.js")),
+    ("berth/sorting", include_str!("../js/sorting.js")),
+    ("berth/spellings", include_str!("../js/spellings.js")),
     ("berth/standard", include_str!("../js/standard.js")),
     ("berth/url", include_str!("../js/url.js")),
     ("berth/web", include_str!("../js/web.js")),

@@ -97,3 +97,16 @@ fn earlier_deployments_get_no_new_globals() {
     let refused = Manifest::follow(&crate::host(PATIENT), &source, &Registry::new(), None, &terms).unwrap_err();
     assert!(refused.message.contains("finish the upgrade"), "{refused}");
 }
+
+/// The expected values are those of release 0.3.0.
+#[test]
+fn earlier_deployments_keep_their_order_and_dates() {
+    let kinds = load_earlier(&crate::host(PATIENT), modules(&kind_with(EVALUATE, ""))).unwrap();
+    let mut session = Session::new(kinds, "a", "x").unwrap();
+    let ties = evaluate(&mut session, "['a', 'b', 'c'].sort((a, b) => (a.length > b.length ? -1 : 1))");
+    assert_eq!(ties.unwrap(), json!(["c", "b", "a"]));
+    let dates = "['2027-03-04 05:00:00-05', '0000-00-00'].map((text) => isNaN(Date.parse(text) + +new Date(text)))";
+    assert_eq!(evaluate(&mut session, dates).unwrap(), json!([true, false]));
+    let price = evaluate(&mut session, "(1).toLocaleString('en-US', { style: 'currency', currency: 'USD' })");
+    assert!(price.unwrap_err().contains("option style"));
+}

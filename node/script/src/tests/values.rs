@@ -111,7 +111,8 @@ fn locales_work_as_in_node_or_throw() {
         ("new Date(0).toLocaleDateString('fr-CA')", "locale fr-CA"),
         ("new Date(0).toLocaleDateString('en-CA', { month: 'long' })", "these options with the locale en-CA"),
         ("new Intl.Locale('de').getWeekInfo()", "without a region"),
-        ("[1].toLocaleString('en-US', { style: 'currency', currency: 'USD' })", "option style"),
+        ("[1].toLocaleString('en-US', { style: 'unit', unit: 'meter' })", "option unit"),
+        ("(1).toLocaleString('de-DE', { style: 'currency', currency: 'EUR' })", "locale de-DE"),
         ("'I'.toLocaleLowerCase('tr')", "locale tr"),
         ("'a'.localeCompare('b', 'en_US')", "is not a locale"),
     ] {
