@@ -9,6 +9,7 @@ use jsonwebtoken::{Algorithm, AlgorithmFamily, DecodingKey, Validation, decode, 
 use serde::Deserialize;
 use serde_json::Value;
 
+use self::verified::Verified;
 use super::grants::Grants;
 use super::{Error, JwtConfig, Principal, Refusal};
 use crate::caller;
@@ -39,9 +40,10 @@ const NAME_SEPARATOR: &str = "~";
 /// The claims that may name the application. Only the first one that a token has counts.
 const AUDIENCE_CLAIMS: [&str; 3] = ["aud", "client_id", "azp"];
 
-/// The public keys of an issuer.
+/// The public keys of an issuer, and the tokens that they have verified, so that new keys know no token. Invariant: it is used with
+/// the [`Rules`] of one issuer.
 #[derive(Debug, Default)]
-pub(super) struct KeySet(Vec<Key>);
+pub(super) struct KeySet(Vec<Key>, Verified);
 
 #[derive(Debug)]
 struct Key {
@@ -94,7 +96,7 @@ impl KeySet {
             tracing::warn!("only the first {KEYS_MAX} keys of the key set are used");
             keys.truncate(KEYS_MAX);
         }
-        Ok(Self(keys))
+        Ok(Self(keys, Verified::default()))
     }
 
     pub(super) fn len(&self) -> usize {
@@ -153,10 +155,10 @@ impl Rules {
         self.issuer.contains(TENANT)
     }
 
-    /// Like [`Self::check_for`], for the configured audiences.
+    /// Like [`Self::check_for`], for the configured audiences, and without remembering the token.
     #[cfg(any(test, fuzzing))]
     pub(super) fn check(&self, token: &[u8], keys: &KeySet, now: f64) -> Result<Principal, Refusal> {
-        self.check_for(None, token, keys, now)
+        self.verify(None, token, keys, now).map(|(principal, _)| principal)
     }
 
     /// Verifies a token and identifies its user. A `resource` replaces the configured audiences. `now` is in seconds since 1970.
@@ -167,6 +169,17 @@ impl Rules {
         keys: &KeySet,
         now: f64,
     ) -> Result<Principal, Refusal> {
+        keys.1.get_or_verify(resource, token, now, || self.verify(resource, token, keys, now))
+    }
+
+    /// Also returns the time from which the token is refused.
+    fn verify(
+        &self,
+        resource: Option<&str>,
+        token: &[u8],
+        keys: &KeySet,
+        now: f64,
+    ) -> Result<(Principal, f64), Refusal> {
         let header = decode_header(token).map_err(|_| Refusal::BadToken)?;
         // Critical extensions must be understood, and none is.
         if header.crit.is_some() {
@@ -182,7 +195,10 @@ impl Rules {
         let mut refusal = Refusal::UnknownSigner;
         for key in keys.candidates(header.kid.as_deref(), header.alg) {
             match decode::<Claims>(token, &key.public, &validation) {
-                Ok(data) => return self.check_claims(&data.claims, key.issuer.as_deref(), resource, now),
+                Ok(data) => {
+                    let principal = self.check_claims(&data.claims, key.issuer.as_deref(), resource, now)?;
+                    return Ok((principal, self.end_of(&data.claims)?));
+                }
                 Err(error) if matches!(error.kind(), jsonwebtoken::errors::ErrorKind::Json(_)) => {
                     return Err(Refusal::BadToken);
                 }
@@ -257,7 +273,7 @@ impl Rules {
     /// The claims have seconds since 1970, maybe with a fraction.
     fn check_times(&self, claims: &Claims, now: f64) -> Result<(), Refusal> {
         let leeway = self.leeway.as_secs_f64();
-        if claims.get("exp").and_then(Value::as_f64).ok_or(Refusal::BadClaim("exp"))? + leeway <= now {
+        if self.end_of(claims)? <= now {
             return Err(Refusal::Expired);
         }
         match claims.get("nbf").filter(|begin| !begin.is_null()).map(Value::as_f64) {
@@ -265,6 +281,10 @@ impl Rules {
             Some(Some(begin)) if now + leeway < begin => Err(Refusal::Early),
             _ => Ok(()),
         }
+    }
+
+    fn end_of(&self, claims: &Claims) -> Result<f64, Refusal> {
+        Ok(claims.get("exp").and_then(Value::as_f64).ok_or(Refusal::BadClaim("exp"))? + self.leeway.as_secs_f64())
     }
 
     /// Refuses a token with too many, because a kind could take a missing claim for a permission.
@@ -335,3 +355,4 @@ pub mod fuzz;
 mod providers;
 #[cfg(test)]
 mod tests;
+mod verified;

@@ -108,6 +108,21 @@ fn with(changes: &Value) -> Value {
 }
 
 #[test]
+fn a_remembered_token_gets_the_same_verdicts() {
+    let issuer = Issuer::new();
+    let (keys, token) = (issuer.key_set(), issuer.sign(&json!({"alg": "EdDSA"}), &with(&json!({"nbf": NOW}))));
+    let check = |resource, token: &str, keys, now| rules().check_for(resource, token.as_bytes(), keys, now);
+    let principal = check(None, &token, &keys, NOW).unwrap();
+    assert_eq!(check(None, &token, &keys, NOW + 89.0), Ok(principal));
+    assert_eq!(check(None, &token, &keys, NOW + 90.0), Err(Refusal::Expired));
+    assert_eq!(check(None, &token, &keys, NOW - 31.0), Err(Refusal::Early));
+    assert_eq!(check(Some(""), &token, &keys, NOW), Err(Refusal::WrongAudience));
+    assert_eq!(check(None, &token[..token.len() - 2], &keys, NOW), Err(Refusal::WrongSignature));
+    let other_keys = Issuer::new().key_set();
+    assert_eq!(check(None, &token, &other_keys, NOW), Err(Refusal::WrongSignature));
+}
+
+#[test]
 fn another_audience_replaces_the_configured_one() {
     let issuer = Issuer::new();
     for (audience, refusal) in [
