@@ -8,6 +8,8 @@
 #   archive: {url: s3://backups/tracker}
 #   auth:
 #     jwt: {issuer: https://id.example.com, audience: tracker}     # without end users: `auth: {jwt: null}`
+#
+# Web pages on other hosts may call the API once you list them: `gateways: {settings: {cors_origins: [https://app.example.com]}}`.
 
 # The Secrets and the certificates have this name in them. So give each cluster a namespace of its own.
 fullnameOverride: berth
@@ -32,9 +34,6 @@ adminAuth: {metricsOpen: false}
 
 gateways:
   adminTls: {existingSecret: berth-admin-tls, coversDeploy: true}
-  settings:
-    # Every request needs a credential, and a browser never adds one by itself. So a foreign page can do nothing in a user's name.
-    cors_origins: ["*"]
 
 ingress: {enabled: true, tlsSecret: berth-ingress}
 

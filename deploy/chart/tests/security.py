@@ -86,6 +86,9 @@ def production_asks_for_what_is_missing(helm: str) -> None:
     rendered = Rendered(helm, "", *production, "--set", ",".join(given), release="shop")
     assert rendered.one("Ingress", "berth")["spec"]["tls"] == [{"secretName": "berth-ingress", "hosts": ["api.example.com"]}]
     assert rendered.variables("gateways")["BERTH_ADMIN_URL"] == "https://localhost:8090"
+    assert "BERTH_CORS_ORIGINS" not in rendered.variables("gateways")
+    page = "gateways: {settings: {cors_origins: [https://app.example.com]}}"
+    assert "app.example.com" in Rendered(helm, page, *production, "--set", ",".join(given)).variables("gateways")["BERTH_CORS_ORIGINS"]
     for value in given:
         refused(helm, "", value.partition("=")[0], *production, "--set", ",".join(other for other in given if other != value))
     without_users = Rendered(helm, "auth: {jwt: null}", *production, "--set", ",".join(given[:2]))
