@@ -1,12 +1,14 @@
 """Sends a mix of requests to a real cluster of three nodes, and ends its programs so that they write their profiles."""
 
 import asyncio
+import base64
 import collections
 import hashlib
 import json
 import random
 import secrets
 import signal
+import subprocess
 import sys
 import time
 import tomllib
@@ -15,7 +17,7 @@ from typing import Any, NamedTuple
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "loadtests"))
 from chaos import wire
-from harness import Cluster, Shape, Stuck
+from harness import Cluster, Shape, Stuck, ask, until
 
 MIX = Path(__file__).with_name("training.toml")
 IDS = 200
@@ -24,6 +26,8 @@ KEYED_SHARE = AUTHORIZED_SHARE = 0.5
 # An overloaded cluster refuses some requests. If more fail, the profile would describe how errors are answered.
 SUCCESS_SHARE_MIN = 0.8
 PATIENCE_SECONDS = 30
+# Only names: the key is in a file.
+ISSUER, AUDIENCE = "https://issuer.invalid", "training"
 
 
 class Error(Exception):
@@ -34,6 +38,13 @@ class Request(NamedTuple):
     weight: float
     path: str
     body: str | None = None
+    user: bool = False
+
+
+class Mix(NamedTuple):
+    requests: list[Request]
+    node_settings: dict[str, str]
+    modules: dict[str, str]
 
 
 class Phase(NamedTuple):
@@ -43,11 +54,10 @@ class Phase(NamedTuple):
     ids: int = IDS
 
 
-def read_mix(path: Path) -> tuple[list[Request], dict[str, str]]:
-    """Returns the requests, and the variables of the nodes."""
+def read_mix(path: Path) -> Mix:
     try:
         mix = tomllib.loads(path.read_text())
-        if unknown := set(mix) - {"requests", "nodes"}:
+        if unknown := set(mix) - {"requests", "nodes", "scripts"}:
             raise ValueError(f"unknown keys {sorted(unknown)}")
         requests, settings = [Request(**request) for request in mix.get("requests", [])], dict(mix.get("nodes", {}))
         if not requests or not all(request.weight > 0 and str(request.path).startswith("/") for request in requests):
@@ -56,9 +66,47 @@ def read_mix(path: Path) -> tuple[list[Request], dict[str, str]]:
             raise ValueError("the values in [nodes] must be strings")
         for request in requests:
             document(request, "0", "0")
+        modules = {Path(name).name: (path.parent / name).read_text() for name in mix.get("scripts", [])}
     except (OSError, ValueError, TypeError, AttributeError) as error:
         raise Error(f"cannot use {path}: {error}; {MIX} is an example") from error
-    return requests, settings
+    return Mix(requests, ({"BERTH_SCRIPTS__ENABLED": "true"} if modules else {}) | settings, modules)
+
+
+def sign_in(folder: Path) -> tuple[dict[str, str], list[str]]:
+    """Makes a key. Returns the variables with which a gateway trusts it, and a token for the user of each id."""
+
+    def openssl(*words: str | Path, given: bytes = b"") -> bytes:
+        try:
+            return subprocess.run(["openssl", *words], input=given, capture_output=True, check=True).stdout
+        except (OSError, subprocess.CalledProcessError) as error:
+            raise Error(f"the requests of users need openssl: {error}") from error
+
+    def encoded(data: bytes) -> str:
+        return base64.urlsafe_b64encode(data).decode().rstrip("=")
+
+    def token(number: int) -> str:
+        claims = {"iss": ISSUER, "aud": AUDIENCE, "sub": f"id-{number}", "exp": time.time() + 86_400}
+        message = ".".join(encoded(json.dumps(part).encode()) for part in ({"alg": "RS256"}, claims))
+        return f"{message}.{encoded(openssl('dgst', '-sha256', '-sign', private, given=message.encode()))}"
+
+    private, public = folder / "private.pem", folder.absolute() / "keys.json"
+    private.write_bytes(openssl("genrsa", "2048"))
+    modulus = bytes.fromhex(openssl("rsa", "-in", private, "-noout", "-modulus").decode().removeprefix("Modulus="))
+    public.write_text(json.dumps({"keys": [{"kty": "RSA", "n": encoded(modulus), "e": "AQAB"}]}))
+    settings = {"ISSUER": ISSUER, "AUDIENCE": AUDIENCE, "JWKS_FILE": str(public), "DEFAULT_ROLES": '["use"]'}
+    return {f"BERTH_AUTH__JWT__{name}": value for name, value in settings.items()}, [token(number) for number in range(IDS)]
+
+
+def deploy(cluster: Cluster, modules: dict[str, str]) -> None:
+    """A new cluster refuses a deployment until it has committed its version."""
+
+    def is_served() -> bool:
+        answer = ask(cluster.gateway.admin, "PUT", "/v1/deployment", {"modules": modules})
+        if 400 <= answer.status < 500:
+            raise Error(f"the scripts cannot be deployed: {answer.json()}")
+        return answer.status == 200 and bool(answer.json()["complete"])
+
+    until("the scripts are deployed", is_served)
 
 
 def fill(text: str, entity: str, new: str) -> str:
@@ -84,11 +132,11 @@ def phases(requests: list[Request]) -> list[Phase]:
 
 
 class Load:
-    """Clients of two gateways, of which only the second asks for an API key."""
+    """Clients of two gateways, of which only the second asks for an API key or a token."""
 
-    def __init__(self, cluster: Cluster, api_key: str) -> None:
+    def __init__(self, cluster: Cluster, api_key: str, tokens: list[str]) -> None:
         self.pools = [wire.Pool(*gateway.public) for gateway in cluster.gateways]
-        self.api_key, self.random = api_key, random.Random(0)
+        self.api_key, self.tokens, self.random = api_key, tokens, random.Random(0)
         self.sent: collections.Counter[Request] = collections.Counter()
         self.failures: dict[Request, list[str]] = collections.defaultdict(list)
 
@@ -113,8 +161,9 @@ class Load:
 
     async def send(self, request: Request, number: int) -> None:
         entity, new = f"id-{number}", f"{self.random.getrandbits(64):016x}"
-        is_authorized = self.random.random() < AUTHORIZED_SHARE
-        headers = [("Authorization", f"Bearer {self.api_key}")] if is_authorized else []
+        is_authorized = request.user or self.random.random() < AUTHORIZED_SHARE
+        credential = self.tokens[number] if request.user else self.api_key
+        headers = [("Authorization", f"Bearer {credential}")] if is_authorized else []
         if request.body is not None and self.random.random() < KEYED_SHARE:
             headers.append(("Idempotency-Key", new))
         method, path = "GET" if request.body is None else "POST", fill(request.path, entity, new)
@@ -136,17 +185,21 @@ class Load:
 
 def train(node: Path, gateway: Path, mix: Path, seconds: float, folder: Path) -> list[Path]:
     """Returns the raw profiles, which are in `folder`."""
-    requests, node_settings = read_mix(mix)
+    requests, node_settings, modules = read_mix(mix)
+    of_users, tokens = sign_in(folder) if any(request.user for request in requests) else ({}, [])
     api_key = secrets.token_hex(16)
     cluster = Cluster(Shape(str(gateway.absolute().parent), gateways=2, node_program=str(node.absolute()), node_settings=node_settings))
     digest = hashlib.sha256(api_key.encode()).hexdigest()
     cluster.gateways[1].settings["BERTH_AUTH__KEYS"] = f'[{{name="training", roles=["write"], hash="sha256:{digest}"}}]'
+    cluster.gateways[1].settings |= of_users
     raw = {process: folder.absolute() / f"{process.name}.profraw" for process in cluster.processes}
     for process, path in raw.items():
         process.settings["LLVM_PROFILE_FILE"] = str(path)
     try:
         with cluster:
-            load = Load(cluster, api_key)
+            if modules:
+                deploy(cluster, modules)
+            load = Load(cluster, api_key, tokens)
             asyncio.run(load.run(requests, seconds))
             load.check()
             # A profile is written when `main` returns. Unlike SIGTERM, SIGINT does not make a node wait for a successor.
