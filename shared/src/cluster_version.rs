@@ -20,7 +20,7 @@
 //! | 17 | 0.2.0 | requests about the capacity of a node, the pending messages of an entity, and the changes of indexes |
 //! | 18 | 0.2.0 | plans with shifts, the removal of old plans, requests about load, and brief reports |
 //! | 19 | 0.3.0 | deployments that name their runtime, requests for the busiest entities, tags that name a history, fingerprints of canonical JSON, presence, and the marks, details and shared limits of calls |
-//! | 20 | 0.4.0 | trials of deployments, marks for the renewed timers of scripts, requests to compare what replicas have stored, answers of the feed that name histories |
+//! | 20 | 0.4.0 | trials of deployments, marks for the renewed timers of scripts, requests to compare what replicas have stored, answers of the feed that name histories, shared reads and views of families |
 
 use std::fmt;
 use std::sync::Arc;
@@ -147,6 +147,9 @@ impl ClusterVersion {
     pub const DEPLOYMENT_TRIALS: Self = Self(20);
     /// Nodes report findings, which have codes, besides notices.
     pub const FINDINGS: Self = Self(20);
+    /// Nodes check several users in one read, hold views of families, and tell the lifetime of keys. Nothing is stored, so a
+    /// gateway uses this with each node that supports it.
+    pub const SHARED_READS: Self = Self(20);
     /// The newest version that this program supports.
     pub const NEWEST: Self = Self(20);
 

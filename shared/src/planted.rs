@@ -129,6 +129,8 @@ pub enum Bug {
     OmitReadRecord,
     /// A rule on an ancestor is checked before a read waits, and not again after it.
     RuleBeforeRead,
+    /// A gateway gives the answer of a shared live query to a viewer whom the node has refused.
+    SharedAnswerIgnoresVerdict,
     /// A call's result is dropped if a relative rejects its `run`.
     RelativeDropsResult,
     /// A deletion or erasure does not ask the descendants that await a result.
@@ -188,7 +190,7 @@ pub enum Bug {
 }
 
 impl Bug {
-    pub const ALL: [Self; 86] = [
+    pub const ALL: [Self; 87] = [
         Self::SkipFsync,
         Self::AcknowledgeBeforeCommit,
         Self::DropBaseVersionCheck,
@@ -247,6 +249,7 @@ impl Bug {
         Self::HalfAGroup,
         Self::OmitReadRecord,
         Self::RuleBeforeRead,
+        Self::SharedAnswerIgnoresVerdict,
         Self::RelativeDropsResult,
         Self::DescendantsNotAsked,
         Self::ErasureCancelsOwnCalls,
@@ -339,6 +342,7 @@ impl Bug {
             Self::HalfAGroup => "half-a-group",
             Self::OmitReadRecord => "omit-read-record",
             Self::RuleBeforeRead => "rule-before-read",
+            Self::SharedAnswerIgnoresVerdict => "shared-answer-ignores-verdict",
             Self::RelativeDropsResult => "relative-drops-result",
             Self::DescendantsNotAsked => "descendants-not-asked",
             Self::ErasureCancelsOwnCalls => "erasure-cancels-own-calls",

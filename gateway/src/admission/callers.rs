@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU64;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use berth_shared::auth::Principal;
@@ -42,7 +42,7 @@ pub struct Limits {
     pub streams: u32,
     /// Different entities in all watches together.
     pub watched_entities: u32,
-    /// Live queries and live totals, in watches and in streams of their own.
+    /// Different live queries and live totals, in watches and in streams of their own.
     pub live_queries: u32,
     /// Commands with the caller's own key. As many commands without one are allowed in two minutes, which is how long their keys last.
     pub idempotency_keys_per_day: u32,
@@ -87,6 +87,8 @@ pub(crate) struct Callers {
     held: Arc<Counts>,
     /// Has no zeros and no empty maps.
     watched: Arc<Watched>,
+    /// By caller and a hash of the query. Dead entries are removed as it grows.
+    queries: Mutex<QueryHolds>,
     /// By a hash, because names may be long.
     spent: Mutex<LruCache<[u8; 16], Account>>,
 }
@@ -100,6 +102,7 @@ struct Account {
 }
 
 type Counts = Mutex<BTreeMap<(Arc<str>, Held), u32>>;
+type QueryHolds = BTreeMap<(Arc<str>, u64), Weak<Hold>>;
 /// The number of watches, by caller and entity.
 type Watched = Mutex<BTreeMap<Arc<str>, BTreeMap<EntityKey, usize>>>;
 
@@ -133,7 +136,8 @@ impl Default for Config {
 
 impl Callers {
     pub(crate) fn new(config: Config) -> Self {
-        Self { config, held: Arc::default(), watched: Arc::default(), spent: Mutex::new(LruCache::unbounded()) }
+        let spent = Mutex::new(LruCache::unbounded());
+        Self { config, held: Arc::default(), watched: Arc::default(), queries: Mutex::default(), spent }
     }
 
     pub(crate) fn limits(&self, caller: &Principal) -> &Limits {
@@ -164,6 +168,20 @@ impl Callers {
         }
         counts.insert(key.clone(), total);
         Ok(Some(Hold { counts: self.held.clone(), key }))
+    }
+
+    /// Counts the live query with this hash, unless the caller has it already. Returns `None` if there is nothing to count.
+    pub(crate) fn hold_query(&self, caller: &Principal, hash: u64) -> Result<Option<Arc<Hold>>, Exceeded> {
+        let (key, mut queries) = ((caller.name.clone(), hash), self.queries.lock());
+        if let Some(hold) = queries.get(&key).and_then(Weak::upgrade) {
+            return Ok(Some(hold));
+        }
+        let Some(hold) = self.hold(caller, Held::LiveQueries)?.map(Arc::new) else { return Ok(None) };
+        if queries.len().is_power_of_two() {
+            queries.retain(|_, hold| hold.strong_count() > 0);
+        }
+        queries.insert(key, Arc::downgrade(&hold));
+        Ok(Some(hold))
     }
 
     /// Counts those of `entities` that the caller does not watch yet. Returns `None` if there is nothing to count.
@@ -210,9 +228,7 @@ impl Callers {
         if limit == 0 {
             return Ok(());
         }
-        let mut name = [0; 16];
-        name.copy_from_slice(&blake3::hash(caller.name.as_bytes()).as_bytes()[..16]);
-        let mut callers = self.spent.lock();
+        let (name, mut callers) = (account_name(caller), self.spent.lock());
         if callers.len() >= REMEMBERED_MAX && !callers.contains(&name) {
             callers.pop_lru();
         }
@@ -235,6 +251,20 @@ impl Callers {
         }
         Ok(())
     }
+
+    /// Takes back the charge for a creation that has not happened.
+    pub(crate) fn refund_creation(&self, caller: &Principal, now: BootInstant) {
+        let Some(price) = Duration::from_mins(1).checked_div(self.limits(caller).creations_per_minute) else { return };
+        if let Some(Account { restored_at: [.., creations], .. }) = self.spent.lock().get_mut(&account_name(caller)) {
+            *creations = now + (*creations).max(now).since(now).saturating_sub(price);
+        }
+    }
+}
+
+fn account_name(caller: &Principal) -> [u8; 16] {
+    let mut name = [0; 16];
+    name.copy_from_slice(&blake3::hash(caller.name.as_bytes()).as_bytes()[..16]);
+    name
 }
 
 impl Drop for Hold {

@@ -5,7 +5,7 @@ use berth_shared::auth::{Principal, Role, Target};
 use berth_shared::cluster_version::ClusterVersion;
 use berth_shared::key::EntityKey;
 use berth_shared::problem::Code;
-use berth_shared::protocol::access::Caller;
+use berth_shared::protocol::access::{ASKS_FIRST, Caller};
 use berth_shared::protocol::message::Request;
 use berth_shared::protocol::peer;
 use bytes::Bytes;
@@ -19,6 +19,16 @@ pub(crate) enum Acting<'a> {
     Naming(Caller<'a>),
     /// The node must check the caller, so one of an earlier release is not asked.
     Checked(Caller<'a>),
+}
+
+/// What the owner does with a command to an entity that has no events.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Creation {
+    Allow,
+    /// Refuses it without a decision. An owner of an earlier release acts as for `Refuse`.
+    AskFirst,
+    /// Decides it, and refuses it if it would write an event.
+    Refuse,
 }
 
 impl<'a> Acting<'a> {
@@ -42,10 +52,10 @@ impl<'a> Acting<'a> {
         if suffices && !is_forced { Self::Naming(caller) } else { Self::Checked(caller) }
     }
 
-    /// Sets [`Caller::no_creation`].
-    pub(super) fn with_no_creation(mut self, no_creation: bool) -> Self {
+    pub(super) fn with_creation(mut self, creation: Creation) -> Self {
         if let Self::Naming(caller) | Self::Checked(caller) = &mut self {
-            caller.no_creation = no_creation;
+            caller.no_creation = creation != Creation::Allow;
+            caller.roles |= if creation == Creation::AskFirst { ASKS_FIRST } else { 0 };
         }
         self
     }

@@ -169,6 +169,7 @@ impl<N: Nodes> Forward<N> {
         address: &str,
     ) -> Option<Attempt> {
         let needed = match (operation, target) {
+            (Operation::SharedRead, _) => ClusterVersion::SHARED_READS,
             _ if acting.is_checked() => ClusterVersion::END_USERS,
             (Operation::Creation, _) => ClusterVersion::CREATION,
             (Operation::UpcastRead, _) => ClusterVersion::UPCAST_READS,

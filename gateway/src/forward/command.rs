@@ -15,6 +15,7 @@ use berth_shared::protocol::peer;
 use berth_shared::protocol::sequence::Sequence;
 use http::HeaderValue;
 
+use super::acting::Creation;
 use super::target::{Target, Time};
 use super::verdict::Operation;
 use super::{Acting, Forward, Reply, idempotency_key};
@@ -77,14 +78,14 @@ impl<N: Nodes> Forward<N> {
         &self,
         command: &Command<'_>,
         idempotency_key: &HeaderValue,
-        no_creation: bool,
+        creation: Creation,
     ) -> Result<Reply, Code> {
         // Visible ASCII: the key was either checked or made here.
         let idempotency_key =
             berth_shared::protocol::idempotency_key::read(idempotency_key.to_str().unwrap_or_default());
         let make_other = || idempotency_key::make(self.seams.clock.wall_micros(), self.seams.random.next_u128());
         let other = (planted::is(Bug::RetryWithoutKey) && command.sequence.is_none()).then(make_other);
-        let acting = command.acting().with_no_creation(no_creation);
+        let acting = command.acting().with_creation(creation);
         let mut execute = Execute {
             shard: ShardId(0),
             kind: command.key.kind(),

@@ -22,6 +22,7 @@ pub(super) fn classify(traits: AttemptTraits, attempt: Attempt) -> Option<bool> 
         | Operation::SequencedCommand
         | Operation::Creation
         | Operation::Read
+        | Operation::SharedRead
         | Operation::ReplicaRead
         | Operation::UpcastRead
         | Operation::Survival

@@ -35,7 +35,7 @@ use crate::admission::Admission;
 use crate::admission::turnstile::Turnstile;
 use crate::metrics::Metrics;
 use crate::nodes::Nodes;
-pub(crate) use acting::Acting;
+pub(crate) use acting::{Acting, Creation};
 use attempts::{call_result, pause};
 pub(crate) use command::{Action, Command};
 pub(crate) use reads::Page;

@@ -14,8 +14,10 @@ use berth_shared::protocol::query::{
     self, Aggregates, Condition, Coverage, Definition, GROUPS_MAX, Group, Included, Includes, Match, PAGE_BYTES_MAX,
     Paging, Selection,
 };
+use berth_shared::protocol::views::{ViewId, Viewer};
 use berth_shared::seam::BootInstant;
 use bytes::Bytes;
+use parking_lot::Mutex;
 
 use super::scatter::{Failure, Missing, PartRead, Scatter};
 use super::{Acting, Forward};
@@ -38,6 +40,16 @@ pub(crate) struct Rows<'a> {
     pub(crate) consistency: &'a (dyn Fn(Part) -> Consistency + Sync),
     pub(crate) traceparent: &'a str,
     pub(crate) deadline: BootInstant,
+    pub(crate) sharing: Option<&'a Sharing<'a>>,
+}
+
+/// The other users for whom rows are read, and the view in which they are read.
+#[derive(Debug)]
+pub(crate) struct Sharing<'a> {
+    pub(crate) viewers: Vec<Viewer<'a>>,
+    pub(crate) view: Option<ViewId>,
+    /// The places of the viewers whom any of the nodes' answers has refused.
+    pub(crate) refused: Mutex<BTreeSet<u32>>,
 }
 
 /// Entities in the requested order.
@@ -82,6 +94,27 @@ impl Page {
 }
 
 impl Rows<'_> {
+    fn encode(&self, request: query::Request) -> Option<Bytes> {
+        self.acting.encode(&match self.sharing {
+            None => Request::Query(request),
+            Some(Sharing { viewers, view, .. }) => {
+                Request::SharedQuery { request, viewers: viewers.clone(), view: *view }
+            }
+        })
+    }
+
+    /// Takes the answer out of a response, and notes its verdicts. `None` if it does not fit the request.
+    fn decode(&self, response: Response<'_>) -> Option<query::Answer> {
+        match (response, self.sharing) {
+            (Response::Query(answer), None) => Some(answer),
+            (Response::SharedQuery { answer, refused }, Some(sharing)) => {
+                sharing.refused.lock().extend(refused);
+                Some(answer)
+            }
+            _ => None,
+        }
+    }
+
     fn selection(&self, parts: &[PartRead]) -> Selection {
         Selection {
             parts: parts.iter().map(|(part, consistency)| (part.id(), *consistency)).collect(),
@@ -115,11 +148,10 @@ impl Sources {
 struct Shapes(BTreeSet<u32>);
 
 impl Shapes {
-    fn note(&mut self, response: Response<'_>) -> Option<query::Answer> {
-        let Response::Query(answer) = response else { return None };
+    fn note(&mut self, answer: query::Answer) -> query::Answer {
         let (state_version, answer) = answer.without_version();
         self.0.insert(state_version);
-        Some(answer)
+        answer
     }
 
     fn check(&self) -> Result<(), Failure> {
@@ -137,13 +169,13 @@ impl<N: Nodes> Forward<N> {
                 None => query::Request::Page { selection, paging },
                 Some(includes) => query::Request::PageWith { selection, paging, includes: includes.clone() },
             };
-            rows.acting.encode(&Request::Query(request))
+            rows.encode(request)
         };
         let mut pauses = 0;
         loop {
             let (mut pages, mut sources, mut shapes) = (Vec::new(), Sources::new(), Shapes::default());
             let mut gather = |response: Response<'_>, _: &Bytes| {
-                let (page, included) = match shapes.note(response)? {
+                let (page, included) = match shapes.note(rows.decode(response)?) {
                     query::Answer::Page(page) if rows.includes.is_none() => (page, Vec::new()),
                     query::Answer::PageWith(_, page, included) => (page, included),
                     _ => return None,
@@ -223,11 +255,11 @@ impl<N: Nodes> Forward<N> {
     ) -> Result<(Vec<Group>, Sources), Failure> {
         let encode = |parts: &[PartRead]| {
             let request = query::Request::Totals { selection: rows.selection(parts), aggregates: aggregates.clone() };
-            rows.acting.encode(&Request::Query(request))
+            rows.encode(request)
         };
         let (mut groups, mut sources, mut shapes) = (BTreeMap::new(), Sources::new(), Shapes::default());
         let mut gather = |response: Response<'_>, _: &Bytes| {
-            let query::Answer::Totals(totals) = shapes.note(response)? else { return None };
+            let query::Answer::Totals(totals) = shapes.note(rows.decode(response)?) else { return None };
             if !totals.groups.iter().all(|group| has_shape(group, aggregates)) {
                 return None;
             }
@@ -257,7 +289,7 @@ fn scatter<'a>(
     encode: &'a (dyn Fn(&[PartRead]) -> Option<Bytes> + Sync),
     is_long: bool,
 ) -> Scatter<'a> {
-    let version = rows.acting.version(rows.version);
+    let version = if rows.sharing.is_some() { ClusterVersion::SHARED_READS } else { rows.acting.version(rows.version) };
     let family = query::ancestor_of(rows.kind, rows.conditions).map(|ancestor| ancestor.hash64());
     Scatter { family, consistency: rows.consistency, encode, version, is_long, deadline: rows.deadline }
 }

@@ -7,6 +7,7 @@ use berth_shared::key::EntityKey;
 use berth_shared::problem::Code;
 use berth_shared::protocol::message::{Consistency, Moment, Request, Response};
 use berth_shared::protocol::peer;
+use berth_shared::protocol::views::{Bookmark, ViewId};
 
 use super::target::{Demand, Target, Time};
 use super::verdict::Operation;
@@ -112,18 +113,41 @@ impl<N: Nodes> Forward<N> {
     /// Reads an entity for the watches of end users. Returns a form of [`Response::Followed`], or [`Response::Refused`].
     pub(crate) async fn follow(&self, key: &EntityKey, only: Option<&str>, time: Duration) -> Result<Reply, Code> {
         let encode = |shard, _| peer::encode(&Request::Follow { shard, kind: key.kind(), id: key.id(), only }).ok();
-        let fits = |response: &Response<'_>| {
-            matches!(response, Response::Followed(_) | Response::FollowedIn(..) | Response::FollowedWith { .. })
+        let time = Time::until(self.now() + time);
+        self.attempt(Operation::Read, Acting::ANY_USER, Target::Owner(key), time, encode, is_followed).await
+    }
+
+    /// Like [`Self::follow`], and lists no principal but `watchers`. Fails with `NeedsUpdate` at an owner of an earlier release.
+    pub(crate) async fn watched(
+        &self,
+        acting: Acting<'_>,
+        key: &EntityKey,
+        (watchers, view): (&[&str], Option<ViewId>),
+        time: Duration,
+    ) -> Result<Reply, Code> {
+        let (kind, id, time) = (key.kind(), key.id(), Time::until(self.now() + time));
+        let encode =
+            |shard, _| peer::encode(&Request::Watched { shard, kind, id, watchers: watchers.to_vec(), view }).ok();
+        self.attempt(Operation::SharedRead, acting, Target::Owner(key), time, encode, is_followed).await
+    }
+
+    /// Waits up to `wait` for a change in a family. `time` includes the wait. Returns [`Response::Family`] or [`Response::Refused`].
+    pub(crate) async fn poll_family(
+        &self,
+        root: &EntityKey,
+        after: Option<Bookmark>,
+        wait: Duration,
+        time: Duration,
+    ) -> Result<Reply, Code> {
+        let (kind, id, wait_until) = (root.kind(), root.id(), self.now() + wait);
+        let encode = |shard, _| {
+            let wait_millis = wait_until.since(self.now()).as_millis() as u32;
+            peer::encode(&Request::Family { shard, kind, id, after, wait_millis }).ok()
         };
-        self.attempt(
-            Operation::Read,
-            Acting::ANY_USER,
-            Target::Owner(key),
-            Time::until(self.now() + time),
-            encode,
-            fits,
-        )
-        .await
+        let fits = |response: &Response<'_>| matches!(response, Response::Family(_));
+        let wait_until = (!wait.is_zero()).then_some(wait_until);
+        let time = Time { deadline: self.now() + time, wait_until, takes_permit: false };
+        self.attempt(Operation::SharedRead, Acting::Trusted, Target::Owner(root), time, encode, fits).await
     }
 
     /// Waits up to `wait` until a child has another version or ancestry than [`Self::follow`] has found, which shows that all nodes
@@ -155,4 +179,8 @@ impl<N: Nodes> Forward<N> {
         let fits = |response: &Response<'_>| matches!(response, Response::Kinds { .. });
         self.attempt(Operation::Read, acting, Target::Anyone, Time::until(self.now() + time), encode, fits).await
     }
+}
+
+fn is_followed(response: &Response<'_>) -> bool {
+    matches!(response, Response::Followed(_) | Response::FollowedIn(..) | Response::FollowedWith { .. })
 }

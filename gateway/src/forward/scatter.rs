@@ -16,6 +16,7 @@ use berth_shared::protocol::peer;
 use berth_shared::protocol::query;
 use berth_shared::protocol::replicas;
 use berth_shared::protocol::shard_map::{ShardMap, ShardOwner};
+use berth_shared::protocol::views::VIEW_LOST;
 use berth_shared::round_trip::TimeLimit;
 use berth_shared::seam::BootInstant;
 use bytes::Bytes;
@@ -202,6 +203,9 @@ impl<N: Nodes> Forward<N> {
                     ClusterVersion::END_USERS => no_users_yet(),
                     ClusterVersion::REPLICATED_KINDS => not_yet(),
                     ClusterVersion::FAMILIES => Failure::Refused(Code::NeedsUpdate, query::FAMILIES_NOT_YET.to_owned()),
+                    ClusterVersion::SHARED_READS => {
+                        Failure::Refused(Code::NeedsUpdate, "a node runs a release without shared reads".to_owned())
+                    }
                     _ => too_old(),
                 });
                 Attempt::NotExecuted
@@ -210,6 +214,10 @@ impl<N: Nodes> Forward<N> {
             Some(Err(CallError::NotExecuted)) => Attempt::NotExecuted,
             Some(Err(CallError::MaybeExecuted)) => Attempt::MaybeExecuted,
             Some(Ok(frame)) => match peer::decode(&frame) {
+                Ok(Response::Refused(refusal)) if refusal.detail == VIEW_LOST => {
+                    failure = Some(Failure::GivenUp(Code::Unavailable));
+                    Attempt::Refused { code: Code::Unavailable, decided: false }
+                }
                 Ok(Response::Refused(refusal)) => {
                     failure = is_final(refusal.code).then(|| Failure::Refused(refusal.code, refusal.detail.to_owned()));
                     Attempt::Refused { code: refusal.code, decided: false }

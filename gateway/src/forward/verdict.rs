@@ -27,6 +27,8 @@ pub(crate) enum Operation {
     Survival,
     /// Signals, or a poll for them, likewise. Both can always be retried.
     Presence,
+    /// A read for named watchers, or a poll for a family, likewise.
+    SharedRead,
     /// A merge of a replica, likewise.
     Merge,
 }

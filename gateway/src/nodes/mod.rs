@@ -17,6 +17,7 @@ use std::future::Future;
 use std::pin::pin;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use berth_shared::cluster_version::ClusterVersion;
@@ -83,6 +84,11 @@ pub(crate) trait Nodes: Send + Sync + 'static {
     /// What the nodes have said about tags that name a history.
     fn histories(&self) -> Histories {
         Histories::Unknown
+    }
+
+    /// The shortest time for which a node has said that it keeps clients' idempotency keys.
+    fn key_lifetime(&self) -> Option<Duration> {
+        None
     }
 
     /// True until the first shard map. Nodes say what they know of tags before they send that.
@@ -192,6 +198,7 @@ struct Snapshot {
     /// The kinds that any node has named as replicated; `None` until one has told.
     replicated_kinds: Option<Arc<BTreeSet<String>>>,
     histories: Histories,
+    key_lifetime: Option<Duration>,
     /// Notifications of new owners per shard, so that a change wakes only the requests that wait for that shard. Created once the
     /// number of shards is known. A split replaces them, and wakes all requests to look up their shards again.
     news: Option<Arc<[Notify]>>,
@@ -431,6 +438,10 @@ impl Nodes for Connections {
 
     fn histories(&self) -> Histories {
         self.snapshot.load().histories
+    }
+
+    fn key_lifetime(&self) -> Option<Duration> {
+        self.snapshot.load().key_lifetime
     }
 
     fn awaits_map(&self) -> bool {

@@ -2,6 +2,7 @@
 //! its pushes, so each is compared with the snapshot before anything is copied.
 
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use berth_shared::ids::{ClusterId, ShardId};
 use berth_shared::part::Part;
@@ -75,6 +76,14 @@ impl Connections {
                     return Ok(Change::Nothing);
                 }
                 snapshot.histories = said;
+                Ok(Change::Other)
+            }),
+            Ok(Push::KeyLifetime { micros }) => self.change_as_told(&pushed.from, |snapshot| {
+                let lifetime = Duration::from_micros(micros);
+                if snapshot.key_lifetime.is_some_and(|known| known <= lifetime) {
+                    return Ok(Change::Nothing);
+                }
+                snapshot.key_lifetime = Some(lifetime);
                 Ok(Change::Other)
             }),
             Err(_) => {

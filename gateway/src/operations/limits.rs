@@ -7,13 +7,14 @@ use berth_shared::key::EntityKey;
 use berth_shared::problem::Code;
 use berth_shared::protocol::access::WOULD_CREATE;
 use berth_shared::protocol::message::{KeyOrigin, Response};
+use berth_shared::seam::BootInstant;
 use http::HeaderValue;
 
 use super::Operations;
 use super::problem::Problem;
 use crate::admission::LimitReached;
 use crate::admission::callers::{Exceeded, Spent};
-use crate::forward::{Action, Command, Reply, idempotency_key};
+use crate::forward::{Action, Command, Creation, Reply, idempotency_key};
 use crate::nodes::Nodes;
 
 impl<N: Nodes> Operations<N> {
@@ -37,16 +38,39 @@ impl<N: Nodes> Operations<N> {
         key: &HeaderValue,
     ) -> Result<Result<Reply, Code>, Problem> {
         let is_limited = self.callers.limits(command.principal).creations_per_minute > 0;
-        let no_creation = is_limited && matches!(command.action, Action::Run(_));
-        let began = self.seams.clock.now();
-        let result = self.forward.execute(&command, key, no_creation).await;
-        if !(no_creation && result.as_ref().is_ok_and(would_create)) {
+        let asks = is_limited && matches!(command.action, Action::Run(_));
+        let deadline = self.seams.clock.now() + command.time;
+        let result = self.forward.execute(&command, key, if asks { Creation::AskFirst } else { Creation::Allow }).await;
+        if !(asks && result.as_ref().is_ok_and(would_create)) {
             return Ok(result);
         }
-        self.charge(command.principal, Spent::Creation)?;
-        let time = command.time.saturating_sub(self.seams.clock.now().since(began));
         // Boxed, or the future of every command would have room for a second one.
-        Ok(Box::pin(async move { self.forward.execute(&Command { time, ..command }, key, false).await }).await)
+        Box::pin(self.forward_creation(command, key, deadline)).await
+    }
+
+    /// Forwards a command to an entity without events. Its caller is charged first, and gets that back if it creates nothing.
+    async fn forward_creation(
+        &self,
+        mut command: Command<'_>,
+        key: &HeaderValue,
+        deadline: BootInstant,
+    ) -> Result<Result<Reply, Code>, Problem> {
+        let (clock, principal) = (&self.seams.clock, command.principal);
+        if self.callers.spend(principal, Spent::Creation, clock.now()).is_err() {
+            // A command that creates nothing still works, and a stranger must not learn that the entity is absent.
+            command.time = deadline.since(clock.now());
+            let result = self.forward.execute(&command, key, Creation::Refuse).await;
+            if !result.as_ref().is_ok_and(would_create) {
+                return Ok(result);
+            }
+            self.charge(principal, Spent::Creation)?;
+        }
+        command.time = deadline.since(clock.now());
+        let result = self.forward.execute(&command, key, Creation::Allow).await;
+        if !may_have_created(&result) {
+            self.callers.refund_creation(principal, clock.now());
+        }
+        Ok(result)
     }
 
     pub(super) fn refuse_caller(&self, exceeded: Exceeded) -> Problem {
@@ -67,4 +91,13 @@ fn hash(entity: &EntityKey, key: &HeaderValue) -> Option<NonZeroU64> {
 /// The forwarder delivers this refusal only if no earlier attempt may still run (rule G2).
 fn would_create(reply: &Reply) -> bool {
     matches!(reply.response(), Response::Refused(refusal) if refusal.code == Code::NotFound && refusal.detail == WOULD_CREATE)
+}
+
+fn may_have_created(result: &Result<Reply, Code>) -> bool {
+    match result.as_ref().map(Reply::response) {
+        Ok(Response::Executed(executed)) => executed.version > 0,
+        Ok(Response::Refused(refusal)) => refusal.code == Code::UnknownOutcome,
+        Ok(_) => true,
+        Err(code) => *code == Code::UnknownOutcome,
+    }
 }

@@ -12,6 +12,7 @@ mod groups;
 pub(crate) mod guard;
 pub(crate) mod header;
 pub(crate) mod kinds;
+mod lanes;
 mod limits;
 pub(crate) mod listing;
 pub(crate) mod live;
@@ -29,6 +30,7 @@ mod tags;
 pub(crate) mod wait;
 pub(crate) mod watch;
 
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
@@ -189,10 +191,11 @@ impl<N: Nodes> Operations<N> {
         self.callers.hold(principal, Held::SocketCommands).map_err(|exceeded| self.refuse_caller(exceeded))
     }
 
-    /// A permit for a live query. The stream that carries it has one of its own.
-    pub(crate) fn enter_live_query(&self, principal: &Principal) -> Result<QueryPermit, Problem> {
+    /// A permit for a live query. The stream that carries it has one of its own. A caller's equal requests count once.
+    pub(crate) fn enter_live_query(&self, principal: &Principal, request: &impl Hash) -> Result<QueryPermit, Problem> {
         let overloaded = "this gateway has reached its limit of live queries (live_queries_max); try again later";
-        let hold = self.callers.hold(principal, Held::LiveQueries).map_err(|exceeded| self.refuse_caller(exceeded))?;
+        let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(request);
+        let hold = self.callers.hold_query(principal, hash).map_err(|exceeded| self.refuse_caller(exceeded))?;
         self.streams.enter_live_query(hold).ok_or_else(|| Problem::new(Code::Overloaded, overloaded))
     }
 

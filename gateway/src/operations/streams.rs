@@ -33,7 +33,7 @@ pub(crate) struct StreamPermit {
 pub(crate) struct QueryPermit {
     _permit: OwnedSemaphorePermit,
     /// Its part of the limit of its caller.
-    _hold: Option<Hold>,
+    _hold: Option<Arc<Hold>>,
 }
 
 impl Streams {
@@ -59,7 +59,7 @@ impl Streams {
     }
 
     /// A permit for a live query, unless all are taken.
-    pub(crate) fn enter_live_query(&self, hold: Option<Hold>) -> Option<QueryPermit> {
+    pub(crate) fn enter_live_query(&self, hold: Option<Arc<Hold>>) -> Option<QueryPermit> {
         Some(QueryPermit { _permit: self.live_queries.clone().try_acquire_owned().ok()?, _hold: hold })
     }
 

@@ -456,6 +456,9 @@ fn answer(incoming: Incoming) {
         | Request::Origins { .. }
         | Request::As { .. }
         | Request::Follow { .. }
+        | Request::Family { .. }
+        | Request::Watched { .. }
+        | Request::SharedQuery { .. }
         | Request::Survival { .. }
         | Request::AwaitChange { .. }
         | Request::Signal { .. }

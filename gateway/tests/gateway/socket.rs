@@ -41,7 +41,7 @@ impl World {
 
     async fn socket(&self) -> Socket {
         let (socket, greeting) = Socket::open(&self.seams, PUBLIC, None).await;
-        assert_eq!(greeting, json!({ "user": "" }));
+        assert_eq!(greeting, json!({ "user": "", "features": ["family", "frames", "patches", "parts"] }));
         socket
     }
 
@@ -166,7 +166,7 @@ async fn a_token_is_renewed_for_the_same_user_only() {
         assert_eq!(open(refused).await.1["problem"]["status"], 401);
     }
     let (mut socket, greeting) = open(Some(&token("ann", &["read"]))).await;
-    assert_eq!(greeting, json!({ "user": "jwt:ann", "expiresIn": 10 }));
+    assert_eq!((&greeting["user"], &greeting["expiresIn"]), (&json!("jwt:ann"), &json!(10)));
     assert_eq!(socket.ask(watch(1, "a")).await["update"]["version"], 0);
     assert_eq!(socket.ask(add(2, false)).await["status"], 403);
     for _ in 0..15 {

@@ -7,7 +7,7 @@ use berth_node::entity::CallResult;
 use crate::history::History;
 use crate::history::calls::{Calls, End};
 use crate::history::deployments::Way;
-use crate::history::families::{Families, Outcome};
+use crate::history::families::{self, Families, Outcome};
 
 /// Returns the counts that are not zero.
 pub fn of(history: &History) -> Vec<(&'static str, usize)> {
@@ -94,7 +94,7 @@ fn of_calls(Calls { attempts, lives, .. }: &Calls) -> [(&'static str, usize); 8]
     ]
 }
 
-fn of_families(seen: &Families) -> [(&'static str, usize); 8] {
+fn of_families(seen: &Families) -> [(&'static str, usize); 9] {
     let with = |outcome| seen.commands.iter().filter(move |command| command.outcome == outcome);
     let is_lost = |key: &String, number| seen.logs.get(key).is_some_and(|log| log.iter().all(|it| it.number != number));
     [
@@ -110,6 +110,7 @@ fn of_families(seen: &Families) -> [(&'static str, usize); 8] {
             with(Outcome::Accepted).filter(|it| is_lost(&it.key, it.job.number)).count(),
         ),
         ("writes shown to a member", seen.sightings.len()),
+        ("desks shown in frames", seen.sightings.iter().filter(|it| it.way == families::Way::Frame).count()),
         ("families erased", seen.closings.len()),
         ("events of families in the feed", seen.partitions.iter().map(|partition| partition.items.len()).sum()),
     ]

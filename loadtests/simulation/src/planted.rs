@@ -146,7 +146,7 @@ fn of_bug(bug: Bug) -> Case {
         Bug::StreamKeepsOldRules => (plan!(deployments::rules_tighten_under_streams), RULES),
         Bug::HalfAGroup => (plan!(families::members_come_and_go), WHOLE),
         Bug::OmitReadRecord => (plan!(families::members_come_and_go), SERIAL),
-        Bug::RuleBeforeRead => (plan!(families::members_come_and_go), MEMBERS_READ),
+        Bug::RuleBeforeRead | Bug::SharedAnswerIgnoresVerdict => (plan!(families::members_come_and_go), MEMBERS_READ),
         // Without its result, the bill no longer keeps its firm, and the script sees that first.
         Bug::RelativeDropsResult | Bug::DescendantsNotAsked => (plan!(families::firms_pay_and_close), GUARDED),
         Bug::ErasureCancelsOwnCalls => (plan!(families::firms_pay_and_close), ERASED_ALIKE),

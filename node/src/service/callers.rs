@@ -8,7 +8,7 @@ use berth_shared::caller::{Claims, Roles};
 use berth_shared::cluster_version::ClusterVersion;
 use berth_shared::key::EntityKey;
 use berth_shared::problem::Code;
-use berth_shared::protocol::access::{Caller, FORCE, NO_SEQUENCES, NOT_YET};
+use berth_shared::protocol::access::{ASKS_FIRST, Caller, FORCE, NO_SEQUENCES, NOT_YET};
 use berth_shared::protocol::message::{Consistency, Execute, Executed, List, Refusal, Request, Response, Write};
 use bytes::Bytes;
 
@@ -49,11 +49,12 @@ impl Service {
             Request::Read { kind, .. }
             | Request::Events { kind, .. }
             | Request::Past { kind, .. }
+            | Request::Watched { kind, .. }
             | Request::Follow { kind, .. } => self.reading_user(caller, kind)?,
             Request::List(List { kind, prefix, .. }) | Request::ListStates(List { kind, prefix, .. }) => {
                 self.reading_user(caller, kind)?.for_listing(kind, prefix).map_err(forbidden)?
             }
-            Request::Query(request) => {
+            Request::Query(request) | Request::SharedQuery { request, .. } => {
                 let user = self.reading_user(caller, request.kind())?;
                 match request.selection() {
                     Some(selection) => user.for_selection(selection).map_err(forbidden)?,
@@ -66,7 +67,8 @@ impl Service {
     }
 
     fn rights_to_write(&self, caller: Caller<'_>, write: Write, execute: &Execute<'_>) -> Result<Rights, Refused> {
-        let roles = Roles(caller.roles);
+        let (roles, no_creation) = (Roles(caller.roles & !ASKS_FIRST), caller.no_creation);
+        let asks_first = no_creation && caller.roles & ASKS_FIRST != 0;
         let is_forced = write != Write::Execute && execute.command == FORCE;
         if is_forced {
             self.check_cluster()?;
@@ -75,7 +77,7 @@ impl Service {
             }
         }
         let mut client =
-            Client { roles, claims: claims_of(caller)?, is_forced, no_creation: caller.no_creation, audience: None };
+            Client { roles, claims: claims_of(caller)?, is_forced, no_creation, asks_first, audience: None };
         if roles.contains(role_for(write)) {
             return Ok(Rights { client: Some(client), user: None });
         }

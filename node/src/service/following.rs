@@ -5,56 +5,78 @@ use std::time::Duration;
 use berth_shared::cluster_version::ClusterVersion;
 use berth_shared::ids::{ShardId, Version};
 use berth_shared::problem::Code;
-use berth_shared::protocol::access::{Content, Followed, NOT_YET};
+use berth_shared::protocol::access::{Content, Followed, NOT_YET, Readers};
 use berth_shared::protocol::message::{Consistency, Response};
 use berth_shared::protocol::peer::Reply;
 use berth_shared::protocol::tags::History;
+use berth_shared::protocol::views::{Bookmark, VIEW_LOST, ViewId};
 use berth_shared::seam::BootInstant;
 
 use super::answering::Answering;
 use super::{Service, refuse};
 use crate::shard::reads::end_user::{EndUser, Present};
+use crate::shard::reads::grounds::Grounds;
 use crate::shard::reads::reader::Error;
 
 impl Service {
-    /// Reads the shown fields of an entity, and who may see them.
+    /// Reads the shown fields of an entity, and who among `only` may see them. A read in a view needs no user, and then has the whole
+    /// state.
     pub(super) fn follow(
         &self,
         (shard, kind, id): (ShardId, &str, &str),
-        only: Option<&str>,
+        (only, view): (Option<Vec<&str>>, Option<ViewId>),
         user: Option<EndUser>,
         deadline: BootInstant,
         reply: Reply,
     ) {
-        let Some(mut user) = user else {
-            return refuse(reply, Code::InvalidRequest, "the request names no caller");
-        };
+        if self.registry().get(kind).is_none() {
+            return self.refuse_kind(reply);
+        }
         let Some((key, hosted)) = self.locate(shard, kind, id) else {
             return self.refuse_unlocated(shard, kind, id, reply);
         };
+        let held = match view.map(|view| hosted.reader.held_view(view)) {
+            Some(None) => return refuse(reply, Code::Internal, VIEW_LOST),
+            None if user.is_none() => return refuse(reply, Code::InvalidRequest, "the request names no caller"),
+            held => held.flatten(),
+        };
         self.metrics.reads.increment();
-        let (answering, only) = (Answering::new(&hosted, &key, &self.owners), only.map(str::to_owned));
+        let answering = Answering::new(&hosted, &key, &self.owners);
+        let only: Option<Vec<_>> = only.map(|only| only.into_iter().map(str::to_owned).collect());
         let named_in = self.versions.committed.allows(ClusterVersion::HISTORIES).then_some(self.cluster);
         let knows_families = self.versions.committed.allows(ClusterVersion::FAMILIES);
         self.spawn_until(deadline, async move {
             let reader = &answering.reader;
-            let present = match reader.present(&key, Consistency::Linearizable, Duration::ZERO).await {
-                Ok(present) => present,
-                Err(error) => return answering.current(reply, Err(error)),
+            let read = match held {
+                Some(held) => reader.present_in(held, &key, user, deadline).await,
+                None => reader.present(&key, Consistency::Linearizable, Duration::ZERO).await.map(|present| {
+                    let judge = |mut user: EndUser| {
+                        let grounds = user.grounds(reader, &key, &present);
+                        (user, grounds)
+                    };
+                    let judged = user.map(judge);
+                    (present, judged)
+                }),
             };
-            let grounds = user.grounds(reader, &key, &present);
-            if let Some(gap) = grounds.gap {
-                return answering.current(reply, Err(gap));
-            }
-            let Present { version, state, ancestors } = present;
-            let shown = state.as_ref().map(|read| user.access.shown_at(read.state_version).state(&read.state));
+            let (Present { version, state, ancestors }, judged) = match read {
+                Err(error) | Ok((_, Some((_, Grounds { gap: Some(error), .. })))) => {
+                    return answering.current(reply, Err(error));
+                }
+                Ok(read) => read,
+            };
+            let shown = state.map(|read| match &judged {
+                Some((user, _)) => user.access.shown_at(read.state_version).state(&read.state),
+                None => read.state,
+            });
             let content = match &shown {
                 Ok(shown) => Content::State(shown),
                 Err(Error::NotFound | Error::Deleted) => Content::Nothing,
                 Err(_) => Content::Unreadable,
             };
-            let mut readers =
-                user.access.readers().list(&key, grounds.own.as_deref(), &grounds.ancestors, only.as_deref());
+            let only: Option<Vec<_>> = only.as_ref().map(|only| only.iter().map(String::as_str).collect());
+            let mut readers = judged.map_or_else(Readers::default, |(user, grounds)| {
+                user.access.readers().list_among(&key, grounds.own.as_deref(), &grounds.ancestors, only.as_deref())
+            });
             let (joint, incarnation) = (std::mem::take(&mut readers.joint), reader.shard.seen().incarnation);
             let history = named_in.filter(|_| incarnation > 0).map(|cluster| History::of(cluster, incarnation));
             let followed = Followed { version, content, readers };
@@ -68,6 +90,29 @@ impl Service {
                 (false, None) => Response::Followed(followed),
             };
             answering.send(reply, &response);
+        });
+    }
+
+    /// A long poll for the changes of the family with this root. It takes no permit: a gateway bounds its polls, and they take
+    /// the place of one for each entity.
+    pub(super) fn poll_family(
+        &self,
+        (shard, kind, id): (ShardId, &str, &str),
+        after: Option<Bookmark>,
+        wait: Duration,
+        deadline: BootInstant,
+        reply: Reply,
+    ) {
+        let Some((root, hosted)) = self.locate(shard, kind, id) else {
+            return self.refuse_unlocated(shard, kind, id, reply);
+        };
+        let (answering, given_up) = (Answering::new(&hosted, &root, &self.owners), reply.given_up());
+        self.spawn_until(deadline, async move {
+            match given_up.run_until_cancelled(answering.reader.poll_family(&root, after, wait)).await {
+                Some(Ok(news)) => answering.send(reply, &Response::Family(news)),
+                Some(Err(error)) => answering.current(reply, Err(error)),
+                None => {}
+            }
         });
     }
 

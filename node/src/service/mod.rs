@@ -199,6 +199,10 @@ impl Handler for Service {
             if peer.versions.supported() >= ClusterVersion::HISTORIES {
                 self.announce_tags(&pushes);
             }
+            if peer.versions.supported() >= ClusterVersion::SHARED_READS {
+                let micros = crate::shard::state::window::expires_micros(self.client_keys, 0);
+                self.owners.keep_telling(&pushes, &Push::KeyLifetime { micros });
+            }
             self.owners.listen(pushes, peer.versions.supported());
         }
     }
@@ -233,7 +237,13 @@ impl Service {
                 span.in_scope(|| self.read((shard, kind, id), consistency, rights.user, deadline, reply));
             }
             Request::Follow { shard, kind, id, only } => {
-                self.follow((shard, kind, id), only, rights.user, deadline, reply);
+                self.follow((shard, kind, id), (only.map(|only| vec![only]), None), rights.user, deadline, reply);
+            }
+            Request::Watched { shard, kind, id, watchers, view } => {
+                self.follow((shard, kind, id), (Some(watchers), view), rights.user, deadline, reply);
+            }
+            Request::Family { shard, kind, id, after, wait_millis } => {
+                self.poll_family((shard, kind, id), after, wait_of(wait_millis), deadline, reply);
             }
             Request::AwaitChange { shard, kind, id, version, ancestry, wait_millis } => {
                 self.await_change((shard, kind, id), (version, ancestry), wait_of(wait_millis), deadline, reply);
@@ -259,11 +269,21 @@ impl Service {
             Request::List(list) => self.list(&list, Content::Ids, rights.user, deadline, reply),
             Request::ListStates(list) => self.list(&list, Content::States, rights.user, deadline, reply),
             Request::ListReplicas(list) => self.list(&list, Content::Replicas, None, deadline, reply),
-            Request::Query(request) => self.query(request, rights.user, deadline, reply),
-            Request::Changes(ask) => self.changes(&ask, reply),
+            Request::Query(request) => self.query(request, rights.user, None, deadline, reply),
+            Request::SharedQuery { request, viewers, view } => {
+                self.shared_query(request, rights.user, (&viewers, view), deadline, reply);
+            }
+            Request::Changes(ask) => self.changes(&ask, gateway, reply),
             Request::Feed(read) => {
                 self.span("feed", read.traceparent).in_scope(|| self.feed(read, upcasts, gateway, deadline, reply));
             }
+            request => self.describe(request, reply),
+        }
+    }
+
+    /// Serves the requests that concern the node or the cluster, and no entity.
+    fn describe(&self, request: Request<'_>, reply: Reply) {
+        match request {
             Request::Splits(ask) => self.respond_later(reply, (self.splits)(ask), Response::Splits),
             Request::Agenda(ask) => self.respond_later(reply, (self.agendas)(ask), Response::Agenda),
             Request::Deployment(ask) => {
@@ -281,7 +301,8 @@ impl Service {
             Request::Findings => send(reply, &Response::Findings((self.findings)())),
             Request::Version => send(reply, &Response::Version(self.versions.report())),
             Request::Owners => send(reply, &self.known_owners()),
-            Request::Upcast { .. } | Request::As { .. } => refuse(reply, Code::InvalidRequest, UNDECODABLE),
+            // A wrapper within a wrapper.
+            _ => refuse(reply, Code::InvalidRequest, UNDECODABLE),
         }
     }
 

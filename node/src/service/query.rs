@@ -1,7 +1,9 @@
 //! Answers the queries and totals of gateways over many shards, and describes this node's indexes to them.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
+use berth_shared::caller::Claims;
 use berth_shared::cluster_version::ClusterVersion;
 use berth_shared::key;
 use berth_shared::part::PartId;
@@ -11,6 +13,7 @@ use berth_shared::protocol::peer::Reply;
 use berth_shared::protocol::query::{
     ARRAYS_AND_IN_NOT_YET, Answer, Catalog, Coverage, FAMILIES_NOT_YET, Includes, PARENT, Paging, Request, Selection,
 };
+use berth_shared::protocol::views::{VIEWERS_MAX, ViewId, Viewer};
 use berth_shared::seam::BootInstant;
 use tracing::Instrument;
 
@@ -18,10 +21,55 @@ use super::owners::Owners;
 use super::{OTHER_SHARDS, Service, redirect, refuse, send};
 use crate::entity::indexes::Declared;
 use crate::shard::reads::end_user::EndUser;
-use crate::shard::reads::query::{self, Error, Plan, Query};
+use crate::shard::reads::query::{self, Error, Plan, Query, Viewers};
+
+/// What a shared query has besides its request.
+pub(super) struct Sharing {
+    viewers: Arc<Viewers>,
+    view: Option<ViewId>,
+    /// True if some viewer may read only some entities of the kind.
+    has_member: bool,
+}
+
+/// Those for whom a query is read.
+struct Audience {
+    user: Option<EndUser>,
+    sharing: Option<Sharing>,
+}
 
 impl Service {
-    pub(super) fn query(&self, request: Request, user: Option<EndUser>, deadline: BootInstant, reply: Reply) {
+    /// Like [`Self::query`], and tells which of the other `viewers` may not have the answer.
+    pub(super) fn shared_query(
+        &self,
+        request: Request,
+        user: Option<EndUser>,
+        (viewers, view): (&[Viewer<'_>], Option<ViewId>),
+        deadline: BootInstant,
+        reply: Reply,
+    ) {
+        // Relatives are allowed one by one, so one verdict could not cover them.
+        let is_sharable = viewers.len() <= VIEWERS_MAX && !matches!(request, Request::PageWith { .. });
+        let Some(selection) = request.selection().filter(|_| viewers.is_empty() || is_sharable) else {
+            return refuse(reply, Code::InvalidRequest, "this query cannot be shared");
+        };
+        let admit = |viewer: &Viewer<'_>| {
+            let (access, claims) = (user.as_ref()?.access.clone(), Claims::from_json(viewer.claims).ok()?);
+            EndUser::new(access, viewer.principal, claims).for_selection(selection).ok()
+        };
+        let users: Vec<_> = viewers.iter().map(admit).collect();
+        let has_member = users.iter().any(|user| is_member(user.as_ref()));
+        let sharing = Sharing { viewers: Arc::new(Viewers::new(users)), view, has_member };
+        self.query(request, user, Some(sharing), deadline, reply);
+    }
+
+    pub(super) fn query(
+        &self,
+        request: Request,
+        user: Option<EndUser>,
+        sharing: Option<Sharing>,
+        deadline: BootInstant,
+        reply: Reply,
+    ) {
         let registry = self.registry();
         let Some(schema) = registry.get(request.kind()).map(|kind| kind.state_schema()) else {
             return self.refuse_kind(reply);
@@ -32,26 +80,32 @@ impl Service {
                     user.as_ref().map_or_else(|| schema.to_string(), |user| user.access.query_schema().to_owned());
                 self.catalog(&kind, schema, user, deadline, reply);
             }
-            Request::Page { selection, paging } => self.page(&selection, paging, None, user, deadline, reply),
+            Request::Page { selection, paging } => {
+                self.page(&selection, paging, None, Audience { user, sharing }, deadline, reply)
+            }
             Request::PageWith { selection, paging, includes } => {
-                self.page(&selection, paging, Some(includes), user, deadline, reply);
+                self.page(&selection, paging, Some(includes), Audience { user, sharing }, deadline, reply);
             }
             Request::Totals { selection, aggregates } => {
                 // Partial totals are of no use, so the scan gets most of the time.
                 let (owners, now) = (self.owners.clone(), self.seams.clock.now());
-                let plan = self.plan(&selection, &aggregates.group, None, user.clone());
-                let prepared = self.prepare(&selection, plan, now + deadline.since(now) * 9 / 10, deadline);
+                let audience = Audience { user, sharing };
+                let (viewers, view, has_member) = (audience.viewers(), audience.view(), audience.has_member());
+                let plan = self.plan(&selection, &aggregates.group, None, audience);
+                let prepared = self.prepare(&selection, plan, view, now + deadline.since(now) * 9 / 10, deadline);
                 let read = async move {
                     let (query, not_hosted) = prepared?;
                     let state_version = query.plan.deployed_version();
                     let first = query.shards.first();
                     let rows_max = first.map_or(0, |(reader, ..)| reader.shard.definitions().query_rows_max());
                     let mut totals = query.totals(aggregates, rows_max).await?;
-                    complete(&mut totals.coverage, not_hosted, &owners, user.as_ref());
+                    complete(&mut totals.coverage, not_hosted, &owners, has_member);
                     Ok(Answer::Totals(totals).at(state_version))
                 };
                 let span = self.span("totals", &selection.traceparent);
-                self.spawn_for(reply, |reply| async move { answer(reply, read.await) }.instrument(span));
+                self.spawn_for(reply, |reply| {
+                    async move { answer(reply, read.await, viewers.as_deref()) }.instrument(span)
+                });
             }
         }
     }
@@ -61,19 +115,20 @@ impl Service {
         selection: &Selection,
         paging: Paging,
         includes: Option<Includes>,
-        user: Option<EndUser>,
+        audience: Audience,
         deadline: BootInstant,
         reply: Reply,
     ) {
         let (owners, now, has_includes) = (self.owners.clone(), self.seams.clock.now(), includes.is_some());
-        let plan = self.plan(selection, &[], includes, user.clone());
+        let (viewers, view, has_member) = (audience.viewers(), audience.view(), audience.has_member());
+        let plan = self.plan(selection, &[], includes, audience);
         // Half of the time, so that the states found by then still reach the gateway.
-        let prepared = self.prepare(selection, plan, now + deadline.since(now) / 2, deadline);
+        let prepared = self.prepare(selection, plan, view, now + deadline.since(now) / 2, deadline);
         let read = async move {
             let (query, not_hosted) = prepared?;
             let state_version = query.plan.deployed_version();
             let (mut page, included) = query.page_with_relatives(paging).await?;
-            complete(&mut page.coverage, not_hosted, &owners, user.as_ref());
+            complete(&mut page.coverage, not_hosted, &owners, has_member);
             Ok(if has_includes {
                 Answer::PageWith(state_version, page, included)
             } else {
@@ -81,12 +136,12 @@ impl Service {
             })
         };
         let span = self.span("query", &selection.traceparent);
-        self.spawn_for(reply, |reply| async move { answer(reply, read.await) }.instrument(span));
+        self.spawn_for(reply, |reply| async move { answer(reply, read.await, viewers.as_deref()) }.instrument(span));
     }
 
     fn catalog(&self, kind: &str, schema: String, user: Option<EndUser>, deadline: BootInstant, reply: Reply) {
         let Some(indexes) = self.registry().indexes(kind).cloned() else {
-            return answer(reply, Ok(Answer::Catalog(Catalog { schema, indexes: Vec::new() })));
+            return answer(reply, Ok(Answer::Catalog(Catalog { schema, indexes: Vec::new() })), None);
         };
         let readers = self.shard_table.all().iter().map(|hosted| hosted.reader.clone()).collect();
         // Gateways of release 0.2.0 do not know what these need, and prefer those that are ready.
@@ -101,7 +156,7 @@ impl Service {
             if let (Ok(indexes), Some(user)) = (&mut indexes, user) {
                 indexes.retain(|index| user.access.offers(&index.definition));
             }
-            answer(reply, indexes.map(|indexes| Answer::Catalog(Catalog { schema, indexes })));
+            answer(reply, indexes.map(|indexes| Answer::Catalog(Catalog { schema, indexes })), None);
         });
     }
 
@@ -111,13 +166,13 @@ impl Service {
         selection: &Selection,
         group: &[String],
         includes: Option<Includes>,
-        user: Option<EndUser>,
+        audience: Audience,
     ) -> Result<Plan, Error> {
         key::check_prefix(&selection.prefix).map_err(|error| Error::Invalid(error.to_string()))?;
         let registry = self.registry();
         let mut plan = Plan::new(&registry, selection)?;
         plan.check_distinct(group)?;
-        plan.user = user;
+        (plan.viewers, plan.user) = (audience.viewers(), audience.user);
         if let Some(includes) = includes {
             plan.include(&registry, includes)?;
         }
@@ -133,12 +188,13 @@ impl Service {
         &self,
         selection: &Selection,
         plan: Result<Plan, Error>,
+        view: Option<ViewId>,
         until: BootInstant,
         deadline: BootInstant,
     ) -> Result<(Query, Vec<PartId>), Error> {
         let parts = self.parts(selection.parts.iter().map(|(part, _)| *part));
         let parts = parts.ok_or_else(|| Error::Invalid(OTHER_SHARDS.to_owned()))?;
-        let plan = plan?;
+        let mut plan = plan?;
         self.metrics.reads.increment();
         let asked: BTreeMap<_, _> = parts.into_iter().zip(&selection.parts).collect();
         let (mut hosted, mut not_hosted) = (Vec::with_capacity(asked.len()), Vec::new());
@@ -148,11 +204,29 @@ impl Service {
                 None => not_hosted.push(id),
             }
         }
+        if let Some(view) = view {
+            let [(reader, ..)] = &hosted[..] else { return Err(Error::ViewLost) };
+            plan.view = Some(reader.held_view(view).ok_or(Error::ViewLost)?);
+        }
         // Half of a single read's patience, so that one slow shard leaves time to read the others. Between regions, the
         // quorum check of a strict query takes up to two round trips, and a third is the margin.
         let confirmation = (self.seams.round_trip.get().duration() * 3).min(deadline.since(self.seams.clock.now()));
         let patience = (self.patience(deadline) / 2).max(confirmation);
         Ok((Query { plan, shards: hosted, patience, until }, not_hosted))
+    }
+}
+
+impl Audience {
+    fn viewers(&self) -> Option<Arc<Viewers>> {
+        self.sharing.as_ref().map(|sharing| sharing.viewers.clone())
+    }
+
+    fn view(&self) -> Option<ViewId> {
+        self.sharing.as_ref()?.view
+    }
+
+    fn has_member(&self) -> bool {
+        is_member(self.user.as_ref()) || self.sharing.as_ref().is_some_and(|sharing| sharing.has_member)
     }
 }
 
@@ -162,8 +236,8 @@ fn is_member(user: Option<&EndUser>) -> bool {
 }
 
 /// Adds the parts without a replica here, and names the owners of all that are not covered.
-fn complete(coverage: &mut Coverage, not_hosted: Vec<PartId>, owners: &Owners, user: Option<&EndUser>) {
-    if is_member(user) {
+fn complete(coverage: &mut Coverage, not_hosted: Vec<PartId>, owners: &Owners, has_member: bool) {
+    if has_member {
         // The count includes the entities of other users, so this one learns only that some of its own may be missing.
         coverage.unreadable = coverage.unreadable.min(1);
     }
@@ -172,10 +246,13 @@ fn complete(coverage: &mut Coverage, not_hosted: Vec<PartId>, owners: &Owners, u
     coverage.owners = redirect(owners, &coverage.not_owned);
 }
 
-fn answer(reply: Reply, result: Result<Answer, Error>) {
-    let error = match result {
-        Ok(answer) => return send(reply, &Response::Query(answer)),
-        Err(error) => error,
+fn answer(reply: Reply, result: Result<Answer, Error>, viewers: Option<&Viewers>) {
+    let error = match (result, viewers) {
+        (Ok(answer), None) => return send(reply, &Response::Query(answer)),
+        (Ok(answer), Some(viewers)) => {
+            return send(reply, &Response::SharedQuery { answer, refused: viewers.refused() });
+        }
+        (Err(error), _) => error,
     };
     let code = match &error {
         Error::Invalid(_) => Code::InvalidRequest,
@@ -189,6 +266,7 @@ fn answer(reply: Reply, result: Result<Answer, Error>) {
         | Error::TooSlow(_)
         | Error::TooMuchIncluded(_) => Code::TooBroad,
         Error::Late => Code::Overloaded,
+        Error::ViewLost => Code::Internal,
         Error::Store(error) => {
             tracing::error!(%error, "cannot read the store");
             return refuse(reply, Code::Unavailable, "the node cannot read its store");

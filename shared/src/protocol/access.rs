@@ -24,6 +24,11 @@ pub const NO_SEQUENCES: &str =
 /// The detail of the refusal for [`Caller::no_creation`]. Gateways compare it.
 pub const WOULD_CREATE: &str = "the command would create the entity";
 
+/// A bit of [`Caller::roles`] that is no role. With it, [`Caller::no_creation`] refuses any command to an entity without events,
+/// before a decision that would be thrown away. Releases before 0.4.0 ignore it.
+pub const ASKS_FIRST: u8 = 0x80;
+const _: () = assert!(crate::caller::Roles::NAMES.len() < 8, "the last bit of the roles is ASKS_FIRST");
+
 /// The caller of a [`Request::As`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Caller<'a> {

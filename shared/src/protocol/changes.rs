@@ -20,6 +20,8 @@ pub const KEY_BYTES_MAX: usize = 1024 * 1024;
 pub const ANCESTORS: &str = "@ancestors";
 /// Likewise for changed entities of a kind to which an indexed field refers.
 pub const REFERRED: &str = "@referred";
+/// Before an index's fields, marks rows in which nothing but the version has changed. Only gateways of version 20 are sent it.
+pub const SAME_VALUES: &str = "@same";
 
 /// Asks an owner for the changes to the indexes of a kind.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -48,7 +50,7 @@ pub struct Answer {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Touched {
     /// The fields by which the index is sorted. They alone decide its [keys](crate::protocol::query::row). Or only
-    /// [`ANCESTORS`] or [`REFERRED`].
+    /// [`ANCESTORS`] or [`REFERRED`]. [`SAME_VALUES`] may precede the fields.
     pub on: Vec<String>,
     pub keys: Vec<Vec<u8>>,
 }

@@ -26,6 +26,7 @@ use crate::protocol::sequence::Sequence;
 use crate::protocol::shard_map::ShardOwner;
 use crate::protocol::shard_set::ShardSet;
 use crate::protocol::tags::{Conditions, History, Survival, Tag};
+use crate::protocol::views::{Bookmark, FamilyNews, ViewId, Viewer};
 use crate::round_trip::RoundTrip;
 use crate::views::agenda_view;
 use crate::views::balance_view::BalanceView;
@@ -143,6 +144,14 @@ pub enum Request<'a> {
     Presence { shard: ShardId, kind: &'a str, id: &'a str, after: Option<presence::Position>, wait_millis: u32 },
     /// Takes the place of [`Request::Notices`]; answered with [`Response::Findings`]. Since version 20.
     Findings,
+    /// Waits at the owner for a change in the family with this root; answered with [`Response::Family`]. Without a wait, the answer
+    /// always has a view. Since version 20, like the next two.
+    Family { shard: ShardId, kind: &'a str, id: &'a str, after: Option<Bookmark>, wait_millis: u32 },
+    /// Like [`Request::Follow`], and lists no principal but `watchers`. With a view, it may come without a caller, and is then
+    /// answered with the whole state.
+    Watched { shard: ShardId, kind: &'a str, id: &'a str, watchers: Vec<&'a str>, view: Option<ViewId> },
+    /// A page or totals, whose answer also says which of `viewers` may not have it; answered with [`Response::SharedQuery`].
+    SharedQuery { request: query::Request, viewers: Vec<Viewer<'a>>, view: Option<ViewId> },
 }
 
 impl Request<'_> {
@@ -347,6 +356,12 @@ pub enum Response<'a> {
     Signalled(Vec<presence::Refused>),
     Presence(presence::News),
     Findings(Vec<Finding>),
+    Family(FamilyNews),
+    SharedQuery {
+        answer: query::Answer,
+        /// The places of the viewers whom the rules refuse, in the view that the answer is from.
+        refused: Vec<u32>,
+    },
 }
 
 /// Response to [`List`].
@@ -459,4 +474,6 @@ pub enum Push {
     /// The node judges tags. With `are_named`, so do all other programs, and clients may be given tags that name a history. Since
     /// version 19.
     Histories { are_named: bool },
+    /// The time for which the node keeps the outcomes under clients' idempotency keys. Since version 20.
+    KeyLifetime { micros: u64 },
 }

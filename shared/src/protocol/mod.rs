@@ -15,3 +15,4 @@ pub mod session;
 pub mod shard_map;
 pub mod shard_set;
 pub mod tags;
+pub mod views;

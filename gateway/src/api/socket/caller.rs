@@ -98,8 +98,10 @@ impl Caller {
     }
 
     /// The answer to `auth`.
-    pub(super) fn greeting(&self, now_micros: u64) -> Bytes {
-        message::user(&self.principal.name, self.expiry().map(|expiry| expiry.saturating_sub(now_micros / 1_000_000)))
+    pub(super) fn greeting<N: Nodes>(&self, operations: &Operations<N>) -> Bytes {
+        let now_seconds = operations.seams.clock.wall_micros() / 1_000_000;
+        let expires_in = self.expiry().map(|expiry| expiry.saturating_sub(now_seconds));
+        message::user(&self.principal.name, expires_in, operations.forward.nodes().key_lifetime())
     }
 
     /// The claim `exp` of a JWT that the guard has verified, in seconds since 1970.

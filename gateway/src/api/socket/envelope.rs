@@ -1,15 +1,16 @@
 //! Takes REST requests out of a socket's messages, and puts their responses into messages. Pure.
 
-use berth_shared::key::EntityKey;
+use berth_shared::key::{self, EntityKey};
 use bytes::{BufMut, Bytes, BytesMut};
 use futures_util::FutureExt;
 use http::{Method, Request, Response, Uri};
 use http_body_util::{BodyExt, Full};
 
 use super::message::{self, Id};
+use super::queues::QueueName;
 use crate::api::answer::{put_number, put_text};
 use crate::api::path::{EVENTS, Resource};
-use crate::api::{Body, accept, watch};
+use crate::api::{Body, accept, query_string, watch};
 use crate::operations::problem::Problem;
 
 /// Limit on the queries that one command settles.
@@ -20,8 +21,8 @@ const SETTLED_MAX: usize = 16;
 pub(super) enum Effect {
     /// A command or a deletion.
     Command(EntityKey),
-    /// A command whose entity has no id yet.
-    Creation,
+    /// A command whose entity has no id yet, with its kind, and its family if that has an id.
+    Creation(String, Option<EntityKey>),
     Other,
 }
 
@@ -31,8 +32,33 @@ impl Effect {
         match (request.method.as_str(), Resource::parse(path_of(request))) {
             ("POST", Ok(Resource::Command(key, command))) if command != EVENTS => Self::Command(key),
             ("DELETE", Ok(Resource::Entity(key))) => Self::Command(key),
-            ("POST", Ok(Resource::Listing(_))) => Self::Creation,
+            ("POST", Ok(Resource::Listing(kind))) => {
+                let parameters = request.path.split_once('?').map(|(_, parameters)| parameters);
+                let prefix = query_string::creation(parameters).map(|(_, prefix, _)| prefix).unwrap_or_default();
+                let root_id = key::parent_kind(&kind).and(prefix.split_once('/')).map(|(root_id, _)| root_id);
+                let family = root_id.and_then(|id| EntityKey::new(key::root_kind(&kind), id).ok());
+                Self::Creation(kind.to_string(), family)
+            }
             _ => Self::Other,
+        }
+    }
+
+    /// The root of the family that the request may change.
+    pub(super) fn family(&self) -> Option<EntityKey> {
+        match self {
+            Self::Command(key) => EntityKey::new(key.root().0, key.root().1).ok(),
+            Self::Creation(_, family) => family.clone(),
+            Self::Other => None,
+        }
+    }
+
+    /// The queue in which the request waits, if any.
+    pub(super) fn queue(&self, is_by_family: bool) -> Option<QueueName> {
+        match self {
+            Self::Creation(kind, None) if is_by_family => Some(QueueName::Roots(kind.clone())),
+            _ if is_by_family => self.family().map(QueueName::Entity),
+            Self::Command(key) => Some(QueueName::Entity(key.clone())),
+            Self::Creation(..) | Self::Other => None,
         }
     }
 }

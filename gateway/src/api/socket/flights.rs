@@ -8,6 +8,7 @@ use berth_shared::key::EntityKey;
 use bytes::BytesMut;
 
 use super::message::Id;
+use super::queues::QueueName;
 use crate::operations::query::Refresh;
 
 #[derive(Debug, Default)]
@@ -21,6 +22,9 @@ pub(super) struct Flights {
 pub(super) struct Flight {
     pub(super) id: Id,
     pub(super) entity: Option<EntityKey>,
+    /// The root of the family that it may change.
+    pub(super) family: Option<EntityKey>,
+    pub(super) queue: Option<QueueName>,
     /// The watches that the command settles.
     pub(super) queries: Vec<Id>,
     /// Set once the command has an outcome.
@@ -36,14 +40,16 @@ pub(super) struct Landing {
     pub(super) is_answer: bool,
     /// The requests for fresh results. Empty unless the command was accepted.
     pub(super) refreshes: Vec<(Id, Arc<Refresh>, u64)>,
+    /// True if a frame will say when it has the command's effect.
+    pub(super) settles: bool,
     pub(super) is_overdue: bool,
 }
 
 impl Flights {
     /// Returns the number of the new flight.
-    pub(super) fn start(&mut self, id: Id, entity: Option<EntityKey>, queries: Vec<Id>) -> u64 {
+    pub(super) fn start(&mut self, flight: Flight) -> u64 {
         self.started += 1;
-        self.by_number.insert(self.started, Flight { id, entity, queries, landing: None });
+        self.by_number.insert(self.started, flight);
         self.started
     }
 
@@ -62,6 +68,11 @@ impl Flights {
             Some(entity) => flight.entity.as_ref() == Some(entity),
             None => flight.queries.contains(&id),
         })
+    }
+
+    /// Likewise for a frame of the family with this root.
+    pub(super) fn hold_frame(&self, latest: u64, root: &EntityKey) -> bool {
+        self.by_number.range(..=latest).any(|(_, flight)| flight.family.as_ref() == Some(root))
     }
 
     /// Takes the first flight whose message need not wait any longer. It does not wait for a query that is no longer `watched`.

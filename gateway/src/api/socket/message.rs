@@ -1,6 +1,7 @@
 //! Parses the messages of a socket's client, and writes those of the gateway. Pure.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use berth_shared::ids::Version;
 use bytes::{BufMut, Bytes, BytesMut};
@@ -32,6 +33,7 @@ const RESERVED_HEADERS: [&str; 8] =
 pub(super) enum Incoming<'a> {
     /// The token, if the client has one.
     Auth(Option<String>),
+    Use(Features),
     Request(Id, Request<'a>),
     Watch(Id, Watch, Headers<'a>),
     Join(Id, Join),
@@ -45,6 +47,16 @@ pub(super) enum Incoming<'a> {
     Ping,
 }
 
+/// The additions to the protocol that a client has chosen.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[expect(clippy::struct_excessive_bools, reason = "each is chosen by itself")]
+pub(super) struct Features {
+    pub(super) family: bool,
+    pub(super) frames: bool,
+    pub(super) patches: bool,
+    pub(super) parts: bool,
+}
+
 #[derive(Debug)]
 pub(super) struct Request<'a> {
     pub(super) method: String,
@@ -52,7 +64,7 @@ pub(super) struct Request<'a> {
     pub(super) headers: Headers<'a>,
     /// JSON, or empty.
     pub(super) body: &'a str,
-    /// True if the client had no answer to an earlier command of this entity yet.
+    /// True if the client had no answer to an earlier command of this queue yet.
     pub(super) is_behind: bool,
     /// The watches of queries whose results are to come with the answer.
     pub(super) settle: Vec<Id>,
@@ -84,6 +96,8 @@ pub(super) struct Join {
 struct Members<'a> {
     #[serde(borrow, deserialize_with = "even_null")]
     auth: Option<&'a RawValue>,
+    #[serde(rename = "use")]
+    features: Option<Vec<String>>,
     id: Option<Id>,
     method: Option<String>,
     path: Option<String>,
@@ -139,12 +153,15 @@ impl<'a> Members<'a> {
             let invalid = |_| Problem::invalid("auth must be a token as a string, or null");
             return serde_json::from_str(token.get()).map(Incoming::Auth).map_err(invalid);
         }
+        if let Some(names) = self.features.take() {
+            return Features::named(&names).map(Incoming::Use);
+        }
         if let Some(mark) = self.read.take() {
             return Ok(Incoming::Read(mark));
         }
         match self.ping.take() {
             Some(true) => Ok(Incoming::Ping),
-            _ => Err(Problem::invalid("a message needs an id, unless it is auth, read or ping")),
+            _ => Err(Problem::invalid("a message needs an id, unless it is auth, use, read or ping")),
         }
     }
 
@@ -182,6 +199,7 @@ impl<'a> Members<'a> {
     fn left(&self) -> Option<&'static str> {
         let members = [
             ("auth", self.auth.is_some()),
+            ("use", self.features.is_some()),
             ("method", self.method.is_some()),
             ("path", self.path.is_some()),
             ("headers", self.headers.is_some()),
@@ -198,6 +216,24 @@ impl<'a> Members<'a> {
             ("ping", self.ping.is_some()),
         ];
         members.into_iter().find_map(|(name, is_left)| is_left.then_some(name))
+    }
+}
+
+impl Features {
+    const OFFERED: &str = r#"["family","frames","patches","parts"]"#;
+
+    fn named(names: &[String]) -> Result<Self, Problem> {
+        let mut features = Self::default();
+        for name in names {
+            *match name.as_str() {
+                "family" => &mut features.family,
+                "frames" => &mut features.frames,
+                "patches" => &mut features.patches,
+                "parts" => &mut features.parts,
+                _ => return Err(Problem::invalid(format!("use may name only the features {}", Self::OFFERED))),
+            } = true;
+        }
+        Ok(features)
     }
 }
 
@@ -267,13 +303,18 @@ pub(super) fn with_member(id: Id, name: &str, json: &[u8]) -> Bytes {
     end(out)
 }
 
-/// `{"user","expiresIn"?}`
-pub(super) fn user(name: &str, expires_in: Option<u64>) -> Bytes {
+/// `{"user","expiresIn"?,"features","keySeconds"?}`
+pub(super) fn user(name: &str, expires_in: Option<u64>, key_lifetime: Option<Duration>) -> Bytes {
     let mut out = BytesMut::from("{\"user\":\"");
     put_text(&mut out, name);
     out.put_u8(b'"');
     if let Some(seconds) = expires_in {
         put_number(&mut out, ",\"expiresIn\":", seconds);
+    }
+    out.put_slice(b",\"features\":");
+    out.put_slice(Features::OFFERED.as_bytes());
+    if let Some(lifetime) = key_lifetime {
+        put_number(&mut out, ",\"keySeconds\":", lifetime.as_secs());
     }
     end(out)
 }

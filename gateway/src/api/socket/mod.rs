@@ -3,19 +3,22 @@
 //!
 //! One task runs a `session`. It takes each `message` from the `wire`, and passes it on:
 //! - A request is a REST request in an `envelope`, with the credential of the `caller`. `requests` has [`Api::answer`] serve it, and
-//!   keeps the commands of each entity in order with `queues`.
+//!   keeps the commands of each entity or family in order with `queues`.
 //! - A watch becomes one of the `subscriptions`, which are read only while the client keeps up. `flights` says which of their
-//!   messages must wait for the answer to a command.
+//!   messages must wait for the answer to a command. If the client has chosen `frames`, those carry most watches instead, and
+//!   `patches` may shorten the results of both.
 //! - One of the `joins` is a subscription too, and also takes the client's presence and broadcasts.
 
 mod caller;
 mod envelope;
 mod flights;
+mod frames;
 #[cfg(any(test, fuzzing))]
 pub(super) mod fuzz;
 mod joins;
 mod message;
 mod pace;
+mod patches;
 mod queues;
 mod requests;
 mod session;

@@ -1,4 +1,4 @@
-//! Keeps the commands of one socket in order, with a queue per entity. Pure.
+//! Keeps the commands of one socket in order, with a queue per entity or family. Pure.
 //!
 //! A command starts once the one before it has ended. If that outcome is not stored, the client may still retry it, so the queue
 //! is broken: commands that the client has sent *behind* it must not overtake it, and are returned. The client sends a command
@@ -12,7 +12,15 @@ use berth_shared::planted::{self, Bug};
 #[derive(Debug)]
 pub(super) struct Queues<T> {
     /// Has only queues that run a command or are broken.
-    by_entity: BTreeMap<EntityKey, Queue<T>>,
+    by_name: BTreeMap<QueueName, Queue<T>>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum QueueName {
+    /// An entity, or the root of a family.
+    Entity(EntityKey),
+    /// The creations of this kind's roots.
+    Roots(String),
 }
 
 /// What to do with a command whose turn has come.
@@ -42,35 +50,35 @@ enum Entry<T> {
 
 impl<T> Queues<T> {
     pub(super) fn new() -> Self {
-        Self { by_entity: BTreeMap::new() }
+        Self { by_name: BTreeMap::new() }
     }
 
-    /// The number of entities that are remembered.
-    pub(super) fn entities(&self) -> usize {
-        self.by_entity.len()
+    /// The number of queues that are remembered.
+    pub(super) fn count(&self) -> usize {
+        self.by_name.len()
     }
 
-    pub(super) fn push(&mut self, entity: &EntityKey, command: T, is_behind: bool) {
-        self.queue(entity).waiting.push_back(Entry::Command { command, is_behind });
+    pub(super) fn push(&mut self, name: &QueueName, command: T, is_behind: bool) {
+        self.queue(name).waiting.push_back(Entry::Command { command, is_behind });
     }
 
     /// Notes a command that was refused on arrival. It breaks the queue only for later ones.
-    pub(super) fn push_refused(&mut self, entity: &EntityKey) {
-        let waiting = &mut self.queue(entity).waiting;
+    pub(super) fn push_refused(&mut self, name: &QueueName) {
+        let waiting = &mut self.queue(name).waiting;
         if !matches!(waiting.back(), Some(Entry::Gap)) {
             waiting.push_back(Entry::Gap);
         }
     }
 
     /// Ends the running command.
-    pub(super) fn finish(&mut self, entity: &EntityKey, is_stored: bool) {
-        let queue = self.queue(entity);
+    pub(super) fn finish(&mut self, name: &QueueName, is_stored: bool) {
+        let queue = self.queue(name);
         (queue.is_running, queue.is_broken) = (false, !is_stored);
     }
 
-    /// The next step for an entity. After each change, call it until it returns `None`.
-    pub(super) fn step(&mut self, entity: &EntityKey) -> Option<Step<T>> {
-        let queue = self.by_entity.get_mut(entity).filter(|queue| !queue.is_running)?;
+    /// The next step for a queue. After each change, call it until it returns `None`.
+    pub(super) fn step(&mut self, name: &QueueName) -> Option<Step<T>> {
+        let queue = self.by_name.get_mut(name).filter(|queue| !queue.is_running)?;
         while let Some(entry) = queue.waiting.pop_front() {
             let Entry::Command { command, is_behind } = entry else {
                 queue.is_broken = true;
@@ -85,22 +93,22 @@ impl<T> Queues<T> {
         if queue.is_broken {
             queue.waiting.shrink_to_fit();
         } else {
-            self.by_entity.remove(entity);
+            self.by_name.remove(name);
         }
         None
     }
 
-    /// Takes all commands that have not started, each entity's in their order.
+    /// Takes all commands that have not started, each queue's in their order.
     pub(super) fn take_waiting(&mut self) -> Vec<T> {
-        let entries = self.by_entity.values_mut().flat_map(|queue| std::mem::take(&mut queue.waiting));
+        let entries = self.by_name.values_mut().flat_map(|queue| std::mem::take(&mut queue.waiting));
         entries
             .filter_map(|entry| if let Entry::Command { command, .. } = entry { Some(command) } else { None })
             .collect()
     }
 
-    fn queue(&mut self, entity: &EntityKey) -> &mut Queue<T> {
+    fn queue(&mut self, name: &QueueName) -> &mut Queue<T> {
         let new = || Queue { is_running: false, is_broken: false, waiting: VecDeque::new() };
-        self.by_entity.entry(entity.clone()).or_insert_with(new)
+        self.by_name.entry(name.clone()).or_insert_with(new)
     }
 }
 
@@ -109,8 +117,8 @@ mod tests {
     use super::Step::{Hold, Run};
     use super::*;
 
-    fn key(id: &str) -> EntityKey {
-        EntityKey::new("cart", id).unwrap()
+    fn key(id: &str) -> QueueName {
+        QueueName::Entity(EntityKey::new("cart", id).unwrap())
     }
 
     fn steps(queues: &mut Queues<u32>, id: &str) -> Vec<Step<u32>> {
@@ -134,7 +142,7 @@ mod tests {
         queues.finish(&a, true);
         assert_eq!(steps(&mut queues, "a"), [Run(2)]);
         queues.finish(&a, true);
-        assert_eq!((steps(&mut queues, "a"), queues.entities()), (vec![], 1));
+        assert_eq!((steps(&mut queues, "a"), queues.count()), (vec![], 1));
     }
 
     #[test]
@@ -144,7 +152,7 @@ mod tests {
         queues.push(&a, 2, true);
         (0..100).for_each(|_| queues.push_refused(&a));
         queues.push(&a, 4, true);
-        assert_eq!(queues.by_entity[&a].waiting.len(), 4);
+        assert_eq!(queues.by_name[&a].waiting.len(), 4);
         for expected in [Run(1), Run(2), Hold(4)] {
             assert_eq!(steps(&mut queues, "a"), [expected]);
             queues.finish(&a, true);

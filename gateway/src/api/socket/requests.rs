@@ -7,7 +7,6 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use berth_shared::ids::Version;
-use berth_shared::key::EntityKey;
 use berth_shared::problem::Code;
 use bytes::{BufMut, Bytes, BytesMut};
 use futures_util::future::{AbortHandle, BoxFuture, abortable};
@@ -18,9 +17,10 @@ use http_body_util::Full;
 
 use super::caller::Caller;
 use super::envelope::{self, Effect};
-use super::flights::{Flights, Landing};
+use super::flights::{Flight, Flights, Landing};
+use super::frames::Frames;
 use super::message::{self, Id};
-use super::queues::{Queues, Step};
+use super::queues::{QueueName, Queues, Step};
 use super::subscriptions::Subscriptions;
 use super::ticket::{Stored, Ticket};
 use super::wire::Wire;
@@ -34,8 +34,8 @@ use crate::operations::problem::Problem;
 /// Limits on the unanswered requests of one socket, and on their messages.
 const OPEN_MAX: usize = 128;
 const OPEN_BYTES_MAX: usize = 2 * 1024 * 1024;
-/// Limit on the entities whose queues one socket remembers. Forgetting a broken one could change the order of commands.
-const ENTITIES_MAX: usize = 1024;
+/// Limit on the queues that one socket remembers. Forgetting a broken one could change the order of commands.
+const QUEUES_MAX: usize = 1024;
 /// Time that an answer waits for the results of the queries that it settles.
 const SETTLE_TIME: Duration = Duration::from_secs(1);
 
@@ -49,13 +49,16 @@ pub(super) struct Requests<N> {
     /// A cancelled request yields `None`.
     running: FuturesUnordered<BoxFuture<'static, Option<Event>>>,
     is_leaving: bool,
+    /// True if the client has asked for a queue per family.
+    pub(super) orders_families: bool,
 }
 
 /// The other parts of a socket that requests use.
-pub(super) struct Outlets<'a> {
+pub(super) struct Outlets<'a, N> {
     pub(super) caller: &'a Caller,
     pub(super) wire: &'a mut Wire,
     pub(super) subscriptions: &'a mut Subscriptions,
+    pub(super) frames: &'a mut Frames<N>,
 }
 
 struct Open {
@@ -77,6 +80,7 @@ struct Command {
     id: Id,
     request: Request<Full<Bytes>>,
     ticket: Ticket,
+    effect: Effect,
     settle: Vec<Id>,
 }
 
@@ -104,6 +108,7 @@ impl<N: Nodes> Requests<N> {
             flights: Flights::default(),
             running: FuturesUnordered::new(),
             is_leaving: false,
+            orders_families: false,
         }
     }
 
@@ -117,7 +122,7 @@ impl<N: Nodes> Requests<N> {
 
     /// Returns whether the client should continue on a new socket, which remembers nothing.
     pub(super) fn is_worn_out(&self) -> bool {
-        self.queues.entities() > ENTITIES_MAX
+        self.queues.count() > QUEUES_MAX
     }
 
     pub(super) fn flights(&self) -> &Flights {
@@ -125,18 +130,19 @@ impl<N: Nodes> Requests<N> {
     }
 
     /// Starts, queues or refuses a request. `text` is its whole message.
-    pub(super) fn arrive(&mut self, id: Id, asked: message::Request<'_>, text: &Bytes, outlets: &mut Outlets<'_>) {
+    pub(super) fn arrive(&mut self, id: Id, asked: message::Request<'_>, text: &Bytes, outlets: &mut Outlets<'_, N>) {
         if self.is_leaving {
             return self.hold(id, outlets.wire);
         }
         let effect = Effect::of(&asked);
+        let queue = effect.queue(self.orders_families);
         let Admitted { request, ticket, hold } = match self.admit(&asked, text, &effect, outlets.caller) {
             Ok(admitted) => admitted,
             Err(problem) => {
                 self.refuse(id, envelope::path_of(&asked), problem, outlets.wire);
-                if let Effect::Command(entity) = &effect {
-                    self.queues.push_refused(entity);
-                    self.advance(entity, outlets);
+                if let Some(queue) = &queue {
+                    self.queues.push_refused(queue);
+                    self.advance(queue, outlets);
                 }
                 return;
             }
@@ -150,10 +156,10 @@ impl<N: Nodes> Requests<N> {
         let mut settle = asked.settle;
         settle.sort_unstable();
         settle.dedup();
-        let command = Command { id, request, ticket, settle };
-        if let Effect::Command(entity) = &effect {
-            self.queues.push(entity, command, asked.is_behind);
-            self.advance(entity, outlets);
+        let command = Command { id, request, ticket, effect, settle };
+        if let Some(queue) = &queue {
+            self.queues.push(queue, command, asked.is_behind);
+            self.advance(queue, outlets);
         } else {
             self.start(command, None, outlets.caller);
         }
@@ -183,7 +189,7 @@ impl<N: Nodes> Requests<N> {
     }
 
     /// Deals with the next request that has got further.
-    pub(super) fn poll(&mut self, context: &mut Context<'_>, outlets: &mut Outlets<'_>) -> Poll<()> {
+    pub(super) fn poll(&mut self, context: &mut Context<'_>, outlets: &mut Outlets<'_, N>) -> Poll<()> {
         let Poll::Ready(Some(event)) = self.running.poll_next_unpin(context) else { return Poll::Pending };
         match event {
             Some(Event::Answered(id, number, message)) => self.finish(id, number, message, outlets.wire),
@@ -207,10 +213,13 @@ impl<N: Nodes> Requests<N> {
 
     /// Sends the outcomes that wait for nothing any more, each followed by the messages that it has held back. Returns whether
     /// there were any.
-    pub(super) fn send_landed(&mut self, Outlets { wire, subscriptions, .. }: &mut Outlets<'_>) -> bool {
+    pub(super) fn send_landed(&mut self, Outlets { wire, subscriptions, .. }: &mut Outlets<'_, N>) -> bool {
         let mut has_sent = false;
         while let Some((id, landing)) = self.flights.take_landed(|id| subscriptions.contains(id)) {
-            let Landing { mut message, is_answer, refreshes, .. } = landing;
+            let Landing { mut message, is_answer, refreshes, settles, .. } = landing;
+            if settles {
+                message.put_slice(b",\"settles\":true");
+            }
             let fresh = refreshes.iter().filter(|(_, refresh, asked)| refresh.has_answered(*asked));
             if !refreshes.is_empty() && fresh.clone().count() == refreshes.len() {
                 message.put_slice(b",\"settled\":true");
@@ -270,10 +279,10 @@ impl<N: Nodes> Requests<N> {
         self.open_bytes -= self.open.remove(&id).map_or(0, |open| open.bytes);
     }
 
-    fn advance(&mut self, entity: &EntityKey, outlets: &mut Outlets<'_>) {
-        while let Some(step) = self.queues.step(entity) {
+    fn advance(&mut self, queue: &QueueName, outlets: &mut Outlets<'_, N>) {
+        while let Some(step) = self.queues.step(queue) {
             match step {
-                Step::Run(command) => self.start(command, Some(entity.clone()), outlets.caller),
+                Step::Run(command) => self.start(command, Some(queue.clone()), outlets.caller),
                 Step::Hold(command) => self.hold(command.id, outlets.wire),
             }
         }
@@ -295,11 +304,13 @@ impl<N: Nodes> Requests<N> {
 
     fn start(
         &mut self,
-        Command { id, mut request, ticket, settle }: Command,
-        entity: Option<EntityKey>,
+        Command { id, mut request, ticket, effect, settle }: Command,
+        queue: Option<QueueName>,
         caller: &Caller,
     ) {
-        let number = self.flights.start(id, entity, settle);
+        let family = effect.family();
+        let entity = if let Effect::Command(entity) = effect { Some(entity) } else { None };
+        let number = self.flights.start(Flight { id, entity, family, queue, queries: settle, landing: None });
         request.extensions_mut().insert(ticket.clone());
         let mut answer = self.answer(id, request, caller);
         self.running.push(Box::pin(async move {
@@ -317,20 +328,22 @@ impl<N: Nodes> Requests<N> {
     }
 
     /// Prepares the message with a command's outcome for [`Self::send_landed`], and lets the queue go on.
-    fn land(&mut self, number: u64, stored: Option<Stored>, told: (BytesMut, bool), outlets: &mut Outlets<'_>) {
+    fn land(&mut self, number: u64, stored: Option<Stored>, told: (BytesMut, bool), outlets: &mut Outlets<'_, N>) {
         let Some(flight) = self.flights.get_mut(number) else { return };
-        let settled = flight.queries.iter().filter(|_| matches!(stored, Some(Stored::Accepted(_))));
+        let is_accepted = matches!(stored, Some(Stored::Accepted(_)));
+        let settles = is_accepted && flight.family.as_ref().is_some_and(|root| outlets.frames.settle(root, flight.id));
+        let settled = flight.queries.iter().filter(|_| is_accepted);
         let refreshes: Vec<_> = settled.filter_map(|id| outlets.subscriptions.refresh(*id)).collect();
         if !refreshes.is_empty() {
             let time = self.api.operations.seams.spawner.sleep(SETTLE_TIME);
             self.running.push(Box::pin(time.map(move |()| Some(Event::Overdue(number)))));
         }
-        flight.landing = Some(Landing { message: told.0, is_answer: told.1, refreshes, is_overdue: false });
-        let Some(entity) = flight.entity.clone() else { return };
+        flight.landing = Some(Landing { message: told.0, is_answer: told.1, refreshes, settles, is_overdue: false });
+        let Some(queue) = flight.queue.clone() else { return };
         // Before any `held` that follows from it.
         self.send_landed(outlets);
-        self.queues.finish(&entity, stored.is_some());
-        self.advance(&entity, outlets);
+        self.queues.finish(&queue, stored.is_some());
+        self.advance(&queue, outlets);
     }
 
     /// Sends an answer. If the `stored` of its command still waits for queries, the answer takes its place.

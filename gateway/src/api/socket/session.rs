@@ -15,12 +15,14 @@ use serde_json::value::RawValue;
 use tokio_tungstenite::tungstenite::Utf8Bytes;
 
 use super::caller::{Caller, Opening};
+use super::frames::Frames;
 use super::joins::Joins;
-use super::message::{self, Id, Incoming};
+use super::message::{self, Features, Id, Incoming};
 use super::pace::Pace;
+use super::patches::Patches;
 use super::requests::{Outlets, Requests};
 use super::subscriptions::Subscriptions;
-use super::watches::Watches;
+use super::watches::{Carriers, Watches};
 use super::wire::{End, Received, Wire};
 use crate::api::Api;
 use crate::nodes::Nodes;
@@ -59,6 +61,9 @@ struct Session<'a, N> {
     watches: Watches,
     joins: Joins,
     subscriptions: Subscriptions,
+    frames: Frames<N>,
+    /// True once the client has chosen its features.
+    has_chosen: bool,
     _permit: StreamPermit,
 }
 
@@ -105,7 +110,7 @@ async fn greet<N: Nodes>(api: &Api<N>, opening: Opening, wire: &mut Wire) -> Res
     let caller = Caller::authenticate(operations.clone(), Arc::new(opening), token).await?;
     let permit = operations.enter_stream(&caller.principal)?;
     wire.trust();
-    wire.send(caller.greeting(operations.seams.clock.wall_micros()));
+    wire.send(caller.greeting(operations));
     Ok((caller, permit))
 }
 
@@ -124,6 +129,8 @@ impl<'a, N: Nodes> Session<'a, N> {
             watches: Watches::default(),
             joins: Joins::new(operations.seams.clock.now()),
             subscriptions: Subscriptions::default(),
+            frames: Frames::new(),
+            has_chosen: false,
             _permit: permit,
             caller,
             api,
@@ -179,8 +186,17 @@ impl<'a, N: Nodes> Session<'a, N> {
         {
             has_worked = true;
             if let Some(id) = ended {
-                self.forget(id);
+                let (watches, mut carriers) = self.watches();
+                if !watches.resume(id, &mut carriers) {
+                    self.forget(id);
+                }
             }
+        }
+        let patches = &mut self.subscriptions.patches;
+        if let Poll::Ready(leaving) = self.frames.poll(context, self.requests.flights(), patches, self.wire) {
+            has_worked = true;
+            let (watches, mut carriers) = self.watches();
+            leaving.into_iter().for_each(|id| watches.go_on_alone(id, &mut carriers));
         }
         has_worked |= self.poll_requests(context).is_ready();
         if self.tick.poll_unpin(context).is_ready() {
@@ -192,9 +208,19 @@ impl<'a, N: Nodes> Session<'a, N> {
 
     /// Ready if anything has happened, which may have let subscriptions go on.
     fn poll_requests(&mut self, context: &mut Context<'_>) -> Poll<()> {
-        let mut outlets = Outlets { caller: &self.caller, wire: self.wire, subscriptions: &mut self.subscriptions };
-        let polled = self.requests.poll(context, &mut outlets);
-        if self.requests.send_landed(&mut outlets) { Poll::Ready(()) } else { polled }
+        let (requests, mut outlets) = self.requests();
+        let polled = requests.poll(context, &mut outlets);
+        if requests.send_landed(&mut outlets) { Poll::Ready(()) } else { polled }
+    }
+
+    fn requests(&mut self) -> (&mut Requests<N>, Outlets<'_, N>) {
+        let Self { requests, caller, wire, subscriptions, frames, .. } = self;
+        (requests, Outlets { caller, wire, subscriptions, frames })
+    }
+
+    fn watches(&mut self) -> (&mut Watches, Carriers<'_, N>) {
+        let Self { watches, api, caller, subscriptions, frames, .. } = self;
+        (watches, Carriers { api, caller, subscriptions, frames })
     }
 
     /// Runs the commands that are left, whose answers nobody reads.
@@ -231,7 +257,7 @@ impl<'a, N: Nodes> Session<'a, N> {
     fn dispatch(&mut self, text: &Utf8Bytes) -> Result<(), Problem> {
         let incoming = Incoming::parse(text)?;
         if let Incoming::Request(id, _) | Incoming::Watch(id, ..) | Incoming::Join(id, _) = &incoming
-            && (self.requests.contains(*id) || self.subscriptions.contains(*id))
+            && (self.requests.contains(*id) || self.subscriptions.contains(*id) || self.watches.contains(*id))
         {
             return Err(Problem::invalid(format!("the id {id} is still in use")));
         }
@@ -243,17 +269,16 @@ impl<'a, N: Nodes> Session<'a, N> {
                 self.renewal =
                     Some(Caller::authenticate(self.api.operations.clone(), self.caller.opening(), token).boxed());
             }
+            Incoming::Use(features) => self.choose(features)?,
             Incoming::Request(id, request) => {
-                let mut outlets =
-                    Outlets { caller: &self.caller, wire: self.wire, subscriptions: &mut self.subscriptions };
-                self.requests.arrive(id, request, text.as_ref(), &mut outlets);
+                let (requests, mut outlets) = self.requests();
+                requests.arrive(id, request, text.as_ref(), &mut outlets);
             }
             // The client repeats these on its next socket.
             Incoming::Watch(..) | Incoming::Join(..) if self.ending.is_none() => {}
             Incoming::Watch(id, watch, headers) => {
-                if let Err(refusal) =
-                    self.watches.add((id, watch, headers), &self.api, &self.caller, &mut self.subscriptions)
-                {
+                let (watches, mut carriers) = self.watches();
+                if let Err(refusal) = watches.add((id, watch, headers), &mut carriers) {
                     self.wire.send(refusal);
                 }
             }
@@ -272,6 +297,15 @@ impl<'a, N: Nodes> Session<'a, N> {
             Incoming::Read(mark) => self.wire.confirm(mark)?,
             Incoming::Ping => self.wire.send(Bytes::from_static(b"{\"pong\":true}")),
         }
+        Ok(())
+    }
+
+    fn choose(&mut self, Features { family, frames, patches, parts }: Features) -> Result<(), Problem> {
+        if std::mem::replace(&mut self.has_chosen, true) {
+            return Err(Problem::invalid("a socket takes use only once"));
+        }
+        (self.requests.orders_families, self.frames.is_used, self.wire.sends_parts) = (family, frames, parts);
+        self.subscriptions.patches = Patches::new(patches);
         Ok(())
     }
 
@@ -303,9 +337,10 @@ impl<'a, N: Nodes> Session<'a, N> {
             return Err(Problem::new(Code::Unavailable, detail));
         }
         (self.lapse, self.caller) = (caller.lapse(&self.api.operations), caller);
-        self.wire.send(self.caller.greeting(self.api.operations.seams.clock.wall_micros()));
+        self.wire.send(self.caller.greeting(&self.api.operations));
         if has_other_rights {
-            self.watches.restart(&self.api, &self.caller, &mut self.subscriptions);
+            let (watches, mut carriers) = self.watches();
+            watches.restart(&mut carriers);
             for end in self.joins.restart(&self.api, &self.caller, &mut self.subscriptions) {
                 self.wire.send(end);
             }
@@ -323,13 +358,15 @@ impl<'a, N: Nodes> Session<'a, N> {
     /// Forgets what a subscription was made from, once it has ended.
     fn forget(&mut self, id: Id) {
         self.watches.forget(id);
+        self.frames.remove(id);
+        self.subscriptions.patches.forget(id);
         self.joins.forget(id);
     }
 
     fn unsubscribe(&mut self) {
         // A client that was told to leave comes back through another gateway.
         self.joins.leave(self.ending.is_none());
-        (self.watches, self.subscriptions) = (Watches::default(), Subscriptions::default());
+        (self.watches, self.subscriptions, self.frames) = (Watches::default(), Subscriptions::default(), Frames::new());
     }
 }
 

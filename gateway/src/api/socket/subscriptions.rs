@@ -13,6 +13,7 @@ use futures_util::stream::{BoxStream, FuturesUnordered};
 
 use super::flights::Flights;
 use super::message::Id;
+use super::patches::Patches;
 use super::wire::Wire;
 use crate::operations::query::Refresh;
 
@@ -29,6 +30,8 @@ pub(super) struct Subscriptions {
     held: BTreeMap<Id, Held>,
     /// Streams take turns, so a busy one cannot starve the others. A read of a cancelled one yields `None`.
     reads: FuturesUnordered<BoxFuture<'static, Option<Read>>>,
+    /// Also knows the results that frames have sent.
+    pub(super) patches: Patches,
 }
 
 /// What a stream tells about, as far as commands are concerned.
@@ -70,6 +73,7 @@ impl Subscriptions {
 
     pub(super) fn remove(&mut self, id: Id) {
         self.held.remove(&id);
+        self.patches.forget(id);
         if let Some(subscription) = self.open.remove(&id) {
             subscription.abort.abort();
         }
@@ -93,9 +97,9 @@ impl Subscriptions {
         let Poll::Ready(Some(read)) = self.reads.poll_next_unpin(context) else { return Poll::Pending };
         let Some((id, message, rest)) = read else { return Poll::Ready(None) };
         let Some(message) = message else {
-            // The last message is a refusal, which has no effect of a command.
+            // The last message is a refusal, which has no effect of a command. A stream that returns to frames has none.
             if let Some(held) = self.held.remove(&id) {
-                wire.send(held.message);
+                wire.send(self.shortened(id, held.message));
             }
             self.open.remove(&id);
             return Poll::Ready(Some(id));
@@ -103,7 +107,7 @@ impl Subscriptions {
         let latest = flights.latest();
         if !self.must_wait(id, latest, flights) {
             self.held.remove(&id);
-            wire.send(message);
+            wire.send(self.shortened(id, message));
             self.read(id, rest);
         } else if matches!(self.subject(id), Some(Subject::Query(refresh)) if refresh.is_awaited()) {
             self.held.insert(id, Held { message, latest, rest: None });
@@ -120,7 +124,7 @@ impl Subscriptions {
         if let Some(rest) = rest {
             self.read(id, rest);
         }
-        Some(message)
+        Some(self.shortened(id, message))
     }
 
     /// Sends the messages that no flight holds back any more.
@@ -131,6 +135,11 @@ impl Subscriptions {
                 wire.send(message);
             }
         }
+    }
+
+    /// To be called for a message that is about to be sent.
+    fn shortened(&mut self, id: Id, message: Bytes) -> Bytes {
+        if matches!(self.subject(id), Some(Subject::Query(_))) { self.patches.shorten(id, message) } else { message }
     }
 
     fn subject(&self, id: Id) -> Option<&Subject> {

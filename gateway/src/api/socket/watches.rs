@@ -1,50 +1,78 @@
-//! The watches of a socket. Each is one entity or one query, with the messages of `/v1/watch`, and fails on its own.
+//! The watches of a socket. Each is one entity or one query, with the messages of `/v1/watch`, and fails on its own. It is
+//! carried by the `frames` of its family, or else by a stream of its own.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use berth_shared::auth::Principal;
 use berth_shared::problem::Code;
+use berth_shared::seam::Clock;
 use bytes::Bytes;
+use futures_util::stream::BoxStream;
 use futures_util::{StreamExt, stream};
 use http::HeaderMap;
 
 use super::caller::Caller;
+use super::frames::Frames;
 use super::message::{self, Headers, Id, Watch};
-use super::subscriptions::{Messages, Subject, Subscriptions};
+use super::subscriptions::{Subject, Subscriptions};
 use crate::api::{Api, watch};
 use crate::nodes::Nodes;
 use crate::operations::Operations;
 use crate::operations::header::BERTH_SESSION;
 use crate::operations::problem::Problem;
-use crate::operations::query::Refresh;
-use crate::operations::watch::WatchTarget;
+use crate::operations::query::{Framed, Refresh, Report};
+use crate::operations::watch::{Snapshot, WatchTarget};
 
 /// Limits on the watches of one socket, and on their names and headers, which are kept while they run.
 const WATCHES_MAX: usize = 1024;
 const BYTES_MAX: usize = 1024 * 1024;
 /// Pause before an entity beyond a limit is tried again.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
+/// Time for which a watch that has left the frames stays out of them, unless it becomes stale.
+const ALONE_TIME: Duration = Duration::from_mins(1);
 
-/// What the client has asked for, so that its watches can begin again with other rights.
+/// What the client has asked for, so that its watches can begin again.
 #[derive(Debug, Default)]
 pub(super) struct Watches {
-    by_id: BTreeMap<Id, (Watch, HeaderMap)>,
+    by_id: BTreeMap<Id, Watched>,
     /// The sum of their sizes.
     bytes: usize,
 }
 
+#[derive(Debug)]
+struct Watched {
+    watch: Watch,
+    headers: HeaderMap,
+    /// Set by its stream, if that ends so that the watch can return to the frames.
+    returns: Arc<AtomicBool>,
+}
+
+/// The other parts of a socket that watches use.
+pub(super) struct Carriers<'a, N> {
+    pub(super) api: &'a Api<N>,
+    pub(super) caller: &'a Caller,
+    pub(super) subscriptions: &'a mut Subscriptions,
+    pub(super) frames: &'a mut Frames<N>,
+}
+
+/// Updates, each with whether it has a state or a result.
+type Updates = BoxStream<'static, (bool, Bytes)>;
+
 impl Watches {
+    pub(super) fn contains(&self, id: Id) -> bool {
+        self.by_id.contains_key(&id)
+    }
+
     /// Begins a watch, or returns the message that refuses it.
     pub(super) fn add<N: Nodes>(
         &mut self,
         (id, watch, headers): (Id, Watch, Headers<'_>),
-        api: &Api<N>,
-        caller: &Caller,
-        subscriptions: &mut Subscriptions,
+        carriers: &mut Carriers<'_, N>,
     ) -> Result<(), Bytes> {
-        let refuse = |problem| refusal(id, &watch, problem, api.operations.seams.random.next_u128());
+        let refuse = |problem| refusal(id, &watch, problem, carriers.api.operations.seams.random.next_u128());
         let mut kept = HeaderMap::new();
         for (name, value) in &headers.parse().map_err(refuse)? {
             if name == BERTH_SESSION || name == "prefer" {
@@ -56,27 +84,109 @@ impl Watches {
             let detail = "a socket has at most 1,024 watches, with 1 MiB of paths, ids and headers";
             return Err(refuse(Problem::new(Code::Overloaded, detail)));
         }
-        let (subject, messages) = begin(id, &watch, kept.clone(), api, caller);
-        subscriptions.insert(id, subject, messages);
-        self.by_id.insert(id, (watch, kept));
+        self.by_id
+            .entry(id)
+            .or_insert(Watched { watch, headers: kept, returns: Arc::default() })
+            .begin(id, true, carriers);
         self.bytes = bytes;
         Ok(())
     }
 
     pub(super) fn forget(&mut self, id: Id) {
-        self.bytes -= self.by_id.remove(&id).map_or(0, |(watch, headers)| size(&watch, &headers));
+        self.bytes -= self.by_id.remove(&id).map_or(0, |watched| size(&watched.watch, &watched.headers));
     }
 
     /// Begins all watches again, each with its first message.
-    pub(super) fn restart<N: Nodes>(&mut self, api: &Api<N>, caller: &Caller, subscriptions: &mut Subscriptions) {
-        for (id, (watch, headers)) in &mut self.by_id {
-            if let Watch::Entity(entity) = watch {
-                entity.version = None;
-            }
-            let (subject, messages) = begin(*id, watch, headers.clone(), api, caller);
-            subscriptions.insert(*id, subject, messages);
+    pub(super) fn restart<N: Nodes>(&mut self, carriers: &mut Carriers<'_, N>) {
+        self.by_id.iter_mut().for_each(|(id, watched)| watched.begin(*id, true, carriers));
+    }
+
+    /// Gives a stream to a watch that has left the frames.
+    pub(super) fn go_on_alone<N: Nodes>(&mut self, id: Id, carriers: &mut Carriers<'_, N>) {
+        if let Some(watched) = self.by_id.get_mut(&id) {
+            watched.begin(id, false, carriers);
         }
     }
+
+    /// Returns a watch whose stream has ended to the frames, if it has ended for that. Returns whether it has.
+    pub(super) fn resume<N: Nodes>(&mut self, id: Id, carriers: &mut Carriers<'_, N>) -> bool {
+        let watched = self.by_id.get_mut(&id).filter(|watched| watched.returns.swap(false, Ordering::Relaxed));
+        watched.map(|watched| watched.begin(id, true, carriers)).is_some()
+    }
+}
+
+impl Watched {
+    fn begin<N: Nodes>(&mut self, id: Id, may_be_framed: bool, carriers: &mut Carriers<'_, N>) {
+        let Carriers { api, caller, subscriptions, frames } = carriers;
+        subscriptions.remove(id);
+        frames.remove(id);
+        let (parts, principal, operations) = (caller.parts(self.headers.clone()), &caller.principal, &api.operations);
+        let (trace_id, query) = (operations.seams.random.next_u128(), |path: &String| watch::Query {
+            name: id.to_string(),
+            path: path.clone(),
+        });
+        let admitted = match &mut self.watch {
+            Watch::Query(path) => api.admit_query(&query(path), &parts, principal),
+            Watch::Entity(entity) => {
+                let target = api.admit_to_watch(entity, &parts, principal);
+                // Whenever it begins again, the client may have another version.
+                entity.version = None;
+                target.map(|target| (Framed::Entity(target), Duration::ZERO))
+            }
+        };
+        let refused = |problem| stream::iter([refusal(id, &self.watch, problem, trace_id)]).boxed();
+        let (framed, time) = match admitted {
+            Ok(admitted) => admitted,
+            Err(problem) => return subscriptions.insert(id, Subject::Other, refused(problem)),
+        };
+        let family = frames.is_used.then(|| framed.family()).flatten();
+        if let Some(root) = family.clone().filter(|_| may_be_framed)
+            && frames.add(id, (root, framed.clone(), time), principal, operations).is_some()
+        {
+            return;
+        }
+        let (subject, mut updates) = match (framed, &self.watch) {
+            (Framed::Entity(target), _) => {
+                (Subject::Entity(target.key.clone()), states(operations.clone(), target, principal.clone(), trace_id))
+            }
+            (_, Watch::Entity(_)) => return,
+            (_, Watch::Query(path)) => {
+                let (query, refresh) = (query(path), Arc::<Refresh>::default());
+                let reports = match api.reports(&query, &parts, principal, "", refresh.clone()) {
+                    Ok(reports) => reports,
+                    Err(problem) => return subscriptions.insert(id, Subject::Other, refused(problem)),
+                };
+                let update = move |report| {
+                    (matches!(report, Report::Answer(_)), watch::query_message(&query.name, report, trace_id))
+                };
+                (Subject::Query(refresh), reports.map(update).boxed())
+            }
+        };
+        if family.is_some() {
+            self.returns = Arc::default();
+            updates = until_return(updates, self.returns.clone(), operations.seams.clock.clone());
+        }
+        subscriptions.insert(
+            id,
+            subject,
+            updates.map(move |(_, update)| message::with_member(id, "update", &update)).boxed(),
+        );
+    }
+}
+
+/// Ends before the first content that comes after staleness or after [`ALONE_TIME`], and sets `returns`. A frame then has it.
+fn until_return(updates: Updates, returns: Arc<AtomicBool>, clock: Arc<dyn Clock>) -> Updates {
+    let mut returns_at = clock.now() + ALONE_TIME;
+    let goes_on = move |(has_content, _): &(bool, Bytes)| {
+        let now = clock.now();
+        if !has_content {
+            returns_at = now;
+        }
+        let is_over = *has_content && now >= returns_at;
+        returns.store(is_over, Ordering::Relaxed);
+        std::future::ready(!is_over)
+    };
+    updates.take_while(goes_on).boxed()
 }
 
 fn size(watch: &Watch, headers: &HeaderMap) -> usize {
@@ -87,33 +197,13 @@ fn size(watch: &Watch, headers: &HeaderMap) -> usize {
     names + headers.values().map(http::HeaderValue::len).sum::<usize>()
 }
 
-fn begin<N: Nodes>(id: Id, watch: &Watch, headers: HeaderMap, api: &Api<N>, caller: &Caller) -> (Subject, Messages) {
-    let (parts, principal) = (caller.parts(headers), &caller.principal);
-    let trace_id = api.operations.seams.random.next_u128();
-    let (subject, updates) = match watch {
-        Watch::Query(path) => {
-            let (query, refresh) =
-                (watch::Query { name: id.to_string(), path: path.clone() }, Arc::<Refresh>::default());
-            (Subject::Query(refresh.clone()), api.watch_query(&query, &parts, principal, ("", trace_id), refresh))
-        }
-        Watch::Entity(entity) => match api.admit_to_watch(entity, &parts, principal) {
-            Ok(target) => (
-                Subject::Entity(target.key.clone()),
-                states(api.operations.clone(), target, principal.clone(), trace_id),
-            ),
-            Err(problem) => return (Subject::Other, stream::iter([refusal(id, watch, problem, trace_id)]).boxed()),
-        },
-    };
-    (subject, updates.map(move |update| message::with_member(id, "update", &update)).boxed())
-}
-
 /// The states of an entity. While a limit is reached, the entity is stale, and waits for room.
 fn states<N: Nodes>(
     operations: Arc<Operations<N>>,
     target: WatchTarget,
     principal: Principal,
     trace_id: u128,
-) -> Messages {
+) -> Updates {
     let attempts = stream::unfold(Some((operations, target, principal, false)), move |state| async move {
         let (operations, target, principal, is_stale) = state?;
         if is_stale {
@@ -126,12 +216,13 @@ fn states<N: Nodes>(
                 let messages = changes.map(move |(key, snapshot)| {
                     // The stream owns the hold, so that both end together.
                     let _counted = &hold;
-                    watch::message(key.kind(), key.id(), snapshot, trace_id)
+                    let has_content = !matches!(snapshot, Snapshot::Stale | Snapshot::Refused(..));
+                    (has_content, watch::message(key.kind(), key.id(), snapshot, trace_id))
                 });
                 Some((messages.boxed(), None))
             }
             Err(cause) => {
-                let told = (!is_stale).then(|| watch::postponed(key.kind(), key.id(), cause, trace_id));
+                let told = (!is_stale).then(|| (false, watch::postponed(key.kind(), key.id(), cause, trace_id)));
                 // Without a version, the first state is sent even if the client has it, and ends the staleness.
                 let target = WatchTarget { version: None, ..target };
                 Some((stream::iter(told).boxed(), Some((operations, target, principal, true))))

@@ -1,4 +1,4 @@
-//! The frames of a socket, and its back-pressure. Knows no message but `mark` and `ping`.
+//! The frames of a socket, and its back-pressure. Knows no message but `mark` and `ping`, and cuts long ones into parts.
 //!
 //! A browser reads whatever arrives, so TCP does not tell whether its page keeps up. The wire therefore puts marks between the
 //! messages, which the client repeats once it has come to them.
@@ -35,6 +35,8 @@ const BUFFER_BYTES: usize = 4 * 1024;
 const FRAME_BYTES_MAX: usize = 8 * 1024 - 16;
 /// Only pongs for a client that does not read can fill the library's buffer this far.
 const WRITE_BUFFER_BYTES_MAX: usize = 64 * 1024;
+/// Limit on the text in a part of a message.
+const PART_BYTES_MAX: usize = 16 * 1024;
 /// Distance between marks.
 const MARK_BYTES: u64 = 32 * 1024;
 /// With this much unconfirmed, subscriptions pause. With this much unwritten, the client's messages wait too.
@@ -49,6 +51,8 @@ pub(super) struct Wire {
     clock: Arc<dyn Clock>,
     /// Messages that the library does not have yet. The first may be the rest of one.
     outbox: VecDeque<Bytes>,
+    /// True if the client has asked for long messages in parts.
+    pub(super) sends_parts: bool,
     is_within_message: bool,
     owes_ping: bool,
     owes_flush: bool,
@@ -106,6 +110,7 @@ impl Wire {
             socket,
             clock,
             outbox: VecDeque::new(),
+            sends_parts: false,
             is_within_message: false,
             owes_ping: false,
             owes_flush: false,
@@ -151,6 +156,21 @@ impl Wire {
         if self.has_room() {
             self.progressed_at = self.sent_at;
         }
+        if !self.sends_parts || message.len() <= PART_BYTES_MAX {
+            return self.push_and_mark(message);
+        }
+        let mut rest = &message[..];
+        while !rest.is_empty() {
+            // Each part must be UTF-8 by itself, so none begins with a continuation byte.
+            let is_boundary = |end: &usize| rest.get(*end).is_none_or(|byte| byte & 0xC0 != 0x80);
+            let end = (1..=rest.len().min(PART_BYTES_MAX)).rev().find(is_boundary).unwrap_or(rest.len());
+            let (part, later) = rest.split_at(end);
+            self.push_and_mark([if later.is_empty() { b"=" } else { b"+" }, part].concat().into());
+            rest = later;
+        }
+    }
+
+    fn push_and_mark(&mut self, message: Bytes) {
         self.push(message);
         if self.sent - self.marked >= MARK_BYTES {
             self.marked = self.sent;

@@ -18,7 +18,7 @@ use http::request::Parts;
 use schemars::JsonSchema;
 use serde::Deserialize;
 
-pub(super) use self::queries::{Query, query_refusal};
+pub(super) use self::queries::{Query, query_message, query_refusal};
 
 use self::queries::{NAME_BYTES_MAX, QUERIES_MAX};
 use super::answer::{put_history, put_json, put_number, put_text};

@@ -1,6 +1,7 @@
 //! The live queries and live totals of a watch. Each is named by the path that would read it once, and fails on its own.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use berth_shared::auth::{Principal, Role, Target};
 use bytes::{BufMut, Bytes, BytesMut};
@@ -18,7 +19,7 @@ use crate::api::{Api, header};
 use crate::nodes::Nodes;
 use crate::operations::guard;
 use crate::operations::problem::Problem;
-use crate::operations::query::{Caller, QueryRequest, Refresh, Report, TotalsRequest};
+use crate::operations::query::{Caller, Framed, QueryRequest, Refresh, Report, TotalsRequest};
 
 /// Limit on the queries and totals of one watch.
 pub(super) const QUERIES_MAX: usize = 64;
@@ -71,10 +72,33 @@ impl<N: Nodes> Api<N> {
         let name = query.name.clone();
         let reports = self.reports(query, parts, principal, traceparent, refresh);
         let reports = reports.unwrap_or_else(|problem| stream::iter([Report::Refused(problem)]).boxed());
-        reports.map(move |report| message(&name, report, trace_id)).boxed()
+        reports.map(move |report| query_message(&name, report, trace_id)).boxed()
     }
 
-    fn reports(
+    /// Checks a query, and its caller's roles. Returns it with the time limit of a run.
+    pub(in crate::api) fn admit_query(
+        &self,
+        query: &Query,
+        parts: &Parts,
+        principal: &Principal,
+    ) -> Result<(Framed, Duration), Problem> {
+        let framed = match self.authorize_query(query, parts, principal)? {
+            Asked::Query(request) => Framed::Page(request),
+            Asked::Totals(request) => Framed::Totals(request),
+        };
+        header::session(&parts.headers)?;
+        Ok((framed, Preferences::of(&parts.headers).deadline()))
+    }
+
+    fn authorize_query(&self, query: &Query, parts: &Parts, principal: &Principal) -> Result<Asked, Problem> {
+        let (asked, about) = (query.parse()?, guard::about(parts));
+        let (Asked::Query(QueryRequest { kind, .. }) | Asked::Totals(TotalsRequest { kind, .. })) = &asked;
+        guard::authorize_or_use(&self.operations.guard, principal, Role::Read, Target::Kind(kind), &about)?;
+        Ok(asked)
+    }
+
+    /// The reports of one query, with the JSON of its results.
+    pub(in crate::api) fn reports(
         &self,
         query: &Query,
         parts: &Parts,
@@ -82,15 +106,13 @@ impl<N: Nodes> Api<N> {
         traceparent: &str,
         refresh: Arc<Refresh>,
     ) -> Result<stream::BoxStream<'static, Report<Bytes>>, Problem> {
-        let (operations, asked) = (&self.operations, query.parse()?);
-        let (Asked::Query(QueryRequest { kind, .. }) | Asked::Totals(TotalsRequest { kind, .. })) = &asked;
-        guard::authorize_or_use(&operations.guard, principal, Role::Read, Target::Kind(kind), &guard::about(parts))?;
-        let (kind, session) = (kind.clone(), header::session(&parts.headers)?);
+        let (operations, asked) = (&self.operations, self.authorize_query(query, parts, principal)?);
+        let session = header::session(&parts.headers)?;
         let time = Preferences::of(&parts.headers).deadline();
         let caller = Caller { principal, session: &session, time, traceparent };
         Ok(match asked {
             Asked::Query(request) => {
-                let reports = operations.watch_query(request, caller, refresh);
+                let (kind, reports) = (request.kind.clone(), operations.watch_query(request, caller, refresh));
                 reports.map(move |report| report.map(|found| answer::found(&kind, found))).boxed()
             }
             Asked::Totals(request) => operations
@@ -103,11 +125,11 @@ impl<N: Nodes> Api<N> {
 
 /// `{"query","problem"}`
 pub(in crate::api) fn query_refusal(name: &str, problem: Problem, trace_id: u128) -> Bytes {
-    message(name, Report::Refused(problem), trace_id)
+    query_message(name, Report::Refused(problem), trace_id)
 }
 
 /// `{"query","result"}`, `{"query","stale","cause"}` or `{"query","problem"}`
-fn message(name: &str, report: Report<Bytes>, trace_id: u128) -> Bytes {
+pub(in crate::api) fn query_message(name: &str, report: Report<Bytes>, trace_id: u128) -> Bytes {
     let mut out = BytesMut::new();
     out.put_slice(b"{\"query\":\"");
     put_text(&mut out, name);

@@ -18,6 +18,7 @@ mod until;
 mod value;
 
 use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
 
 use berth_shared::auth::{Principal, Role, Target};
 use berth_shared::cluster_version::ClusterVersion;
@@ -28,7 +29,7 @@ use berth_shared::seam::BootInstant;
 use futures_util::future::BoxFuture;
 
 pub(crate) use self::answer::{Answer, Entity, FoundPage, Group, Totals};
-pub(crate) use self::live::{Live, LiveQueries, Refresh, Report};
+pub(crate) use self::live::{Content, Frame, Framed, Framer, Live, LiveQueries, Refresh, Report};
 pub(crate) use self::request::{
     CONDITIONS_MAX, Caller, Condition, LIMIT_DEFAULT, ListRequest, Operator, Order, Paging, QueryRequest, TotalsRequest,
 };
@@ -218,9 +219,15 @@ impl<N: Nodes> Operations<N> {
         let (mut cached, mut asked) = (self.forward.cached_catalog(kind), Asked::Owners);
         loop {
             let is_fresh = cached.is_none();
+            let is_early = question.is_live && self.awaits_kinds.load(Ordering::Acquire);
             let catalog = match cached.take() {
                 Some(catalog) => catalog,
-                None => self.forward.fetch_catalog(kind, asked, deadline).await?,
+                None => match self.forward.fetch_catalog(kind, asked, deadline).await {
+                    Err(Failure::Refused(Code::UnknownKind, _)) if is_early => {
+                        return Err(Problem::new(Code::Unavailable, "the kinds are being deployed; try again"));
+                    }
+                    fetched => fetched?,
+                },
             };
             let planned = include::plan(question.references, &catalog, caller.principal).and_then(|includes| {
                 let mut plan = question.plan(&catalog, &scope)?;
@@ -287,6 +294,7 @@ impl<N: Nodes> Operations<N> {
             consistency: &|part| self.consistency_of_part(part, question.consistency, caller.session),
             traceparent: caller.traceparent,
             deadline,
+            sharing: None,
         };
         match self.forward.query(rows, &wire::Paging { limit: 1, ..wire::Paging::default() }).await {
             Ok(_) | Err(Failure::Refused(Code::NoIndex | Code::Building, _)) => no_index.with_hint(USERS_HINT),
@@ -319,6 +327,7 @@ impl<N: Nodes> Operations<N> {
                 consistency: &consistency,
                 traceparent,
                 deadline,
+                sharing: question.sharing,
             };
             if let Some(interest) = question.interest {
                 interest.set_range(index, &plan.conditions, wire::ancestor_of(kind, &plan.conditions));

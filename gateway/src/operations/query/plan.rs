@@ -16,6 +16,7 @@ use super::request::{CONDITIONS_MAX, Condition};
 use super::tenant::Scope;
 use super::{arrays, choices, time, value};
 use crate::forward::catalog::Catalog;
+use crate::forward::query::Sharing;
 use crate::operations::parse::check_kind;
 use crate::operations::problem::Problem;
 
@@ -42,6 +43,7 @@ pub(super) struct Question<'a> {
     pub(super) is_live: bool,
     /// Is told which rows the answer depends on.
     pub(super) interest: Option<&'a Interest>,
+    pub(super) sharing: Option<&'a Sharing<'a>>,
 }
 
 #[derive(Debug)]
@@ -96,6 +98,7 @@ impl<'a> Question<'a> {
             consistency,
             is_live: false,
             interest: None,
+            sharing: None,
         }
     }
 

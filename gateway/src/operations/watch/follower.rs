@@ -1,6 +1,7 @@
 //! Follows one entity for all watches of a gateway: reads it, publishes the result, and waits for its next event. Every read and
 //! poll is routed anew, so a follower survives failovers and splits.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
@@ -11,6 +12,7 @@ use berth_shared::protocol::access::Readers;
 use berth_shared::protocol::peer;
 use berth_shared::seam::Seams;
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 
@@ -19,7 +21,7 @@ use super::{Mark, Snapshot};
 use crate::nodes::Nodes;
 
 /// Larger states, counted with their readers, are not kept, which bounds the memory per entity. Each watch reads them when its client is ready.
-const KEPT_BYTES_MAX: usize = 4 * 1024;
+pub(super) const KEPT_BYTES_MAX: usize = 4 * 1024;
 /// End users' views are kept up to this size while there is room, because a long list of readers also means many watches.
 const LARGE_VIEW_BYTES_MAX: usize = 256 * 1024;
 /// The room for such views in one gateway.
@@ -58,6 +60,8 @@ pub(super) struct Board {
     is_stale: watch::Sender<bool>,
     /// True if the follower reads for end users: only the shown fields, and who may see them.
     pub(super) is_for_users: bool,
+    /// The number of subscriptions of each such user. Nodes list no other readers, however many members a rule names.
+    watchers: Mutex<BTreeMap<Arc<str>, usize>>,
     pub(super) stop: CancellationToken,
 }
 
@@ -79,9 +83,9 @@ pub(super) struct News {
 /// beyond the limit check their entities at intervals instead.
 #[derive(Debug)]
 pub(super) struct Waits {
-    polls: Arc<Semaphore>,
+    pub(super) polls: Arc<Semaphore>,
     /// A permit for each byte of [`LARGE_VIEWS_BYTES_MAX`].
-    large_views: Arc<Semaphore>,
+    pub(super) large_views: Arc<Semaphore>,
     /// The number of followers that wait for their next check.
     checking: AtomicU32,
 }
@@ -93,7 +97,21 @@ impl Board {
     pub(super) fn new(is_for_users: bool, stop: CancellationToken) -> Self {
         let (news, finished) = (watch::Sender::new(None), watch::Sender::new(0));
         let (read_wanted, confirmed, is_stale) = (Notify::new(), Notify::new(), watch::Sender::new(false));
-        Self { news, begun: AtomicU64::new(0), finished, read_wanted, confirmed, is_stale, is_for_users, stop }
+        let (begun, watchers) = (AtomicU64::new(0), Mutex::default());
+        Self { news, begun, finished, read_wanted, confirmed, is_stale, is_for_users, watchers, stop }
+    }
+
+    /// Reads that begin after this call tell whether the user may see the entity.
+    pub(super) fn add_watcher(&self, name: &Arc<str>) {
+        *self.watchers.lock().entry(name.clone()).or_default() += 1;
+    }
+
+    pub(super) fn remove_watcher(&self, name: &str) {
+        let mut watchers = self.watchers.lock();
+        match watchers.get_mut(name) {
+            Some(subscriptions) if *subscriptions > 1 => *subscriptions -= 1,
+            _ => _ = watchers.remove(name),
+        }
     }
 
     pub(super) fn subscribe(&self) -> watch::Receiver<Option<News>> {
@@ -202,9 +220,12 @@ async fn read_changes<N: Nodes>(key: &EntityKey, board: &Board, reader: &Reader<
         // Boxed, because most followers wait most of the time, and should be small then.
         let read = match board.is_for_users {
             false => Box::pin(reader.snapshot(key, version)).await.map(|snapshot| (snapshot, None, None)),
-            true => Box::pin(reader.shown(key, None))
-                .await
-                .map(|(snapshot, readers, ancestry)| (snapshot, Some(readers), ancestry)),
+            true => {
+                let watchers: Vec<_> = board.watchers.lock().keys().cloned().collect();
+                let names: Vec<_> = watchers.iter().map(|name| &**name).collect();
+                let read = Box::pin(reader.shown(key, &names)).await;
+                read.map(|(snapshot, readers, ancestry)| (snapshot, Some(readers), ancestry))
+            }
         };
         let Some((snapshot, readers, ancestry)) = read else {
             seams.spawner.sleep(backoff.step()).await;

@@ -5,12 +5,13 @@
 //! End users share a second follower, which reads only the shown fields, and who may see them.
 
 mod follower;
-mod lanes;
+mod framed;
 mod reader;
 mod user;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use berth_shared::auth::Principal;
@@ -28,7 +29,10 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
+pub(crate) use self::framed::EntityPlace;
+
 use self::follower::{Board, News, Waits};
+use self::framed::framed_count;
 use self::reader::Reader;
 use self::user::Watcher;
 use super::problem::Problem;
@@ -49,6 +53,8 @@ pub(crate) struct Watches<N> {
     waits: Arc<Waits>,
     /// Has at most `entities_max` entries, each with at least one subscription.
     followed: Followers,
+    /// Has a clone for each entity that frames read, which counts like an entry of `followed`.
+    framed: Arc<()>,
     entities_max: usize,
     seams: Seams,
 }
@@ -116,6 +122,12 @@ type Followers = Arc<Mutex<BTreeMap<(EntityKey, bool), Followed>>>;
 type Waiting = FuturesUnordered<BoxFuture<'static, (Subscription, Option<News>)>>;
 
 impl Snapshot {
+    /// True if a client that has this version has this snapshot. After a restore or a recovery, a version does not tell.
+    pub(crate) fn is_at(&self, version: Version) -> bool {
+        let mark = self.mark();
+        mark.version != Version::MAX && mark.history.is_none() && mark.version == version
+    }
+
     fn mark(&self) -> Mark {
         let (Tag { version, history }, checksum) = match self {
             Self::Absent => (Tag::bare(0), 0),
@@ -130,14 +142,15 @@ impl Snapshot {
 impl<N: Nodes> Watches<N> {
     /// Follows at most `entities_max` different entities, and keeps at most `polls_max` long polls waiting at the nodes.
     pub(crate) fn new(forward: Arc<Forward<N>>, seams: Seams, entities_max: usize, polls_max: usize) -> Self {
-        let (reader, waits) = (Arc::new(Reader::new(forward)), Arc::new(Waits::new(polls_max)));
-        Self { reader, waits, followed: Arc::default(), entities_max, seams }
+        let awaits_kinds = Arc::<AtomicBool>::default();
+        let (reader, waits) = (Arc::new(Reader::new(forward, awaits_kinds)), Arc::new(Waits::new(polls_max)));
+        Self { reader, waits, followed: Arc::default(), framed: Arc::new(()), entities_max, seams }
     }
 
     /// Returns a function that counts the entities that are followed.
     pub(crate) fn counter(&self) -> impl Fn() -> f64 + Send + Sync + 'static {
-        let followed = self.followed.clone();
-        move || followed.lock().len() as f64
+        let (followed, framed) = (self.followed.clone(), Arc::downgrade(&self.framed));
+        move || (followed.lock().len() + framed.strong_count().saturating_sub(1)) as f64
     }
 
     /// Streams a snapshot of each entity, and another whenever it has changed. The first ones include everything that was
@@ -161,7 +174,7 @@ impl<N: Nodes> Watches<N> {
         let follower_of = |key: &EntityKey| (key.clone(), Acting::reading(principal, key).is_checked());
         let mut followed = self.followed.lock();
         let added = wanted.iter().filter(|wanted| !followed.contains_key(&follower_of(&wanted.key))).count();
-        if followed.len() + added > self.entities_max {
+        if followed.len() + framed_count(&self.framed) + added > self.entities_max {
             let why = "this gateway has reached its limit of watched entities (watched_entities_max); try again later";
             return Err(Problem::new(Code::Overloaded, why));
         }
@@ -169,6 +182,9 @@ impl<N: Nodes> Watches<N> {
             let entry =
                 followed.entry(follower_of(&key)).or_insert_with_key(|(_, is_for_users)| Followed::new(*is_for_users));
             entry.subscriptions += 1;
+            if entry.board.is_for_users {
+                entry.board.add_watcher(&principal.name);
+            }
             let (board, outdated_round) = (entry.board.clone(), entry.board.round());
             match entry.subscriptions {
                 1 => self.start(&key, &board),
@@ -317,6 +333,9 @@ impl Subscription {
 
 impl Drop for Subscription {
     fn drop(&mut self) {
+        if let Some(user) = &self.user {
+            self.board.remove_watcher(&user.principal.name);
+        }
         let mut followed = self.followed.lock();
         let follower = (self.key.clone(), self.board.is_for_users);
         let Some(entry) = followed.get_mut(&follower) else { return };

@@ -1,27 +1,31 @@
 //! The reads and polls of watches. All go to the owner, and none is repeated here once its time is over.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use berth_shared::ids::{ShardId, Version};
 use berth_shared::key::EntityKey;
 use berth_shared::problem::Code;
-use berth_shared::protocol::access::{self, Content, Followed, Readers};
+use berth_shared::protocol::access::{Content, Followed, Readers};
 use berth_shared::protocol::message::{Consistency, Response, TOMBSTONE};
 use berth_shared::protocol::tags::Tag;
+use berth_shared::protocol::views::{VIEW_LOST, ViewId};
 use berth_shared::round_trip::TimeLimit;
 use tokio::sync::{OwnedSemaphorePermit, watch};
 
 use super::Snapshot;
-use super::lanes::Lanes;
 use crate::forward::{Acting, Forward, Page, Reply};
 use crate::nodes::Nodes;
+use crate::operations::lanes::Lanes;
 use crate::operations::tags::history_at;
 
 /// Concurrent reads per node: a quarter of the default for `in_flight_min`, which leaves the rest to commands.
 const READS_PER_NODE_MAX: usize = 16;
 /// Concurrent reads per shard, so that a shard without a quorum does not take all the turns of its node.
 const READS_PER_SHARD_MAX: usize = 2;
+/// With more watchers than this, a read asks for all readers instead of naming them.
+const NAMED_MAX: usize = 4096;
 /// Time limit of a read, once it has its turn.
 const READ_TIME: TimeLimit = TimeLimit::from_secs(2).plus_trips(2);
 /// Additional time for the response to a long poll.
@@ -30,6 +34,8 @@ const POLL_GRACE: TimeLimit = TimeLimit::from_secs(5).plus_trips(2);
 #[derive(Debug)]
 pub(super) struct Reader<N> {
     forward: Arc<Forward<N>>,
+    /// While this is true, a kind that nodes do not know may be about to be deployed.
+    awaits_kinds: Arc<AtomicBool>,
     shards: Lanes<Option<ShardId>>,
     /// By the address of the owner.
     nodes: Lanes<Option<String>>,
@@ -44,8 +50,8 @@ pub(super) struct Known {
 }
 
 impl<N: Nodes> Reader<N> {
-    pub(super) fn new(forward: Arc<Forward<N>>) -> Self {
-        Self { forward, shards: Lanes::new(READS_PER_SHARD_MAX), nodes: Lanes::new(READS_PER_NODE_MAX) }
+    pub(super) fn new(forward: Arc<Forward<N>>, awaits_kinds: Arc<AtomicBool>) -> Self {
+        Self { forward, awaits_kinds, shards: Lanes::new(READS_PER_SHARD_MAX), nodes: Lanes::new(READS_PER_NODE_MAX) }
     }
 
     /// See [`Forward::deployments`].
@@ -56,6 +62,7 @@ impl<N: Nodes> Reader<N> {
     /// Reads an entity whose version is probably `near` or a little higher. `None` if the read should be repeated.
     pub(super) async fn snapshot(&self, key: &EntityKey, near: Version) -> Option<Snapshot> {
         let _turn = self.turn(key).await;
+        let is_early = self.awaits_kinds.load(Ordering::Acquire);
         let reply = self
             .forward
             .read(Acting::Trusted, key, Consistency::Linearizable, "", self.forward.time(READ_TIME))
@@ -75,40 +82,55 @@ impl<N: Nodes> Reader<N> {
                 let history = refusal.seen.and_then(|seen| history_at(self.forward.nodes(), seen));
                 self.find_tombstone(key, near).await.map(|version| Snapshot::Deleted(Tag { version, history }))
             }
-            Code::Overloaded | Code::Unavailable | Code::UnknownOutcome => None,
+            Code::UnknownKind if is_early => None,
+            code if code.is_retryable() => None,
             code => Some(Snapshot::Refused(code, refusal.detail.to_owned())),
         }
     }
 
-    /// Reads the shown fields of an entity, who may see them, and its [ancestry](Known::ancestry). With `only`, no other principal is
-    /// listed. `None` if the read should be repeated.
-    pub(super) async fn shown(&self, key: &EntityKey, only: Option<&str>) -> Option<(Snapshot, Readers, Option<u64>)> {
+    /// Reads the shown fields of an entity, who may see them, and its [ancestry](Known::ancestry). Other principals than `watchers`
+    /// may be left out. `None` if the read should be repeated.
+    pub(super) async fn shown(&self, key: &EntityKey, watchers: &[&str]) -> Option<(Snapshot, Readers, Option<u64>)> {
         let _turn = self.turn(key).await;
-        // These refusals depend on the kind alone.
-        let refused = |code, detail: &str| {
-            Some((Snapshot::Refused(code, detail.to_owned()), Readers { anyone: true, ..Readers::default() }, None))
+        let (is_early, time) = (self.awaits_kinds.load(Ordering::Acquire), self.forward.time(READ_TIME));
+        let reply = match watchers {
+            [only] => self.forward.follow(key, Some(*only), time).await,
+            _ if watchers.len() > NAMED_MAX => self.forward.follow(key, None, time).await,
+            _ => match self.forward.watched(Acting::ANY_USER, key, (watchers, None), time).await {
+                Err(Code::NeedsUpdate) => self.forward.follow(key, None, time).await,
+                reply => reply,
+            },
         };
-        let reply = match self.forward.follow(key, only, self.forward.time(READ_TIME)).await {
-            Ok(reply) => reply,
-            Err(code @ Code::NeedsUpdate) => return refused(code, access::NOT_YET),
-            Err(_) => return None,
-        };
-        let (history, Followed { version, content, readers }, joint, ancestry) = match reply.response() {
-            Response::Followed(followed) => (None, followed, Vec::new(), None),
-            Response::FollowedIn(history, followed) => (Some(history), followed, Vec::new(), None),
-            Response::FollowedWith { history, followed, joint, ancestry } => (history, followed, joint, ancestry),
+        let reply = reply.ok()?;
+        match reply.response() {
+            Response::Refused(refusal) if refusal.code == Code::UnknownKind && is_early => None,
+            // These refusals depend on the kind alone.
             Response::Refused(refusal) if matches!(refusal.code, Code::UnknownKind | Code::Forbidden) => {
-                return refused(refusal.code, refusal.detail);
+                let anyone = Readers { anyone: true, ..Readers::default() };
+                Some((Snapshot::Refused(refusal.code, refusal.detail.to_owned()), anyone, None))
             }
-            _ => return None,
-        };
-        let snapshot = match content {
-            Content::State(state) => Snapshot::State(Tag { version, history }, reply.part(state)),
-            Content::Nothing if version == 0 => Snapshot::Absent,
-            Content::Nothing => Snapshot::Deleted(Tag { version, history }),
-            Content::Unreadable => Snapshot::Refused(Code::Internal, "the entity's history cannot be read".to_owned()),
-        };
-        Some((snapshot, Readers { joint, ..readers }, ancestry))
+            _ => followed(&reply),
+        }
+    }
+
+    /// Reads an entity in a held view: its shown fields and their readers if there are `watchers`, and otherwise its whole state.
+    /// `None` if the read should be repeated in another view.
+    pub(super) async fn in_view(
+        &self,
+        key: &EntityKey,
+        watchers: Option<&[&str]>,
+        view: ViewId,
+    ) -> Option<(Snapshot, Readers)> {
+        let _turn = self.turn(key).await;
+        let acting = if watchers.is_some() { Acting::ANY_USER } else { Acting::Trusted };
+        let asked = (watchers.unwrap_or_default(), Some(view));
+        let reply = self.forward.watched(acting, key, asked, self.forward.time(READ_TIME)).await.ok()?;
+        match reply.response() {
+            Response::Refused(refusal) if refusal.code != Code::Overloaded && refusal.detail != VIEW_LOST => {
+                Some((Snapshot::Refused(refusal.code, refusal.detail.to_owned()), Readers::default()))
+            }
+            _ => followed(&reply).map(|(snapshot, readers, _)| (snapshot, readers)),
+        }
     }
 
     /// Returns whether the entity has changed. `None` if the owner does not answer.
@@ -187,4 +209,21 @@ impl<N: Nodes> Reader<N> {
         let owner = self.forward.nodes().table().place(key).and_then(|(_, owner)| Some(owner?.address.clone()));
         [of_shard, self.nodes.enter(owner).await]
     }
+}
+
+/// The content of a form of [`Response::Followed`], its readers and its ancestry.
+fn followed(reply: &Reply) -> Option<(Snapshot, Readers, Option<u64>)> {
+    let (history, Followed { version, content, readers }, joint, ancestry) = match reply.response() {
+        Response::Followed(followed) => (None, followed, Vec::new(), None),
+        Response::FollowedIn(history, followed) => (Some(history), followed, Vec::new(), None),
+        Response::FollowedWith { history, followed, joint, ancestry } => (history, followed, joint, ancestry),
+        _ => return None,
+    };
+    let snapshot = match content {
+        Content::State(state) => Snapshot::State(Tag { version, history }, reply.part(state)),
+        Content::Nothing if version == 0 => Snapshot::Absent,
+        Content::Nothing => Snapshot::Deleted(Tag { version, history }),
+        Content::Unreadable => Snapshot::Refused(Code::Internal, "the entity's history cannot be read".to_owned()),
+    };
+    Some((snapshot, Readers { joint, ..readers }, ancestry))
 }

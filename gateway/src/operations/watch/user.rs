@@ -39,7 +39,7 @@ impl Subscription {
                     (reader.clone(), self.key.clone(), seams.spawner, seams.time(OWN_READ_TIME));
                 let read = async move {
                     let (snapshot, readers, _) =
-                        spawner.timeout(time, reader.shown(&key, Some(&principal.name))).await??;
+                        spawner.timeout(time, reader.shown(&key, &[&*principal.name])).await??;
                     Some(seen_by(&principal, &key, snapshot, &readers))
                 };
                 let snapshot = spawner.spawn(read).await.ok()??;

@@ -58,7 +58,8 @@ impl Client {
         let (mut queue, deadline) = (Queue::default(), end + timeout.as_nanos() as u64);
         while self.host.elapsed_nanos() < deadline && (self.host.elapsed_nanos() < last || !queue.pending.is_empty()) {
             self.current = self.draw(self.connections.len() as u64) as usize;
-            let opened = self.seams.spawner.timeout(GRACE, self.open_socket()).await.flatten();
+            let first = [json!({ "auth": null }), json!({ "id": 0, "watch": { "kind": "account", "id": ACCOUNT } })];
+            let opened = self.seams.spawner.timeout(GRACE, self.open_socket(&first)).await.flatten();
             if let Some(mut socket) = opened {
                 queue.seen.opened += 1;
                 self.use_socket(&mut socket, &mut queue, last, pause).await;
@@ -72,18 +73,20 @@ impl Client {
         Ok(queue.seen)
     }
 
-    async fn open_socket(&self) -> Option<Socket> {
+    /// Connects to the present gateway, and sends the first messages.
+    pub(super) async fn open_socket(&self, messages: &[Value]) -> Option<Socket> {
         let address = self.connections[self.current].address();
         let mut request = format!("ws://{address}/v1/socket").into_client_request().ok()?;
         request.headers_mut().insert("sec-websocket-protocol", "berth.1".parse().ok()?);
         let stream = self.seams.network.connect(address).await.ok()?;
         let (mut socket, _) = Box::pin(tokio_tungstenite::client_async(request, stream)).await.ok()?;
-        self.say(&mut socket, &json!({ "auth": null })).await?;
-        self.say(&mut socket, &json!({ "id": 0, "watch": { "kind": "account", "id": ACCOUNT } })).await?;
+        for message in messages {
+            self.say(&mut socket, message).await?;
+        }
         Some(socket)
     }
 
-    async fn say(&self, socket: &mut Socket, message: &Value) -> Option<()> {
+    pub(super) async fn say(&self, socket: &mut Socket, message: &Value) -> Option<()> {
         self.seams.spawner.timeout(GRACE, socket.send(Message::text(message.to_string()))).await?.ok()
     }
 

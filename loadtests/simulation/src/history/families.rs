@@ -66,6 +66,7 @@ pub enum Way {
     Stream,
     Watch,
     LiveQuery,
+    Frame,
 }
 
 /// An organization that was founded with its descendants in one command, and then erased.

@@ -83,6 +83,13 @@ fn open_streams_obey_stricter_rules() {
 }
 
 #[test]
+fn shared_answers_reach_only_members() {
+    let plan = "members_come_and_go";
+    assert_covers(plan, &["desks shown in frames"]);
+    assert_catches(Bug::SharedAnswerIgnoresVerdict, plan, ["Frame", "LiveQuery"].map(|way| ["Sighting", way]).into());
+}
+
+#[test]
 fn lost_tags_match_nothing() {
     let places = ["if-match", "if-none-match", "a command", "a page", "last-event-id"];
     let wanted = places.map(|place| ["history: None", "history: Some"].map(|tag| [place, tag])).concat();

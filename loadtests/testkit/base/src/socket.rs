@@ -17,6 +17,10 @@ pub struct Socket {
     frames: Box<WebSocketStream<Stream>>,
     /// False for a client that reads, but confirms no mark.
     pub confirms: bool,
+    /// The text of a message whose last part has not come yet.
+    begun: String,
+    /// The size of the longest text so far.
+    pub longest: usize,
 }
 
 impl Socket {
@@ -33,7 +37,13 @@ impl Socket {
         let request = ClientRequestBuilder::new(format!("ws://{host}/v1/socket").parse().unwrap());
         let request = headers.iter().fold(request, |request, (name, value)| request.with_header(*name, *value));
         match Box::pin(tokio_tungstenite::client_async(request.with_sub_protocol("berth.1"), stream)).await {
-            Ok((frames, _)) => Ok(Self { seams: seams.clone(), frames: Box::new(frames), confirms: true }),
+            Ok((frames, _)) => Ok(Self {
+                seams: seams.clone(),
+                frames: Box::new(frames),
+                confirms: true,
+                begun: String::new(),
+                longest: 0,
+            }),
             Err(Error::Http(response)) => Err(response.status().as_u16()),
             Err(error) => panic!("{error}"),
         }
@@ -79,7 +89,15 @@ impl Socket {
     async fn read(&mut self) -> Value {
         loop {
             let message: Value = match self.frames.next().await {
-                Some(Ok(Message::Text(text))) => serde_json::from_str(&text).unwrap(),
+                Some(Ok(Message::Text(text))) => {
+                    self.longest = self.longest.max(text.len());
+                    if let Some(part) = text.strip_prefix('+') {
+                        self.begun += part;
+                        continue;
+                    }
+                    let whole = text.strip_prefix('=').map(|last| std::mem::take(&mut self.begun) + last);
+                    serde_json::from_str(whole.as_deref().unwrap_or(&text)).unwrap()
+                }
                 Some(Ok(Message::Close(frame))) => return json!({ "closed": frame.map(|frame| u16::from(frame.code)) }),
                 Some(Ok(_)) => continue,
                 Some(Err(_)) | None => return Value::Null,

@@ -110,6 +110,17 @@ impl Audience {
         ancestors: &[(EntityKey, Bytes)],
         only: Option<&str>,
     ) -> Readers {
+        self.list_among(key, state, ancestors, only.as_ref().map(std::slice::from_ref))
+    }
+
+    /// Like [`Self::list`], for several principals.
+    pub fn list_among(
+        &self,
+        key: &EntityKey,
+        state: Option<&[u8]>,
+        ancestors: &[(EntityKey, Bytes)],
+        only: Option<&[&str]>,
+    ) -> Readers {
         let mut readers = Readers::default();
         for joint in self.rules.iter().filter_map(|rule| rule.list(key, state, ancestors, only)) {
             readers.add(joint, key.id());

@@ -109,7 +109,7 @@ impl Rule {
         key: &EntityKey,
         state: Option<&[u8]>,
         ancestors: &[(EntityKey, Bytes)],
-        only: Option<&str>,
+        only: Option<&[&str]>,
     ) -> Option<Joint> {
         let mut joint = Joint::default();
         for condition in &self.0 {
@@ -121,7 +121,11 @@ impl Rule {
                 Condition::In(membership @ Membership { ancestor, path, claim }) => {
                     let (key, json) = ancestor.map_or(state.map(|state| (key, state)), |kind| find(ancestors, kind))?;
                     let mut listed = match only.filter(|_| claim.is_none()) {
-                        Some(only) => Vec::from_iter(membership.contains(key, json, only).then(|| only.to_owned())),
+                        Some(&[only]) => Vec::from_iter(membership.contains(key, json, only).then(|| only.to_owned())),
+                        Some(only) => {
+                            let members = cache::members(key, json, path);
+                            only.iter().filter(|name| members.has(name)).map(|name| (*name).to_owned()).collect()
+                        }
                         None => members::all(json, path),
                     };
                     listed.retain(|text| !text.is_empty());

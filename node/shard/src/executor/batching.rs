@@ -76,6 +76,9 @@ impl Executor {
         if command.key.has_parent() && !self.allows_families() {
             return self.conclude(batch, command.into(), Undecided::Failed(Code::NeedsUpdate, NOT_YET), draft);
         }
+        if self.awaits_quota(&command, loaded) {
+            return self.conclude(batch, command.into(), Undecided::Refused(Code::NotFound, WOULD_CREATE), draft);
+        }
         let Some(command) = self.take_turn(command, loaded) else { return };
         let Some(mut command) = self.replay_before(batch, command, loaded, draft) else { return };
         let (migration, computed) =
@@ -98,6 +101,14 @@ impl Executor {
             }
             Err(undecided) => self.conclude(batch, command.into(), undecided, draft),
         }
+    }
+
+    /// True if the command may create its entity, and the gateway wants to charge its caller before it is decided. A decision that
+    /// is thrown away would also void those that a job has computed on top of it.
+    fn awaits_quota(&self, command: &Command, loaded: &Loaded) -> bool {
+        command.client.as_ref().is_some_and(|client| client.asks_first)
+            && !self.turns.has(&command.key)
+            && matches!(self.view(command, loaded), Some(Ok(view)) if view.version == 0)
     }
 
     /// Checks that a message or a timer is still to be run, and that it is its turn.

@@ -66,6 +66,8 @@ pub struct Client {
     pub is_forced: bool,
     /// True if the command is refused where it would write the entity's first event.
     pub no_creation: bool,
+    /// True if it is refused so before its decision, whenever the entity has no events.
+    pub asks_first: bool,
     /// Set if the roles do not suffice: the callers whom the kind's rules allow this command.
     pub audience: Option<Audience>,
 }

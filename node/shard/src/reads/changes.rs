@@ -11,7 +11,7 @@ use tokio::sync::Notify;
 use berth_node_entity::indexes::Indexes;
 use berth_shared::key::EntityKey;
 use berth_shared::part::PartId;
-use berth_shared::protocol::changes::{Answer, KEY_BYTES_MAX, Touched};
+use berth_shared::protocol::changes::{Answer, KEY_BYTES_MAX, SAME_VALUES, Touched};
 use berth_shared::protocol::message::ReadPosition;
 use berth_shared::protocol::query::row::UNREADABLE;
 use berth_shared::seam::Seams;
@@ -26,6 +26,8 @@ pub struct Request {
     pub kind: Arc<str>,
     pub indexes: Option<Arc<Indexes>>,
     pub parts: Vec<Source>,
+    /// True if the gateway knows [`SAME_VALUES`].
+    pub marks_same_values: bool,
 }
 
 /// One part of a request.
@@ -72,35 +74,46 @@ impl Request {
                 None => {}
             }
         }
-        let (mut touched, mut bytes) = (BTreeMap::<_, BTreeSet<_>>::new(), 0);
-        for (on, key) in changes.iter().flat_map(|change| self.keys(change)) {
-            bytes += key.len();
-            if bytes > KEY_BYTES_MAX {
-                answer.has_gap = true;
-                break;
-            }
-            touched.entry(on).or_default().insert(key);
+        match touched(self.indexes.as_deref(), &changes, self.marks_same_values) {
+            Some(indexes) => Answer { indexes, ..answer },
+            None => Answer { has_gap: true, ..answer },
         }
-        let touched = touched.into_iter().map(|(on, keys)| Touched { on: on.to_vec(), keys: Vec::from_iter(keys) });
-        Answer { indexes: touched.collect(), ..answer }
     }
+}
 
-    /// The keys that a change has touched, each with the fields that its index is sorted by.
-    fn keys(&self, change: &Change) -> Vec<(Cow<'_, [String]>, Vec<u8>)> {
-        if let Some((mark, key)) = &change.relative {
-            return vec![(vec![(*mark).to_owned()].into(), key.as_str().into())];
+/// The keys that these changes of one kind have touched. `None` if there are too many.
+pub(super) fn touched(indexes: Option<&Indexes>, changes: &[Change], marks_same_values: bool) -> Option<Vec<Touched>> {
+    let (mut touched, mut bytes) = (BTreeMap::<_, BTreeSet<_>>::new(), 0);
+    for (on, is_same, key) in changes.iter().flat_map(|change| keys(indexes, change)) {
+        bytes += key.len();
+        if bytes > KEY_BYTES_MAX {
+            return None;
         }
-        let mut keys = Vec::new();
-        for index in self.indexes.iter().flat_map(|indexes| indexes.iter()) {
-            let of = |all: &Option<IndexKeys>| all.iter().flat_map(|all| all.of_index(index.hash)).collect::<Vec<_>>();
-            let (old, new) = (of(&change.old), of(&change.new));
-            // Queries only count the unreadable entities, so one that stays unreadable changes no answer.
-            if old != new || old.iter().any(|key| key.first() != Some(&UNREADABLE)) {
-                keys.extend(old.iter().chain(&new).map(|key| (Cow::Borrowed(&index.definition.on[..]), key.to_vec())));
-            }
-        }
-        keys
+        touched.entry((on, is_same && marks_same_values)).or_default().insert(key);
     }
+    let touched = touched.into_iter().map(|((on, is_same), keys)| {
+        let on = is_same.then(|| SAME_VALUES.to_owned()).into_iter().chain(on.iter().cloned()).collect();
+        Touched { on, keys: Vec::from_iter(keys) }
+    });
+    Some(touched.collect())
+}
+
+/// The keys that a change has touched. Each comes with the fields that its index is sorted by, and whether its row keeps its values.
+fn keys<'a>(indexes: Option<&'a Indexes>, change: &Change) -> Vec<(Cow<'a, [String]>, bool, Vec<u8>)> {
+    if let Some((mark, key)) = &change.relative {
+        return vec![(vec![(*mark).to_owned()].into(), false, key.as_str().into())];
+    }
+    let mut keys = Vec::new();
+    for index in indexes.into_iter().flat_map(Indexes::iter) {
+        let of = |all: &Option<IndexKeys>| all.iter().flat_map(|all| all.of_index(index.hash)).collect::<Vec<_>>();
+        let (old, new) = (of(&change.old), of(&change.new));
+        // Queries only count the unreadable entities, so one that stays unreadable changes no answer.
+        if old != new || old.iter().any(|key| key.first() != Some(&UNREADABLE)) {
+            let (on, is_same) = (&index.definition.on[..], old == new && change.same_carried.contains(&index.hash));
+            keys.extend(old.iter().chain(&new).map(|key| (Cow::Borrowed(on), is_same, key.to_vec())));
+        }
+    }
+    keys
 }
 
 impl Source {

@@ -149,9 +149,13 @@ impl EndUser {
 
     /// `grounds` has the states of the [deciding ancestor](Self::deciding_ancestor), and of those above it.
     pub(super) fn may_read_range(&self, grounds: Grounds) -> Result<bool, Error> {
-        let is_allowed = |it: &Arc<Pending>| self.check_range(&it.index, &it.fixed, &grounds.ancestors, None).is_ok();
-        let is_allowed = self.pending.as_ref().is_none_or(is_allowed);
+        let is_allowed = self.is_allowed_by(&grounds);
         grounds.unless(is_allowed)
+    }
+
+    /// Like [`Self::may_read_range`]. A state that is left out allows nothing.
+    pub(super) fn is_allowed_by(&self, grounds: &Grounds) -> bool {
+        self.pending.as_ref().is_none_or(|it| self.check_range(&it.index, &it.fixed, &grounds.ancestors, None).is_ok())
     }
 
     /// Checks a listing against the present ancestors, at their owner.

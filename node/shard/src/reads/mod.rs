@@ -18,6 +18,7 @@ pub mod reader;
 mod replicas;
 mod states;
 pub mod survival;
+pub mod views;
 mod wakers;
 
 use std::sync::Arc;
@@ -38,4 +39,5 @@ pub(crate) struct Caches {
     /// Spares the many watches below one ancestor from each hashing its members.
     digests: Mutex<family::Digests>,
     pub(crate) migrations: Mutex<grounds::Migrations>,
+    views: Arc<views::Views>,
 }

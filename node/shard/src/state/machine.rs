@@ -228,6 +228,7 @@ impl Machine {
             time = time.max(record.time_micros);
             let known = after.as_mut().and_then(|after| after.get_mut(position)).and_then(Option::take);
             if !record.events.is_empty() {
+                self.derived.note_before(&record.key, &self.entities);
                 entities.extend(self.evolve(record, known, tick, &mut key_rows));
             }
             if record.erases() {

@@ -62,7 +62,7 @@ async fn send_as(stage: &Stage, user: &str, ask: Ask<'_>) -> Pending {
     let mut command = stage.command(&ask, Answer::new(move |response| drop(sender.send(Answered::from(response)))));
     let audience = Some(command.kind.access().unwrap().runners(ask.command));
     let (roles, claims) = (Roles::default(), Claims::default());
-    command.client = Some(Client { roles, claims, is_forced: false, no_creation: false, audience });
+    command.client = Some(Client { roles, claims, is_forced: false, no_creation: false, asks_first: false, audience });
     user.clone_into(&mut command.principal);
     stage.mailbox().try_send(command).unwrap();
     stage.settle().await;

@@ -35,7 +35,7 @@ pub struct ShardView {
     layers: Vec<Arc<ShardLayer>>,
     derived: OnceCell<ReadOnlyTable<file::Bytes, file::Bytes>>,
     entities: OnceCell<Tables>,
-    transaction: Reading,
+    transaction: Arc<Reading>,
 }
 
 /// The order in which a scan visits keys.
@@ -55,7 +55,7 @@ impl Store {
         loop {
             let written = stack.lock().written();
             let generation = self.shared.queue.lock().head(shard).map(|head| head.generation);
-            let transaction = self.shared.begin_read()?;
+            let transaction = Arc::new(self.shared.begin_read()?);
             // Under the stack's lock, the head is that of its newest change.
             let stack = stack.lock();
             let head = self.shared.queue.lock().head(shard).cloned();
@@ -70,6 +70,13 @@ impl Store {
 }
 
 impl ShardView {
+    /// The same view, for another thread.
+    #[must_use]
+    pub fn share(&self) -> Self {
+        let (head, layers, transaction) = (self.head.clone(), self.layers.clone(), self.transaction.clone());
+        Self { place: self.place, head, layers, derived: OnceCell::new(), entities: OnceCell::new(), transaction }
+    }
+
     /// The head that describes this view exactly: its applied entry, time and incarnation.
     pub fn head(&self) -> &ShardHead {
         &self.head

@@ -97,6 +97,10 @@ async fn creations_are_limited_per_caller() {
     let cluster = start(config).await;
     let send = async |caller, request: &str, key| ask(&cluster, caller, request, &[("idempotency-key", key)], "").await;
     let write = async || ask(&cluster, "alice", "POST note/a/write", &[], r#"{"text":"hi"}"#).await;
+    // A command that creates nothing gets its charge back.
+    for key in ["6", "7", "8"] {
+        expect(&send("alice", "POST note/b/look", key).await, 200);
+    }
     expect(&send("alice", "POST note/a/open", "1").await, 200);
     expect(&write().await, 200);
     expect(&send("alice", "POST note?command=open", "2").await, 201);

@@ -8,13 +8,14 @@ use std::time::Duration;
 
 use berth_shared::key::EntityKey;
 use berth_shared::planted::{self, Bug};
-use berth_shared::protocol::changes::{ANCESTORS, REFERRED};
+use berth_shared::protocol::changes::{ANCESTORS, REFERRED, SAME_VALUES, Touched};
 use berth_shared::protocol::query::{Condition, Definition};
 use berth_shared::seam::Seams;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
+use super::Shareable;
 use super::due::{Due, Urgency};
 use super::ranges::{End, Ranges};
 use super::relatives::{Relative, Relatives};
@@ -48,6 +49,8 @@ struct Kind {
 #[derive(Debug, Default)]
 struct Queries {
     due: BTreeMap<u64, Arc<Due>>,
+    /// The queries whose answers depend on nothing but the values in their rows.
+    of_values: BTreeSet<u64>,
     ranges: Ranges,
     relatives: Relatives,
     made: u64,
@@ -56,27 +59,47 @@ struct Queries {
 impl Kinds {
     pub(super) fn register<N: Nodes>(
         &self,
-        name: &str,
+        request: &impl Shareable,
         due: Arc<Due>,
         forward: &Arc<Forward<N>>,
         seams: &Seams,
     ) -> Interest {
-        let mut kinds = self.0.lock();
+        let (name, mut kinds) = (request.kind(), self.0.lock());
         let kind = kinds.get(name).and_then(Weak::upgrade).unwrap_or_else(|| {
             let kind = Arc::new(Kind::start(name.to_owned(), forward.clone(), seams.clone()));
             kinds.retain(|_, kind| kind.strong_count() > 0);
             kinds.insert(name.to_owned(), Arc::downgrade(&kind));
             kind
         });
-        let mut queries = kind.queries.lock();
-        queries.made += 1;
-        let number = queries.made;
-        queries.due.insert(number, due);
-        Interest { kind: kind.clone(), number }
+        let interest = Interest::within(kind, request);
+        interest.kind.queries.lock().due.insert(interest.number, due);
+        interest
     }
 }
 
 impl Interest {
+    /// An interest that follows no changes, and only answers [`Self::is_touched_by`].
+    pub(super) fn detached(request: &impl Shareable) -> Self {
+        let stop = CancellationToken::new().drop_guard();
+        Self::within(Arc::new(Kind { queries: Arc::default(), has_range: Arc::default(), _stop: stop }), request)
+    }
+
+    fn within(kind: Arc<Kind>, request: &impl Shareable) -> Self {
+        let mut queries = kind.queries.lock();
+        queries.made += 1;
+        let number = queries.made;
+        queries.of_values.extend(request.needs_only_values().then_some(number));
+        drop(queries);
+        Self { kind, number }
+    }
+
+    /// True if these changes may affect the query's answer.
+    pub(super) fn is_touched_by(&self, indexes: &[Touched]) -> bool {
+        let queries = self.kind.queries.lock();
+        let has = |index: &Touched, key: &[u8]| queries.having(index, key).is_none_or(|it| it.contains(&self.number));
+        indexes.iter().any(|index| index.keys.iter().any(|key| has(index, key)))
+    }
+
     /// To be called before the query reads these rows, which all have this `ancestor`.
     pub(in crate::operations::query) fn set_range(
         &self,
@@ -112,6 +135,7 @@ impl Drop for Interest {
     fn drop(&mut self) {
         let mut queries = self.kind.queries.lock();
         queries.due.remove(&self.number);
+        queries.of_values.remove(&self.number);
         queries.ranges.remove(self.number);
         queries.relatives.replace(self.number, BTreeSet::new());
     }
@@ -141,16 +165,26 @@ impl Kind {
 }
 
 impl Queries {
+    /// The queries that depend on one of the touched keys. `None` if all may.
+    fn having(&self, index: &Touched, key: &[u8]) -> Option<Vec<u64>> {
+        match index.on.first().map(String::as_str) {
+            Some(ANCESTORS) => Some(self.relatives.having(Relative::Ancestor(key.to_vec()))),
+            Some(REFERRED) => Some(self.relatives.having(Relative::Referred(key.to_vec()))),
+            Some(SAME_VALUES) => {
+                let mut numbers = self.ranges.having(&index.on[1..], key)?;
+                numbers.retain(|number| !self.of_values.contains(number));
+                Some(numbers)
+            }
+            _ => self.ranges.having(&index.on, key),
+        }
+    }
+
     fn take(&self, news: &News) {
         let (News::Keys(indexes) | News::Gap(indexes)) = news;
         let mut concerns_all = matches!(news, News::Gap(_));
         for index in indexes {
             for key in &index.keys {
-                let numbers = match index.on.first().map(String::as_str) {
-                    Some(ANCESTORS) => Some(self.relatives.having(Relative::Ancestor(key.clone()))),
-                    Some(REFERRED) => Some(self.relatives.having(Relative::Referred(key.clone()))),
-                    _ => self.ranges.having(&index.on, key),
-                };
+                let numbers = self.having(index, key);
                 // Every answer counts the unreadable entities.
                 concerns_all |= numbers.is_none();
                 numbers.iter().flatten().filter_map(|it| self.due.get(it)).for_each(|due| due.raise(Urgency::High));

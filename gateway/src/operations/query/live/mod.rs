@@ -4,15 +4,22 @@
 //! index keys that writes have touched to the task of each `kind`, which finds the queries with those keys in their `ranges` or
 //! `relatives`, and makes them `due`. Each run is planned and routed anew, so a live query survives failovers and changes of indexes.
 //! While owners do not answer, a subscription reads `replicas` instead, if its consistency allows that.
+//!
+//! Each `run` waits for one of the `turns`, and names the members on its query's `roster`. The watches of sockets may run in `frames`
+//! instead, which read a whole family at one moment.
 
 mod due;
+mod frames;
 mod kind;
 mod ranges;
 mod refresh;
 mod relatives;
 mod replicas;
+mod roster;
+mod run;
 mod shared;
 mod subscription;
+mod turns;
 mod viewer;
 
 use std::fmt;
@@ -20,31 +27,32 @@ use std::hash::Hash;
 use std::sync::Arc;
 use std::time::Duration;
 
+use berth_shared::key::EntityKey;
 use berth_shared::protocol::message::Consistency;
 use berth_shared::seam::BootInstant;
 use futures_util::stream::BoxStream;
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
+pub(crate) use self::frames::{Content, Frame, Framed, Framer};
 pub(super) use self::kind::Interest;
 pub(super) use self::ranges::End;
 pub(crate) use self::refresh::Refresh;
 
 use self::due::{Due, Urgency};
+use self::frames::Families;
 use self::kind::Kinds;
 use self::shared::Table;
 use self::subscription::Subscription;
+use self::turns::{Turn, Turns};
 use super::plan::Question;
-use super::{Answer, Caller, Condition, FoundPage, QueryRequest, Request, Totals, TotalsRequest};
+use super::{Answer, Caller, Condition, FoundPage, Operator, QueryRequest, Request, Totals, TotalsRequest};
 use crate::nodes::Nodes;
 use crate::operations::Operations;
 use crate::operations::problem::Problem;
 use crate::operations::streams::StreamPermit;
 
-/// Limit on concurrent runs. It is separate from that of other queries, so that live ones cannot crowd them out. Excess runs
-/// queue, one per query.
-const RUNS_MAX: usize = 32;
-/// Limit on those of them with a low urgency, so that a failover delays neither commands nor the queries that have changes.
+/// Limit on concurrent runs with a low urgency, so that a failover delays neither commands nor the queries that have changes.
 const UNHURRIED_RUNS_MAX: usize = 8;
 /// Limit on concurrent reads of replicas during an outage, when runs that wait for an owner hold the other turns.
 const REPLICA_READS_MAX: usize = 8;
@@ -58,7 +66,8 @@ pub(crate) struct LiveQueries {
     pages: Table<QueryRequest>,
     totals: Table<TotalsRequest>,
     kinds: Kinds,
-    turns: Semaphore,
+    families: Families,
+    turns: Turns,
     unhurried_turns: Semaphore,
     replica_turns: Semaphore,
     /// When any of them last got an answer.
@@ -92,6 +101,16 @@ trait Shareable: Request + Clone + Eq + Hash {
     /// True if the answer has entities of other kinds.
     fn has_references(&self) -> bool {
         false
+    }
+
+    /// True if the answer depends on nothing but the values in the rows of its index.
+    fn needs_only_values(&self) -> bool {
+        false
+    }
+
+    /// The root of the one family that has all rows, if there is one.
+    fn family(&self) -> Option<EntityKey> {
+        Question::new(self.kind(), self.conditions(), Consistency::Linearizable).family()
     }
 }
 
@@ -148,7 +167,8 @@ impl<N: Nodes> Operations<N> {
         request: R,
         caller: Caller<'_>,
     ) -> Result<Live<R::Content>, Problem> {
-        let (permit, place) = (self.enter_stream(caller.principal)?, self.enter_live_query(caller.principal)?);
+        let (permit, place) =
+            (self.enter_stream(caller.principal)?, self.enter_live_query(caller.principal, &request)?);
         let first = self.admit_and_run(&request, &Question { is_live: true, ..request.question()? }, caller).await?;
         let changes = Subscription::new(self, request, caller).into_changes(place, &first);
         Ok(Live { first, permit, changes })
@@ -161,7 +181,8 @@ impl LiveQueries {
             pages: Table::default(),
             totals: Table::default(),
             kinds: Kinds::default(),
-            turns: Semaphore::new(RUNS_MAX),
+            families: Families::default(),
+            turns: Turns::new(),
             unhurried_turns: Semaphore::new(UNHURRIED_RUNS_MAX),
             replica_turns: Semaphore::new(REPLICA_READS_MAX),
             answered_at: Mutex::default(),
@@ -170,18 +191,18 @@ impl LiveQueries {
 
     /// Returns a function that counts the different queries.
     pub(crate) fn counter(&self) -> impl Fn() -> f64 + Send + Sync + 'static {
-        let (pages, totals) = (self.pages.clone(), self.totals.clone());
-        move || (pages.lock().len() + totals.lock().len()) as f64
+        let (pages, totals, framed) = (self.pages.clone(), self.totals.clone(), self.families.counter());
+        move || (pages.lock().len() + totals.lock().len() + framed()) as f64
     }
 
     /// Waits for a turn to run. A query that becomes urgent meanwhile overtakes those that are not.
-    async fn turn(&self, due: &Due) -> [Option<SemaphorePermit<'_>>; 2] {
+    async fn turn(&self, due: &Due, tenant: Arc<str>) -> (Option<SemaphorePermit<'_>>, Turn) {
         let unhurried = tokio::select! {
             biased;
             () = due.reaches(Urgency::High) => None,
             turn = self.unhurried_turns.acquire() => turn.ok(),
         };
-        [unhurried, self.turns.acquire().await.ok()]
+        (unhurried, self.turns.take(tenant).await)
     }
 }
 
@@ -216,6 +237,11 @@ impl Shareable for QueryRequest {
 impl Shareable for TotalsRequest {
     fn table(all: &LiveQueries) -> &Table<Self> {
         &all.totals
+    }
+
+    /// A search for words also reads the states whose texts are too long for their rows.
+    fn needs_only_values(&self) -> bool {
+        self.conditions.iter().all(|condition| condition.operator != Operator::Has)
     }
 
     fn kind(&self) -> &str {

@@ -1,5 +1,5 @@
 //! Runs one live query for all its subscribers, whenever it is due. Subscribers share a query only if nodes would answer each of
-//! them alike, and nodes check the rights at every run.
+//! them alike or check each of them, and nodes check the rights at every run.
 
 use std::collections::HashMap;
 use std::pin::pin;
@@ -7,6 +7,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use berth_shared::auth::Principal;
+use berth_shared::planted::{self, Bug};
 use berth_shared::problem::Code;
 use http::HeaderValue;
 use parking_lot::Mutex;
@@ -15,25 +16,26 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::due::{Due, Round, Urgency};
 use super::kind::Interest;
+use super::roster::{Admitted, Roster, Seat};
+use super::run::{Run, not_shared};
+use super::turns::tenant_of;
 use super::viewer::{Rights, Viewer};
 use super::{PAUSE_FACTOR, RETRY_PAUSE, Shareable, is_temporary};
 use crate::nodes::Nodes;
 use crate::operations::Operations;
 use crate::operations::live::OUTAGE_MAX;
 use crate::operations::problem::Problem;
-use crate::operations::query::plan::Question;
+use crate::operations::query::Answer;
 use crate::operations::query::tenant::Scope;
-use crate::operations::query::{Answer, Caller};
-use crate::operations::session::Session;
 
 /// Minimum time between the starts of two runs, which bounds the cost of a query on busy entities.
-const INTERVAL_MIN: Duration = Duration::from_millis(50);
+pub(super) const INTERVAL_MIN: Duration = Duration::from_millis(50);
 
 /// The running queries of one type. It is never iterated, so its order cannot affect a simulation.
 pub(super) type Table<R> = Arc<Mutex<HashMap<Arc<Key<R>>, Weak<Shared<R>>>>>;
 
 /// Everything that an answer depends on, besides the entities.
-#[derive(PartialEq, Eq, Hash)]
+#[derive(Clone, PartialEq, Eq, Hash)]
 pub(super) struct Key<R> {
     pub(super) request: Arc<R>,
     pub(super) viewer: Viewer,
@@ -42,6 +44,8 @@ pub(super) struct Key<R> {
     pub(super) rights: Option<Box<Rights>>,
     /// The time limit of a run.
     pub(super) time: Duration,
+    /// Tells equal queries apart whose members do not fit on one roster.
+    group: u32,
 }
 
 /// A running query. It ends when its last subscriber leaves.
@@ -49,6 +53,8 @@ pub(super) struct Shared<R: Shareable> {
     key: Arc<Key<R>>,
     table: Table<R>,
     due: Arc<Due>,
+    /// Empty unless the viewer is [`Viewer::Members`].
+    roster: Arc<Roster>,
     outcome: watch::Receiver<Option<Outcome<R::Content>>>,
     _stop: DropGuard,
 }
@@ -56,6 +62,7 @@ pub(super) struct Shared<R: Shareable> {
 /// One subscriber's hold on a running query.
 pub(super) struct Membership<R: Shareable> {
     _query: Arc<Shared<R>>,
+    seat: Option<Seat>,
     outcome: watch::Receiver<Option<Outcome<R::Content>>>,
     /// The runs up to this number may be older than what the client has seen.
     outdated_round: u64,
@@ -66,6 +73,8 @@ pub(super) struct Membership<R: Shareable> {
 pub(super) struct Outcome<T> {
     round: u64,
     pub(super) result: Result<Arc<T>, Problem>,
+    /// The members who may have the answer.
+    admitted: Arc<Admitted>,
     /// The session token of an answer.
     pub(super) session: Option<HeaderValue>,
     /// True if the query has been due for [`OUTAGE_MAX`] without an answer.
@@ -79,29 +88,55 @@ struct Runner<N, R: Shareable> {
     principal: Principal,
     traceparent: String,
     due: Arc<Due>,
+    roster: Arc<Roster>,
     interest: Interest,
     /// Receivers are woken only by a difference, or for a new subscriber.
     outcome: watch::Sender<Option<Outcome<R::Content>>>,
+}
+
+/// The result of a run.
+struct Ran<T> {
+    result: Result<Answer<T>, Problem>,
+    admitted: Admitted,
+    /// True if a member whom the run has named is refused.
+    has_refused: bool,
+}
+
+impl<R: Shareable> Key<R> {
+    pub(super) fn new(request: Arc<R>, viewer: Viewer, principal: &Principal, time: Duration) -> Self {
+        let scope = Scope::of_caller(principal, request.kind(), viewer.acting(principal));
+        let rights = request.has_references().then(|| Box::new(Rights::of(principal)));
+        Self { request, viewer, scope, rights, time, group: 0 }
+    }
 }
 
 impl<R: Shareable> Membership<R> {
     /// Joins the query with this key, and starts it if it does not run.
     pub(super) fn new<N: Nodes>(
         operations: &Arc<Operations<N>>,
-        key: Key<R>,
+        mut key: Key<R>,
         principal: &Principal,
         traceparent: &str,
     ) -> Self {
-        let mut table = R::table(&operations.live_queries).lock();
-        let query = table.get(&key).and_then(Weak::upgrade).unwrap_or_else(|| {
-            let query = Arc::new(Shared::start(operations, Arc::new(key), principal, traceparent));
-            table.insert(query.key.clone(), Arc::downgrade(&query));
-            query
-        });
-        drop(table);
+        let (query, seat) = loop {
+            let mut table = R::table(&operations.live_queries).lock();
+            let query = table.get(&key).and_then(Weak::upgrade).unwrap_or_else(|| {
+                let query = Arc::new(Shared::start(operations, Arc::new(key.clone()), principal, traceparent));
+                table.insert(query.key.clone(), Arc::downgrade(&query));
+                query
+            });
+            drop(table);
+            if key.viewer != Viewer::Members {
+                break (query, None);
+            }
+            if let Some(seat) = query.roster.join(principal) {
+                break (query, Some(seat));
+            }
+            key.group += 1;
+        };
         let mut outcome = query.outcome.clone();
         outcome.mark_unchanged();
-        Self { outdated_round: query.due.ask(), outcome, _query: query }
+        Self { outdated_round: query.due.ask(), outcome, seat, _query: query }
     }
 
     /// Waits for another outcome. Answers and refusals are from runs that began after the subscriber had joined.
@@ -109,10 +144,14 @@ impl<R: Shareable> Membership<R> {
         loop {
             if self.outcome.changed().await.is_err() {
                 let result = Err(Problem::new(Code::Internal, "the live query has failed; begin it again"));
-                return Outcome { round: 0, result, session: None, is_overdue: false };
+                return Outcome { round: 0, result, admitted: Arc::default(), session: None, is_overdue: false };
             }
             let is_current = |outcome: &Outcome<_>| outcome.round > self.outdated_round || outcome.is_overdue;
-            if let Some(outcome) = self.outcome.borrow_and_update().clone().filter(is_current) {
+            if let Some(mut outcome) = self.outcome.borrow_and_update().clone().filter(is_current) {
+                let is_refused = self.seat.as_ref().is_some_and(|seat| !outcome.admitted.contains(&seat.number));
+                if is_refused && outcome.result.is_ok() && !planted::is(Bug::SharedAnswerIgnoresVerdict) {
+                    outcome.result = Err(not_shared());
+                }
                 return outcome;
             }
         }
@@ -128,17 +167,19 @@ impl<R: Shareable> Shared<R> {
     ) -> Self {
         let Operations { live_queries, forward, seams, .. } = &**operations;
         let (due, stop, (sender, outcome)) = (Arc::<Due>::default(), CancellationToken::new(), watch::channel(None));
+        let roster = Arc::<Roster>::default();
         let runner = Runner {
             operations: operations.clone(),
             key: key.clone(),
             principal: principal.clone(),
             traceparent: traceparent.to_owned(),
             due: due.clone(),
-            interest: live_queries.kinds.register(key.request.kind(), due.clone(), forward, seams),
+            roster: roster.clone(),
+            interest: live_queries.kinds.register(&*key.request, due.clone(), forward, seams),
             outcome: sender,
         };
         seams.spawner.spawn(stop.clone().run_until_cancelled_owned(Box::pin(runner.run())));
-        Self { key, table: R::table(live_queries).clone(), due, outcome, _stop: stop.drop_guard() }
+        Self { key, table: R::table(live_queries).clone(), due, roster, outcome, _stop: stop.drop_guard() }
     }
 }
 
@@ -170,9 +211,9 @@ impl<N: Nodes, R: Shareable> Runner<N, R> {
         let spawner = self.operations.seams.spawner;
         let mut attempts = pin!(async {
             loop {
-                let (round, result, duration) = self.attempt().await;
-                let is_settled = !result.as_ref().is_err_and(is_temporary);
-                self.publish(round, result);
+                let (round, ran, duration) = self.attempt().await;
+                let is_settled = !ran.result.as_ref().is_err_and(is_temporary);
+                self.publish(round, ran);
                 if is_settled {
                     return duration;
                 }
@@ -187,26 +228,37 @@ impl<N: Nodes, R: Shareable> Runner<N, R> {
         }
     }
 
-    async fn attempt(&self) -> (Round, Result<Answer<R::Content>, Problem>, Duration) {
-        let Operations { live_queries, seams, metrics, .. } = &*self.operations;
-        let _turn = live_queries.turn(&self.due).await;
+    async fn attempt(&self) -> (Round, Ran<R::Content>, Duration) {
+        let Operations { live_queries, seams, .. } = &*self.operations;
+        let _turn = live_queries.turn(&self.due, tenant_of(self.key.request.conditions(), &self.principal)).await;
         let (round, began) = (self.due.begin(), seams.clock.now());
-        metrics.live_query_runs.increment();
-        let result = self.read().await;
-        if result.is_ok() {
+        let ran = self.read().await;
+        if ran.result.is_ok() {
             *live_queries.answered_at.lock() = Some(seams.clock.now());
         }
-        (round, result, seams.clock.now().since(began))
+        (round, ran, seams.clock.now().since(began))
     }
 
-    async fn read(&self) -> Result<Answer<R::Content>, Problem> {
-        let (Key { request, viewer, time, .. }, principal) = (&*self.key, &self.principal);
-        let question = Question { is_live: true, interest: Some(&self.interest), ..request.question()? };
-        let caller = Caller { principal, session: &Session::none(), time: *time, traceparent: &self.traceparent };
-        self.operations.run_as(viewer.acting(principal), &**request, &question, caller).await
+    /// To be called after the round has begun, so that it names all members who have joined before.
+    async fn read(&self) -> Ran<R::Content> {
+        let (operations, key, interest) = (&*self.operations, &*self.key, &self.interest);
+        let run = Run { operations, key, interest, view: None, traceparent: &self.traceparent };
+        let without_verdicts = |result| Ran { result, admitted: Admitted::new(), has_refused: false };
+        if key.viewer != Viewer::Members {
+            return without_verdicts(run.for_one(&self.principal).await);
+        }
+        let members = self.roster.members();
+        match run.for_members(&members).await {
+            Ok((answer, admitted)) => {
+                let refused = members.iter().filter(|(seat, _)| !admitted.contains(seat));
+                refused.for_each(|(seat, _)| self.roster.dismiss(*seat));
+                Ran { result: Ok(answer), has_refused: admitted.len() < members.len(), admitted }
+            }
+            Err(problem) => without_verdicts(Err(problem)),
+        }
     }
 
-    fn publish(&self, round: Round, result: Result<Answer<R::Content>, Problem>) {
+    fn publish(&self, round: Round, Ran { result, admitted, has_refused }: Ran<R::Content>) {
         let session = result.as_ref().ok().and_then(|answer| answer.session.clone());
         let result = result.map(|answer| answer.content);
         self.outcome.send_if_modified(|outcome| {
@@ -216,8 +268,8 @@ impl<N: Nodes, R: Shareable> Runner<N, R> {
                 (Some(Ok(old)), Ok(new)) if *old == new => (Ok(old), false),
                 (_, new) => (new.map(Arc::new), true),
             };
-            *outcome = Some(Outcome { round: round.number, result, session, is_overdue });
-            is_new || round.is_awaited
+            *outcome = Some(Outcome { round: round.number, result, admitted: Arc::new(admitted), session, is_overdue });
+            is_new || round.is_awaited || has_refused
         });
     }
 
@@ -231,7 +283,13 @@ impl<N: Nodes, R: Shareable> Runner<N, R> {
                 _ if is_queued => return false,
                 _ => Problem::new(Code::Unavailable, "the nodes have not answered the query for 30 s; try again later"),
             };
-            *outcome = Some(Outcome { round: 0, result: Err(cause), session: None, is_overdue: true });
+            *outcome = Some(Outcome {
+                round: 0,
+                result: Err(cause),
+                admitted: Arc::default(),
+                session: None,
+                is_overdue: true,
+            });
             true
         });
     }

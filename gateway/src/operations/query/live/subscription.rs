@@ -12,13 +12,12 @@ use futures_util::stream::{self, BoxStream};
 
 use super::replicas::{Need, Replicas};
 use super::shared::{Key, Membership};
-use super::viewer::{Rights, Viewer};
+use super::viewer::Viewer;
 use super::{RETRY_PAUSE, Refresh, Report, Shareable, is_temporary};
 use crate::nodes::Nodes;
 use crate::operations::Operations;
 use crate::operations::live::OUTAGE_MAX;
 use crate::operations::problem::{Problem, ProblemCode};
-use crate::operations::query::tenant::Scope;
 use crate::operations::query::{Answer, Caller};
 use crate::operations::streams::QueryPermit;
 
@@ -48,7 +47,7 @@ impl<N: Nodes, R: Shareable> Subscription<N, R> {
         let replicas = Replicas::take_from(&mut request, caller.session);
         Self {
             operations: operations.clone(),
-            viewers: Viewer::all_of(caller.principal, request.kind(), request.conditions()),
+            viewers: Viewer::all_of(caller.principal, &request),
             request: Arc::new(request),
             principal: caller.principal.clone(),
             time: caller.time,
@@ -147,7 +146,7 @@ impl<N: Nodes, R: Shareable> Subscription<N, R> {
     /// Waits for an answer that the client lacks. While it has one, temporary failures count only after [`OUTAGE_MAX`].
     async fn next(&mut self) -> Result<Arc<R::Content>, Problem> {
         if self.permit.is_none() {
-            self.permit = Some(self.operations.enter_live_query(&self.principal)?);
+            self.permit = Some(self.operations.enter_live_query(&self.principal, &self.request)?);
         }
         loop {
             // Boxed, because most subscriptions wait for the owners, and should be small then.
@@ -226,11 +225,8 @@ impl<N: Nodes, R: Shareable> Subscription<N, R> {
     }
 
     fn join(&self) -> Membership<R> {
-        let (viewer, principal) = (self.viewers[0].clone(), &self.principal);
-        let scope = Scope::of_caller(principal, self.request.kind(), viewer.acting(principal));
-        let rights = self.request.has_references().then(|| Box::new(Rights::of(principal)));
-        let key = Key { request: self.request.clone(), viewer, scope, rights, time: self.time };
-        Membership::new(&self.operations, key, principal, &self.traceparent)
+        let key = Key::new(self.request.clone(), self.viewers[0].clone(), &self.principal, self.time);
+        Membership::new(&self.operations, key, &self.principal, &self.traceparent)
     }
 }
 

@@ -1,16 +1,17 @@
 //! Decides on whose behalf a live query runs, and so with whom it is shared. Pure.
 //!
 //! Nodes allow or refuse a user's query as a whole, and show the same fields to all users of a kind. So users can share a query
-//! that nodes answer for an anonymous caller. Any other query of a user is shared only by that user's own streams.
+//! that nodes answer for an anonymous caller. The members of a family share a query too, if nodes check each of them at each run.
+//! Any other query of a user is shared only by that user's own streams.
 //! Included relatives are shown one by one, so a query with them is shared only by callers with the same [`Rights`].
 
 use std::sync::Arc;
 
 use berth_shared::auth::{Grants, Principal, Role, Target};
 
+use super::Shareable;
 use crate::forward::Acting;
 use crate::operations::problem::Problem;
-use crate::operations::query::Condition;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Viewer {
@@ -18,6 +19,8 @@ pub(super) enum Viewer {
     Trusted,
     /// All end users.
     Anyone,
+    /// The end users whom each run names.
+    Members,
     User {
         name: Arc<str>,
         claims: String,
@@ -42,7 +45,8 @@ impl Rights {
 
 impl Viewer {
     /// The viewers that `principal` may be, in the order in which they are tried. Never empty.
-    pub(super) fn all_of(principal: &Principal, kind: &str, conditions: &[Condition]) -> Vec<Self> {
+    pub(super) fn all_of(principal: &Principal, request: &impl Shareable) -> Vec<Self> {
+        let (kind, conditions) = (request.kind(), request.conditions());
         let allows = |role| principal.grants.allow(role, Target::Kind(kind));
         if !allows(Role::Use) {
             return vec![Self::Trusted];
@@ -50,14 +54,20 @@ impl Viewer {
         // A query that names its user may use an index that only that user may use.
         let name = principal.name.clone();
         let is_personal = !name.is_empty() && conditions.iter().any(|condition| condition.value.contains(&*name));
+        let is_member = !name.is_empty() && !is_personal && !request.has_references() && request.family().is_some();
         let own = Self::User { name, claims: principal.claims.as_json().to_owned() };
-        let viewers = [allows(Role::Read).then_some(Self::Trusted), (!is_personal).then_some(Self::Anyone), Some(own)];
+        let viewers = [
+            allows(Role::Read).then_some(Self::Trusted),
+            (!is_personal).then_some(Self::Anyone),
+            is_member.then_some(Self::Members),
+            Some(own),
+        ];
         viewers.into_iter().flatten().collect()
     }
 
     /// True if the next viewer is tried after this refusal.
     pub(super) fn yields_after(&self, refusal: &Problem) -> bool {
-        *self == Self::Anyone || refusal.is_forbidden()
+        matches!(self, Self::Anyone | Self::Members) || refusal.is_forbidden()
     }
 
     /// `principal` is any of those that are this viewer.
@@ -65,7 +75,7 @@ impl Viewer {
         match self {
             Self::Trusted => Acting::Trusted,
             Self::Anyone => Acting::ANY_USER,
-            Self::User { .. } => Acting::user(principal),
+            Self::Members | Self::User { .. } => Acting::user(principal),
         }
     }
 }

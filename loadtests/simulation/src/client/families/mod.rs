@@ -1,9 +1,11 @@
 //! The users of families. Members work at the two desks of an organization, all at the same moment, so that their commands meet in
-//! one batch. A server removes one of them and admits him again, while he reads in every way (`spy`). Another server founds and
+//! one batch. A server removes one of them and admits him again, while he reads in every way (`spy`). Both have a
+//! `page` with frames. Another server founds and
 //! erases organizations, and a `reader` follows the feed. They record what they get, and judge nothing. `firms` has the
 //! scripts for a second family.
 
 mod firms;
+mod page;
 mod reader;
 mod spy;
 
@@ -49,7 +51,11 @@ impl Client {
         let workers = [ANN, BOB, BOB].into_iter().zip(1..).map(|(user, number)| client(number).work_as(user, shift));
         let spies = (4..6).map(|number| client(number).spy(shift));
         let (managing, closing) = (client(6).manage(shift), client(7).close_orgs(shift));
-        tokio::join!(biased; join_all(workers), join_all(spies), managing, closing, client(8).follow_families(shift));
+        let company = join_all(ORGS.into_iter().zip(9..).map(|(org, number)| client(number).keep_company(org, shift)));
+        let pages =
+            join_all([ANN, BOB].into_iter().zip(11..).map(|(user, number)| client(number).show_pages(user, shift)));
+        let following = client(8).follow_families(shift);
+        tokio::join!(biased; join_all(workers), join_all(spies), managing, closing, following, company, pages);
     }
 
     /// The same for a time.

@@ -6,13 +6,13 @@ use serde_json::json;
 
 use super::super::strangers::numbers_after;
 use super::{Client, ORGS, Shift};
-use crate::cluster::BOB;
+use crate::cluster::{ANN, BOB};
 use crate::family::DESK;
 use crate::history::families::{Sighting, Way};
 
 const WAYS: [Way; 6] = [Way::Read, Way::Query, Way::LongPoll, Way::Stream, Way::Watch, Way::LiveQuery];
 /// He gives a stream up after it was silent for this many turns. That is longer than the time between two writes of a desk.
-const SILENT_TURNS: u32 = 8;
+pub(super) const SILENT_TURNS: u32 = 8;
 /// Lines after which he gives a stream up anyway, to try another way.
 const LINES_MAX: usize = 40;
 
@@ -22,6 +22,16 @@ impl Client {
             self.current = self.draw(self.connections.len() as u64) as usize;
             let (org, way) = (ORGS[self.draw(2) as usize], WAYS[self.draw(WAYS.len() as u64) as usize]);
             self.look(org, way, shift).await;
+        }
+    }
+
+    /// Has the same live query as a member who stays, so that there is an answer to share.
+    pub(super) async fn keep_company(mut self, org: &str, shift: Shift<'_>) {
+        let query = format!("/v1/entities/{DESK}?where=@tenant:eq:{org}&include=state");
+        while self.next_turn(shift).await.is_some() {
+            self.current = self.draw(self.connections.len() as u64) as usize;
+            let (headers, patience) = ([ANN.header(), ("accept", "text/event-stream")], SILENT_TURNS * shift.pause);
+            self.listen(("GET", &query), &headers, "", patience, |_| (!(shift.is_over)()).then_some(())).await;
         }
     }
 
@@ -45,7 +55,7 @@ impl Client {
             Way::LongPoll => ("GET", format!("{events}&wait=2"), plain, ""),
             Way::Stream => ("GET", events, stream, ""),
             Way::Watch => ("POST", "/v1/watch".to_owned(), ("content-type", "application/json"), watch.as_str()),
-            Way::LiveQuery => ("GET", query, stream, ""),
+            Way::LiveQuery | Way::Frame => ("GET", query, stream, ""),
         };
         let is_current = !is_stale && matches!(way, Way::Read | Way::Query);
         let (not_before, mut lines) = (if is_current { self.host.elapsed_nanos() } else { 0 }, 0);

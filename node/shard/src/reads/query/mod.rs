@@ -9,6 +9,7 @@ mod long_texts;
 mod page;
 mod scan;
 mod totals;
+mod viewers;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -24,6 +25,7 @@ use berth_shared::protocol::message::{Consistency, ReadPosition};
 use berth_shared::protocol::query::{
     Aggregates, CatalogIndex, Coverage, ELEMENTS_MAX, GROUPS_MAX, Included, NO_READER_BELOW, Page, Paging, Totals,
 };
+use berth_shared::protocol::views::VIEW_LOST;
 use berth_shared::seam::{BootInstant, Clock};
 
 use crate::Shard;
@@ -34,6 +36,7 @@ use crate::state::derived::{Progress, View};
 use scan::Scan;
 
 pub use scan::Plan;
+pub use viewers::Viewers;
 
 /// Shards per read of the store. Other reads get their turn in between.
 const SHARDS_AT_ONCE: usize = 128;
@@ -89,6 +92,8 @@ pub enum Error {
     TooSlow(u64),
     #[error("the node did not get to the query in time")]
     Late,
+    #[error("{VIEW_LOST}")]
+    ViewLost,
     #[error(transparent)]
     Store(#[from] store::Error),
 }
@@ -259,6 +264,9 @@ impl Covered {
 
 /// Applies the rules on ancestors, in the view that is scanned. Blocks.
 fn check_user(plan: &Plan, reader: &Reader, view: &View, until: BootInstant) -> Result<(), Error> {
+    if let Some(viewers) = &plan.viewers {
+        viewers.check(&plan.kind, reader, view, until)?;
+    }
     let Some((user, ancestor)) = plan.user.as_ref().and_then(|user| Some((user, user.deciding_ancestor()?))) else {
         return Ok(());
     };

@@ -43,7 +43,8 @@ pub(super) async fn read(query: Query, paging: Paging) -> Result<(Page, Vec<Incl
         if first > 0 && clock.now() >= until {
             return Err(Error::Late);
         }
-        let viewers = sources[first..].iter().take(SHARDS_AT_ONCE).map(|source| source.reader.shard.viewer()).collect();
+        let viewer = |source: &Source| source.reader.shard.viewer().or_held(plan.view.as_ref());
+        let viewers = sources[first..].iter().take(SHARDS_AT_ONCE).map(viewer).collect();
         let (plan, sources) = (plan.clone(), sources.clone());
         search = shard.scan(move || search.read_shards(&plan, &sources, first, viewers)).await?;
     }

@@ -2,6 +2,7 @@
 //! some rows are among those of the other half.
 
 use std::ops::ControlFlow;
+use std::sync::Arc;
 
 use berth_node_entity::Registry;
 use berth_node_entity::indexes::Declared;
@@ -13,11 +14,11 @@ use berth_shared::protocol::query::{
     self, Condition, Definition, Filter, Includes, Operator, PARENT, Selection, TENANT, Value,
 };
 
-use super::Error;
 use super::long_texts::{LongTexts, ROWS_PER_STATE};
+use super::{Error, Viewers};
 use crate::reads::end_user::EndUser;
 use crate::reads::in_view::{Existing, States};
-use crate::state::derived::{IndexRange, View};
+use crate::state::derived::{HeldView, IndexRange, View};
 
 /// Limit on the unreadable entities that are counted in one shard.
 const UNREADABLE_MAX: usize = 1000;
@@ -38,6 +39,10 @@ pub struct Plan {
     pub version: ClusterVersion,
     /// Set if the kind's rules apply. The user gets only the shown fields of states.
     pub user: Option<EndUser>,
+    /// Set if other users are to get the same answer.
+    pub viewers: Option<Arc<Viewers>>,
+    /// Set if the query has a single shard, and reads it in this view.
+    pub view: Option<HeldView>,
     pub(super) includes: Option<Includes>,
     /// The state version of a deployed kind, to which a shard must have migrated its entities.
     pub(super) migrated_to: Option<u32>,
@@ -115,6 +120,8 @@ impl Plan {
             lists,
             version,
             user: None,
+            viewers: None,
+            view: None,
             includes: None,
             migrated_to: script.filter(|kind| !kind.is_removed).map(|kind| kind.state_version),
             prefix: prefix.clone(),

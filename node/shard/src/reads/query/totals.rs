@@ -40,7 +40,8 @@ pub(super) async fn read(query: Query, aggregates: Aggregates, rows_max: u64) ->
     let budget = Budget { rows: 0, foreign_rows: 0, rows_max, clock, until, caller: presence.caller() };
     let mut tally = Tally { aggregates, groups: BTreeMap::new(), bytes: 0, budget, covered };
     for sources in sources.chunks(SHARDS_AT_ONCE) {
-        let sources = sources.iter().map(|source| (source.clone(), source.reader.shard.viewer())).collect();
+        let viewer = |source: &Source| source.reader.shard.viewer().or_held(plan.view.as_ref());
+        let sources = sources.iter().map(|source| (source.clone(), viewer(source))).collect();
         let plan = plan.clone();
         tally = shard.scan(move || tally.read_shards(&plan, sources)).await?;
     }

@@ -16,9 +16,10 @@ use berth_shared::part::Part;
 use berth_shared::planted::{self, Bug};
 
 use super::definitions::Definitions;
+use super::families::Entry;
 use super::history::{self, Commands};
 use super::layout::{self, FeedRow, IndexKeys, Status};
-use super::recent::{Change, Recent};
+use super::recent::{self, Change, Recent};
 use super::view::damaged;
 use crate::state::entities::Entities;
 
@@ -220,8 +221,46 @@ impl Maintained {
         self.feed(kind).filter(|feed| feed.is_complete).map(|feed| feed.horizon_micros)
     }
 
+    /// To be called before a batch changes an entity. It lets [`Self::derive`] tell which of its rows keep their values.
+    pub(crate) fn note_before(&mut self, key: &EntityKey, entities: &Entities) {
+        if !self.recent.has_readers(key) || self.recent.carried_before.contains_key(key) {
+            return;
+        }
+        let Some(indexes) = self.kinds.get(key.kind()).and_then(|status| status.indexes.as_ref()) else { return };
+        let carries = indexes.declared.iter().any(|index| !index.definition.with.is_empty());
+        let state = entities.peek(key).and_then(|resident| resident.state.as_ref());
+        // The time is wrong on purpose, because each change has another one.
+        let rows = if carries { indexes.declared.rows(key.id(), 0, 0, state) } else { Vec::new() };
+        let digests = if carries && state.is_none() { Vec::new() } else { recent::carried(&rows, indexes.each.len()) };
+        self.recent.carried_before.insert(key.clone(), digests);
+    }
+
+    /// Tells the readers of families which entities have changed, and whether their members have.
+    fn note_families(&mut self, index: LogIndex, changes: &[EntityChange], entities: &Entities) {
+        for change in changes {
+            let (key, Some(first)) = (&change.key, change.events.first()) else { continue };
+            let Some(log) = self.recent.families.get_mut(key) else { continue };
+            let has_other_members = match (self.definitions.relations.members(key.kind()), entities.peek(key)) {
+                (None, _) => false,
+                (Some(members), Some(resident)) if !change.deleted => {
+                    resident.version == change.version
+                        && members.digest(resident).is_some_and(|digest| log.note_members(key, digest))
+                }
+                // A deletion hides descendants whose rows stay for a while.
+                (Some(_), _) => {
+                    self.recent.families.forget(key);
+                    continue;
+                }
+            };
+            let change = Change { index, time_micros: first.time_micros, ..Change::default() };
+            self.recent.families.note(Entry { key: key.clone(), has_other_members, change });
+        }
+    }
+
     /// Derives the rows of the batch in the entry `index`. `entities` has the states after it.
     pub(crate) fn derive(&mut self, index: LogIndex, changes: &[EntityChange], entities: &mut Entities) {
+        self.note_families(index, changes, entities);
+        let carried_before = std::mem::take(&mut self.recent.carried_before);
         if self.definitions.is_empty() {
             return;
         }
@@ -257,14 +296,20 @@ impl Maintained {
                     true => Vec::new(),
                     false => indexes.declared.rows(key.id(), change.version, first.time_micros, state),
                 };
+                let same_carried = carried_before.get(key).map(|before| indexes.same_carried(before, &rows));
                 let keys = indexes.replace(key, resident.index_keys.as_ref(), rows, range, &mut self.unwritten);
-                self.recent.note(key.kind(), || Change {
-                    index,
-                    time_micros: first.time_micros,
-                    old: resident.index_keys.clone().filter(|_| !planted::is(Bug::ChangesLackOldKeys)),
-                    new: keys.clone(),
-                    relative: None,
-                });
+                if self.recent.has_readers(key) {
+                    let change = Change {
+                        index,
+                        time_micros: first.time_micros,
+                        old: resident.index_keys.clone().filter(|_| !planted::is(Bug::ChangesLackOldKeys)),
+                        new: keys.clone(),
+                        same_carried: same_carried.unwrap_or_default(),
+                        relative: None,
+                    };
+                    self.recent.note(key.kind(), || change.clone());
+                    self.recent.families.note(Entry { key: key.clone(), has_other_members: false, change });
+                }
                 entities.set_index_keys(key, keys);
             }
             match (status.is_some_and(|status| status.feed.is_some()), erasure) {
@@ -367,6 +412,14 @@ impl KindStatus {
 }
 
 impl IndexStatus {
+    /// The hashes of the indexes whose `rows` carry the values that they had `before`.
+    fn same_carried(&self, before: &[u64], rows: &[(usize, Row)]) -> Vec<u64> {
+        let digests = before.iter().zip(recent::carried(rows, self.each.len()));
+        let indexes = self.declared.iter().zip(digests);
+        let same = indexes.filter(|(index, (old, new))| index.definition.with.is_empty() || *old == new);
+        same.map(|(index, _)| index.hash).collect()
+    }
+
     fn are_complete(&self) -> bool {
         self.each.iter().all(|(_, status)| status.as_ref().is_some_and(|status| status.is_complete))
     }

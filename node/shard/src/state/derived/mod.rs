@@ -21,6 +21,7 @@
 //! A deployment changes the definitions as a restart would. Without definitions, no row is written.
 
 mod definitions;
+pub(crate) mod families;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 pub(crate) mod history;
@@ -35,4 +36,4 @@ pub use definitions::{Activity, Definitions, Error, Settings};
 pub use layout::{FeedRow, IndexKeys};
 pub(crate) use maintained::Maintained;
 pub use separation::IndexRange;
-pub use view::{Progress, View, Viewer};
+pub use view::{HeldView, Progress, View, Viewer};

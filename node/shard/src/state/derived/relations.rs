@@ -10,9 +10,13 @@ use berth_shared::key;
 
 use crate::state::entities::Resident;
 
-/// The relations, by the kind whose changes matter.
 #[derive(Debug, Default)]
-pub(crate) struct Relations(BTreeMap<String, Vec<Relation>>);
+pub(crate) struct Relations {
+    /// By the kind whose changes matter.
+    by_kind: BTreeMap<String, Vec<Relation>>,
+    /// For each kind with children, the fields that the rules of any descendant name.
+    members: BTreeMap<String, Members>,
+}
 
 #[derive(Debug)]
 pub(crate) struct Relation {
@@ -57,12 +61,31 @@ impl Relations {
                 add(ancestor.name(), Role::Ancestor(Members { kind: ancestor.clone(), paths: Vec::from_iter(paths) }));
             }
         }
-        Self(all)
+        let mut members = BTreeMap::new();
+        for ancestor in registry.iter() {
+            let below: Vec<_> =
+                registry.iter().filter(|it| key::is_ancestor_kind(ancestor.name(), it.name())).collect();
+            let fields = below.iter().filter_map(|it| it.access()).flat_map(|it| it.readers().ancestor_fields());
+            let paths: BTreeSet<_> =
+                fields.filter(|(kind, _)| *kind == ancestor.name()).map(|(_, path)| path).collect();
+            if !below.is_empty() {
+                members.insert(
+                    ancestor.name().to_owned(),
+                    Members { kind: ancestor.clone(), paths: Vec::from_iter(paths) },
+                );
+            }
+        }
+        Self { by_kind: all, members }
+    }
+
+    /// `None` for a kind without children.
+    pub(super) fn members(&self, kind: &str) -> Option<&Members> {
+        self.members.get(kind)
     }
 
     /// The relations in which entities of this kind affect queries.
     pub(crate) fn of(&self, changed: &str) -> &[Relation] {
-        self.0.get(changed).map_or(&[], Vec::as_slice)
+        self.by_kind.get(changed).map_or(&[], Vec::as_slice)
     }
 }
 

@@ -4,7 +4,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
+
+use parking_lot::Mutex;
 
 use berth_node_storage::store::{self, Direction, ShardHead, ShardView, Store, Table, Visit};
 use berth_shared::ids::ShardId;
@@ -24,7 +27,13 @@ pub struct Viewer {
     separated_in: u64,
     /// Only set by a planted bug.
     earlier: Option<ShardView>,
+    /// Set if the view was taken before.
+    held: Option<HeldView>,
 }
+
+/// A view that several reads use, each on a thread of its own.
+#[derive(Clone, Debug)]
+pub struct HeldView(Arc<Mutex<View>>);
 
 /// A shard with its derived rows at one moment. It keeps pages of the store's file alive, so drop it soon.
 #[derive(Debug)]
@@ -56,13 +65,32 @@ impl Shard {
         let is_early = planted::is(Bug::QueryCombinesLayersWithNewerFile);
         let earlier = is_early.then(|| self.store.shard_view(self.id).ok()).flatten();
         let separated_in = self.state.separated_in.load(Ordering::Acquire);
-        Viewer { store: self.store.clone(), shard: self.id, separated_in, earlier }
+        Viewer { store: self.store.clone(), shard: self.id, separated_in, earlier, held: None }
+    }
+}
+
+impl HeldView {
+    pub(crate) fn new(view: View) -> Self {
+        Self(Arc::new(Mutex::new(view)))
+    }
+
+    pub(crate) fn view(&self) -> View {
+        let view = self.0.lock();
+        View { shard: view.shard.share(), is_separated: view.is_separated }
     }
 }
 
 impl Viewer {
+    /// Makes [`Self::view`] return `held`, if there is one.
+    pub(crate) fn or_held(self, held: Option<&HeldView>) -> Self {
+        Self { held: held.cloned(), ..self }
+    }
+
     /// Returns a view with everything that the replica has applied until now.
     pub fn view(self) -> Result<View, store::Error> {
+        if let Some(held) = &self.held {
+            return Ok(held.view());
+        }
         let shard = self.store.shard_view(self.shard)?;
         Ok(View {
             is_separated: self.separated_in == u64::from(shard.head().generation),

@@ -140,7 +140,8 @@ impl Driver {
         let audience = access.map(|rules| if name.is_empty() { rules.deleters().clone() } else { rules.runners(name) });
         let (roles, claims) = (caller.roles, caller.claims.clone());
         let audience = audience.or_else(|| (!roles.contains("write")).then(Default::default));
-        command.client = Some(Client { roles, claims, is_forced: false, no_creation: false, audience });
+        command.client =
+            Some(Client { roles, claims, is_forced: false, no_creation: false, asks_first: false, audience });
         command.principal.clone_from(&caller.principal);
         self.stage.mailbox().try_send(command).unwrap();
         Some(match self.finish(answered).await {

@@ -2,6 +2,7 @@
 
 mod desk;
 mod kinds;
+mod pages;
 mod secrets;
 mod streams;
 

@@ -1,5 +1,4 @@
-//! Limits the concurrent reads of watches. Reads count towards a node's limit of requests in flight, so thousands at once, as
-//! after a failover, would get commands refused.
+//! Limits concurrent work for each of many keys, such as shards or tenants.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -10,7 +9,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 /// A queue for each key, of which `width` may proceed at once.
 #[derive(Debug)]
 pub(super) struct Lanes<K> {
-    /// Lanes that nobody uses are removed whenever one is added.
+    /// Lanes that nobody uses are removed as it grows.
     lanes: Mutex<BTreeMap<K, Weak<Semaphore>>>,
     width: usize,
 }
@@ -30,7 +29,9 @@ impl<K: Ord> Lanes<K> {
         if let Some(lane) = lanes.get(&key).and_then(Weak::upgrade) {
             return lane;
         }
-        lanes.retain(|_, lane| lane.strong_count() > 0);
+        if lanes.len().is_power_of_two() {
+            lanes.retain(|_, lane| lane.strong_count() > 0);
+        }
         let lane = Arc::new(Semaphore::new(self.width));
         lanes.insert(key, Arc::downgrade(&lane));
         lane

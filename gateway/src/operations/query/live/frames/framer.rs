@@ -1,0 +1,259 @@
+//! Makes the frames of one family for one socket. It reads only when its socket asks for the next frame, so nothing queues up for a
+//! slow client.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use berth_shared::auth::Principal;
+use berth_shared::ids::Version;
+use berth_shared::key::EntityKey;
+use berth_shared::planted::{self, Bug};
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+use super::super::roster::Seat;
+use super::family::{Following, View};
+use super::reading::{Kept, Outcome, Reading};
+use super::topic::{Name, Topic};
+use super::{Content, Framed};
+use crate::admission::callers::WatchHold;
+use crate::nodes::Nodes;
+use crate::operations::Operations;
+use crate::operations::streams::QueryPermit;
+use crate::operations::watch::Snapshot;
+
+/// Time without a frame after which the watches leave, so that their streams report the outage.
+const PATIENCE: Duration = Duration::from_secs(25);
+/// Likewise without a view, while some watch has shown nothing yet.
+const FIRST_PATIENCE: Duration = Duration::from_secs(5);
+/// Pause after a read that must be repeated.
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+
+pub(crate) struct Framer<N> {
+    operations: Arc<Operations<N>>,
+    following: Arc<Following>,
+    state: Mutex<State>,
+    /// Notified when `state` has changed.
+    changed: Notify,
+}
+
+/// Watches have the numbers that their socket has given them.
+#[derive(Debug, Default)]
+pub(crate) struct Frame {
+    /// It serves the [refreshes](Framer::refresh) up to this one.
+    pub(crate) ticket: u64,
+    /// The watches that show something else than before.
+    pub(crate) contents: Vec<(u64, Arc<Kept>)>,
+    /// The watches that must go on without frames. The socket removes them.
+    pub(crate) leaving: Vec<u64>,
+}
+
+#[derive(Default)]
+struct State {
+    watches: BTreeMap<u64, Arc<Watch>>,
+    /// The ticket that the next frame needs, and that of the last one.
+    wanted: u64,
+    served: u64,
+}
+
+struct Watch {
+    topic: Arc<Topic>,
+    seat: Option<Seat>,
+    /// The version of an entity that the client has named.
+    claimed: Option<Version>,
+    reading: Mutex<Option<Arc<Reading>>>,
+    /// The content of its last frame.
+    shown: Mutex<Option<Arc<Kept>>>,
+    /// Its parts of the limits.
+    _held: (Option<WatchHold>, Option<QueryPermit>),
+}
+
+impl<N: Nodes> Framer<N> {
+    /// `None` if the gateway cannot follow another family.
+    pub(crate) fn new(operations: &Arc<Operations<N>>, root: &EntityKey) -> Option<Arc<Self>> {
+        let following = operations.live_queries.families.follow(root, operations)?;
+        Some(Arc::new(Self {
+            operations: operations.clone(),
+            following,
+            state: Mutex::default(),
+            changed: Notify::new(),
+        }))
+    }
+
+    /// Adds a watch of this family, unless a limit is reached. `time` is the limit for a run of a query. Its first content includes
+    /// everything that was acknowledged before this call.
+    pub(crate) fn add(&self, number: u64, framed: Framed, principal: &Principal, time: Duration) -> Option<()> {
+        let operations = &*self.operations;
+        let (claimed, held) = match &framed {
+            Framed::Entity(target) => {
+                (target.version, (operations.hold_watched(principal, std::slice::from_ref(&target.key)).ok()?, None))
+            }
+            Framed::Page(request) => (None, (None, Some(operations.enter_live_query(principal, request).ok()?))),
+            Framed::Totals(request) => (None, (None, Some(operations.enter_live_query(principal, request).ok()?))),
+        };
+        let (topic, seat) =
+            Topic::join(Name::of(framed, principal, time), principal, &self.following.family, operations)?;
+        let watch = Watch { topic, seat, claimed, reading: Mutex::default(), shown: Mutex::default(), _held: held };
+        let (ticket, mut state) = (self.following.family.ask(), self.state.lock());
+        state.watches.insert(number, Arc::new(watch));
+        state.wanted = ticket;
+        self.changed.notify_one();
+        Some(())
+    }
+
+    pub(crate) fn remove(&self, number: u64) {
+        self.state.lock().watches.remove(&number);
+        self.changed.notify_one();
+    }
+
+    /// Asks for a frame that includes everything acknowledged so far, even if it is empty. Returns its ticket.
+    pub(crate) fn refresh(&self) -> u64 {
+        let ticket = self.following.family.ask();
+        self.state.lock().wanted = ticket;
+        self.changed.notify_one();
+        ticket
+    }
+
+    /// Waits for the next frame, which may be empty. Without watches, it returns at once.
+    pub(crate) async fn next(self: Arc<Self>) -> Frame {
+        self.until_due().await;
+        let spawner = self.operations.seams.spawner;
+        let attempts = async {
+            loop {
+                if let Some(frame) = self.attempt().await {
+                    return frame;
+                }
+                spawner.sleep(RETRY_PAUSE).await;
+                self.refresh();
+            }
+        };
+        // Boxed, because most framers wait most of the time, and should be small then.
+        let frame = Box::pin(spawner.timeout(PATIENCE, attempts)).await.unwrap_or_else(|| self.give_up());
+        self.state.lock().served = frame.ticket;
+        frame
+    }
+
+    async fn until_due(&self) {
+        loop {
+            let mut touches = FuturesUnordered::new();
+            {
+                let state = self.state.lock();
+                let has_new = state.watches.values().any(|watch| watch.reading.lock().is_none());
+                if has_new || state.wanted > state.served || state.watches.is_empty() {
+                    return;
+                }
+                let touch = |watch: &Arc<Watch>| Some(watch.reading.lock().as_ref()?.touched.clone().cancelled_owned());
+                touches.extend(state.watches.values().filter_map(touch));
+            }
+            tokio::select! {
+                biased;
+                _ = touches.next() => return,
+                () = self.changed.notified() => {}
+            }
+        }
+    }
+
+    /// `None` if it must be repeated in another view. Watches that are added meanwhile wait for the next frame.
+    async fn attempt(&self) -> Option<Frame> {
+        self.await_rests().await;
+        let (ticket, watches) = {
+            let state = self.state.lock();
+            (state.wanted, state.watches.clone())
+        };
+        if watches.is_empty() {
+            return Some(Frame { ticket, ..Frame::default() });
+        }
+        let take = |view: View, all: &mut Vec<Weak<Reading>>| {
+            (view.poll, watches.values().map(|watch| self.reading_for(watch, view, all)).collect::<Vec<_>>())
+        };
+        let is_first = watches.values().any(|watch| watch.shown.lock().is_none());
+        let (patience, spawner) = (if is_first { FIRST_PATIENCE } else { PATIENCE }, self.operations.seams.spawner);
+        let Some(Some((ticket, readings))) =
+            spawner.timeout(patience, self.following.family.with_view(ticket, take)).await
+        else {
+            return Some(self.give_up());
+        };
+        let mut outcomes = Vec::with_capacity(readings.len());
+        for reading in &readings {
+            match &reading.found().await.outcome {
+                Outcome::Retry => return None,
+                outcome => outcomes.push(outcome),
+            }
+        }
+        let mut frame = Frame { ticket, ..Frame::default() };
+        for ((number, watch), outcome) in watches.iter().zip(outcomes) {
+            match watch.content(outcome) {
+                Some(kept) => frame.contents.extend(watch.show(&kept).then_some((*number, kept))),
+                None => frame.leaving.push(*number),
+            }
+        }
+        Some(frame)
+    }
+
+    /// Waits until the touched topics may be read again. The sockets that share a topic wake together, and so take the same view.
+    async fn await_rests(&self) {
+        let (seams, newest) = (&self.operations.seams, self.following.family.newest_poll());
+        let touched = |watch: &Arc<Watch>| {
+            let own = watch.reading.lock().clone().filter(|own| own.touched.is_cancelled())?;
+            Some(watch.topic.latest().unwrap_or(own)).filter(|latest| Some(latest.poll) != newest)
+        };
+        let latest: Vec<_> = self.state.lock().watches.values().filter_map(touched).collect();
+        let mut until = seams.clock.now();
+        for reading in &latest {
+            let rests_until = reading.found().await.rests_until;
+            if reading.touched.is_cancelled() {
+                until = until.max(rests_until);
+            }
+        }
+        let pause = until.since(seams.clock.now());
+        if !pause.is_zero() {
+            seams.spawner.sleep(pause).await;
+        }
+    }
+
+    /// Finds or begins a reading that holds in `view`, which is the family's newest. A new one is added to `all`.
+    fn reading_for(&self, watch: &Watch, view: View, all: &mut Vec<Weak<Reading>>) -> Arc<Reading> {
+        let (seat, mut own) = (watch.seat.as_ref().map_or(0, |seat| seat.number), watch.reading.lock());
+        let found = [watch.topic.latest(), own.clone()].into_iter().flatten().find(|it| it.holds(view.poll, seat));
+        let reading = found.unwrap_or_else(|| {
+            let reading = watch.topic.read(&self.operations, &self.following.family, view);
+            all.push(Arc::downgrade(&reading));
+            reading
+        });
+        own.insert(reading).clone()
+    }
+
+    fn give_up(&self) -> Frame {
+        let state = self.state.lock();
+        Frame { ticket: state.wanted, contents: Vec::new(), leaving: state.watches.keys().copied().collect() }
+    }
+}
+
+impl Watch {
+    /// What the watch's user may see of an outcome. `None` if the watch must leave.
+    fn content(&self, outcome: &Outcome) -> Option<Arc<Kept>> {
+        let Outcome::Read(kept, admitted) = outcome else { return None };
+        let is_refused =
+            self.seat.as_ref().zip(admitted.as_ref()).is_some_and(|(seat, all)| !all.contains(&seat.number));
+        match &kept.content {
+            _ if !is_refused || planted::is(Bug::SharedAnswerIgnoresVerdict) => Some(kept.clone()),
+            // A stranger sees the same as for an entity that does not exist.
+            Content::Entity(key, _) => {
+                Some(Arc::new(Kept { content: Content::Entity(key.clone(), Snapshot::Absent), _room: None }))
+            }
+            Content::Page(..) | Content::Totals(_) => None,
+        }
+    }
+
+    /// Notes the watch's content, and returns whether the client lacks it.
+    fn show(&self, kept: &Arc<Kept>) -> bool {
+        match (self.shown.lock().replace(kept.clone()), &kept.content) {
+            (Some(before), content) => !Arc::ptr_eq(&before, kept) && before.content != *content,
+            (None, Content::Entity(_, snapshot)) => !self.claimed.is_some_and(|version| snapshot.is_at(version)),
+            (None, _) => true,
+        }
+    }
+}
