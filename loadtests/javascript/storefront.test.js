@@ -203,14 +203,11 @@ test("a page that was offline catches up, and sends what it has kept", async () 
   assert.equal(await ann.page.getByText("We are back.").count(), 0);
   assert.deepEqual((await read("bob", "entities/cart/bob")).state.items, {});
 
-  // Bob stays offline until his command has given up.
   await ann.page.context().setOffline(false);
-  await bob.page.getByText("Your cart may not have been saved.").waitFor({ timeout: 60_000 });
-  await bob.lists("nav .count", []);
-  await inspect(bob, "unsaved");
+  await bob.has("Rooibos", 1);
   await bob.page.context().setOffline(false);
   await bob.loses("This page may be out of date.");
-  await bob.press("Try again");
+  await until("Bob's command", async () => (await read("bob", "entities/cart/bob")).state.items.rooibos);
   await bob.has("Rooibos", 1);
   assert.deepEqual((await read("bob", "entities/cart/bob")).state.items, { rooibos: 1 });
   const said = ["How hot should the water be for <b>Gyokuro</b>?", "About 60 °C, for two minutes.", "Are you still there?", "We are back.", "Thank you!"];

@@ -139,8 +139,13 @@ test("both open, assign and search issues", async () => {
   await bob.card(LOGIN).getByRole("img", { name: "Bob" }).waitFor();
   await run(bob, "Rename", { "Your full name": "Robert" });
   await bob.card(LOGIN).getByRole("img", { name: "Robert" }).waitFor();
+  await bob.page.evaluate(() => {
+    const count = () => (window.fewest = Math.min(window.fewest ?? Infinity, document.querySelectorAll("[data-card]").length));
+    new MutationObserver(count).observe(document.body, { childList: true, subtree: true });
+  });
   await bob.field("Search").fill("safari");
   await bob.lists("Board", [MENU, LOGIN]);
+  assert.equal(await bob.page.evaluate(() => window.fewest), 2, "the board has emptied during the search");
   await bob.press("bug");
   await bob.lists("Board", [LOGIN]);
   await bob.press("bug ×");
@@ -160,7 +165,9 @@ test("older comments load on request, and all stay live", async () => {
   ];
   await bob.follow(LOGIN);
   for (const [place, text] of texts.entries()) await run([ann, bob][place % 2], "Comment", { "Your comment": text });
-  await ann.reads(texts.slice(2).toReversed());
+  await ann.reads(texts.toReversed());
+  await bob.follow("Close");
+  await bob.follow(LOGIN);
   await bob.reads(texts.slice(2).toReversed());
   await bob.press("Show older comments");
   await bob.reads(texts.toReversed());

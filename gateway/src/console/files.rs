@@ -73,9 +73,12 @@ const CLIENT: &[(&str, &str)] = embed!(
     "../../../shared/typescript/src/",
     [
         "abort.js",
+        "batch.js",
         "call.js",
         "channel.js",
+        "claim.js",
         "client.js",
+        "delivery.js",
         "entity.js",
         "entry.js",
         "errors.js",
@@ -86,17 +89,22 @@ const CLIENT: &[(&str, &str)] = embed!(
         "json.js",
         "lifecycle.js",
         "link.js",
-        "order.js",
+        "optimistic.js",
+        "outbox.js",
         "pages.js",
         "presence.js",
         "query.js",
+        "reach.js",
         "retry.js",
         "session.js",
         "socket.js",
         "status.js",
         "stream.js",
+        "token.js",
+        "turn.js",
         "version.js",
-        "watch.js"
+        "watch.js",
+        "wire.js"
     ]
 );
 

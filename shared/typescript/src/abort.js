@@ -78,7 +78,7 @@ export function sleep(ms, signal) {
     const timer = setTimeout(() => {
       forget();
       resolve();
-    }, ms);
+    }, Math.min(ms, TIMER_MAX_MS));
     const forget = onAbort(signal, () => {
       clearTimeout(timer);
       resolve();

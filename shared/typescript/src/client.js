@@ -6,7 +6,7 @@ import { checkOptions } from "./errors.js";
 import { followFeed, readFeed } from "./feed.js";
 import { queryAll, queryCall, totalsCall } from "./query.js";
 import { CREDENTIALS } from "./session.js";
-import { Watches } from "./watch.js";
+import { WATCHES, Watches } from "./watch.js";
 
 /** `await` and `JSON.stringify` call these on any object that has them. */
 const RESERVED = ["then", "toJSON"];
@@ -35,9 +35,10 @@ export function connect(options) {
     collected?.register(created, key);
     return created;
   };
-  /** @type {import("./index.js").Client & { [CREDENTIALS]: unknown, [TRANSPORT]: unknown }} */
+  /** @type {import("./index.js").Client & { [CREDENTIALS]: unknown, [TRANSPORT]: unknown, [WATCHES]: unknown }} */
   const client = {
     [TRANSPORT]: transport,
+    [WATCHES]: watches,
     [CREDENTIALS]: transport.credentials,
     entity,
     createEntity: (kind, command, body, how) => create(transport, watches, kind, command, body, how),
@@ -56,7 +57,7 @@ export function connect(options) {
       return transport.session.isWhole ? transport.session.carry().token : undefined;
     },
     get unsent() {
-      return transport.unsent + transport.credentials.lostRuns;
+      return transport.outbox.unsent;
     },
     close: () => transport.close(),
   };

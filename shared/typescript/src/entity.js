@@ -1,14 +1,17 @@
 // The calls on one entity: commands, deletion, state and history.
 
 import { controllerUnder, unlessAborted } from "./abort.js";
-import { CALL_OPTIONS, PROGRESS, READ_OPTIONS, TRANSPORT, boolean } from "./call.js";
-import { RefusedError, UnknownOutcomeError, UserChangedError, checkName, checkOptions } from "./errors.js";
+import { CALL_OPTIONS, PROGRESS, READ_OPTIONS, TRANSPORT } from "./call.js";
+import { CLAIM, Claim } from "./claim.js";
+import { RefusedError, UnknownOutcomeError, UserChangedError, boolean, checkName, checkOptions } from "./errors.js";
 import { randomHex, stringifyJson } from "./json.js";
-import { Replaced } from "./order.js";
+import { Expected } from "./optimistic.js";
+import { familyOf } from "./outbox.js";
 import { conditions, timeText } from "./query.js";
-import { CLAIM, CREDENTIALS, Claim } from "./session.js";
+import { CREDENTIALS } from "./session.js";
 import { FOLLOW_OPTIONS } from "./status.js";
 import { poll } from "./stream.js";
+import { Replaced } from "./turn.js";
 import { eventsOf, historyOf, tagOf, versionOf } from "./version.js";
 
 /** @typedef {import("./call.js").Call} Call */
@@ -32,6 +35,7 @@ const ID_BYTES_MAX = 512;
  */
 export function entityOf(transport, watches, kind, id) {
   const path = entityPath(kind, id);
+  const place = { entity: path.join("/"), family: familyOf(kind, { id }) };
   return {
     kind,
     id,
@@ -41,16 +45,14 @@ export function entityOf(transport, watches, kind, id) {
       const options = claimed(given);
       checkOptions(options, [...WRITE_OPTIONS, "until", "latest", "settle"]);
       if (command === "events") throw new TypeError('"events" is not a command; use history() or follow()');
-      const target = { path: [...path, checkName("command", command)], entity: path.join("/"), settle: settling(watches, kind, options) };
-      return replaceable(command, options, async (latest) => {
-        const result = await send(transport, { ...target, latest }, body, options);
-        if (result.ok) await showWrite(transport, watches, { kind, id, ...result }, options);
-        return result;
-      });
+      const target = { path: [...path, checkName("command", command)], ...place };
+      const what = { kind, id, command, body };
+      return replaceable(`${place.entity} ${command}`, options, (latest) => write(transport, watches, what, { ...target, latest }, options));
     },
     async delete(given = {}) {
       const options = claimed(given);
-      const written = await remove(transport, path, options);
+      const { settling, ...written } = await remove(transport, { path, ...place }, options);
+      await watches.awaitFrame({ kind, id, ...written }, settling, options.signal);
       if (!options[CLAIM].hasLapsed) watches.show({ kind, id, ...versionOf(written), exists: false });
       return written;
     },
@@ -74,9 +76,9 @@ export function entityOf(transport, watches, kind, id) {
 
 /**
  * Runs a command. If a newer one with its tag replaces it, it returns the outcome of that.
- * @param {string} command
+ * @param {string} command With its entity.
  * @param {CommandOptions & { [CLAIM]: Claim }} options
- * @param {(latest?: import("./order.js").Latest) => Promise<Result>} run
+ * @param {(latest?: import("./turn.js").Latest) => Promise<Result>} run
  * @returns {Promise<Result>}
  */
 function replaceable(command, { latest: tag, [CLAIM]: claim, signal }, run) {
@@ -99,12 +101,40 @@ function replaceable(command, { latest: tag, [CLAIM]: claim, signal }, run) {
 }
 
 /**
+ * Sends a command or a creation, tells optimistic lists how far it is, and returns once the watches have its effect.
+ * @param {Transport} transport
  * @param {Watches} watches
- * @param {string} kind
- * @param {{ settle?: boolean }} options
+ * @param {{ kind: string, id?: string, prefix?: string, command: string, body: unknown }} what A creation has no id.
+ * @param {Pick<Call, "path" | "query" | "entity" | "family" | "latest">} target
+ * @param {CommandOptions & { [CLAIM]: Claim }} options
  */
-function settling(watches, kind, { settle = false }) {
-  return boolean("settle", settle) ? () => watches.queriesOf(kind) : undefined;
+async function write(transport, watches, { kind, id, prefix = "", command, body }, target, options) {
+  const { outbox } = transport;
+  const shown = { kind, id: id ?? `${prefix}${randomHex()}`, isCreation: id === undefined, command, body: body ?? {} };
+  const expected = new Expected(shown, options[CLAIM]);
+  /** @type {import("./call.js").Progress} */
+  const progress = (news) => {
+    if (news.isUnsure || news.isReplaced || news.version !== undefined) options[PROGRESS]?.(news);
+    expected.note(news, () => watches.framedOf(kind));
+    outbox.announce(expected);
+  };
+  const settle = () => {
+    const queries = watches.unframedOf(kind);
+    expected.paused = queries.map(({ entry }) => entry);
+    return queries.map((query) => query.id);
+  };
+  const settles = boolean("settle", options.settle ?? outbox.isObserved(kind));
+  try {
+    const { result, settling } = await send(transport, { ...target, progress, settle: settles ? settle : undefined }, body, options);
+    if (!result.ok) return result;
+    const written = { kind, id: /** @type {string} */ (expected.id), ...result };
+    await watches.awaitFrame(written, settling, options.signal);
+    await showWrite(transport, watches, written, options);
+    return result;
+  } finally {
+    expected.hasEnded = true;
+    outbox.announce(expected);
+  }
 }
 
 /**
@@ -118,12 +148,11 @@ function settling(watches, kind, { settle = false }) {
  */
 export async function create(transport, watches, kind, command, body, given = {}) {
   const options = claimed(given);
-  checkOptions(options, [...CALL_OPTIONS, "idempotencyKey", "prefix", "until", "settle"]);
+  checkOptions(options, [...CALL_OPTIONS, "idempotencyKey", "prefix", "until", "settle", "ordered"]);
   const query = Object.entries({ command: checkName("command", command), prefix: options.prefix });
-  const target = { path: ["entities", checkName("kind", kind)], query, settle: settling(watches, kind, options) };
-  const result = await send(transport, target, body, options);
-  if (result.ok) await showWrite(transport, watches, { kind, .../** @type {typeof result & { id: string }} */ (result) }, options);
-  return result;
+  const { prefix } = options;
+  const target = { path: ["entities", checkName("kind", kind)], query, family: familyOf(kind, { prefix }) };
+  return write(transport, watches, { kind, prefix, command, body }, target, options);
 }
 
 /**
@@ -164,26 +193,26 @@ async function showWrite(transport, watches, { kind, id, state, ...written }, op
 /**
  * Sends a command. Without an `entity`, it creates one, and the result has the id.
  * @param {Transport} transport
- * @param {Pick<Call, "path" | "query" | "entity" | "latest" | "settle">} target
+ * @param {Pick<Call, "path" | "query" | "entity" | "family" | "latest" | "settle" | "progress">} target
  * @param {unknown} body
  * @param {CommandOptions} options
- * @returns {Promise<import("./index.js").Result>}
+ * @returns {Promise<{ result: Result, settling?: Promise<void> }>}
  */
 async function send(transport, target, body, options) {
   const { idempotencyKey, headers } = writing(options);
   const request = { query: [...(target.query ?? []), ...conditions(options.until, "until")], body: stringifyJson(body ?? {}) };
   let answer;
   try {
-    const more = { headers, idempotencyKey, member: "version", progress: options[PROGRESS] };
-    answer = await transport.call({ method: "POST", ...target, ...request, ...more }, options);
+    answer = await transport.call({ method: "POST", ...target, ...request, headers, idempotencyKey, member: "version" }, options);
   } catch (error) {
     if (!(error instanceof RefusedError && error.code === "rejected")) throw error;
-    return { ok: false, rejected: error.problem.reason ?? "rejected", detail: error.problem.detail, idempotencyKey };
+    return { result: { ok: false, rejected: error.problem.reason ?? "rejected", detail: error.problem.detail, idempotencyKey } };
   }
   const { id, version, reply, state } = answer.body;
   const extra = { ...(target.entity ? {} : { id }), ...pendingOf(answer), ...historyOf(answer.headers) };
-  const later = answer.hasSkippedWait ? await waitAfter(transport, target.path.slice(0, -1), version, options) : {};
-  return { ok: true, version, reply, state, idempotencyKey, replayed: isReplayed(answer), ...extra, ...later };
+  const path = () => (target.entity ? target.path.slice(0, -1) : entityPath(target.path[1], id));
+  const later = answer.hasSkippedWait ? await waitAfter(transport, path(), version, options) : {};
+  return { result: { ok: true, version, reply, state, idempotencyKey, replayed: isReplayed(answer), ...extra, ...later }, settling: answer.settling };
 }
 
 /**
@@ -203,21 +232,21 @@ async function waitAfter(transport, path, version, { until, signal, attemptMs = 
 
 /**
  * @param {Transport} transport
- * @param {string[]} path
+ * @param {Pick<Call, "path" | "entity" | "family">} target
  * @param {WriteOptions & { erase?: boolean, force?: boolean }} options
- * @returns {Promise<import("./index.js").Written>}
+ * @returns {Promise<import("./index.js").Written & { settling?: Promise<void> }>}
  */
-async function remove(transport, path, options) {
+async function remove(transport, target, options) {
   checkOptions(options, [...WRITE_OPTIONS, "erase", "force"]);
   const { idempotencyKey, headers } = writing(options);
   const query = Object.entries({ erase: options.erase?.toString(), force: options.force?.toString() });
-  const answer = await transport.call({ method: "DELETE", path, query, headers, idempotencyKey, entity: path.join("/") }, options);
+  const answer = await transport.call({ method: "DELETE", ...target, query, headers, idempotencyKey }, options);
   // The tag may also name the history.
   const version = /^(?:W\/)?"(\d+)(?:\.[0-9a-f]+)?"$/.exec(answer.headers.get("etag") ?? "")?.[1];
   if (version === undefined) {
     throw new UnknownOutcomeError(idempotencyKey, "the answer does not come from a Berth gateway");
   }
-  return { version: Number(version), ...historyOf(answer.headers), idempotencyKey, replayed: isReplayed(answer) };
+  return { version: Number(version), ...historyOf(answer.headers), idempotencyKey, replayed: isReplayed(answer), settling: answer.settling };
 }
 
 /**

@@ -1,7 +1,8 @@
 // A watched entity or live query, with its watchers and the newest data, whichever stream or socket brings that.
 
+import { WATCHERS, defer } from "./batch.js";
 import { pathOf } from "./call.js";
-import { RefusedError } from "./errors.js";
+import { RefusedError, isTemporary } from "./errors.js";
 import { stringifyJson } from "./json.js";
 import { Failure } from "./retry.js";
 import { Status } from "./status.js";
@@ -13,8 +14,8 @@ import { versionOf } from "./version.js";
 
 /** A watch that has not reached a version which was shown starts again after this time, because a recovery may have lost it. */
 const CATCH_UP_MS = 5000;
-/** A cluster that has just started refuses with these until its kinds are deployed. */
-export const UNDEPLOYED = ["unknown-kind", "no-index"];
+/** A cluster refuses with these after a start until its kinds are deployed, and after a faulty deployment until the next. */
+const UNDEPLOYED = ["unknown-kind", "no-index"];
 /** The pause before a watch that was refused in passing starts again. */
 export const REFUSED_PAUSE_MS = 1000;
 const STALE = "the gateway cannot read the entity, so its state may be out of date";
@@ -31,13 +32,30 @@ export function keyOf(subject) {
   return subject.call ? pathOf(subject.call, true) : `${subject.kind}/${subject.id}`;
 }
 
+/**
+ * Returns true if a watch or a join outlasts a refusal. Gateways before 0.4.0 call some passing problems final.
+ * @param {import("./index.js").Problem} problem
+ * @param {boolean} hasWorked
+ */
+export function mayPass(problem, hasWorked) {
+  return isTemporary(problem) || problem.code === "unavailable" || (hasWorked && UNDEPLOYED.includes(problem.code ?? ""));
+}
+
 export class Entry {
   /** @type {Set<Watcher>} */
   watchers = new Set();
   /** @type {any} */
   newest;
+  /** True once it has had data. It then waits for a kind or an index that is missing. */
+  hasWorked = false;
+  /** When the source of `newest` began. */
+  askedAt = 0;
+  /** True if `newest` has come in a frame. */
+  isFramed = false;
+  /** @type {Set<() => void>} Called after each update. */
+  observers = new Set();
   #owner;
-  #status = new Status(() => this.#tellAll());
+  #status = new Status(() => defer(WATCHERS, this.#tellAll));
   /** True from a state or a result until the next interruption. */
   #isCurrent = false;
   /** The newest source that has sent data. Older ones are not heard any more. */
@@ -86,7 +104,7 @@ export class Entry {
     // To a caller who may not read it, the entity stays at version 0.
     if (!update.exists && this.newest?.exists === false) return;
     this.newest = update;
-    this.#tellAll();
+    defer(WATCHERS, this.#tellAll);
   }
 
   /**
@@ -94,7 +112,7 @@ export class Entry {
    * @param {any} message
    * @param {number} source
    */
-  receive(message, source) {
+  receive(message, source, isFramed = false) {
     if (source < this.#source || this.watchers.size === 0) return undefined;
     const { kind, id, version, state, result, stale, cause, problem } = message;
     if (problem) return void this.#refuse(problem, source);
@@ -114,7 +132,7 @@ export class Entry {
       [this.#source, this.#floor, this.#shownAt, this.#isOwn] = [source, version ?? 0, newSource(), false];
       this.#clearTimer();
     }
-    this.#isCurrent = true;
+    [this.#isCurrent, this.hasWorked, this.isFramed, this.askedAt] = [true, true, isFramed, source];
     this.#status.set(true);
     return undefined;
   }
@@ -124,7 +142,7 @@ export class Entry {
    * @param {boolean} isRoutine
    */
   interrupt(cause, isRoutine) {
-    this.#isCurrent = false;
+    this.#isCurrent = this.isFramed = false;
     if (this.watchers.size > 0) this.#status.interrupt(cause, isRoutine);
   }
 
@@ -146,9 +164,10 @@ export class Entry {
     watcher.emit(this.newest);
   }
 
-  #tellAll() {
+  #tellAll = () => {
     this.watchers.forEach((watcher) => this.tell(watcher));
-  }
+    this.observers.forEach((observer) => observer());
+  };
 
   /**
    * @param {import("./index.js").Problem} problem
@@ -156,8 +175,7 @@ export class Entry {
    */
   #refuse(problem, source) {
     const error = new RefusedError(problem);
-    const isRestart = this.newest !== undefined && !this.#isCurrent && UNDEPLOYED.includes(problem.code ?? "");
-    if (!isRestart) return this.#owner.end([this], error);
+    if (!mayPass(problem, this.hasWorked)) return this.#owner.end([this], error);
     this.#source = source;
     this.#restartAfter(REFUSED_PAUSE_MS * (1 + Math.random()));
     this.interrupt(error, false);

@@ -132,3 +132,21 @@ export function checkName(what, name) {
   const dots = what === "kind" ? ", and a dot after a parent's kind" : "";
   throw new TypeError(`"${name}" is not the name of a ${what}; use up to 64 lowercase letters, digits and hyphens${dots}`);
 }
+
+/**
+ * @param {string} name
+ * @param {number} value
+ */
+export function positive(name, value) {
+  if (typeof value === "number" && value > 0) return value;
+  throw new TypeError(`${name} must be a positive number`);
+}
+
+/**
+ * @param {string} name
+ * @param {boolean} value
+ */
+export function boolean(name, value) {
+  if (typeof value === "boolean") return value;
+  throw new TypeError(`${name} must be true or false`);
+}

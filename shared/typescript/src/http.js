@@ -4,7 +4,13 @@ import { messageOf } from "./errors.js";
 import { objectOrNothing } from "./json.js";
 import { Failure } from "./retry.js";
 
-/** @typedef {{ status: number, headers: Headers, body: any }} Answer Its body is undefined unless it is a JSON object. */
+/**
+ * @typedef {object} Answer
+ * @property {number} status
+ * @property {Headers} headers
+ * @property {any} body Undefined unless it is a JSON object.
+ * @property {Promise<void>} [settling] Resolves when a frame has brought the command's effect, or none will.
+ */
 /** @typedef {{ method: string, path: string, headers: Headers, body?: string }} Prepared */
 
 /** Bounds an answer, and a message of a stream. */
@@ -15,8 +21,11 @@ const FOREIGN = "the answer does not come from a Berth gateway; check the client
 const UNREACHED = ["ECONNREFUSED", "ENOTFOUND", "EAI_AGAIN", "UND_ERR_CONNECT_TIMEOUT"];
 /** Its errors for a certificate that it does not trust. Browsers hide these too. */
 const UNTRUSTED = /^(CERT_|UNABLE_TO_(GET_ISSUER|VERIFY_LEAF)|INVALID_(CA|PURPOSE)$|ERR_TLS_CERT_ALTNAME_INVALID)|SELF_SIGNED_CERT/;
-/** What runtimes other than browsers say in the `TypeError` for a network error, if they give it no cause. */
-const NETWORK_MESSAGE = /fetch failed|failed to fetch|load failed|network|terminated|connect|sending request/i;
+/** What runtimes say in a `TypeError` for a wrong argument of `fetch`, or for a bug in a wrapper of it. */
+const MISTAKES = [
+  /^(invalid|unsupported|illegal invocation|failed to (parse|construct|execute)|cannot (read|set|destructure|convert|perform))/i,
+  /is not (a function|a constructor|an object|iterable|implemented)|^can't access property/,
+];
 
 /** An exception of `fetch` that is no network error, such as the signal with which Next.js leaves a static rendering. */
 export class Thrown extends Error {}
@@ -60,11 +69,13 @@ export async function readPieces(response, receive) {
 
 /**
  * @param {Response} response
+ * @param {() => void} onPiece
  * @returns {Promise<Answer>}
  */
-export async function readAnswer(response) {
+export async function readAnswer(response, onPiece) {
   let text = "";
   await readPieces(response, (piece) => {
+    onPiece();
     text += piece;
     if (text.length > TEXT_LENGTH_MAX) throw new Error("the answer is longer than 64 MiB");
   });
@@ -102,13 +113,13 @@ export function brokenOff(address, error) {
 }
 
 /**
- * The Fetch standard makes a network error a `TypeError`, whose text browsers choose and translate. Other runtimes add a cause or a
- * code, and workerd has plain errors.
+ * The Fetch standard makes a network error a `TypeError`, whose text browsers choose and translate. So do wrappers, and only known
+ * mistakes are left out. Other libraries add a code, and workerd has plain errors.
  * @param {any} error
  */
 function isNetworkError(error) {
-  const { name, message = "", code, cause, retryable } = error ?? {};
-  if (name === "TypeError" && (globalThis.location !== undefined || cause !== undefined || NETWORK_MESSAGE.test(message))) return true;
+  const { name, message = "", code, retryable } = error ?? {};
+  if (name === "TypeError") return !String(code).startsWith("ERR_INVALID_") && !MISTAKES.some((mistake) => mistake.test(message));
   // A wrapper may have a time limit of its own.
   if (name === "AbortError" || name === "TimeoutError" || retryable === true) return true;
   return /^(E(?!RR_)[A-Z_]+|UND_ERR_\w+|Connection\w+)$/.test(code) || /^(Network connection lost|internal error)/.test(message);

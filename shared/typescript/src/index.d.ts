@@ -5,6 +5,20 @@ export function connect<Kinds extends KindsShape<Kinds> = AnyKinds>(options: Opt
 
 // These four are no methods, which would hide commands and kinds of the same names.
 
+/** Like the next, with the expected effects of the client's waiting commands. */
+export function watchPages<
+  Kinds extends KindsShape<Kinds>,
+  Name extends keyof Kinds & string,
+  Where extends string = string,
+  Order extends string = string,
+>(
+  client: Berth<Kinds> | Client<Kinds>,
+  kind: Name,
+  query: LiveQuery<FieldOf<Kinds, Name, Where>, OrderOf<Kinds, Name, Order>>,
+  listener: (list: KeyedPages<Kinds[Name]>) => void,
+  options: WatchOptions & { optimistic: OptimisticRows<Kinds[Name]> },
+): Loader;
+
 /** Reports the rows of a query whenever they change. It begins with one page of `limit` rows, and `loadMore` adds the next. */
 export function watchPages<
   Kinds extends KindsShape<Kinds>,
@@ -57,9 +71,15 @@ export interface Options {
   url: string | readonly string[];
   /**
    * An API key or token. A function is called before each request, and while data arrives or is watched. When it returns the
-   * token of another user, or none, the client drops the previous user's data and fails their unsent commands.
+   * token of another user, the client drops the previous user's data and fails their unsent commands. If it returns none or
+   * throws, those commands wait for that user.
    */
   token?: string | (() => string | undefined | Promise<string | undefined>);
+  /**
+   * Returns the unchanging id of the user who is signed in, or nothing. While that stays the same, a missing or failing token is
+   * only an outage, and the data stays. It needs a `token` function.
+   */
+  user?: () => string | null | undefined;
   /**
    * How long an answer of the `token` function is reused, and so how long another user may go unnoticed. The default is 0, or
    * 3,000 if its last two calls took 10 ms or more. With `Infinity`, it is called again only after a 401.
@@ -69,14 +89,17 @@ export interface Options {
   headers?: Record<string, string> | (() => Record<string, string>);
   /** The `sessionToken` of another client, whose session this one continues. */
   session?: string;
-  /** The time for a call with all its attempts, and its wait for earlier commands. The default is 30,000. */
+  /** The time for a call with all its attempts, and its wait for earlier commands. The default is 30,000, and none for hooks. */
   deadlineMs?: number;
   /** The time that a gateway gets for one attempt. The default is 5,000. */
   attemptMs?: number;
   /** By default, only the deadline limits the attempts. */
   attemptsMax?: number;
-  /** By default, the commands to one entity take effect in the order of the calls. With false, they are sent concurrently. */
-  ordered?: boolean;
+  /**
+   * Which commands take effect in the order of the calls: those in one family, those to one entity, or with false none. The default
+   * is "family" in a browser, and from a client's first watch or hook on. Otherwise it is "entity".
+   */
+  ordered?: boolean | "family" | "entity";
   /** Replaces the global `fetch`. */
   fetch?: (url: string, init: RequestInit) => Promise<Response>;
   /**
@@ -194,7 +217,7 @@ export interface Client<Kinds extends KindsShape<Kinds> = AnyKinds> {
   ): AsyncGenerator<FeedPage<Kinds, Name>, void>;
   /** The token of all that this client's calls have seen. Undefined before the first answer, and if answers have overlapped. */
   readonly sessionToken: string | undefined;
-  /** The number of commands that have not ended, and of the hooks' runs that an outage has stopped. A page can warn with it. */
+  /** The number of commands that have not ended. A page can warn with it. */
   readonly unsent: number;
   /** Ends all calls, watches and iterations of this client. Their `onStatus` hears of it, or else their `onError`. */
   close(): void;
@@ -274,12 +297,15 @@ export interface CommandOptions<Name extends string = string> extends WriteOptio
    * between them. Both get its outcome. If it is aborted before it is sent, the older one is sent instead.
    */
   latest?: string;
-  /** On the socket, the client's live queries of this kind have the command's effect when it returns. That may take a second. */
+  /**
+   * On the socket, the client's live queries of this kind have the command's effect when it returns. That may take a second. The
+   * watches of the command's own family need no such option.
+   */
   settle?: boolean;
 }
 
 export interface CreateOptions<Name extends string = string>
-  extends CallOptions, UntilOptions<Name>, Pick<CommandOptions, "idempotencyKey" | "settle"> {
+  extends CallOptions, UntilOptions<Name>, Pick<CommandOptions, "idempotencyKey" | "settle" | "ordered"> {
   /** The beginning of the generated id. A child needs the id of its parent and a slash, such as "acme/". */
   prefix?: string;
 }
@@ -320,6 +346,38 @@ export interface Pages<Kind extends KindShape = AnyKind> {
   loadingMore: boolean;
   /** Present if entities may be left out, as in a `Page`. */
   unreadable?: number;
+}
+
+/** A command or a creation of this client whose effect a list does not have yet. `command` tells the type of `body`. */
+export type WaitingCommand<Kind extends KindShape = AnyKind> = {
+  kind: string;
+  /** Until a creation has its answer, this is its `prefix` with a random ending. */
+  id: string;
+  isCreation: boolean;
+} & { [Name in keyof Kind["commands"] & string]: { command: Name; body: Kind["commands"][Name] } }[keyof Kind["commands"] & string];
+
+export interface KeyedRow<Kind extends KindShape = AnyKind> extends Listed<Kind> {
+  /** Stays the same when the real row replaces an optimistic one, although its `id` may not. */
+  key: string;
+  /** Set if `optimistic` has added or changed the row. An added one has version 0. */
+  optimistic?: true;
+}
+
+export interface KeyedPages<Kind extends KindShape = AnyKind> extends Pages<Kind> {
+  rows: KeyedRow<Kind>[];
+}
+
+/**
+ * Returns the rows with the expected effect of a command, without changing any of them. It is called for each waiting command of the
+ * list's kind, also for those that do not match the query, and may run several times. A new row needs the command's `id`.
+ */
+export type OptimisticRows<Kind extends KindShape = AnyKind> = (
+  rows: KeyedRow<Kind>[],
+  command: WaitingCommand<Kind>,
+) => (Pick<Listed<Kind>, "id"> & Partial<KeyedRow<Kind>>)[];
+
+export interface PagesOptions<Kind extends KindShape = AnyKind> extends WatchOptions {
+  optimistic?: OptimisticRows<Kind>;
 }
 
 export interface HistoryQuery extends UpcastOptions {

@@ -13,7 +13,8 @@ import { Socket } from "./socket.js";
  * @property {import("./session.js").Credentials} credentials
  * @property {string} address
  * @property {(address: string) => void} avoid
- * @property {number} unsent
+ * @property {import("./outbox.js").Outbox} outbox
+ * @property {import("./reach.js").Reach} reach
  */
 
 /** An idle socket closes after this time. Node.js cannot end while one is open. */
@@ -33,6 +34,9 @@ const PAUSE_MAX_MS = 4000;
 const STEADY_MS = 2000;
 /** A function may make a new token for each request, and gateways limit how often they check one. */
 const RENEWALS_PER_TICK = 20;
+/** Time limits double after each expiry, up to this factor, and are back to normal after this time without one. */
+const PATIENCE_MAX = 16;
+const PATIENCE_MS = 300_000;
 /** The codes with which a gateway closes a socket for its token. */
 const LAPSED = 4401;
 const OTHER_USER = 4409;
@@ -63,6 +67,7 @@ export class Link {
   #triedAt = -Infinity;
   #notBefore = -Infinity;
   #pingedAt = -Infinity;
+  #patience = { factor: 1, until: 0 };
 
   /**
    * @param {import("./index.js").Options} options
@@ -160,7 +165,7 @@ export class Link {
 
   #observe() {
     const stops = [
-      this.#route.credentials.observe((cause) => this.#socket?.retire(Failure.routine(cause.message))),
+      this.#route.credentials.observePauses((cause) => this.#socket?.retire(Failure.routine(cause.message))),
       this.#route.credentials.observeClaims(() => this.#followClaims()),
       observePage((news) => {
         if (news === "left") this.#abandon("the page was left");
@@ -184,6 +189,9 @@ export class Link {
       if (new Headers(own).has("authorization")) throw new Error("there is no socket: it needs the credential in token, not in headers");
       const socket = (this.#socket = new Socket(this.#route.address, /** @type {Grant} */ (credentials.last), {
         confirm: () => (credentials.canChange ? credentials.check() : undefined),
+        outbox: this.#route.outbox,
+        patience: () => this.#factor,
+        onExpiry: () => (this.#patience = { factor: Math.min(this.#factor * 2, PATIENCE_MAX), until: performance.now() + PATIENCE_MS }),
         onOpen: () => this.#opened(),
         onLoss: (failure, code) => this.#lost(failure, socket, code),
         onActivity: () => {
@@ -198,7 +206,12 @@ export class Link {
     }
   }
 
+  get #factor() {
+    return performance.now() < this.#patience.until ? this.#patience.factor : 1;
+  }
+
   #opened() {
+    this.#route.reach.note(true);
     this.failure = undefined;
     this.#setTimer("headStart");
     this.#followClaims();
@@ -219,13 +232,14 @@ export class Link {
     failure.renewsToken = (code === LAPSED || code === OTHER_USER) && credentials.canChange;
     if (socket && failure.renewsToken && code === LAPSED) credentials.refuse(socket.grant);
     if (hadOpened && code !== undefined && failure.isRetryable) this.#route.avoid(socket.address);
+    if (hadOpened && code === 1006) this.#route.reach.note(false);
     this.#hasUpgraded ||= socket?.isUpgraded ?? false;
     const isOwnChoice = failure.isRoutine && code === undefined;
     this.#failures = isOwnChoice || (hadOpened && performance.now() - this.#triedAt > STEADY_MS) ? 0 : this.#failures + 1;
     const pause = this.#pause();
     this.#notBefore = performance.now() + pause;
     for (const name of /** @type {const} */ (["tick", "headStart"])) this.#setTimer(name);
-    if ((this.#holders.size > 0 || this.#route.unsent > 1) && this.#isEnabled) {
+    if ((this.#holders.size > 0 || this.#route.outbox.unsent > 1) && this.#isEnabled) {
       if (this.#failures === 0) this.#giveHeadStart(pause);
       this.#want();
     }
@@ -252,9 +266,9 @@ export class Link {
     this.#renewals = 0;
     this.#followClaims();
     if (socket?.isOpen) {
-      const isMute = socket.heardAt < this.#pingedAt && now - this.#pingedAt > PONG_MAX_MS;
-      const isDead = isMute || now - socket.heardAt > SILENCE_MAX_MS;
-      if (isDead) socket.end(new Failure("lost", `the socket at ${socket.address} is silent`), 1006);
+      const isMute = socket.heardAt < this.#pingedAt && now - this.#pingedAt > PONG_MAX_MS * socket.patience;
+      const isDead = isMute || now - socket.heardAt > SILENCE_MAX_MS * socket.patience;
+      if (isDead) socket.expire();
       else if (socket.address !== this.#route.address) socket.retire(Failure.routine("the client has moved to another gateway"));
       else this.#renewInTime(socket);
     } else if (now - this.#triedAt > OPENING_MAX_MS) {
@@ -294,7 +308,7 @@ export class Link {
 
   #awaitIdleness() {
     if (this.#stopObserving === undefined) return;
-    const expire = () => (this.#socket?.isBusy || this.#route.unsent > 0 ? this.#awaitIdleness() : this.#rest());
+    const expire = () => (this.#socket?.isBusy || this.#route.outbox.unsent > 0 ? this.#awaitIdleness() : this.#rest());
     this.#setTimer("idle", IDLE_MS, this.#holders.size > 0 ? undefined : expire);
   }
 

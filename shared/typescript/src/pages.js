@@ -1,28 +1,37 @@
-// A live list that grows page by page. Each page is a live query. All but the last end at a fixed cursor, where the next one
-// begins, so a change makes no gap and sends only its own page.
+// A live list that grows page by page. Each page is a live query with a fixed end, where the next one begins. So a change makes no
+// gap, and pushes no row out. A query without states first looks up where that end is.
 
 import { onAbort } from "./abort.js";
+import { LISTS, defer } from "./batch.js";
 import { transportOf } from "./call.js";
 import { RefusedError, checkOptions } from "./errors.js";
+import { OptimisticRows } from "./optimistic.js";
 import { queryCall } from "./query.js";
 import { watcherOf } from "./status.js";
+import { WATCHES } from "./watch.js";
 
 /** @typedef {import("./index.js").Page} Result */
-/** @typedef {{ cursor?: string, through?: string, limit: number }} Range */
+/** @typedef {import("./index.js").Pages} Pages */
+/** @typedef {{ cursor?: string, through?: string, limit: number, states?: boolean }} Range */
+/** @typedef {WeakMap<object, number>} Lengths The number of rows that each user has had, by tenure. */
+/** @typedef {import("./index.js").PagesOptions & { [LENGTHS]?: Lengths }} Options */
 /**
  * @typedef {object} Part A watched range.
  * @property {Range} range
+ * @property {import("./entry.js").Entry} [entry]
  * @property {Result} [result]
  * @property {Error} [outage]
  * @property {() => void} stop
  */
 /**
  * @typedef {object} Change Parts that replace others once they all have a result. Until then, the old ones are shown.
- * @property {"more" | "middle" | "split" | "reload"} purpose With "middle", its one part only looks for the cursor at which to split.
+ * @property {"end" | "more" | "middle" | "split"} purpose With "end" and "middle", its one part only looks for a cursor.
  * @property {Part[]} old
  * @property {Part[]} parts
  */
 
+/** The key under which the options may hold `Lengths`, so that a list which is begun again is as long as before. */
+export const LENGTHS = Symbol("lengths");
 /** The gateway's default and largest size of a page. */
 const SIZE_DEFAULT = 100;
 const LIMIT_MAX = 1000;
@@ -34,79 +43,107 @@ const RELOADS_MAX = 5;
  * @param {import("./index.js").Client} client
  * @param {string} kind
  * @param {import("./index.js").LiveQuery} query
- * @param {(list: import("./index.js").Pages) => void} listener
- * @param {import("./index.js").WatchOptions} [options]
+ * @param {(list: any) => void} listener
+ * @param {Options} [options]
  * @returns {import("./index.js").Loader}
  */
 export function watchPages(client, kind, query, listener, options = {}) {
   const transport = transportOf(client, "a client");
   checkOptions(query, ["where", "order", "limit", "states", "include"]);
   queryCall(kind, query);
-  const watcher = watcherOf(transport, listener, options);
-  const list = new List(client, kind, query, watcher);
+  if (!["undefined", "function"].includes(typeof options?.optimistic)) throw new TypeError("optimistic must be a function");
+  const watcher = watcherOf(transport, listener, options, ["optimistic"]);
+  const list = new List({ transport, watches: Reflect.get(client, WATCHES), kind, query }, watcher, options);
   onAbort(watcher.signal, transport.credentials.observe((cause) => list.startOver(cause)));
   return { loadMore: () => list.loadMore(), stop: watcher.stop };
 }
 
 class List {
-  #watch;
+  #source;
   #watcher;
   #size;
   /** @type {Part[]} */
-  #parts;
+  #parts = [];
   /** @type {Change | undefined} */
   #change;
   /** The number of pages that the caller has asked for, and of those that it has got. */
   #wanted = 1;
-  #loaded = 1;
+  #loaded = 0;
+  /** True until it has all wanted pages for the first time. */
+  #isLoading = true;
+  /** True if the caller has not seen the latest state. */
+  #hasNews = false;
+  #hasWorked = false;
   /** True at a gateway of 0.2.0, which watches only a first page. That page then grows. */
   #hasOnePage = false;
-  /** The number of reloads since a page with a cursor last worked. */
+  /** The number of reloads since the list was last whole. */
   #reloads = 0;
+  #lengths;
+  /** @type {OptimisticRows | undefined} */
+  #optimistic;
 
   /**
-   * @param {import("./index.js").Client} client
-   * @param {string} kind
-   * @param {import("./index.js").LiveQuery} query
-   * @param {import("./status.js").Watcher<import("./index.js").Pages>} watcher
+   * @param {{ transport: import("./call.js").Transport, watches: import("./watch.js").Watches, kind: string,
+   *   query: import("./index.js").LiveQuery }} source
+   * @param {import("./status.js").Watcher<Pages>} watcher
+   * @param {Options} options
    */
-  constructor(client, kind, query, watcher) {
-    /** @type {(range: Range, listener: (result: Result) => void, options: import("./index.js").WatchOptions) => () => void} */
-    this.#watch = (range, listener, options) => client.watchQuery(kind, { ...query, ...range }, listener, options);
+  constructor(source, watcher, { optimistic, [LENGTHS]: lengths = new WeakMap() }) {
+    this.#source = source;
     this.#watcher = watcher;
-    this.#size = query.limit ?? SIZE_DEFAULT;
-    this.#parts = [this.#open({ limit: this.#size })];
+    this.#lengths = lengths;
+    this.#size = source.query.limit ?? SIZE_DEFAULT;
+    if (optimistic) this.#expect(optimistic);
+    this.#load();
   }
 
   loadMore() {
     if (this.#wanted > this.#loaded || !this.#hasMore || this.#watcher.signal.aborted) return;
     this.#wanted += 1;
-    this.#update(true);
+    this.#changed();
   }
 
   /** @param {Error} cause */
   startOver(cause) {
-    this.#cancel();
-    this.#parts.forEach((part) => part.stop());
-    [this.#parts, this.#wanted, this.#loaded] = [[this.#open({ limit: this.#size })], 1, 1];
+    this.#optimistic?.clear();
+    this.#load();
     this.#watcher.report(false, cause);
   }
 
-  get #last() {
-    return /** @type {Part} */ (this.#parts.at(-1));
+  get #hasMore() {
+    return Boolean(this.#parts.at(-1)?.result?.next);
   }
 
-  get #hasMore() {
-    return Boolean(this.#last.result?.next);
+  /** @param {NonNullable<Options["optimistic"]>} apply */
+  #expect(apply) {
+    const { transport, watches, kind } = this.#source;
+    const waiting = [...transport.outbox.expected].filter((command) => command.kind === kind);
+    const restart = () => [...this.#parts, ...(this.#change?.parts ?? [])].forEach(({ entry }) => entry && watches.restart(entry));
+    const rows = (this.#optimistic = new OptimisticRows(apply, waiting, restart));
+    const stop = transport.outbox.observe(kind, (command) => [rows.note(command), this.#changed()]);
+    onAbort(this.#watcher.signal, () => [stop(), rows.clear()]);
+  }
+
+  /** Begins with the first page, and shows nothing until the list is as long as this user has had it. */
+  #load() {
+    const tenure = this.#source.transport.credentials.last?.tenure;
+    this.#cancel();
+    this.#parts.splice(0).forEach((part) => part.stop());
+    const length = (tenure && this.#lengths.get(tenure)) ?? 0;
+    [this.#wanted, this.#loaded, this.#isLoading] = [Math.ceil(length / this.#size) || 1, 0, true];
+    this.#plan();
   }
 
   /** @param {Range} range */
   #open(range) {
+    const { watches, kind, query } = this.#source;
+    const subject = { call: queryCall(kind, { ...query, ...range }) };
     /** @type {Part} */
     const part = { range, stop: () => {} };
     const receive = (/** @type {Result} */ result) => {
-      part.result = result;
-      this.#update(this.#parts.includes(part));
+      [part.result, this.#hasWorked] = [result, true];
+      this.#hasNews ||= this.#parts.includes(part);
+      defer(LISTS, this.#update);
     };
     /** @type {import("./status.js").Report} */
     const onStatus = (_, outage) => {
@@ -115,49 +152,72 @@ class List {
       if (outage instanceof RefusedError && outage.code === "invalid-request") return;
       this.#report();
     };
-    part.stop = this.#watch(range, receive, { signal: this.#watcher.signal, onStatus, onError: (error) => this.#fail(part, error) });
+    const stop = watches.add(subject, receive, { signal: this.#watcher.signal, onStatus, onError: (error) => this.#fail(part, error) });
+    const entry = (part.entry = watches.entryOf(subject));
+    // Even an unchanged result may end an optimistic row.
+    const settle = () => this.#optimistic?.isWaiting && this.#changed();
+    entry?.observers.add(settle);
+    if (entry) entry.hasWorked ||= this.#hasWorked;
+    const forget = onAbort(this.#watcher.signal, () => entry?.observers.delete(settle));
+    part.stop = () => void [stop(), forget(), entry?.observers.delete(settle)];
     return part;
   }
 
   #report() {
     const cause = [...this.#parts, ...(this.#change?.parts ?? [])].find((each) => each.outage)?.outage;
-    this.#watcher.report(cause === undefined, cause);
+    if (cause || this.#change?.parts.some(({ result }) => result) || this.#parts.length > 0) this.#watcher.report(cause === undefined, cause);
   }
 
   /**
-   * A page with a fixed end has room beyond the size at which it is split, so that no row is missing meanwhile.
+   * A page has room beyond the size at which it is split, so that no row is missing meanwhile.
    * @param {string | undefined} cursor
-   * @param {string | undefined} through
+   * @param {string | undefined} through Undefined if the page goes to the end of the query.
    * @returns {Range}
    */
   #between(cursor, through) {
     return { cursor, through, limit: Math.min(this.#size * 3, LIMIT_MAX) };
   }
 
-  /** @param {boolean} hasChanged */
-  #update(hasChanged) {
-    const isComplete = this.#change?.parts.every(({ result }) => result);
-    const isNews = (isComplete && this.#complete(/** @type {Change} */ (this.#change))) || hasChanged;
+  /**
+   * Returns true if a page has all rows of its range.
+   * @param {Part} part
+   */
+  #isWhole({ range, result }) {
+    return this.#hasOnePage || !result?.next || result.next === range.through;
+  }
+
+  #changed() {
+    this.#hasNews = true;
+    defer(LISTS, this.#update);
+  }
+
+  #update = () => {
+    if (this.#watcher.signal.aborted) return;
+    if (this.#change?.parts.every(({ result }) => result)) this.#complete(this.#change);
     if (this.#change === undefined) this.#plan();
     // A part that has been replaced takes its outage with it.
     this.#report();
-    if (isNews && this.#parts.every(({ result }) => result)) this.#watcher.emit(this.#shown());
-  }
+    this.#isLoading &&= this.#loaded < this.#wanted;
+    if (!this.#hasNews) return;
+    const confirmed = !this.#isLoading && this.#parts.every((part) => this.#isWhole(part)) ? this.#shown() : undefined;
+    const tenure = this.#source.transport.credentials.last?.tenure;
+    if (confirmed && tenure) this.#lengths.set(tenure, confirmed.rows.length);
+    if (confirmed) [this.#hasNews, this.#reloads] = [false, 0];
+    const list = this.#optimistic ? this.#optimistic.add(confirmed, this.#parts.flatMap(({ entry }) => entry ?? [])) : confirmed;
+    if (list) this.#watcher.emit(list);
+  };
 
   #plan() {
-    const full = this.#parts.find(({ range: { through }, result }) => {
-      return through !== undefined && result && (result.next !== through || result.entities.length > this.#size * 2);
-    });
-    if (full?.result) return this.#begin("middle", [full], [{ ...full.range, limit: Math.ceil(full.result.entities.length / 2) || 1 }]);
-    if (!this.#hasMore) this.#wanted = this.#loaded;
+    const full = this.#parts.find((part) => !this.#isWhole(part) || (part.result?.entities.length ?? 0) > this.#size * 2);
+    if (full?.result && !this.#hasOnePage) {
+      return this.#begin("middle", [full], [{ ...full.range, limit: Math.ceil(full.result.entities.length / 2) || 1, states: false }]);
+    }
+    if (this.#loaded > 0 && !this.#hasMore) this.#wanted = this.#loaded;
     if (this.#wanted === this.#loaded) return;
-    const { range, result } = this.#last;
-    const next = result?.next ?? undefined;
+    const last = this.#parts.at(-1);
     if (!this.#hasOnePage) {
-      const page = { cursor: next, limit: this.#size };
-      if (range.through === undefined) this.#begin("more", [this.#last], [this.#between(range.cursor, next), page]);
-      else this.#begin("more", [], [page]);
-    } else if (range.limit < LIMIT_MAX) {
+      this.#begin("end", [], [{ cursor: last?.range.through, limit: this.#size, states: false }]);
+    } else if ((last?.range.limit ?? 0) < LIMIT_MAX) {
       this.#begin("more", this.#parts, [{ limit: Math.min(this.#size * this.#wanted, LIMIT_MAX) }]);
     } else {
       const detail = `a live list of more than ${LIMIT_MAX} rows needs a gateway of 0.3.0 or later`;
@@ -174,29 +234,23 @@ class List {
     this.#change = { purpose, old, parts: ranges.map((range) => this.#open(range)) };
   }
 
-  /**
-   * Returns true if the shown parts have changed.
-   * @param {Change} change
-   */
+  /** @param {Change} change */
   #complete({ purpose, old, parts }) {
     this.#change = undefined;
-    if (purpose === "middle") {
+    if (purpose === "end" || purpose === "middle") {
       const [{ range, result, stop }] = parts;
-      const middle = result?.next ?? range.through;
-      stop();
-      // The page may have shrunk meanwhile. Its own result then follows, and ends the split.
-      const ranges = middle === range.through ? [] : [this.#between(range.cursor, middle), this.#between(middle, range.through)];
-      if (ranges.length > 0) this.#begin("split", old, ranges);
-      else if (result) old[0].result = result;
-      return ranges.length === 0;
+      const found = result?.next ?? range.through;
+      if (purpose === "end") this.#begin("more", [], [this.#between(range.cursor, found)]);
+      // The page may have shrunk meanwhile. Its own result then follows.
+      else if (found !== range.through) this.#begin("split", old, [this.#between(range.cursor, found), this.#between(found, range.through)]);
+      return stop();
     }
     const start = old.length > 0 ? this.#parts.indexOf(old[0]) : this.#parts.length;
     this.#parts = [...this.#parts.slice(0, start), ...parts, ...this.#parts.slice(start + old.length)];
     old.forEach((part) => part.stop());
-    if (purpose === "more") [this.#loaded, this.#reloads] = [this.#loaded + 1, 0];
-    if (purpose === "reload") this.#loaded = 1;
+    if (purpose === "more") this.#loaded = this.#hasOnePage ? this.#wanted : this.#loaded + 1;
     if (this.#parts.length > this.#loaded + SPLITS_MAX) this.#parts.pop()?.stop();
-    return true;
+    this.#hasNews = true;
   }
 
   #cancel() {
@@ -214,17 +268,10 @@ class List {
     const isOutdated = hasCursor && error instanceof RefusedError && error.code === "invalid-request";
     if (!isOutdated || (this.#reloads += 1) > RELOADS_MAX) return this.#watcher.end(error);
     this.#hasOnePage = /takes no cursor|unknown parameter/.test(error.message);
-    this.#cancel();
-    // The first page alone can stay, if it is as it began.
-    if (this.#hasOnePage && this.#parts.length === 1 && this.#last.range.through === undefined) return this.#update(false);
-    this.#parts.forEach((each) => {
-      each.stop();
-      each.outage = undefined;
-    });
-    this.#begin("reload", this.#parts, [{ limit: this.#size }]);
+    this.#load();
   }
 
-  /** A row whose sort value has changed may be in two pages for a moment. The higher version counts. */
+  /** Without frames, a row whose sort value has changed may be in two pages for a moment. The higher version counts. */
   #shown() {
     const results = this.#parts.map(({ result }) => /** @type {Result} */ (result));
     const unreadable = Math.max(...results.map((result) => result.unreadable ?? 0));

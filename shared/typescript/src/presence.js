@@ -2,7 +2,7 @@
 
 import { onAbort } from "./abort.js";
 import { transportOf } from "./call.js";
-import { REFUSED_PAUSE_MS, UNDEPLOYED } from "./entry.js";
+import { REFUSED_PAUSE_MS, mayPass } from "./entry.js";
 import { RefusedError, UserChangedError, isolate } from "./errors.js";
 import { randomHex, stringifyJson } from "./json.js";
 import { Failure } from "./retry.js";
@@ -271,8 +271,7 @@ class Join {
       for (const use of this.#uses) if (use.broadcast === broadcast) use.watcher.emit({ user, data });
     } else if (status !== undefined) {
       const failure = Failure.refused({ status, detail: "the gateway has ended the join", ...body });
-      const isRestart = this.#hasWorked && UNDEPLOYED.includes(body?.code);
-      if (!failure.isRetryable && !isRestart) return this.#end(failure.toError());
+      if (!mayPass({ status, ...body }, this.#hasWorked)) return this.#end(failure.toError());
       this.#subscription?.cancel();
       this.#subscription = undefined;
       this.#later(() => [this.#withdraw(), this.#follow()]);

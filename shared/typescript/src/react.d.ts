@@ -18,10 +18,12 @@ import type {
   FieldOf,
   History,
   HistoryQuery,
+  KeyedPages,
   KindShape,
   KindsShape,
   LiveQuery,
   Loader,
+  OptimisticRows,
   OrderOf,
   Page,
   Pages,
@@ -70,6 +72,19 @@ export function useTotals<Kinds extends KindsShape<Kinds>, Name extends keyof Ki
   options?: { initial?: Totals },
 ): LiveData<Totals>;
 
+/** Like the next, with the expected effects of the client's waiting commands. Give each row's `key` to React. */
+export function usePages<
+  Kinds extends KindsShape<Kinds>,
+  Name extends keyof Kinds & string,
+  Where extends string = string,
+  Order extends string = string,
+>(
+  client: Berth<Kinds> | Client<Kinds>,
+  kind: Name,
+  query: LiveQuery<FieldOf<Kinds, Name, Where>, OrderOf<Kinds, Name, Order>> | null,
+  options: { optimistic: NoInfer<OptimisticRows<Kinds[Name]>> },
+): Live & KeyedPages<Kinds[Name]> & Pick<Loader, "loadMore">;
+
 /** Watches a list that begins with one page of `limit` rows, and grows with `loadMore`. Its query is like that of `useQuery`. */
 export function usePages<
   Kinds extends KindsShape<Kinds>,
@@ -113,8 +128,8 @@ export function useCommand<Kind extends KindShape, Name extends keyof Kind["comm
   options?: {
     /**
      * Returns the expected state, without changing its argument, which is undefined if the entity does not exist. Each `useEntity`
-     * of the entity shows it until the command ends. It may run several times. If an outage stops a run with a `latest` tag,
-     * its update stays while the run is in `failed`. A `retry` of a run without a tag has no update.
+     * of the entity shows it until the command ends. It may run several times.
+     * A `retry` of a run without a tag has no update.
      */
     optimistic?: NoInfer<
       // Without `NoInfer` around the whole function, a literal in its result would widen to `string`.
@@ -122,7 +137,10 @@ export function useCommand<Kind extends KindShape, Name extends keyof Kind["comm
     >;
   },
 ): CommandState<Kind, Accepted<Kind>, Kind["commands"][Name]> & {
-  /** Runs the command. It never throws, and stays the same function while the entity and the command do. */
+  /**
+   * Runs the command, and waits through any outage unless `deadlineMs` or `attemptsMax` is set. It never throws, and stays the same
+   * function while the entity and the command do.
+   */
   run: <Until extends string = string>(
     ...rest: CommandArguments<Kind["commands"][Name], CommandOptions<Field<Kind> | Computed<Until>>>
   ) => Promise<Outcome<Kind, Accepted<Kind>>>;
@@ -151,10 +169,7 @@ export interface Live {
   loading: boolean;
   /** Why the data may be out of date. The client keeps trying, and the last data stays until the user changes. */
   outage: BerthError | undefined;
-  /**
-   * Why the watch has ended. The last data stays, except after a 403. After a 403, or a 401 with a `token` function, the hook keeps
-   * asking. Otherwise another user, or a later mount, tries again.
-   */
+  /** Why the watch was refused. The last data stays, except after a 403. The hook keeps asking until the client is closed. */
   error: Error | undefined;
 }
 
@@ -169,7 +184,7 @@ export interface LiveEntity<Kind extends KindShape = AnyKind> extends Live {
   version: number | undefined;
   /** The history of that version, after a restore or a recovery. */
   history?: string;
-  /** True while `state` has the expected effect of a command that has not ended, or of a failed one with a tag. */
+  /** True while `state` has the expected effect of a command that has not ended. */
   optimistic: boolean;
 }
 
@@ -212,10 +227,10 @@ export interface CommandState<Kind extends KindShape = AnyKind, Success = Accept
   failed: FailedRun<Kind, Body>[];
   /** The last reason among them, until the next run. */
   rejected: Reason<Kind> | undefined;
-  /** The last error among them. That of an outage stays until a run with the same body, and any other until the next run. */
+  /** The last error among them. One that `isRetryable` stays until a run with the same body, and any other until the next run. */
   error: Error | undefined;
   /**
-   * Repeats in order the runs that `error` stands for, or else those that an outage has stopped, or else the latest run. Each keeps
+   * Repeats in order the runs that `error` stands for, or else those whose errors are retryable, or else the latest run. Each keeps
    * its idempotency key, so it has at most one effect. The result is the outcome of the last.
    */
   retry: () => Promise<Outcome<Kind, Success> | undefined>;

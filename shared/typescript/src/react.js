@@ -7,11 +7,12 @@ import { PROGRESS } from "./call.js";
 import { UserChangedError, checkOptions } from "./errors.js";
 import { watchHistory } from "./history.js";
 import { stringifyJson } from "./json.js";
-import { watchPages } from "./pages.js";
+import { OF_HOOK } from "./outbox.js";
+import { LENGTHS, watchPages } from "./pages.js";
 import { merged, watchBroadcasts, watchPresence } from "./presence.js";
 import { CommandStore, Runs } from "./react/command.js";
 import { EntityStore } from "./react/entity.js";
-import { LOADING, LiveStore, credentialsOf } from "./react/live.js";
+import { LOADING, LiveStore, REFUSED_PAUSE_MS, credentialsOf } from "./react/live.js";
 
 /** @typedef {import("./index.js").Client} Client */
 /** @typedef {import("./index.js").EntityMethods} EntityMethods */
@@ -68,22 +69,13 @@ export function useCommand(entity, command, options = {}) {
   const { store, latest } = useMemo(() => {
     const [shown, latest] = [entity === null ? null : EntityStore.of(entity), { ...options }];
     /** @type {import("./react/command.js").Send} */
-    const send = async (body, how, isRetry, onFailure) => {
+    const send = async (body, how, isRetry) => {
       if (!entity || !shown) throw new TypeError(`${command} cannot run while useCommand has null in place of an entity`);
       // The watch may already show the effect of the first run. That does no harm to one with a tag, which overwrites.
       const optimistic = isRetry && how.latest === undefined ? undefined : latest.optimistic;
       const expect = optimistic && ((/** @type {unknown} */ state) => optimistic(state, body ?? {}));
-      const all = { ...(latest.optimistic && { settle: true }), ...how };
-      /** @type {Parameters<EntityStore["during"]>[0]} */
-      const execute = async (progress) => {
-        try {
-          return await entity.execute(command, body, Object.assign(all, { [PROGRESS]: progress }));
-        } catch (error) {
-          if (expect) onFailure(/** @type {Error} */ (error), () => shown.keep(expect));
-          throw error;
-        }
-      };
-      return shown.during(execute, expect);
+      const all = { ...(latest.optimistic && { settle: true }), ...how, [OF_HOOK]: true };
+      return shown.during((progress) => entity.execute(command, body, Object.assign(all, { [PROGRESS]: progress })), expect);
     };
     return { store: new CommandStore(send, { kind: entity?.kind ?? "", id: entity?.id, command }, credentialsOf(entity)), latest };
   }, [entity, command]);
@@ -101,7 +93,7 @@ export function useCommand(entity, command, options = {}) {
  */
 export function useCreate(client, kind, command) {
   /** @type {import("./react/command.js").Send} */
-  const send = (body, how) => client.createEntity(kind, command, body, how);
+  const send = (body, how) => client.createEntity(kind, command, body, Object.assign({ [OF_HOOK]: true }, how));
   const create = () => new CommandStore(send, { kind, id: undefined, command }, credentialsOf(client));
   return useRuns(useMemo(create, [client, kind, command]));
 }
@@ -121,10 +113,18 @@ function useRuns({ subscribe, read, run, retry, reset }) {
  * @param {Client} client
  * @param {string} kind
  * @param {import("./index.js").LiveQuery | null} query
+ * @param {Pick<import("./index.js").PagesOptions, "optimistic">} [options]
  */
-export function usePages(client, kind, query) {
-  const create = () => loaderOf(query && ((...rest) => watchPages(client, kind, query, ...rest)), client);
-  const { store, loadMore } = useMemo(create, [client, kind, stringifyJson(query)]);
+export function usePages(client, kind, query, options = {}) {
+  checkOptions(options, ["optimistic"]);
+  const latest = useLatest({ optimistic: options.optimistic });
+  const create = () => {
+    /** @type {typeof options.optimistic} */
+    const optimistic = options.optimistic && ((rows, command) => latest.optimistic?.(rows, command) ?? rows);
+    const more = { optimistic, [LENGTHS]: new WeakMap() };
+    return loaderOf(query && ((listener, how) => watchPages(client, kind, query, listener, { ...how, ...more })), client);
+  };
+  const { store, loadMore } = useMemo(create, [client, kind, stringifyJson(query), options.optimistic === undefined]);
   const { data = NO_ROWS, ...live } = useLive(store, undefined);
   return { ...live, ...data, loadMore };
 }
@@ -204,9 +204,18 @@ export function useBroadcast(entity, name, listener, options = {}) {
   const { begin, send } = useMemo(() => {
     /** @type {ReturnType<typeof watchBroadcasts> | undefined} */
     let handle;
+    /** @type {ReturnType<typeof setTimeout> | undefined} */
+    let timer;
+    /** @type {string | undefined} */
+    let refusal;
     // A refused join must not break a page that only decorates itself with broadcasts.
-    const onError = (/** @type {any} */ error) => (latest.onRefused ?? console.warn)(error);
+    const onError = (/** @type {any} */ error) => {
+      timer = setTimeout(start, REFUSED_PAUSE_MS * (1 + Math.random()));
+      if (error.message !== refusal) (latest.onRefused ?? console.warn)(error);
+      refusal = error.message;
+    };
     const start = () => {
+      clearTimeout(timer);
       handle?.stop();
       const how = { onError, onStatus() {}, ...refusalsTo(latest) };
       handle = entity ? watchBroadcasts(entity, name, (broadcast) => latest.listener?.(broadcast), how) : undefined;
@@ -215,7 +224,7 @@ export function useBroadcast(entity, name, listener, options = {}) {
       start();
       // The next user may be allowed what the previous one was refused.
       const stopObserving = credentialsOf(entity)?.observe(start);
-      return () => void [stopObserving?.(), handle?.stop()];
+      return () => void [stopObserving?.(), handle?.stop(), clearTimeout(timer)];
     };
     return { begin, send: (/** @type {unknown} */ data) => handle?.send(data) ?? false };
   }, [entity, name]);

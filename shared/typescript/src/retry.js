@@ -1,7 +1,7 @@
 // Decides whether and when to retry, and what is known about a command in the end. It follows a problem's `retry` and `outcome`,
 // and has lists of codes for gateways before 0.3.0. The cases are in shared/conformance. This module does no I/O.
 
-import { MisconfiguredError, RefusedError, UnavailableError, UnknownOutcomeError, describe, isTemporary } from "./errors.js";
+import { MisconfiguredError, RefusedError, UnavailableError, UnknownOutcomeError, UserChangedError, describe, isTemporary } from "./errors.js";
 
 /** @typedef {import("./index.js").Problem} Problem */
 
@@ -31,6 +31,8 @@ export class Failure extends Error {
   renewsToken = false;
   /** True if nothing is wrong, as when a token has expired or a gateway drains. */
   isRoutine = false;
+  /** True if the attempt had no token of its user. */
+  lacksToken = false;
   /** True if the server's certificate was refused. */
   isUntrusted = false;
 
@@ -85,6 +87,7 @@ export class Failure extends Error {
 
   /** The error for a call that was not applied. */
   toError() {
+    if (this.cause instanceof UserChangedError && this.kind === "unreached") return this.cause;
     if (this.isUntrusted) return new MisconfiguredError(this.message, { cause: this.cause });
     return this.problem ? new RefusedError(this.problem) : new UnavailableError(this.message, { cause: this.cause });
   }
@@ -152,6 +155,6 @@ export class Retry {
  * Exponential backoff with full jitter, so that clients that failed together do not return together.
  * @param {number} attempts
  */
-function backoff(attempts) {
+export function backoff(attempts) {
   return Math.random() * Math.min(PAUSE_FIRST_MS * 2 ** Math.min(attempts - 1, 16), PAUSE_MAX_MS);
 }

@@ -1,8 +1,9 @@
 // Knows whom the client acts for: it asks the token function, notices another user, and keeps that user's session. It sends
-// nothing, and reads a token only to tell users and their claims apart. Gateways verify it.
+// nothing itself.
 
 import { Lifetime } from "./abort.js";
 import { UnavailableError, UserChangedError, messageOf } from "./errors.js";
+import { changedClaims, userOf } from "./token.js";
 
 /** @typedef {{ token: string | undefined, number: number }} Carried What a request takes along. */
 /**
@@ -12,36 +13,53 @@ import { UnavailableError, UserChangedError, messageOf } from "./errors.js";
  * @property {boolean} isOpaque True for a token that does not name its user, such as an API key.
  * @property {boolean} isRefused True from a 401 until the function returns this token again.
  * @property {number} edition Rises when the user's claims change.
- * @property {Lifetime} tenure Aborted when the user changes. Renewed tokens share it.
+ * @property {boolean} isAwaited True if the `user` function has named a user, who has no token yet.
+ * @property {boolean} standsIn True if there is no token, but the previous user may return.
+ * @property {Tenure} tenure
  * @property {Session} session
  */
 
 /** The key under which a client and its entities hold their `Credentials`, for the hooks. */
 export const CREDENTIALS = Symbol("credentials");
-/** The key under which the options of a call may hold its `Claim`. */
-export const CLAIM = Symbol("claim");
 /** A function that takes this long twice in a row is slow. Once is not enough, because a cache has to be filled. */
 const SLOW_MS = 10;
 const SLOW_REUSE_MS = 3000;
 /** The pauses between calls of the function while data is on display and nothing else calls it. */
 const IDLE_MS = 1000;
 const SLOW_IDLE_MS = 30_000;
-/** These claims differ between any two tokens, and give no rights. */
-const PER_TOKEN = ["exp", "iat", "nbf", "jti"];
 /** A claim that changes with more answers in a row is of that sort too, until it stays the same. */
 const CHANGES_MAX = 2;
+const TOO_LATE = "the token function has not answered in time";
+
+/** The time of one user, with all renewed tokens. It is aborted when another user comes. */
+class Tenure extends Lifetime {
+  /** True while the user may have signed out, so that nothing of theirs may be shown. */
+  isAway = false;
+  /** @type {Grant | undefined} The user whose return has ended this time without a token. */
+  heir;
+}
 
 export class Credentials {
   #source;
+  #user;
+  #isReachable;
   #reuseMs;
   #patienceMs;
   /** @type {Grant | undefined} The latest answer. It stays while the function throws, but is not used then. */
   last;
   /** The session of the current user. */
   session;
-  /** The number of that user's runs that the hooks keep after an outage. */
-  lostRuns = 0;
-  /** @type {{ answer: Promise<Grant>, since: number } | undefined} Callers share it, because a function may not be reentrant. */
+  /** @type {Grant | undefined} The previous user, while the function returns no token. */
+  #absent;
+  /** @type {string | undefined} The latest answer of the `user` function. */
+  #userName;
+  /** True if a token has told of another user before that function has. */
+  #isNameDue = false;
+  /** @type {{ subject: string, userName?: string } | undefined} The previous user, whose token may outlast their name. */
+  #previous;
+  /** The number of calls of the token function when a gateway was last reached while it failed. */
+  #reachedAt = Infinity;
+  /** @type {{ answer: Promise<Grant>, since: number, abandon: (error: Error) => void } | undefined} Callers share it. */
   #pending;
   #calls = 0;
   #slowCalls = 0;
@@ -54,6 +72,10 @@ export class Credentials {
   #generation = 0;
   /** @type {Set<(cause: Error) => void>} */
   #observers = new Set();
+  /** @type {Set<(cause: Error) => void>} */
+  #pauseObservers = new Set();
+  /** @type {Set<() => void>} */
+  #returnObservers = new Set();
   /** @type {Set<() => void>} */
   #claimObservers = new Set();
   /** @type {Map<string, number>} For each claim that the latest answer has changed, how many in a row have done so. */
@@ -66,11 +88,17 @@ export class Credentials {
   /**
    * @param {import("./index.js").Options} options
    * @param {number} patienceMs After this time without an answer, the function is called again.
+   * @param {() => Promise<boolean>} isReachable Probes a gateway.
    */
-  constructor({ token, tokenReuseMs, session }, patienceMs) {
+  constructor({ token, user, tokenReuseMs, session }, patienceMs, isReachable) {
+    if (user !== undefined && (typeof user !== "function" || typeof token !== "function")) {
+      throw new TypeError("user must be a function, and needs a token function");
+    }
     if (tokenReuseMs !== undefined && !(typeof tokenReuseMs === "number" && tokenReuseMs >= 0)) {
       throw new TypeError("tokenReuseMs must be a number that is not negative");
     }
+    this.#user = user;
+    this.#isReachable = isReachable;
     this.#reuseMs = tokenReuseMs;
     this.#patienceMs = patienceMs;
     this.session = new Session(session);
@@ -90,14 +118,16 @@ export class Credentials {
   /** Returns the current user's token, or throws an `UnavailableError` if the function throws. */
   async current() {
     const [source, now] = [this.#source, performance.now()];
+    if (source) this.#noteUser();
     if (source === undefined || now < this.#reusableUntil) return /** @type {Grant} */ (this.last);
     if (this.#pending && now - this.#pending.since < this.#patienceMs) return this.#pending.answer;
+    if (this.#pending) this.#fail(this.#abandon(), 0);
     return this.#ask(source);
   }
 
   /** Like `current`, but an answer of the last second will do. */
   async recent() {
-    const isUsable = !this.#pending && !this.#isFailing && !this.last?.isRefused && performance.now() - this.#answeredAt < IDLE_MS;
+    const isUsable = !this.#user && !this.#pending && !this.#isFailing && !this.last?.isRefused && performance.now() - this.#answeredAt < IDLE_MS;
     return isUsable ? /** @type {Grant} */ (this.last) : this.current();
   }
 
@@ -117,7 +147,7 @@ export class Credentials {
     const last = /** @type {Grant} */ (this.last);
     const name = last.name.replace(/^\d+/, String((this.#generation += 1)));
     this.session = new Session(undefined);
-    this.last = { ...last, name, tenure: new Lifetime(), session: this.session };
+    this.last = { ...last, name, tenure: new Tenure(), session: this.session };
     last.tenure.abort(new UserChangedError());
     this.#notify(new UserChangedError());
   }
@@ -128,10 +158,24 @@ export class Credentials {
    * @returns {() => void}
    */
   observe(drop) {
-    if (!this.canChange) return () => {};
-    this.#observers.add(drop);
-    if (this.#timer === undefined) this.#schedule();
-    return () => void this.#observers.delete(drop);
+    return this.#observe(this.#observers, drop);
+  }
+
+  /**
+   * Like `observe`, but it also calls `pause` when the token function begins to fail. No further data may arrive then.
+   * @param {(cause: Error) => void} pause
+   */
+  observePauses(pause) {
+    return this.#observe(this.#pauseObservers, pause);
+  }
+
+  /**
+   * Calls `show` when a user who was away has a token again.
+   * @param {() => void} show
+   */
+  observeReturns(show) {
+    this.#returnObservers.add(show);
+    return () => void this.#returnObservers.delete(show);
   }
 
   /**
@@ -162,6 +206,18 @@ export class Credentials {
     this.#source = undefined;
   }
 
+  /**
+   * @param {Set<(cause: Error) => void>} observers
+   * @param {(cause: Error) => void} observer
+   * @returns {() => void}
+   */
+  #observe(observers, observer) {
+    if (!this.canChange) return () => {};
+    observers.add(observer);
+    if (this.#timer === undefined) this.#schedule();
+    return () => void observers.delete(observer);
+  }
+
   /** It never clears a timer. In workerd, that may be of another request, and its number would name one of this request. */
   #schedule(pauseMs = this.#slowCalls >= 2 ? SLOW_IDLE_MS : IDLE_MS) {
     this.#dueAt = performance.now() + pauseMs;
@@ -170,7 +226,7 @@ export class Credentials {
     const tick = () => {
       if (this.#timer !== timer) return;
       this.#timer = undefined;
-      if (this.#observers.size === 0 || !this.canChange) return;
+      if (this.#observers.size + this.#pauseObservers.size === 0 || !this.canChange) return;
       if (this.#dueAt > timer.firesAt) return this.#schedule(this.#dueAt - timer.firesAt);
       this.#schedule();
       void this.check();
@@ -191,17 +247,21 @@ export class Credentials {
     /** @type {(error: unknown) => never} */
     const fail = (error) => {
       const cause = new UnavailableError(`the token function has failed: ${messageOf(error)}`, { cause: error });
-      if (number === this.#calls) this.#fail(cause);
+      if (number === this.#calls) this.#fail(cause, number);
       throw cause;
     };
     /** @type {(token: string | undefined) => Grant | Promise<Grant>} */
-    const take = (token) => {
+    const take = (given) => {
+      this.#noteUser();
       // The answer to an abandoned call may be for an earlier user.
-      if (number !== this.#calls) throw new UnavailableError("the token function has answered too late");
+      if (number !== this.#calls) throw new UnavailableError(TOO_LATE);
       this.#pending = undefined;
+      const previous = this.#previous?.userName === this.#userName ? undefined : this.#previous;
+      const token = (given && previous?.subject === (userOf(given) ?? given) ? undefined : given) || undefined;
+      if (token === undefined && this.#userName !== undefined) return fail(new Error("it has returned no token of the current user"));
       this.#slowCalls = isSlow ? this.#slowCalls + 1 : 0;
       const { last } = this;
-      if (token && last?.isOpaque && !last.isRefused && !this.#mints && token !== last.token && !userOf(token)) {
+      if (token && this.#userName === undefined && last?.isOpaque && !last.isRefused && !this.#mints && token !== last.token && !userOf(token)) {
         // A second call tells another user's token from a function that makes a new one each time.
         if (!doubted) return this.#ask(source, token);
         this.#mints = token !== doubted;
@@ -221,19 +281,61 @@ export class Credentials {
     if (typeof result !== "object" || result === null) return take(result);
     // A clock would also count the work that the caller does before it lets the promise resolve.
     const timer = setTimeout(() => (isSlow = true), SLOW_MS);
-    const answer = Promise.resolve(result).finally(() => clearTimeout(timer)).then(take, fail);
-    this.#pending = { answer, since };
+    /** @type {(error: Error) => void} */
+    let abandon = () => {};
+    /** @type {Promise<Grant>} */
+    const answer = new Promise((resolve, reject) => {
+      abandon = reject;
+      Promise.resolve(result).finally(() => clearTimeout(timer)).then(take, fail).then(resolve, reject);
+    });
+    this.#pending = { answer, since, abandon };
     return answer;
   }
 
+  /** Gives up the call of the token function that is under way, and returns what its callers are told. */
+  #abandon() {
+    const cause = new UnavailableError(TOO_LATE);
+    this.#pending?.abandon(cause);
+    this.#pending = undefined;
+    this.#calls += 1;
+    return cause;
+  }
+
   /**
-   * Many libraries throw after a sign-out. The user may also be back soon, so calls go on waiting.
+   * Many libraries throw after a sign-out, but also without a network. So unless the `user` function tells which it is, the data
+   * goes only if a call fails that began after a gateway was reached.
    * @param {Error} cause
+   * @param {number} number That of the failed call.
    */
-  #fail(cause) {
-    const isNews = !this.#isFailing && this.last !== undefined;
+  #fail(cause, number) {
+    const { last } = this;
+    const isNews = !this.#isFailing && last !== undefined;
     [this.#pending, this.#isFailing] = [undefined, true];
-    if (isNews) this.#notify(cause);
+    if (isNews) tell(this.#pauseObservers, cause);
+    if (this.#user || !last?.token || last.tenure.isAway || this.#observers.size === 0) return;
+    if (number > this.#reachedAt) {
+      last.tenure.isAway = true;
+      return this.#notify(cause);
+    }
+    void this.#isReachable().then((isReached) => {
+      if (!isReached || !this.#isFailing || this.#reachedAt < Infinity) return;
+      this.#reachedAt = this.#calls;
+      return this.check();
+    });
+  }
+
+  /** Begins the time of another user if the `user` function names one, even before the token function follows. */
+  #noteUser() {
+    const [before, { last }, wasDue] = [this.#userName, this, this.#isNameDue];
+    const name = this.#user?.() ?? undefined;
+    if (name === before) return;
+    [this.#userName, this.#isNameDue] = [name, false];
+    // The token of this user has come first.
+    if (name !== undefined && last?.token && (wasDue || before === undefined)) return;
+    if (last?.token && !wasDue) this.#previous = { subject: userOf(last.token) ?? last.token, userName: before };
+    this.#abandon();
+    this.#reusableUntil = -Infinity;
+    this.#grant(undefined);
   }
 
   /** @param {string | undefined} token */
@@ -245,85 +347,72 @@ export class Credentials {
     const hasSettled = [...earlier].some(([name, count]) => count > CHANGES_MAX && !this.#changes.has(name));
     if (!hasSettled && [...this.#changes.values()].every((count) => count > CHANGES_MAX)) return grant;
     grant.edition += 1;
-    for (const follow of Array.from(this.#claimObservers)) if (this.#claimObservers.has(follow)) follow();
+    tell(this.#claimObservers, undefined);
     return grant;
   }
 
   /** @param {string | undefined} token */
   #grant(token) {
     const { last } = this;
-    this.#isFailing = false;
-    if (last && last.token === token) return Object.assign(last, { isRefused: false });
-    const user = token ? userOf(token) : "nobody";
-    const [name, isOpaque] = [`${this.#generation} ${user ?? `opaque ${token}`}`, user === undefined];
+    const wasAway = last?.tenure.isAway;
+    [this.#isFailing, this.#reachedAt] = [false, Infinity];
+    if (last) last.tenure.isAway = false;
+    const isSame = last && last.token === token && (token !== undefined || last.name === this.#nameOf(token));
+    const grant = isSame ? Object.assign(last, { isRefused: false }) : this.#succeed(token);
+    if (wasAway && grant.tenure === last?.tenure) tell(this.#returnObservers, undefined);
+    return grant;
+  }
+
+  /** @param {string | undefined} token */
+  #nameOf(token) {
+    const named = this.#userName === undefined ? undefined : `named ${this.#userName}`;
+    return `${this.#generation} ${token ? (userOf(token) ?? named ?? `opaque ${token}`) : (named ?? "nobody")}`;
+  }
+
+  /**
+   * Makes the grant that follows the last one.
+   * @param {string | undefined} token
+   */
+  #succeed(token) {
+    const [{ last }, name, isNamed] = [this, this.#nameOf(token), this.#userName !== undefined];
+    const hasSubject = Boolean(token && userOf(token));
+    const isOpaque = Boolean(token) && !hasSubject && !isNamed;
     const mayBeSame = isOpaque && last?.isOpaque;
-    const isRenewal = last && (name === last.name || (mayBeSame && (last.isRefused || this.#mints)));
-    if (last && !isRenewal && !mayBeSame) this.session = new Session(undefined);
-    const tenure = isRenewal ? last.tenure : new Lifetime();
-    const grant = (this.last = { token, name, isOpaque, isRefused: false, edition: last?.edition ?? 0, tenure, session: this.session });
-    if (last && !isRenewal) last.tenure.abort(new UserChangedError());
+    const isFirst = Boolean(token && isNamed && (last?.isAwaited || (last?.isOpaque && !hasSubject)));
+    const isRenewal = last && (name === last.name || isFirst || (mayBeSame && (last.isRefused || this.#mints)));
+    const returning = token && this.#absent?.name === name ? this.#absent : undefined;
+    const absent = token || this.#user ? undefined : (this.#absent ?? (last?.token ? last : undefined));
+    const ended = [last, this.#absent].filter((each) => each && !isRenewal && each !== absent && each !== returning);
+    if (last && !isRenewal && !mayBeSame) this.session = returning?.session ?? new Session(undefined);
+    const tenure = isRenewal ? last.tenure : (returning?.tenure ?? new Tenure());
+    const isAwaited = !token && isNamed;
+    const marks = { isOpaque, isRefused: false, isAwaited, standsIn: absent !== undefined };
+    const grant = (this.last = { token, name, ...marks, edition: last?.edition ?? 0, tenure, session: this.session });
+    this.#isNameDue ||= isNamed && hasSubject && !isRenewal;
+    [this.#absent, tenure.isAway] = [absent, false];
+    if (absent) absent.tenure.isAway = true;
+    if (last && returning) last.tenure.heir = grant;
+    for (const each of ended) each?.tenure.abort(new UserChangedError());
     // An opaque token may have been refused because its user has signed out, so the data goes even if calls go on.
-    if (last && name !== last.name && !(isRenewal && this.#mints)) this.#notify(new UserChangedError());
+    if (last && name !== last.name && !isFirst && !(isRenewal && this.#mints)) this.#notify(new UserChangedError());
     return grant;
   }
 
   /** @param {Error} cause */
   #notify(cause) {
-    for (const drop of Array.from(this.#observers)) if (this.#observers.has(drop)) drop(cause);
+    // In this order, the previous user's socket is gone before the watches start over.
+    tell(this.#pauseObservers, cause);
+    tell(this.#observers, cause);
   }
 }
 
-/** Ties a call, with all its attempts and repetitions, to the user who made it. */
-export class Claim {
-  /** @type {Grant | undefined} Undefined until the token function has answered. */
-  grant;
-  /** @type {Grant | undefined} Stands in if the function throws or hangs. Whoever signs in next has not made the call. */
-  #before;
-
-  get hasLapsed() {
-    return this.grant?.tenure.aborted ?? false;
-  }
-
-  /**
-   * Learns who makes the call, and returns the token for an attempt that starts at once.
-   * @param {Credentials} credentials
-   * @param {boolean} isInDoubt True if an earlier call with this idempotency key may have been applied.
-   */
-  async begin(credentials, isInDoubt) {
-    const { isAsking, last } = credentials;
-    this.grant ??= this.#before;
-    this.#before = last;
-    const grant = this.#admit(await credentials.current(), isInDoubt);
-    // That answer was requested before this call was made. An opaque token is not asked for again, as each call may mint one.
-    return isAsking && !grant.isOpaque ? this.renew(credentials, isInDoubt) : grant;
-  }
-
-  /**
-   * Returns the token for a later attempt, or throws a `UserChangedError`.
-   * @param {Credentials} credentials
-   * @param {boolean} isInDoubt True if the command may have been applied.
-   */
-  async renew(credentials, isInDoubt) {
-    const { last } = credentials;
-    this.grant ??= this.#before;
-    const isReplaced = this.grant?.isOpaque && this.grant.isRefused && last && last !== this.grant;
-    return this.#admit(isReplaced ? last : await credentials.current(), isInDoubt);
-  }
-
-  /**
-   * @param {Grant} next
-   * @param {boolean} isInDoubt
-   */
-  #admit(next, isInDoubt) {
-    const own = this.grant;
-    if (own && own.name !== next.name) {
-      if (own.tenure !== next.tenure) throw new UserChangedError();
-      // Both are opaque, and perhaps of one user. Idempotency keys belong to a user, so a wrong guess could apply a command twice.
-      if (!own.isRefused) return own;
-      if (isInDoubt) throw new UserChangedError();
-    }
-    return (this.grant = next);
-  }
+/**
+ * @template T
+ * @param {Set<(news: T) => void>} observers
+ * @param {T} news
+ */
+function tell(observers, news) {
+  for (const observer of Array.from(observers)) if (observers.has(observer)) observer(news);
 }
 
 /** The session token of the last answer. It is opaque here: gateways merge it with the position of each new answer. */
@@ -350,37 +439,5 @@ class Session {
     if (token === null || token === this.#current.token || token === carried.token) return;
     this.isWhole &&= carried.number === this.#current.number;
     this.#current = { token, number: this.#current.number + 1 };
-  }
-}
-
-/**
- * Returns the issuer and subject of a JWT, and undefined for any other token.
- * @param {string} token
- */
-function userOf(token) {
-  const { iss, sub } = claimsOf(token);
-  return typeof sub === "string" ? JSON.stringify([iss, sub]) : undefined;
-}
-
-/**
- * Returns the names of the claims that differ, and may give rights.
- * @param {(string | undefined)[]} tokens Two tokens.
- */
-function changedClaims(...tokens) {
-  const [one, other] = tokens.map(claimsOf);
-  return Object.keys({ ...one, ...other }).filter((name) => !PER_TOKEN.includes(name) && JSON.stringify(one[name]) !== JSON.stringify(other[name]));
-}
-
-/**
- * A token that is no JWT has none.
- * @returns {Record<string, unknown>}
- */
-function claimsOf(token = "") {
-  try {
-    const [, payload, signature] = token.split(".");
-    const bytes = Uint8Array.from(atob(payload.replaceAll("-", "+").replaceAll("_", "/")), (letter) => letter.charCodeAt(0));
-    return signature === undefined ? {} : { ...JSON.parse(new TextDecoder().decode(bytes)) };
-  } catch {
-    return {};
   }
 }

@@ -1,15 +1,20 @@
 // One WebSocket to a gateway, in the protocol `berth.1`. It matches answers and updates to their ids. It never reconnects or
-// retries: link.js and call.js do that.
+// retries: link.js and delivery.js do that.
 
 import { onAbort } from "./abort.js";
-import { objectOrNothing } from "./json.js";
+import { batch } from "./batch.js";
+import { messageOf } from "./errors.js";
 import { Failure } from "./retry.js";
+import { messageReader, patchReader } from "./wire.js";
 
 /** @typedef {import("./http.js").Answer} Answer */
 /** @typedef {import("./session.js").Grant} Grant */
 /**
  * @typedef {object} Owner
  * @property {() => Promise<void> | undefined} confirm Notices a change of the user before data is passed on.
+ * @property {import("./outbox.js").Outbox} outbox
+ * @property {() => number} patience Returns the factor for time limits, if long messages come in one piece.
+ * @property {() => void} onExpiry
  * @property {() => void} onOpen
  * @property {(failure: Failure, code?: number) => void} onLoss Called once, when the socket takes nothing new any more.
  * @property {() => void} onActivity
@@ -18,11 +23,11 @@ import { Failure } from "./retry.js";
  * @typedef {object} Extras
  * @property {boolean} [behind]
  * @property {number[]} [settle] The ids of live queries.
- * @property {(version: number) => void} [onAccepted] Called before any state that has the command's effect.
+ * @property {import("./call.js").Progress} [progress]
  * @property {() => void} [onStored] Called when a command with `until` begins to wait.
- * @property {() => void} [onRetired] Called if states may now come by another way than the answer.
  */
-/** @typedef {Extras & { bytes: number, isCommand: boolean, finish: (outcome: Answer | typeof HELD | Failure) => void }} Pending */
+/** @typedef {(outcome: Answer | typeof HELD | Failure) => void} Finish */
+/** @typedef {Extras & { bytes: number, isCommand: boolean, finish: Finish, settling?: Promise<void> }} Pending */
 /** @typedef {{ id: number, send: (members: string) => void, cancel: () => void }} Subscription */
 
 /** The gateway has not started the request, so it can be sent again. */
@@ -34,6 +39,10 @@ const BODIES_BYTES_MAX = 2 * 1024 * 1024;
 const BODY_BYTES_MAX = 1024 * 1024;
 /** Longer paths go by HTTP, which refuses them without ending anything else. */
 const PATH_LENGTH_MAX = 8192;
+/** Updates that are gathered go to the page after this time without an awaited one. */
+const GATHER_MAX_MS = 2000;
+/** A shorter message comes in one piece, and is sent in no time. */
+const PART_BYTES = 16 * 1024;
 
 export class Socket {
   /** True from the gateway's answer to the first token until the socket is retired. */
@@ -41,6 +50,8 @@ export class Socket {
   /** True once the gateway has agreed to the upgrade. */
   isUpgraded = false;
   heardAt = performance.now();
+  /** When data last arrived, other than the gateway's signs of life. */
+  movedAt = -Infinity;
   /** When it is time to look for a newer token. */
   renewAt = Infinity;
   #owner;
@@ -57,6 +68,12 @@ export class Socket {
   #inbox = [];
   /** @type {import("./index.js").Problem | undefined} Why the gateway is about to close the socket. */
   #problem;
+  /** @type {string[]} The features that it uses. */
+  #features = [];
+  /** @type {Map<number, (isSettled: boolean) => void>} The accepted commands that wait for a frame. */
+  #settling = new Map();
+  /** @type {{ awaited: Set<number>, messages: any[], timer?: ReturnType<typeof setTimeout> } | undefined} */
+  #gathering;
 
   /**
    * @param {string} address
@@ -72,11 +89,17 @@ export class Socket {
       this.isUpgraded = true;
       this.authenticate(this.grant);
     });
+    const read = messageReader();
     webSocket.addEventListener("message", ({ data }) => {
       this.heardAt = performance.now();
-      const message = typeof data === "string" ? objectOrNothing(data) : undefined;
-      if (message) this.#enqueue(message);
-      else this.end(new Failure("lost", `the socket at ${address} does not speak ${PROTOCOL}`));
+      try {
+        const message = read(data);
+        if (!message?.ping && !message?.pong) this.movedAt = this.heardAt;
+        if (message) this.#enqueue(message);
+        else this.#prolongGathering();
+      } catch (error) {
+        this.#refuse(error);
+      }
     });
     webSocket.addEventListener("close", ({ code }) => this.#enqueue({ [CLOSED]: code }));
     // Some versions of Node.js report no `close` after a failed upgrade.
@@ -85,6 +108,34 @@ export class Socket {
 
   get isBusy() {
     return this.#requests.size > 0;
+  }
+
+  get ordersFamilies() {
+    return this.#features.includes("family");
+  }
+
+  get hasFrames() {
+    return this.#features.includes("frames");
+  }
+
+  get isGathering() {
+    return this.#gathering !== undefined;
+  }
+
+  /** The factor for time limits. Without parts, a long message cannot be told from silence. */
+  get patience() {
+    return this.#features.includes("parts") ? 1 : this.#owner.patience();
+  }
+
+  /** The bytes of unanswered bodies, if they are enough to delay a further request. */
+  get bytesAhead() {
+    return Math.max(this.#bytes - PART_BYTES, 0);
+  }
+
+  /** Ends a socket that has been silent for too long. */
+  expire() {
+    if (!this.#hasEnded) this.#owner.onExpiry();
+    this.end(new Failure("lost", `the socket at ${this.address} has not answered in time`), 1006);
   }
 
   /** @param {Grant} grant */
@@ -114,7 +165,7 @@ export class Socket {
   request({ method, path, headers, body }, extras, signal) {
     return new Promise((resolve, reject) => {
       const [id, bytes] = [(this.#ids += 1), bytesOf(body)];
-      /** @type {Pending["finish"]} */
+      /** @type {Finish} */
       const finish = (outcome) => {
         forget();
         if (outcome instanceof Failure) reject(outcome);
@@ -140,18 +191,31 @@ export class Socket {
   /**
    * Begins a watch or a join.
    * @param {object} members
-   * @param {(message: any) => void} receive
+   * @param {(message: any) => void} receive An update has a whole result, and `isFramed` says whether it came in a frame.
    * @returns {Subscription}
    */
   subscribe(members, receive) {
     const id = (this.#ids += 1);
-    this.#subscriptions.set(id, receive);
+    const complete = patchReader();
+    this.#subscriptions.set(id, (message) => receive(message.update ? { ...message, update: complete(message.update) } : message));
     this.#send(JSON.stringify({ id, ...members }));
     return {
       id,
       send: (text) => void (this.#subscriptions.has(id) && this.#send(`{"id":${id},${text}}`)),
-      cancel: () => void (this.#subscriptions.delete(id) && this.#send(JSON.stringify({ id, cancel: true }))),
+      cancel: () => {
+        if (this.#subscriptions.delete(id)) this.#send(JSON.stringify({ id, cancel: true }));
+        this.#gathering?.awaited.delete(id);
+      },
     };
+  }
+
+  /**
+   * Keeps updates back until each of these watches has one. A page would otherwise show new data beside that of its last socket.
+   * @param {number[]} ids
+   */
+  gather(ids) {
+    if (ids.length === 0) return;
+    this.#gathering = { awaited: new Set(ids), messages: [] };
   }
 
   /**
@@ -188,7 +252,10 @@ export class Socket {
     if (this.#isRetired) return;
     [this.#isRetired, this.isOpen] = [true, false];
     this.#subscriptions.clear();
-    this.#requests.forEach(({ onRetired }) => onRetired?.());
+    this.#endGathering();
+    this.#settling.forEach((settle) => settle(false));
+    // States may now come by another way than the answers.
+    this.#requests.forEach(({ progress }) => progress?.({ isUnsure: true }));
     this.#owner.onLoss(failure, code);
   }
 
@@ -204,50 +271,129 @@ export class Socket {
 
   async #work() {
     while (this.#inbox.length > 0) {
-      const confirming = this.#inbox.some(({ id, updates }) => updates || this.#subscriptions.has(id)) && this.#owner.confirm();
+      const confirming = this.#inbox.some(({ id, updates, frame }) => updates || frame || this.#subscriptions.has(id)) && this.#owner.confirm();
       if (confirming) await confirming;
-      for (const message of this.#inbox) if (!this.#hasEnded) this.#handle(message);
+      for (const message of this.#inbox) if (!this.#hasEnded && !this.#gathers(message)) this.#handleTogether([message]);
       this.#inbox = [];
     }
     this.#owner.onActivity();
   }
 
+  /**
+   * Returns true if it has taken the message.
+   * @param {any} message
+   */
+  #gathers(message) {
+    const updates = message.frame ?? message.updates ?? (message.update && [message]);
+    if (this.#gathering === undefined || !Array.isArray(updates)) return false;
+    const { awaited, messages, timer } = this.#gathering;
+    messages.push(message);
+    const arrivals = updates.filter((update) => awaited.delete(update?.id));
+    if (awaited.size === 0) this.#endGathering();
+    else if (arrivals.length > 0 || timer === undefined) this.#prolongGathering();
+    return true;
+  }
+
+  #prolongGathering() {
+    if (this.#gathering === undefined) return;
+    clearTimeout(this.#gathering.timer);
+    this.#gathering.timer = setTimeout(() => this.#endGathering(), GATHER_MAX_MS);
+  }
+
+  #endGathering() {
+    const { messages = [], timer = undefined } = this.#gathering ?? {};
+    clearTimeout(timer);
+    this.#gathering = undefined;
+    this.#handleTogether(messages);
+  }
+
+  /** @param {any[]} messages */
+  #handleTogether(messages) {
+    batch(() => {
+      try {
+        for (const message of messages) this.#handle(message);
+      } catch (error) {
+        this.#refuse(error);
+      }
+    });
+  }
+
+  /** @param {unknown} error */
+  #refuse(error) {
+    this.end(new Failure("lost", `the socket at ${this.address} does not speak ${PROTOCOL}: ${messageOf(error)}`));
+  }
+
   /** @param {any} message */
   #handle(message) {
-    const { id, mark, user, expiresIn, problem, leave, [CLOSED]: code } = message;
+    const { id, frame, mark, user, problem, leave, [CLOSED]: code } = message;
     if (this.#requests.has(id)) this.#answer(id, message);
     else if (id !== undefined) this.#subscriptions.get(id)?.(message);
+    else if (frame) this.#frame(message);
     else if (mark !== undefined) this.#send(JSON.stringify({ read: mark }));
     else if (problem) this.#problem = problem;
     else if (code !== undefined) this.end(this.#failureOf(code), code);
     // The gateway closes the socket when it has answered. Until then, it keeps the joins, so that nobody sees a member go.
     else if (leave) this.#lose(Failure.routine("the gateway is shutting down"), 1001);
-    else if (user !== undefined) {
-      // Libraries hand out the next token only shortly before the last one expires.
-      this.renewAt = performance.now() + Math.max((expiresIn ?? Infinity) - 60, (expiresIn ?? 0) / 2) * 1000;
-      if (this.isOpen || this.#isRetired) return;
-      this.isOpen = true;
-      this.#owner.onOpen();
-    }
+    else if (user !== undefined) this.#greeted(message);
+  }
+
+  /** @param {{ expiresIn?: number, features?: string[], keySeconds?: number }} greeting */
+  #greeted({ expiresIn, features = [], keySeconds }) {
+    const { outbox } = this.#owner;
+    outbox.keySeconds = keySeconds ?? outbox.keySeconds;
+    // Libraries hand out the next token only shortly before the last one expires.
+    this.renewAt = performance.now() + Math.max((expiresIn ?? Infinity) - 60, (expiresIn ?? 0) / 2) * 1000;
+    if (this.isOpen || this.#isRetired) return;
+    const wanted = [...(outbox.ordersFamilies ? ["family"] : []), "frames", "patches", "parts"];
+    this.#features = wanted.filter((feature) => features.includes(feature));
+    if (this.#features.length > 0) this.#send(JSON.stringify({ use: this.#features }));
+    this.isOpen = true;
+    this.#owner.onOpen();
+  }
+
+  /** @param {{ frame: any[], settled?: number[] }} message */
+  #frame({ frame, settled = [] }) {
+    for (const update of frame) this.#subscriptions.get(update.id)?.({ ...update, isFramed: true });
+    for (const id of settled) this.#settling.get(id)?.(true);
   }
 
   /**
    * @param {number} id
    * @param {any} message
    */
-  #answer(id, { held, stored, status, headers, body, updates = [] }) {
+  #answer(id, { held, stored, status, headers, body, updates = [], settled, settles }) {
     const pending = /** @type {Pending} */ (this.#requests.get(id));
     const version = stored ?? (status < 300 ? body?.version : undefined);
-    if (version !== undefined) pending.onAccepted?.(version);
+    if (version !== undefined) pending.progress?.({ version, id: body?.id });
     for (const update of updates) this.#subscriptions.get(update.id)?.(update);
+    if (settled) pending.progress?.({ hasSettled: "queries" });
+    if (settles && !this.#isRetired) pending.settling ??= this.#awaitFrame(id, pending);
+    // The family of the command has no frames, so those that the socket has are not concerned.
+    else if (version !== undefined && !pending.settling && !this.#isRetired) pending.progress?.({ hasSettled: "frames" });
     if (stored !== undefined) pending.onStored?.();
     else if (held) this.#finish(id, HELD);
-    else if (status !== undefined) this.#finish(id, { status, headers: new Headers(headers), body });
+    else if (status !== undefined) this.#finish(id, { status, headers: new Headers(headers), body, settling: pending.settling });
   }
 
   /**
    * @param {number} id
-   * @param {Parameters<Pending["finish"]>[0]} outcome
+   * @param {Pending} pending
+   * @returns {Promise<void>}
+   */
+  #awaitFrame(id, { progress }) {
+    progress?.({ settles: true });
+    return new Promise((resolve) => {
+      this.#settling.set(id, (isSettled) => {
+        this.#settling.delete(id);
+        progress?.({ settles: false, hasSettled: isSettled ? "frames" : undefined });
+        resolve();
+      });
+    });
+  }
+
+  /**
+   * @param {number} id
+   * @param {Parameters<Finish>[0]} outcome
    */
   #finish(id, outcome) {
     this.#requests.get(id)?.finish(outcome);

@@ -97,8 +97,8 @@ export async function* poll(transport, next, { signal, onStatus }, rules = {}) {
       const refusal = outcome instanceof Failure ? outcome : objected && Failure.refused(objected);
       const failure = refusal?.problem && isEmpty(refusal.problem) ? undefined : refusal;
       if (failure) {
-        // A cluster that has just started may not have its kinds yet.
-        const isUndeployed = hasWorked && isFresh && failure.problem?.code === "unknown-kind";
+        // A cluster that has just started, or had a faulty deployment, may lack the kind for a while.
+        const isUndeployed = hasWorked && failure.problem?.code === "unknown-kind";
         const [pause, error] = [recovery.judge(failure) ?? (isUndeployed ? REFUSED_PAUSE_MS * 2 : undefined), failure.toError()];
         if (pause === undefined) throw error;
         status.interrupt(error, hasWorked && (failure.isRoutine || failure.renewsToken || wasCutShort));

@@ -1,7 +1,7 @@
 // Keeps the watches and live queries of a client. Equal ones share an entry. Each entry is a subscription of the socket, or without
 // one, part of a stream that many share: over HTTP/1.1, a browser opens only six connections to a host.
 
-import { onAbort } from "./abort.js";
+import { onAbort, sleep } from "./abort.js";
 import { pathOf } from "./call.js";
 import { Channel } from "./channel.js";
 import { Entry, keyOf, newSource } from "./entry.js";
@@ -13,6 +13,14 @@ import { watcherOf } from "./status.js";
 /** The gateway's limits on the watches of a socket, and on the queries that a command settles. */
 const SUBSCRIPTIONS_MAX = 1024;
 const SETTLED_MAX = 16;
+/** A command waits this long for the frame with its effect. */
+const FRAME_MAX_MS = 1000;
+/** Watches that have had frames turn to HTTP only if a gateway is reachable for this long, and still no socket opens. */
+const SOCKET_MAX_MS = 3000;
+const PROBE_PAUSE_MS = 1000;
+
+/** The key under which a client holds its `Watches`. */
+export const WATCHES = Symbol("watches");
 
 export class Watches {
   #transport;
@@ -31,6 +39,8 @@ export class Watches {
   #unreadable = new Set();
   /** @type {(() => void) | undefined} Set while there are entries. */
   #release;
+  /** @type {AbortController | undefined} Set while the entries wait for the next socket, because HTTP would show half of a command. */
+  #awaiting;
 
   /** @param {Transport} transport */
   constructor(transport) {
@@ -46,6 +56,7 @@ export class Watches {
   add(subject, listener, options) {
     const watcher = watcherOf(this.#transport, listener, options);
     if (watcher.signal.aborted) return watcher.stop;
+    this.#transport.outbox.notePage();
     const known = this.#entries.get(keyOf(subject));
     const entry = known ?? this.#begin(subject);
     // The gateway will not repeat what the other watchers have been told. That may have been for an earlier user.
@@ -72,21 +83,66 @@ export class Watches {
   }
 
   /**
-   * Returns the ids of the socket's live queries and totals of a kind.
+   * Waits for the frame with the effect of a write, for a second at most. Showing its answer earlier would tear that frame.
+   * @param {{ kind: string, id: string, version: number }} written
+   * @param {Promise<void> | undefined} settling
+   * @param {AbortSignal | undefined} signal
+   */
+  async awaitFrame(written, settling, signal) {
+    const entry = this.#entries.get(keyOf(written));
+    const isFramed = entry && (this.#awaiting || (this.#socket?.hasFrames && this.#subscriptions.has(entry)));
+    if (!settling && !(isFramed && entry.lacks(written.version))) return;
+    const waiting = this.#transport.scope(signal);
+    const check = () => void (entry?.lacks(written.version) || waiting.abort());
+    if (settling) void settling.then(() => (this.#socket?.isOpen ? waiting.abort() : check()));
+    else entry?.observers.add(check);
+    await sleep(FRAME_MAX_MS, waiting.signal);
+    entry?.observers.add(check);
+    // The socket may have been lost meanwhile.
+    if (entry && (this.#awaiting || this.#socket?.isGathering)) await sleep(SOCKET_MAX_MS, waiting.signal);
+    entry?.observers.delete(check);
+    waiting.abort();
+  }
+
+  /** @param {import("./entry.js").Subject} subject */
+  entryOf(subject) {
+    return this.#entries.get(keyOf(subject));
+  }
+
+  /**
+   * Returns the socket's live queries and totals of a kind that come in frames.
    * @param {string} kind
    */
-  queriesOf(kind) {
-    const found = [...this.#subscriptions].filter(([{ subject }]) => subject.call?.path[1] === kind);
-    return found.slice(0, SETTLED_MAX).map(([, { id }]) => id);
+  framedOf(kind) {
+    return [...this.#subscriptions.keys()].filter(({ subject, isFramed }) => isFramed && subject.call?.path[1] === kind);
+  }
+
+  /**
+   * Returns the other ones, as far as a command can settle them, each with its id.
+   * @param {string} kind
+   */
+  unframedOf(kind) {
+    const found = [...this.#subscriptions].filter(([{ subject, isFramed }]) => !isFramed && subject.call?.path[1] === kind);
+    return found.slice(0, SETTLED_MAX).map(([entry, { id }]) => ({ entry, id }));
+  }
+
+  /**
+   * Asks the gateway for an entry again.
+   * @param {Entry} entry
+   */
+  restart(entry) {
+    const channel = this.#streamed.get(entry);
+    if (channel) return channel.add(entry);
+    this.#withdraw(entry);
+    this.#place(entry);
   }
 
   /** @param {import("./entry.js").Subject} subject */
   #begin(subject) {
-    const entry = new Entry(subject, String((this.#names += 1)), { restart: (each) => this.#restart(each), end: this.#end });
+    const entry = new Entry(subject, String((this.#names += 1)), { restart: (each) => this.restart(each), end: this.#end });
     this.#entries.set(keyOf(subject), entry);
     if (this.#release === undefined) {
       const { credentials, link } = this.#transport;
-      // In this order, the previous user's socket is gone before the entries start over.
       const stops = [link.hold(() => this.#follow()), credentials.observe((cause) => this.#startOver(cause))];
       [this.#release, this.#socket] = [() => stops.forEach((stop) => stop()), link.socket];
     }
@@ -97,10 +153,28 @@ export class Watches {
   /** Moves the entries to the socket, or away from one that is lost. */
   #follow() {
     const { socket, failure } = this.#transport.link;
-    const lost = socket === this.#socket ? [] : [...this.#subscriptions.keys()];
+    const [before, isNew] = [this.#socket, socket !== this.#socket];
+    const lost = isNew ? [...this.#subscriptions.keys()] : [];
     lost.forEach((entry) => this.#withdraw(entry));
     this.#socket = socket;
-    for (const entry of lost) if (failure) entry.interrupt(failure.toError(), failure.isRoutine);
+    if (socket) this.#awaiting = void this.#awaiting?.abort();
+    else if (before?.hasFrames) void this.#awaitSocket((this.#awaiting = this.#transport.scope(undefined)));
+    const stopped = this.#awaiting && !failure?.isRoutine ? [...this.#entries.values()] : lost;
+    for (const entry of stopped) if (failure) entry.interrupt(failure.toError(), failure.isRoutine);
+    this.#entries.forEach((entry) => this.#place(entry));
+    if (isNew && socket?.hasFrames) socket.gather([...this.#subscriptions].flatMap(([{ newest }, { id }]) => (newest ? [id] : [])));
+  }
+
+  /** @param {AbortController} awaiting */
+  async #awaitSocket(awaiting) {
+    const [{ reach, credentials }, { signal }] = [this.#transport, awaiting];
+    for (let successes = 0; successes < 2; ) {
+      await sleep(successes > 0 ? SOCKET_MAX_MS : PROBE_PAUSE_MS, signal);
+      const works = !signal.aborted && (await reach.check()) && (await credentials.current().catch(() => false));
+      if (signal.aborted) return;
+      successes = works ? successes + 1 : 0;
+    }
+    this.#awaiting = void awaiting.abort();
     this.#entries.forEach((entry) => this.#place(entry));
   }
 
@@ -110,7 +184,7 @@ export class Watches {
     if (this.#socket?.isOpen && this.#subscriptions.size < SUBSCRIPTIONS_MAX) {
       this.#withdraw(entry);
       this.#subscribe(entry, this.#socket);
-    } else if (!this.#streamed.has(entry) && !this.#transport.link.isComing) {
+    } else if (!this.#streamed.has(entry) && !this.#transport.link.isComing && !this.#awaiting) {
       const channel = this.#channels.find((each) => each.hasRoomFor(entry)) ?? new Channel(this.#transport, this.#end);
       if (!this.#channels.includes(channel)) this.#channels.push(channel);
       this.#streamed.set(entry, channel);
@@ -127,11 +201,11 @@ export class Watches {
     const { token } = session.carry();
     const members = subject.call
       ? { watch: { path: pathOf(subject.call, session.isWhole) }, headers: token && { "berth-session": token } }
-      : { watch: { ...subject, version } };
-    const subscription = socket.subscribe(members, ({ update }) => {
+      : { watch: { ...subject, version: socket.hasFrames ? undefined : version } };
+    const subscription = socket.subscribe(members, ({ update, isFramed }) => {
       if (update === undefined) return;
       this.#transport.hasStreamed = true;
-      const failure = entry.receive(update, source);
+      const failure = entry.receive(update, source, isFramed);
       const isUnreadable = failure !== undefined && [undefined, "unavailable"].includes(failure.problem?.code);
       if (!isUnreadable || !this.#subscriptions.has(entry)) return void this.#unreadable.delete(entry);
       // A gateway that can read nothing may be cut off from the nodes, so another one is tried.
@@ -147,14 +221,6 @@ export class Watches {
     this.#subscriptions.get(entry)?.cancel();
     this.#streamed.get(entry)?.delete(entry);
     for (const places of [this.#subscriptions, this.#streamed, this.#unreadable]) places.delete(entry);
-  }
-
-  /** @param {Entry} entry */
-  #restart(entry) {
-    const channel = this.#streamed.get(entry);
-    if (channel) return channel.add(entry);
-    this.#withdraw(entry);
-    this.#place(entry);
   }
 
   /**
@@ -189,5 +255,6 @@ export class Watches {
     if (this.#entries.size > 0) return;
     this.#release?.();
     this.#release = undefined;
+    this.#awaiting = void this.#awaiting?.abort();
   }
 }

@@ -2,31 +2,15 @@
 
 import assert from "node:assert/strict";
 import { after, before, test } from "node:test";
-import { Window } from "happy-dom";
-import { StrictMode, createElement } from "react";
 import { useBroadcast, useHistory, usePages, usePresence } from "../src/react.js";
+import { mount } from "./client-mount.js";
 import { seeded, serveNetwork } from "./client-servers.js";
 import { signedToken, startWorld } from "./client-world.js";
 import { full, until } from "../../../loadtests/javascript/harness.js";
 
-const window = new Window();
-Object.assign(globalThis, { window, document: window.document });
-globalThis.navigator ??= window.navigator;
-const { createRoot } = await import("react-dom/client");
-
 let world;
 before(async () => (world = await startWorld()));
 after(() => world?.stop());
-
-/** Mounts a component that calls `hook`. `all` has its result of every render. */
-function mount(context, hook) {
-  const [all, root] = [[], createRoot(document.createElement("div"))];
-  root.render(createElement(StrictMode, null, createElement(() => void all.push(hook()))));
-  const unmount = () => root.unmount();
-  context.after(unmount);
-  const shows = (what, holds) => until(what, () => all.at(-1).error ?? holds(all.at(-1))).then(() => assert.ifError(all.at(-1).error));
-  return { all, now: () => all.at(-1), shows, unmount };
-}
 
 test("a list sends one page for an insert, never empties, and equals a fresh query after splits", async (context) => {
   const [size, pages] = full ? [50, 10] : [5, 4];

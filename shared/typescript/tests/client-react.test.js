@@ -110,7 +110,7 @@ test("another entity or none never shows the last one's state", async (context) 
   assert.deepEqual([now().loading, streams[1].entities, streams[1].signal.aborted], [false, [{ kind: "seat", id: "b" }], true]);
 });
 
-test("an outage passes, and an error stays until the next mount", async (context) => {
+test("an outage passes, and an error stays until the next answer", async (context) => {
   const { berth, streams, opened, send, settle } = gateway(context);
   const { now } = await mount(() => useEntity(berth.seat("a")));
   const seen = () => [now().state, now().outage?.name, now().error?.code ?? now().error?.message];
@@ -317,7 +317,7 @@ test("equal runs are all kept, and go along with no newer failure", ofHttp, asyn
   }
   for (const [running, left] of [[1, 2], [2, 0]]) {
     await settle(() => void now().retry());
-    assert.deepEqual([berth.unsent, now().failed.length], [running + left, left]);
+    assert.deepEqual([berth.unsent, now().failed.length], [running, left]);
     for (let count = 0; count < running; count += 1) await answer(accepted(1, null));
   }
   assert.equal(berth.unsent, 0);
@@ -336,39 +336,28 @@ test("a failed run outlasts its component, but not its user", ofHttp, async (con
   await answer(lost);
   const again = await row("a");
   assert.deepEqual([again.now().failed.map(({ body }) => body), again.now().error.name], [["early", "late"], "UnknownOutcomeError"]);
-  assert.deepEqual([other.now().failed, berth.unsent, page.now().map(({ id }) => id)], [[], 2, ["a", "a"]]);
+  assert.deepEqual([other.now().failed, berth.unsent, page.now().map(({ id }) => id)], [[], 0, ["a", "a"]]);
   await settle(page.now()[0].dismiss);
-  assert.deepEqual([again.now().failed.length, berth.unsent], [1, 1]);
+  assert.deepEqual([again.now().failed.length, berth.unsent], [1, 0]);
   user = "bob";
   assert.deepEqual([(await row("a")).all.flatMap(({ failed }) => failed), page.now(), berth.unsent], [[], [], 0]);
 });
 
-test("typed text stays on display until its failed run is dealt with", ofHttp, async (context) => {
-  const { berth, opened, send, answer, settle } = gateway(context);
-  const { all, now } = await mount(() => ({ ...useEntity(berth.seat("a")), name: useCommand(berth.seat("a"), "name", { optimistic: (_, text) => text }) }));
-  await opened(1);
-  await send({ id: "a", version: 1, state: "old" });
-  for (const act of [() => now().name.run("Plan", { latest: "t" }), () => now().name.retry(), () => now().name.run(`${now().state} Q3`, { latest: "t" })]) {
-    await settle(() => void act());
-    await answer(lost);
-  }
-  assert.deepEqual([now().optimistic, now().name.failed.map(({ body }) => body)], [true, ["Plan Q3"]]);
-  await settle(now().name.reset);
-  assert.deepEqual(distinct(all.map(({ state }) => state)), [undefined, "old", "Plan", "Plan Q3", "old"]);
-});
-
-test("a list comes back with its user's right or token", ofHttp, async (context) => {
+test("a list comes back after any refusal", ofHttp, async (context) => {
   // Node.js warns of mocked timers in the next turn.
   await turn(context.mock.timers.enable({ apis: ["setTimeout"] }));
   const { berth, streams, send, settle } = gateway(context, { token: () => tokenOf("ann") });
   const { now } = await mount(() => usePages(berth, "seat", { order: "row" }));
   const tell = async (message) => {
-    for (const ms of [4000, 1000]) await settle(() => context.mock.timers.tick(ms));
-    await send({ query: streams.at(-1).queries[0].name, ...message });
+    // A list first looks up where its page ends.
+    for (let round = 0; round < (message.result ? 2 : 1); round += 1) {
+      for (const ms of [4000, 1000]) await settle(() => context.mock.timers.tick(ms));
+      await send({ query: streams.at(-1).queries[0].name, ...message });
+    }
     return [now().rows.length, now().error?.status];
   };
   const result = { entities: [{ id: "a", version: 1 }] };
-  for (const [status, rows] of [[403, 0], [401, 1]]) {
+  for (const [status, rows] of [[403, 0], [401, 1], [400, 1]]) {
     assert.deepEqual([await tell({ result }), await tell({ problem: { status } })], [[1, undefined], [rows, status]]);
   }
   assert.deepEqual(await tell({ result }), [1, undefined]);

@@ -51,7 +51,7 @@ test("the next user starts a new session", async (context) => {
 });
 
 test("waiting commands fail, and one on its way ends", async (context) => {
-  for (const [first, next] of [[ANN, BOB], [ANN, undefined], [undefined, BOB], ["key-1", "key-2"]]) {
+  for (const [first, next] of [[ANN, BOB], [undefined, BOB], ["key-1", "key-2"]]) {
     const { berth, tokens, change, script } = signedIn(context, first, []);
     script(change(next, done()));
     const [sent, waiting] = [berth.room("a").say(), berth.room("a").say()];
@@ -186,13 +186,13 @@ test("a watch starts again as the next user", async (context) => {
 });
 
 test("a watch pauses while the token function throws", async (context) => {
-  const { page, streams, heard, tokens } = await watching(context);
+  const { page, streams, heard, sent } = await watching(context, { user: () => "ann" });
   page.token = SIGNED_OUT;
   streams[0].send({ id: "a", version: 2, state: "secret" });
-  await soon("the end of the stream", () => streams[0].signal.aborted);
+  await soon("the outage", () => streams[0].signal.aborted && heard.length === 2);
   page.token = ANN;
   await soon("another stream", () => streams.length === 2);
-  assert.deepEqual([heard, tokens()], [["of Ann", "UnavailableError"], [ANN, ANN]]);
+  assert.deepEqual([heard, sent.length], [["of Ann", "UnavailableError"], 2]);
 });
 
 test("a refreshed token disturbs nothing", ofHttp, async (context) => {

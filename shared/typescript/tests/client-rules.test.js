@@ -182,14 +182,14 @@ test("a child's id has plain slashes, and is checked before it is sent", async (
 
 test("only network errors of fetch are retried, and only portable options are sent", ofHttp, async () => {
   const signal = Object.assign(new Error("Dynamic server usage: fetch http://network.invalid"), { digest: "DYNAMIC_SERVER_USAGE" });
-  for (const thrown of [signal, new TypeError("Unsupported cache mode")]) {
+  for (const thrown of [signal, new TypeError("Unsupported cache mode"), new TypeError("init.trace is not a function")]) {
     const { berth, sent } = scripted([() => Promise.reject(thrown)]);
     await assert.rejects(berth.counter("x").get(), (error) => error === thrown);
     await assert.rejects(berth.counter("x").add(), (error) => error instanceof UnknownOutcomeError && error.cause === thrown);
     assert.equal(await new Promise((onError) => berth.counter("x").watch(assert.fail, { onError })), thrown);
     assert.deepEqual(sent.map(({ cache }) => cache), ["no-store", undefined, undefined]);
   }
-  for (const thrown of [new Error("Network connection lost."), Object.assign(new Error("reset"), { code: "ECONNRESET" })]) {
+  for (const thrown of [new TypeError("offline"), new Error("Network connection lost."), Object.assign(new Error("reset"), { code: "ECONNRESET" })]) {
     assert.ok((await scripted([() => Promise.reject(thrown), done()]).berth.counter("x").add()).ok);
   }
 });

@@ -4,6 +4,7 @@ import { once } from "node:events";
 import { readFile } from "node:fs/promises";
 import http from "node:http";
 import net from "node:net";
+import { setTimeout as sleep } from "node:timers/promises";
 
 /** True if the tests run on the socket. Otherwise they run on HTTP. */
 export const onSocket = process.env.BERTH_TRANSPORT === "socket";
@@ -50,29 +51,45 @@ export function serveProxy(gateway, lose = () => false) {
 }
 
 /**
- * A network with this round trip in front of a gateway. While it is offline, it refuses connections.
+ * A network with this round trip in front of a gateway. While it is offline, it refuses connections. With `bytesPerSecond`, each
+ * connection is that slow towards the client, and while it `isDeaf`, nothing arrives there.
  * @param {string} gateway
  */
-export async function serveNetwork(gateway, roundTripMs = 0) {
+export async function serveNetwork(gateway, roundTripMs = 0, bytesPerSecond = Infinity) {
   /** @type {Set<net.Socket>} */
   const connections = new Set();
-  const network = { url: "", target: gateway, isOffline: false, bytesDown: 0, cut: () => connections.forEach((each) => each.destroy()) };
-  /** @type {(from: net.Socket, to: net.Socket) => void} */
-  const pass = (from, to) => {
-    from.on("data", (data) => setTimeout(() => to.write(data), roundTripMs / 2));
-    from.on("close", () => setTimeout(() => to.destroySoon(), roundTripMs / 2));
+  const cut = () => connections.forEach((each) => each.destroy());
+  const network = { url: "", target: gateway, isOffline: false, isDeaf: false, bytesDown: 0, cut };
+  /** @type {(from: net.Socket, to: net.Socket, isDown: boolean) => void} */
+  const pass = (from, to, isDown) => {
+    let passing = Promise.resolve();
+    const later = (/** @type {() => unknown} */ action) => {
+      const delay = sleep(roundTripMs / 2);
+      passing = passing.then(() => delay).then(action).then(() => {});
+    };
+    const write = async (/** @type {Buffer} */ data) => {
+      const size = isDown ? Math.min(bytesPerSecond / 20, data.length) : data.length;
+      for (let at = 0; at < data.length && !to.destroyed; at += size) {
+        if (isDown && network.isDeaf) return;
+        if (isDown && bytesPerSecond < Infinity) await sleep((size / bytesPerSecond) * 1000);
+        to.write(data.subarray(at, at + size));
+      }
+    };
+    from.on("data", (data) => later(() => write(data)));
+    from.on("close", () => later(() => to.destroySoon()));
     from.on("error", () => {});
   };
   const server = net.createServer({ noDelay: true }, (near) => {
     if (network.isOffline) return void near.destroy();
     const far = net.connect({ host: "127.0.0.1", port: Number(new URL(network.target).port), noDelay: true });
     connections.add(near.on("close", () => connections.delete(near)));
-    pass(near, far);
-    pass(far.on("data", ({ length }) => (network.bytesDown += length)), near);
+    pass(near, far, false);
+    pass(far.on("data", ({ length }) => (network.bytesDown += length)), near, true);
   });
   await once(server.listen(0, "127.0.0.1"), "listening");
   const { port } = /** @type {net.AddressInfo} */ (server.address());
-  return Object.assign(network, { url: `http://127.0.0.1:${port}`, stop: () => void [server.close(), network.cut()] });
+  const setOffline = (/** @type {boolean} */ isOffline) => void ((network.isOffline = isOffline) && cut());
+  return Object.assign(network, { setOffline, url: `http://127.0.0.1:${port}`, stop: () => void [server.close(), network.cut()] });
 }
 
 /**

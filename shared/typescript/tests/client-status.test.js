@@ -94,9 +94,9 @@ test("live queries share the stream of watches and fail alone", ofHttp, async (c
   const { name: query, path } = streams[0].queries[0];
   assert.deepEqual([path, heard], ["/v1/totals/seat?group=status", []]);
   const [result, cause] = [{ groups: "first" }, { status: 503, code: "building" }];
-  for (const message of [{ result }, { stale: true, cause }, { result }, { problem: { status: 400, code: "no-index" } }]) streams[0].send({ query, ...message });
+  for (const message of [{ result }, { stale: true, cause }, { result }, { problem: { status: 400, code: "too-broad" } }]) streams[0].send({ query, ...message });
   await until("the end", () => heard.includes(400));
-  assert.deepEqual(heard, [true, "first", "building", true, "no-index", 400]);
+  assert.deepEqual(heard, [true, "first", "building", true, "too-broad", 400]);
 });
 
 test("queries are polled in turn at a gateway that cannot watch them", ofHttp, async (context) => {
@@ -216,10 +216,13 @@ test("a page that is replaced takes its outage with it", ofHttp, async (context)
   const { berth } = scripted([streaming(streams)]);
   context.after(berth.close);
   const list = watchPages(berth, "seat", { order: "row", limit: 1 }, () => {}, { onStatus: (connected) => heard.push(connected) });
-  const result = { entities: [], next: "c" };
-  await turn((await until("a stream", () => streams[0])).send({ query: "1", result }));
+  const tell = async (query, message) => {
+    const stream = await until(`query ${query}`, () => streams.findLast(({ queries }) => queries.some(({ name }) => name === query)));
+    await turn(stream.send({ query, ...message }));
+  };
+  const page = (next) => ({ result: { entities: [], next } });
+  for (const query of ["1", "2"]) await tell(query, page("c"));
   list.loadMore();
-  const stream = await until("the next stream", () => streams[1]);
-  for (const message of [{ query: "1", stale: true }, { query: "2", result }, { query: "3", result }]) await turn(stream.send(message));
+  for (const message of [{ stale: true }, page("d")]) await tell("3", message);
   assert.deepEqual(heard, [true, false, true]);
 });

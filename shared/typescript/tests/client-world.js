@@ -22,10 +22,12 @@ export function signedToken(sub, seconds = 3600) {
   return `${text}.${sign(null, Buffer.from(text), privateKey).toString("base64url")}`;
 }
 
+const settings = { issuer: ISSUER, audience: AUDIENCE, jwks_file: keys, default_roles: ["use"], leeway: "0s" };
+/** The lines of a gateway's section `auth.jwt` with which it accepts these tokens. */
+export const jwt = Object.entries(settings).map(([name, value]) => `${name} = ${JSON.stringify(value)}\n`).join("");
+
 /** `as(user, options)` connects on the transport under test. `stop` also closes those clients. */
 export async function startWorld(...args) {
-  const settings = { issuer: ISSUER, audience: AUDIENCE, jwks_file: keys, default_roles: ["use"], leeway: "0s" };
-  const jwt = Object.entries(settings).map(([name, value]) => `${name} = ${JSON.stringify(value)}\n`).join("");
   const config = `[gateway.auth.jwt]\n${jwt}[gateway.caller_limits.users]\ncreations_per_minute = 0\n`;
   const cluster = await startBerth({ config, args: ["--kinds", fileURLToPath(new URL("kinds", import.meta.url)), ...args] });
   const clients = [];

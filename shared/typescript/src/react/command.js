@@ -1,9 +1,8 @@
 // The runs of the hooks' commands. A client keeps the failed ones, so they outlast their components.
 
-import { RefusedError, UnavailableError, UnknownOutcomeError, UserChangedError } from "../errors.js";
+import { CLAIM, Claim } from "../claim.js";
+import { BerthError, UserChangedError } from "../errors.js";
 import { randomHex, stringifyJson } from "../json.js";
-import { Failure } from "../retry.js";
-import { CLAIM, Claim } from "../session.js";
 
 /** @typedef {import("../react.js").Outcome} Outcome */
 /** @typedef {import("../react.js").FailedRun} FailedRun */
@@ -16,18 +15,12 @@ import { CLAIM, Claim } from "../session.js";
  * @typedef {object} Kept A failed run.
  * @property {Run} run
  * @property {FailedRun} shown
- * @property {boolean} isLost True after an outage, so that repeating it may succeed.
  * @property {boolean} isPast True once the user has moved on. It is then listed, but no longer the hook's `error` or `rejected`.
- * @property {() => void} [undo] Ends its optimistic update.
  */
-/**
- * `onFailure` is called just before an optimistic update ends, with a function that keeps it, and returns how to undo that.
- * @typedef {(body: unknown, options: CommandOptions, isRetry: boolean, onFailure: (error: Error, keep: () => () => void) => void) =>
- *   Promise<import("../index.js").Result>} Send
- */
+/** @typedef {(body: unknown, options: CommandOptions, isRetry: boolean) => Promise<import("../index.js").Result>} Send */
 /** @typedef {Pick<import("../react.js").CommandState, "pending" | "outcome" | "failed" | "error" | "rejected">} Shown */
 
-/** Beyond this, the oldest failed run is forgotten, and refused ones first. */
+/** Beyond this, the oldest failed run is forgotten. */
 const FAILED_MAX = 1000;
 
 /** @type {WeakMap<Credentials, Runs>} */
@@ -37,8 +30,10 @@ const runsOf = new WeakMap();
 export class Runs {
   /** @type {Set<Run>} */
   running = new Set();
-  /** @type {Kept[]} In the order of their first runs. */
+  /** @type {Kept[]} Those that may be shown now, in the order of their first runs. */
   failed = [];
+  /** @type {Kept[]} Also those of a user who is away. */
+  #kept = [];
   count = 0;
   credentials;
   /** @type {FailedRun[]} */
@@ -58,6 +53,7 @@ export class Runs {
   /** @param {Credentials | undefined} credentials */
   constructor(credentials) {
     this.credentials = credentials;
+    credentials?.observeReturns(() => this.#set(this.#kept));
   }
 
   read = () => this.#shown;
@@ -71,29 +67,27 @@ export class Runs {
 
   /** @param {Kept} kept */
   add(kept) {
-    const others = this.failed.filter(({ run }) => run.number !== kept.run.number);
-    const surplus = others.length < FAILED_MAX ? undefined : (others.find(({ isLost }) => !isLost) ?? others[0]);
-    this.#set([...others.filter((each) => each !== surplus), kept].sort((one, other) => one.run.number - other.run.number));
+    const others = this.#kept.filter(({ run }) => run.number !== kept.run.number);
+    this.#set([...others, kept].sort((one, other) => one.run.number - other.run.number).slice(-FAILED_MAX));
   }
 
-  /** @param {(kept: Kept) => boolean} isDone */
+  /** @param {(kept: Kept) => boolean} isDone It is asked only about those that are shown. */
   remove(isDone) {
-    if (this.failed.some(isDone)) this.#set(this.failed.filter((each) => !isDone(each)));
+    const done = new Set(this.failed.filter(isDone));
+    if (done.size > 0) this.#set(this.#kept.filter((each) => !done.has(each)));
   }
 
   notify() {
     this.#subscribers.forEach((subscriber) => subscriber());
   }
 
-  /** @param {Kept[]} failed */
-  #set(failed) {
-    const [before, staying] = [this.failed, new Set(failed)];
-    [this.failed, this.#shown] = [failed, failed.map(({ shown }) => shown)];
-    for (const each of before) if (!staying.has(each)) each.undo?.();
-    if (this.credentials) this.credentials.lostRuns = failed.filter(({ isLost }) => isLost).length;
-    // While the token function only throws, the user may come back, and still wants to repeat what was lost.
-    this.#stopObserving ??= this.credentials?.observe((cause) => this.remove(({ isLost }) => cause instanceof UserChangedError || !isLost));
-    if (failed.length === 0) this.#stopObserving = void this.#stopObserving?.();
+  /** @param {Kept[]} kept */
+  #set(kept) {
+    this.#kept = kept.filter(({ run }) => !tenureOf(run)?.aborted);
+    this.failed = this.#kept.filter(({ run }) => !tenureOf(run)?.isAway);
+    this.#shown = this.failed.map(({ shown }) => shown);
+    this.#stopObserving ??= this.credentials?.observe(() => this.#set(this.#kept));
+    if (this.#kept.length === 0) this.#stopObserving = void this.#stopObserving?.();
     this.notify();
   }
 }
@@ -107,7 +101,8 @@ export class CommandStore {
   #shown = { pending: false, outcome: undefined, failed: [], error: undefined, rejected: undefined };
   /** @type {Set<() => void>} */
   #subscribers = new Set();
-  #running = 0;
+  /** @type {Set<Run>} */
+  #running = new Set();
   /** @type {Run | undefined} */
   #latest;
 
@@ -134,7 +129,7 @@ export class CommandStore {
       // StrictMode subscribes again at once.
       queueMicrotask(() => {
         const own = this.#subscribers.size > 0 ? [] : this.#runs.failed.filter(({ run }) => run.owner === this);
-        if (own.length > 0) this.#moveOn(own.filter(({ isLost }) => !isLost));
+        if (own.length > 0) this.#moveOn(own.filter((each) => !mayPass(each)));
       });
     };
   };
@@ -143,16 +138,16 @@ export class CommandStore {
   run = (body, options = {}) => {
     const claimed = { ...options, idempotencyKey: options.idempotencyKey ?? randomHex(), [CLAIM]: new Claim() };
     const hasTag = (/** @type {Run} */ other) => options.latest !== undefined && other.options.latest === options.latest && this.#isLike(other);
-    for (const other of this.#runs.running) other.isOutdated ||= hasTag(other);
+    for (const other of this.#runs.running) other.isOutdated ||= hasTag(other) && !other.options[CLAIM].hasLapsed;
     // A run with the key of a failed one is its repetition.
     this.#runs.remove(({ run }) => hasTag(run) || (run.options.idempotencyKey === claimed.idempotencyKey && this.#isLike(run)));
-    const past = this.#failed().filter(({ run, isLost, isPast }) => !isPast && (!isLost || textOf(run.body) === textOf(body)));
+    const past = this.#failed().filter((each) => !each.isPast && (!mayPass(each) || textOf(each.run.body) === textOf(body)));
     if (past.length > 0) this.#moveOn(past);
     return this.#run({ number: (this.#runs.count += 1), owner: this, body, options: claimed }, false);
   };
 
   retry = async () => {
-    const errors = this.#failed().filter(({ shown, isLost, isPast }) => shown.error && (isLost || !isPast));
+    const errors = this.#failed().filter((each) => each.shown.error && (mayPass(each) || !each.isPast));
     // The user may have entered the past ones again, so they do not go along with newer ones.
     const chosen = errors.some(({ isPast }) => !isPast) ? errors.filter(({ isPast }) => !isPast) : errors;
     const runs = chosen.length > 0 || this.#latest === undefined ? chosen.map(({ run }) => run) : [this.#latest];
@@ -180,7 +175,7 @@ export class CommandStore {
   /** @param {Kept[]} past */
   #moveOn(past) {
     for (const each of past) each.isPast = true;
-    this.#runs.remove(({ run, isLost, isPast }) => isPast && !isLost && run.options.signal?.aborted === true);
+    this.#runs.remove(({ run, isPast }) => isPast && run.options.signal?.aborted === true);
     this.#runs.notify();
   }
 
@@ -188,7 +183,10 @@ export class CommandStore {
   #repeat({ number, body, options }) {
     this.#runs.remove(({ run }) => run.number === number);
     // A signal that has ended the first run would end this one at once.
-    return this.#run({ number, owner: this, body, options: { ...options, signal: options.signal?.aborted ? undefined : options.signal } }, true);
+    const signal = options.signal?.aborted ? undefined : options.signal;
+    const heir = options[CLAIM].tenure?.heir;
+    const claim = heir ? Object.assign(new Claim(), { grant: heir }) : options[CLAIM];
+    return this.#run({ number, owner: this, body, options: { ...options, signal, [CLAIM]: claim } }, true);
   }
 
   /**
@@ -197,24 +195,17 @@ export class CommandStore {
    */
   async #run(run, isRetry) {
     this.#runs.running.add((this.#latest = run));
-    this.#running += 1;
+    this.#running.add(run);
     this.#show({ outcome: undefined });
-    /** @type {(() => void) | undefined} */
-    let undo;
-    /** @type {Parameters<Send>[3]} Only a run with a tag overwrites, so only its effect cannot count twice. */
-    const onFailure = (error, keep) => {
-      if (run.options.latest !== undefined && !run.isOutdated && !run.options[CLAIM].hasLapsed && isLoss(error, run)) undo = keep();
-    };
     /** @type {Outcome} */
-    const outcome = await this.#send(run.body, run.options, isRetry, onFailure).catch((error) => ({ ok: false, error }));
+    const outcome = await this.#send(run.body, run.options, isRetry).catch((error) => ({ ok: false, error }));
     this.#runs.running.delete(run);
-    this.#running -= 1;
+    this.#running.delete(run);
     // The next user may learn that the change has stopped a run, but nothing that a gateway has answered, and no body.
     const isStopped = [outcome.error, outcome.error?.cause].some((error) => error instanceof UserChangedError);
     const isOwn = !isStopped && !run.options[CLAIM].hasLapsed;
     const isDropped = run.isOutdated || (run.options.signal?.aborted && (this.#latest !== run || this.#subscribers.size === 0));
-    if (outcome.ok || !isOwn || isDropped) undo?.();
-    else this.#keep(run, outcome, undo);
+    if (!outcome.ok && !isDropped && (isOwn || run.options[CLAIM].hasLapsed)) this.#keep(run, outcome);
     this.#show(this.#latest === run && (isStopped || isOwn) ? { outcome } : undefined);
     return outcome;
   }
@@ -222,9 +213,8 @@ export class CommandStore {
   /**
    * @param {Run} run
    * @param {Outcome} outcome
-   * @param {(() => void) | undefined} undo
    */
-  #keep(run, { error, rejected }, undo) {
+  #keep(run, { error, rejected }) {
     const retry = async () => (this.#runs.failed.includes(kept) ? this.#repeat(run) : undefined);
     const dismiss = () => {
       this.#runs.remove((each) => each === kept);
@@ -234,7 +224,7 @@ export class CommandStore {
     };
     const shown = { ...this.#target, body: run.body, error, rejected, retry, dismiss };
     /** @type {Kept} */
-    const kept = { run, shown, undo, isLost: isLoss(error, run), isPast: false };
+    const kept = { run, shown, isPast: false };
     this.#runs.add(kept);
   }
 
@@ -244,7 +234,7 @@ export class CommandStore {
     const isSame = all.length === before.failed.length && all.every(({ shown }, index) => shown === before.failed[index]);
     const present = all.flatMap(({ shown, isPast }) => (isPast ? [] : [shown]));
     const shown = {
-      pending: this.#running > 0,
+      pending: [...this.#running].some(({ options }) => !options[CLAIM].tenure?.isAway),
       outcome,
       failed: isSame ? before.failed : all.map((each) => each.shown),
       error: outcome?.error ?? present.findLast((each) => each.error)?.error,
@@ -257,14 +247,20 @@ export class CommandStore {
 }
 
 /**
- * Returns true if a run has failed through an outage.
- * @param {Error | undefined} error
+ * Returns the time of the user to whom a run belongs. What was entered while a token was missing goes to the user who has returned.
  * @param {Run} run
  */
-function isLoss(error, { options }) {
-  if (options.signal?.aborted) return false;
-  if (error instanceof RefusedError) return error.status === 401 || Failure.refused(error.problem).isRetryable || error.code === undefined;
-  return error instanceof UnavailableError || error instanceof UnknownOutcomeError;
+function tenureOf({ options }) {
+  const { tenure } = options[CLAIM];
+  return tenure?.heir?.tenure ?? tenure;
+}
+
+/**
+ * Returns true if repeating a failed run may succeed.
+ * @param {Kept} kept
+ */
+function mayPass({ run, shown: { error } }) {
+  return error instanceof BerthError && error.isRetryable && !run.options.signal?.aborted;
 }
 
 /** @param {unknown} body */

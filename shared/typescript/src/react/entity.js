@@ -22,8 +22,6 @@ export class EntityStore {
   #credentials;
   /** @type {Set<Expected>} In the order of the commands. */
   #expected = new Set();
-  /** @type {Set<Expect>} The effects of failed commands that overwrite, until the page has dealt with them. */
-  #unsaved = new Set();
   /**
    * @type {{ version: number, history?: string, state?: unknown } | undefined} The state to which the effects are added. While an
    * effect is unsure, it does not follow the watch, or that effect could count twice.
@@ -51,13 +49,11 @@ export class EntityStore {
 
   read = () => {
     const live = this.#live.read();
-    const isExpecting = this.#expected.size > 0 && this.#base !== undefined;
-    if (!isExpecting && (this.#unsaved.size === 0 || live.data === undefined)) return live;
+    if (this.#expected.size === 0 || this.#base === undefined) return live;
     if (this.#cache?.live !== live) {
       this.#advance();
       const { version, history, state } = this.#base ?? live.data;
-      const data = { version, history, state, optimistic: this.#unsaved.size > 0 };
-      for (const expect of this.#unsaved) isolate(() => void (data.state = expect(data.state)));
+      const data = { version, history, state, optimistic: false };
       for (const { expect, hasEnded, acceptedAs = Infinity } of this.#expected) {
         data.optimistic ||= !hasEnded;
         if (version < acceptedAs) isolate(() => void (data.state = expect(data.state)));
@@ -66,15 +62,6 @@ export class EntityStore {
     }
     return this.#cache.shown;
   };
-
-  /**
-   * Goes on showing the effect of a command that is about to end, until the returned function is called.
-   * @param {Expect} expect
-   */
-  keep(expect) {
-    this.#unsaved.add(expect);
-    return () => void (this.#unsaved.delete(expect) && this.#changed());
-  }
 
   /**
    * Runs a command, and shows its expected effect until it ends. By then, the watch has the real one.
@@ -113,7 +100,7 @@ export class EntityStore {
 
   /**
    * @param {Expected} own
-   * @param {Parameters<import("../call.js").Progress>[0]} news
+   * @param {import("../call.js").News} news
    */
   #note(own, { isUnsure = false, version, isReplaced }) {
     this.#advance();

@@ -1,5 +1,6 @@
 // Turns a watch into a store for `useSyncExternalStore`. Nothing is sent before the first subscription.
 
+import { RENDERS, defer } from "../batch.js";
 import { RefusedError } from "../errors.js";
 import { CREDENTIALS } from "../session.js";
 
@@ -7,8 +8,8 @@ import { CREDENTIALS } from "../session.js";
 /** @typedef {import("../react.js").LiveData<any>} Shown */
 /** @typedef {(listener: (data: any) => void, options: import("../index.js").WatchOptions) => import("../index.js").Stop} Watch */
 
-/** The least pause before a watch that was refused for its token or its rights starts again. */
-const DENIED_PAUSE_MS = 2000;
+/** The least pause before a watch that was refused starts again. */
+export const REFUSED_PAUSE_MS = 2000;
 
 /** @type {Shown} */
 export const LOADING = Object.freeze({ data: undefined, loading: true, outage: undefined, error: undefined });
@@ -70,7 +71,7 @@ export class LiveStore {
   };
 
   notify() {
-    this.#subscribers.forEach((subscriber) => subscriber());
+    this.#subscribers.forEach((subscriber) => defer(RENDERS, subscriber));
   }
 
   #start() {
@@ -96,9 +97,9 @@ export class LiveStore {
   #end(error) {
     this.#stop = undefined;
     const status = error instanceof RefusedError ? error.status : undefined;
-    // Nothing announces a new right or a fresh token, so the watch asks again.
-    if (status === 403 || (status === 401 && this.#credentials?.canChange)) {
-      this.#timer = setTimeout(() => (this.#stop ??= this.#start()), DENIED_PAUSE_MS * (1 + Math.random()));
+    // Nothing announces a new right, a fresh token or a deployment, so the watch asks again unless the client is closed.
+    if (error.name !== "BerthError") {
+      this.#timer = setTimeout(() => (this.#stop ??= this.#start()), REFUSED_PAUSE_MS * (1 + Math.random()));
       /** @type {any} */ (this.#timer).unref?.();
     }
     this.#hasDropped ||= status === 403 && this.#shown.data !== undefined;

@@ -82,3 +82,9 @@ watchBroadcasts(connect({ url: "" }).entity("any", "a"), "any", () => {}).send({
 void usePages(berth, "org.issue", { order: "title", include: ["assignee"] }).included[0].state.name;
 void [useHistory(null).events, usePresence(seat).others[0].value.typing, useBroadcast(seat, "wave")()];
 void useCommand(seat, "hold").failed[0].body.guest.trim();
+const expecting = usePages(berth, "org.issue", { order: "title" }, {
+  optimistic: (rows, { id, body }) => [{ id, state: { title: body.title, assignee: null, labels: [] } }, ...rows],
+});
+void expecting.rows[0].key.length;
+watchPages(berth, "cart", {}, ({ rows }) => rows[0].key, { optimistic: (rows, { command, body }) => (command === "add-item" && body.sku ? [] : rows) });
+connect({ url: "", token: () => undefined, user: () => null, ordered: "family" });

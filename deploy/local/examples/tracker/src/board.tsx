@@ -1,11 +1,12 @@
 // An organization's issues as cards in three columns. A drag is presence while it lasts, and one command at the drop.
 
-import type { Condition } from "berth-client";
+import type { Condition, OptimisticRows } from "berth-client";
 import { usePages, usePresence } from "berth-client/react";
-import { startTransition, useOptimistic, useState } from "react";
+import { useState } from "react";
 import { Problem, problemOf } from "./action";
 import { CardFace, COLUMNS, type Card } from "./card";
 import { useDrag, type Place } from "./drag";
+import type { Kinds } from "./kinds";
 import { Avatar, Cursor, Online, useColors } from "./people";
 import { useSession } from "./session";
 import { useMembers } from "./team";
@@ -89,23 +90,30 @@ function useCards(org: string, { words, label }: { words: string; label: string 
   const where: Condition[] = [["@tenant", "eq", org]];
   if (words) where.push(["title", "has", words]);
   if (label) where.push(["labels[]", "eq", label]);
-  const pages = usePages(berth, "org.issue", { where, order: "rank", limit: 100, states: true });
-  const stored = pages.rows.flatMap(({ id, state }) => (state ? [{ id, ...state }] : []));
-  const [cards, expect] = useOptimistic(stored, (cards, moved: Pick<Card, "id" | "status" | "rank">) =>
-    cards.map((card) => (card.id === moved.id ? { ...card, ...moved } : card)).toSorted((a, b) => a.rank - b.rank),
-  );
+  const query = { where, order: "rank", limit: 100, states: true } as const;
+  const pages = usePages(berth, "org.issue", query, { optimistic: withMove });
+  // Each search is a new list, so the last cards stay until that has loaded.
+  const [rows, setRows] = useState(pages.rows);
+  if (!pages.loading && pages.rows !== rows) setRows(pages.rows);
+  const cards = rows.flatMap(({ id, state }) => (state ? [{ id, ...state }] : [])).toSorted((a, b) => a.rank - b.rank);
   const [problem, setProblem] = useState("");
 
-  function move(id: string, place: Place) {
-    const change = { status: place.status, rank: rankAt(place, cards, id) };
-    startTransition(async () => {
-      expect({ id, ...change });
-      const edit = berth.entity("org.issue", id).edit(change, { settle: true });
-      setProblem(await problemOf(edit, "You may not move that card."));
-    });
+  async function move(id: string, place: Place) {
+    const edit = berth.entity("org.issue", id).edit({ status: place.status, rank: rankAt(place, cards, id) });
+    setProblem(await problemOf(edit, "You may not move that card."));
   }
   return { cards, move, problem, pages };
 }
+
+/** Shows a dropped card in its new place until the list has the command's effect. */
+const withMove: OptimisticRows<Kinds["org.issue"]> = (rows, { id, command, body }) =>
+  rows.map((row) => {
+    if (command !== "edit" || row.id !== id || !row.state) return row;
+    return {
+      ...row,
+      state: { ...row.state, status: body.status ?? row.state.status, rank: body.rank ?? row.state.rank },
+    };
+  });
 
 /** A rank between those of the new neighbours, so that a drop changes only the card itself. */
 function rankAt({ status, before }: Place, cards: Card[], id: string) {

@@ -11,7 +11,7 @@ export const SessionContext = createContext<Session | null>(null);
 export const useSession = () => use(SessionContext)!;
 
 export function sessionOf(name: string) {
-  const berth = connect<Kinds>({ url: GATEWAY, token: () => tokenOf(name), tokenReuseMs: Infinity });
+  const berth = connect<Kinds>({ url: GATEWAY, token: () => tokenOf(name), user: () => name, tokenReuseMs: Infinity });
   return { berth, name, principal: `jwt:${name}`, email: `${name}@example.com` };
 }
 

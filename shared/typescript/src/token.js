@@ -1,0 +1,36 @@
+// Reads a token, only to tell users and their claims apart. Gateways verify it.
+
+/** These claims differ between any two tokens, and give no rights. */
+const PER_TOKEN = ["exp", "iat", "nbf", "jti"];
+
+/**
+ * Returns the issuer and subject of a JWT, and undefined for any other token.
+ * @param {string} token
+ */
+export function userOf(token) {
+  const { iss, sub } = claimsOf(token);
+  return typeof sub === "string" ? JSON.stringify([iss, sub]) : undefined;
+}
+
+/**
+ * Returns the names of the claims that differ, and may give rights.
+ * @param {(string | undefined)[]} tokens Two tokens.
+ */
+export function changedClaims(...tokens) {
+  const [one, other] = tokens.map(claimsOf);
+  return Object.keys({ ...one, ...other }).filter((name) => !PER_TOKEN.includes(name) && JSON.stringify(one[name]) !== JSON.stringify(other[name]));
+}
+
+/**
+ * A token that is no JWT has none.
+ * @returns {Record<string, unknown>}
+ */
+function claimsOf(token = "") {
+  try {
+    const [, payload, signature] = token.split(".");
+    const bytes = Uint8Array.from(atob(payload.replaceAll("-", "+").replaceAll("_", "/")), (letter) => letter.charCodeAt(0));
+    return signature === undefined ? {} : { ...JSON.parse(new TextDecoder().decode(bytes)) };
+  } catch {
+    return {};
+  }
+}
