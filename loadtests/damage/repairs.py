@@ -12,6 +12,7 @@ import shutil
 import signal
 import subprocess
 import sys
+import tempfile
 import time
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -124,7 +125,8 @@ def flip(rest: bytes) -> bytes:
 def flipped_stores(programs: str) -> None:
     """A bit flips in the store of every node, each in another shard."""
     with started(programs, SMALL) as cluster:
-        chosen = [(node, cluster.owned_by(node)[0]) for node in cluster.nodes]
+        # A shard's first page could also have the last rows of the shard before it, so damage to it costs both.
+        chosen = [(node, sorted(cluster.owned_by(node), key=str)[3]) for node in cluster.nodes]
         cluster.stop_nodes()
         for node, number in chosen:
             overwrite(node, "store.redb", number, flip)
@@ -259,6 +261,59 @@ def overwritten_journal(programs: str) -> None:
         cluster.heals(node)
 
 
+def replaced_store(programs: str) -> None:
+    """A copy takes the place of a running node's store. The node keeps it, and reports it until it is removed."""
+    with started(programs, SMALL) as cluster:
+        node, folder = cluster.nodes[0], Path(cluster.nodes[0].data)
+        Path(shutil.copy(folder / "store.redb", folder / "copy")).rename(folder / "store.redb")
+        cluster.wait("the alert is raised", lambda: metric(node.admin, "berth_node_erasure_blocked", cause="kept-files"))
+        cluster.wait("the file is named", lambda: "foreign.*" in cluster.check().stdout)
+        (kept,) = folder.glob("foreign.*")
+        kept.unlink()
+        cluster.wait("the alert ends", lambda: not metric(node.admin, "berth_node_erasure_blocked", cause="kept-files"))
+
+
+def store_of_another_cluster(programs: str) -> None:
+    """A node refuses the store of another cluster, and the others stay ready. It heals once that file is gone."""
+    with Cluster(Shape(programs, nodes=1, shards=3)) as other:
+        other.command("document", "0", "put", {"value": "of another cluster"})
+        other.nodes[0].stop(signal.SIGINT)
+        foreign = Path(other.nodes[0].data, "store.redb").read_bytes()
+    with started(programs, SMALL) as cluster:
+        node, store = cluster.nodes[0], Path(cluster.nodes[0].data, "store.redb")
+        node.stop(signal.SIGINT)
+        store.write_bytes(foreign)
+        node.start()
+        assert node.wait() != 0 and "belongs to cluster" in node.log_tail()
+        until("the others serve", cluster.serves)
+        assert all(ask(sound.admin, "GET", "/readyz").status == 200 for sound in cluster.nodes[1:])
+        store.unlink()
+        node.start()
+        cluster.heals(node)
+
+
+def rolled_back_node(programs: str) -> None:
+    """A single node starts from a copy that is older than an erasure. Its archive shows that, and the check fails."""
+    with tempfile.TemporaryDirectory(prefix="berth-") as place:
+        shape = Shape(programs, nodes=1, shards=3, node_settings={"BERTH_ARCHIVE__URL": f"file://{place}/archive"})
+        Path(place, "archive").mkdir()
+        with Supervised(shape) as cluster:
+            node = cluster.nodes[0]
+            cluster.put([0])
+            node.stop(signal.SIGINT)
+            shutil.copytree(node.data, f"{place}/copy")
+            node.start()
+            cluster.wait("it serves", lambda: cluster.serves([0]))
+            cluster.delete("document", "0", erase=True)
+            node.stop(signal.SIGINT)
+            shutil.rmtree(node.data)
+            shutil.copytree(f"{place}/copy", node.data)
+            node.start()
+            cluster.wait("the erased value is back", lambda: cluster.serves([0]))
+            cluster.wait("the check says so", lambda: "critical cluster-rolled-back" in cluster.check().stdout)
+            assert cluster.check().returncode == 4
+
+
 SCENARIOS = [
     flipped_stores,
     flipped_files,
@@ -269,6 +324,9 @@ SCENARIOS = [
     removed_files,
     removed_before_a_stop,
     overwritten_journal,
+    replaced_store,
+    store_of_another_cluster,
+    rolled_back_node,
 ]
 
 

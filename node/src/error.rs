@@ -27,6 +27,12 @@ pub enum Error {
     ReplicaFiles(#[from] replica_files::Error),
     #[error("the node's files cannot be repaired: {0}")]
     Repair(io::Error),
+    #[error(
+        "the node's files are damaged, and their repair needs {} MB of free space to begin. Enlarge the disk, or remove files \
+         that are not Berth's",
+        needed_bytes.div_ceil(1_000_000)
+    )]
+    NoRoomForRepair { needed_bytes: u64 },
     #[error(transparent)]
     Raft(#[from] raft::Error),
     #[error(transparent)]

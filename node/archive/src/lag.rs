@@ -76,6 +76,11 @@ impl Lag {
         self.fork.lock().clone().or_else(|| self.obstacle.lock().clone())
     }
 
+    /// True if the obstacle is that the archive has writes which the cluster lacks.
+    pub fn is_forked(&self) -> bool {
+        self.fork.lock().is_some()
+    }
+
     pub(super) fn set_fork(&self, fork: Option<String>) {
         *self.fork.lock() = fork;
     }

@@ -119,7 +119,7 @@ impl NodeContext {
     fn new(
         node: &Node,
         cluster: ClusterId,
-        Opened { identity, journal, store, repairs, .. }: Opened,
+        Opened { identity, journal, store, repairs, left_out, .. }: Opened,
         links: Links,
         versions: Arc<NodeVersions>,
         incarnations: Arc<Incarnations>,
@@ -161,7 +161,7 @@ impl NodeContext {
             disk_is_low: standing.disk_is_low.clone(),
             seams: clocks::corrected(seams, &clock),
         };
-        let replicas = Arc::new(Replicas::new(parts, is_restoring));
+        let replicas = Arc::new(Replicas::new(parts, is_restoring, left_out));
         Ok(Self {
             cluster,
             checks: checks::new(node, &standing, (&journal, &store), &replicas, &splits, &clock),

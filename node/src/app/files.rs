@@ -2,16 +2,17 @@
 
 use std::time::Duration;
 
+use berth_shared::ids::ClusterId;
 use berth_shared::process::memory;
 use berth_shared::seam::simulation;
 
 use super::node::Node;
 use crate::config::Config;
 use crate::error::Error;
-use crate::journal;
 use crate::repair::gaps::Repair;
 use crate::repair::opening::{Files, Opener};
 use crate::store::{self, Holding};
+use crate::{journal, kept};
 
 /// A restart replays the held changes, and must serve within 10 s. These are about 120,000 small commands, and a node that gets
 /// more than about 120 a second is busy.
@@ -20,14 +21,38 @@ const HOLDING: Holding = Holding { interval: Duration::from_secs(60), bytes: 64 
 const HOLDING_SHARE: u64 = 16;
 /// A simulation writes little, and must still reach the limit at times.
 const SIMULATED_HOLDING_BYTES: usize = 1 << 20;
+/// Interval between looks at a disk that lacks the room for a repair.
+const ROOM_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Opens journal and store, completes deletions that a crash has interrupted, and repairs damage and gaps between the two.
-pub(crate) async fn open(node: &Node) -> Result<Files, Error> {
+pub(crate) async fn open(node: &Node, cluster: ClusterId) -> Result<Files, Error> {
     let Node { config, disk, identity, registry, seams, .. } = node;
-    let opener = Opener { disk, identity, journal: journal_config(config), store: store_config(config), seams };
+    let store = store::Config { cluster: Some(cluster), ..store_config(config) };
+    let opener = Opener { disk, identity, journal: journal_config(config), store, seams };
     let files = Box::pin(opener.open()).await?;
-    Repair { config, identity, registry, seams }.run(&files.journal, &files.store).await?;
-    Ok(files)
+    // Without damaged files, a replay needs only the room that the node had set aside before it ended.
+    let space = disk.space().ok().filter(|_| kept::files(&**disk).is_ok_and(|names| !names.is_empty()));
+    let repair = Repair { config, identity, registry, seams };
+    let left_out = repair.run(&files.journal, &files.store, space, &files.left_out).await?;
+    Ok(Files { left_out, ..files })
+}
+
+/// Opens the files again whenever the disk has the room that their repair lacked. `opened` is the result of the first attempt.
+pub(crate) async fn when_repair_fits(
+    node: &Node,
+    cluster: ClusterId,
+    mut opened: Result<Files, Error>,
+) -> Result<Files, Error> {
+    while let Err(error @ Error::NoRoomForRepair { needed_bytes }) = &opened {
+        tracing::error!("{error}. The node waits for that");
+        while node.disk.space().is_ok_and(|space| space.free < *needed_bytes) {
+            if node.shutdown.run_until_cancelled(node.seams.spawner.sleep(ROOM_INTERVAL)).await.is_none() {
+                return opened;
+            }
+        }
+        opened = Box::pin(open(node, cluster)).await;
+    }
+    opened
 }
 
 fn journal_config(config: &Config) -> journal::Config {

@@ -3,13 +3,14 @@
 //!
 //! Files that cannot be opened after all, because the disk fails or is full, would protect the node for ever if a
 //! supervisor restarts it again and again. So the identity says that a long opening has begun, and a node that finds this at
-//! its next start is silent until its files are open.
+//! its next start is silent until its files are open. Only a silent node waits for the room that a repair needs.
 
+use std::collections::BTreeSet;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_shared::ids::ClusterId;
+use berth_shared::ids::{ClusterId, ShardId};
 use berth_shared::protocol::peer::{self, Handler, Incoming};
 use berth_shared::seam::Seams;
 use berth_shared::seam::network::Listener;
@@ -40,14 +41,16 @@ pub(crate) struct Opened {
     pub(crate) journal: Journal,
     pub(crate) store: Store,
     pub(crate) repairs: History,
+    pub(crate) left_out: BTreeSet<ShardId>,
     pub(crate) gossip: Arc<dyn Gossip>,
 }
 
 impl Opened {
-    fn new(mut identity: Identity, Files { journal, store, history }: Files, gossip: Arc<dyn Gossip>) -> Self {
+    fn new(mut identity: Identity, files: Files, gossip: Arc<dyn Gossip>) -> Self {
+        let Files { journal, store, history, left_out } = files;
         // A founder that has lost its journal may have started its groups already.
         identity.founded |= history.forgotten_below > 0 && identity.record().is_some();
-        Self { identity, journal, store, repairs: history, gossip }
+        Self { identity, journal, store, repairs: history, left_out, gossip }
     }
 }
 
@@ -82,16 +85,17 @@ pub(crate) async fn open(
     listener: &mut dyn Listener,
     answerer: &Answerer,
 ) -> Result<Opened, Error> {
-    let mut files = pin!(files::open(node).fuse());
+    let mut files = pin!(files::open(node, cluster).fuse());
     let soon = node.seams.spawner.timeout(TIMEOUT, &mut files).await;
     if soon.is_none() {
         tracing::info!("opening the store takes a while");
     }
     if soon.is_some() || identity.is_opening {
-        let files = match soon {
-            Some(opened) => opened?,
-            None => files.await?,
+        let opened = match soon {
+            Some(opened) => opened,
+            None => files.await,
         };
+        let files = files::when_repair_fits(node, cluster, opened).await?;
         let identity = note_opening(node, identity, false).await?;
         let gossip = node.gossip(&identity, cluster, peers, NodeState::Joining);
         return Ok(Opened::new(identity, files, gossip));

@@ -302,6 +302,7 @@ impl Restore<'_> {
 
     /// Deletes what an interrupted restore has left.
     pub(crate) async fn forget_restored(&self) -> Result<(), Error> {
+        self.remove_whole().await?;
         let left = replica_files::replicas(self.journal, self.store);
         for shard in left.into_iter().filter(|shard| *shard != crate::shard::SYSTEM_SHARD) {
             replica_files::delete_replica(self.journal, self.store, shard).await?;

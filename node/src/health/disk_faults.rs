@@ -23,6 +23,8 @@ pub(crate) enum Fault {
     Repairing,
     /// A repair waits for a sound majority of some shard.
     NoSoundCopy,
+    /// A repair has left shards out for lack of room, and no sound majority has them.
+    NoRoomForRepair,
     /// The disk has needed too many repairs.
     WornOut,
     /// A comparison has found replicas with different data.
@@ -32,12 +34,13 @@ pub(crate) enum Fault {
 }
 
 /// Each fault with its value of the gauge's label, and its finding.
-const LABELS: [(Fault, &str, Code); 8] = [
+const LABELS: [(Fault, &str, Code); 9] = [
     (Fault::Hangs, "hangs", Code::DiskHangs),
     (Fault::FilesMissing, "files-missing", Code::FilesMissing),
     (Fault::FilesPutBack, "files-put-back", Code::FilesPutBack),
     (Fault::Repairing, "repairing", Code::Repairing),
     (Fault::NoSoundCopy, "no-sound-copy", Code::NoSoundCopy),
+    (Fault::NoRoomForRepair, "no-room-for-repair", Code::NoRoomForRepair),
     (Fault::WornOut, "worn-out", Code::WornOut),
     (Fault::ReplicasDiffer, "replicas-differ", Code::ReplicasDiffer),
     (Fault::Contradiction, "contradiction", Code::Contradiction),

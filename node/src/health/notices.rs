@@ -84,6 +84,12 @@ impl Notices {
             let text = "the damaged files that it keeps for a repair may have erased data";
             store.erasure_status().is_in_kept_files.then(|| text.to_owned())
         });
+        let store = watched.store.clone();
+        self.add(Code::ErasureBlocked, move || {
+            let text = "the files named foreign.* in its data directory may have erased data. It never deletes them, so look \
+                        at them and remove them";
+            store.erasure_status().is_in_foreign_files.then(|| text.to_owned())
+        });
         let (disk, store) = (watched.disk.clone(), watched.store.clone());
         let (reserve, trend) = (watched.reserve, watched.trend.clone());
         self.add_source(move || {
@@ -329,7 +335,10 @@ impl Notices {
 
     pub(crate) fn of_archive(&self, lag: &Arc<Lag>) {
         let (of, lag) = (lag.clone(), lag.clone());
-        self.add(Code::ArchiveUnusable, move || of.obstacle());
+        self.add_source(move || {
+            let code = if of.is_forked() { Code::ClusterRolledBack } else { Code::ArchiveUnusable };
+            of.obstacle().map(|text| code.finding(text))
+        });
         self.add_source(move || {
             let Some(lag) = lag.known() else {
                 let text = "the archive may lack all writes of some shards; if that stays so, check that all nodes reach the \

@@ -61,7 +61,8 @@ pub(crate) fn files(metrics: &Metrics, journal: &Journal, store: &Store) {
     page.observed_gauge(name, help, &[("cause", "no-room")], move || f64::from(of.erasure_status().lacking_bytes > 0));
     let of = store.clone();
     page.observed_gauge(name, help, &[("cause", "kept-files")], move || {
-        f64::from(of.erasure_status().is_in_kept_files)
+        let status = of.erasure_status();
+        f64::from(status.is_in_kept_files || status.is_in_foreign_files)
     });
 }
 

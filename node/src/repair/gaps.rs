@@ -7,22 +7,24 @@
 //!
 //! If the store has gone back to before a split, it lacks the upper half altogether. The parent's entries then found it again.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 
-use berth_shared::ids::{ReplicaId, ShardId};
+use berth_shared::ids::{LogId, ReplicaId, ShardId};
 use berth_shared::part::{Part, SHARDS_MAX};
 use berth_shared::planted::{self, Bug};
 use berth_shared::seam::Seams;
 use berth_shared::seam::simulation::{self, Phase};
 
+use super::room::Room;
 use crate::cluster::identity::Identity;
 use crate::cluster::system;
 use crate::config::Config;
+use crate::disk::Space;
 use crate::entity::Registry;
 use crate::error::Error;
-use crate::journal::{Entry, Gap, Journal, Payload, Salvaged};
+use crate::journal::{Entry, Gap, Journal, Payload, Salvaged, ShardSize};
 use crate::raft::Founder;
 use crate::recovery::survey::ShardName;
 use crate::shard::state::residency::Residency;
@@ -40,7 +42,21 @@ pub(crate) struct Repair<'a> {
 }
 
 impl Repair<'_> {
-    pub(crate) async fn run(&self, journal: &Journal, store: &Store) -> Result<(), Error> {
+    /// `space` limits the replay. Returns the shards that must stay dormant because theirs does not fit. `uncopied` are whole in a
+    /// damaged store, as far as anybody knows, so they keep their logs.
+    pub(crate) async fn run(
+        &self,
+        journal: &Journal,
+        store: &Store,
+        space: Option<Space>,
+        uncopied: &BTreeSet<ShardId>,
+    ) -> Result<BTreeSet<ShardId>, Error> {
+        let mut room = Room::new(space, self.config.store.reserve.0);
+        let unapplied = unapplied_bytes(journal, store);
+        // The system shard has the highest id, and comes first.
+        for (shard, bytes) in unapplied.iter().rev().filter(|(shard, _)| gap(journal, store, **shard).is_none()) {
+            room.take(*shard, *bytes);
+        }
         let founder = Founder { node: self.identity.node, journal: journal.clone(), halves: Arc::default() };
         // Each round applies entries, or is the last. A later one has the gaps of halves that were founded again.
         let lost = loop {
@@ -49,23 +65,40 @@ impl Repair<'_> {
                 // The shards of an interrupted restore are deleted next.
                 gaps.retain(|gap| gap.shard == SYSTEM_SHARD);
             }
+            gaps.retain(|gap| !room.left_out.contains(&gap.shard));
             if gaps.is_empty() {
-                return Ok(());
+                break gaps;
             }
             let mut has_changed = false;
             for (gap, entries) in gaps.iter().zip(journal.salvage(&gaps).await.map_err(Error::Repair)?) {
-                if let Some(entries) = entries.filter(|entries| !entries.is_empty()) {
+                let Some(entries) = entries.filter(|entries| !entries.is_empty()) else { continue };
+                let bytes = entries.iter().map(Salvaged::bytes).sum::<u64>() + unapplied.get(&gap.shard).unwrap_or(&0);
+                if room.take(gap.shard, bytes) {
                     self.fill(&founder, store, gap, entries).await?;
                     has_changed = true;
                 }
             }
-            if !has_changed && !Box::pin(self.found_again(&founder, store, &gaps)).await? {
+            if !has_changed && !Box::pin(self.found_again(&founder, store, &gaps, &room)).await? {
                 break gaps;
             }
         };
+        let mut left_out = room.left_out;
+        left_out.extend(lost.iter().map(|gap| gap.shard).filter(|shard| uncopied.contains(shard)));
+        for shard in &left_out {
+            tracing::error!("{} does not fit beside the damaged files, and waits for other nodes", ShardName(*shard));
+        }
+        let lost: Vec<Gap> = lost.into_iter().filter(|gap| !left_out.contains(&gap.shard)).collect();
+        if !lost.is_empty() {
+            self.give_up(journal, &lost).await?;
+        }
+        Ok(left_out)
+    }
+
+    /// Deals with the gaps that this node cannot fill.
+    async fn give_up(&self, journal: &Journal, lost: &[Gap]) -> Result<(), Error> {
         let _phase = simulation::during(Phase::Repair);
         if !self.config.store.accept_loss {
-            for gap in &lost {
+            for gap in lost {
                 let (shard, first, last) = (ShardName(gap.shard), gap.first(), gap.purged.index);
                 tracing::error!(
                     "{shard} has lost its entries {first} to {last} on this node, and waits for a node that has them"
@@ -73,7 +106,7 @@ impl Repair<'_> {
             }
             return Ok(());
         }
-        for Gap { shard, applied, .. } in &lost {
+        for Gap { shard, applied, .. } in lost {
             let last = journal.log_state(*shard).last;
             journal.rewind(*shard, *applied).await.map_err(Error::Repair)?;
             let remedy =
@@ -100,12 +133,13 @@ impl Repair<'_> {
 
     /// If a gap is that of an upper half without content, applies the committed entries of the shards that may have created it.
     /// Returns whether there were any.
-    async fn found_again(&self, founder: &Founder, store: &Store, gaps: &[Gap]) -> Result<bool, Error> {
+    async fn found_again(&self, founder: &Founder, store: &Store, gaps: &[Gap], room: &Room) -> Result<bool, Error> {
         let (journal, of_node) = (&founder.journal, ReplicaId(founder.node.0));
         let halves = gaps.iter().filter(|gap| gap.applied.is_none() && journal.replica(gap.shard) == Some(of_node));
         let halves = halves.filter_map(|gap| Part::first_of(self.founded(), gap.shard));
         let mut parents: BTreeSet<ShardId> = halves.flat_map(Part::lineage).map(Part::shard).collect();
         parents.retain(|id| gaps.iter().all(|gap| gap.shard != *id) && !planted::is(Bug::StartHalfBeforeCheckpoint));
+        parents.retain(|id| !room.left_out.contains(id));
         let mut has_applied = false;
         for id in parents {
             let Some(committed) = journal.committed(id) else { continue };
@@ -139,6 +173,17 @@ impl Repair<'_> {
     fn founded(&self) -> u16 {
         self.identity.shards().unwrap_or(SHARDS_MAX)
     }
+}
+
+/// Estimates the bytes of each log that the store lacks.
+fn unapplied_bytes(journal: &Journal, store: &Store) -> BTreeMap<ShardId, u64> {
+    let next = |id: Option<LogId>| id.map_or(0, |id| id.index + 1);
+    let of = |ShardSize { shard, entries, bytes }| {
+        let applied = store.shard_head(shard).and_then(|head| head.applied);
+        let unapplied = next(journal.log_state(shard).last).saturating_sub(next(applied)).min(entries);
+        (shard, bytes.div_ceil(entries.max(1)) * unapplied)
+    };
+    journal.shard_sizes().into_iter().map(of).collect()
 }
 
 pub(crate) fn gaps(journal: &Journal, store: &Store) -> Vec<Gap> {

@@ -89,6 +89,7 @@ impl Mending {
         }
         self.faults.set(Fault::Repairing, None);
         self.faults.set(Fault::NoSoundCopy, None);
+        self.faults.set(Fault::NoRoomForRepair, None);
     }
 
     /// A log that is at least as far as a dormant replica's has all its committed entries, so that replica may drop its own.
@@ -139,7 +140,18 @@ impl Mending {
             .map(|shards| format!("its files were damaged, and other nodes are rebuilding its replica of {shards}"));
         self.faults.set(Fault::Repairing, rebuilding);
         let concerned = if self.faults.keeps_files() || lacking.is_empty() { shards } else { lacking };
-        let waiting = listed(concerned.difference(safe)).map(|shards| {
+        let left_out = self.replicas.left_out();
+        let (too_large, lost): (Vec<_>, Vec<_>) =
+            concerned.difference(safe).partition(|shard| left_out.contains(shard));
+        let without_room = listed(too_large.into_iter()).map(|shards| {
+            format!(
+                "its files were damaged, and its disk has no room to repair {shards}. Enlarge the disk, so that it has as \
+                 much free space as the node's files take, and restart the node. Delete none of them, because they may be the \
+                 last copy"
+            )
+        });
+        self.faults.set(Fault::NoRoomForRepair, without_room);
+        let waiting = listed(lost.into_iter()).map(|shards| {
             format!(
                 "its files were damaged, and it keeps all of them, because no sound majority has {shards}. Start any missing \
                  nodes. If this stays, copy the data directory, and see what `berth recover --url {}` can continue. The \

@@ -6,10 +6,12 @@
 //! | store | copies the readable shards to a new one | The others are replayed from their logs if [`gaps`] can, and else [`mending`] fetches them from other nodes. |
 //! | journal | begins a new one, under new replica ids | Owners replace the former members, as after a lost disk. |
 //!
-//! The damaged files are kept until [`majority`] shows that the cluster has everything without them.
+//! The damaged files are kept until [`majority`] shows that the cluster has everything without them. Until then, [`room`] limits
+//! what is replayed.
 
 pub(crate) mod gaps;
 pub(crate) mod history;
 mod majority;
 pub(crate) mod mending;
 pub(crate) mod opening;
+mod room;

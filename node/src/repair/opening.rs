@@ -1,17 +1,19 @@
 //! Opens a node's journal and store, and replaces whichever of them is damaged or missing. It deletes nothing, and a crash at any
 //! point leads to the same repair again.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 
+use berth_shared::ids::ShardId;
 use berth_shared::seam::Seams;
 use berth_shared::seam::simulation::{self, Phase};
 
 use super::history::History;
+use super::room::FREE_BYTES_MIN;
 use crate::cluster::identity::Identity;
 use crate::disk::Disk;
 use crate::error::Error;
@@ -34,6 +36,14 @@ pub(crate) struct Files {
     pub(crate) journal: Journal,
     pub(crate) store: Store,
     pub(crate) history: History,
+    /// The shards that the repair has left out for lack of room.
+    pub(crate) left_out: BTreeSet<ShardId>,
+}
+
+struct OpenStore {
+    store: Store,
+    is_replaced: bool,
+    left_out: BTreeSet<ShardId>,
 }
 
 /// The journal, or why it cannot be used.
@@ -45,7 +55,11 @@ impl Opener<'_> {
     pub(crate) async fn open(&self) -> Result<Files, Error> {
         let mut history = self.on_disk(History::read).await;
         let (mut found, slot) = (self.open_journal().await?, Slot::default());
-        let (store, is_store_replaced) = self.open_store(&found, &slot).await?;
+        let opened = self.open_store(&found, &slot).await;
+        if let (Err(Error::NoRoomForRepair { .. }), Ok(journal)) = (&opened, found.clone()) {
+            journal.close().await;
+        }
+        let OpenStore { store, is_replaced: is_store_replaced, left_out } = opened?;
         // A whole journal that does not fit the store may come from another cluster.
         let is_ours = found.is_err();
         if let Ok(journal) = found.clone()
@@ -57,7 +71,13 @@ impl Opener<'_> {
         let is_repaired = is_store_replaced || found.is_err();
         let journal = match found {
             Ok(journal) => journal,
-            Err(why) => self.replace_journal(&why, is_ours, &store, &mut history).await?,
+            Err(why) => match self.replace_journal(&why, is_ours, &store, &mut history).await {
+                Err(error @ Error::NoRoomForRepair { .. }) => {
+                    store.close().await?;
+                    return Err(error);
+                }
+                replaced => replaced?,
+            },
         };
         *slot.lock() = Some(journal.clone());
         journal.set_checkpoints(store.checkpoints());
@@ -66,7 +86,7 @@ impl Opener<'_> {
             history.note_repair(self.seams.clock.wall_micros());
             self.write(history.clone()).await?;
         }
-        Ok(Files { journal, store, history })
+        Ok(Files { journal, store, history, left_out })
     }
 
     async fn open_journal(&self) -> Result<Found, Error> {
@@ -87,8 +107,7 @@ impl Opener<'_> {
         }
     }
 
-    /// Also returns whether the store has been replaced.
-    async fn open_store(&self, journal: &Found, slot: &Slot) -> Result<(Store, bool), Error> {
+    async fn open_store(&self, journal: &Found, slot: &Slot) -> Result<OpenStore, Error> {
         let is_lost = self.is_lost(&self.store.file_name)?;
         let _phase = is_lost.then(|| simulation::during(Phase::Repair));
         if is_lost {
@@ -99,8 +118,8 @@ impl Opener<'_> {
             let (config, journal) = (self.store.clone(), journal.clone().ok());
             let is_continued = move |shard, applied| journal.as_ref().is_none_or(|journal| journal.has(shard, applied));
             async move {
-                self.on_disk(move |disk| store::rescue_again(disk, &config, &is_continued)).await?;
-                open().await
+                let left_out = self.on_disk(move |disk| store::rescue_again(disk, &config, &is_continued)).await?;
+                open().await.map(|store| OpenStore { store, is_replaced: is_lost, left_out })
             }
         };
         let mut opened = complete_and_open().await;
@@ -110,12 +129,13 @@ impl Opener<'_> {
         }
         match opened {
             Err(error) if error.is_damage() => {
+                self.check_room(0)?;
                 let (_phase, config) = (simulation::during(Phase::Repair), self.store.clone());
                 tracing::error!("{error}; the store is damaged, so its readable shards are copied to a new one");
-                self.on_disk(move |disk| store::rescue(disk, &config)).await?;
-                Ok((open().await?, true))
+                let left_out = self.on_disk(move |disk| store::rescue(disk, &config)).await?;
+                Ok(OpenStore { store: open().await?, is_replaced: true, left_out })
             }
-            opened => Ok((opened?, is_lost)),
+            opened => Ok(opened?),
         }
     }
 
@@ -142,6 +162,12 @@ impl Opener<'_> {
             let message = format!("{why}. It was being restored: delete the data of all nodes, and restore again");
             return Err(Error::Repair(io::Error::other(message)));
         }
+        let applied = |shard| Some((shard, store.shard_head(shard)?.applied?));
+        let applied: BTreeMap<_, _> = store.shards().into_iter().filter_map(applied).collect();
+        let continued = applied.clone();
+        let find = move |disk: &dyn Disk| if is_ours { journal::remains(disk, &continued) } else { BTreeMap::new() };
+        let remains = self.on_disk(find).await;
+        self.check_room(journal::room_for(&remains))?;
         let _phase = simulation::during(Phase::Repair);
         tracing::error!(
             "{why}; a new journal begins, and this node has no vote until other nodes have brought it up to date"
@@ -150,13 +176,8 @@ impl Opener<'_> {
             history.forgotten_below = History::ALL_SHARDS;
             self.write(history.clone()).await?;
         }
-        let applied = |shard| Some((shard, store.shard_head(shard)?.applied?));
-        let applied: BTreeMap<_, _> = store.shards().into_iter().filter_map(applied).collect();
         let random = self.seams.random.clone();
-        let replace = move |disk: &dyn Disk| {
-            let remains = if is_ours { journal::remains(disk, &applied) } else { BTreeMap::new() };
-            journal::begin_anew(disk, &applied, &remains, &*random).map(|()| remains)
-        };
+        let replace = move |disk: &dyn Disk| journal::begin_anew(disk, &applied, &remains, &*random).map(|()| remains);
         let remains = self.on_disk(replace).await.map_err(Error::Repair)?;
         let journal = Journal::open(&**self.disk, self.journal.clone(), self.seams.for_consensus()).await?;
         for (shard, entries) in remains {
@@ -166,6 +187,13 @@ impl Opener<'_> {
         }
         journal.flushed().await.map_err(Error::Repair)?;
         Ok(journal)
+    }
+
+    /// Fails unless a new file fits, with so many bytes of content.
+    fn check_room(&self, bytes: u64) -> Result<(), Error> {
+        let needed_bytes = FREE_BYTES_MIN + bytes;
+        let is_short = self.disk.space().is_ok_and(|space| space.free < needed_bytes);
+        if is_short { Err(Error::NoRoomForRepair { needed_bytes }) } else { Ok(()) }
     }
 
     /// A restore fills the store before the journal, and begins again if it is interrupted.

@@ -31,7 +31,6 @@ use crate::metrics::Batches;
 use crate::raft::Groups;
 use crate::recovery::survey::Holding;
 use crate::recovery::{self, Recovered};
-use crate::repair::gaps::gap;
 use crate::replicas::claims::{Claim, Claims};
 use crate::service::owners::Owners;
 use crate::shard::executor::{self, Executor};
@@ -86,6 +85,8 @@ pub(crate) struct Replicas {
     /// Blank replicas on disk that wait until no unsplit replica covers their keys (rule S8).
     deferred: Mutex<BTreeSet<ShardId>>,
     has_deferred: Notify,
+    /// Replicas that are dormant because a repair had no room for them.
+    left_out: Mutex<BTreeSet<ShardId>>,
     /// Notified when a replica is to be rebuilt.
     pub(crate) has_dropped_data: Notify,
     /// See [`crate::repair::history::History::forgotten_below`].
@@ -99,7 +100,7 @@ const FIRST_WORD_MAX: TimeLimit = TimeLimit::from_secs(10).plus_trips(6);
 const CLOSE_LOOK_INTERVAL: Duration = Duration::from_millis(10);
 
 impl Replicas {
-    pub(crate) fn new(parts: Parts, is_restoring: bool) -> Self {
+    pub(crate) fn new(parts: Parts, is_restoring: bool, left_out: BTreeSet<ShardId>) -> Self {
         Self {
             parts,
             is_restoring: AtomicBool::new(is_restoring),
@@ -107,6 +108,7 @@ impl Replicas {
             opened: Mutex::default(),
             deferred: Mutex::default(),
             has_deferred: Notify::new(),
+            left_out: Mutex::new(left_out),
             has_dropped_data: Notify::new(),
             forgotten_below: AtomicU16::new(0),
             closed: CancellationToken::new(),
@@ -137,8 +139,7 @@ impl Replicas {
 
     async fn open_claimed(&self, id: ShardId, voters: &[Member], is_first: bool) -> Result<(), Error> {
         let Parts { seams, store, residency, groups, journal, .. } = &self.parts;
-        let is_dormant = || gap(journal, store, id).is_some();
-        if self.hosted(id).is_some() || self.closed.is_cancelled() || is_dormant() {
+        if self.hosted(id).is_some() || self.closed.is_cancelled() || self.is_dormant(id) {
             return Ok(());
         }
         if self.must_wait(id) {
@@ -276,6 +277,7 @@ impl Replicas {
         }
         self.deferred.lock().remove(&shard);
         crate::replica_files::delete_replica(&self.parts.journal, &self.parts.store, shard).await?;
+        self.left_out.lock().remove(&shard);
         Ok(true)
     }
 
@@ -322,7 +324,8 @@ impl Replicas {
         let founder = |shard: &ShardId| recovery::founder(*shard, self.parts.shard_table.founded());
         let founders: BTreeSet<ShardId> = shards.iter().map(founder).collect();
         let known: BTreeSet<ShardId> = self.parts.journal.shards().into_iter().chain(shards.iter().copied()).collect();
-        for shard in known.into_iter().filter(|shard| founders.contains(&founder(shard))) {
+        // Two dormant replicas must not drop their logs because each has seen the other's.
+        for shard in known.difference(&self.left_out()).copied().filter(|shard| founders.contains(&founder(shard))) {
             let is_claimed = self.claims.has(shard);
             match recovery::survivor(&self.parts.journal, &self.parts.store, shard).await {
                 Ok(survivor) => {

@@ -1,5 +1,7 @@
 //! Names the damaged files that a repair has set aside. Each is called `damaged.N.` and its former name, where `N` counts the repairs
 //! whose files are still there. They stay until other nodes are known to have their content.
+//!
+//! A file that had taken the place of one in use is set aside as `foreign.…`. Only an operator deletes those.
 
 use std::io;
 
@@ -7,6 +9,7 @@ use crate::disk::Disk;
 use crate::journal;
 
 const PREFIX: &str = "damaged.";
+pub(crate) const FOREIGN_PREFIX: &str = "foreign.";
 
 /// All kept files, the newest last.
 pub fn files(disk: &dyn Disk) -> io::Result<Vec<String>> {
@@ -14,6 +17,10 @@ pub fn files(disk: &dyn Disk) -> io::Result<Vec<String>> {
     names.retain(|name| is_kept(name));
     names.sort_by_key(|name| number_of(name));
     Ok(names)
+}
+
+pub(crate) fn has_foreign_files(disk: &dyn Disk) -> io::Result<bool> {
+    Ok(disk.names()?.iter().any(|name| name.starts_with(FOREIGN_PREFIX)))
 }
 
 /// What the names of the next repair's files begin with.

@@ -966,7 +966,7 @@ spec:
               The nodes' logs say up to which time each shard was restored. Repeat or reconcile the writes after that time, and find out why all node pods were
               lost at once. The alert ends when the gateways are restarted.
         - alert: BerthDiskFault
-          expr: max by (pod, fault) (berth_node_disk_faults{namespace="default", service="berth-nodes", fault!~"repairing|no-sound-copy|files-missing"}) > 0
+          expr: max by (pod, fault) (berth_node_disk_faults{namespace="default", service="berth-nodes", fault!~"repairing|no-sound-copy|no-room-for-repair|files-missing"}) > 0
           for: 30s
           labels: {severity: warning}
           annotations:
@@ -975,13 +975,13 @@ spec:
             findings: disk-hangs, files-put-back, worn-out, replicas-differ
             runbook: Run `berth status`, which describes the fault, and follow the runbook "A damaged disk" in the manual.
         - alert: BerthLastCopyAtRisk
-          expr: max by (pod, fault) (berth_node_disk_faults{namespace="default", service="berth-nodes", fault=~"no-sound-copy|files-missing"}) > 0
+          expr: max by (pod, fault) (berth_node_disk_faults{namespace="default", service="berth-nodes", fault=~"no-sound-copy|no-room-for-repair|files-missing"}) > 0
           for: 2m
           labels: {severity: critical}
           annotations:
             summary: A node cannot repair its files, and may have the last copy of some data.
             description: "{{ $labels.pod }} has had the fault {{ $labels.fault }} for two minutes."
-            findings: no-sound-copy, files-missing
+            findings: no-sound-copy, no-room-for-repair, files-missing
             runbook: Delete neither the pod nor its volume. Run `berth status`, and follow the runbook "A damaged disk" in the manual.
         - alert: BerthDiskRepaired
           expr: max by (pod) (berth_node_recent_repairs{namespace="default", service="berth-nodes"}) > 0
@@ -1100,7 +1100,7 @@ spec:
             findings: erasure-blocked
             runbook: >-
               For no-room, enlarge the disk by what `berth status` names, so that a copy of the store fits. For kept-files, finish the repair of
-              the damaged disk. See shared/manual/operate/erased-data.md.
+              the damaged disk, or remove the foreign files that it names. See shared/manual/operate/erased-data.md.
         - alert: BerthArchiveBehind
           expr: berth_node_archive_lag_seconds{namespace="default", service="berth-nodes"} > 60
           for: 5m
@@ -1253,7 +1253,7 @@ spec:
         - alert: BerthCriticalFinding
           expr: |
             max by (code, node) (berth_gateway_findings{namespace="default", service="berth-admin", severity="critical",
-              code!~"no-cluster|quorum-lost|no-owner|drain-blocked|cluster-replaced|no-sound-copy|files-missing|contradiction|requests-fail|calls-held|keys-missing|certificate-expired"}) > 0
+              code!~"no-cluster|quorum-lost|no-owner|drain-blocked|cluster-replaced|no-sound-copy|no-room-for-repair|files-missing|contradiction|requests-fail|calls-held|keys-missing|certificate-expired"}) > 0
           for: 1m
           labels: {severity: critical}
           annotations:

@@ -97,8 +97,9 @@ enum Failed {
     #[error("the store cannot be read: {0}")]
     Store(#[from] store::Error),
     #[error(
-        "the archive has writes that shard {0} lacks, so the cluster probably runs on older copies of its disks. New writes are not \
-         archived. Restore from the archive to get the missing writes back, or set a new archive.url to keep the present data"
+        "the archive has writes that shard {0} lacks, so the cluster probably runs on older copies of its disks. Data that was erased \
+         since then is back, and new writes are not archived. Restore from the archive to get the missing writes back, or set a new \
+         archive.url to keep the present data and repeat the erasures"
     )]
     Forked(ShardId),
 }

@@ -78,8 +78,11 @@ impl DirectoryDisk {
         let new = self.path.join(name_of_new(name));
         let mut file = open_file(&new)?;
         file.set_len(0)?;
-        file.write_all(bytes)?;
-        file.sync_all()?;
+        if let Err(error) = file.write_all(bytes).and_then(|()| file.sync_all()) {
+            // An incomplete file would keep the disk full.
+            file.set_len(0)?;
+            return Err(error);
+        }
         self.move_to(&new, name)
     }
 

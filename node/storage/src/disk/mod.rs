@@ -44,8 +44,8 @@ pub trait Disk: Send + Sync + Debug {
     /// `bytes`, and these once this has returned.
     fn create_plain(&self, name: &str, bytes: &[u8]) -> io::Result<PlainFile>;
 
-    /// Removes a plain file or a database that is not in use, if there is one. A power cut leaves it whole or gone, and gone
-    /// once this has returned.
+    /// Removes a file of any sort that is not in use, if there is one. A power cut leaves it whole or gone, and gone once this has
+    /// returned.
     fn remove(&self, name: &str) -> io::Result<()>;
 
     /// Renames a plain file or a database, and replaces the one that had the name. Open files stay what they were. A power cut

@@ -4,6 +4,7 @@
 mod damage;
 mod file;
 mod plain;
+mod small;
 mod watch;
 
 use std::collections::BTreeMap;
@@ -40,6 +41,10 @@ pub struct Faults {
     pub read: Option<io::ErrorKind>,
     /// For writes and changes of length.
     pub write: Option<io::ErrorKind>,
+    /// For writes of small files only.
+    pub write_small: Option<io::ErrorKind>,
+    /// For removals of small files only.
+    pub remove_small: Option<io::ErrorKind>,
     pub sync: Option<io::ErrorKind>,
     /// Syncs report success and persist nothing. Shows that a checker notices lost writes.
     pub sync_lies: bool,
@@ -64,8 +69,8 @@ struct State {
     files: BTreeMap<String, File>,
     small_files: BTreeMap<String, Vec<u8>>,
     bad_small_files: BTreeMap<String, BadSectors>,
-    /// Replacement of a small file during the power cut: it may survive or not.
-    small_unfinished: Option<(String, Vec<u8>)>,
+    /// Replacement of a small file during the power cut, or its removal, which is `None`. It may survive or not.
+    small_unfinished: Option<(String, Option<Vec<u8>>)>,
     /// The same for files that were created, renamed, or removed, which is `None`. All of it survives, or nothing.
     unfinished: Vec<(String, Option<File>)>,
     /// Names of the open files, which follow when one is renamed.
@@ -105,7 +110,10 @@ impl SimulatedDisk {
         if let Some((name, bytes)) = &state.small_unfinished
             && one_of(&random, 2) == 0
         {
-            small_files.insert(name.clone(), bytes.clone());
+            match bytes {
+                Some(bytes) => small_files.insert(name.clone(), bytes.clone()),
+                None => small_files.remove(name),
+            };
             bad_small_files.remove(name);
         }
         let named = state.files.iter().filter(|(name, _)| !is_replaced(name));
@@ -282,30 +290,11 @@ impl Disk for SimulatedDisk {
     }
 
     fn read_small(&self, name: &str) -> io::Result<Option<Vec<u8>>> {
-        check_name(name)?;
-        let state = self.shared.state.lock();
-        state.check_power()?;
-        fail_if(state.faults.read, "read")?;
-        if let Some(bad) = state.bad_small_files.get(name) {
-            bad.check_read(0..usize::MAX)?;
-        }
-        Ok(state.small_files.get(name).cloned())
+        small::read(self, name)
     }
 
     fn write_small(&self, name: &str, bytes: &[u8]) -> io::Result<()> {
-        check_name(name)?;
-        self.watched(name, Operation::Replace, || {
-            let mut state = self.shared.state.lock();
-            state.check_power()?;
-            fail_if(state.faults.write, "write")?;
-            if state.count_operation().is_err() {
-                state.small_unfinished = Some((name.to_owned(), bytes.to_vec()));
-                return state.check_power();
-            }
-            state.small_files.insert(name.to_owned(), bytes.to_vec());
-            state.bad_small_files.remove(name);
-            Ok(())
-        })
+        small::change(self, name, Some(bytes))
     }
 
     fn open_plain(&self, name: &str) -> io::Result<Option<PlainFile>> {
@@ -317,7 +306,8 @@ impl Disk for SimulatedDisk {
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
-        plain::remove(self, name)
+        let is_small = self.shared.state.lock().small_files.contains_key(name);
+        if is_small { small::change(self, name, None) } else { plain::remove(self, name) }
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use berth_shared::ids::ShardId;
 
 use super::layout::{Header, Rows, SECTOR_BYTES, ShardState};
-use super::segments::{Place, Segment, Segments, batch_bytes, round_up};
+use super::segments::{Place, Segment, Segments, batch_bytes, bytes_after, round_up};
 use crate::disk::{Disk, PlainFile};
 
 /// Bytes of a new segment that are filled with zeros and synced between two batches. Filling it in one go would delay them by
@@ -62,10 +62,22 @@ impl Log {
         id: u64,
         states: BTreeMap<ShardId, ShardState>,
     ) -> io::Result<Self> {
+        let bytes = disk.segment_bytes();
+        Self::create_with(disk, name, id, states, bytes)
+    }
+
+    /// The same with a first segment of another size.
+    pub(super) fn create_with(
+        disk: Arc<dyn Disk>,
+        name: &str,
+        id: u64,
+        states: BTreeMap<ShardId, ShardState>,
+        segment_bytes: u64,
+    ) -> io::Result<Self> {
         let mut rows = Rows::new();
         states.iter().for_each(|(shard, state)| rows.push_state(*shard, state));
         let (len, is_empty) = (rows.len(), rows.is_empty());
-        let bytes = disk.segment_bytes().max(batch_bytes(len));
+        let bytes = segment_bytes.max(batch_bytes(len));
         let last = Last { needed: 1, whole: (1, bytes), is_closing: is_empty };
         let mut content = rows.seal(Header { is_first: true, log: id, number: 1, needed: 1, whole: last.whole });
         content.resize(bytes as usize, 0);
@@ -190,7 +202,7 @@ impl Log {
     fn add_file(&mut self) -> io::Result<()> {
         let number = self.files.len() as u32;
         self.files.push(self.disk.create_plain(&file_name(&self.name, number), &[])?);
-        self.segments.add_free(number, self.disk.segment_bytes());
+        self.segments.add_free(number, bytes_after(self.segments.end(), self.disk.segment_bytes()));
         Ok(())
     }
 

@@ -122,7 +122,7 @@ use berth_shared::seam::Seams;
 use crate::disk::{Disk, PlainFile};
 use state::State;
 
-pub use anew::{begin_anew, is_file};
+pub use anew::{begin_anew, is_file, room_for};
 pub use end::{EndRecorder, FILE as END_FILE};
 pub use entry::{Entry, LogState, Payload, ShardSize, Vote};
 pub use open::data_file;

@@ -16,7 +16,7 @@ use super::Error;
 use super::end::End;
 use super::layout::{self, Batch, HEADER_BYTES, Header, RowKind, SECTOR_BYTES, ShardState};
 use super::log::{Last, Log, Parts, file_name, witness, witness_offset};
-use super::segments::{Place, Segment, Segments, round_up};
+use super::segments::{Place, Segment, Segments, bytes_after, round_up};
 use super::state::{Recovered, Row, State};
 use crate::disk::{Disk, PlainFile};
 
@@ -289,11 +289,13 @@ impl Reader {
             // Preallocation by a killed process may not be on disk: it starts again.
             let filled = if number < last.whole.0 { length } else { 0 };
             let first = header.map_or(0, |header| header.number);
-            let bytes = (filled - filled % SECTOR_BYTES as u64).max(segment_bytes);
+            let bytes = if filled > 0 { filled - filled % SECTOR_BYTES as u64 } else { segment_bytes };
             let segment = Segment { file: number, first, bytes, filled };
             if first >= last.needed { used.push(segment) } else { free.push_back(segment) }
         }
         used.sort_by_key(|segment| segment.first);
+        let new_bytes = used.last().map_or(segment_bytes, |current| bytes_after(current.bytes, segment_bytes));
+        free.iter_mut().filter(|segment| segment.filled == 0).for_each(|segment| segment.bytes = new_bytes);
         Ok(Segments::new(used.into(), free, position, last.number + 1))
     }
 }

@@ -35,6 +35,13 @@ enum Row {
 /// The rows of interest in all valid batches, by the number of their batch.
 type Batches = BTreeMap<u64, Vec<(ShardId, Row)>>;
 
+impl Salvaged {
+    /// Size of the entry on disk.
+    pub fn bytes(&self) -> u64 {
+        self.0.bytes.into()
+    }
+}
+
 impl Gap {
     /// Index of the first missing entry.
     pub fn first(&self) -> LogIndex {

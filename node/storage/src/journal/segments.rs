@@ -133,6 +133,11 @@ impl Segments {
     }
 }
 
+/// Length of a new segment. A log that has begun small for lack of room doubles them, which is the pace at which they are preallocated.
+pub(super) fn bytes_after(current_bytes: u64, usual_bytes: u64) -> u64 {
+    usual_bytes.min(2 * current_bytes)
+}
+
 pub(super) fn round_up(bytes: u64) -> u64 {
     bytes.next_multiple_of(SECTOR_BYTES as u64)
 }

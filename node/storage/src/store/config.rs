@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 
 use berth_shared::cluster_version::Committed;
+use berth_shared::ids::ClusterId;
 
 use super::Store;
 
@@ -20,6 +21,8 @@ pub type FatalHandler = Arc<dyn Fn(&str) + Send + Sync>;
 pub struct Config {
     /// Name of the file on its disk.
     pub file_name: String,
+    /// The file is marked with this cluster, and refused if it has the mark of another one.
+    pub cluster: Option<ClusterId>,
     /// Page cache of the storage engine.
     pub cache_bytes: usize,
     /// Memory for changes that are not in the file yet; beyond it writers wait. One [`Changes`] may exceed it.
@@ -70,6 +73,7 @@ impl Default for Config {
     fn default() -> Self {
         Self {
             file_name: "store.redb".to_owned(),
+            cluster: None,
             cache_bytes: 32 << 20,
             queue_bytes_max: 32 << 20,
             flush_interval: Duration::from_secs(1),

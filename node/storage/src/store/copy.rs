@@ -137,7 +137,7 @@ impl Shared {
     /// takes the place of the file.
     pub(super) fn sync(&self, heads: &generation::Heads) -> Result<(), Error> {
         self.retired.lock().retain(File::is_read);
-        self.save_erasures();
+        self.save_erasures()?;
         let mut slot = self.copy.lock();
         if let Some(copy) = slot.0.as_ref().filter(|copy| copy.next.is_none()) {
             match self.begin_read().and_then(|reading| copy.finish(&reading, heads)) {

@@ -2,7 +2,7 @@
 //! the journal's.
 //!
 //! Data that the node drops counts as erased too: a snapshot does not tell which erasures it includes, and a replica that has moved away
-//! never hears of later ones.
+//! never hears of later ones. So do [kept files](crate::kept), which may be older than any erasure that the node remembers.
 //!
 //! The times are saved in a small [JSON file](crate::checked_json), before the checkpoint that makes an erasure durable. After a crash
 //! before that, the journal repeats the erasure. Only the oldest time is kept, so further erasures write nothing. Without a valid file,
@@ -32,13 +32,18 @@ pub struct ErasureStatus {
     pub lacking_bytes: u64,
     /// True if it may be in damaged files that a repair keeps.
     pub is_in_kept_files: bool,
+    /// True if it may be in foreign files, which an operator must remove.
+    pub is_in_foreign_files: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Erasures {
     pub(super) store: Backlog,
     journal: Backlog,
+    /// For damaged and foreign files together.
     kept_micros: Option<u64>,
+    has_damaged_files: bool,
+    has_foreign_files: bool,
 }
 
 /// The erasures that some files still have. They leave in *rounds*, each of which covers those from before its beginning. Times are in
@@ -69,7 +74,8 @@ impl Store {
         ErasureStatus {
             age: erasures.oldest_micros().map(|oldest| Duration::from_micros(now.abs_diff(oldest))),
             lacking_bytes: erasures.store.lacking_bytes.max(erasures.journal.lacking_bytes),
-            is_in_kept_files: erasures.kept_micros.is_some(),
+            is_in_kept_files: erasures.has_damaged_files,
+            is_in_foreign_files: erasures.has_foreign_files,
         }
     }
 
@@ -80,16 +86,17 @@ impl Store {
     /// Looks for kept files, and for room to wipe the journal, and saves what has changed. Blocks.
     pub(crate) fn review_erasures(&self) -> Result<(), Error> {
         let shared = &self.shared;
-        if self.erasure_status().age.is_some() {
-            let (disk, space) = (shared.disk()?, shared.space());
-            let has_kept = !kept::files(&*disk).map_err(|error| Error::Disk(Arc::new(error)))?.is_empty();
-            let lacking = (2 * disk.segment_bytes() + shared.kept_bytes(space)).saturating_sub(space.free);
+        let (disk, space, now) = (shared.disk()?, shared.space(), shared.seams.clock.wall_micros());
+        let has_damaged = !kept::files(&*disk).map_err(failed)?.is_empty();
+        let has_foreign = kept::has_foreign_files(&*disk).map_err(failed)?;
+        let lacking = (2 * disk.segment_bytes() + shared.kept_bytes(space)).saturating_sub(space.free);
+        {
             let mut erasures = shared.erasures.lock();
-            erasures.kept_micros = erasures.oldest_micros().filter(|_| has_kept);
+            (erasures.has_damaged_files, erasures.has_foreign_files) = (has_damaged, has_foreign);
+            erasures.kept_micros = (has_damaged || has_foreign).then_some(erasures.oldest_micros().unwrap_or(now));
             erasures.journal.lacking_bytes = if erasures.journal.is_pending() { lacking } else { 0 };
         }
-        shared.save_erasures();
-        Ok(())
+        shared.save_erasures()
     }
 }
 
@@ -133,7 +140,8 @@ impl Shared {
         let saved = Record::read(disk).inspect_err(|error| tracing::warn!(%error, "cannot read {FILE}")).ok().flatten();
         let Record { store_micros, journal_micros, kept_micros, is_complete } = saved.unwrap_or_default();
         let since = |later_micros| Backlog { later_micros, ..Backlog::default() };
-        *self.erasures.lock() = Erasures { store: since(store_micros), journal: since(journal_micros), kept_micros };
+        *self.erasures.lock() =
+            Erasures { store: since(store_micros), journal: since(journal_micros), kept_micros, ..Erasures::default() };
         *self.saved_erasures.lock() = saved;
         let is_new = self.queue.lock().is_new();
         if !is_complete && !is_new {
@@ -141,32 +149,34 @@ impl Shared {
         }
     }
 
-    /// Writes the file if it is out of date. A failure does not stop the store, because the next call tries again. Blocks.
-    pub(super) fn save_erasures(&self) {
+    /// Writes the file if it is out of date, or else removes it; the next call then tries again. An error means that the file may hide
+    /// an erasure, which therefore must not become durable. Blocks.
+    pub(super) fn save_erasures(&self) -> Result<(), Error> {
         if !self.config.tracks_erasures || self.gate.is_shut() {
-            return;
+            return Ok(());
         }
         let mut saved = self.saved_erasures.lock();
         // A node that has just started may not know the cluster version yet.
         let is_complete =
             saved.is_some_and(|saved| saved.is_complete) || self.queue.lock().allows(ClusterVersion::COMPARISONS);
-        let Erasures { store, journal, kept_micros } = *self.erasures.lock();
+        let Erasures { store, journal, kept_micros, .. } = *self.erasures.lock();
         let record = Record {
             store_micros: store.oldest_micros(),
             journal_micros: journal.oldest_micros(),
             kept_micros,
             is_complete,
         };
-        if *saved != Some(record)
-            && let Ok(disk) = self.disk()
-        {
-            let written = record.write(&*disk).inspect_err(|error| tracing::warn!(%error, "cannot write {FILE}"));
-            if written.is_err() {
-                // After a crash, an outdated file would hide erasures. A missing one has all files cleaned.
-                drop(disk.remove(FILE));
-            }
-            *saved = written.is_ok().then_some(record);
+        if *saved == Some(record) {
+            return Ok(());
         }
+        let Ok(disk) = self.disk() else { return Ok(()) };
+        let written = record.write(&*disk).inspect_err(|error| tracing::warn!(%error, "cannot write {FILE}"));
+        *saved = written.is_ok().then_some(record);
+        if written.is_err() && (store.is_pending() || journal.is_pending()) {
+            // After a crash, an outdated file would hide erasures. A missing one has all files cleaned.
+            disk.remove(FILE).map_err(failed)?;
+        }
+        Ok(())
     }
 }
 
@@ -203,6 +213,10 @@ impl Record {
     fn write(&self, disk: &dyn Disk) -> io::Result<()> {
         disk.write_small(FILE, &checked_json::encode(self)?)
     }
+}
+
+fn failed(error: io::Error) -> Error {
+    Error::Disk(Arc::new(error))
 }
 
 #[cfg(test)]

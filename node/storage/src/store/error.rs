@@ -32,6 +32,11 @@ pub enum Error {
     /// A chunk of a snapshot was not taken.
     #[error("the data does not fit on the disk above store.reserve; enlarge the disk")]
     NoRoom,
+    #[error(
+        "its file belongs to cluster {found}, and this node to cluster {ours}. Put the right store.redb back, or move this one \
+         away, so that other nodes rebuild the replicas"
+    )]
+    OtherCluster { found: Arc<str>, ours: Arc<str> },
     #[error("nothing of shard {0} was ever written")]
     Absent(ShardId),
     /// Without the journal there is no checkpoint. The store stops in the state of the last one.

@@ -22,7 +22,7 @@ use super::place::Place;
 use super::removal::{self, Mark};
 use super::sums::{Summed, Sums};
 use super::tables::Table;
-use super::{Config, Error, deleted, earlier, rescue, sums, touched};
+use super::{Config, Error, deleted, earlier, origin, rescue, sums, touched};
 use crate::disk::{Disk, FileSize};
 
 /// An open file.
@@ -116,6 +116,10 @@ fn open(backend: Gate, config: &Config, checks: bool) -> Result<Database, Error>
     builder.set_cache_size(config.cache_bytes).set_check_integrity_on_open(checks);
     let database = builder.create_with_backend(backend).map_err(redb::Error::from)?;
     let transaction = begin_write(&database, Durability::Immediate)?;
+    if let Some(cluster) = config.cluster {
+        origin::check(&database.begin_read().map_err(redb::Error::from)?, cluster)?;
+        origin::mark(&transaction, cluster)?;
+    }
     for table in Table::ALL {
         transaction.open_table(table.definition()).map_err(redb::Error::from)?;
     }

@@ -180,6 +180,7 @@ mod layout;
 mod list;
 mod measure;
 mod model;
+mod origin;
 mod overlay;
 mod parts;
 mod place;

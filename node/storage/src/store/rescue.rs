@@ -20,7 +20,7 @@ use super::overlay::Overlay;
 use super::place::Place;
 use super::sums::Summed;
 use super::tables::Table;
-use super::{Config, Error, layout, name_of_sums, vacuum};
+use super::{Config, Error, layout, name_of_sums, origin, vacuum};
 use crate::disk::Disk;
 use crate::kept;
 
@@ -32,11 +32,11 @@ const LOOK_AFTER_BYTES: usize = 256 << 10;
 const ATTEMPTS: usize = 2;
 
 /// Replaces the store by one with its readable shards, and [keeps](crate::kept) the old file. A crash between the two renamings
-/// leaves no store. [`rescue_again`] then fills an empty one.
-pub fn rescue(disk: &dyn Disk, config: &Config) -> Result<(), Error> {
+/// leaves no store. [`rescue_again`] then fills an empty one. Returns the shards that did not fit on the disk.
+pub fn rescue(disk: &dyn Disk, config: &Config) -> Result<BTreeSet<ShardId>, Error> {
     let (name, next) = (&config.file_name, vacuum::name_of_next(&config.file_name));
     disk.remove(&next).and_then(|()| disk.remove(&name_of_sums(&next))).map_err(failed)?;
-    copy(disk, name, &next, config, &|_, _| true)?;
+    let too_large = copy(disk, name, &next, config, &|_, _| true)?;
     let kept = kept::next_prefix(disk).map_err(failed)? + name;
     let replace = || {
         disk.rename(name, &kept)?;
@@ -46,26 +46,27 @@ pub fn rescue(disk: &dyn Disk, config: &Config) -> Result<(), Error> {
         disk.rename(&next, name)?;
         disk.rename(&name_of_sums(&next), &name_of_sums(name))
     };
-    replace().map_err(failed)
+    replace().map(|()| too_large).map_err(failed)
 }
 
 /// Copies the shards that the store lacks from the kept files, which may be readable by now, or fit on a larger disk. `is_continued`
-/// tells whether a shard's log continues after an entry.
+/// tells whether a shard's log continues after an entry. Returns the shards that did not fit.
 pub fn rescue_again(
     disk: &dyn Disk,
     config: &Config,
     is_continued: &dyn Fn(ShardId, LogId) -> bool,
-) -> Result<(), Error> {
+) -> Result<BTreeSet<ShardId>, Error> {
     let (name, kept) = (&config.file_name, kept::files(disk).map_err(failed)?);
+    let mut too_large = BTreeSet::new();
     for kept in kept.iter().rev().filter(|kept| kept.ends_with(name)) {
         let holds = |name: &str| disk.holds(name).map_err(failed);
         if !holds(name)? && holds(&name_of_sums(name))? && !holds(&name_of_sums(kept))? {
             // A crash has separated the file from its checksums.
             disk.rename(&name_of_sums(name), &name_of_sums(kept)).map_err(failed)?;
         }
-        copy(disk, kept, name, config, is_continued)?;
+        too_large.extend(copy(disk, kept, name, config, is_continued)?);
     }
-    Ok(())
+    Ok(too_large)
 }
 
 /// Verifies every page in use and every row of a file.
@@ -83,10 +84,15 @@ fn copy(
     to: &str,
     config: &Config,
     is_continued: &dyn Fn(ShardId, LogId) -> bool,
-) -> Result<(), Error> {
+) -> Result<BTreeSet<ShardId>, Error> {
     let config = Config { cache_bytes: CACHE_BYTES, ..config.clone() };
     let (target, _) = File::open(disk, to, &config, GateSwitch::default())?;
     let mut source = Source { disk, name: from, database: None };
+    if let Some(cluster) = config.cluster {
+        // A mark on a damaged page must not cost the shards.
+        source.read(&mut |reading| origin::check(reading, cluster))?;
+    }
+    let mut too_large = BTreeSet::new();
     let heads = source.read(&mut file::shard_heads)?.unwrap_or_default();
     let present = file::shard_heads(&*target.begin_read()?)?;
     let mut families: Vec<_> = heads.keys().map(|shard| vacuum::family_of(*shard, &heads)).collect();
@@ -101,14 +107,21 @@ fn copy(
             continue;
         }
         let heads = members().map(|(shard, head)| (*shard, head.clone())).collect();
-        if source.read(&mut |reading| copy_family(reading, &target, &heads, config.reserve_bytes))?.is_none() {
-            let shards: Vec<u16> = family.iter().map(|shard| shard.0).collect();
-            tracing::error!(?shards, file = from, "shards are not copied from a damaged store");
+        let shards: Vec<u16> = family.iter().map(|shard| shard.0).collect();
+        match source.read(&mut |reading| copy_family(reading, &target, &heads, config.reserve_bytes)) {
+            Ok(Some(())) => {}
+            Ok(None) => tracing::error!(?shards, file = from, "shards are not copied from a damaged store"),
+            Err(Error::NoRoom) => {
+                tracing::error!(?shards, file = from, "the copy of these shards does not fit on the disk");
+                too_large.extend(family);
+            }
+            Err(error) => return Err(error),
         }
     }
     // This fails if an error above was one of the new file.
     file::begin_write(&target.database, Durability::Immediate)?.commit().map_err(redb::Error::from)?;
-    Ok(target.database.close().map_err(redb::Error::from)?)
+    target.database.close().map_err(redb::Error::from)?;
+    Ok(too_large)
 }
 
 fn copy_family(reading: &ReadTransaction, target: &File, heads: &Heads, reserve_bytes: u64) -> Result<(), Error> {
@@ -183,7 +196,7 @@ struct Source<'a> {
 }
 
 impl Source<'_> {
-    /// `None` if `work` meets damage, or lacks room.
+    /// `None` if `work` meets damage.
     fn read<T>(&mut self, work: &mut dyn FnMut(&ReadTransaction) -> Result<T, Error>) -> Result<Option<T>, Error> {
         for _ in 0..ATTEMPTS {
             let attempt = || {
@@ -194,7 +207,7 @@ impl Source<'_> {
             };
             match without_panic(attempt) {
                 Ok(done) => return Ok(Some(done)),
-                Err(error) if error.is_damage() || matches!(error, Error::NoRoom) => {
+                Err(error) if error.is_damage() => {
                     tracing::warn!(file = self.name, "cannot copy a part of a damaged store: {error}");
                 }
                 Err(error) => return Err(error),

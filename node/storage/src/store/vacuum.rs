@@ -101,7 +101,7 @@ async fn attempt(shared: &Arc<Shared>, last: Option<Copied>) -> Result<Option<Co
     blocking(shared, tidy).await;
     if erases {
         shared.erasures.lock().store.finish_round();
-        blocking(shared, Shared::save_erasures).await;
+        blocking(shared, Shared::save_erasures).await?;
     }
     let (file_bytes, rests_until) = (shared.file_size.lock().bytes(), clock.now() + pause_after(duration));
     Ok(Some(Copied { file_bytes, growth: growth(), rests_until }))

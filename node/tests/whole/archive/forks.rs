@@ -17,6 +17,8 @@ async fn older_copy(config: &Config, seams: &Seams) -> SimulatedDisk {
 
 async fn end_unarchived(mut nodes: Vec<app::Handle>, seams: &Seams) {
     assert!(stated(&nodes, seams).await > 3600.0);
+    let view = get(seams, nodes[0].admin_address(), "/v1/cluster").await;
+    assert!(view.text().contains(r#""code":"cluster-rolled-back","severity":"critical""#), "{}", view.text());
     let error = nodes.remove(0).shutdown().await.unwrap_err().to_string();
     assert!(error.contains("older copies of its disks"), "{error}");
 }

@@ -3,10 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use berth_node::config::Config;
 use berth_node::disk::{Damage, Disk, SimulatedDisk};
 use berth_node::kept;
 use berth_node::store::{self, Store};
-use berth_shared::ids::ShardId;
+use berth_shared::ids::{ClusterId, ShardId};
 use berth_shared::key::EntityKey;
 use berth_shared::process::config::ByteSize;
 use serde_json::json;
@@ -19,7 +20,11 @@ const STORE: &str = "store.redb";
 
 /// A cluster whose journals no longer have the first documents.
 async fn filled(size: usize) -> Cluster {
-    let cluster = Cluster::start(size, |config| config.journal.live_size = ByteSize(1 << 20)).await;
+    filled_with(size, |config| config.journal.live_size = ByteSize(1 << 20)).await
+}
+
+async fn filled_with(size: usize, configure: impl Fn(&mut Config)) -> Cluster {
+    let cluster = Cluster::start(size, configure).await;
     for id in (0..DOCUMENTS).map(|number| number.to_string()) {
         let body = format!(r#"{{"value":"document {id}.{}"}}"#, "x".repeat(60_000));
         let put = Call::new("document", &id, "put", &body, &id);
@@ -163,6 +168,102 @@ async fn a_copy_that_does_not_fit_comes_from_other_nodes() {
     disk.set_free(None);
     until_repaired(&cluster).await;
     assert_served(&cluster, &[0, 1, 2]).await;
+}
+
+/// A cluster with a small reserve, whose journals have all documents. Node 0 is stopped.
+async fn with_stopped_node(size: usize) -> Cluster {
+    let mut cluster = filled_with(size, |config| config.store.reserve = ByteSize(256 << 10)).await;
+    cluster.stop(0).await;
+    cluster
+}
+
+fn leave_free(disk: &SimulatedDisk, bytes: u64) {
+    disk.make_sparse();
+    disk.set_capacity(Some(disk.used_bytes() + bytes));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_nearly_full_disk_heals_from_other_nodes() {
+    let mut cluster = with_stopped_node(3).await;
+    damage_store(&cluster, 0, 1).await;
+    let disk = cluster.machines[0].disk.clone();
+    leave_free(&disk, 2 << 20);
+    cluster.run(0).await.unwrap();
+    cluster.pass(3).await;
+    until_repaired(&cluster).await;
+    assert!(!disk.has_run_full());
+    cluster.stop(1).await;
+    assert_served(&cluster, &[0, 1, 2]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lone_node_without_room_asks_for_room() {
+    let mut cluster = with_stopped_node(1).await;
+    damage_store(&cluster, 0, 1).await;
+    let disk = cluster.machines[0].disk.clone();
+    leave_free(&disk, 2 << 20);
+    cluster.run(0).await.unwrap();
+    until_fault(&cluster, 0, "has no room to repair shard 0, shard 1, shard 2. Enlarge the disk").await;
+    assert!(!disk.has_run_full() && cluster.node(0).disk_faults().iter().all(|fault| !fault.contains("restore")));
+    cluster.stop(0).await;
+    disk.set_capacity(None);
+    cluster.run(0).await.unwrap();
+    until_repaired(&cluster).await;
+    assert_served(&cluster, &[0, 1, 2]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn replicas_without_room_keep_their_logs() {
+    let mut cluster = with_stopped_node(3).await;
+    cluster.shutdown().await;
+    for place in 0..3 {
+        damage_store(&cluster, place, 1).await;
+        leave_free(&cluster.machines[place].disk, 2 << 20);
+    }
+    cluster.launch().await;
+    cluster.pass(20).await;
+    until_fault(&cluster, 0, "has no room to repair shard 0, shard 1, shard 2").await;
+    cluster.shutdown().await;
+    cluster.machines.iter().for_each(|machine| machine.disk.set_capacity(None));
+    cluster.launch().await;
+    until_repaired(&cluster).await;
+    assert_served(&cluster, &[0, 1, 2]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_repair_waits_for_its_first_megabyte() {
+    let mut cluster = Cluster::start(3, |_| {}).await;
+    cluster.add("a", "k").await.unwrap();
+    cluster.stop(0).await;
+    let disk = cluster.machines[0].disk.clone();
+    disk.remove("log.0").unwrap();
+    leave_free(&disk, 20_000);
+    cluster.run(0).await.unwrap();
+    cluster.pass(10).await;
+    assert!(!disk.has_run_full() && !cluster.node(0).is_ready());
+    disk.set_capacity(None);
+    until_repaired(&cluster).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_store_of_another_cluster_is_refused() {
+    let mut cluster = Cluster::start(3, |_| {}).await;
+    cluster.stop(0).await;
+    let (disk, other) = (cluster.machines[0].disk.clone(), SimulatedDisk::new());
+    let config = store::Config { cluster: Some(ClusterId(7)), ..store::Config::default() };
+    let store = Store::open(&other, Arc::new(|| Box::pin(async { Ok(()) })), config, cluster.seams.clone()).await;
+    store.unwrap().close().await.unwrap();
+    for name in [STORE, "damaged.1.store.redb"] {
+        disk.create_plain(name, &content(&other, STORE)).unwrap();
+        cluster.run(0).await.unwrap();
+        cluster.pass(3).await;
+        let error = cluster.machines[0].node.take().unwrap().shutdown().await.unwrap_err().to_string();
+        assert!(error.contains("its file belongs to cluster"), "{error}");
+        assert!(cluster.running().all(berth_node::app::Handle::is_ready));
+        disk.remove(name).unwrap();
+    }
+    cluster.run(0).await.unwrap();
+    until_repaired(&cluster).await;
 }
 
 /// Returns a cluster in which node 0 has lost the end of its journal, node 1 has the writes and is stopped, and node 2 has missed them.

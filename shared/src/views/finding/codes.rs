@@ -70,12 +70,16 @@ codes! {
     Contradiction: "contradiction", Critical, "old-disk-copy.md";
     /// A replica has acknowledged writes that its owner lacks.
     OwnerLacksWrites: "owner-lacks-writes", Critical, "old-disk-copy.md";
+    /// The archive has writes and erasures that the cluster lacks.
+    ClusterRolledBack: "cluster-rolled-back", Critical, "old-disk-copy.md#if-the-archive-has-writes-that-the-cluster-lacks";
     /// A node owns a shard as it was before a recovery.
     OutdatedOwner: "outdated-owner", Critical, "lost-quorum.md";
     /// Files of a running node were removed, and are not back yet.
     FilesMissing: "files-missing", Critical, "damaged-disk.md";
     /// A repair finds no sound majority.
     NoSoundCopy: "no-sound-copy", Critical, "damaged-disk.md";
+    /// A repair does not fit on the disk, and no sound majority has the shards that it has left out.
+    NoRoomForRepair: "no-room-for-repair", Critical, "damaged-disk.md";
 
     /// A node with replicas does not answer, or the other nodes do not hear it.
     NodeSilent: "node-silent", Warning, "unreachable.md";

@@ -10,8 +10,8 @@ use std::sync::{Arc, Weak};
 use berth_shared::process::private;
 
 use super::{DirectoryDisk, LOCK_NAME, lock, open_file, sync_directory};
-use crate::disk::name_of_new;
 use crate::disk::open_file::Descriptor;
+use crate::kept::FOREIGN_PREFIX;
 
 /// Bytes copied at once.
 const COPIED_BYTES: usize = 64 << 10;
@@ -102,17 +102,19 @@ impl DirectoryDisk {
         let descriptors = self.expected.lock().descriptors(name);
         let mut files: Vec<_> = descriptors.iter().map(|descriptor| descriptor.write()).collect();
         let Some(old) = files.first() else { return Ok(()) };
-        let temporary = self.path.join(name_of_new(name));
+        // A crash leaves this copy behind. It may be the last one, or keep erased data, so it is reported like a foreign file.
+        let temporary = self.path.join(format!("{FOREIGN_PREFIX}unfinished-{}.{name}", old.metadata()?.ino()));
         let new = open_file(&temporary)?;
         if let Err(error) = copy(old, &new) {
             // An incomplete copy would keep the disk full.
-            new.set_len(0)?;
+            #[expect(clippy::disallowed_methods, reason = "this is the seam")]
+            fs::remove_file(&temporary)?;
             return Err(error);
         }
         let clones = files.iter().map(|_| new.try_clone()).collect::<io::Result<Vec<File>>>()?;
         // Whatever has taken the name is not this node's file, so it is never deleted.
         if let Ok(other) = fs::symlink_metadata(self.path.join(name)) {
-            self.move_to(&self.path.join(name), &format!("foreign.{}.{name}", other.ino()))?;
+            self.move_to(&self.path.join(name), &format!("{FOREIGN_PREFIX}{}.{name}", other.ino()))?;
         }
         self.move_to(&temporary, name)?;
         for (file, clone) in files.iter_mut().zip(clones) {
@@ -179,6 +181,7 @@ mod tests {
         disk.put_back().unwrap();
         let contents = disk.names().unwrap().into_iter().map(|name| fs::read(folder.path().join(name)).unwrap());
         assert_eq!(contents.collect::<Vec<_>>(), [&b"theirs"[..], b"", b"ours"]);
+        assert!(crate::kept::has_foreign_files(&disk).unwrap());
     }
 
     #[test]

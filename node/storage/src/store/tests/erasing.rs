@@ -3,6 +3,7 @@
 use tokio::task::JoinHandle;
 
 use super::*;
+use crate::disk::Faults;
 use crate::journal::{self, Entry, Journal, Payload};
 use crate::record::{AgendaChange, CALL_LANE, ERASED_LANE, EventBody};
 use crate::store::keys::{KeyRow, Segment, SegmentId};
@@ -222,11 +223,62 @@ async fn obstacles_are_reported_until_they_go() {
     assert!(node.store.erasure_status().lacking_bytes > 168 << 20);
     node.disk.set_free(None);
     minutes(5).await;
-    let ErasureStatus { age, lacking_bytes, is_in_kept_files } = node.store.erasure_status();
+    let ErasureStatus { age, lacking_bytes, is_in_kept_files, .. } = node.store.erasure_status();
     assert_eq!((age.unwrap().as_secs() / 60, lacking_bytes, is_in_kept_files), (10, 0, true));
     node.disk.remove("damaged.1.log.0").unwrap();
     minutes(1).await;
     node.assert_clean();
+}
+
+#[tokio::test(start_paused = true)]
+async fn kept_files_count_even_after_a_cleaning() {
+    for name in ["foreign.7.store.redb", "damaged.1.store.redb"] {
+        let seams = Seams::simulated(1);
+        let node = Node::filled(&seams).await;
+        node.apply(erasure(3, "ann"), b"").await;
+        node.purge(3).await;
+        minutes(5).await;
+        node.assert_clean();
+        node.disk.create_plain(name, ANN).unwrap();
+        minutes(5).await;
+        let node = Node::open(node.disk.power_cut(1), &seams).await;
+        minutes(5).await;
+        let status = node.store.erasure_status();
+        assert!(status.age.unwrap() > Duration::from_mins(9));
+        assert_eq!([status.is_in_foreign_files, !status.is_in_kept_files], [name.starts_with("foreign"); 2]);
+        node.disk.remove(name).unwrap();
+        minutes(1).await;
+        node.assert_clean();
+    }
+}
+
+/// A node whose record says that its files are clean, and cannot be written any more.
+async fn with_unwritable_record(seams: &Seams, remove_small: Option<std::io::ErrorKind>) -> Node {
+    let node = Node::filled(seams).await;
+    assert!(node.disk.read_small(ERASURES_FILE).unwrap().is_some());
+    node.disk.set_faults(Faults { write_small: Some(std::io::ErrorKind::Other), remove_small, ..Faults::default() });
+    node
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_unwritable_record_hides_no_erasure() {
+    let seams = Seams::simulated(1);
+    let node = with_unwritable_record(&seams, None).await;
+    node.apply(erasure(3, "ann"), b"").await;
+    node.purge(3).await;
+    let node = Node::open(node.disk.power_cut(1), &seams).await;
+    minutes(5).await;
+    node.assert_clean();
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_irremovable_record_stops_the_checkpoint() {
+    let seams = Seams::simulated(1);
+    let node = with_unwritable_record(&seams, Some(std::io::ErrorKind::Other)).await;
+    node.store.write(erasure(3, "ann")).await.unwrap();
+    node.store.checkpoint().await.unwrap_err();
+    let node = Node::open(node.disk.power_cut(1), &seams).await;
+    assert_eq!(node.store.shard_head(SHARD).unwrap().applied.unwrap().index, 2, "the journal repeats the erasure");
 }
 
 #[tokio::test(start_paused = true)]
