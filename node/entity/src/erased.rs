@@ -19,7 +19,7 @@ use berth_types::replicated::{self, Origin};
 use super::access::Access;
 use super::call::Call;
 use super::extract::{Fields, Paths};
-use super::family::Ask;
+use super::family::Question;
 use super::json::{self, shorten};
 use super::script::{Cause, Failure, ScriptKind};
 use super::signals::Signals;
@@ -262,7 +262,7 @@ pub enum Error {
     Family { kind: &'static str, message: String },
     /// Not a fault of the kind. The decision has called `run` or `read`, so it needs [`family::decide`](super::family::decide).
     #[error("the decision has called run or read, which cannot be answered here")]
-    Asks(Box<Ask>),
+    Asks(Box<Question>),
     /// Not a fault of the kind. A library such as zod has refused the command's body.
     #[error("the body is invalid: {detail}")]
     Invalid { detail: String, violations: Vec<Violation> },

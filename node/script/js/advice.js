@@ -10,8 +10,11 @@ export function noteRejection() {
   if (native.isDevelopment) rejectedAt = new Error().stack ?? null;
 }
 
-export function forgetRejection() {
-  rejectedAt = null;
+/** @type {(instead?: string | null) => string | null} Returns what it has forgotten. */
+export function forgetRejection(instead = null) {
+  const before = rejectedAt;
+  rejectedAt = instead;
+  return before;
 }
 
 /** Looks at a decision that has accepted. `state` is the copy that `decider` has had of `before`. */

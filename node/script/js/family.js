@@ -1,65 +1,82 @@
-// The module "berth/family": `run` and `read`. A call that has no answer yet ends the attempt, and the node repeats the decision
-// with one more answer. Its side is node/entity/src/family.
+// The module "berth/family": `run` and `read`. Each waits for the node, which may have other functions run on top of the decision
+// meanwhile. Its side is node/entity/src/family.
 
-import { Mistake, checkMembers, stringify, write } from "berth/shared";
+import { forgetRejection } from "berth/advice";
+import { copyOf, stateOf } from "berth/drafts";
+import { pretend } from "berth/globals";
+import { Mistake, checkMembers, native, parse, stringify, write } from "berth/shared";
 
 const RUN = ["kind", "id", "command", "body", "ifExists"];
-const OTHER = "decide was repeated, and asked for something else; it may use only its arguments";
-/** Thrown to end an attempt. It is no `Error`, because recording a stack takes time. */
-const UNANSWERED = Object.freeze(Object.create(null));
-/** @type {readonly [string, unknown][]} */
-const NONE = Object.freeze([]);
-
-/** @type {readonly [string, unknown][] | null} Each earlier call as JSON, with its answer. Null outside `decide`. */
-let answers = null;
-let taken = 0;
-/** @type {string | Mistake | null} The call that has ended the attempt, or the mistake in it. */
-let end = null;
-
-export function beginAttempt(earlier = NONE) {
-  answers = earlier;
-  taken = 0;
-  end = null;
-}
+/** Thrown to end a decision. It is no `Error`, because recording a stack takes time. */
+const ENDED = Object.freeze(Object.create(null));
 
 /**
- * Returns the output that replaces the decision, even if the script has caught the exception, or null if the decision counts.
- * `isComplete` is false if `decider` has failed.
+ * @typedef {object} Asking
+ * @property {object | null} end Set once the decision's result no longer counts, even if the script catches the exception: `ENDED`,
+ *   or the mistake in a call.
+ * @property {boolean} hasNewerFields True if it has seen fields of a deployment that was rolled back.
  */
-export function endAttempt(decider, isComplete) {
-  const hasLeftovers = answers !== null && taken < answers.length;
-  answers = null;
-  if (end instanceof Mistake) throw end;
-  if (end !== null) return `{"asks":${end}}`;
-  if (hasLeftovers && isComplete) throw new Mistake(OTHER, decider);
-  return null;
+
+/** @type {Asking | null} Null unless the innermost function is `decide`. */
+let asking = null;
+
+/** @type {(hasNewerFields: boolean) => Asking} */
+export const beginAsking = (hasNewerFields) => (asking = { end: null, hasNewerFields });
+
+export function endAsking() {
+  asking = null;
 }
 
 export const run = (message) =>
-  ask(() => {
+  ask(false, () => {
     checkMembers(message, RUN, "the argument of run");
     if (typeof message.command !== "string") throw new Mistake("run needs a command");
     return message;
   });
 
-export const read = (kind, id) => ask(() => ({ kind, id }));
+export const read = (kind, id) => ask(true, () => ({ kind, id }));
 
 /** `make` returns the call. */
-function ask(make) {
-  if (answers === null) throw new Mistake("run and read work only while decide runs");
-  if (end !== null) throw UNANSWERED;
+function ask(isRead, make) {
+  const own = asking;
+  if (own === null) throw new Mistake("run and read work only while decide runs");
+  const question = own.end === null ? questionOf(own, make) : null;
+  const wantsDraft = isRead && native.isUniform;
+  const answer = question === null ? undefined : wait(own, question, wantsDraft);
+  if (answer === undefined) {
+    own.end ??= ENDED;
+    throw ENDED;
+  }
+  own.hasNewerFields = answer[1];
+  return wantsDraft ? copyOf(stateOf(answer[0])) : parse(answer[0]);
+}
+
+/** @type {(own: Asking, make: () => any) => string | null} Null if the call is a mistake. */
+function questionOf(own, make) {
   try {
     const call = make();
     if (typeof call.kind !== "string" || typeof call.id !== "string") {
       throw new Mistake(`run and read need a kind and an id as strings, not ${stringify([call.kind, call.id])}`);
     }
-    const json = write(call, "the argument of run");
-    if (taken === answers.length) end = json;
-    else if (answers[taken][0] === json) return answers[taken++][1];
-    else end = new Mistake(OTHER);
+    return write(call, "the argument of run");
   } catch (error) {
     if (!(error instanceof Mistake)) throw error;
-    end = error;
+    own.end = error;
+    return null;
   }
-  throw UNANSWERED;
+}
+
+/**
+ * Sets aside all that the built-in modules know of this decision, until it has its answer.
+ * @type {(own: Asking, question: string, wantsDraft: boolean) => [any, boolean] | undefined}
+ */
+function wait(own, question, wantsDraft) {
+  const rejectedAt = forgetRejection();
+  asking = null;
+  try {
+    return pretend(null, () => native.ask(question, wantsDraft));
+  } finally {
+    asking = own;
+    forgetRejection(rejectedAt);
+  }
 }

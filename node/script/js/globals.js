@@ -19,8 +19,9 @@ export function endLoading() {
 }
 
 /**
- * Runs `work` as if in a decision, while the modules load. Its random values are predictable, so its results must not be used.
- * @type {<Result>(time: number, work: () => Result) => Result}
+ * Runs `work` as if in a decision at this time, or in none. While the modules load, its random values are predictable, so its results
+ * must not be used.
+ * @type {<Result>(time: number | null, work: () => Result) => Result}
  */
 export function pretend(time, work) {
   const before = decidedAt;

@@ -7,7 +7,7 @@ import { advise, adviseTime, forgetRejection } from "berth/advice";
 import "berth/console";
 import { describe, kinds } from "berth/definition";
 import { copyOf, stateOf, writeState } from "berth/drafts";
-import { beginAttempt, endAttempt, read, run } from "berth/family";
+import { beginAsking, endAsking, read, run } from "berth/family";
 import { endLoading, hasRefused, random, randomId, setTime, throwRefusal, timeless } from "berth/globals";
 // oxlint-disable-next-line import/no-unassigned-import -- It replaces methods of built-in objects.
 import "berth/locale";
@@ -99,7 +99,7 @@ function decideValid(kind, state, input) {
   let decision;
   let hasFailed = false;
   forgetRejection();
-  beginAttempt(input[10]);
+  const asking = beginAsking(input[9]);
   try {
     decision = decider(copy, input[0], new Context(kind.name, input));
   } catch (thrown) {
@@ -107,9 +107,11 @@ function decideValid(kind, state, input) {
     decision = thrown;
   } finally {
     setTime(null);
+    endAsking();
   }
-  const asks = endAttempt(decider, !hasFailed);
-  if (asks !== null) return asks;
+  if (asking.end instanceof Mistake) throw asking.end;
+  // The node has ended the decision, and ignores its output.
+  if (asking.end !== null) return "";
   if (hasFailed) throw decision;
   if (decision instanceof Rejection) return wellFormed(stringify(decision));
   if (decision instanceof Promise) throw new Mistake("decide must not return a promise", decider);
@@ -145,8 +147,7 @@ function decideValid(kind, state, input) {
   const refused = refusedMessage(messages);
   if (refused !== undefined) json = writeDecision({ ...head, refused }, decider);
   // A strict schema would refuse the fields of a deployment that was rolled back, which only the node tells from mistakes.
-  const hasNewerFields = input[9];
-  if (native.isDevelopment && !hasNewerFields) checkResults(kind, decider, decision, state);
+  if (native.isDevelopment && !asking.hasNewerFields) checkResults(kind, decider, decision, state);
   setTime(null);
   const isRemoved = decision.delete === true || decision.erase === true;
   if (events.length === 0 || isRemoved || kind.due === undefined) return json + lines;

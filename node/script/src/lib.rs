@@ -2,11 +2,14 @@
 //! `berth_node_entity::script` checks the results, and a shard's executor decides when to call it. The module `"berth"` is in
 //! the folder `js`.
 //!
-//! In the node, `pool` gives a call one of the `places` and a `worker`. In the worker, a `runner` gives it a `machine`.
+//! In the node, `pool` gives a call a `lease` on one of the `places` and a `worker`. In the worker, a `runner` gives it a `machine`,
+//! which makes the `calls`.
 
 mod bundle;
+mod calls;
 mod collation;
 mod failures;
+mod lease;
 mod log;
 mod machine;
 mod modules;
@@ -19,6 +22,7 @@ mod simulated;
 mod tests;
 mod texts;
 mod web;
+mod witness;
 mod worker;
 
 use std::sync::Arc;

@@ -7,15 +7,17 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use rquickjs::context::intrinsic::{Date, Eval, Json, MapSet, Promise, Proxy, RegExp, RegExpCompiler, TypedArrays};
 use rquickjs::{Context, Ctx, Exception, Function, Module, Runtime};
-use rustix::time::ClockId;
 
 use berth_node_entity::script::{Cause, Code, Failure, Invocation, Ran};
 
-use crate::failures::{caught, too_long};
+use crate::calls::{self, Asking, Calls};
+use crate::failures::caught;
 use crate::modules::{ENTRY, Sources};
-use crate::natives::{self, Outside, Setting, Shared, now, processor_time};
-use crate::texts;
+use crate::natives::{self, Outside, Setting, Shared};
+use crate::witness::Witness;
 
+/// Evaluating all modules may take this many times as long as a call.
+const LOAD_FACTOR: u32 = 10;
 pub(crate) const MEMORY_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// All of standard JavaScript but `performance` and `WeakRef`, which show the clock and the garbage collector.
@@ -23,9 +25,7 @@ type Intrinsics = (Date, Eval, RegExpCompiler, RegExp, Json, Proxy, MapSet, Type
 
 pub(crate) struct Machine {
     context: Context,
-    sources: Sources,
-    shared: Shared,
-    outside: Arc<dyn Outside>,
+    calls: Calls,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -39,7 +39,12 @@ pub(crate) enum Purpose {
 
 impl Machine {
     /// A runtime that has evaluated no module yet.
-    pub(crate) fn new(code: &Code, purpose: Purpose, outside: Arc<dyn Outside>) -> Result<Self, Failure> {
+    pub(crate) fn new(
+        code: &Code,
+        purpose: Purpose,
+        outside: Arc<dyn Outside>,
+        witness: Option<Arc<Mutex<Witness>>>,
+    ) -> Result<Self, Failure> {
         let sources = Sources::new(&code.modules);
         let failed = |error| Failure::new(Cause::Busy, format!("cannot create a runtime: {error}"));
         let (runtime, shared) = (Runtime::new().map_err(failed)?, Shared::default());
@@ -51,13 +56,22 @@ impl Machine {
         let context = Context::custom::<Intrinsics>(&runtime).map_err(failed)?;
         let (is_strict, is_uniform) = (code.is_strict(), code.is_uniform());
         let setting = Setting { sources: sources.clone(), purpose, is_strict, is_uniform, outside: outside.clone() };
-        context.with(|ctx| natives::install(&ctx, &shared, setting)).map_err(failed)?;
-        Ok(Self { context, sources, shared, outside })
+        let calls = Calls { sources, shared, outside, witness };
+        context.with(|ctx| calls.install(&ctx, &natives::install(&ctx, &calls.shared, setting)?)).map_err(failed)?;
+        Ok(Self { context, calls })
     }
 
-    /// Silences `console`, or lets it write again.
-    pub(crate) fn mute(&self, is_muted: bool) {
-        self.shared.lock().is_muted = is_muted;
+    /// Silences `console` while the modules load.
+    pub(crate) fn mute(&self) {
+        self.calls.shared.lock().is_muted = true;
+    }
+
+    /// Evaluates all modules, and then freezes the built-in objects. Modules may change those while they load, as polyfills do.
+    /// `time_max` is that of a call.
+    pub(crate) fn load_all(&self, code: &Code, time_max: Duration) -> Result<(), Failure> {
+        let time_max = time_max.saturating_mul(LOAD_FACTOR);
+        self.load(code.modules.keys().map(String::as_str), time_max)?;
+        self.within(time_max, |ctx| ctx.globals().get::<_, Function<'_>>("__seal")?.call(()))
     }
 
     /// Evaluates these modules, and all that they import.
@@ -70,7 +84,7 @@ impl Machine {
             ctx.drain_jobs().map_err(|_| rquickjs::Error::Exception)
         });
         loaded.map_err(|mut failure| {
-            let place = self.sources.place_of_missing_export(&failure.message);
+            let place = self.calls.sources.place_of_missing_export(&failure.message);
             if place
                 .as_ref()
                 .is_some_and(|place| Path::new(&place.file).extension().is_some_and(|ending| ending == "ts"))
@@ -81,35 +95,23 @@ impl Machine {
         })
     }
 
-    /// Freezes the built-in objects. Modules may change them while they load, as polyfills do.
-    pub(crate) fn seal(&self, time_max: Duration) -> Result<(), Failure> {
-        self.within(time_max, |ctx| ctx.globals().get::<_, Function<'_>>("__seal")?.call(()))
-    }
-
+    /// `time_max` is that of a call.
     pub(crate) fn describe(&self, time_max: Duration) -> Result<String, Failure> {
+        let time_max = time_max.saturating_mul(LOAD_FACTOR);
         self.within(time_max, |ctx| ctx.globals().get::<_, Function<'_>>("__describe")?.call(()))
     }
 
-    pub(crate) fn invoke(&self, invocation: Invocation<'_>, time_max: Duration) -> Ran {
-        let Invocation { kind, function, state, input, seed } = invocation;
-        {
-            let mut running = self.shared.lock();
-            (running.seed, running.draws) = (seed, 0);
+    pub(crate) fn invoke(&self, invocation: Invocation<'_>, asking: Asking, time_max: Duration) -> Ran {
+        let mut ran = self.context.with(|ctx| self.calls.invoke(&ctx, invocation, asking, time_max));
+        if ran.output.is_ok() && self.has_jobs() {
+            ran.output = Err(Failure::invalid("it uses a promise, but the functions of kinds cannot be asynchronous"));
         }
-        let (mut output, processor_time) = self.timed(time_max, |ctx| {
-            let arguments = (kind, function as u8, texts::state(ctx, state)?, input);
-            ctx.globals().get::<_, Function<'_>>("__invoke")?.call(arguments)
-        });
-        if output.is_ok() && self.has_jobs() {
-            output = Err(Failure::invalid("it uses a promise, but the functions of kinds cannot be asynchronous"));
-        }
-        Ran { output, processor_time }
+        ran
     }
 
-    /// Removes the globals that a call has added. False if it has left something behind that the next call might notice.
-    pub(crate) fn is_clean(&self) -> bool {
-        let tidy = |ctx: Ctx<'_>| ctx.globals().get::<_, Function<'_>>("__tidy")?.call(());
-        !self.has_jobs() && self.context.with(tidy).unwrap_or(false)
+    /// False if the call with this result has left something behind that the next call might notice.
+    pub(crate) fn is_clean_after(&self, ran: &Ran) -> bool {
+        !calls::is_spent(ran) && !self.has_jobs() && self.context.with(|ctx| calls::tidy(&ctx))
     }
 
     /// True if a script has left work for later, which never comes.
@@ -129,7 +131,7 @@ impl Machine {
         };
         self.context.with(|ctx| {
             let offered = Function::new(ctx.clone(), call).and_then(|call| ctx.globals().set("__host", call));
-            offered.map_err(|error| caught(&ctx, error, &self.sources))
+            offered.map_err(|error| caught(&ctx, error, &self.calls.sources))
         })
     }
 
@@ -141,32 +143,6 @@ impl Machine {
     }
 
     fn within<T>(&self, time_max: Duration, run: impl FnOnce(&Ctx<'_>) -> rquickjs::Result<T>) -> Result<T, Failure> {
-        self.timed(time_max, run).0
-    }
-
-    /// Also returns the processor time that `run` has taken.
-    fn timed<T>(
-        &self,
-        time_max: Duration,
-        run: impl FnOnce(&Ctx<'_>) -> rquickjs::Result<T>,
-    ) -> (Result<T, Failure>, Duration) {
-        let began = processor_time(ClockId::ThreadCPUTime);
-        {
-            let mut running = self.shared.lock();
-            (running.limit, running.is_late) = (began.saturating_add(time_max), false);
-            running.not_before = now().checked_add(time_max);
-        }
-        self.outside.watch(Some(time_max));
-        let result = self.context.with(|ctx| run(&ctx).map_err(|error| caught(&ctx, error, &self.sources)));
-        self.outside.watch(None);
-        let spent = processor_time(ClockId::ThreadCPUTime).saturating_sub(began);
-        let mut running = self.shared.lock();
-        running.not_before = None;
-        match result {
-            result if !running.is_late => (result, spent),
-            // The script may have caught the error of `checkTime`.
-            Ok(_) => (Err(too_long(time_max)), spent),
-            Err(thrown) => (Err(too_long(time_max).at(thrown.place).with_stack(thrown.stack)), spent),
-        }
+        self.context.with(|ctx| self.calls.timed(&ctx, time_max, run).0)
     }
 }

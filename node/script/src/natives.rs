@@ -8,13 +8,18 @@ use rquickjs::{Ctx, Exception, Function, Object};
 use rustix::time::ClockId;
 
 use berth_node_entity::ambient::random_value;
+use berth_node_entity::script::{Answer, Invocation, Ran};
 use berth_node_entity::{Cron, Timestamp};
 
+use crate::calls::{Asking, Exchange};
 use crate::collation::Collation;
 use crate::failures::place_in;
 use crate::log::{Line, Sort};
 use crate::machine::Purpose;
 use crate::modules::Sources;
+
+/// Runs an invocation on top of a decision that waits, after these exchanges. Also says whether the runtime is still usable.
+pub(crate) type Nested<'a> = &'a dyn Fn(Invocation<'_>, Vec<Exchange>) -> (Ran, bool);
 
 /// The process around a runtime.
 pub(crate) trait Outside: Send + Sync {
@@ -22,6 +27,11 @@ pub(crate) trait Outside: Send + Sync {
 
     /// Announces a script with this limit on its processor time, or its end.
     fn watch(&self, time_max: Option<Duration>);
+
+    /// Waits for the answer to the call of `run` or `read` that is the output of `question`. `None` ends the decision.
+    fn ask(&self, _question: Ran, _nested: Nested<'_>) -> Option<Answer> {
+        None
+    }
 
     /// Limit on the stack of scripts. This default suits a thread that was not made for them.
     fn stack_bytes_max(&self) -> usize {
@@ -32,6 +42,9 @@ pub(crate) trait Outside: Send + Sync {
 /// The call that a runtime is running.
 #[derive(Debug, Default)]
 pub(crate) struct Running {
+    pub(crate) time_max: Duration,
+    /// The processor time of this thread when the script began, or went on after a pause.
+    pub(crate) began: Duration,
     /// The processor time of this thread at which the script's time is over.
     pub(crate) limit: Duration,
     /// That cannot be the case before this time, which is cheaper to read.
@@ -42,6 +55,26 @@ pub(crate) struct Running {
     pub(crate) draws: u64,
     /// Set while code runs that has run before.
     pub(crate) is_muted: bool,
+    pub(crate) asking: Asking,
+}
+
+impl Running {
+    /// Starts the clock, with this much time left.
+    pub(crate) fn start(&mut self, left: Duration) {
+        self.began = processor_time(ClockId::ThreadCPUTime);
+        (self.limit, self.not_before) = (self.began.saturating_add(left), now().checked_add(left));
+    }
+
+    /// Stops the clock. Returns the time since its start, and the time that is left.
+    pub(crate) fn stop(&mut self) -> (Duration, Duration) {
+        let time = processor_time(ClockId::ThreadCPUTime);
+        self.not_before = None;
+        (time.saturating_sub(self.began), self.limit.saturating_sub(time))
+    }
+
+    fn is_heard(&self) -> bool {
+        !self.is_muted && !self.asking.is_catching_up()
+    }
 }
 
 #[derive(Clone, Debug, Default)]
@@ -90,8 +123,8 @@ pub(crate) struct Setting {
     pub(crate) outside: Arc<dyn Outside>,
 }
 
-/// Sets `globalThis.berthNative`, which the module "berth/shared" takes.
-pub(crate) fn install(ctx: &Ctx<'_>, shared: &Shared, setting: Setting) -> rquickjs::Result<()> {
+/// Sets `globalThis.berthNative`, which the module "berth/shared" takes, and returns it.
+pub(crate) fn install<'js>(ctx: &Ctx<'js>, shared: &Shared, setting: Setting) -> rquickjs::Result<Object<'js>> {
     let (native, Setting { sources, purpose, is_strict, is_uniform, outside }) = (Object::new(ctx.clone())?, setting);
     native.set("runsKinds", purpose != Purpose::Tests)?;
     native.set("isDevelopment", purpose == Purpose::Development)?;
@@ -128,7 +161,7 @@ pub(crate) fn install(ctx: &Ctx<'_>, shared: &Shared, setting: Setting) -> rquic
 
     let own = shared.clone();
     let write = move |sort, text: rquickjs::String<'_>| {
-        if !own.lock().is_muted {
+        if own.lock().is_heard() {
             outside.log(Line { sort, text: sources.unbundled(&text.to_string_lossy().unwrap_or_default()) });
         }
     };
@@ -140,7 +173,8 @@ pub(crate) fn install(ctx: &Ctx<'_>, shared: &Shared, setting: Setting) -> rquic
         (_, false) => write(Sort::Info, text),
     };
     native.set("log", Function::new(ctx.clone(), log)?)?;
-    ctx.globals().set("berthNative", native)
+    ctx.globals().set("berthNative", native.clone())?;
+    Ok(native)
 }
 
 fn state(ctx: Ctx<'_>, json: String) -> rquickjs::Result<rquickjs::Value<'_>> {

@@ -1,18 +1,20 @@
 //! The queue for a node's workers. Calls get a place in the order of their arrival, but slow ones leave one place to the others.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::sync::mpsc::{SyncSender, sync_channel};
 
 use parking_lot::Mutex;
 
 use berth_node_entity::script::{Options, Pace};
 
-#[derive(Debug)]
-pub(crate) struct Places(Mutex<State>);
+#[derive(Clone, Debug)]
+pub(crate) struct Places(Arc<Mutex<State>>);
 
 /// The right to use a worker.
-pub(crate) struct Place<'a> {
-    places: &'a Places,
+#[derive(Debug)]
+pub(crate) struct Place {
+    places: Places,
     pace: Pace,
 }
 
@@ -28,11 +30,11 @@ struct State {
 
 impl Places {
     pub(crate) fn new(options: Options) -> Self {
-        Self(Mutex::new(State { options, taken: 0, slow: 0, waiting: VecDeque::new() }))
+        Self(Arc::new(Mutex::new(State { options, taken: 0, slow: 0, waiting: VecDeque::new() })))
     }
 
     /// Blocks until there is a place. Every call that holds one has a time limit.
-    pub(crate) fn enter(&self, pace: Pace) -> Place<'_> {
+    pub(crate) fn enter(&self, pace: Pace) -> Place {
         let mut state = self.0.lock();
         if state.has_room(pace) {
             state.take(pace);
@@ -43,7 +45,7 @@ impl Places {
             // The sender leaves the queue only to send.
             let _ = turn.recv();
         }
-        Place { places: self, pace }
+        Place { places: self.clone(), pace }
     }
 
     /// The slow calls that have a place, or wait for one.
@@ -64,7 +66,7 @@ impl State {
     }
 }
 
-impl Drop for Place<'_> {
+impl Drop for Place {
     fn drop(&mut self) {
         let mut state = self.places.0.lock();
         state.taken -= 1;

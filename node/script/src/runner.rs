@@ -3,15 +3,16 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::time::Duration;
 
-use berth_node_entity::script::{Cause, Code, Failure, Function, Invocation, Options, Ran};
+use parking_lot::Mutex;
 
+use berth_node_entity::script::{Cause, Code, Failure, Invocation, Options, Ran};
+
+use crate::calls::{Asking, Exchange};
 use crate::machine::{Machine, Purpose};
 use crate::natives::Outside;
+use crate::witness::Witness;
 
-/// Evaluating all modules may take this many times as long as a call.
-const LOAD_FACTOR: u32 = 10;
 /// Two deployments must not displace each other while one spreads.
 const DEPLOYMENTS_MAX: usize = 2;
 
@@ -25,6 +26,8 @@ pub(crate) struct Runner {
 struct Known {
     code: Code,
     machine: Option<Machine>,
+    /// Set in development.
+    witness: Option<Arc<Mutex<Witness>>>,
 }
 
 impl Runner {
@@ -42,11 +45,15 @@ impl Runner {
         if self.known.len() == DEPLOYMENTS_MAX {
             self.known.pop_front();
         }
-        self.known.push_back(Known { code, machine: None });
+        let witness = || Arc::new(Mutex::new(Witness::new(code.clone(), self.options.time_max, self.outside.clone())));
+        let witness = self.options.is_development.then(witness);
+        self.known.push_back(Known { code, machine: None, witness });
     }
 
     pub(crate) fn describe(&self, code: &Code) -> Result<String, Failure> {
-        self.new_machine(code, false)?.describe(self.load_time_max())
+        let machine = Machine::new(code, self.purpose(), self.outside.clone(), None)?;
+        machine.load_all(code, self.options.time_max)?;
+        machine.describe(self.options.time_max)
     }
 
     /// Evaluates the modules of the selected code, unless a runtime has them.
@@ -56,60 +63,34 @@ impl Runner {
         Ok(())
     }
 
-    /// Runs the invocations one by one, as far as the caller takes their results.
-    pub(crate) fn invoke_each<'a>(&'a mut self, invocations: &'a [Invocation<'a>]) -> impl Iterator<Item = Ran> {
-        let mut filled: Option<String> = None;
-        invocations.iter().enumerate().map(move |(place, invocation)| {
-            let resumed =
-                filled.as_deref().map(|input| Invocation { function: Function::Decide, input, ..*invocation });
-            let ran = self.invoke(resumed.unwrap_or(*invocation));
-            filled = invocations.get(place + 1).and_then(|next| next.input_after(&ran));
-            ran
-        })
+    #[cfg(test)]
+    pub(crate) fn invoke(&mut self, invocation: Invocation<'_>) -> Ran {
+        self.invoke_after(invocation, Vec::new())
     }
 
-    /// Runs a function of the selected code.
-    pub(crate) fn invoke(&mut self, invocation: Invocation<'_>) -> Ran {
-        if invocation.function == Function::Resume {
-            return Ran::failed(Failure::new(Cause::Busy, "there is no reply to resume it with"));
-        }
+    /// Runs a function of the selected code. A decision that has run before gets the answers that it had then.
+    pub(crate) fn invoke_after(&mut self, invocation: Invocation<'_>, earlier: Vec<Exchange>) -> Ran {
         let machine = match self.take_machine() {
             Ok(machine) => machine,
             Err(failure) => return Ran::failed(failure),
         };
-        machine.mute(false);
-        let ran = machine.invoke(invocation, self.options.time_max);
-        let is_spent = ran.output.as_ref().is_err_and(|failure| matches!(failure.cause, Cause::Time | Cause::Memory));
-        if !is_spent && machine.is_clean() {
+        let ran = machine.invoke(invocation, Asking::after(earlier), self.options.time_max);
+        if machine.is_clean_after(&ran) {
             self.keep(machine);
         }
-        match ran.output {
-            Ok(output) if self.options.is_development && invocation.function == Function::Decide => {
-                Ran { output: self.confirm(invocation, output), ..ran }
-            }
-            _ => ran,
-        }
-    }
-
-    /// Runs a decision again in a fresh runtime.
-    fn confirm(&self, invocation: Invocation<'_>, output: String) -> Result<String, Failure> {
-        let fresh = self.new_machine(&self.selected()?.code, true)?;
-        if fresh.invoke(invocation, self.options.time_max).output? == output {
-            return Ok(output);
-        }
-        Err(Failure::invalid(
-            "the command gives another result in a fresh runtime, so the kind depends on a variable of its module; keep such \
-             values in the state. The variable may also be the cache of a package, as with luxon's DateTime.local",
-        ))
-    }
-
-    fn selected(&self) -> Result<&Known, Failure> {
-        self.known.back().ok_or_else(|| Failure::new(Cause::Busy, "the worker has no code"))
+        ran
     }
 
     fn take_machine(&mut self) -> Result<Machine, Failure> {
-        let kept = self.known.back_mut().and_then(|known| known.machine.take());
-        kept.map_or_else(|| self.new_machine(&self.selected()?.code, true), Ok)
+        let purpose = self.purpose();
+        let known = self.known.back_mut().ok_or_else(|| Failure::new(Cause::Busy, "the worker has no code"))?;
+        if let Some(machine) = known.machine.take() {
+            return Ok(machine);
+        }
+        let machine = Machine::new(&known.code, purpose, self.outside.clone(), known.witness.clone())?;
+        machine.mute();
+        machine.load_all(&known.code, self.options.time_max)?;
+        Ok(machine)
     }
 
     fn keep(&mut self, machine: Machine) {
@@ -118,16 +99,7 @@ impl Runner {
         }
     }
 
-    fn new_machine(&self, code: &Code, is_muted: bool) -> Result<Machine, Failure> {
-        let purpose = if self.options.is_development { Purpose::Development } else { Purpose::Production };
-        let machine = Machine::new(code, purpose, self.outside.clone())?;
-        machine.mute(is_muted);
-        machine.load(code.modules.keys().map(String::as_str), self.load_time_max())?;
-        machine.seal(self.load_time_max())?;
-        Ok(machine)
-    }
-
-    fn load_time_max(&self) -> Duration {
-        self.options.time_max.saturating_mul(LOAD_FACTOR)
+    fn purpose(&self) -> Purpose {
+        if self.options.is_development { Purpose::Development } else { Purpose::Production }
     }
 }

@@ -1,5 +1,5 @@
-//! `run` and `read` as a decision sees them. Deciding never waits: a call without an answer ends the attempt, and the
-//! [driver](super::driver) repeats the decision with one more answer.
+//! `run` and `read` as a decision sees them. A script waits in its engine for the answer. A kind in Rust never waits: a call without
+//! an answer ends the attempt, and the [driver](super::driver) repeats the decision with one more answer.
 
 use std::sync::Arc;
 
@@ -8,20 +8,27 @@ use serde_json::Value;
 
 use crate::ambient;
 use crate::erased::{Error, State};
+use crate::script::Waiting;
 use crate::{Context, Entity, Message};
 
 /// The text of the failure where no driver can repeat the decision.
 const UNANSWERED: &str = "run and read work only while a node or a test runs decide, and not in a replicated kind";
 
+/// A call of `run` or `read` that needs an answer.
+#[derive(Debug)]
+pub struct Question {
+    pub(crate) ask: Ask,
+    /// Set for a script, whose decision ends if this is dropped.
+    pub(crate) waiting: Option<Waiting>,
+}
+
 /// One call of `run` or `read`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Ask {
+pub(crate) struct Ask {
     pub(crate) kind: String,
     pub(crate) id: String,
     /// `None` for `read`.
     pub(crate) run: Option<Run>,
-    /// The call as a script wrote it, which the next attempt compares. Empty for a kind in Rust.
-    pub(crate) written: String,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -89,7 +96,7 @@ impl Context<'_> {
     pub fn run(&self, message: Message) -> Value {
         let is_plain = message.answer.is_none() && message.at.is_none() && message.tag.is_none() && message.is_checked;
         let run = Run { body: message.body_json(), command: message.command, if_exists: message.if_exists };
-        let ask = Ask { kind: message.kind, id: message.id, run: Some(run), written: String::new() };
+        let ask = Ask { kind: message.kind, id: message.id, run: Some(run) };
         let mistake = "run returns the reply at once, so its message cannot have answer, tag, at or unchecked";
         serde_json::from_slice(&answer(if is_plain { Ok(ask) } else { Err(mistake) }).json).unwrap_or_default()
     }
@@ -117,7 +124,7 @@ impl Context<'_> {
 pub(crate) fn interruption(kind: &'static str) -> Option<Error> {
     let asking = ambient::current(|ambient| ambient.asking.take()).flatten()?;
     let message = match asking.end {
-        Some(Ok(ask)) => return Some(Error::Asks(Box::new(ask))),
+        Some(Ok(ask)) => return Some(Error::Asks(Box::new(Question { ask, waiting: None }))),
         Some(Err(message)) => message,
         None if asking.taken < asking.answers.len() => Asking::OTHER,
         None => return None,
@@ -126,7 +133,7 @@ pub(crate) fn interruption(kind: &'static str) -> Option<Error> {
 }
 
 fn read(kind: &str, id: &str) -> Arc<Asked> {
-    answer(Ok(Ask { kind: kind.to_owned(), id: id.to_owned(), run: None, written: String::new() }))
+    answer(Ok(Ask { kind: kind.to_owned(), id: id.to_owned(), run: None }))
 }
 
 fn answer(ask: Result<Ask, &'static str>) -> Arc<Asked> {

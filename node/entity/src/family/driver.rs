@@ -1,5 +1,5 @@
 //! Decides a command together with the commands that it runs on relatives. It works on copies, so the caller may discard the
-//! result. No kind's code is re-entered: an attempt has ended before the command that it asks for is decided.
+//! result. A script waits while the command that it asks for is decided. The attempt of a kind in Rust has ended by then.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use super::attempts::Attempts;
 use super::life::drop_idle_tombstone;
 use super::{
     ASKS_MAX, Ask, Asked, Deciding, ENTITIES_MAX, Group, Halt, LastState, Life, Member, NO_PARENT_DETAIL, NOT_FOUND,
-    Relative, Run, RunStep, may_erase, only_erases, retired, settle, state_to_erase,
+    Question, Relative, Run, RunStep, may_erase, only_erases, retired, settle, state_to_erase,
 };
 use crate::access::RETIRED;
 use crate::ambient::{Ambient, random_value};
@@ -53,9 +53,8 @@ pub fn decide_observed(
         asks: 0,
         spent_before: Host::spent(),
     };
-    let mut attempts = driver.begin(0, context.key, (command, context.principal), ambient);
-    attempts.ahead = first.map(|ask| Err(Error::Asks(ask)));
-    let (verdict, refuser) = match driver.decide_own(attempts) {
+    let attempts = driver.begin(0, context.key, (command, context.principal), ambient);
+    let (verdict, refuser) = match driver.decide_own(attempts, first) {
         Ok(accepted) => (Verdict::Accepted(accepted), None),
         Err(End::Rejected(rejected, refuser)) => (Verdict::Rejected(rejected), refuser),
         Err(End::Halt(halt)) => return Err(halt),
@@ -98,12 +97,12 @@ enum End {
 }
 
 impl Driver<'_> {
-    fn decide_own(&mut self, attempts: Attempts<'_>) -> Result<Accepted, End> {
+    fn decide_own(&mut self, attempts: Attempts<'_>, first: Option<Box<Question>>) -> Result<Accepted, End> {
         if let Some(parent) = self.entries[0].key.parent() {
             self.place_of(parent)?;
         }
         self.check_ancestors(0)?;
-        let accepted = self.repeat(0, attempts)?;
+        let accepted = self.complete(0, attempts, first)?;
         self.check_totals(&accepted)?;
         // An entity whose decision was running counted as existing. It may have ended without creating itself.
         let is_written = |(place, entry): (usize, &Entry)| match place {
@@ -132,16 +131,22 @@ impl Driver<'_> {
         entry.is_deciding = true;
         let context = Context { now: self.now, key, version: entry.version(), principal };
         let (kind, state) = (entry.kind.clone(), entry.state());
-        Attempts { kind, state, command, context, ambient, answers: Vec::new(), ahead: None }
+        Attempts { kind, state, command, context, ambient, answers: Vec::new() }
     }
 
-    /// Repeats a decision until it has all its answers.
-    fn repeat(&mut self, place: usize, mut attempts: Attempts<'_>) -> Result<Accepted, End> {
+    /// Answers the calls of a decision until it ends. `first` is its first call, if it has begun already.
+    fn complete(
+        &mut self,
+        place: usize,
+        mut attempts: Attempts<'_>,
+        first: Option<Box<Question>>,
+    ) -> Result<Accepted, End> {
+        if first.is_none() {
+            self.check_script(&*attempts.kind)?;
+        }
+        let mut decided = first.map_or_else(|| attempts.run(), |question| Err(Error::Asks(question)));
         loop {
-            if attempts.ahead.is_none() {
-                self.check_script(&*attempts.kind)?;
-            }
-            match attempts.ahead.take().unwrap_or_else(|| attempts.run()) {
+            match decided {
                 Ok(Verdict::Accepted(mut accepted)) => {
                     drop_idle_tombstone(self.entries[place].life(), &mut accepted);
                     self.entries[place].is_deciding = false;
@@ -150,16 +155,18 @@ impl Driver<'_> {
                 Ok(Verdict::Rejected(rejected)) => {
                     return Err(End::Rejected(rejected, Some(attempts.context.key.clone())));
                 }
-                Err(Error::Asks(ask)) => {
-                    let (json, state) = self.answer(&mut attempts, &ask)?;
-                    attempts.answers.push(Arc::new(Asked { ask: *ask, json, state }));
+                Err(Error::Asks(question)) => {
+                    let Question { ask, waiting } = *question;
+                    let (json, state) = self.answer(&attempts, &ask)?;
+                    self.check_script(&*attempts.kind)?;
+                    decided = attempts.go_on(waiting, Asked { ask, json, state });
                 }
                 Err(error) => return Err(error.into()),
             }
         }
     }
 
-    fn answer(&mut self, asker: &mut Attempts<'_>, ask: &Ask) -> Result<(Bytes, Option<State>), End> {
+    fn answer(&mut self, asker: &Attempts<'_>, ask: &Ask) -> Result<(Bytes, Option<State>), End> {
         let (from, kind) = (asker.context.key, asker.kind.name());
         self.asks += 1;
         check_size(kind, "the calls of run and read", self.asks, ASKS_MAX)?;
@@ -174,7 +181,7 @@ impl Driver<'_> {
         match &ask.run {
             Some(run) => {
                 (self.observer)(RunStep::Began { kind: &ask.kind, command: &run.command });
-                let reply = self.run(asker, ask, place, run);
+                let reply = self.run(asker, place, run);
                 (self.observer)(reply.as_ref().map_or_else(End::step, |_| RunStep::Accepted));
                 Ok((reply?, None))
             }
@@ -191,7 +198,7 @@ impl Driver<'_> {
     }
 
     /// Returns the reply.
-    fn run(&mut self, asker: &mut Attempts<'_>, ask: &Ask, place: usize, run: &Run) -> Result<Bytes, End> {
+    fn run(&mut self, asker: &Attempts<'_>, place: usize, run: &Run) -> Result<Bytes, End> {
         let Run { command: name, body, if_exists } = run;
         let kind = self.entries[place].kind.clone();
         let (sender, receiver) = (asker.kind.name(), kind.name());
@@ -222,10 +229,8 @@ impl Driver<'_> {
         if let Some(migration) = self.migration(place)? {
             self.entries[place].add(migration);
         }
-        let mut attempts = self.begin(place, &key, (&command, &principal), ambient);
-        self.check_script(&*kind)?;
-        attempts.run_ahead_with(asker, ask);
-        let accepted = match self.repeat(place, attempts) {
+        let attempts = self.begin(place, &key, (&command, &principal), ambient);
+        let accepted = match self.complete(place, attempts, None) {
             Err(End::Halt(Halt::Failed(Error::Invalid { detail, .. }))) => return Err(invalid(detail)),
             decided => decided?,
         };

@@ -21,8 +21,8 @@ use crate::ambient::Ambient;
 use crate::erased::{Accepted, Command, Error, Kind, State, Verdict};
 use crate::{Context, EntityKey, Registry};
 
-pub use asking::Ask;
-pub(crate) use asking::{Asked, Asking, Run, interruption};
+pub use asking::Question;
+pub(crate) use asking::{Ask, Asked, Asking, Run, interruption};
 pub use berth_types::index::schema::REFERENCE as REF;
 pub(crate) use declarations::{check_erasing, check_kind, undeclared_erasure};
 pub use driver::{decide, decide_observed};
@@ -34,7 +34,7 @@ pub use removal::{
 
 /// Limit on the entities of one command, including its own and all ancestors.
 pub const ENTITIES_MAX: usize = 32;
-/// Limit on the calls of `run` and `read` in one command. Each one repeats a decision.
+/// Limit on the calls of `run` and `read` in one command. Each one repeats the decision of a kind in Rust.
 pub const ASKS_MAX: usize = 128;
 /// Interval at which a timer rings again if it has used `run` or `read` and changed nothing, because the cause may be a relative.
 /// It rings in the next such interval, and so within a minute.
@@ -64,7 +64,7 @@ pub struct Deciding<'a> {
     pub context: Context<'a>,
     pub ambient: Ambient,
     /// The result of the first attempt, if the caller has made it with the same inputs.
-    pub first: Option<Box<Ask>>,
+    pub first: Option<Box<Question>>,
     /// False on a thread that must not wait for a script.
     pub may_block: bool,
 }

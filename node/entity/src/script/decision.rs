@@ -36,9 +36,6 @@ pub(super) struct Head<'a> {
     pub(super) calls: Vec<Called>,
     pub(super) delete: bool,
     pub(super) erase: bool,
-    /// The call of `run` or `read` that has ended the attempt. No other member counts then.
-    #[serde(borrow)]
-    pub(super) asks: Option<&'a RawValue>,
     /// The timer of the state after the events.
     #[serde(borrow)]
     pub(super) due: Option<&'a RawValue>,
@@ -170,13 +167,13 @@ impl Head<'_> {
 }
 
 impl Asks {
-    pub(super) fn into_ask(self, written: &str, strip: Strip<'_>) -> Ask {
+    pub(super) fn into_ask(self, strip: Strip<'_>) -> Ask {
         let Self { kind, id, command, body, if_exists } = self;
         let run = command.map(|command| {
             let body = strip((&kind, &command), body.get()).unwrap_or_else(|| body.get().to_owned());
             Run { command, body, if_exists }
         });
-        Ask { kind, id, run, written: written.to_owned() }
+        Ask { kind, id, run }
     }
 }
 

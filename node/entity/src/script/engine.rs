@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::decision::Head;
 use super::{Failure, Modules};
 
 /// The rules under which new deployments run. See [`Manifest::runtime`](super::Manifest::runtime).
@@ -27,7 +26,8 @@ pub trait Engine: fmt::Debug + Send + Sync {
     /// Loads the modules ahead of their first use. An error means that the engine cannot run them.
     fn load(&self, code: &Code) -> Result<(), Failure>;
 
-    /// Runs the invocations in order. It returns the result of at least the first one, and may leave out any after that.
+    /// Runs the invocations in order. It returns the result of at least the first one, and may leave out any after that. A result that
+    /// is [paused](Ran::paused) is the last one. While this thread has such a result, the call waits for no other worker.
     fn invoke(&self, code: &Code, invocations: &[Invocation<'_>], pace: Pace) -> Vec<Ran>;
 
     fn activity(&self) -> Activity;
@@ -39,6 +39,20 @@ pub trait Engine: fmt::Debug + Send + Sync {
 
     /// Forgets the lines that may quote this entity's data.
     fn forget(&self, _kind: &str, _id: &str) {}
+}
+
+/// A decision that waits in its engine for the answer to `run` or `read`. Dropping it ends the decision.
+pub trait Paused: fmt::Debug + Send + Sync {
+    /// Lets the call return, and blocks until the decision ends or pauses again. `code` and `invocation` are those with which it began.
+    fn resume(self: Box<Self>, code: &Code, invocation: Invocation<'_>, answer: Answer) -> Ran;
+}
+
+/// The result of `run` or `read`.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Answer {
+    pub json: String,
+    /// True if the decision has now seen fields of a deployment that was rolled back.
+    pub has_newer_fields: bool,
 }
 
 /// A line that a script has written with `console`.
@@ -100,9 +114,6 @@ pub enum Function {
     Migrate,
     /// Takes the pair of an event's type and data. Returns the state after it, as a [patch](super::patch).
     Replay,
-    /// `Decide` for a decision that has asked to run the invocation before it. Its input ends with a blank for that one's reply.
-    /// An engine [fills it in](Invocation::input_after), or else lets the invocation fail.
-    Resume,
 }
 
 /// How long a script is expected to run.
@@ -115,10 +126,14 @@ pub enum Pace {
 }
 
 /// The result of an invocation.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Debug, Serialize, Deserialize)]
 pub struct Ran {
     pub output: Result<String, Failure>,
+    /// Since the invocation began, or was last resumed.
     pub processor_time: Duration,
+    /// Set if the decision waits. `output` is then its call of `run` or `read`, as JSON.
+    #[serde(skip)]
+    pub paused: Option<Box<dyn Paused>>,
 }
 
 /// What an engine does now, and what it has done since its start.
@@ -133,16 +148,6 @@ pub struct Activity {
     pub slow_calls: usize,
     /// True if there is no worker, and the last attempt to start one has failed.
     pub cannot_start: bool,
-}
-
-impl Invocation<'_> {
-    /// The input with which a [`Function::Resume`] runs as a decision. `None` unless `previous` is an accepted decision.
-    pub fn input_after(&self, previous: &Ran) -> Option<String> {
-        let start = self.input.strip_suffix("null]]]").filter(|_| self.function == Function::Resume)?;
-        let head: Head<'_> = serde_json::from_str(previous.output.as_ref().ok()?.split('\n').next()?).ok()?;
-        let reply = head.reply.map_or("null", |reply| reply.get());
-        (head.rejected.is_none() && head.asks.is_none()).then(|| format!("{start}{reply}]]]"))
-    }
 }
 
 impl Default for Options {
@@ -182,8 +187,12 @@ impl Code {
 }
 
 impl Ran {
+    pub fn new(output: Result<String, Failure>, processor_time: Duration) -> Self {
+        Self { output, processor_time, paused: None }
+    }
+
     /// The result of a script that has not run.
     pub fn failed(failure: Failure) -> Self {
-        Self { output: Err(failure), processor_time: Duration::ZERO }
+        Self::new(Err(failure), Duration::ZERO)
     }
 }

@@ -76,6 +76,12 @@ impl Host {
         MEASURED.get().1
     }
 
+    /// Adds to the processor time that this thread [measures](Self::measure).
+    pub fn spend(processor_time: Duration) {
+        let (pace, before) = MEASURED.get();
+        MEASURED.set((pace, before + processor_time));
+    }
+
     /// Counts the processor time that an attempt has taken.
     pub fn charge(&self, attempt: Attempt<'_>, processor_time: Duration, time_micros: u64) {
         lock(&self.usage).charge(attempt, processor_time, time_micros);
@@ -134,22 +140,11 @@ impl Host {
     }
 
     /// Runs one invocation, as part of what this thread [measures](Self::measure).
-    pub(super) fn invoke(&self, code: &Code, invocation: Invocation<'_>) -> Result<String, Failure> {
-        self.invoke_all(code, &[invocation]).0
-    }
-
-    /// Like [`Self::invoke`] for the first invocation. Also returns the output of a second one, if that has run and not failed.
-    pub(super) fn invoke_all(
-        &self,
-        code: &Code,
-        invocations: &[Invocation<'_>],
-    ) -> (Result<String, Failure>, Option<String>) {
-        let (pace, before) = MEASURED.get();
-        let results = self.engine.invoke(code, invocations, pace);
-        MEASURED.set((pace, before + results.iter().map(|ran| ran.processor_time).sum::<Duration>()));
-        let mut outputs = results.into_iter().map(|Ran { output, .. }| output);
-        let first = outputs.next().unwrap_or_else(|| Err(Failure::new(Cause::Busy, "it has not run")));
-        (first, outputs.next().and_then(Result::ok))
+    pub(super) fn invoke(&self, code: &Code, invocation: Invocation<'_>) -> Ran {
+        let ran = self.engine.invoke(code, &[invocation], MEASURED.get().0).pop();
+        let ran = ran.unwrap_or_else(|| Ran::failed(Failure::new(Cause::Busy, "it has not run")));
+        Self::spend(ran.processor_time);
+        ran
     }
 }
 

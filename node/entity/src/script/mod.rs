@@ -37,7 +37,8 @@ pub use changes::Change;
 pub use delta::{is_splice, shown, shown_slice, state_version_of};
 pub use deployment::{Deployment, Modules, Unreadable};
 pub use engine::{
-    Activity, BATCH_TIME_MAX, Code, Engine, Function, Invocation, Options, Output, Pace, RUNTIME, Ran, STRICT_RUNTIME,
+    Activity, Answer, BATCH_TIME_MAX, Code, Engine, Function, Invocation, Options, Output, Pace, Paused, RUNTIME, Ran,
+    STRICT_RUNTIME,
 };
 pub use evolution::Terms;
 pub use failure::{Cause, Failure, Place};
@@ -49,6 +50,7 @@ pub use manifest::{Definition, Manifest, Migrate};
 pub(crate) use newer::NewerFields;
 pub use origins::{Origin, Origins};
 pub use running::Request;
+pub(crate) use running::Waiting;
 pub use usage::{BusyEntity, CommandTotals};
 
 /// Type of the event that gives an entity the state of a higher version. Its data is `{"from":0,"to":1}`.

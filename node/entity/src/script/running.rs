@@ -18,8 +18,8 @@ use super::kind::Stored;
 use super::manifest::in_script_terms;
 use super::newer::Names;
 use super::{
-    Cause, Failure, Function, Host, Invocation, MIGRATED, Migrate, Pace, Ran, ScriptCommand, ScriptKind, defaults,
-    delta, interned, schemas,
+    Answer, Cause, Failure, Function, Host, Invocation, MIGRATED, Migrate, Pace, Paused, Ran, ScriptCommand,
+    ScriptKind, defaults, delta, interned, schemas,
 };
 use crate::ambient::{self, Ambient};
 use crate::call::check_calls;
@@ -27,6 +27,7 @@ use crate::erased::{
     Accepted, Command, DETAIL_BYTES_MAX, EVENT_BYTES_MAX, EVENTS_MAX, Error, Kind, Rejected, STATE_BYTES_MAX, State,
     Verdict, check_messages, check_size,
 };
+use crate::family::Question;
 use crate::json::shorten;
 use crate::violations::Violation;
 use crate::{Context, Timestamp, family};
@@ -48,6 +49,13 @@ pub struct Request {
     newer: Names,
     input: String,
     seed: u128,
+}
+
+/// A decision that waits for the answer to its call of `run` or `read`.
+#[derive(Debug)]
+pub(crate) struct Waiting {
+    request: Request,
+    paused: Box<dyn Paused>,
 }
 
 impl Request {
@@ -76,8 +84,7 @@ impl ScriptKind {
             Cow::Owned(filled) => Some(filled),
         };
         let ambient = ambient::current(|ambient| ambient.clone()).unwrap_or_default();
-        let answers = ambient.asking.iter().flat_map(|asking| &asking.answers).map(|asked| &asked.json[..]);
-        let newer = self.newer.found_in(answers.chain([&self.stored(state)?.json[..]]));
+        let newer = self.newer.found_in([&self.stored(state)?.json[..]]);
         let (input, seed) = (input(command, context, &ambient, !newer.is_empty()), ambient.seed());
         Ok(Request { kind: self.name, command: command.name, state: state.clone(), filled, newer, input, seed })
     }
@@ -91,20 +98,25 @@ impl ScriptKind {
         }
     }
 
-    /// The second step for `first`, and then for the decision that has asked for it, whose last answer is still blank. The second
-    /// output is missing if that has not run, or has failed.
-    pub(crate) fn run_and_resume(&self, first: &Request, asker: &Request) -> (Result<String, Failure>, Option<String>) {
-        let invocations = [first.invocation(), Invocation { function: Function::Resume, ..asker.invocation() }];
-        // The worker would pass on a reply that still has its newer fields.
-        let invocations = &invocations[..if first.newer.is_empty() { 2 } else { 1 }];
-        self.running_host().map_or_else(|failure| (Err(failure), None), |host| host.invoke_all(&self.code, invocations))
+    /// The third step: checks the result of a request. It runs no script.
+    pub fn verdict(&self, request: Request, ran: Ran) -> Result<Verdict, Error> {
+        let function = format!("decide.{}", request.command);
+        let output = ran.output.map_err(|failure| self.explained(&function, request.invocation(), failure))?;
+        let Some(paused) = ran.paused else { return self.read_decision(&function, &request, &output) };
+        let strip = |command: (&str, &str), body: &str| self.newer.strip_body(&request.newer, command, body);
+        let ask = self.read::<Asks>(&function, &output)?.into_ask(&strip);
+        Err(Error::Asks(Box::new(Question { ask, waiting: Some(Waiting { request, paused }) })))
     }
 
-    /// The third step: checks the output of a request. It runs no script.
-    pub fn verdict(&self, request: &Request, output: Result<String, Failure>) -> Result<Verdict, Error> {
-        let function = format!("decide.{}", request.command);
-        let output = output.map_err(|failure| self.explained(&function, request.invocation(), failure))?;
-        self.read_decision(&function, request, &output)
+    /// Lets a decision go on with the answer to its call.
+    pub(crate) fn resume(&self, Waiting { mut request, paused }: Waiting, json: &[u8]) -> Result<Verdict, Error> {
+        request.newer.add(self.newer.found_in([json]));
+        let text = String::from_utf8(json.to_vec());
+        let json = text.map_err(|error| Error::StateUnreadable { kind: self.name, message: error.to_string() })?;
+        let answer = Answer { json, has_newer_fields: !request.newer.is_empty() };
+        let ran = paused.resume(&self.code, request.invocation(), answer);
+        Host::spend(ran.processor_time);
+        self.verdict(request, ran)
     }
 
     /// The time of the state's timer. It is remembered with the state, so an entity in memory needs no script for it.
@@ -203,7 +215,8 @@ impl ScriptKind {
         context: &Context<'_>,
     ) -> Result<Verdict, Error> {
         let request = self.request(state, command, context)?;
-        self.verdict(&request, self.running_host().and_then(|host| host.invoke(&self.code, request.invocation())))
+        let ran = self.run_one(request.invocation());
+        self.verdict(request, ran)
     }
 
     fn read_decision(&self, function: &str, request: &Request, output: &str) -> Result<Verdict, Error> {
@@ -213,9 +226,6 @@ impl ScriptKind {
         let mut head: Head<'_> = self.read(function, lines.next().unwrap_or_default())?;
         if !newer.is_empty() {
             head.strip(self.name, &strip);
-        }
-        if let Some(written) = head.asks.map(RawValue::get) {
-            return Err(Error::Asks(Box::new(self.read::<Asks>(function, written)?.into_ask(written, &strip))));
         }
         if let Some((pointer, detail)) = head.invalid.first() {
             let violations = head.invalid.iter().map(|(pointer, detail)| Violation::new(pointer, detail.clone()));
@@ -387,8 +397,11 @@ impl ScriptKind {
     /// `name` is that of the script's function, for failures without a place.
     pub(super) fn invoke(&self, name: &str, function: Function, state: &str, input: &str) -> Result<String, Error> {
         let invocation = Invocation { kind: self.name, function, state, input, seed: 0 };
-        let output = self.running_host().and_then(|host| host.invoke(&self.code, invocation));
-        output.map_err(|failure| self.explained(name, invocation, failure))
+        self.run_one(invocation).output.map_err(|failure| self.explained(name, invocation, failure))
+    }
+
+    fn run_one(&self, invocation: Invocation<'_>) -> Ran {
+        self.running_host().map_or_else(Ran::failed, |host| host.invoke(&self.code, invocation))
     }
 
     /// Adds advice, if a large state may be the cause of a failure.
@@ -445,14 +458,5 @@ fn input(command: &ScriptCommand, context: &Context<'_>, ambient: &Ambient, has_
         has_newer_fields,
     );
     // Texts and numbers always encode.
-    let mut input =
-        format!("[{},{}", command.body, serde_json::to_string(&rest).unwrap_or_default().trim_start_matches('['));
-    if let Some(asking) = &ambient.asking {
-        let pair = |asked: &Arc<family::Asked>| {
-            format!("[{},{}]", json!(asked.ask.written), String::from_utf8_lossy(&asked.json))
-        };
-        input.pop();
-        input.extend([",[", &asking.answers.iter().map(pair).collect::<Vec<_>>().join(","), "]]"]);
-    }
-    input
+    format!("[{},{}", command.body, serde_json::to_string(&rest).unwrap_or_default().trim_start_matches('['))
 }

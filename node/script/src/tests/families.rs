@@ -1,10 +1,6 @@
 //! `run`, `read` and `erase` in scripts, and the families that a deployment may have.
 
-use berth_node_entity::script::{Activity, Code, Engine, Invocation, Pace, Ran, Terms};
-use parking_lot::Mutex;
-
 use super::*;
-use crate::pool::Pool;
 
 /// The kind `a`, whose command `go` adds up, and its child `a.b`, whose command `go` has this function.
 fn family(decide: &str, more: &str) -> String {
@@ -23,35 +19,6 @@ fn parent_of(session: &mut Session) -> Value {
     session.step(json!({ "step": "look-at", "entity": "a/x" })).unwrap()
 }
 
-/// Notes the number of invocations in each round trip.
-#[derive(Debug)]
-struct Counting(Pool, Arc<Mutex<Vec<usize>>>);
-
-impl Engine for Counting {
-    fn options(&self) -> Options {
-        self.0.options()
-    }
-
-    fn describe(&self, code: &Code) -> Result<String, Failure> {
-        self.0.describe(code)
-    }
-
-    fn load(&self, code: &Code) -> Result<(), Failure> {
-        self.0.load(code)
-    }
-
-    fn invoke(&self, code: &Code, invocations: &[Invocation<'_>], pace: Pace) -> Vec<Ran> {
-        let results = self.0.invoke(code, invocations, pace);
-        // A worker may stop early on a busy machine. Each result that it leaves out costs a round trip later.
-        self.1.lock().push(results.iter().filter(|ran| ran.output.is_ok()).count());
-        results
-    }
-
-    fn activity(&self) -> Activity {
-        self.0.activity()
-    }
-}
-
 #[test]
 fn runs_return_replies_in_order() {
     let decide = "(_, { n }, { run, read, randomId }) => {
@@ -66,17 +33,80 @@ fn runs_return_replies_in_order() {
     assert_eq!(parent_of(&mut session), json!({ "n": 5 }));
 }
 
+/// A child whose command runs the code in its body, in which `nest(code)` has the next child do the same.
+fn nesting(host: &Arc<Host>) -> Session {
+    let decide = "(_, { n }, context) => { const { run, read, randomId } = context; \
+        const nest = (n) => run({ kind: 'a.b', id: `${context.id}1`, command: 'go', body: { n } }); \
+        return { ...set(1), reply: eval(n) }; }";
+    child(host, decide, "")
+}
+
+fn reply_to(session: &mut Session, code: &str) -> Result<Value, String> {
+    go(session, json!({ "n": code })).map(|mut seen| seen["reply"].take())
+}
+
 #[test]
-fn a_worker_resumes_the_asking_decision() {
-    let trips = Arc::new(Mutex::new(Vec::new()));
-    let host = Host::new(Arc::new(Counting(Pool::new(PATIENT), trips.clone())));
-    let mut session = child(&host, "(_, __, { run }) => set([add(run, 1)[0], add(run, 1)[0]])", "");
-    let has_resumed_both = (1..=20).any(|round| {
-        trips.lock().clear();
-        assert_eq!(go(&mut session, json!({})).unwrap()["state"]["n"], json!([2 * round - 1, 2 * round]));
-        *trips.lock() == [1, 2, 2]
+fn a_decision_runs_once_however_often_it_asks() {
+    let host = crate::host(Options { workers: 1, ..PATIENT });
+    let mut session = nesting(&host);
+    let code = "console.log('begun'); calls++; add(run, 1); read('a', 'x'); nest('console.log(`inner`); 0'); console.log('ended'); calls";
+    assert_eq!(reply_to(&mut session, code), Ok(json!(1)));
+    let lines: Vec<_> = host.output(0).into_iter().map(|line| format!("{} {}", line.id.unwrap(), line.text)).collect();
+    assert_eq!(lines, ["x/1 begun", "x/11 inner", "x/1 ended"]);
+}
+
+#[test]
+fn a_nested_command_leaves_the_clock_and_the_random_values_alone() {
+    let around = |between: &str| {
+        let code = format!("const first = randomId(); {between}; [first, randomId(), Math.random(), Date.now()]");
+        reply_to(&mut nesting(&crate::host(PATIENT)), &code).unwrap()
+    };
+    assert_eq!(around("nest('nest(`Math.random()`) + randomId()')"), around("0"));
+}
+
+#[test]
+#[expect(clippy::disallowed_methods, reason = "real threads compete for a real worker")]
+fn one_worker_serves_deep_nesting_on_many_threads() {
+    let host = crate::host(Options { workers: 1, ..PATIENT });
+    let sessions: Vec<_> = (0..4).map(|_| nesting(&host)).collect();
+    std::thread::scope(|scope| {
+        for mut session in sessions {
+            let code = "context.id.length < 30 ? nest(n) + 1 : 0";
+            scope.spawn(move || (0..3).for_each(|_| assert_eq!(reply_to(&mut session, code), Ok(json!(27)))));
+        }
     });
-    assert!(has_resumed_both, "{trips:?}");
+    assert_eq!((host.activity().workers, host.activity().workers_lost), (1, 0));
+}
+
+#[test]
+fn a_failure_in_a_nested_command_ends_only_that_command() {
+    let mut session = nesting(&crate::host(Options { time_max: Duration::from_millis(300), workers: 1, ..PATIENT }));
+    for (inner, cause) in [
+        ("for (;;);", "it ran longer than"),
+        ("Array(2 ** 32 - 1).includes(1)", "it ran longer than"),
+        ("new Uint8Array(1 << 27)", "64 MiB"),
+        ("null.x", "TypeError"),
+    ] {
+        let code = format!("add(run, 1); try {{ nest({}) }} catch {{}} 0", json!(inner));
+        let error = reply_to(&mut session, &code).unwrap_err();
+        assert!(error.contains(cause), "{inner}: {error}");
+        assert_eq!(reply_to(&mut session, "nest('add(run, 0)[0]')"), Ok(json!(0)), "after {inner}");
+    }
+    let mut session = nesting(&crate::host(Options { workers: 1, ..PATIENT }));
+    let chain = "let all = [1].values(); for (let n = 0; n < 150_000; n++) all = all.filter(Boolean); all.next()";
+    assert!(reply_to(&mut session, &format!("nest({})", json!(chain))).unwrap_err().contains("crashed the engine"));
+    assert_eq!(reply_to(&mut session, "nest('1')"), Ok(json!(1)));
+}
+
+#[test]
+fn a_rejection_of_a_relative_cannot_be_caught() {
+    for host in [crate::host(PATIENT), crate::simulated_host(PATIENT)] {
+        let mut session = nesting(&host);
+        let code = "add(run, 5); for (const inner of ['add(run, -1)', 'add(run, 1)']) try { nest(inner) } catch {} 0";
+        let seen = go(&mut session, json!({ "n": code })).unwrap();
+        assert_eq!((&seen["refusals"][0]["code"], &seen["version"]), (&json!("negative"), &json!(0)));
+        assert_eq!(reply_to(&mut session, "add(run, 2); nest('add(run, 1)[0]')"), Ok(json!(3)));
+    }
 }
 
 #[test]
@@ -84,8 +114,6 @@ fn mistakes_with_relatives_fail_the_command() {
     let decide = "(_, { n }, { run, read }) => [
         () => { try { add(run, 1); } catch { return set('caught'); } return set('answered'); },
         () => { try { run({ kind: 'a', id: 'x', comand: 'go' }); } catch {} return set(0); },
-        () => { add(run, calls++); return set(0); },
-        () => { if (calls++ % 2 === 1) read('a', 'x'); return set(0); },
         () => { run({ kind: 'a', id: 'y', command: 'go' }); return set(0); },
         () => { run({ kind: 'a.b', id: 'x/1', command: 'go' }); return set(0); },
         () => { read('a', undefined); return set(0); },
@@ -93,18 +121,9 @@ fn mistakes_with_relatives_fail_the_command() {
     ][n]()";
     let mut session = child(&crate::host(Options { workers: 1, ..PATIENT }), decide, "");
     assert_eq!(go(&mut session, json!({ "n": 0 })).unwrap()["state"]["n"], "answered");
-    let expected = [
-        "unknown member comand",
-        "something else",
-        "something else",
-        "another family",
-        "cycle",
-        "as strings",
-        "`erasing`",
-    ];
+    let expected = ["unknown member comand", "another family", "cycle", "as strings", "`erasing`"];
     for (n, expected) in (1..).zip(expected) {
-        // The fourth function reads in every other attempt.
-        let error = go(&mut session, json!({ "n": n })).and_then(|_| go(&mut session, json!({ "n": n }))).unwrap_err();
+        let error = go(&mut session, json!({ "n": n })).unwrap_err();
         assert!(error.contains(expected), "{n}: {error}");
     }
     assert_eq!(parent_of(&mut session), json!({ "n": 1 }));

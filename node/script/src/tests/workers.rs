@@ -4,14 +4,14 @@ use std::thread::{sleep, spawn};
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use berth_node_entity::script::{Cause, Code, Engine, Function, Invocation, Pace, RUNTIME};
+use berth_node_entity::script::{Answer, Cause, Code, Engine, Function, Invocation, Pace, RUNTIME};
 
 use super::*;
 use crate::pool::Pool;
 
 /// The kind runs the code in its body.
 fn code() -> Code {
-    Code::new(modules(&kind_with("(_, { n }) => ({ reply: eval(n) })", "")), RUNTIME)
+    Code::new(modules(&kind_with("(_, { n }, { read }) => ({ reply: eval(n) })", "")), RUNTIME)
 }
 
 /// Sends these programs as one batch, and again those without a result. Returns each reply or cause.
@@ -63,6 +63,27 @@ fn a_killed_worker_fails_no_command() {
     signal(pid, Signal::KILL);
     assert_eq!(run(&pool, &["1", "2"]), [Ok(json!(1)), Ok(json!(2))]);
     assert_eq!((pool.activity().workers, pool.activity().workers_lost), (1, 1));
+}
+
+#[test]
+fn a_decision_outlives_the_worker_in_which_it_waits() {
+    let (pool, pid) = warm(Options { workers: 1, ..PATIENT });
+    let program = "console.log('once'); [read('a', 'p'), read('a', 'q'), read('a', 'r')]";
+    let input = json!([{ "n": program }, "go", 0, "x", 0, "", null, "", ""]).to_string();
+    let invocation = Invocation { kind: "a", function: Function::Decide, state: "{}", input: &input, seed: 0 };
+    let mut ran = pool.invoke(&code(), &[invocation, invocation], Pace::Quick).remove(0);
+    for number in 1..=3 {
+        match number {
+            2 => signal(pid, Signal::KILL),
+            // A script of another deployment cannot run on top of it.
+            3 => drop(pool.invoke(&Code::new(modules(""), RUNTIME), &[invocation], Pace::Quick)),
+            _ => assert_eq!(run(&pool, &["7"]), [Ok(json!(7))]),
+        }
+        let answer = Answer { json: number.to_string(), has_newer_fields: false };
+        ran = ran.paused.unwrap().resume(&code(), invocation, answer);
+    }
+    assert!(ran.paused.is_none() && ran.output.unwrap().contains("[1,2,3]"));
+    assert_eq!((pool.output(0).len(), pool.activity().workers_lost, pool.idle_pids().len()), (1, 1, 1));
 }
 
 #[test]

@@ -3,6 +3,7 @@
 //! A worker has no state that must survive. It gets no settings, secrets or open files, but it is no sandbox: it runs as the
 //! node's user.
 
+mod node;
 mod serving;
 mod watchdog;
 mod wire;
@@ -22,8 +23,9 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use rustix::process::Signal;
 
-use berth_node_entity::script::{Cause, Code, Failure, Invocation, Options, Ran};
+use berth_node_entity::script::{Answer, Cause, Code, Failure, Invocation, Options, Ran};
 
+use crate::calls::Exchange;
 use crate::failures::too_long;
 use crate::log::Log;
 use crate::natives::now;
@@ -62,6 +64,14 @@ pub(crate) struct Books {
     pub(crate) log: Mutex<Log>,
 }
 
+/// The way in which a worker has stopped to wait for its node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Stop {
+    Done,
+    /// The last result is the call of `run` or `read` of a decision that waits.
+    Paused,
+}
+
 /// The end of a worker before its answer.
 #[derive(Debug)]
 pub(crate) struct Death {
@@ -84,7 +94,7 @@ impl Worker {
         let (socket, time_max) = (BufReader::with_capacity(32 * 1024, Socket(socket)), options.time_max);
         let mut worker =
             Self { child, socket, buffer: Vec::new(), time_max, booked: Duration::ZERO, is_usable: true, books };
-        worker.ask(&Request::Begin(options), None, &mut Vec::new()).map_err(|death| failed(&death))?;
+        worker.ask(&Request::Begin(options), None, &[], &mut Vec::new()).map_err(|death| failed(&death))?;
         Ok(worker)
     }
 
@@ -106,23 +116,35 @@ impl Worker {
     }
 
     /// Adds the results to `results`, also those that arrive before a death.
-    pub(crate) fn invoke(&mut self, code: &Code, all: &[Invocation<'_>], results: &mut Vec<Ran>) -> Result<(), Death> {
-        self.ask(&Request::Invoke(code.id, all.to_vec()), Some(code), results)
+    pub(crate) fn invoke(
+        &mut self,
+        code: &Code,
+        all: &[Invocation<'_>],
+        earlier: &[Exchange],
+        results: &mut Vec<Ran>,
+    ) -> Result<Stop, Death> {
+        self.ask(&Request::Invoke(code.id, all.to_vec(), Cow::Borrowed(earlier)), Some(code), all, results)
     }
 
-    pub(crate) fn invoke_one(&mut self, code: &Code, invocation: Invocation<'_>) -> Result<Ran, Death> {
-        self.ask_one(&Request::Invoke(code.id, vec![invocation]), code)
+    /// Lets the innermost paused decision go on, or ends it. `running` has its invocation, for the log.
+    pub(crate) fn answer(
+        &mut self,
+        answer: Option<&Answer>,
+        running: &[Invocation<'_>],
+        results: &mut Vec<Ran>,
+    ) -> Result<Stop, Death> {
+        self.ask(&Request::Resume(answer.map(Cow::Borrowed)), None, running, results)
     }
 
     pub(crate) fn run_program(&mut self, code: &Code, entry: &str, host: ProgramHost<'_>) -> Result<(), Failure> {
         let (began, mut results) = (now(), Vec::new());
-        let mut reply = self.exchange(&Request::Program(Cow::Borrowed(code), entry), &mut results);
+        let mut reply = self.exchange(&Request::Program(Cow::Borrowed(code), entry), &[], &mut results);
         while let Ok(Reply::Question(text)) = &reply {
             // The worker's own limit does not count the time of the host.
             if now().duration_since(began) > self.time_max {
                 return Err(too_long(self.time_max));
             }
-            reply = self.exchange(&Request::Answer(host(text)), &mut results);
+            reply = self.exchange(&Request::Answer(host(text)), &[], &mut results);
         }
         reply.map_err(|error| Failure::new(Cause::Crash, self.death(error).to_string()))?;
         results.pop().map_or(Ok(()), |ran| ran.output.map(drop))
@@ -130,23 +152,36 @@ impl Worker {
 
     fn ask_one(&mut self, request: &Request<'_>, code: &Code) -> Result<Ran, Death> {
         let mut results = Vec::new();
-        let asked = self.ask(request, Some(code), &mut results);
+        let asked = self.ask(request, Some(code), &[], &mut results);
         results.pop().ok_or_else(|| asked.err().unwrap_or_else(|| self.death(io::Error::other("it has no result"))))
     }
 
     /// `code` is sent if the worker lacks it.
-    fn ask(&mut self, request: &Request<'_>, code: Option<&Code>, results: &mut Vec<Ran>) -> Result<(), Death> {
-        let mut reply = self.exchange(request, results);
+    fn ask(
+        &mut self,
+        request: &Request<'_>,
+        code: Option<&Code>,
+        running: &[Invocation<'_>],
+        results: &mut Vec<Ran>,
+    ) -> Result<Stop, Death> {
+        let mut reply = self.exchange(request, running, results);
         if let (Ok(Reply::Lacks), Some(code)) = (&reply, code) {
-            reply = self.send(&Request::Add(Cow::Borrowed(code))).and_then(|()| self.exchange(request, results));
+            let added = self.send(&Request::Add(Cow::Borrowed(code)));
+            reply = added.and_then(|()| self.exchange(request, running, results));
         }
-        reply.map(drop).map_err(|error| self.death(error))
+        let Reply::Paused(question) = reply.map_err(|error| self.death(error))? else { return Ok(Stop::Done) };
+        results.push(question);
+        Ok(Stop::Paused)
     }
 
     /// Returns the reply with which the worker stops to wait.
-    fn exchange(&mut self, request: &Request<'_>, results: &mut Vec<Ran>) -> io::Result<Reply> {
+    fn exchange(
+        &mut self,
+        request: &Request<'_>,
+        invocations: &[Invocation<'_>],
+        results: &mut Vec<Ran>,
+    ) -> io::Result<Reply> {
         self.send(request)?;
-        let invocations = if let Request::Invoke(_, all) = request { &all[..] } else { &[] };
         let earlier = results.len();
         loop {
             match wire::receive(&mut self.socket, &mut self.buffer)? {
@@ -158,7 +193,7 @@ impl Worker {
                     self.is_usable = matches!(reply, Reply::Done(_));
                     return Ok(reply);
                 }
-                reply @ (Reply::Lacks | Reply::Question(_)) => return Ok(reply),
+                reply @ (Reply::Lacks | Reply::Question(_) | Reply::Paused(_)) => return Ok(reply),
             }
         }
     }

@@ -3,7 +3,7 @@
 //! A process becomes a worker before its `main` runs. That function belongs to the user or to a test harness, and may read
 //! secrets, open ports or refuse our arguments.
 
-use std::io::{self, BufReader};
+use std::io;
 use std::os::fd::{AsFd, RawFd};
 use std::os::unix::net::UnixStream;
 use std::sync::Arc;
@@ -13,9 +13,11 @@ use rustix::process::{Resource, Rlimit, setrlimit};
 
 use berth_node_entity::script::{BATCH_TIME_MAX, Cause, Code, Failure, Invocation, Options, Ran};
 
+use super::node::Node;
 use super::watchdog::Watchdog;
-use super::wire::{self, Reply, Request};
+use super::wire::{Reply, Request};
 use super::{NAME, VARIABLE};
+use crate::calls::Exchange;
 use crate::machine::{Machine, Purpose};
 use crate::runner::Runner;
 
@@ -65,30 +67,30 @@ fn close_inherited_files() {
 }
 
 fn answer_all(socket: &UnixStream, watchdog: &Arc<Watchdog>) -> io::Result<()> {
-    let (mut requests, mut buffer) = (BufReader::with_capacity(32 * 1024, socket), Vec::new());
-    let Request::Begin(options) = wire::receive(&mut requests, &mut buffer)? else { return Ok(()) };
-    let mut runner = Runner::new(options, watchdog.clone());
+    let (node, mut buffer) = (Arc::new(Node::new(socket.try_clone()?, watchdog.clone())), Vec::new());
+    let Request::Begin(options) = node.receive(&mut buffer)? else { return Ok(()) };
+    let mut runner = Runner::new(options, node.clone());
     watchdog.finish(Reply::Done)?;
     loop {
-        let request = wire::receive(&mut requests, &mut buffer)?;
+        let request = node.receive(&mut buffer)?;
         let mut is_last = false;
         match request {
             Request::Add(code) => {
                 runner.add(code.into_owned());
                 continue;
             }
-            Request::Load(id) | Request::Invoke(id, _) if !runner.select(id) => {
+            Request::Load(id) | Request::Invoke(id, ..) if !runner.select(id) => {
                 watchdog.send(&Reply::Lacks)?;
                 continue;
             }
             Request::Load(_) => watchdog.add(untimed(runner.load().map(|()| String::new())))?,
-            Request::Invoke(_, invocations) => is_last = invoke_all(&mut runner, &invocations, watchdog)?,
+            Request::Invoke(_, all, earlier) => is_last = invoke_all(&mut runner, &all, earlier.into_owned(), &node)?,
             Request::Describe(code) => watchdog.add(untimed(runner.describe(&code)))?,
             Request::Program(code, entry) => {
-                let ended = run_program(&code, entry, options, socket.try_clone()?, watchdog);
+                let ended = run_program(&code, entry, options, &node);
                 watchdog.add(untimed(ended.map(|()| String::new())))?;
             }
-            Request::Begin(_) | Request::Answer(_) => return Ok(()),
+            Request::Begin(_) | Request::Answer(_) | Request::Resume(_) => return Ok(()),
         }
         if is_last {
             return watchdog.finish(Reply::Last);
@@ -98,32 +100,33 @@ fn answer_all(socket: &UnixStream, watchdog: &Arc<Watchdog>) -> io::Result<()> {
 }
 
 /// Returns true if the worker should end, which is the only sure way to give its memory back.
-fn invoke_all(runner: &mut Runner, invocations: &[Invocation<'_>], watchdog: &Watchdog) -> io::Result<bool> {
+fn invoke_all(
+    runner: &mut Runner,
+    invocations: &[Invocation<'_>],
+    mut earlier: Vec<Exchange>,
+    node: &Node,
+) -> io::Result<bool> {
     let mut spent = Duration::ZERO;
-    for ran in runner.invoke_each(invocations) {
+    for invocation in invocations {
+        let ran = runner.invoke_after(*invocation, std::mem::take(&mut earlier));
         let cause = ran.output.as_ref().err().map(|failure| failure.cause);
         spent += ran.processor_time;
-        watchdog.add(ran)?;
-        // After these, the modules must be evaluated again, which may fail the same way for each invocation.
-        if spent >= BATCH_TIME_MAX || matches!(cause, Some(Cause::Time | Cause::Memory)) {
+        node.watchdog.add(ran)?;
+        // A pause has ended the batch for the node. After a limit, the modules must be evaluated again, which may fail the same way
+        // for each invocation.
+        if node.take_paused() || spent >= BATCH_TIME_MAX || matches!(cause, Some(Cause::Time | Cause::Memory)) {
             return Ok(cause == Some(Cause::Memory));
         }
     }
     Ok(false)
 }
 
-fn run_program(
-    code: &Code,
-    entry: &str,
-    Options { time_max, .. }: Options,
-    mut socket: UnixStream,
-    watchdog: &Arc<Watchdog>,
-) -> Result<(), Failure> {
-    let (machine, own) = (Machine::new(code, Purpose::Tests, watchdog.clone())?, watchdog.clone());
+fn run_program(code: &Code, entry: &str, Options { time_max, .. }: Options, node: &Arc<Node>) -> Result<(), Failure> {
+    let (machine, own) = (Machine::new(code, Purpose::Tests, node.clone(), None)?, node.clone());
     machine.offer(move |question| {
         let mut buffer = Vec::new();
-        let asked = own.send(&Reply::Question(question.to_owned()));
-        match asked.and_then(|()| wire::receive(&mut socket, &mut buffer)) {
+        let asked = own.watchdog.send(&Reply::Question(question.to_owned()));
+        match asked.and_then(|()| own.receive(&mut buffer)) {
             Ok(Request::Answer(answer)) => answer,
             _ => std::process::exit(1),
         }
@@ -133,5 +136,5 @@ fn run_program(
 }
 
 fn untimed(output: Result<String, Failure>) -> Ran {
-    Ran { output, processor_time: Duration::ZERO }
+    Ran::new(output, Duration::ZERO)
 }

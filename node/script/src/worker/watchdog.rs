@@ -11,11 +11,10 @@ use rustix::time::ClockId;
 
 use berth_node_entity::script::Ran;
 
-use super::serving::STACK_BYTES;
 use super::wire::{self, Reply};
 use crate::failures::too_long;
 use crate::log::{Line, Log};
-use crate::natives::{Outside, processor_time};
+use crate::natives::processor_time;
 
 const INTERVAL: Duration = Duration::from_millis(100);
 /// Processor time beyond a script's limit in which QuickJS may still end it, and name its place.
@@ -52,7 +51,7 @@ impl Watchdog {
             let total = processor_time(ClockId::ProcessCPUTime);
             let spent = total.saturating_sub(*seen_at.get_or_insert(total));
             if spent > time_max.saturating_add(GRACE) {
-                let late = Ran { output: Err(too_long(*time_max)), processor_time: spent };
+                let late = Ran::new(Err(too_long(*time_max)), spent);
                 wire::encode(&Reply::Ran(late), &mut state.unsent)?;
                 let result = state.send(&Reply::Last(total));
                 // The lock stays taken, so that the script cannot send a second result.
@@ -75,6 +74,18 @@ impl Watchdog {
     pub(super) fn finish(&self, reply: fn(Duration) -> Reply) -> io::Result<()> {
         self.send(&reply(processor_time(ClockId::ProcessCPUTime)))
     }
+
+    pub(super) fn log(&self, line: Line) {
+        let mut state = self.0.lock();
+        if let Some(line) = state.log.admit(line) {
+            // At once, because the line may explain a crash. A closed socket is noticed with the next reply.
+            let _ = state.send(&Reply::Log(line));
+        }
+    }
+
+    pub(super) fn watch(&self, time_max: Option<Duration>) {
+        self.0.lock().running = time_max.map(|time_max| Running { time_max, seen_at: None });
+    }
 }
 
 impl State {
@@ -83,23 +94,5 @@ impl State {
         let sent = self.socket.write_all(&self.unsent);
         wire::empty(&mut self.unsent);
         sent
-    }
-}
-
-impl Outside for Watchdog {
-    fn log(&self, line: Line) {
-        let mut state = self.0.lock();
-        if let Some(line) = state.log.admit(line) {
-            // At once, because the line may explain a crash. A closed socket is noticed with the next reply.
-            let _ = state.send(&Reply::Log(line));
-        }
-    }
-
-    fn stack_bytes_max(&self) -> usize {
-        STACK_BYTES / 2
-    }
-
-    fn watch(&self, time_max: Option<Duration>) {
-        self.0.lock().running = time_max.map(|time_max| Running { time_max, seen_at: None });
     }
 }

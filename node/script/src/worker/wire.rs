@@ -7,14 +7,15 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use berth_node_entity::script::{Code, Invocation, Options, Ran};
+use berth_node_entity::script::{Answer, Code, Invocation, Options, Ran};
 
+use crate::calls::Exchange;
 use crate::log::Line;
 
 /// A buffer that has grown beyond this is freed after its message.
 pub(super) const KEPT_BYTES_MAX: usize = 256 * 1024;
 
-/// The answer to each ends with [`Reply::Done`], except for those to `Add` and `Answer`, which have none.
+/// The answer to each ends with [`Reply::Done`] or [`Reply::Paused`], except for those to `Add` and `Answer`, which have none.
 #[derive(Serialize, Deserialize)]
 pub(super) enum Request<'a> {
     /// The first one.
@@ -24,7 +25,11 @@ pub(super) enum Request<'a> {
     Describe(Cow<'a, Code>),
     /// Evaluates the modules of the code with this id.
     Load(u128),
-    Invoke(u128, #[serde(borrow)] Vec<Invocation<'a>>),
+    /// The exchanges are those that the first invocation has had in a worker that was lost. While a decision is paused, the first
+    /// invocation runs on top of it, and the others are left out.
+    Invoke(u128, #[serde(borrow)] Vec<Invocation<'a>>, Cow<'a, [Exchange]>),
+    /// Lets the innermost paused decision go on, or ends it.
+    Resume(Option<Cow<'a, Answer>>),
     /// Runs a module as a program of tests.
     Program(Cow<'a, Code>, &'a str),
     /// The result of a [`Reply::Question`].
@@ -34,6 +39,8 @@ pub(super) enum Request<'a> {
 #[derive(Serialize, Deserialize)]
 pub(super) enum Reply {
     Ran(Ran),
+    /// A decision waits. The output is its call of `run` or `read`.
+    Paused(Ran),
     /// The worker does not have the code.
     Lacks,
     Log(Line),

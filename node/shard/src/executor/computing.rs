@@ -34,6 +34,8 @@ pub(super) struct Job {
     changed: HashMap<EntityKey, View>,
     relatives: Relatives,
     pace: Pace,
+    /// Set once a decision has called `run` or `read`. That ends a batch, so the commands after it go to the engine one by one.
+    has_paused: bool,
     /// The time of all decisions.
     time_micros: u64,
     clock: Arc<dyn Clock>,
@@ -83,7 +85,8 @@ impl Job {
         clock: Arc<dyn Clock>,
     ) -> Self {
         let results = Vec::with_capacity(commands.len());
-        Self { commands: commands.into(), changed: HashMap::new(), relatives, pace, time_micros, clock, results }
+        let (commands, changed) = (commands.into(), HashMap::new());
+        Self { commands, changed, relatives, pace, has_paused: false, time_micros, clock, results }
     }
 
     /// Blocks. Returns the results of the first commands, at least one.
@@ -92,11 +95,13 @@ impl Job {
         while !self.commands.is_empty() {
             let (requests, versions) = self.next_requests();
             let outputs = self.send(&requests);
-            let is_cut_short = outputs.len() < requests.len();
+            let is_paused = outputs.last().is_some_and(|ran| ran.paused.is_some());
+            let is_cut_short = outputs.len() < requests.len() && !is_paused;
+            self.has_paused |= is_paused;
             if outputs.is_empty() {
                 self.prepare_next(None);
             }
-            for ((request, ran), version) in requests.iter().zip(outputs).zip(versions) {
+            for ((request, ran), version) in requests.into_iter().zip(outputs).zip(versions) {
                 self.prepare_next(Some((request, ran, version)));
             }
             if is_cut_short || self.clock.now().since(began) >= BATCH_TIME_MAX {
@@ -114,6 +119,7 @@ impl Job {
         for (place, (command, view)) in self.commands.iter().enumerate() {
             let mut before = self.commands.iter().take(place).map(|(earlier, _)| earlier);
             if bytes > BATCH_BYTES_MAX
+                || (self.has_paused && place > 0)
                 || before.any(|earlier| earlier.key == command.key || code(earlier) != code(command))
             {
                 break;
@@ -152,7 +158,7 @@ impl Job {
     }
 
     /// `decided` is set if the next command's script has run already.
-    fn prepare_next(&mut self, decided: Option<(&Request, Ran, Version)>) {
+    fn prepare_next(&mut self, decided: Option<(Request, Ran, Version)>) {
         let Some((mut command, view)) = self.commands.pop_front() else { return };
         let mut view = for_script(&command, self.changed.get(&command.key).unwrap_or(&view));
         let earlier = decided.as_ref().map_or(Duration::ZERO, |(_, ran, _)| ran.processor_time);
@@ -211,7 +217,7 @@ fn for_script(command: &Command, view: &View) -> View {
 fn prepare(
     view: &mut View,
     command: &mut Command,
-    decided: Option<(&Request, Ran)>,
+    decided: Option<(Request, Ran)>,
     mut kin: Kin<'_>,
     time_micros: u64,
 ) -> Prepared {
@@ -226,7 +232,7 @@ fn prepare(
     }
     prepared.own = Some(compute(&*kind, view, time_micros, |view| {
         if !matches!(command.action, Action::Wake) {
-            let first = decided.zip(kind.script()).map(|((request, ran), script)| script.verdict(request, ran.output));
+            let first = decided.zip(kind.script()).map(|((request, ran), script)| script.verdict(request, ran));
             return Ok((kin.decide(view, command, time_micros, first)?, None));
         }
         let due = if view.exists() { kind.due(&view.state)? } else { None };

@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use berth_node_entity::Registry;
 use berth_node_entity::erased::{self, Kind};
-use berth_node_entity::family::{self, Ask, Deciding, Halt, Life, Member, NO_PARENT_DETAIL};
+use berth_node_entity::family::{self, Deciding, Halt, Life, Member, NO_PARENT_DETAIL, Question};
 use berth_node_storage::record::{Outcome, Status};
 use berth_shared::ids::Version;
 use berth_shared::key::{EntityKey, NO_PARENT};
@@ -209,13 +209,13 @@ impl<'a> Kin<'a> {
         Ok(is_gone || self.look(&sweep.ancestor)?.view.version != sweep.version)
     }
 
-    /// Repeats the decision, which has asked for a relative, until it has all its answers.
+    /// Completes the decision, which has asked for a relative.
     fn drive(
         &mut self,
         view: &View,
         command: &Command,
         time_micros: u64,
-        ask: Box<Ask>,
+        ask: Box<Question>,
         changes: &mut Vec<family::Relative>,
     ) -> Result<Verdict, Stop> {
         let Action::Run(own) = &command.action else { return Err(erased::Error::Asks(ask).into()) };

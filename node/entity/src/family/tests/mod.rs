@@ -119,7 +119,8 @@ fn foreign_ids_are_not_found_with_if_exists() {
     let command = kind.decode("spend", b"{}").unwrap();
     for id in ["bob", "other/bob", ""] {
         let run = Some(Run { command: "take".to_owned(), body: "{}".to_owned(), if_exists: true });
-        let first = Some(Box::new(Ask { kind: "org.seat".to_owned(), id: id.to_owned(), run, written: String::new() }));
+        let ask = Ask { kind: "org.seat".to_owned(), id: id.to_owned(), run };
+        let first = Some(Box::new(Question { ask, waiting: None }));
         let context = Context { now: crate::testing::start(), key: &key, version: 0, principal: "" };
         let (own, ambient) = (unused(&registry, &key), Ambient::new(1));
         let deciding =

@@ -68,6 +68,10 @@ impl Names {
         Self(fields.into_iter().map(|field| label(&field.name)).collect())
     }
 
+    pub(super) fn add(&mut self, more: Self) {
+        self.0.extend(more.0);
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }

@@ -1,0 +1,184 @@
+//! Calls into a runtime, under the limit on their time. A decision that calls `run` or `read` pauses, and other calls run on top of it,
+//! each with its own clock and random values.
+
+use std::mem::take;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use rquickjs::convert::List;
+use rquickjs::{Ctx, Function, IntoJs, Object, Value};
+use serde::{Deserialize, Serialize};
+
+use berth_node_entity::script::{self, Answer, Cause, Failure, Invocation, Ran};
+
+use crate::failures::{caught, too_long};
+use crate::modules::Sources;
+use crate::natives::{Outside, Running, Shared};
+use crate::texts;
+use crate::witness::Witness;
+
+const OTHER: &str = "decide was repeated, and asked for something else; it may use only its arguments";
+
+#[derive(Clone)]
+pub(crate) struct Calls {
+    pub(crate) sources: Sources,
+    pub(crate) shared: Shared,
+    pub(crate) outside: Arc<dyn Outside>,
+    /// Set in development.
+    pub(crate) witness: Option<Arc<Mutex<Witness>>>,
+}
+
+/// A call of `run` or `read`, with its answer.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Exchange {
+    pub(crate) question: String,
+    pub(crate) answer: Answer,
+}
+
+/// The calls of `run` and `read` of one decision.
+#[derive(Debug, Default)]
+pub(crate) struct Asking {
+    /// A decision that runs again begins with those of its first run.
+    exchanges: Vec<Exchange>,
+    /// The number of those whose answers it has taken.
+    taken: usize,
+    /// Set if it only confirms its first run, so that it may ask nothing new.
+    is_closed: bool,
+    end: Option<End>,
+}
+
+/// The reason why the output of a decision does not count.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum End {
+    /// The node has ended it, for example because a relative has rejected the command.
+    Dropped,
+    /// It has run again, and asked for something else.
+    Diverged,
+}
+
+impl Asking {
+    pub(crate) fn after(exchanges: Vec<Exchange>) -> Self {
+        Self { exchanges, ..Self::default() }
+    }
+
+    pub(crate) fn confirming(exchanges: Vec<Exchange>) -> Self {
+        Self { exchanges, is_closed: true, ..Self::default() }
+    }
+
+    /// True while the decision repeats what it has done before.
+    pub(crate) fn is_catching_up(&self) -> bool {
+        self.taken < self.exchanges.len()
+    }
+
+    /// Compares a call with that of the first run. True if only the node can answer it.
+    fn is_new(&mut self, question: &str) -> bool {
+        let known = self.exchanges.get(self.taken);
+        if known.map_or(self.is_closed, |known| known.question != question) {
+            self.end.get_or_insert(End::Diverged);
+        }
+        known.is_none() && self.end.is_none()
+    }
+
+    fn take(&mut self) -> Option<&Answer> {
+        let next = self.exchanges.get(self.taken).filter(|_| self.end.is_none())?;
+        self.taken += 1;
+        Some(&next.answer)
+    }
+}
+
+impl Calls {
+    /// Adds the function `ask`.
+    pub(crate) fn install<'js>(&self, ctx: &Ctx<'js>, native: &Object<'js>) -> rquickjs::Result<()> {
+        let own = self.clone();
+        let ask = move |ctx: Ctx<'js>, question: String, wants_draft: bool| own.ask(&ctx, question, wants_draft);
+        native.set("ask", Function::new(ctx.clone(), ask)?)
+    }
+
+    /// Runs a function of a kind, and has the witness confirm a decision.
+    pub(crate) fn invoke(&self, ctx: &Ctx<'_>, invocation: Invocation<'_>, asking: Asking, time_max: Duration) -> Ran {
+        let Invocation { kind, function, state, input, seed } = invocation;
+        *self.shared.lock() = Running { seed, is_muted: asking.is_closed, asking, ..Running::default() };
+        let (mut output, processor_time) = self.timed::<String>(ctx, time_max, |ctx| {
+            let arguments = (kind, function as u8, texts::state(ctx, state)?, input);
+            ctx.globals().get::<_, Function<'_>>("__invoke")?.call(arguments)
+        });
+        let asking = take(&mut self.shared.lock().asking);
+        if output.is_ok() && (asking.end == Some(End::Diverged) || asking.is_catching_up()) {
+            output = Err(Failure::invalid(OTHER));
+        }
+        if let (Some(witness), Ok(decided)) = (&self.witness, &output)
+            && function == script::Function::Decide
+            && asking.end.is_none()
+            && let Err(failure) = witness.lock().confirm(invocation, &asking.exchanges, decided)
+        {
+            output = Err(failure);
+        }
+        Ran::new(output, processor_time)
+    }
+
+    /// Also returns the processor time that `run` has taken since its last pause.
+    pub(crate) fn timed<'js, T>(
+        &self,
+        ctx: &Ctx<'js>,
+        time_max: Duration,
+        run: impl FnOnce(&Ctx<'js>) -> rquickjs::Result<T>,
+    ) -> (Result<T, Failure>, Duration) {
+        {
+            let mut running = self.shared.lock();
+            (running.time_max, running.is_late) = (time_max, false);
+            running.start(time_max);
+        }
+        self.outside.watch(Some(time_max));
+        let result = run(ctx).map_err(|error| caught(ctx, error, &self.sources));
+        self.outside.watch(None);
+        let mut running = self.shared.lock();
+        let (spent, _) = running.stop();
+        match result {
+            result if !running.is_late => (result, spent),
+            // The script may have caught the error of `checkTime`.
+            Ok(_) => (Err(too_long(time_max)), spent),
+            Err(thrown) => (Err(too_long(time_max).at(thrown.place).with_stack(thrown.stack)), spent),
+        }
+    }
+
+    /// Returns the answer, and whether the decision has seen newer fields. `undefined` means that the decision must end.
+    fn ask<'js>(&self, ctx: &Ctx<'js>, question: String, wants_draft: bool) -> rquickjs::Result<Value<'js>> {
+        if self.shared.lock().asking.is_new(&question) {
+            self.pause(ctx, question);
+        }
+        let answer = self.shared.lock().asking.take().cloned();
+        let Some(Answer { json, has_newer_fields }) = answer else { return Ok(Value::new_undefined(ctx.clone())) };
+        let text = if wants_draft { texts::state(ctx, &json)? } else { json.into_js(ctx)? };
+        List((text, has_newer_fields)).into_js(ctx)
+    }
+
+    /// Waits for the node, and notes its answer. The decision's clock stands still meanwhile.
+    fn pause(&self, ctx: &Ctx<'_>, question: String) {
+        self.outside.watch(None);
+        let mut own = take(&mut *self.shared.lock());
+        let ((spent, left), time_max) = (own.stop(), own.time_max);
+        let nested = |invocation: Invocation<'_>, earlier| {
+            let ran = self.invoke(ctx, invocation, Asking::after(earlier), time_max);
+            let is_usable = ran.output.is_ok() || (!is_spent(&ran) && tidy(ctx));
+            (ran, is_usable)
+        };
+        match self.outside.ask(Ran::new(Ok(question.clone()), spent), &nested) {
+            Some(answer) => own.asking.exchanges.push(Exchange { question, answer }),
+            None => own.asking.end = Some(End::Dropped),
+        }
+        own.start(left);
+        *self.shared.lock() = own;
+        self.outside.watch(Some(time_max));
+    }
+}
+
+/// True if the call has passed a limit, and so may have stopped anywhere.
+pub(crate) fn is_spent(ran: &Ran) -> bool {
+    ran.output.as_ref().is_err_and(|failure| matches!(failure.cause, Cause::Time | Cause::Memory))
+}
+
+/// Removes the globals that a call has added. False if it has left something behind that the next call might notice.
+pub(crate) fn tidy(ctx: &Ctx<'_>) -> bool {
+    ctx.globals().get::<_, Function<'_>>("__tidy").and_then(|tidy| tidy.call(())).unwrap_or(false)
+}
