@@ -1,8 +1,9 @@
 //! Wires the gateway's modules together.
 
-use std::net::SocketAddr;
+mod handle;
+mod ports;
+
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use berth_shared::auth::{self, Guard};
@@ -17,27 +18,19 @@ use berth_shared::protocol::peer::{self, security};
 use berth_shared::round_trip::RoundTrip;
 use berth_shared::seam::Seams;
 use berth_shared::telemetry::{self, Tracing};
-use berth_shared::views::deployment_view::{DeploymentView, Mistake, Refusal, Upload};
-use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use http::{Request, Response};
-use http_body_util::Either;
-use hyper::body::Incoming;
-use tower::ServiceExt;
 
 use crate::admin::{self, Admin, clock};
 use crate::admission::callers::Callers;
 use crate::admission::{self, Admission};
+use crate::api::Api;
 use crate::api::openapi::OpenApi;
-use crate::api::{self, Api};
 use crate::config::Config;
 use crate::console::{self, Access, Console, Overview};
 use crate::deployments::Deployments;
 use crate::diagnosis::Diagnosis;
-use crate::edge::{self, Edge};
 use crate::forward::Forward;
-use crate::grpc::{self, Grpc};
-use crate::mcp::{self, Mcp};
+use crate::grpc;
 use crate::metrics::{Metrics, REFUSALS};
 use crate::nodes::{self, Connections};
 use crate::operations::Operations;
@@ -48,11 +41,11 @@ use crate::operations::streams::Streams;
 use crate::operations::watch::Watches;
 use crate::readiness::Readiness;
 
+pub use handle::Handle;
+use ports::{Protocols, answer_admin, answer_public, listen, mcp_url, port_config, url};
+
 /// Connection limit of the admin port, which only operators and their tools use.
 const ADMIN_CONNECTIONS_MAX: usize = 256;
-
-/// Clients that stop reading a response for this long are disconnected.
-const STALL_MAX: Duration = Duration::from_secs(30);
 
 /// Maximum back-off between attempts to connect to a node. Requests may wait this long after the node is back.
 const RECONNECT_PAUSE_MAX: Duration = Duration::from_millis(500);
@@ -75,23 +68,6 @@ pub enum Error {
     Peer(#[from] security::Error),
     #[error("tls: {0}")]
     Tls(#[from] watched::Error),
-}
-
-/// A running gateway. Dropping it ends it without waiting for requests in flight.
-#[derive(Debug)]
-pub struct Handle {
-    public: http_port::Handle,
-    admin: http_port::Handle,
-    console: String,
-    docs: String,
-    mcp: Option<String>,
-    readiness: Readiness,
-    awaits_kinds: Arc<AtomicBool>,
-    streams: Streams,
-    deployments: Arc<Deployments>,
-    clock: clock::Movable,
-    seams: Seams,
-    leave_delay: Duration,
 }
 
 /// Starts a gateway, which registers its metrics in `metrics`. The admin port shows everything registered there.
@@ -281,155 +257,6 @@ fn api(config: &Config, operations: Arc<Operations<Connections>>) -> Arc<Api<Con
     })
 }
 
-/// What the public port speaks.
-struct Protocols {
-    edge: Edge,
-    api: Arc<Api<Connections>>,
-    grpc: Grpc<Connections>,
-    mcp: Option<Arc<Mcp>>,
-}
-
-impl Protocols {
-    fn new(
-        config: &Config,
-        api: Arc<Api<Connections>>,
-        mcp_url: Option<&str>,
-        readiness: &Readiness,
-    ) -> Result<Self, Error> {
-        let grpc = Grpc::new(api.operations.clone(), readiness.clone())?;
-        let mcp = mcp_url.map(|url| Arc::new(Mcp::new(config, url, api.operations.clone())));
-        Ok(Self { edge: Edge::new(&config.origins()), api, grpc, mcp })
-    }
-}
-
-/// `None` if MCP is off.
-fn mcp_url(config: &Config, public: &dyn berth_shared::seam::network::Listener, has_tls: bool) -> Option<String> {
-    let own = || url(&public.local_address().unwrap_or_else(|_| config.listen.clone()), has_tls, mcp::PATH);
-    config.mcp.is_on().then(|| config.mcp.url.clone().unwrap_or_else(own))
-}
-
-/// The futures of requests have kilobytes. They are boxed, because every layer around them would copy them.
-async fn answer_public(
-    protocols: Arc<Protocols>,
-    request: Request<Incoming>,
-) -> Response<Either<edge::Body<api::Body>, tonic::body::Body>> {
-    let Protocols { edge, api, grpc, mcp } = &*protocols;
-    if grpc::is_asked(&request) {
-        Box::pin(grpc.answer(request)).await.map(Either::Right)
-    } else {
-        let answer = |request: Request<Incoming>| match mcp {
-            Some(mcp) if mcp::is_asked(request.uri().path()) => mcp.clone().answer(request).boxed(),
-            _ if request.uri().path() == api::socket::PATH => api.answer_upgrade(request).boxed(),
-            _ => api.answer(request).boxed(),
-        };
-        edge.answer(request, answer).await.map(Either::Left)
-    }
-}
-
-async fn answer_admin(
-    console: Arc<Console>,
-    router: axum::Router,
-    request: Request<Incoming>,
-) -> axum::response::Response {
-    if console::is_asked(request.uri().path()) {
-        Box::pin(console.answer(request)).await.map(axum::body::Body::new)
-    } else {
-        router.oneshot(request).await.unwrap_or_else(|never| match never {})
-    }
-}
-
-/// The address of a page, for a browser on this machine.
-fn url(listening: &str, has_tls: bool, path: &str) -> String {
-    let scheme = if has_tls { "https" } else { "http" };
-    match listening.parse::<SocketAddr>() {
-        Ok(address) if address.ip().is_unspecified() => format!("{scheme}://localhost:{}{path}", address.port()),
-        _ => format!("{scheme}://{listening}{path}"),
-    }
-}
-
-impl Handle {
-    /// `host:port` of the public port.
-    pub fn public_address(&self) -> &str {
-        self.public.address()
-    }
-
-    /// `host:port` of the admin port.
-    pub fn admin_address(&self) -> &str {
-        self.admin.address()
-    }
-
-    /// The address of the console, for a browser on this machine.
-    pub fn console_url(&self) -> &str {
-        &self.console
-    }
-
-    /// Likewise, of the API's documentation.
-    pub fn docs_url(&self) -> &str {
-        &self.docs
-    }
-
-    /// The address for MCP clients, if MCP is on.
-    pub fn mcp_url(&self) -> Option<&str> {
-        self.mcp.as_deref()
-    }
-
-    /// Returns whether requests can be routed: every shard has a known owner, and not all nodes are lost.
-    pub fn is_ready(&self) -> bool {
-        self.readiness.is_routable()
-    }
-
-    /// Waits until requests can be routed.
-    pub async fn ready(&self) {
-        // It returns early only when the gateway ends, and this handle keeps the gateway running.
-        self.readiness.routable().await;
-    }
-
-    /// Deploys scripted kinds like `PUT /v1/deployment`, without a credential.
-    pub fn deploy(&self, upload: Upload) -> BoxFuture<'static, Result<DeploymentView, Refusal>> {
-        let deployments = self.deployments.clone();
-        Box::pin(async move { deployments.deploy(upload.into(), "").await })
-    }
-
-    /// The answer of `GET /v1/deployment` for the role `admin`.
-    pub fn deployment(&self) -> BoxFuture<'static, DeploymentView> {
-        let deployments = self.deployments.clone();
-        Box::pin(async move { deployments.view().await })
-    }
-
-    /// Shows a mistake that was found before an upload, until the next deployment.
-    pub fn set_refusal(&self, mistake: Option<Mistake>) {
-        self.deployments.set_refusal(mistake);
-    }
-
-    /// Says whether the kinds that [`Config::awaits_kinds`] waits for are served.
-    pub fn set_kinds_served(&self, are_served: bool) {
-        self.awaits_kinds.store(false, Ordering::Release);
-        self.readiness.set_lacks_kinds(!are_served);
-    }
-
-    /// Serves `POST /v1/clock` on the admin port with this clock. Only the first call counts.
-    pub fn serve_clock(&self, clock: Arc<dyn clock::MovableClock>) {
-        self.clock.get_or_init(|| clock);
-    }
-
-    /// Reports not ready, and keeps serving for `leave_delay`, until load balancers have noticed.
-    pub async fn leave(&self) {
-        self.readiness.leave();
-        tracing::info!("gateway shutting down: accepting connections for another {} s", self.leave_delay.as_secs());
-        self.seams.spawner.sleep(self.leave_delay).await;
-    }
-
-    /// Stops accepting requests, ends long polls, live histories and sockets, and gives the other requests in flight the drain time-out to
-    /// finish.
-    pub async fn shutdown(self) {
-        self.readiness.leave();
-        self.streams.end();
-        self.public.shutdown().await;
-        self.admin.shutdown().await;
-        tracing::info!("gateway stopped");
-    }
-}
-
 /// Authentication and authorization, by port.
 struct Guards {
     public: Arc<Guard>,
@@ -457,21 +284,6 @@ fn stream_secrets(config: &Config, seams: &Seams) -> String {
     let own = config.stream_secret.as_ref().map(|security::Secret(secret)| secret.clone());
     let any = || config.auth.is_open().then(|| format!("{:032x}", seams.random.next_u128()));
     own.or_else(|| config.peer.credential()).or_else(any).unwrap_or_default()
-}
-
-async fn listen(address: &str, seams: &Seams) -> Result<Box<dyn berth_shared::seam::network::Listener>, Error> {
-    let listener = seams.network.listen(address).await;
-    listener.map_err(|source| Error::Listen { address: address.to_owned(), source })
-}
-
-fn port_config(config: &Config, tls: Option<PortTls>) -> http_port::Config {
-    http_port::Config {
-        connections_max: config.connections_max,
-        header_timeout: config.header_timeout.0,
-        stall_timeout: STALL_MAX,
-        drain_timeout: config.drain_timeout.0,
-        tls,
-    }
 }
 
 fn admission_config(config: &Config) -> admission::Config {

@@ -1,11 +1,11 @@
 //! Server side of the peer protocol: accepts connections, performs the handshake, and passes every request to a [`Handler`],
 //! which may answer later and from any task. It does not interpret payloads.
 
-use std::collections::{BTreeMap, VecDeque};
-use std::fmt;
+mod link;
+
+use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
-use std::task::Waker;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -13,15 +13,17 @@ use parking_lot::Mutex;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
 
-use super::connection::{Connection, Ended, Patience, Side};
-use super::frame::{CorrelationId, Decline, Frame, Header, OVERHEAD_BYTES_MAX};
+use super::connection::{Connection, Ended, Patience};
+use super::frame::OVERHEAD_BYTES_MAX;
 use super::handshake::{self, Admits, Peer, Refusal, RefusalCode};
-use super::outbox::Outbox;
 use super::{Class, Identity, NODES_MAX, Role};
 use crate::cluster_version::Committed;
 use crate::round_trip::TimeLimit;
 use crate::seam::network::{Listener, Stream};
 use crate::seam::{BootInstant, Seams};
+
+use link::{Answering, Closing, Link};
+pub use link::{PushSender, Reply};
 
 /// Limits of one server. Times that contain round trips grow by those of [`Seams::round_trip`].
 #[derive(Clone, Debug)]
@@ -78,8 +80,6 @@ const FAREWELL_MAX: TimeLimit = TimeLimit::from_millis(500).plus_trips(1);
 const REFUSAL_PAUSE: Duration = Duration::from_secs(60);
 /// Number of refusals that are remembered for that. Beyond it, the oldest is forgotten, and may be a warning again.
 const REFUSALS_MAX: usize = 64;
-/// Pushes may fill one part in this many of the write queue, and are dropped beyond it: answers go first.
-const PUSH_PART: usize = 4;
 
 /// Answers requests.
 pub trait Handler: Send + Sync + 'static {
@@ -101,134 +101,6 @@ pub struct Incoming {
     pub deadline: BootInstant,
     pub peer: Arc<Identity>,
     pub reply: Reply,
-}
-
-/// Answers one caller. If it is dropped unsent, the caller learns that no answer will come.
-pub struct Reply {
-    link: Arc<Link>,
-    id: CorrelationId,
-    sent: bool,
-}
-
-/// Sends unsolicited messages to one connected peer. Cheap to clone.
-#[derive(Clone)]
-pub struct PushSender {
-    link: Arc<Link>,
-}
-
-/// State that a connection shares with its replies and pushes.
-struct Link {
-    state: Mutex<LinkState>,
-    queued_bytes_max: usize,
-    /// Maximum size of a payload that the peer reads.
-    payload_bytes_max: usize,
-    /// The peer's end of the connection, `host:port`.
-    address: String,
-}
-
-struct LinkState {
-    outbox: Outbox,
-    /// Requests without an answer.
-    in_flight: usize,
-    /// Tokens of handlers that want to know when a caller is gone, by correlation id. Bounded by the requests in flight.
-    watched: BTreeMap<u64, CancellationToken>,
-    /// Set by a shutdown: no further request is started.
-    draining: bool,
-}
-
-impl Reply {
-    /// Sends the answer. If it is longer than the peer reads, the caller learns instead that no answer will come.
-    pub fn send(mut self, payload: Bytes) {
-        self.sent = true;
-        if payload.len() <= self.link.payload_bytes_max {
-            self.link.answer(self.id, &Header::reply(self.id, payload.len()), payload);
-        } else {
-            tracing::error!(bytes = payload.len(), "an answer exceeds the caller's limit");
-            self.link.answer(self.id, &Header::abandoned(self.id), Bytes::new());
-        }
-    }
-
-    /// Token that is cancelled when the caller gives up or its connection ends, for answers that take long. Must be taken
-    /// before the handler returns, so that no such notice is missed.
-    pub fn given_up(&self) -> CancellationToken {
-        let token = CancellationToken::new();
-        let mut state = self.link.state.lock();
-        if state.outbox.is_closed() {
-            token.cancel();
-        } else {
-            state.watched.insert(self.id.0, token.clone());
-        }
-        token
-    }
-}
-
-impl Drop for Reply {
-    fn drop(&mut self) {
-        if !self.sent {
-            self.link.answer(self.id, &Header::abandoned(self.id), Bytes::new());
-        }
-    }
-}
-
-impl PushSender {
-    /// Sends a message. False if it was dropped, because the peer is gone, is behind with reading, or does not read messages of
-    /// this size.
-    pub fn send(&self, payload: Bytes) -> bool {
-        let waker = {
-            let mut state = self.link.state.lock();
-            let has_room = state.outbox.has_room(payload.len(), self.link.queued_bytes_max / PUSH_PART);
-            if state.outbox.is_closed() || !has_room || payload.len() > self.link.payload_bytes_max {
-                return false;
-            }
-            state.outbox.append(&Header::push(payload.len()), payload);
-            state.outbox.take_waker()
-        };
-        wake(waker);
-        true
-    }
-
-    /// The peer's host, without the port, which differs for each connection.
-    pub fn host(&self) -> &str {
-        host_of(&self.link.address)
-    }
-
-    pub fn is_closed(&self) -> bool {
-        self.link.state.lock().outbox.is_closed()
-    }
-}
-
-impl Link {
-    fn answer(&self, id: CorrelationId, header: &Header, payload: Bytes) {
-        let waker = {
-            let mut state = self.state.lock();
-            state.in_flight -= 1;
-            state.watched.remove(&id.0);
-            state.append_bounded(header, payload, self.queued_bytes_max)
-        };
-        wake(waker);
-    }
-}
-
-impl LinkState {
-    /// Appends a frame that must not be dropped. If the queue is full, the connection is closed instead.
-    #[must_use]
-    fn append_bounded(&mut self, header: &Header, payload: Bytes, queued_bytes_max: usize) -> Option<Waker> {
-        if !self.outbox.is_empty() && !self.outbox.has_room(payload.len(), queued_bytes_max) {
-            return self.outbox.close();
-        }
-        self.outbox.append(header, payload);
-        self.outbox.take_waker()
-    }
-}
-
-fn host_of(address: &str) -> &str {
-    address.rsplit_once(':').map_or(address, |(host, _)| host)
-}
-
-fn wake(waker: Option<Waker>) {
-    if let Some(waker) = waker {
-        waker.wake();
-    }
 }
 
 /// Serves until `shutdown`; then stops accepting, declines new requests, and returns when every running request is
@@ -389,18 +261,12 @@ impl Server {
 
     async fn answer(&self, stream: Stream, address: &str, peer: Peer) {
         let Config { frame_bytes_max, in_flight_max, queued_bytes_max, .. } = self.config;
-        let state = LinkState { outbox: Outbox::default(), in_flight: 0, watched: BTreeMap::new(), draining: false };
         let payload_bytes_max = peer.frame_bytes_max.min(u32::MAX as usize).saturating_sub(OVERHEAD_BYTES_MAX);
         let (committed, supported) = (self.admits().committed_for(&peer.identity), peer.identity.versions.supported());
-        let link = Arc::new(Link {
-            state: Mutex::new(state),
-            queued_bytes_max,
-            payload_bytes_max,
-            address: address.to_owned(),
-        });
+        let link = Arc::new(Link::new(address, queued_bytes_max, payload_bytes_max));
         let _closes_in_any_case = Closing(&link);
         tracing::info!(address, peer = ?peer.identity, class = ?peer.class, "peer connected");
-        self.handler.connected(&peer.identity, peer.class, PushSender { link: link.clone() });
+        self.handler.connected(&peer.identity, peer.class, link.push_sender());
         let patience = Patience { ping_after: self.config.ping_after, silence_max: self.config.silence_max };
         let side = Answering { link: &link, peer: peer.identity, handler: &*self.handler, in_flight_max };
         let mut connection = Connection::new(side, stream, &self.seams, patience, frame_bytes_max);
@@ -408,7 +274,7 @@ impl Server {
         {
             Some(ended) => Some(ended),
             None => {
-                link.state.lock().draining = true;
+                link.drain();
                 self.seams.spawner.timeout(self.config.drain_timeout, connection.run()).await
             }
         };
@@ -416,110 +282,13 @@ impl Server {
             Some(ended) => tracing::info!(address, "connection closed: {ended}"),
             None => tracing::warn!(address, "shutdown time expired with requests in flight"),
         }
-        wake(link.state.lock().outbox.close());
+        link.close();
         if matches!(ended, Some(Ended::Drained)) {
             let _ = self.seams.spawner.timeout(self.seams.time(FAREWELL_MAX), connection.finish()).await;
         }
     }
 }
 
-/// Closes a link when its connection's task ends, in whatever way.
-struct Closing<'a>(&'a Link);
-
-impl Drop for Closing<'_> {
-    fn drop(&mut self) {
-        let (waker, watched) = {
-            let mut state = self.0.state.lock();
-            (state.outbox.close(), std::mem::take(&mut state.watched))
-        };
-        wake(waker);
-        watched.into_values().for_each(|token| token.cancel());
-    }
-}
-
-/// The server's half of a connection.
-struct Answering<'a> {
-    link: &'a Arc<Link>,
-    peer: Arc<Identity>,
-    handler: &'a dyn Handler,
-    in_flight_max: usize,
-}
-
-impl Side for Answering<'_> {
-    fn with_outbox<R>(&self, look: impl FnOnce(&mut Outbox) -> R) -> R {
-        look(&mut self.link.state.lock().outbox)
-    }
-
-    fn receive(&mut self, frames: &mut Vec<Frame>, now: BootInstant) -> Result<(), Ended> {
-        let mut given_up = Vec::new();
-        frames.retain(|frame| match frame {
-            Frame::GivenUp { id } => {
-                given_up.push(*id);
-                false
-            }
-            _ => true,
-        });
-        self.begin(frames, now)?;
-        // After the requests, because a request and the notice that gives it up may arrive in one read.
-        self.give_up(&given_up);
-        Ok(())
-    }
-
-    fn earliest_deadline(&self) -> Option<BootInstant> {
-        None
-    }
-
-    fn expire(&mut self, _now: BootInstant) {}
-
-    fn is_drained(&self) -> bool {
-        let state = self.link.state.lock();
-        state.draining && state.in_flight == 0 && state.outbox.is_empty()
-    }
-}
-
-impl Answering<'_> {
-    fn give_up(&self, given_up: &[CorrelationId]) {
-        if given_up.is_empty() {
-            return;
-        }
-        let tokens: Vec<CancellationToken> = {
-            let mut state = self.link.state.lock();
-            given_up.iter().filter_map(|id| state.watched.remove(&id.0)).collect()
-        };
-        tokens.iter().for_each(CancellationToken::cancel);
-    }
-
-    fn begin(&self, frames: &mut Vec<Frame>, now: BootInstant) -> Result<(), Ended> {
-        let admitted = {
-            let mut state = self.link.state.lock();
-            let room = if state.draining { 0 } else { self.in_flight_max.saturating_sub(state.in_flight) };
-            let admitted = room.min(frames.len());
-            state.in_flight += admitted;
-            let why = if state.draining { Decline::ShuttingDown } else { Decline::TooManyInFlight };
-            for frame in &frames[admitted..] {
-                let Frame::Request { id, .. } = frame else { return Err(Ended::Misplaced) };
-                // This is the connection's own task, which needs no waking.
-                let _ = state.append_bounded(&Header::declined(*id, why), Bytes::new(), self.link.queued_bytes_max);
-            }
-            admitted
-        };
-        for frame in frames.drain(..).take(admitted) {
-            let Frame::Request { id, remaining, payload } = frame else { return Err(Ended::Misplaced) };
-            let reply = Reply { link: self.link.clone(), id, sent: false };
-            self.handler.handle(Incoming { payload, deadline: now + remaining, peer: self.peer.clone(), reply });
-        }
-        Ok(())
-    }
-}
-
-impl fmt::Debug for Reply {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Reply").field("id", &self.id).finish_non_exhaustive()
-    }
-}
-
-impl fmt::Debug for PushSender {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("PushSender")
-    }
+fn host_of(address: &str) -> &str {
+    address.rsplit_once(':').map_or(address, |(host, _)| host)
 }

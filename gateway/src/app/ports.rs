@@ -1,0 +1,109 @@
+//! Opens the gateway's two ports, and passes each request to the protocol that it speaks. It judges no request.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use berth_shared::net::http_port;
+use berth_shared::net::tls::PortTls;
+use berth_shared::seam::Seams;
+use berth_shared::seam::network::Listener;
+use futures_util::FutureExt;
+use http::{Request, Response};
+use http_body_util::Either;
+use hyper::body::Incoming;
+use tower::ServiceExt;
+
+use super::Error;
+use crate::api::{self, Api};
+use crate::config::Config;
+use crate::console::{self, Console};
+use crate::edge::{self, Edge};
+use crate::grpc::{self, Grpc};
+use crate::mcp::{self, Mcp};
+use crate::nodes::Connections;
+use crate::readiness::Readiness;
+
+/// Clients that stop reading a response for this long are disconnected.
+const STALL_MAX: Duration = Duration::from_secs(30);
+
+/// What the public port speaks.
+pub(super) struct Protocols {
+    edge: Edge,
+    api: Arc<Api<Connections>>,
+    grpc: Grpc<Connections>,
+    mcp: Option<Arc<Mcp>>,
+}
+
+impl Protocols {
+    pub(super) fn new(
+        config: &Config,
+        api: Arc<Api<Connections>>,
+        mcp_url: Option<&str>,
+        readiness: &Readiness,
+    ) -> Result<Self, Error> {
+        let grpc = Grpc::new(api.operations.clone(), readiness.clone())?;
+        let mcp = mcp_url.map(|url| Arc::new(Mcp::new(config, url, api.operations.clone())));
+        Ok(Self { edge: Edge::new(&config.origins()), api, grpc, mcp })
+    }
+}
+
+/// `None` if MCP is off.
+pub(super) fn mcp_url(config: &Config, public: &dyn Listener, has_tls: bool) -> Option<String> {
+    let own = || url(&public.local_address().unwrap_or_else(|_| config.listen.clone()), has_tls, mcp::PATH);
+    config.mcp.is_on().then(|| config.mcp.url.clone().unwrap_or_else(own))
+}
+
+/// The futures of requests have kilobytes. They are boxed, because every layer around them would copy them.
+pub(super) async fn answer_public(
+    protocols: Arc<Protocols>,
+    request: Request<Incoming>,
+) -> Response<Either<edge::Body<api::Body>, tonic::body::Body>> {
+    let Protocols { edge, api, grpc, mcp } = &*protocols;
+    if grpc::is_asked(&request) {
+        Box::pin(grpc.answer(request)).await.map(Either::Right)
+    } else {
+        let answer = |request: Request<Incoming>| match mcp {
+            Some(mcp) if mcp::is_asked(request.uri().path()) => mcp.clone().answer(request).boxed(),
+            _ if request.uri().path() == api::socket::PATH => api.answer_upgrade(request).boxed(),
+            _ => api.answer(request).boxed(),
+        };
+        edge.answer(request, answer).await.map(Either::Left)
+    }
+}
+
+pub(super) async fn answer_admin(
+    console: Arc<Console>,
+    router: axum::Router,
+    request: Request<Incoming>,
+) -> axum::response::Response {
+    if console::is_asked(request.uri().path()) {
+        Box::pin(console.answer(request)).await.map(axum::body::Body::new)
+    } else {
+        router.oneshot(request).await.unwrap_or_else(|never| match never {})
+    }
+}
+
+/// The address of a page, for a browser on this machine.
+pub(super) fn url(listening: &str, has_tls: bool, path: &str) -> String {
+    let scheme = if has_tls { "https" } else { "http" };
+    match listening.parse::<SocketAddr>() {
+        Ok(address) if address.ip().is_unspecified() => format!("{scheme}://localhost:{}{path}", address.port()),
+        _ => format!("{scheme}://{listening}{path}"),
+    }
+}
+
+pub(super) async fn listen(address: &str, seams: &Seams) -> Result<Box<dyn Listener>, Error> {
+    let listener = seams.network.listen(address).await;
+    listener.map_err(|source| Error::Listen { address: address.to_owned(), source })
+}
+
+pub(super) fn port_config(config: &Config, tls: Option<PortTls>) -> http_port::Config {
+    http_port::Config {
+        connections_max: config.connections_max,
+        header_timeout: config.header_timeout.0,
+        stall_timeout: STALL_MAX,
+        drain_timeout: config.drain_timeout.0,
+        tls,
+    }
+}
