@@ -118,6 +118,7 @@ impl Diagnosis {
         }
         let [public, admin] = &self.guards;
         findings.extend(Finding::of_keys(public, true));
+        findings.extend(public.mismatches().into_iter().map(|text| Code::TokensRefused.finding(text)));
         findings.extend(Finding::of_keys(admin, false));
         findings.extend(Finding::of_certificates(&self.certificates));
         findings.extend(self.connections.refused_families().into_iter().map(|text| Code::HeavyFamily.finding(text)));

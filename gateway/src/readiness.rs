@@ -30,11 +30,12 @@ impl Readiness {
             KeyState::Misdirected => {
                 return Some("an issuer's keys are not at the address that auth.jwt names; the log has the answer");
             }
-            // An outage of one provider must not take the gateway from callers with other credentials.
+            KeyState::Known if self.guard.is_locked() => {
+                return Some("no credential can be accepted, because no API key or signing key is known");
+            }
+            // An outage of a provider takes no gateway out of service, even if it has no other credentials. Its clients then get a
+            // 503 that names the cause, and that they retry.
             KeyState::Known | KeyState::Unreachable => {}
-        }
-        if self.guard.is_locked() {
-            return Some("no credential can be accepted, because no API key or signing key is known");
         }
         if *self.lacks_kinds.borrow() {
             return Some("the folder of --kinds is not served yet, or has a mistake");

@@ -4,6 +4,7 @@ afterwards. Needs promtool, curl, openssl, a C compiler, and root or user namesp
 
 import argparse
 import contextlib
+import json
 import os
 import resource
 import signal
@@ -12,6 +13,7 @@ import subprocess
 import sys
 import tempfile
 import threading
+import time
 import traceback
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -19,13 +21,15 @@ from functools import partial
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
+sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 from alerts import protocols, rules
 from alerts.observer import Observer
 from chaos import catalogue, disks, limits, shim
 from chaos.cluster import Cluster, Shape
 from chaos.network import Namespaces
-from harness import add_programs_option, ask, metric, until
+from deploy.trials.issuer import AUDIENCE, Issuer
+from harness import HOST, add_programs_option, ask, metric, until
 
 Scenario = Callable[[Cluster, Observer], None]
 
@@ -163,6 +167,25 @@ def clients_give_up_on_slow_disks(cluster: Cluster, observer: Observer) -> None:
         node.control.clear()
 
 
+@scenario("disks")
+def archive_out_of_reach(cluster: Cluster, observer: Observer) -> None:
+    archive, aside = Path(cluster.place, "archive"), Path(cluster.place, "aside")
+    archive.mkdir()
+    for node in cluster.nodes:
+        node.kill()
+        node.settings["BERTH_ARCHIVE__URL"] = archive.as_uri()
+    cluster.start()
+    observer.expect_sound()
+    archive.rename(aside)
+    archive.touch()
+    commands(cluster)
+    # A lag of up to a minute is no warning.
+    time.sleep(60)
+    observer.expect({"archive-behind"}, {"BerthArchiveBehind"})
+    archive.unlink()
+    aside.rename(archive)
+
+
 @scenario("limits")
 def gateway_without_files(cluster: Cluster, observer: Observer) -> None:
     with limits.limited(cluster.gateway.pid, resource.RLIMIT_NOFILE, 3):
@@ -175,6 +198,16 @@ def gateway_without_connections(cluster: Cluster, observer: Observer) -> None:
         for _ in range(CONNECTIONS_MAX):
             connections.enter_context(socket.create_connection(cluster.address))
         observer.expect({"connections-wait"}, {"BerthCriticalFinding:connections-wait"})
+
+
+@scenario("limits")
+def callers_over_their_rate(cluster: Cluster, observer: Observer) -> None:
+    settings = cluster.gateway.settings
+    cluster.gateway.settings = settings | {"BERTH_RATE_LIMIT__REQUESTS": "1"}
+    cluster.restart(cluster.gateway)
+    observer.expect({"requests-refused"}, {"BerthRequestsRefused"}, lambda: commands(cluster))
+    cluster.gateway.kill()
+    cluster.gateway.settings = settings
 
 
 @scenario("clocks")
@@ -204,6 +237,19 @@ def nodes_leave_in_turn(cluster: Cluster, observer: Observer) -> None:
         cluster.add_node().start()
     second.wait()
     cluster.nodes.remove(second)
+
+
+@scenario("members", BERTH_CLUSTER__ID="shop")
+def all_disks_lost(cluster: Cluster, observer: Observer) -> None:
+    cluster.gateway.settings["BERTH_CLUSTER_ID"] = "shop"
+    cluster.restart(cluster.gateway)
+    for node in cluster.nodes:
+        node.kill()
+        subprocess.run(["find", node.data, "-mindepth", "1", "-delete"], check=True)
+    cluster.start()
+    observer.expect({"cluster-replaced"}, {"BerthClusterReplacedEmpty"})
+    # The finding ends with the gateway.
+    cluster.gateway.kill()
 
 
 @scenario("members")
@@ -263,6 +309,34 @@ def issuer_never_reached(cluster: Cluster, observer: Observer) -> None:
     gateway.start()
     observer.expect({"keys-missing"}, {"BerthTokenKeysMissing"})
     assert observer.status("--check").returncode == 4
+    assert ask(gateway.admin, "GET", "/readyz").status == 200, "the outage has taken the gateway out of service"
+    gateway.kill()
+    gateway.settings = settings
+
+
+@scenario("credentials")
+def audience_mistyped(cluster: Cluster, observer: Observer) -> None:
+    gateway, settings, folder = cluster.gateway, cluster.gateway.settings, Path(cluster.place)
+    with Issuer(folder, HOST) as issuer:
+        (folder / "jwks.json").write_text(json.dumps(issuer.documents["/keys"]))
+        users, intended = issuer.token("ann"), issuer.token("ann", aud="typo")
+    jwt = {"ISSUER": issuer.url, "AUDIENCE": "typo", "DEFAULT_ROLES": "write", "JWKS_FILE": str(folder / "jwks.json")}
+    gateway.settings = {name: value for name, value in settings.items() if name not in protocols.MCP}
+    gateway.settings |= {f"BERTH_AUTH__JWT__{name}": value for name, value in jwt.items()} | {"BERTH_AUTH__ALLOW_ANONYMOUS": "false"}
+    cluster.restart(gateway)
+
+    def write(token: str, count: int = 3) -> set[int]:
+        headers = {"authorization": f"Bearer {token}"}
+        return {ask(gateway.public, "POST", "/v1/entities/counter/a/add", {}, headers).status for _ in range(count)}
+
+    assert write(users.rpartition(".")[0] + "." + intended.rpartition(".")[2]) == {401}
+    assert not observer.findings(), "tokens with a wrong signature have raised a finding"
+    assert write(users) == {401}
+    observer.expect({"tokens-refused"}, {"BerthCriticalFinding:tokens-refused"})
+    assert (done := observer.status("--check")).returncode == 4 and AUDIENCE in done.stdout and "typo" in done.stdout, done
+    # One accepted token shows that the setting is right, and that the others are their users' mistakes.
+    assert (write(intended), write(users)) == ({200}, {401})
+    observer.expect(set(), {"BerthCredentialsRefused"}, lambda: write(users, 100))
     gateway.kill()
     gateway.settings = settings
 

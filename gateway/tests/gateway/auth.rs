@@ -36,6 +36,19 @@ async fn with(seams: &Seams, method: &str, path: &str, key: &str) -> Answer {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_gateway_without_api_keys_is_ready_during_an_outage_of_its_provider() {
+    let seams = Seams::simulated(1);
+    let (issuer, audience) = (Some("http://127.0.0.1:81".to_owned()), Some("shop".to_owned()));
+    let jwt = auth::JwtConfig { issuer, audience, ..auth::JwtConfig::default() };
+    let auth = auth::Config { mode: Mode::Jwt, jwt, ..auth::Config::default() };
+    let (_node, _gateway) = node_and_gateway(&seams, Config { auth, ..Config::default() }).await;
+    assert_eq!(with(&seams, "GET", ALICE, "a.b.c").await.status, 503);
+    assert_eq!(ask(&seams, "GET", ADMIN, "/readyz", &[], "").await.status, 200);
+    let with_new_settings = format!("/readyz?new-issuers-until={}", u64::MAX);
+    assert_eq!(ask(&seams, "GET", ADMIN, &with_new_settings, &[], "").await.status, 503);
+}
+
+#[tokio::test(start_paused = true)]
 async fn without_a_credential_everything_but_methods_is_refused() {
     let seams = Seams::simulated(1);
     let (node, _gateway) = node_and_gateway(&seams, config()).await;

@@ -98,6 +98,8 @@ enum Error {
     Unanswered(#[from] outgoing::Error),
     #[error("the response has status {0} instead of 200")]
     Status(StatusCode),
+    #[error("the response is a web page instead of JSON")]
+    WebPage,
     #[error("{0}")]
     Senseless(String),
     #[error("the discovery document of the issuer {expected} names another issuer, {found}")]
@@ -107,11 +109,11 @@ enum Error {
 }
 
 impl Error {
-    /// True if a working server has said that the keys are not at this address. All other failures may be an outage, also the
-    /// temporary redirect to a maintenance page, and the 403 of a firewall.
+    /// True if a working server has said that the keys are not at this address. All other failures may be an outage, also a
+    /// maintenance page, the temporary redirect to one, and the 403 of a firewall.
     fn is_misdirected(&self) -> bool {
         match self {
-            Self::Late | Self::Unanswered(_) => false,
+            Self::Late | Self::Unanswered(_) | Self::WebPage => false,
             Self::Status(status) => matches!(status.as_u16(), 301 | 308 | 400 | 401 | 404 | 405 | 410),
             Self::Senseless(_) | Self::OtherIssuer { .. } | Self::Address(_) => true,
         }
@@ -304,7 +306,8 @@ impl Fetching {
         if answer.status() != StatusCode::OK {
             return Err(Error::Status(answer.status()));
         }
-        Ok(answer.into_body())
+        let body = answer.into_body();
+        if body.trim_ascii_start().starts_with(b"<") { Err(Error::WebPage) } else { Ok(body) }
     }
 }
 
@@ -362,6 +365,19 @@ mod tests {
 
     fn key_set(id: &str) -> String {
         format!(r#"{{"keys":[{{"kty":"OKP","crv":"Ed25519","kid":"{id}","x":"{}"}}]}}"#, "A".repeat(43))
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_maintenance_page_counts_as_an_outage() {
+        let seams = Seams::simulated(1);
+        serve(&seams, vec!["\n<!doctype html><p>We will be back soon.".to_owned()]);
+        let url = Url::parse("http://127.0.0.1:81/keys").unwrap();
+        let trust = Trust::system(&Environment::default(), &[], &seams).unwrap();
+        let client = Client::new(trust, outgoing::Proxies::default(), &seams);
+        let fetched = Fetched::start(Source::Keys(url), client, Duration::from_secs(300), &seams);
+        seams.spawner.sleep(Duration::from_secs(1)).await;
+        assert_eq!(fetched.state(), KeyState::Unreachable);
+        assert!(fetched.fault().unwrap().why.contains("web page"));
     }
 
     #[tokio::test(start_paused = true)]

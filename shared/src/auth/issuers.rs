@@ -4,6 +4,7 @@
 use std::path::Path;
 
 use super::fetch::{Fetched, KeyState, Source, Url};
+use super::mismatch::Mismatch;
 use super::token::{self, KeySet, Rules};
 use super::{Error, JwtConfig, Principal, Refusal, grants, signature};
 use crate::net::outgoing::{self, Proxies};
@@ -26,6 +27,7 @@ pub struct MissingKeys {
 struct Issuer {
     rules: Rules,
     keys: Keys,
+    mismatch: Mismatch,
     seams: Seams,
 }
 
@@ -51,7 +53,24 @@ impl Issuers {
             [only] => only,
             all => &all[token::choose(all.iter().map(|issuer| &issuer.rules), token)?],
         };
-        issuer.check(token, resource).await
+        let verdict = issuer.check(token, resource).await;
+        // A token for a resource says nothing about the configured audiences.
+        if resource.is_none() {
+            issuer.mismatch.note(verdict.as_ref().err().copied(), token, || issuer.seams.clock.now());
+        }
+        verdict
+    }
+
+    pub(super) fn mismatches(&self) -> Vec<String> {
+        let describe = |issuer: &Issuer| {
+            let (why, rules) = (issuer.mismatch.suspicion(issuer.seams.clock.now())?, &issuer.rules);
+            Some(format!(
+                "no token of {} has been accepted yet, and correctly signed ones are refused: {why}. Check the settings issuer and \
+                 audience, which allows {:?}",
+                rules.issuer, rules.audiences
+            ))
+        };
+        self.0.iter().filter_map(describe).collect()
     }
 
     /// The number of keys that verify tokens.
@@ -108,7 +127,7 @@ impl Issuer {
                 Keys::Url(Box::new(Fetched::start(source, client, config.jwks_refresh.0, seams)))
             }
         };
-        Ok(Self { rules, keys, seams: seams.clone() })
+        Ok(Self { rules, keys, mismatch: Mismatch::default(), seams: seams.clone() })
     }
 
     async fn check(&self, token: &[u8], resource: Option<&str>) -> Result<Principal, Refusal> {

@@ -7,6 +7,7 @@ mod fetch;
 mod grants;
 mod issuers;
 mod keys;
+mod mismatch;
 mod refusals;
 mod signature;
 mod stream_token;
@@ -269,6 +270,11 @@ impl Guard {
     /// The issuers whose tokens cannot be checked at all.
     pub fn missing_keys(&self) -> Vec<MissingKeys> {
         self.policy.issuers().map(Issuers::missing_keys).unwrap_or_default()
+    }
+
+    /// Describes each issuer whose tokens are all refused, probably because its `audience` or `issuer` is set wrongly.
+    pub fn mismatches(&self) -> Vec<String> {
+        self.policy.issuers().map(Issuers::mismatches).unwrap_or_default()
     }
 
     /// The worst state of the keys of all issuers.

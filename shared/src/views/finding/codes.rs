@@ -50,6 +50,8 @@ codes! {
     ConnectionsWait: "connections-wait", Critical, "unreachable.md";
     /// A gateway has no keys to check the credentials of some clients with.
     KeysMissing: "keys-missing", Critical, "token-keys.md";
+    /// A gateway refuses all tokens of an issuer for their audience or the issuer's name.
+    TokensRefused: "tokens-refused", Critical, "token-keys.md#all-tokens-get-401";
     /// A certificate has expired.
     CertificateExpired: "certificate-expired", Critical, "certificates.md";
     /// Most disks of a shard are nearly full, so its commands are refused.
