@@ -6,6 +6,7 @@ import argparse
 import subprocess
 import sys
 import threading
+from concurrent.futures import ThreadPoolExecutor
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Any
@@ -70,6 +71,17 @@ def check_logs_and_console(cluster: Cluster, protocol: str) -> None:
     assert PRIVATE not in str(lists)
 
 
+def check_flood(cluster: Cluster) -> None:
+    """Once failures come faster than they may be logged, one line counts the rest."""
+
+    def is_limited() -> bool:
+        with ThreadPoolExecutor(8) as pool:
+            list(pool.map(lambda number: ask(cluster.address, "POST", f"/v1/entities/trip/{number}/spoil", {}), range(100)))
+        return all("lines were left out" in process.log() for process in cluster.processes)
+
+    until("both programs leave lines out", is_limited)
+
+
 def check_waits(cluster: Cluster) -> None:
     """A client that leaves a long poll has suffered no failure."""
     for method, path in (("GET", "/events?after=9&wait=30"), ("GET", "?until=changes:eq:99"), ("POST", "/confirm?until=changes:eq:99")):
@@ -96,6 +108,7 @@ def main() -> None:
         made = ask(cluster.address, "POST", "/v1/entities/trip/a/spoil", {}).json()["traceId"]
         assert all(made in process.log() for process in cluster.processes), "a trace that the gateway began is not in the logs"
         check_waits(cluster)
+        check_flood(cluster)
 
         cluster.kill_all()
         for process in cluster.processes:

@@ -66,7 +66,9 @@ impl Console {
         let (uri, (parts, body)) = (request.uri().clone(), request.into_parts());
         let is_ambiguous = guard::check_framing(&parts).is_err();
         let mut response = self.serve(parts, body).await.unwrap_or_else(|problem| {
-            problem.into_response(uri.path(), Traceparent::start(&*self.api.operations.seams.random).trace_id())
+            let trace_id = Traceparent::start(&*self.api.operations.seams.random).trace_id();
+            problem.log(trace_id);
+            problem.into_response(uri.path(), trace_id)
         });
         let headers = response.headers_mut();
         let caching = if uri.path().starts_with(API) { "no-store" } else { "no-cache" };

@@ -4,6 +4,7 @@
 mod command_span;
 mod exporter;
 mod filter;
+mod flood;
 mod http_span;
 mod metrics;
 mod trace_context;

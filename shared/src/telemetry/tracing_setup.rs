@@ -19,7 +19,7 @@ use opentelemetry_sdk::trace::SdkTracerProvider;
 use serde::{Deserialize, Serialize};
 use tracing::{Span, Subscriber};
 use tracing_opentelemetry::OpenTelemetrySpanExt;
-use tracing_subscriber::filter::{LevelFilter, Targets};
+use tracing_subscriber::filter::{FilterExt, LevelFilter, Targets};
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::registry::LookupSpan;
 use tracing_subscriber::util::SubscriberInitExt;
@@ -27,6 +27,7 @@ use tracing_subscriber::{Layer, fmt};
 
 use super::exporter::{Exporter, Route, Silence};
 use super::filter::Filter;
+use super::flood::FloodLimit;
 use super::variables::{Collector, Export, OWN_ENDPOINT, Signal, Variables};
 use super::{AUDIT, Error, TraceContext, Traceparent};
 use crate::net::outgoing::Proxies;
@@ -137,8 +138,10 @@ pub fn init<'a>(
 async fn set_up(config: &Config, service_name: &str, instance: &str, seams: &Seams) -> Result<Telemetry, Error> {
     let variables = Variables(&|name| std::env::var(name).ok());
     let (exporting, ignored) = exporting(&variables, config, service_name, instance, seams).await?;
-    let (subscriber, telemetry) = build(config, exporting)?;
+    let flood_limit = FloodLimit::default();
+    let (subscriber, telemetry) = build(config, exporting, flood_limit.clone())?;
     subscriber.try_init().map_err(|error| Error::AlreadySet(error.to_string()))?;
+    seams.spawner.spawn(flood_limit.run(seams.spawner));
     let of_filter = Filter::parse(&config.filter).ok().and_then(|filter| filter.warning);
     ignored.iter().chain(&of_filter).for_each(|warning| tracing::warn!("{warning}"));
     Ok(telemetry)
@@ -151,7 +154,11 @@ pub fn instance_at(listen: &str) -> String {
     format!("{}:{port}", system.nodename().to_string_lossy())
 }
 
-fn build(config: &Config, exporting: Exporting) -> Result<(impl Subscriber + Send + Sync + use<>, Telemetry), Error> {
+fn build(
+    config: &Config,
+    exporting: Exporting,
+    flood_limit: FloodLimit,
+) -> Result<(impl Subscriber + Send + Sync + use<>, Telemetry), Error> {
     let Filter { filter, .. } =
         Filter::parse(&config.filter).map_err(|detail| Error::Filter { filter: config.filter.clone(), detail })?;
     let spans = exporting.spans.as_ref().map(|(provider, _)| {
@@ -164,7 +171,7 @@ fn build(config: &Config, exporting: Exporting) -> Result<(impl Subscriber + Sen
     let audit = exporting.audit.as_ref().map(|(provider, _)| {
         OpenTelemetryTracingBridge::new(provider).with_filter(Targets::new().with_target(AUDIT, LevelFilter::INFO))
     });
-    let log = log_layer(config.format).with_filter(filter);
+    let log = log_layer(config.format).with_filter(filter.and(flood_limit));
     let subscriber = tracing_subscriber::registry().with(log).with(spans).with(audit);
     Ok((subscriber, Telemetry { exporting }))
 }
@@ -364,13 +371,13 @@ mod tests {
         let variables = Variables(&|_| None);
         let (exporting, ignored) = exporting(&variables, &config, "berth-probe", "instance-7", seams).await.unwrap();
         assert!(ignored.is_empty());
-        build(&config, exporting).unwrap()
+        build(&config, exporting, FloodLimit::default()).unwrap()
     }
 
     #[test]
     fn without_a_collector_a_request_makes_no_span_and_passes_the_trace_on() {
         let random = SeededRandom::new(1);
-        let (subscriber, telemetry) = build(&Config::default(), Exporting::default()).unwrap();
+        let (subscriber, telemetry) = build(&Config::default(), Exporting::default(), FloodLimit::default()).unwrap();
         tracing::subscriber::with_default(subscriber, || {
             let received = TraceContext::parse(RECEIVED);
             let request = telemetry.tracing().request("GET", Role::Server, received, &random);
