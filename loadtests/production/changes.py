@@ -104,6 +104,27 @@ def remove_two_nodes(options: argparse.Namespace, _: Path) -> None:
         until("the whole cluster has stopped", lambda: not any(node.is_running() for node in cluster.nodes), 60)
 
 
+def stop_in_turn(options: argparse.Namespace, _: Path) -> None:
+    with Cluster(Shape(options.programs, node_settings=VOLUMES)) as cluster:
+        for node in cluster.nodes:
+            node.leave()
+            assert node.wait(60) == 0
+
+
+def wait_for_failed_node(options: argparse.Namespace, _: Path) -> None:
+    """A failure is no sign that the whole cluster stops, so the wait is longer than in stop_in_turn."""
+    with Cluster(Shape(options.programs, node_settings=VOLUMES)) as cluster:
+        failed, stopping, _third = cluster.nodes
+        failed.kill()
+        until("its shards have new owners", lambda: "node-silent" in (done := status(cluster)).stdout and done.returncode == 0)
+        with writing(cluster):
+            stopping.leave()
+            time.sleep(40)
+            assert stopping.is_running()
+            failed.start()
+            assert stopping.wait() == 0
+
+
 def status(cluster: Cluster) -> subprocess.CompletedProcess[str]:
     command = [f"{cluster.shape.programs}/berth", "status", "--check", "--url", "http://{}:{}".format(*cluster.gateway.admin)]
     return subprocess.run(command, capture_output=True, text=True, check=False)
@@ -155,7 +176,8 @@ def lose_issuer(options: argparse.Namespace, folder: Path) -> None:
 
 
 def main() -> None:
-    listed = (switch_on_mtls, back_up_with_mtls, rotate_secret, remove_two_nodes, expire_certificate, lose_issuer)
+    stops = (remove_two_nodes, stop_in_turn, wait_for_failed_node)
+    listed = (switch_on_mtls, back_up_with_mtls, rotate_secret, *stops, expire_certificate, lose_issuer)
     tests = {test.__name__: test for test in listed}
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("tests", nargs="*", metavar="TEST", help=f"some of {', '.join(tests)} (default: all)")

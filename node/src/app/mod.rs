@@ -296,10 +296,14 @@ impl Handle {
                 }
             }
         };
-        if self.seams.spawner.timeout(self.cluster.drain_deadline.0, spared).await.is_none() {
-            tracing::warn!(
-                "stopping after cluster.drain_deadline: shards may have no quorum until this node or another is back"
-            );
+        let cause = tokio::select! {
+            biased;
+            () = spared => None,
+            () = hand_over::until_all_seem_to_stop(&standing, &self.seams) => Some("like the nodes before this one"),
+            () = self.seams.spawner.sleep(self.cluster.drain_deadline.0) => Some("after cluster.drain_deadline"),
+        };
+        if let Some(cause) = cause {
+            tracing::warn!("stopping {cause}: shards may have no quorum until this node or another is back");
         }
         // A long hand-over outlasts the pause of the attempts.
         Self::finish_attempts_of(std::slice::from_ref(self)).await;

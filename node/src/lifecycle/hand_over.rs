@@ -4,7 +4,7 @@
 //! A node cannot tell a restart from a scale-down. If several nodes go at once, a shard could lose its majority for good, so
 //! they drain instead, provided that enough other nodes stay. If too few stay, or a planned node is away, no drain can finish. A
 //! node that a shard needs then keeps voting until the others have returned or been replaced, which the planner does early for its
-//! sake. Nobody waits when the whole cluster stops.
+//! sake. Nobody waits when all nodes stop at once. When they stop in turn, the one that ends the quorum waits only briefly.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -28,6 +28,8 @@ pub(super) const HEARD_AFTER: TimeLimit = TimeLimit::from_secs(1).plus_trips(2);
 const OFFER_MAX: TimeLimit = TimeLimit::from_millis(500).plus_trips(3);
 /// Time limit for the hand-offs, below the 30 s that Kubernetes grants by default.
 const HAND_OVER_MAX: Duration = Duration::from_secs(20);
+/// Time for which a node waits for others that were stopped too, if nothing can replace them. It is enough for a restart.
+const RESTART_WAIT: TimeLimit = TimeLimit::from_secs(30).plus_trips(10);
 
 /// What the node does after the hand-over.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,6 +59,22 @@ pub(crate) async fn until_spared(standing: &Standing, seams: &Seams) -> Then {
             );
         }
         seams.spawner.sleep(LOOK_INTERVAL).await;
+    }
+}
+
+/// Returns once the whole cluster seems to be stopping in turn: nodes that were stopped have not returned within [`RESTART_WAIT`],
+/// and no others can take their replicas. A node that has failed is no sign of that, and is waited for.
+pub(crate) async fn until_all_seem_to_stop(standing: &Standing, seams: &Seams) {
+    let mut since = seams.clock.now();
+    while seams.clock.now().since(since) < seams.time(RESTART_WAIT) {
+        seams.spawner.sleep(LOOK_INTERVAL).await;
+        let (away, members) = (away(standing), standing.links.gossip.members().borrow().clone());
+        // Gossip forgets a node after some minutes, and then it is not restarting either.
+        let was_stopped = |node: &NodeId| members.get(*node).is_none_or(|member| member.facts.is_stopping);
+        let is_irreplaceable = || !enough_stay(standing) || !super::regions::needed_nodes(standing).is_empty();
+        if away.is_empty() || !away.keys().all(was_stopped) || !is_irreplaceable() {
+            since = seams.clock.now();
+        }
     }
 }
 
@@ -133,10 +151,17 @@ pub(crate) async fn until_blocked(standing: &Standing, seams: &Seams) {
 
 /// The address of a planned node that is away, if there is one. Replicas that a plan moves to it cannot leave.
 fn absent(standing: &Standing) -> Option<String> {
-    let (plan, members) = (standing.links.plans.newest()?, standing.links.gossip.members().borrow().clone());
+    away(standing).into_values().next()
+}
+
+/// All planned nodes that are away, with their addresses.
+fn away(standing: &Standing) -> BTreeMap<NodeId, String> {
+    let Some(plan) = standing.links.plans.newest() else { return BTreeMap::new() };
+    let members = standing.links.gossip.members().borrow().clone();
     let is_heard = |node| members.get(node).is_some_and(|member| member.suspected.is_none());
     let is_here = |node| node == standing.links.node || (is_heard(node) && standing.links.peers.is_connected(node));
-    plan.members().iter().find(|member| !is_here(member.node)).map(|member| member.address.clone())
+    let away = plan.members().iter().filter(|member| !is_here(member.node));
+    away.map(|member| (member.node, member.address.clone())).collect()
 }
 
 fn enough_stay(standing: &Standing) -> bool {

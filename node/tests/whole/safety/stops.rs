@@ -119,16 +119,33 @@ async fn two_nodes_that_go_in_turn_leave_every_quorum() {
 async fn a_needed_node_waits_for_the_deadline_or_the_stop_of_all() {
     let mut cluster = Cluster::start(3, |config| {
         config.cluster.replace_after = HumanDuration::from_secs(300);
-        config.cluster.drain_deadline = HumanDuration::from_secs(40);
+        config.cluster.drain_deadline = HumanDuration::from_secs(15);
     })
     .await;
     cluster.stop(0).await;
     let began = cluster.seams.clock.now();
     cluster.node(1).hand_over().await;
-    assert!((40..62).contains(&cluster.seams.clock.now().since(began).as_secs()));
+    assert!((15..25).contains(&cluster.seams.clock.now().since(began).as_secs()));
     assert_eq!(report(&cluster, 1).plan_epoch, 1, "no node could take the replicas of the absent one");
     let both = join_all([1, 2].map(|place| cluster.node(place).hand_over()));
     assert!(cluster.seams.spawner.timeout(Duration::from_secs(3), both).await.is_some());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_whole_cluster_stops_in_turn_without_long_waits() {
+    for (size, replicas, seconds_max) in [(3, 3, 45), (5, 3, 90), (5, 5, 60)] {
+        let mut cluster = Cluster::start(size, |config| {
+            (config.cluster.replicas, config.cluster.replace_after) = (replicas, HumanDuration::from_secs(300));
+        })
+        .await;
+        let began = cluster.seams.clock.now();
+        for place in 0..size {
+            cluster.node(place).hand_over().await;
+            cluster.stop(place).await;
+        }
+        let seconds = cluster.seams.clock.now().since(began).as_secs();
+        assert!((30..seconds_max).contains(&seconds), "{size} nodes with {replicas} replicas took {seconds} s");
+    }
 }
 
 #[tokio::test(start_paused = true)]
