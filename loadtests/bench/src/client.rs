@@ -50,11 +50,21 @@ impl Connection {
         self.answer()
     }
 
+    /// Sends a POST with an idempotency key.
+    pub(crate) fn post_once(&mut self, path: &str, body: &str, key: &str) -> Result<(u16, String)> {
+        self.request_with("POST", path, &format!("Idempotency-Key: {key}\r\n"), body)?;
+        self.answer()
+    }
+
     /// Sends a request without waiting for its answer.
     pub(crate) fn request(&mut self, method: &str, path: &str, body: &str) -> Result<()> {
+        self.request_with(method, path, "", body)
+    }
+
+    fn request_with(&mut self, method: &str, path: &str, more_headers: &str, body: &str) -> Result<()> {
         let (length, host, headers) = (body.len(), self.host, &self.headers);
         let head = format!("{method} {path} HTTP/1.1\r\nHost: {host}\r\nContent-Type: application/json\r\n");
-        let request = format!("{head}{headers}Content-Length: {length}\r\n\r\n{body}");
+        let request = format!("{head}{headers}{more_headers}Content-Length: {length}\r\n\r\n{body}");
         Ok(self.reader.get_mut().write_all(request.as_bytes())?)
     }
 

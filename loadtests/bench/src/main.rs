@@ -1,8 +1,8 @@
 //! Benchmarks Berth against the usual alternative, a stateless axum service on PostgreSQL, and against an axum handler that
 //! returns a constant. `wrk` drives reads and durable writes over many counters, and writes to one hot counter. All run on the
 //! same machine, so that the ratios depend little on it. `--cost` counts the work per request instead, `--race` compares with
-//! Apache Pekko, `--families` measures commands that change several entities, `--data` new, many and large entities, and
-//! `--sockets` WebSockets.
+//! Apache Pekko, `--families` measures commands that change several entities, `--data` new, many and large entities,
+//! `--sockets` WebSockets, `--orders` a race derived from TPC-C, and `--relatives` the cost of `run` and of development.
 #![allow(clippy::disallowed_methods, reason = "a tool that measures the real machine; nothing of it is simulated")]
 
 mod client;
@@ -13,6 +13,7 @@ mod families;
 mod hand_offs;
 mod machine;
 mod messages;
+mod orders;
 mod output;
 mod postgres;
 mod processes;
@@ -89,6 +90,18 @@ struct Options {
     /// With --sockets: the number of idle sockets.
     #[arg(long, requires = "sockets", default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(1..=25_000))]
     idle: u32,
+    /// Race kinds in TypeScript against two Node.js services on PostgreSQL, with transactions derived from TPC-C. Needs npm.
+    #[arg(long, conflicts_with_all = ["cost", "race", "families", "data", "sockets", "connections", "threads", "counters", "hand_offs", "cases", "profile"])]
+    orders: bool,
+    /// With --orders: warehouses, each with ten terminals.
+    #[arg(long, requires = "orders", default_value_t = 6, value_parser = clap::value_parser!(u32).range(1..=100))]
+    warehouses: u32,
+    /// With --orders: items, of which each warehouse has a stock.
+    #[arg(long, requires = "orders", default_value_t = 2_000, value_parser = clap::value_parser!(u32).range(128..=100_000))]
+    items: u32,
+    /// Compare the cost of a command that runs 30 relatives with one that runs 3, and with that under `berth --kinds`. Needs npm.
+    #[arg(long, conflicts_with_all = ["cost", "race", "families", "data", "sockets", "orders", "nodes", "connections", "threads", "counters", "hand_offs", "cases", "profile"])]
+    relatives: bool,
     /// Seconds per measurement.
     #[arg(long, default_value_t = 4)]
     seconds: u32,
@@ -155,6 +168,8 @@ fn main() -> ExitCode {
         None if options.families => check(&options).and_then(|()| families::measure(&options)),
         None if options.data => check(&options).and_then(|()| data::measure(&options)),
         None if options.sockets => check(&options).and_then(|()| sockets::measure(&options)),
+        None if options.orders => check(&options).and_then(|()| orders::measure(&options)),
+        None if options.relatives => check(&options).and_then(|()| orders::relatives::measure(&options)),
         None => measure(&options),
     };
     match result {
@@ -173,7 +188,7 @@ fn variable(text: &str) -> Result<(String, OsString), &'static str> {
 }
 
 /// The cases in the order of a round. Every other round goes backwards, so that no case always follows the same one.
-fn in_round(cases: &[Case], round: u32) -> Vec<Case> {
+fn in_round<T: Clone>(cases: &[T], round: u32) -> Vec<T> {
     let mut cases = cases.to_vec();
     if round.is_multiple_of(2) {
         cases.reverse();

@@ -1,6 +1,7 @@
 //! The usual alternative to Berth: a stateless axum service on one PostgreSQL server, with pooled connections and prepared
 //! statements. A write is one statement, which updates the counter, inserts the event, and is answered once durable.
 
+use std::ffi::OsStr;
 use std::os::unix::fs::DirBuilderExt;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
@@ -85,9 +86,17 @@ impl Database {
         self.sql("VACUUM ANALYZE").map(drop)
     }
 
-    fn sql(&self, statement: &str) -> Result<String> {
+    pub(crate) fn sql(&self, statement: &str) -> Result<String> {
+        self.psql("--command", statement.as_ref())
+    }
+
+    pub(crate) fn run_file(&self, file: &Path) -> Result<()> {
+        self.psql("--file", file.as_os_str()).map(drop)
+    }
+
+    fn psql(&self, option: &str, value: &OsStr) -> Result<String> {
         let mut psql = Command::new(self.programs.join("psql"));
-        psql.args(["--no-psqlrc", "--tuples-only", "--no-align", "--command", statement]);
+        psql.args(["--no-psqlrc", "--tuples-only", "--no-align", "--set=ON_ERROR_STOP=1", option]).arg(value);
         psql.arg(format!("host=127.0.0.1 port={} user=bench dbname=postgres", self.port));
         Ok(crate::processes::run_tool(&mut psql, "postgresql")?.trim().to_owned())
     }

@@ -53,10 +53,18 @@ const START_TIMEOUT: Duration = Duration::from_mins(3);
 impl Programs {
     /// Finds the programs in the folder of `--programs`, or builds them without it.
     pub(crate) fn find(options: &Options) -> Result<Self> {
-        let folder = match &options.programs {
-            Some(folder) => folder.clone(),
-            None => build()?,
-        };
+        Self::within(&options.programs.clone().map_or_else(|| build(&[]), Ok)?, options)
+    }
+
+    /// Also returns the path of `berth`.
+    pub(crate) fn find_with_berth(options: &Options) -> Result<(Self, PathBuf)> {
+        let folder = options.programs.clone().map_or_else(|| build(&["-p", "berth-local"]), Ok)?;
+        let berth = folder.join("berth").canonicalize();
+        let berth = berth.with_context(|| format!("cannot find berth in {}", folder.display()))?;
+        Ok((Self::within(&folder, options)?, berth))
+    }
+
+    fn within(folder: &Path, options: &Options) -> Result<Self> {
         let find = |name: &str, settings: &[(String, OsString)]| {
             let path = folder.join(name).canonicalize();
             let path = path.with_context(|| format!("cannot find {name} in {}", folder.display()))?;
@@ -85,14 +93,14 @@ impl Program {
 }
 
 /// Builds with the profile of this program, which has the services to compare with, so that neither side is optimised more.
-fn build() -> Result<PathBuf> {
+fn build(more_packages: &[&str]) -> Result<PathBuf> {
     let own = std::env::current_exe()?;
     let folder = own.parent().context("this program lies in no folder")?;
     let Some(profile @ ("dist" | "release")) = folder.file_name().and_then(|name| name.to_str()) else {
         bail!("run `cargo run --profile dist -p berth-bench`, or name a folder with node and gateway by --programs");
     };
     let packages = ["-p", "berth-node", "-p", "berth-gateway"];
-    let status = cargo().args(["build", "--profile", profile]).args(packages).status();
+    let status = cargo().args(["build", "--profile", profile]).args(packages).args(more_packages).status();
     if !status.context("cannot run cargo")?.success() {
         bail!("cargo could not build berth-node and berth-gateway");
     }
