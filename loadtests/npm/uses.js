@@ -2,6 +2,7 @@
 
 import { TZDate, tz } from "@date-fns/tz";
 import { Temporal } from "@js-temporal/polyfill";
+import { createId, isCuid } from "@paralleldrive/cuid2";
 import { type } from "arktype";
 import { Chess } from "chess.js";
 import { addDays, addMonths, differenceInBusinessDays, format, formatDistance, startOfDay } from "date-fns";
@@ -10,15 +11,19 @@ import dayjs from "dayjs";
 import timezone from "dayjs/plugin/timezone.js";
 import utc from "dayjs/plugin/utc.js";
 import Decimal from "decimal.js";
+import { allocate, dinero, toSnapshot } from "dinero.js";
+import * as Effect from "effect/Effect";
 import { produce } from "immer";
 import { cloneDeep, groupBy, isEqual, mapValues, merge, orderBy, sumBy } from "lodash-es";
 import { DateTime, Duration } from "luxon";
 import { customAlphabet, nanoid } from "nanoid";
 import * as rrule from "rrule";
+import { Temporal as SmallTemporal } from "temporal-polyfill";
 import * as uuid from "uuid";
 import * as v from "valibot";
 import * as Y from "yjs";
 import * as z from "zod";
+import { prices, sortings, spellings } from "./built-ins.js";
 
 // Node.js takes its build for CommonJS.
 const { RRule } = /** @type {typeof rrule} */ (Reflect.get(rrule, "default") ?? rrule);
@@ -88,6 +93,8 @@ export const uses = {
   ],
   temporal: () =>
     everywhere((time, zone) => Temporal.Instant.fromEpochMilliseconds(time).toZonedDateTimeISO(zone).add({ days: 1 })),
+  "small-temporal": () =>
+    everywhere((time, zone) => SmallTemporal.Instant.fromEpochMilliseconds(time).toZonedDateTimeISO(zone)),
   rrule: () =>
     everywhere((time, tzid) => new RRule({ freq: RRule.WEEKLY, count: 2, tzid, dtstart: new Date(time) }).all()),
   // These read the clock, and also run in `evolve`.
@@ -98,6 +105,14 @@ export const uses = {
       [dayjs.tz("2027-03-28T09:00", zone), DateTime.fromISO("2027-03-28T09:00", { zone })].map(Number),
     ]),
   decimal: () => [new Decimal("0.1").plus("0.2"), new Decimal(2).sqrt(), new Decimal("19.995").toFixed(2)].map(String),
+  dinero: () =>
+    allocate(dinero({ amount: 1000, currency: { code: "USD", base: 10, exponent: 2 } }), [1, 1, 1]).map(toSnapshot),
+  // Beyond about 2,000 steps, it schedules the rest with a promise.
+  effect: () => Effect.runSync(Effect.forEach(Array(5000).fill(1), (count) => Effect.sync(() => count))).length,
+  cuid: () => [isCuid(createId()), createId() === createId()],
+  prices,
+  sortings,
+  spellings,
   immer: (state) =>
     produce(state, ({ items }) => {
       items[250].size.width = -1;
