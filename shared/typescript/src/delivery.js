@@ -105,6 +105,7 @@ export class Delivery {
     try {
       signal.throwIfAborted();
       if (this.#isOfHook) outbox.notePage();
+      if (this.#isPatient && globalThis.navigator?.onLine === false) this.#transport.reach.note(false);
       // This comes before any refusal, so that a failed run has a user too.
       let begun = this.#claim.begin(credentials, this.#isRepetition);
       this.#tenure = begun.catch(() => {}).then(() => this.#claim.tenure);

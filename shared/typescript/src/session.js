@@ -324,10 +324,25 @@ export class Credentials {
     });
   }
 
+  /** If the `user` function fails, nobody knows whose token it would be, so that is an outage too. */
+  #askUser() {
+    try {
+      const name = this.#user?.() ?? undefined;
+      if (name === undefined || typeof name === "string") return name;
+      throw new TypeError(`it must return text or nothing, but has returned a value of the type ${typeof name}`);
+    } catch (error) {
+      const cause = new UnavailableError(`the user function has failed: ${messageOf(error)}`, { cause: error });
+      this.#abandon();
+      this.#reusableUntil = -Infinity;
+      this.#fail(cause, 0);
+      throw cause;
+    }
+  }
+
   /** Begins the time of another user if the `user` function names one, even before the token function follows. */
   #noteUser() {
     const [before, { last }, wasDue] = [this.#userName, this, this.#isNameDue];
-    const name = this.#user?.() ?? undefined;
+    const name = this.#askUser();
     if (name === before) return;
     [this.#userName, this.#isNameDue] = [name, false];
     // The token of this user has come first.

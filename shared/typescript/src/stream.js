@@ -51,8 +51,9 @@ export class Recovery {
   judge(failure) {
     const now = performance.now();
     this.#refusedAt = failure.renewsToken ? (this.#refusedAt ?? now) : undefined;
-    // A token function may return its cached token for a while.
-    const mayRenew = this.#refusedAt !== undefined && now - this.#refusedAt < this.#transport.deadlineMs;
+    // A token function may return its cached token for a while, and none for as long as its user is away.
+    const { deadlineMs, credentials } = this.#transport;
+    const mayRenew = this.#refusedAt !== undefined && (now - this.#refusedAt < deadlineMs || credentials.last?.standsIn);
     // At an address that has worked, an answer without a code comes from something on the way, such as a proxy without routes.
     const isInterposed = this.#transport.hasStreamed && failure.problem?.code === undefined;
     const pause = this.#retry.judge(failure, Infinity);
