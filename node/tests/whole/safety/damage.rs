@@ -183,15 +183,16 @@ fn leave_free(disk: &SimulatedDisk, bytes: u64) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_nearly_full_disk_heals_from_other_nodes() {
+async fn a_repair_never_fills_the_disk() {
     let mut cluster = with_stopped_node(3).await;
     damage_store(&cluster, 0, 1).await;
     let disk = cluster.machines[0].disk.clone();
     leave_free(&disk, 2 << 20);
     cluster.run(0).await.unwrap();
-    cluster.pass(3).await;
+    cluster.pass(20).await;
+    assert!(!disk.has_run_full() && kept::files(&disk).unwrap().is_empty());
+    disk.set_capacity(None);
     until_repaired(&cluster).await;
-    assert!(!disk.has_run_full());
     cluster.stop(1).await;
     assert_served(&cluster, &[0, 1, 2]).await;
 }
