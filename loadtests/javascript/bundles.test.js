@@ -79,6 +79,20 @@ test("a bundle runs, and its failures name the user's own lines", () => {
   assert.match(output, /skip {2}other.test.ts: it is for Vitest\n1 passed, 4 failed/);
 });
 
+test("a package may put off work, unless something waits for it", () => {
+  const output = project({
+    "node_modules/later/index.js": "export const later = (work) => Promise.resolve().then(work);",
+    "kinds/box.ts": `import { kind, t } from "berth"; import { later } from "later";
+      const fail = () => { throw new Error("it has run"); };
+      export default kind({ name: "box", state: t.null(), initial: null, events: {}, evolve: {},
+        commands: { forget: t.object({}), wait: t.object({}) },
+        decide: { forget: () => (later(fail), {}), wait: () => (later(fail).then(fail), {}) } });`,
+    "kinds/box.test.ts": `import { scenario, test } from "berth/test"; import box from "./box";
+      for (const command of ["forget", "wait"]) test(command, () => scenario(box).when(command));`,
+  }).berth("test", "kinds");
+  assert.match(output, /^ok {4}box.test.ts: forget\nFAIL {2}box.test.ts: wait\n.*cannot be asynchronous/s);
+});
+
 test("mistakes in bundling and loading name the user's own lines", () => {
   const inKind = (right, wrong) => ({ "kinds/box.ts": KIND.replace(right, wrong) });
   const rules = (text) => ({ "shared/rules ä%41.ts": `${FILES["shared/rules ä%41.ts"]}\n${text}` });
