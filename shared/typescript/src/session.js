@@ -2,6 +2,7 @@
 // nothing itself.
 
 import { Lifetime } from "./abort.js";
+import { batch } from "./batch.js";
 import { UnavailableError, UserChangedError, messageOf } from "./errors.js";
 import { changedClaims, userOf } from "./token.js";
 
@@ -415,9 +416,8 @@ export class Credentials {
 
   /** @param {Error} cause */
   #notify(cause) {
-    // In this order, the previous user's socket is gone before the watches start over.
-    tell(this.#pauseObservers, cause);
-    tell(this.#observers, cause);
+    // In this order, the previous user's socket is gone before the watches start over. No listener hears anything in between.
+    batch(() => [this.#pauseObservers, this.#observers].forEach((observers) => tell(observers, cause)));
   }
 }
 
