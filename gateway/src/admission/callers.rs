@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU64;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 use berth_shared::auth::Principal;
@@ -87,8 +87,6 @@ pub(crate) struct Callers {
     held: Arc<Counts>,
     /// Has no zeros and no empty maps.
     watched: Arc<Watched>,
-    /// By caller and a hash of the query. Dead entries are removed as it grows.
-    queries: Mutex<QueryHolds>,
     /// By a hash, because names may be long.
     spent: Mutex<LruCache<[u8; 16], Account>>,
 }
@@ -102,7 +100,6 @@ struct Account {
 }
 
 type Counts = Mutex<BTreeMap<(Arc<str>, Held), u32>>;
-type QueryHolds = BTreeMap<(Arc<str>, u64), Weak<Hold>>;
 /// The number of watches, by caller and entity.
 type Watched = Mutex<BTreeMap<Arc<str>, BTreeMap<EntityKey, usize>>>;
 
@@ -136,8 +133,7 @@ impl Default for Config {
 
 impl Callers {
     pub(crate) fn new(config: Config) -> Self {
-        let spent = Mutex::new(LruCache::unbounded());
-        Self { config, held: Arc::default(), watched: Arc::default(), queries: Mutex::default(), spent }
+        Self { config, held: Arc::default(), watched: Arc::default(), spent: Mutex::new(LruCache::unbounded()) }
     }
 
     pub(crate) fn limits(&self, caller: &Principal) -> &Limits {
@@ -168,20 +164,6 @@ impl Callers {
         }
         counts.insert(key.clone(), total);
         Ok(Some(Hold { counts: self.held.clone(), key }))
-    }
-
-    /// Counts the live query with this hash, unless the caller has it already. Returns `None` if there is nothing to count.
-    pub(crate) fn hold_query(&self, caller: &Principal, hash: u64) -> Result<Option<Arc<Hold>>, Exceeded> {
-        let (key, mut queries) = ((caller.name.clone(), hash), self.queries.lock());
-        if let Some(hold) = queries.get(&key).and_then(Weak::upgrade) {
-            return Ok(Some(hold));
-        }
-        let Some(hold) = self.hold(caller, Held::LiveQueries)?.map(Arc::new) else { return Ok(None) };
-        if queries.len().is_power_of_two() {
-            queries.retain(|_, hold| hold.strong_count() > 0);
-        }
-        queries.insert(key, Arc::downgrade(&hold));
-        Ok(Some(hold))
     }
 
     /// Counts those of `entities` that the caller does not watch yet. Returns `None` if there is nothing to count.

@@ -14,6 +14,7 @@ mod reading;
 mod refusing;
 mod retrying;
 mod sequences;
+mod watches;
 
 use std::convert::Infallible;
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -191,12 +191,15 @@ impl<N: Nodes> Operations<N> {
         self.callers.hold(principal, Held::SocketCommands).map_err(|exceeded| self.refuse_caller(exceeded))
     }
 
-    /// A permit for a live query. The stream that carries it has one of its own. A caller's equal requests count once.
+    /// A permit for a live query. The stream that carries it has one of its own. A limited caller's equal requests count once.
     pub(crate) fn enter_live_query(&self, principal: &Principal, request: &impl Hash) -> Result<QueryPermit, Problem> {
         let overloaded = "this gateway has reached its limit of live queries (live_queries_max); try again later";
-        let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(request);
-        let hold = self.callers.hold_query(principal, hash).map_err(|exceeded| self.refuse_caller(exceeded))?;
-        self.streams.enter_live_query(hold).ok_or_else(|| Problem::new(Code::Overloaded, overloaded))
+        let name = (principal.name.clone(), BuildHasherDefault::<DefaultHasher>::default().hash_one(request));
+        if let Some(permit) = self.streams.share_live_query(&name) {
+            return Ok(permit);
+        }
+        let hold = self.callers.hold(principal, Held::LiveQueries).map_err(|exceeded| self.refuse_caller(exceeded))?;
+        self.streams.enter_live_query(name, hold).ok_or_else(|| Problem::new(Code::Overloaded, overloaded))
     }
 
     fn refuse(&self, limit: LimitReached) -> Problem {

@@ -1,7 +1,9 @@
 //! Limits on long polls and event streams, separate from those on requests that are answered at once. Ends them on shutdown.
 
-use std::sync::Arc;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
 
+use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::sync::CancellationToken;
 
@@ -15,6 +17,8 @@ pub(crate) struct Streams {
     /// Separate from `permits`, because one stream may carry many live queries.
     live_queries: Arc<Semaphore>,
     live_queries_max: usize,
+    /// The permits of callers with a limit, which their equal queries share. Dead entries are removed as it grows.
+    shared: Arc<Mutex<BTreeMap<QueryName, Weak<QueryPlaces>>>>,
     ending: CancellationToken,
 }
 
@@ -28,12 +32,20 @@ pub(crate) struct StreamPermit {
     ending: CancellationToken,
 }
 
+/// A caller, and the hash of a request.
+pub(crate) type QueryName = (Arc<str>, u64);
+
 /// Permit for one live query, released on drop.
 #[derive(Debug)]
 pub(crate) struct QueryPermit {
+    _places: Arc<QueryPlaces>,
+}
+
+#[derive(Debug)]
+struct QueryPlaces {
     _permit: OwnedSemaphorePermit,
     /// Its part of the limit of its caller.
-    _hold: Option<Arc<Hold>>,
+    _hold: Option<Hold>,
 }
 
 impl Streams {
@@ -44,6 +56,7 @@ impl Streams {
             most,
             live_queries: permits(),
             live_queries_max: most,
+            shared: Arc::default(),
             ending: CancellationToken::new(),
         }
     }
@@ -58,9 +71,24 @@ impl Streams {
         Some(StreamPermit { _permit: permit, hold: None, watched: None, ending: self.ending.clone() })
     }
 
-    /// A permit for a live query, unless all are taken.
-    pub(crate) fn enter_live_query(&self, hold: Option<Arc<Hold>>) -> Option<QueryPermit> {
-        Some(QueryPermit { _permit: self.live_queries.clone().try_acquire_owned().ok()?, _hold: hold })
+    /// The permit of an equal query of the same caller, if there is one to share.
+    pub(crate) fn share_live_query(&self, name: &QueryName) -> Option<QueryPermit> {
+        Some(QueryPermit { _places: self.shared.lock().get(name)?.upgrade()? })
+    }
+
+    /// A permit for a live query, unless all are taken. With a `hold`, it can be shared, or a caller's equal queries could take all.
+    pub(crate) fn enter_live_query(&self, name: QueryName, hold: Option<Hold>) -> Option<QueryPermit> {
+        let is_limited = hold.is_some();
+        let places =
+            Arc::new(QueryPlaces { _permit: self.live_queries.clone().try_acquire_owned().ok()?, _hold: hold });
+        if is_limited {
+            let mut shared = self.shared.lock();
+            if shared.len().is_power_of_two() {
+                shared.retain(|_, places| places.strong_count() > 0);
+            }
+            shared.insert(name, Arc::downgrade(&places));
+        }
+        Some(QueryPermit { _places: places })
     }
 
     pub(crate) fn live_queries(&self) -> usize {

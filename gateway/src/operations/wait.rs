@@ -128,8 +128,11 @@ impl<N: Nodes> Operations<N> {
     async fn follow(&self, wait: &Wait<'_>, seen: &mut Seen) {
         let left = wait.ends.since(self.seams.clock.now());
         let following = async {
-            let mut changes =
-                self.watches.watch(vec![WatchTarget { key: wait.key.clone(), version: None }], wait.principal)?;
+            let mut changes = self.watches.watch(
+                vec![WatchTarget { key: wait.key.clone(), version: None }],
+                wait.principal,
+                &self.awaits_kinds,
+            )?;
             while let Some((_, snapshot)) = changes.next().await {
                 match snapshot {
                     Snapshot::State(tag, state) => {

@@ -81,7 +81,7 @@ impl Service {
                 self.catalog(&kind, schema, user, deadline, reply);
             }
             Request::Page { selection, paging } => {
-                self.page(&selection, paging, None, Audience { user, sharing }, deadline, reply)
+                self.page(&selection, paging, None, Audience { user, sharing }, deadline, reply);
             }
             Request::PageWith { selection, paging, includes } => {
                 self.page(&selection, paging, Some(includes), Audience { user, sharing }, deadline, reply);

@@ -211,7 +211,8 @@ fn states<N: Nodes>(
         }
         let key = &target.key;
         let hold = operations.hold_watched(&principal, std::slice::from_ref(key));
-        match hold.and_then(|hold| Ok((hold, operations.watches.watch(vec![target.clone()], &principal)?))) {
+        let watch = || operations.watches.watch(vec![target.clone()], &principal, &operations.awaits_kinds);
+        match hold.and_then(|hold| Ok((hold, watch()?))) {
             Ok((hold, changes)) => {
                 let messages = changes.map(move |(key, snapshot)| {
                     // The stream owns the hold, so that both end together.

@@ -148,7 +148,7 @@ impl<N: Nodes> Api<N> {
         }
         let keys: Vec<_> = wanted.iter().map(|wanted| wanted.key.clone()).collect();
         let permit = permit.watching(self.operations.hold_watched(principal, &keys)?);
-        let changes = self.operations.watches.watch(wanted, principal)?;
+        let changes = self.operations.watches.watch(wanted, principal, &self.operations.awaits_kinds)?;
         let changes = changes.map(move |(key, snapshot)| message(key.kind(), key.id(), snapshot, trace_id));
         let watch_query = |query| self.watch_query(query, parts, principal, (traceparent, trace_id), Arc::default());
         let queries = request.queries.iter().map(watch_query);

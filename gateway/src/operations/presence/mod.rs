@@ -92,7 +92,8 @@ impl<N: Nodes> Operations<N> {
         if !(1..=NAME_BYTES_MAX).contains(&client_key.len()) {
             return Err(Problem::invalid(format!("the key of a join must have 1 to {NAME_BYTES_MAX} bytes")));
         }
-        let snapshots = self.watches.watch(vec![WatchTarget { key: key.clone(), version: None }], principal)?;
+        let snapshots =
+            self.watches.watch(vec![WatchTarget { key: key.clone(), version: None }], principal, &self.awaits_kinds)?;
         let sender = Sender {
             member: member_id(&principal.name, client_key),
             user: principal.name.to_string(),

@@ -3,11 +3,12 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 
 use berth_shared::backoff::Backoff;
 use berth_shared::key::EntityKey;
+use berth_shared::problem::Code;
 use berth_shared::protocol::access::Readers;
 use berth_shared::protocol::peer;
 use berth_shared::seam::Seams;
@@ -62,6 +63,8 @@ pub(super) struct Board {
     pub(super) is_for_users: bool,
     /// The number of subscriptions of each such user. Nodes list no other readers, however many members a rule names.
     watchers: Mutex<BTreeMap<Arc<str>, usize>>,
+    /// While this is true, a kind that nodes do not know may be about to be deployed.
+    awaits_kinds: Arc<AtomicBool>,
     pub(super) stop: CancellationToken,
 }
 
@@ -94,11 +97,11 @@ pub(super) struct Waits {
 struct Checking<'a>(&'a Waits);
 
 impl Board {
-    pub(super) fn new(is_for_users: bool, stop: CancellationToken) -> Self {
+    pub(super) fn new(is_for_users: bool, awaits_kinds: Arc<AtomicBool>, stop: CancellationToken) -> Self {
         let (news, finished) = (watch::Sender::new(None), watch::Sender::new(0));
         let (read_wanted, confirmed, is_stale) = (Notify::new(), Notify::new(), watch::Sender::new(false));
         let (begun, watchers) = (AtomicU64::new(0), Mutex::default());
-        Self { news, begun, finished, read_wanted, confirmed, is_stale, is_for_users, watchers, stop }
+        Self { news, begun, finished, read_wanted, confirmed, is_stale, is_for_users, watchers, awaits_kinds, stop }
     }
 
     /// Reads that begin after this call tell whether the user may see the entity.
@@ -217,6 +220,7 @@ async fn read_changes<N: Nodes>(key: &EntityKey, board: &Board, reader: &Reader<
     let mut deployments = reader.deployments();
     loop {
         let (began, round) = (seams.clock.now(), board.begun.fetch_add(1, Ordering::SeqCst) + 1);
+        let is_early = board.awaits_kinds.load(Ordering::Acquire);
         // Boxed, because most followers wait most of the time, and should be small then.
         let read = match board.is_for_users {
             false => Box::pin(reader.snapshot(key, version)).await.map(|snapshot| (snapshot, None, None)),
@@ -227,6 +231,8 @@ async fn read_changes<N: Nodes>(key: &EntityKey, board: &Board, reader: &Reader<
                 read.map(|(snapshot, readers, ancestry)| (snapshot, Some(readers), ancestry))
             }
         };
+        let read =
+            read.filter(|(snapshot, ..)| !(is_early && matches!(snapshot, Snapshot::Refused(Code::UnknownKind, _))));
         let Some((snapshot, readers, ancestry)) = read else {
             seams.spawner.sleep(backoff.step()).await;
             continue;

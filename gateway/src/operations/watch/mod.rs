@@ -142,8 +142,7 @@ impl Snapshot {
 impl<N: Nodes> Watches<N> {
     /// Follows at most `entities_max` different entities, and keeps at most `polls_max` long polls waiting at the nodes.
     pub(crate) fn new(forward: Arc<Forward<N>>, seams: Seams, entities_max: usize, polls_max: usize) -> Self {
-        let awaits_kinds = Arc::<AtomicBool>::default();
-        let (reader, waits) = (Arc::new(Reader::new(forward, awaits_kinds)), Arc::new(Waits::new(polls_max)));
+        let (reader, waits) = (Arc::new(Reader::new(forward)), Arc::new(Waits::new(polls_max)));
         Self { reader, waits, followed: Arc::default(), framed: Arc::new(()), entities_max, seams }
     }
 
@@ -155,13 +154,15 @@ impl<N: Nodes> Watches<N> {
 
     /// Streams a snapshot of each entity, and another whenever it has changed. The first ones include everything that was
     /// acknowledged before this call. The stream ends once all entities are refused. Where `principal` lacks the role `read`, the
-    /// kind's rules apply.
+    /// kind's rules apply. While `awaits_kinds` is true, an unknown kind is no reason for a refusal.
     pub(crate) fn watch(
         &self,
         wanted: Vec<WatchTarget>,
         principal: &Principal,
+        awaits_kinds: &Arc<AtomicBool>,
     ) -> Result<BoxStream<'static, (EntityKey, Snapshot)>, Problem> {
-        let waiting: Waiting = self.subscribe(wanted, principal)?.into_iter().map(|one| one.next().boxed()).collect();
+        let waiting: Waiting =
+            self.subscribe(wanted, principal, awaits_kinds)?.into_iter().map(|one| one.next().boxed()).collect();
         let state = (waiting, self.reader.clone(), self.seams.clone());
         let changes = stream::unfold(state, |(mut waiting, reader, seams)| async move {
             let change = next_change(&mut waiting, &reader, &seams).await?;
@@ -170,7 +171,12 @@ impl<N: Nodes> Watches<N> {
         Ok(changes.boxed())
     }
 
-    fn subscribe(&self, wanted: Vec<WatchTarget>, principal: &Principal) -> Result<Vec<Subscription>, Problem> {
+    fn subscribe(
+        &self,
+        wanted: Vec<WatchTarget>,
+        principal: &Principal,
+        awaits_kinds: &Arc<AtomicBool>,
+    ) -> Result<Vec<Subscription>, Problem> {
         let follower_of = |key: &EntityKey| (key.clone(), Acting::reading(principal, key).is_checked());
         let mut followed = self.followed.lock();
         let added = wanted.iter().filter(|wanted| !followed.contains_key(&follower_of(&wanted.key))).count();
@@ -179,8 +185,9 @@ impl<N: Nodes> Watches<N> {
             return Err(Problem::new(Code::Overloaded, why));
         }
         let subscribe = |WatchTarget { key, version }| {
-            let entry =
-                followed.entry(follower_of(&key)).or_insert_with_key(|(_, is_for_users)| Followed::new(*is_for_users));
+            let entry = followed
+                .entry(follower_of(&key))
+                .or_insert_with_key(|(_, is_for_users)| Followed::new(*is_for_users, awaits_kinds.clone()));
             entry.subscriptions += 1;
             if entry.board.is_for_users {
                 entry.board.add_watcher(&principal.name);
@@ -215,9 +222,13 @@ impl<N: Nodes> Watches<N> {
 }
 
 impl Followed {
-    fn new(is_for_users: bool) -> Self {
+    fn new(is_for_users: bool, awaits_kinds: Arc<AtomicBool>) -> Self {
         let stop = CancellationToken::new();
-        Self { board: Arc::new(Board::new(is_for_users, stop.clone())), subscriptions: 0, _stop: stop.drop_guard() }
+        Self {
+            board: Arc::new(Board::new(is_for_users, awaits_kinds, stop.clone())),
+            subscriptions: 0,
+            _stop: stop.drop_guard(),
+        }
     }
 }
 

@@ -1,7 +1,6 @@
 //! The reads and polls of watches. All go to the owner, and none is repeated here once its time is over.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use berth_shared::ids::{ShardId, Version};
@@ -34,8 +33,6 @@ const POLL_GRACE: TimeLimit = TimeLimit::from_secs(5).plus_trips(2);
 #[derive(Debug)]
 pub(super) struct Reader<N> {
     forward: Arc<Forward<N>>,
-    /// While this is true, a kind that nodes do not know may be about to be deployed.
-    awaits_kinds: Arc<AtomicBool>,
     shards: Lanes<Option<ShardId>>,
     /// By the address of the owner.
     nodes: Lanes<Option<String>>,
@@ -50,8 +47,8 @@ pub(super) struct Known {
 }
 
 impl<N: Nodes> Reader<N> {
-    pub(super) fn new(forward: Arc<Forward<N>>, awaits_kinds: Arc<AtomicBool>) -> Self {
-        Self { forward, awaits_kinds, shards: Lanes::new(READS_PER_SHARD_MAX), nodes: Lanes::new(READS_PER_NODE_MAX) }
+    pub(super) fn new(forward: Arc<Forward<N>>) -> Self {
+        Self { forward, shards: Lanes::new(READS_PER_SHARD_MAX), nodes: Lanes::new(READS_PER_NODE_MAX) }
     }
 
     /// See [`Forward::deployments`].
@@ -62,7 +59,6 @@ impl<N: Nodes> Reader<N> {
     /// Reads an entity whose version is probably `near` or a little higher. `None` if the read should be repeated.
     pub(super) async fn snapshot(&self, key: &EntityKey, near: Version) -> Option<Snapshot> {
         let _turn = self.turn(key).await;
-        let is_early = self.awaits_kinds.load(Ordering::Acquire);
         let reply = self
             .forward
             .read(Acting::Trusted, key, Consistency::Linearizable, "", self.forward.time(READ_TIME))
@@ -82,7 +78,6 @@ impl<N: Nodes> Reader<N> {
                 let history = refusal.seen.and_then(|seen| history_at(self.forward.nodes(), seen));
                 self.find_tombstone(key, near).await.map(|version| Snapshot::Deleted(Tag { version, history }))
             }
-            Code::UnknownKind if is_early => None,
             code if code.is_retryable() => None,
             code => Some(Snapshot::Refused(code, refusal.detail.to_owned())),
         }
@@ -92,7 +87,7 @@ impl<N: Nodes> Reader<N> {
     /// may be left out. `None` if the read should be repeated.
     pub(super) async fn shown(&self, key: &EntityKey, watchers: &[&str]) -> Option<(Snapshot, Readers, Option<u64>)> {
         let _turn = self.turn(key).await;
-        let (is_early, time) = (self.awaits_kinds.load(Ordering::Acquire), self.forward.time(READ_TIME));
+        let time = self.forward.time(READ_TIME);
         let reply = match watchers {
             [only] => self.forward.follow(key, Some(*only), time).await,
             _ if watchers.len() > NAMED_MAX => self.forward.follow(key, None, time).await,
@@ -103,7 +98,6 @@ impl<N: Nodes> Reader<N> {
         };
         let reply = reply.ok()?;
         match reply.response() {
-            Response::Refused(refusal) if refusal.code == Code::UnknownKind && is_early => None,
             // These refusals depend on the kind alone.
             Response::Refused(refusal) if matches!(refusal.code, Code::UnknownKind | Code::Forbidden) => {
                 let anyone = Readers { anyone: true, ..Readers::default() };

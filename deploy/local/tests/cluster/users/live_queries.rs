@@ -133,16 +133,20 @@ async fn equal_queries_are_shared_within_the_rules() {
 async fn a_user_has_two_full_watches_of_queries() {
     let cluster = cluster([]).start().await;
     await_indexes(&cluster).await;
-    let (alice, paths) = (Caller(&cluster, "alice"), ["/v1/entities/board?order=topic"; 64]);
-    let mut full = [watch(alice, &paths).await, watch(alice, &paths).await];
+    let paths: Vec<_> = (1..=129).map(|limit| format!("/v1/entities/board?order=topic&limit={limit}")).collect();
+    let (alice, paths) = (Caller(&cluster, "alice"), paths.iter().map(String::as_str).collect::<Vec<_>>());
+    // The third repeats the first, and so counts towards no limit.
+    let mut full =
+        [watch(alice, &paths[..64]).await, watch(alice, &paths[64..128]).await, watch(alice, &paths[..64]).await];
     for stream in &mut full {
         assert_eq!(stream.messages(&cluster).await.iter().filter(|message| message["result"].is_object()).count(), 64);
     }
-    let mut third = watch(alice, &paths[..1]).await;
-    assert_eq!(latest(&mut third, &cluster).await["cause"]["reason"], "caller-live-queries");
+    assert_eq!(metric(&cluster, "live_queries").await, 128);
+    let mut last = watch(alice, &paths[128..]).await;
+    assert_eq!(latest(&mut last, &cluster).await["cause"]["reason"], "caller-live-queries");
     drop(full);
     cluster.pass(1).await;
-    assert!(latest(&mut third, &cluster).await["result"].is_object());
+    assert!(latest(&mut last, &cluster).await["result"].is_object());
 }
 
 #[tokio::test(start_paused = true)]

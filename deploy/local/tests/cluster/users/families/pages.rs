@@ -59,9 +59,9 @@ async fn frames_stay_whole_through_steady_writes_and_a_failover() {
             for update in message["frame"].as_array().unwrap_or_else(|| panic!("{message}")) {
                 shown.insert(update["id"].as_u64(), topic(update).to_owned());
             }
-            assert!(shown.len() == 3 && shown.values().all(|topic| *topic == shown[&Some(0)]), "{shown:?}");
+            assert!(shown.values().all(|topic| *topic == shown[&Some(0)]), "{shown:?}");
         }
-        assert_eq!(shown[&Some(0)], format!("{round}-100"));
+        assert_eq!((shown.len(), &shown[&Some(0)]), (3, &format!("{round}-100")));
         if round == 0 {
             cluster.stop(cluster.owner_of("org", "acme")).await;
         }
@@ -86,7 +86,7 @@ async fn an_answer_precedes_the_frames_with_its_effect() {
         settled.extend(message["settled"].as_array().into_iter().flatten().filter_map(Value::as_u64));
         assert!(shown <= answered && settled.iter().all(|id| *id <= shown), "{message}");
     }
-    assert_eq!(settled, Vec::from_iter(1..=20));
+    assert_eq!(settled, (1..=20).collect::<Vec<_>>());
     // A command that changes no watch is settled by an empty frame.
     set(&cluster, "org.safe/acme/1", json!({})).await;
     assert_eq!(page.ask(say(22, "org.safe/acme/1", "")).await["settles"], true);

@@ -26,6 +26,8 @@ const WAIT: Duration = Duration::from_secs(10);
 const POLL_TIME: TimeLimit = TimeLimit::from_secs(2).plus_trips(2);
 /// Pause after a failed poll.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// Pause after changes that touch no reading. It saves views of a busy family, and a ticket ends it.
+const IDLE_PAUSE: Duration = Duration::from_millis(50);
 /// An older view is not used, because its owner may soon drop it.
 const VIEW_AGE_MAX: Duration = Duration::from_millis(500);
 
@@ -177,9 +179,11 @@ impl Family {
                 _ => Err(Code::Unavailable),
             });
             after = news.as_ref().ok().map(|news| news.bookmark);
-            self.take_in(poll, news);
+            let was_in_vain = self.take_in(poll, news);
             if after.is_none() {
                 self.seams.spawner.sleep(RETRY_PAUSE).await;
+            } else if was_in_vain && waits {
+                self.seams.spawner.timeout(IDLE_PAUSE, self.asked_after(poll)).await;
             }
         }
     }
@@ -190,19 +194,21 @@ impl Family {
         }
     }
 
-    /// A failure counts as a gap, so that the framers notice an outage.
-    fn take_in(&self, poll: u64, news: Result<FamilyNews, Code>) {
+    /// A failure counts as a gap, so that the framers notice an outage. Returns whether there were changes, and none has touched a
+    /// reading.
+    fn take_in(&self, poll: u64, news: Result<FamilyNews, Code>) -> bool {
         let mut state = self.state.lock();
         state.is_unsupported = matches!(news, Err(Code::NeedsUpdate));
         let news = news.unwrap_or_else(|_| FamilyNews { has_gap: true, ..FamilyNews::default() });
         if news.view.is_none() && !news.has_gap {
-            return;
+            return false;
         }
         state.gaps += u64::from(news.has_gap);
         let (gaps, named_at) = (state.gaps, self.seams.clock.now());
         state.newest = news.view.map(|id| View { id, poll, gaps, named_at });
-        let news = Arc::new(News::new(news));
+        let (news, before) = (Arc::new(News::new(news)), state.readings.len());
         state.readings.retain(|reading| reading.upgrade().is_some_and(|reading| reading.outlasts(&news)));
         self.answered.send_replace(());
+        state.readings.len() == before
     }
 }

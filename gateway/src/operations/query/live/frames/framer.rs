@@ -62,6 +62,8 @@ struct State {
 struct Watch {
     topic: Arc<Topic>,
     seat: Option<Seat>,
+    /// No earlier view may be used for it.
+    ticket: u64,
     /// The version of an entity that the client has named.
     claimed: Option<Version>,
     reading: Mutex<Option<Arc<Reading>>>,
@@ -96,8 +98,9 @@ impl<N: Nodes> Framer<N> {
         };
         let (topic, seat) =
             Topic::join(Name::of(framed, principal, time), principal, &self.following.family, operations)?;
-        let watch = Watch { topic, seat, claimed, reading: Mutex::default(), shown: Mutex::default(), _held: held };
         let (ticket, mut state) = (self.following.family.ask(), self.state.lock());
+        let watch =
+            Watch { topic, seat, ticket, claimed, reading: Mutex::default(), shown: Mutex::default(), _held: held };
         state.watches.insert(number, Arc::new(watch));
         state.wanted = ticket;
         self.changed.notify_one();
@@ -156,22 +159,24 @@ impl<N: Nodes> Framer<N> {
         }
     }
 
-    /// `None` if it must be repeated in another view. Watches that are added meanwhile wait for the next frame.
+    /// `None` if it must be repeated in another view. Watches that are too new for the view wait for the next frame.
     async fn attempt(&self) -> Option<Frame> {
         self.await_rests().await;
-        let (ticket, watches) = {
+        let (ticket, is_first) = {
             let state = self.state.lock();
-            (state.wanted, state.watches.clone())
+            if state.watches.is_empty() {
+                return Some(Frame { ticket: state.wanted, ..Frame::default() });
+            }
+            (state.wanted, state.watches.values().any(|watch| watch.shown.lock().is_none()))
         };
-        if watches.is_empty() {
-            return Some(Frame { ticket, ..Frame::default() });
-        }
         let take = |view: View, all: &mut Vec<Weak<Reading>>| {
-            (view.poll, watches.values().map(|watch| self.reading_for(watch, view, all)).collect::<Vec<_>>())
+            let mut watches = self.state.lock().watches.clone();
+            watches.retain(|_, watch| watch.ticket <= view.poll);
+            let readings: Vec<_> = watches.values().map(|watch| self.reading_for(watch, view, all)).collect();
+            (view.poll, watches, readings)
         };
-        let is_first = watches.values().any(|watch| watch.shown.lock().is_none());
         let (patience, spawner) = (if is_first { FIRST_PATIENCE } else { PATIENCE }, self.operations.seams.spawner);
-        let Some(Some((ticket, readings))) =
+        let Some(Some((ticket, watches, readings))) =
             spawner.timeout(patience, self.following.family.with_view(ticket, take)).await
         else {
             return Some(self.give_up());

@@ -1,0 +1,62 @@
+//! Watches at nodes that are not ready for them, or run the previous release.
+
+use std::sync::atomic::AtomicBool;
+
+use berth_shared::auth::Principal;
+use berth_shared::protocol::access::{Content, Followed, Readers};
+use futures_util::StreamExt;
+
+use super::*;
+use crate::operations::query::{Framed, Framer};
+use crate::operations::watch::{Snapshot, WatchTarget};
+
+fn target() -> WatchTarget {
+    WatchTarget { key: EntityKey::new("cart", "a").unwrap(), version: None }
+}
+
+fn user(name: &str) -> Principal {
+    Principal { name: name.into(), ..Principal::nobody() }
+}
+
+/// A node of release 0.3.0, at which only Ann may read the entity.
+fn followed(question: &Question<'_>) -> Result<Bytes, CallError> {
+    match question {
+        Question::Follow { .. } => {
+            let readers = Readers { principals: vec!["key:ann".to_owned()], ..Readers::default() };
+            reply(&Reply::Followed(Followed { version: 1, content: Content::State(b"{}"), readers }))
+        }
+        Question::Events { .. } => reply(&Reply::Events { events: Vec::new(), next: None, seen: SEEN }),
+        question => panic!("that release cannot decode {question:?}"),
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_passing_refusal_makes_a_watch_stale() {
+    for code in [Code::NeedsUpdate, Code::UnknownKind] {
+        let is_early = Arc::new(AtomicBool::new(true));
+        let refuses = is_early.clone();
+        let api = api(move |question, _| match refuses.load(Ordering::Relaxed) {
+            true => reply(&Reply::Refused(refused(code))),
+            false => followed(question),
+        });
+        let awaits_kinds = if code == Code::UnknownKind { is_early.clone() } else { Arc::default() };
+        let mut watch = api.operations.watches.watch(vec![target()], &user("key:ann"), &awaits_kinds).unwrap();
+        assert_eq!(watch.next().await.unwrap().1, Snapshot::Stale);
+        is_early.store(false, Ordering::Relaxed);
+        assert!(matches!(watch.next().await.unwrap().1, Snapshot::State(..)));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_previous_release_gets_no_new_request() {
+    let api = api(|question, _| followed(question));
+    *api.operations.forward.nodes().version.lock() = ClusterVersion::FAMILIES;
+    let framer = Framer::new(&api.operations, &target().key).unwrap();
+    framer.add(7, Framed::Entity(target()), &user("key:ann"), Duration::ZERO).unwrap();
+    assert_eq!(framer.next().await.leaving, [7]);
+
+    let watch = |name| api.operations.watches.watch(vec![target()], &user(name), &Arc::default()).unwrap();
+    let (mut ann, mut eve) = (watch("key:ann"), watch("key:eve"));
+    assert!(matches!(ann.next().await.unwrap().1, Snapshot::State(..)));
+    assert_eq!(eve.next().await.unwrap().1, Snapshot::Absent);
+}
