@@ -157,6 +157,7 @@ fn written(id: Id, told: Told, trace_id: u128) -> Bytes {
 
 /// `{"id","refused","broadcast"?}`, after which the join goes on.
 fn refusal(id: Id, broadcast: Option<&str>, problem: Problem, trace_id: u128) -> Bytes {
+    problem.log(trace_id);
     let mut out = message::begin(id);
     out.put_slice(b",\"refused\":");
     out.put_slice(&problem::document(&problem.into_content(), PATH, trace_id));
@@ -168,6 +169,7 @@ fn refusal(id: Id, broadcast: Option<&str>, problem: Problem, trace_id: u128) ->
 
 /// The last message of a join, which has the form of an answer.
 fn end(id: Id, problem: Problem, trace_id: u128) -> Bytes {
+    problem.log(trace_id);
     message::end(envelope::answer(id, problem.into_response(PATH, trace_id)))
 }
 

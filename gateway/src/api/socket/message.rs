@@ -321,6 +321,7 @@ pub(super) fn user(name: &str, expires_in: Option<u64>, key_lifetime: Option<Dur
 
 /// `{"problem"}`, which tells why the socket is closed.
 pub(super) fn farewell(problem: Problem, trace_id: u128) -> Bytes {
+    problem.log(trace_id);
     let mut out = BytesMut::from("{\"problem\":");
     out.put_slice(&problem::document(&problem.into_content(), PATH, trace_id));
     end(out)
