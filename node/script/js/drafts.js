@@ -5,7 +5,7 @@
 // draft: it moves its members into the proxy's target and drops its traps, so it is then an ordinary array or object. The new state
 // is written as a patch (node/entity/src/script/patch.rs), in which all that is untouched is a reference to the text.
 
-import { DEPTH_MAX, native, parse, stringify, wellFormed, write } from "berth/shared";
+import { DEPTH_MAX, native, parse, stringify, wellFormed, write, writePlain } from "berth/shared";
 
 /**
  * @typedef {object} Text
@@ -23,7 +23,6 @@ import { DEPTH_MAX, native, parse, stringify, wellFormed, write } from "berth/sh
 
 const { getPrototypeOf, keys, prototype: plainObject, setPrototypeOf } = Object;
 const { isArray } = Array;
-const { MAX_SAFE_INTEGER } = Number;
 
 /** As in node/entity/src/script/outline.rs. */
 const LARGE_BYTES = 4096;
@@ -261,7 +260,8 @@ function patchOf(text, value, depth) {
   if (depth > DEPTH_MAX) throw UNFIT;
   if (draft?.text === text && !draft.isOpen) return patchOfEntries(draft, depth);
   if (draft?.isOpen) value = draft.target;
-  if (isPlain(value, depth)) return stringify(value);
+  const plain = typeof value === "string" ? stringify(value) : writePlain(value, depth);
+  if (plain !== undefined) return plain;
   if (!isContainer(value)) throw UNFIT;
   const parts = [];
   if (isArray(value)) {
@@ -301,25 +301,4 @@ function isContainer(value) {
   if (typeof value !== "object") return false;
   const prototype = getPrototypeOf(value);
   return prototype === plainObject || prototype === null || isArray(value);
-}
-
-/**
- * True if `write` accepts the value, and it has no draft.
- * @type {(value: any, depth: number) => boolean}
- */
-function isPlain(value, depth) {
-  const type = typeof value;
-  if (type === "number") return value <= MAX_SAFE_INTEGER && value >= -MAX_SAFE_INTEGER;
-  if (type === "string" || type === "boolean" || value === null) return true;
-  if (depth > DEPTH_MAX || drafts.has(value)) return false;
-  if (isArray(value)) {
-    for (let at = 0; at < value.length; at++) if (!isPlain(value[at], depth + 1)) return false;
-    return true;
-  }
-  if (!isContainer(value)) return false;
-  for (const name in value) {
-    const member = value[name];
-    if (typeof member !== "string" && member !== undefined && !isPlain(member, depth + 1)) return false;
-  }
-  return true;
 }

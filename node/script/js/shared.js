@@ -9,7 +9,7 @@ export const { parse, stringify } = JSON;
 const { rawJSON } = /** @type {any} */ (JSON);
 
 const { getPrototypeOf, prototype: plainObject } = Object;
-const { isArray } = Array;
+const { isArray, prototype: plainArray } = Array;
 const { MAX_SAFE_INTEGER } = Number;
 
 /** Deeper values are refused, so a cycle is too. */
@@ -54,8 +54,16 @@ export function warn(place, text) {
   given.add(line);
 }
 
+/**
+ * The JSON of a value at this depth, in one native pass. Undefined if it has anything but plain data, such as a draft.
+ * @type {(value: unknown, depth?: number) => string | undefined}
+ */
+export const writePlain = (value, depth = 0) => native.write?.(value, depth, plainObject, plainArray);
+
 /** Like `JSON.stringify`, but refuses what that would lose or change without a word. */
 export function write(value, what, culprit) {
+  const plain = writePlain(value);
+  if (plain !== undefined) return plain;
   const problem = problemIn(value, 0);
   if (problem === null) return wellFormed(stringify(value));
   const path = problem.path.slice(0, 8).join(".");
@@ -80,7 +88,7 @@ export function wellFormed(json) {
   return json.replace(/\\(?:\\|ud[89a-f]..)/g, (escape) => (escape.length === 2 ? escape : "\ufffd"));
 }
 
-/** This runs for every value of every state, so it builds nothing unless there is a problem. */
+/** It builds nothing unless there is a problem. */
 function problemIn(value, depth, allowsBigInts = false) {
   const type = typeof value;
   if (type === "string" || type === "boolean" || value === null) return null;

@@ -9,6 +9,7 @@ mod bundle;
 mod calls;
 mod collation;
 mod failures;
+mod json;
 mod lease;
 mod log;
 mod machine;

@@ -133,6 +133,7 @@ pub(crate) fn install<'js>(ctx: &Ctx<'js>, shared: &Shared, setting: Setting) ->
     native.set("nextTime", Function::new(ctx.clone(), next_time)?)?;
     native.set("state", Function::new(ctx.clone(), state)?)?;
     native.set("evaluate", Function::new(ctx.clone(), crate::modules::evaluate)?)?;
+    crate::json::install(ctx, &native)?;
     crate::web::install(ctx, &native)?;
     let own = sources.clone();
     let place = move |stack: String| serde_json::json!(place_in(&own.unbundled(&stack))).to_string();

@@ -237,3 +237,25 @@ fn habits_of_other_platforms_get_one_warning_in_development() {
         assert!(warnings(true, correct).is_empty(), "{correct}");
     }
 }
+
+#[test]
+fn results_have_the_bytes_of_stringify() {
+    let source =
+        kind_with("(_, { n }) => { const value = eval(n); return { reply: [value, JSON.stringify(value)] }; }", "");
+    let mut runner = Runner::new(PATIENT, Arc::new(Lines::default()));
+    runner.add(Code::new(modules(&source), RUNTIME));
+    for value in [
+        "[0, -0, -1, 2 ** 31, 1 - 2 ** 53, 0.1, -1.5e-7, 5e-324, 1e15 + 0.5, true, false, null]",
+        "Array.from({ length: 300 }, (_, n) => String.fromCharCode(n)).join('') + '\\u2028😀'",
+        "({ b: undefined, 2: {}, '': [], 1: [[]], a: 'x'.repeat(600) + 'y'.repeat(600), '\"': { c: undefined } })",
+        "({ get a() { return 1; }, [Symbol()]: 1 })",
+        "[Object.create(null), new Proxy([1], {}), 'ab'.match(/a/), new (class extends Array {})()]",
+        "Object.defineProperty({ a: 1 }, 'toJSON', { value: () => 2 })",
+    ] {
+        let input = json!([{ "n": value }, "go", 0, "x", 0, "", null, "", ""]).to_string();
+        let invocation = Invocation { kind: "a", function: Function::Decide, state: "{}", input: &input, seed: 0 };
+        let output = runner.invoke(invocation).output.unwrap();
+        let expected = serde_json::from_str::<Value>(&output).unwrap()["reply"][1].take();
+        assert_eq!(output, format!(r#"{{"types":[],"reply":[{},{expected}]}}"#, expected.as_str().unwrap()));
+    }
+}
