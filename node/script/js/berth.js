@@ -4,7 +4,7 @@ import { noteRejection } from "berth/advice";
 import { define } from "berth/definition";
 import { Rejection, isStandard, native } from "berth/shared";
 
-export const kind = (definition) => define(definition, native.placeOfKind(new Error().stack));
+export const kind = (definition) => define(definition);
 
 export function reject(code, detail = code) {
   noteRejection();

@@ -1,6 +1,6 @@
 // The module "berth/definition": collects the kinds, checks their functions, and describes them as data. Rust checks the data.
 
-import { convertSchemas } from "berth/judging";
+import { convertSchemas, noteLibraries } from "berth/judging";
 import { Mistake, checkMembers, isStandard, native, parse, placeOf, write } from "berth/shared";
 
 const REQUIRED = ["name", "state", "initial", "commands", "events", "decide", "evolve"];
@@ -30,8 +30,14 @@ const described = [];
 
 export const describe = () => `[${described.join()}]`;
 
-/** `place` is that of the call of `kind`, as JSON. */
-export function define(definition, place) {
+/** A runtime that only runs the kinds skips their checks and their description, which the deployment has had. */
+export function define(definition) {
+  if (native.skipsDescription) {
+    noteLibraries(definition);
+    kinds.set(definition.name, definition);
+    return definition;
+  }
+  const place = native.placeOfKind(new Error().stack);
   try {
     return add(definition, parse(place));
   } catch (error) {

@@ -10,16 +10,20 @@ const judged = new Map();
 /** @type {() => typeof import("berth/standard")} */
 const standard = () => lazily("berth/standard");
 
+/** @type {(kind: any) => boolean} True if the kind has schemas of a library. */
+export function noteLibraries(kind) {
+  if (!hasLibrary([kind.state, kind.commands, kind.events, kind.reply, kind.presence, kind.broadcasts])) return false;
+  if (!native.isStrict) throw new Mistake(`the kind ${kind.name} has schemas of a library`);
+  judged.set(kind.name, kind);
+  standard();
+  return true;
+}
+
 /**
  * The members of a kind that must be replaced by their JSON Schema.
  * @type {(kind: any) => object}
  */
-export function convertSchemas(kind) {
-  if (!hasLibrary([kind.state, kind.commands, kind.events, kind.reply, kind.presence, kind.broadcasts])) return {};
-  if (!native.isStrict) throw new Mistake(`the kind ${kind.name} has schemas of a library`);
-  judged.set(kind.name, kind);
-  return standard().converted(kind);
-}
+export const convertSchemas = (kind) => (noteLibraries(kind) ? standard().converted(kind) : {});
 
 /**
  * Returns the body with its defaults, and the reasons why it is invalid. Undefined if no library has a say.

@@ -16,7 +16,7 @@ use crate::failures::{caught, too_long};
 use crate::modules::Sources;
 use crate::natives::{Outside, Running, Shared};
 use crate::texts;
-use crate::witness::Witness;
+use crate::witness::{Witness, is_alike};
 
 const OTHER: &str = "decide was repeated, and asked for something else; it may use only its arguments";
 
@@ -72,9 +72,9 @@ impl Asking {
     }
 
     /// Compares a call with that of the first run. True if only the node can answer it.
-    fn is_new(&mut self, question: &str) -> bool {
+    fn is_new(&mut self, question: &str, has_drawn: bool) -> bool {
         let known = self.exchanges.get(self.taken);
-        if known.map_or(self.is_closed, |known| known.question != question) {
+        if known.map_or(self.is_closed, |known| !is_alike(&known.question, question, has_drawn && self.is_closed)) {
             self.end.get_or_insert(End::Diverged);
         }
         known.is_none() && self.end.is_none()
@@ -144,7 +144,8 @@ impl Calls {
 
     /// Returns the answer, and whether the decision has seen newer fields. `undefined` means that the decision must end.
     fn ask<'js>(&self, ctx: &Ctx<'js>, question: String, wants_draft: bool) -> rquickjs::Result<Value<'js>> {
-        if self.shared.lock().asking.is_new(&question) {
+        let has_drawn = self.shared.lock().draws > 0;
+        if self.shared.lock().asking.is_new(&question, has_drawn) {
             self.pause(ctx, question);
         }
         let answer = self.shared.lock().asking.take().cloned();

@@ -78,6 +78,24 @@ pub(crate) fn too_long(time_max: Duration) -> Failure {
     Failure::new(Cause::Time, format!("it ran longer than {time_max:?}"))
 }
 
+/// Names the limit that loading has passed, if any. A package may have caught the error of a full heap, and failed in another way.
+pub(crate) fn of_loading(failure: Failure, taken_bytes: usize) -> Failure {
+    if failure.cause == Cause::Time {
+        return Failure {
+            message: format!("{}, which is the limit for loading: ten times scripts.time_max", failure.message),
+            ..failure
+        };
+    }
+    if failure.cause != Cause::Memory && taken_bytes < MEMORY_BYTES_MAX / 16 * 15 {
+        return failure;
+    }
+    let mebibytes = MEMORY_BYTES_MAX >> 20;
+    let message = format!(
+        "loading the modules needs more than {mebibytes} MiB of memory; use fewer or smaller schemas, packages and constants"
+    );
+    Failure { cause: Cause::Memory, message, ..failure }
+}
+
 fn out_of_memory() -> Failure {
     Failure::new(Cause::Memory, format!("it needs more than {} MiB of memory", MEMORY_BYTES_MAX >> 20))
 }

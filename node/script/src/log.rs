@@ -104,7 +104,7 @@ impl Log {
 }
 
 /// The input of a decision begins with its body, its command, its time and its id.
-fn author(invocation: &Invocation<'_>) -> Output {
+pub(crate) fn author(invocation: &Invocation<'_>) -> Output {
     let input = Some(invocation.input).filter(|_| invocation.function == Function::Decide);
     let input: Vec<&RawValue> = input.and_then(|input| serde_json::from_str(input).ok()).unwrap_or_default();
     let text = |place: usize| serde_json::from_str::<String>(input.get(place)?.get()).ok();

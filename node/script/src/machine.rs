@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use rquickjs::context::intrinsic::{Date, Eval, Json, MapSet, Promise, Proxy, RegExp, RegExpCompiler, TypedArrays};
-use rquickjs::{Context, Ctx, Exception, Function, Module, Runtime};
+use rquickjs::{Context, Ctx, Exception, Function, Module, Object, Runtime};
 
 use berth_node_entity::script::{Cause, Code, Failure, Invocation, Ran};
 
 use crate::calls::{self, Asking, Calls};
-use crate::failures::caught;
+use crate::failures::{caught, of_loading};
 use crate::modules::{ENTRY, Sources};
 use crate::natives::{self, Outside, Setting, Shared};
 use crate::witness::Witness;
@@ -61,17 +61,27 @@ impl Machine {
         Ok(Self { context, calls })
     }
 
-    /// Silences `console` while the modules load.
-    pub(crate) fn mute(&self) {
+    /// Loads modules that a deployment has checked and described, without doing either again, and without output.
+    pub(crate) fn load_quietly(&self, code: &Code, time_max: Duration) -> Result<(), Failure> {
         self.calls.shared.lock().is_muted = true;
+        self.within(time_max, |ctx| ctx.globals().get::<_, Object<'_>>("berthNative")?.set("skipsDescription", true))?;
+        self.load_all(code, time_max)
     }
 
     /// Evaluates all modules, and then freezes the built-in objects. Modules may change those while they load, as polyfills do.
-    /// `time_max` is that of a call.
+    /// `time_max` is that of a call. Its memory comes on top of what the modules have taken.
     pub(crate) fn load_all(&self, code: &Code, time_max: Duration) -> Result<(), Failure> {
         let time_max = time_max.saturating_mul(LOAD_FACTOR);
-        self.load(code.modules.keys().map(String::as_str), time_max)?;
-        self.within(time_max, |ctx| ctx.globals().get::<_, Function<'_>>("__seal")?.call(()))
+        let seal = |()| self.within(time_max, |ctx| ctx.globals().get::<_, Function<'_>>("__seal")?.call(()));
+        let loaded = self.load(code.modules.keys().map(String::as_str), time_max).and_then(seal);
+        let taken = usize::try_from(self.context.runtime().memory_usage().malloc_size).unwrap_or_default();
+        self.context.runtime().set_memory_limit(taken + MEMORY_BYTES_MAX);
+        loaded.map_err(|failure| of_loading(failure, taken))
+    }
+
+    /// True if the last call has drawn a random value.
+    pub(crate) fn has_drawn(&self) -> bool {
+        self.calls.shared.lock().draws > 0
     }
 
     /// Evaluates these modules, and all that they import.

@@ -88,8 +88,7 @@ impl Runner {
             return Ok(machine);
         }
         let machine = Machine::new(&known.code, purpose, self.outside.clone(), known.witness.clone())?;
-        machine.mute();
-        machine.load_all(&known.code, self.options.time_max)?;
+        machine.load_quietly(&known.code, self.options.time_max)?;
         Ok(machine)
     }
 

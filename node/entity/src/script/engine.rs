@@ -76,7 +76,7 @@ pub struct Options {
     pub time_max: Duration,
     /// Limit on the worker processes. Slow scripts leave one of them to the others.
     pub workers: usize,
-    /// Each decision then runs again in a fresh runtime, likely mistakes get a warning, and the log has the messages of failures.
+    /// Each decision then runs again in a second runtime, likely mistakes get a warning, and the log has the messages of failures.
     pub is_development: bool,
 }
 

@@ -38,6 +38,31 @@ fn exhausted_memory_fails_one_command() {
 }
 
 #[test]
+fn the_modules_have_their_own_memory() {
+    let source =
+        kind_with("() => set(new Uint8Array(40 << 20).length)", "") + "globalThis.table = new Uint8Array(40 << 20);";
+    assert_eq!(go(&mut session(PATIENT, &source), json!({})).unwrap()["version"], 1);
+    let hidden = "globalThis.all = []; try { for (;;) all.push(new Uint8Array(1 << 18)); } catch {} null.x;";
+    let failure = load(&crate::host(PATIENT), modules(hidden)).unwrap_err();
+    assert!(failure.message.starts_with("loading the modules needs more than 64 MiB"), "{failure}");
+}
+
+#[test]
+fn development_loads_the_modules_once() {
+    let source = kind_with("() => set(1)", "") + "for (let n = 0; n < 1e6; n++);";
+    let host = crate::host(Options { is_development: true, workers: 1, ..PATIENT });
+    let mut session = Session::new(load(&host, modules(&source)).unwrap(), "a", "x").unwrap();
+    let mut cost = |commands| {
+        let before = host.activity().processor_time;
+        (0..commands).for_each(|_| drop(go(&mut session, json!({})).unwrap()));
+        host.activity().processor_time.saturating_sub(before)
+    };
+    // The first two commands load three runtimes. Twenty more loads would take far longer than that.
+    let (first, later) = (cost(2), cost(20));
+    assert!(later < first, "{first:?} and {later:?}");
+}
+
+#[test]
 fn results_have_the_limits_of_rust_kinds() {
     for (decide, more) in [
         ("() => ({ reply: 'a'.repeat(20_000) })", ""),

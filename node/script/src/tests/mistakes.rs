@@ -109,13 +109,30 @@ fn a_failure_names_its_column_and_its_callers() {
 
 #[test]
 fn development_exposes_variables_of_modules() {
-    let source = kind_with("() => set(++calls)", "");
-    for is_development in [false, true] {
-        let mut session = session(Options { is_development, ..PATIENT }, &source);
-        go(&mut session, json!({})).unwrap();
-        assert_eq!(
-            go(&mut session, json!({})).is_err_and(|error| error.contains("a variable of its module")),
-            is_development
-        );
+    let development = Options { is_development: true, ..PATIENT };
+    let is_exposed = |result: Result<Value, String>| result.is_err_and(|it| it.contains("a variable of its module"));
+    let shallow = "evolve: { set() { const team = { ...empty }; team.n.push(1); return team; } }";
+    for source in [
+        kind_with("() => set(++calls)", ""),
+        kind_with("(_, __, { randomId }) => set([randomId(), ++calls])", ""),
+        kind_with("(_, __, { read }) => set(read('a', `${++calls}`))", ""),
+        kind_with("() => set(1)", shallow) + "const empty = { n: [] };",
+    ] {
+        assert!(is_exposed(go(&mut session(development, &source), json!({}))), "{source}");
+        assert!(go(&mut session(PATIENT, &source), json!({})).is_ok());
+    }
+    // One command leaves a value for another, which has run before.
+    let more = "commands: { go: t.object({}), keep: t.object({}) }, decide: { go: () => set(calls), keep: () => set((calls = 7)) }";
+    let mut session = session(development, &kind_with("null", more));
+    go(&mut session, json!({})).unwrap();
+    session.step(json!({ "step": "command", "command": "keep", "body": {} })).unwrap();
+    assert!(is_exposed(go(&mut session, json!({}))));
+}
+
+#[test]
+fn caches_and_counters_in_random_ids_are_harmless() {
+    for decide in ["() => set((calls ||= 7))", "(_, __, { randomId }) => set(`c${++calls % 10}${randomId()}`)"] {
+        let mut session = session(Options { is_development: true, ..PATIENT }, &kind_with(decide, ""));
+        (0..3).for_each(|_| drop(go(&mut session, json!({})).unwrap()));
     }
 }
