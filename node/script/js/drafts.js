@@ -25,7 +25,7 @@ const { getPrototypeOf, keys, prototype: plainObject, setPrototypeOf } = Object;
 const { isArray } = Array;
 
 /** As in node/entity/src/script/outline.rs. */
-const LARGE_BYTES = 4096;
+export const LARGE_BYTES = 4096;
 /** After this many searches in its text, a draft opens, because the script probably visits all members. */
 const SEARCHES_MAX = { large: 128, small: 8 };
 /** The value of a deleted member. */

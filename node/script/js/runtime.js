@@ -6,7 +6,7 @@ import { advise, adviseTime, forgetRejection } from "berth/advice";
 // oxlint-disable-next-line import/no-unassigned-import -- It adds a global.
 import "berth/console";
 import { describe, kinds } from "berth/definition";
-import { copyOf, stateOf, writeState } from "berth/drafts";
+import { LARGE_BYTES, copyOf, stateOf, writeState } from "berth/drafts";
 import { beginAsking, endAsking, read, run } from "berth/family";
 import { endLoading, hasRefused, random, randomId, setTime, throwRefusal, timeless } from "berth/globals";
 // oxlint-disable-next-line import/no-unassigned-import -- It replaces methods of built-in objects.
@@ -23,6 +23,7 @@ import {
   wellFormed,
   write,
   writeDecision,
+  writePlain,
 } from "berth/shared";
 // oxlint-disable-next-line import/no-unassigned-import -- It adds globals.
 import "berth/web";
@@ -185,15 +186,37 @@ function invoke(name, number, state, input) {
   const kind = kinds.get(name);
   if (kind === undefined) throw new Mistake(`the modules do not define the kind ${name}`);
   const call = () => FUNCTIONS[number](kind, stateOf(state), parse(input));
+  const isDecision = FUNCTIONS[number] === decide;
   try {
-    return FUNCTIONS[number] === decide ? call() : timeless(null, call);
+    return isDecision ? call() : timeless(null, call);
   } finally {
     throwRefusal();
+    guardInitial(kind, isDecision, input);
   }
+}
+
+/** @type {Map<object, string | undefined>} The JSON of each kind's `initial`, as the modules have left it. */
+const initials = new Map();
+/** Once this is set, the runtime is replaced. */
+let hasChangedInitial = false;
+
+/**
+ * A shallow copy of `initial` shares its arrays and objects, so a change of those would reach the next entity. That fails a decision.
+ * A large one is compared only for a new entity, whose state is written whole anyway.
+ */
+function guardInitial(kind, isDecision, input) {
+  const json = initials.get(kind);
+  if (json === undefined || (json.length >= LARGE_BYTES && !(isDecision && parse(input)[4] === 0))) return;
+  if (writePlain(kind.initial) === json) return;
+  hasChangedInitial = true;
+  const advice =
+    "which all entities share; copy it with structuredClone, because { ...initial } shares its arrays and objects";
+  if (isDecision) throw new Mistake(`the command has changed the constant that is the kind's initial state, ${advice}`);
 }
 
 function finishLoading() {
   endLoading();
+  if (native.isUniform) for (const kind of kinds.values()) initials.set(kind, writePlain(kind.initial));
   seal([...Object.values(berth), Context, Mistake, Rejection, random, randomId, read, run]);
 }
 
@@ -201,6 +224,6 @@ Object.defineProperties(globalThis, {
   __describe: { value: describe },
   __invoke: { value: invoke },
   __seal: { value: finishLoading },
-  __tidy: { value: () => !hasRefused() && tidyGlobals() },
+  __tidy: { value: () => !hasRefused() && !hasChangedInitial && tidyGlobals() },
 });
 noteGlobals();

@@ -2,7 +2,7 @@
 //! run on top of those decisions meanwhile. Waiting for a second worker instead could deadlock.
 //!
 //! If the worker dies, its invocations run again one by one, and one is blamed only if it also ends a worker that has run nothing else.
-//! A decision that was waiting in it runs again when it is resumed, with the answers that it has had.
+//! The same holds if it runs out of memory, which other commands may have filled. A decision that was waiting in it runs again when it is resumed, with the answers that it has had.
 
 use std::cell::RefCell;
 use std::mem::take;
@@ -112,7 +112,11 @@ impl Lease {
         work: impl FnOnce(&mut Worker, &mut Vec<Ran>) -> Result<Stop, Death>,
     ) -> Option<Stop> {
         match self.worker.take().map_or_else(|| self.workers.take(), Ok) {
-            Ok(worker) => self.run_in(worker, |worker| work(worker, results)).ok(),
+            Ok(worker) => {
+                let stop = self.run_in(worker, |worker| work(worker, results)).ok()?;
+                let is_full = |ran: &mut Ran| ran.output.as_ref().is_err_and(|failure| failure.cause == Cause::Memory);
+                results.pop_if(is_full).is_none().then_some(stop)
+            }
             Err(failure) => {
                 results.push(Ran::failed(failure));
                 Some(Stop::Done)

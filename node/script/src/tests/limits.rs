@@ -38,6 +38,14 @@ fn exhausted_memory_fails_one_command() {
 }
 
 #[test]
+fn leftovers_in_the_heap_fail_no_command() {
+    let mut session = session(PATIENT, &kind_with("() => set(!!(calls = [calls, new Uint8Array(25 << 20)]))", ""));
+    for version in 1..=5 {
+        assert_eq!(go(&mut session, json!({})).unwrap()["version"], version);
+    }
+}
+
+#[test]
 fn the_modules_have_their_own_memory() {
     let source =
         kind_with("() => set(new Uint8Array(40 << 20).length)", "") + "globalThis.table = new Uint8Array(40 << 20);";

@@ -136,3 +136,23 @@ fn caches_and_counters_in_random_ids_are_harmless() {
         (0..3).for_each(|_| drop(go(&mut session, json!({})).unwrap()));
     }
 }
+
+#[test]
+fn a_changed_initial_state_reaches_no_other_entity() {
+    let more = "initial: (calls = { n: [] }), evolve: { set(_, { n }) { const team = { ...calls }; if (n) team.n.push(n); return team; } }";
+    let source = kind_with("(_, { n }) => set(n)", more);
+    let mut session = session(PATIENT, &source);
+    assert!(go(&mut session, json!({ "n": "ann" })).unwrap_err().contains("structuredClone"));
+    assert_eq!(go(&mut session, json!({ "n": 0 })).unwrap()["state"]["n"], json!([]));
+
+    let host = crate::host(PATIENT);
+    let kind = load(&host, modules(&source)).unwrap().get("a").unwrap().clone();
+    for owner in ["ann", "bob"] {
+        let data = json!({ "n": owner }).to_string().into();
+        let event = berth_types::event::EventBody { event_type: "set".into(), data };
+        let replayed = kind.script().unwrap().replay(&kind.initial(), &[event]).unwrap();
+        assert_eq!(kind.state_json(&replayed).unwrap(), json!({ "n": [owner] }).to_string());
+    }
+    let mut earlier = Session::new(load_earlier(&host, modules(&source)).unwrap(), "a", "x").unwrap();
+    assert!(go(&mut earlier, json!({ "n": "ann" })).is_ok());
+}
