@@ -130,11 +130,47 @@ class Draft {
     /** The length of an array, or -1 until it is needed. */
     this.count = -1;
     this.isOpen = false;
+    /** True if a `for…in` may have begun. */
+    this.mayBeLooped = false;
   }
 }
 
+/**
+ * QuickJS's `for…in` skips the members that are removed meanwhile, except those of a proxy. So a function that removes one from a
+ * draft in such a loop runs again with plain copies. The loop begins by asking for the prototype, which little else does.
+ * @type {ProxyHandler<any> & ThisType<Draft>}
+ */
+const OPEN = setPrototypeOf(
+  {
+    getPrototypeOf(/** @type {any} */ target) {
+      const draft = /** @type {Draft} */ (/** @type {unknown} */ (this));
+      draft.mayBeLooped = native.isUniform;
+      if (draft.isOpen && draft.mayBeLooped) setPrototypeOf(draft, LOOPED);
+      return getPrototypeOf(target);
+    },
+  },
+  null,
+);
+/** @type {ProxyHandler<any>} The traps of an open draft that may be in such a loop. */
+const LOOPED = Object.assign(Object.create(null), {
+  deleteProperty(/** @type {any} */ target, /** @type {string | symbol} */ key) {
+    if (Object.hasOwn(target, key)) native.needsCopies();
+    return Reflect.deleteProperty(target, key);
+  },
+  set(
+    /** @type {any} */ target,
+    /** @type {string | symbol} */ key,
+    /** @type {any} */ value,
+    /** @type {any} */ receiver,
+  ) {
+    if (key === "length" && isArray(target) && value < target.length) native.needsCopies();
+    return Reflect.set(target, key, value, receiver);
+  },
+});
+
 /** @type {ProxyHandler<any> & ThisType<Draft>} */
 const TRAPS = {
+  ...OPEN,
   get(target, key) {
     if (key === "length" && isArray(target)) return countOf(this);
     const entry = entryOf(this, key);
@@ -249,7 +285,7 @@ function open(draft) {
   }
   draft.isOpen = true;
   draft.entries = null;
-  setPrototypeOf(draft, null);
+  setPrototypeOf(draft, draft.mayBeLooped ? LOOPED : OPEN);
   return target;
 }
 

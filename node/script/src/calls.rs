@@ -14,8 +14,7 @@ use berth_node_entity::script::{self, Answer, Cause, Failure, Invocation, Ran};
 
 use crate::failures::{caught, too_long};
 use crate::modules::Sources;
-use crate::natives::{Outside, Running, Shared};
-use crate::texts;
+use crate::natives::{Outside, Running, Shared, States};
 use crate::witness::{Witness, is_alike};
 
 const OTHER: &str = "decide was repeated, and asked for something else; it may use only its arguments";
@@ -97,23 +96,41 @@ impl Calls {
 
     /// Runs a function of a kind, and has the witness confirm a decision.
     pub(crate) fn invoke(&self, ctx: &Ctx<'_>, invocation: Invocation<'_>, asking: Asking, time_max: Duration) -> Ran {
-        let Invocation { kind, function, state, input, seed } = invocation;
-        *self.shared.lock() = Running { seed, is_muted: asking.is_closed, asking, ..Running::default() };
-        let (mut output, processor_time) = self.timed::<String>(ctx, time_max, |ctx| {
-            let arguments = (kind, function as u8, texts::state(ctx, state)?, input);
-            ctx.globals().get::<_, Function<'_>>("__invoke")?.call(arguments)
-        });
+        let Ran { mut output, mut processor_time, .. } = self.call(ctx, invocation, asking, States::Drafts, time_max);
+        let is_over = output.as_ref().is_err_and(is_limit);
+        if !is_over && self.shared.lock().states == States::Unsuitable {
+            let asking = Asking { taken: 0, ..take(&mut self.shared.lock().asking) };
+            let again = self.call(ctx, invocation, asking, States::Copies, time_max);
+            (output, processor_time) = (again.output, processor_time + again.processor_time);
+        }
         let asking = take(&mut self.shared.lock().asking);
         if output.is_ok() && (asking.end == Some(End::Diverged) || asking.is_catching_up()) {
             output = Err(Failure::invalid(OTHER));
         }
         if let (Some(witness), Ok(decided)) = (&self.witness, &output)
-            && function == script::Function::Decide
+            && invocation.function == script::Function::Decide
             && asking.end.is_none()
             && let Err(failure) = witness.lock().confirm(invocation, &asking.exchanges, decided)
         {
             output = Err(failure);
         }
+        Ran::new(output, processor_time)
+    }
+
+    fn call(
+        &self,
+        ctx: &Ctx<'_>,
+        invocation: Invocation<'_>,
+        asking: Asking,
+        states: States,
+        time_max: Duration,
+    ) -> Ran {
+        let Invocation { kind, function, state, input, seed } = invocation;
+        *self.shared.lock() = Running { seed, is_muted: asking.is_closed, asking, states, ..Running::default() };
+        let (output, processor_time) = self.timed::<String>(ctx, time_max, |ctx| {
+            let arguments = (kind, function as u8, self.shared.state(ctx, state)?, input);
+            ctx.globals().get::<_, Function<'_>>("__invoke")?.call(arguments)
+        });
         Ran::new(output, processor_time)
     }
 
@@ -144,13 +161,16 @@ impl Calls {
 
     /// Returns the answer, and whether the decision has seen newer fields. `undefined` means that the decision must end.
     fn ask<'js>(&self, ctx: &Ctx<'js>, question: String, wants_draft: bool) -> rquickjs::Result<Value<'js>> {
+        if self.shared.lock().states == States::Unsuitable {
+            return Ok(Value::new_undefined(ctx.clone()));
+        }
         let has_drawn = self.shared.lock().draws > 0;
         if self.shared.lock().asking.is_new(&question, has_drawn) {
             self.pause(ctx, question);
         }
         let answer = self.shared.lock().asking.take().cloned();
         let Some(Answer { json, has_newer_fields }) = answer else { return Ok(Value::new_undefined(ctx.clone())) };
-        let text = if wants_draft { texts::state(ctx, &json)? } else { json.into_js(ctx)? };
+        let text = if wants_draft { self.shared.state(ctx, &json)? } else { json.into_js(ctx)? };
         List((text, has_newer_fields)).into_js(ctx)
     }
 
@@ -176,7 +196,11 @@ impl Calls {
 
 /// True if the call has passed a limit, and so may have stopped anywhere.
 pub(crate) fn is_spent(ran: &Ran) -> bool {
-    ran.output.as_ref().is_err_and(|failure| matches!(failure.cause, Cause::Time | Cause::Memory))
+    ran.output.as_ref().is_err_and(is_limit)
+}
+
+fn is_limit(failure: &Failure) -> bool {
+    matches!(failure.cause, Cause::Time | Cause::Memory)
 }
 
 /// Removes the globals that a call has added. False if it has left something behind that the next call might notice.

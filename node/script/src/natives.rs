@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, MutexGuard};
-use rquickjs::{Ctx, Exception, Function, Object};
+use rquickjs::{Ctx, Exception, Function, IntoJs, Object, Value};
 use rustix::time::ClockId;
 
 use berth_node_entity::ambient::random_value;
@@ -56,6 +56,18 @@ pub(crate) struct Running {
     /// Set while code runs that has run before.
     pub(crate) is_muted: bool,
     pub(crate) asking: Asking,
+    pub(crate) states: States,
+}
+
+/// The way in which a call gets large states.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum States {
+    #[default]
+    Drafts,
+    /// It has done something that drafts cannot imitate, and must run again.
+    Unsuitable,
+    /// Parsed whole.
+    Copies,
 }
 
 impl Running {
@@ -92,6 +104,12 @@ impl Shared {
             (running.not_before, running.is_late) = (now().checked_add(left), left.is_zero());
         }
         running.is_late
+    }
+
+    /// A state in the form that `stateOf` of `js/drafts.js` takes.
+    pub(crate) fn state<'js>(&self, ctx: &Ctx<'js>, json: &str) -> rquickjs::Result<Value<'js>> {
+        let states = self.lock().states;
+        if states == States::Copies { json.into_js(ctx) } else { crate::texts::state(ctx, json) }
     }
 
     fn draw(&self) -> u128 {
@@ -131,7 +149,10 @@ pub(crate) fn install<'js>(ctx: &Ctx<'js>, shared: &Shared, setting: Setting) ->
     native.set("isStrict", is_strict)?;
     native.set("isUniform", is_uniform)?;
     native.set("nextTime", Function::new(ctx.clone(), next_time)?)?;
-    native.set("state", Function::new(ctx.clone(), state)?)?;
+    let own = shared.clone();
+    native.set("state", Function::new(ctx.clone(), move |ctx: Ctx<'js>, json: String| own.state(&ctx, &json))?)?;
+    let own = shared.clone();
+    native.set("needsCopies", Function::new(ctx.clone(), move |ctx: Ctx<'_>| needs_copies(&ctx, &own))?)?;
     native.set("evaluate", Function::new(ctx.clone(), crate::modules::evaluate)?)?;
     crate::json::install(ctx, &native)?;
     crate::web::install(ctx, &native)?;
@@ -178,8 +199,13 @@ pub(crate) fn install<'js>(ctx: &Ctx<'js>, shared: &Shared, setting: Setting) ->
     Ok(native)
 }
 
-fn state(ctx: Ctx<'_>, json: String) -> rquickjs::Result<rquickjs::Value<'_>> {
-    crate::texts::state(&ctx, &json)
+/// Ends the call, so that it runs again without drafts. In that run, a draft can only be one that a module has kept.
+fn needs_copies(ctx: &Ctx<'_>, shared: &Shared) -> rquickjs::Result<()> {
+    if shared.lock().states == States::Copies {
+        return Ok(());
+    }
+    shared.lock().states = States::Unsuitable;
+    Err(Exception::throw_internal(ctx, "the function must run again with a copy of its state"))
 }
 
 /// The first time of a schedule after `now`, both in milliseconds.

@@ -110,6 +110,19 @@ fn large_states_are_refused_as_small_ones_are() {
 }
 
 #[test]
+fn loops_skip_removed_members_as_in_a_copy() {
+    let kind = kind_of(&kind_with("(_, { n }) => set(n)", LIST));
+    for change in ["state.n.pop()", "state.n.length = 9", "state.n.splice(3, 1)", "try { state.n.shift() } catch {}"] {
+        let program = format!(
+            "let seen = 0; for (const key in state.n) {{ if (++seen === 2) {{ {change} }} }} state.n[0].id = seen"
+        );
+        let after =
+            |state: &State| kind.state_json(&run(&*kind, state, json!({ "n": program })).unwrap().state).unwrap();
+        assert!(after(&kind.initial()) == after(&whole(&*kind, &kind.initial())), "{change}");
+    }
+}
+
+#[test]
 fn a_kept_draft_stays_usable() {
     let keep = "(state, { n }) => { calls ||= state; return { ...set(n), reply: calls.n[300].id }; }";
     let kind = kind_of(&kind_with(keep, LIST));

@@ -99,6 +99,20 @@ fn a_failure_in_a_nested_command_ends_only_that_command() {
 }
 
 #[test]
+fn a_large_relative_reads_like_a_small_one() {
+    for count in [3, 900] {
+        let mut session = nesting(&crate::host(PATIENT));
+        let members: serde_json::Map<_, _> = (0..count).map(|n| (format!("user-{n}"), json!(n))).collect();
+        let json = json!({ "n": members }).to_string();
+        session.step(json!({ "step": "given-relative", "entity": "a/x", "json": json })).unwrap();
+        let code = "const id = randomId(), { n: all } = read('a', 'x'), seen = []; nest('0'); \
+            for (const name in all) { seen.push(name); delete all['user-1']; } nest('0'); \
+            [seen.includes('user-1'), read('a', 'x').n['user-1'], read('a.b', 'x/11').n, id === randomId()]";
+        assert_eq!(reply_to(&mut session, code), Ok(json!([false, 1, 1, false])));
+    }
+}
+
+#[test]
 fn a_rejection_of_a_relative_cannot_be_caught() {
     for host in [crate::host(PATIENT), crate::simulated_host(PATIENT)] {
         let mut session = nesting(&host);

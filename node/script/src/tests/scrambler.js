@@ -62,6 +62,31 @@ const ON_ARRAYS = [
   (it) => void (it.length = Math.max(0, it.length - 2)),
 ];
 
+/** Each calls `visit` for the members of an array or object. */
+const LOOPS = [
+  (it, visit) => {
+    for (const key in it) visit(key);
+  },
+  (it, visit) => {
+    for (const value of Array.isArray(it) ? it : Object.keys(it)) visit(brief(value));
+  },
+  (it, visit) => Object.entries(it).forEach(([key]) => visit(key)),
+  (it, visit) => JSON.stringify(it, (key, value) => (value === it ? value : (visit(key), brief(value)))),
+  ...["forEach", "map", "filter", "flatMap", "findIndex", "findLast", "some", "reduce", "reduceRight"].map(
+    (method) => (it, visit) => Array.isArray(it) && it.length > 0 && it[method]((value) => void visit(brief(value))),
+  ),
+  (it, visit) => Array.isArray(it) && Array.from(it.entries(), ([key]) => visit(key)),
+];
+
+/** Changes an array or object in the middle of a loop over it, and returns all that the loop has seen. */
+function changeInLoop(it, loop, change, random) {
+  const [visited, when] = [[], random(4)];
+  LOOPS[loop](it, (member) => {
+    if (visited.push(member) === when + 1) change();
+  });
+  return visited;
+}
+
 function scramble(state, seed) {
   const random = (limit) => (seed = (seed * 48271) % 2147483647) % Math.max(limit, 1);
   const pick = (list) => list[random(list.length)];
@@ -79,7 +104,11 @@ function scramble(state, seed) {
     // The same object may then be in two places, but never in itself.
     const value = pick([-0, null, "a\ud83d", item(random(99)), state.shared[random(3)]]);
     const action = pick(random(4) === 0 ? ON_ANY : Array.isArray(it) ? ON_ARRAYS : ON_OBJECTS);
-    if (!state.shared.includes(it)) seen.push(action(it, keyOf(it), value, random));
+    const act = () => seen.push(action(it, keyOf(it), value, random));
+    if (state.shared.includes(it)) continue;
+    // `for…in` is the loop that the engine treats differently for a proxy.
+    if (random(3) === 0) seen.push(changeInLoop(it, random(2) * random(LOOPS.length), act, random));
+    else act();
   }
   state.shared[random(3)].count++;
   const text = JSON.stringify(seen);
