@@ -5,7 +5,7 @@
 // draft: it moves its members into the proxy's target and drops its traps, so it is then an ordinary array or object. The new state
 // is written as a patch (node/entity/src/script/patch.rs), in which all that is untouched is a reference to the text.
 
-import { DEPTH_MAX, native, parse, stringify, wellFormed, write, writePlain } from "berth/shared";
+import { DEPTH_MAX, checksKeys, native, parse, stringify, wellFormed, write, writePlain } from "berth/shared";
 
 /**
  * @typedef {object} Text
@@ -85,7 +85,7 @@ export function writeState(state, value, what, culprit) {
       if (thrown !== UNFIT) throw thrown;
     }
   }
-  const json = write(value, what, culprit);
+  const json = write(value, what, culprit, true);
   return [json, stateOf(json)];
 }
 
@@ -295,17 +295,19 @@ function patchOf(text, value, depth) {
   if (draft?.text === text && draft.entries === null && !draft.isOpen) return reference(draft.start, draft.end);
   if (depth > DEPTH_MAX) throw UNFIT;
   if (draft?.text === text && !draft.isOpen) return patchOfEntries(draft, depth);
-  if (draft?.isOpen) value = draft.target;
+  if (draft !== undefined) value = open(draft);
   const plain = typeof value === "string" ? stringify(value) : writePlain(value, depth);
   if (plain !== undefined) return plain;
   if (!isContainer(value)) throw UNFIT;
   const parts = [];
   if (isArray(value)) {
+    if (checksKeys() && native.countKeys(value) !== value.length) throw UNFIT;
     for (let at = 0; at < value.length; at++) parts.push(patchOf(text, value[at], depth + 1));
     return `[${parts.join()}]`;
   }
   for (const name of keys(value)) {
     const member = value[name];
+    if (!name.isWellFormed() && checksKeys()) throw UNFIT;
     if (member !== undefined) parts.push(`${stringify(name)}:${patchOf(text, member, depth + 1)}`);
   }
   return `{${parts.join()}}`;

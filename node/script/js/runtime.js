@@ -19,6 +19,7 @@ import {
   checkMembers,
   native,
   parse,
+  setDeciding,
   stringify,
   wellFormed,
   write,
@@ -187,9 +188,11 @@ function invoke(name, number, state, input) {
   if (kind === undefined) throw new Mistake(`the modules do not define the kind ${name}`);
   const call = () => FUNCTIONS[number](kind, stateOf(state), parse(input));
   const isDecision = FUNCTIONS[number] === decide;
+  const outer = setDeciding(isDecision);
   try {
     return isDecision ? call() : timeless(null, call);
   } finally {
+    setDeciding(outer);
     throwRefusal();
     guardInitial(kind, isDecision, input);
   }

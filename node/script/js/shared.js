@@ -60,19 +60,39 @@ export function warn(place, text) {
  */
 export const writePlain = (value, depth = 0) => native.write?.(value, depth, plainObject, plainArray);
 
+let isDeciding = false;
+
+/**
+ * Says whether the innermost call is a decision, and returns the earlier value. Only a decision is refused for keys that would be
+ * lost, because a replay must take all that was once stored.
+ * @type {(decides: boolean) => boolean}
+ */
+export function setDeciding(decides) {
+  const before = isDeciding;
+  isDeciding = decides;
+  return before;
+}
+
+export const checksKeys = () => isDeciding && native.isUniform;
+
 /** Like `JSON.stringify`, but refuses what that would lose or change without a word. */
-export function write(value, what, culprit) {
+export function write(value, what, culprit, isState = false) {
   const plain = writePlain(value);
   if (plain !== undefined) return plain;
-  const problem = problemIn(value, 0);
+  const problem = problemIn(value, 0, { refusesNames: isState && checksKeys() });
   if (problem === null) return wellFormed(stringify(value));
+  throw mistakeOf(problem, what, culprit);
+}
+
+function mistakeOf(problem, what, culprit) {
   const path = problem.path.slice(0, 8).join(".");
-  throw new Mistake(`${what} ${path === "" ? "is" : `is invalid: ${path} is`} ${problem.found}`, culprit);
+  return new Mistake(`${what} ${path === "" ? "is" : `is invalid: ${path} is`} ${problem.found}`, culprit);
 }
 
 /** Like `write`, but the body of a call may have bigints, which are written with all their digits. */
 export function writeDecision(head, culprit) {
-  const hasBigInts = (call) => problemIn(call?.body ?? null, 0) !== null && problemIn(call.body, 0, true) === null;
+  const hasBigInts = (call) =>
+    problemIn(call?.body ?? null, 0, {}) !== null && problemIn(call.body, 0, { allowsBigInts: true }) === null;
   if (!isArray(head.calls) || !head.calls.some(hasBigInts)) return write(head, "the decision", culprit);
   const calls = head.calls.map((call) => (hasBigInts(call) ? { ...call, body: null } : call));
   write({ ...head, calls }, "the decision", culprit);
@@ -89,23 +109,27 @@ export function wellFormed(json) {
 }
 
 /** It builds nothing unless there is a problem. */
-function problemIn(value, depth, allowsBigInts = false) {
+function problemIn(value, depth, rules) {
   const type = typeof value;
   if (type === "string" || type === "boolean" || value === null) return null;
   if (type === "number") {
     if (value <= MAX_SAFE_INTEGER && value >= -MAX_SAFE_INTEGER) return null;
     return { path: [], found: Number.isFinite(value) ? "a number beyond 2^53, which may be rounded" : String(value) };
   }
-  if (type === "bigint" && allowsBigInts) return null;
+  if (type === "bigint" && rules.allowsBigInts) return null;
   if (type !== "object")
     return { path: [], found: `${type === "undefined" ? type : `a ${type}`}, which JSON cannot hold` };
   if (depth > DEPTH_MAX) return { path: [], found: `a cycle, or more than ${DEPTH_MAX} levels` };
   if (isArray(value)) {
     for (let place = 0; place < value.length; place++) {
-      const problem = problemIn(value[place], depth + 1, allowsBigInts);
+      const problem = problemIn(value[place], depth + 1, rules);
       if (problem !== null) return within(place, problem);
     }
-    return null;
+    // The result of a regular expression has names that nobody means to store.
+    const name = rules.refusesNames && !("input" in value) ? Object.keys(value)[value.length] : undefined;
+    return name === undefined
+      ? null
+      : { path: [], found: `an array with the key ${stringify(name)}, which JSON cannot hold; use an object` };
   }
   const prototype = getPrototypeOf(value);
   if (prototype !== plainObject && prototype !== null) {
@@ -116,8 +140,14 @@ function problemIn(value, depth, allowsBigInts = false) {
   }
   for (const name in value) {
     const member = value[name];
-    if (typeof member === "string" || member === undefined) continue;
-    const problem = problemIn(member, depth + 1, allowsBigInts);
+    if (member === undefined) continue;
+    if (!name.isWellFormed() && checksKeys()) {
+      return {
+        path: [],
+        found: "an object with half of an emoji in a key; cut texts with Array.from(text), or use toWellFormed()",
+      };
+    }
+    const problem = problemIn(member, depth + 1, rules);
     if (problem !== null) return within(name, problem);
   }
   return null;

@@ -259,3 +259,16 @@ fn results_have_the_bytes_of_stringify() {
         assert_eq!(output, format!(r#"{{"types":[],"reply":[{},{expected}]}}"#, expected.as_str().unwrap()));
     }
 }
+
+#[test]
+fn a_key_with_half_an_emoji_fails_only_a_new_decision() {
+    let source = kind_with("(_, { n }) => set(n)", "evolve: { set: (_, { n }) => ({ n: { [n[0]]: 1 } }) }");
+    let host = crate::host(PATIENT);
+    let [now, earlier] = [load, load_earlier].map(|load| load(&host, modules(&source)).unwrap());
+    let add = |kinds: &Registry| go(&mut Session::new(kinds.clone(), "a", "x").unwrap(), json!({ "n": "😀" }));
+    assert!(add(&now).unwrap_err().contains("half of an emoji in a key"));
+    assert_eq!(add(&earlier).unwrap()["state"]["n"], json!({ "\u{fffd}": 1 }));
+    let event = berth_types::event::EventBody { event_type: "set".into(), data: r#"{"n":"😀"}"#.into() };
+    let kind = now.get("a").unwrap();
+    assert!(kind.script().unwrap().replay(&kind.initial(), &[event]).is_ok());
+}
