@@ -79,9 +79,17 @@ export const checksKeys = () => isDeciding && native.isUniform;
 export function write(value, what, culprit, isState = false) {
   const plain = writePlain(value);
   if (plain !== undefined) return plain;
-  const problem = problemIn(value, 0, { refusesNames: isState && checksKeys() });
-  if (problem === null) return wellFormed(stringify(value));
-  throw mistakeOf(problem, what, culprit);
+  // The node knows which schemas take a number beyond 2^53.
+  const rules = { refusesNames: isState && checksKeys(), allowsDoubles: native.isUniform, hasDoubles: false };
+  const problem = problemIn(value, 0, rules);
+  if (problem !== null) throw mistakeOf(problem, what, culprit);
+  return wellFormed(stringify(value, rules.hasDoubles ? exactly : undefined));
+}
+
+/** Gives a number beyond 2^53 an exponent, so that no reader takes it for an exact integer. A bigint gets all its digits. */
+function exactly(_, value) {
+  if (typeof value === "bigint") return rawJSON(String(value));
+  return typeof value === "number" && Math.abs(value) > MAX_SAFE_INTEGER ? rawJSON(value.toExponential()) : value;
 }
 
 function mistakeOf(problem, what, culprit) {
@@ -89,14 +97,19 @@ function mistakeOf(problem, what, culprit) {
   return new Mistake(`${what} ${path === "" ? "is" : `is invalid: ${path} is`} ${problem.found}`, culprit);
 }
 
-/** Like `write`, but the body of a call may have bigints, which are written with all their digits. */
+/**
+ * Like `write`, but the body of a call may have bigints, which are written with all their digits. No schema says that a call's number
+ * may be rounded.
+ */
 export function writeDecision(head, culprit) {
+  if (!isArray(head.calls)) return write(head, "the decision", culprit);
   const hasBigInts = (call) =>
     problemIn(call?.body ?? null, 0, {}) !== null && problemIn(call.body, 0, { allowsBigInts: true }) === null;
-  if (!isArray(head.calls) || !head.calls.some(hasBigInts)) return write(head, "the decision", culprit);
   const calls = head.calls.map((call) => (hasBigInts(call) ? { ...call, body: null } : call));
-  write({ ...head, calls }, "the decision", culprit);
-  return wellFormed(stringify(head, (_, value) => (typeof value === "bigint" ? rawJSON(String(value)) : value)));
+  const json = write({ ...head, calls }, "the decision", culprit);
+  const problem = problemIn({ calls }, 0, {});
+  if (problem !== null) throw mistakeOf(problem, "the decision", culprit);
+  return calls.every((call, at) => call === head.calls[at]) ? json : wellFormed(stringify(head, exactly));
 }
 
 /**
@@ -114,6 +127,7 @@ function problemIn(value, depth, rules) {
   if (type === "string" || type === "boolean" || value === null) return null;
   if (type === "number") {
     if (value <= MAX_SAFE_INTEGER && value >= -MAX_SAFE_INTEGER) return null;
+    if (rules.allowsDoubles && Number.isFinite(value)) return ((rules.hasDoubles = true), null);
     return { path: [], found: Number.isFinite(value) ? "a number beyond 2^53, which may be rounded" : String(value) };
   }
   if (type === "bigint" && rules.allowsBigInts) return null;

@@ -14,13 +14,13 @@ use berth_types::event::EventBody;
 
 use super::defaults::{self, Filled};
 use super::outline::{LARGE_BYTES, Outline};
-use super::schemas::{self, Schemas};
+use super::schemas::{self, Schema, Schemas};
 use super::{Code, Definition, Failure, Host, NewerFields, Place, delta, interned};
 use crate::access::{Access, Declared};
 use crate::erased::{Command, CommandError, Error, Kind, State, Verdict};
 use crate::extract::{Fields, Paths};
 use crate::signals::Signals;
-use crate::violations::{BodySchema, Violation};
+use crate::violations::Violation;
 use crate::{Context, Retention, Start, Timestamp, Unique, describe, event, json};
 
 /// One kind of one deployment.
@@ -84,8 +84,7 @@ impl ScriptKind {
         newer: &Arc<NewerFields>,
         host: Option<&Arc<Host>>,
     ) -> Result<Self, describe::Error> {
-        let (schemas, description) =
-            (Schemas::new(definition, code.is_strict())?, schemas::description(name, definition));
+        let (schemas, description) = (Schemas::new(definition, code)?, schemas::description(name, definition));
         let declared = Declared {
             rules: &definition.rules(),
             shown_state: interned::texts(&definition.shown_state),
@@ -166,16 +165,16 @@ impl ScriptKind {
         state.downcast().ok_or(Error::Foreign(self.name))
     }
 
-    fn decode_with(&self, name: &'static str, schema: &BodySchema, body: &[u8]) -> Result<Command, CommandError> {
+    fn decode_with(&self, name: &'static str, schema: &Schema, body: &[u8]) -> Result<Command, CommandError> {
         let unreadable = |error: json::Error| CommandError::Invalid { detail: error.to_string(), violations: vec![] };
         let text = json::arguments(body).map_err(unreadable)?;
         let value: Value =
             serde_json::from_str(text).map_err(|error| CommandError::invalid(&error.to_string(), vec![]))?;
-        let mut violations = schema.check(&value, text);
+        let mut violations = schema.compiled.check(&value, text);
         // The result of a call must arrive. So must the answer to a message, whose reply a kind in Rust may have written.
         if violations.is_empty() && !self.is_internal(name) {
             let detail = "JavaScript rounds numbers beyond 2^53; send it as a string if the schema allows one, or else change the field";
-            violations.extend(schemas::unsafe_number(&value).map(|pointer| Violation::new(&pointer, detail.into())));
+            violations.extend(schema.unsafe_number(&value).map(|pointer| Violation::new(&pointer, detail.into())));
         }
         match violations.first() {
             Some(first) => Err(CommandError::invalid(&format!("{} at '{}'", first.detail, first.pointer), violations)),

@@ -6,6 +6,7 @@ mod decision;
 mod defaults;
 mod delta;
 mod deployment;
+mod doubles;
 mod engine;
 mod evolution;
 mod excerpt;

@@ -171,7 +171,8 @@ impl ScriptKind {
         else {
             return Ok(());
         };
-        schemas::check(schema, &String::from_utf8_lossy(delta::shown_slice(&event.data))).map_err(|cause| {
+        let data = String::from_utf8_lossy(delta::shown_slice(&event.data));
+        schemas::check_stored(schema, &data).map(drop).map_err(|cause| {
             let advice = "For a replay, allow its old shape too, with t.union, and handle both in evolve";
             self.mistake(&format!("evolve.{name}"), format!("a stored event {name} {cause}. {advice}"))
         })
@@ -412,6 +413,8 @@ impl ScriptKind {
                 failure.message,
                 state.len() / 1024
             );
+        } else if failure.cause == Cause::Time && !failure.message.contains("scripts.time_max") {
+            failure.message += ", which is scripts.time_max";
         }
         self.failed(name, failure)
     }

@@ -8,8 +8,8 @@ use serde_json::{Map, Value, json};
 use berth_types::key;
 
 use super::widening::{has_reference, members};
-use super::{Definition, MIGRATED, Migrate, defaults, interned, libraries};
-use crate::json::{self, push_segment};
+use super::{Code, Definition, MIGRATED, Migrate, defaults, doubles, interned, libraries};
+use crate::json;
 use crate::signals::Signals;
 use crate::violations::{BodySchema, Violation};
 use crate::{STORED_DEPTH_MAX, describe, event, family};
@@ -18,39 +18,58 @@ use crate::{STORED_DEPTH_MAX, describe, event, family};
 pub(super) const SAFE_MAX: f64 = 9_007_199_254_740_991.0;
 
 pub(super) struct Schemas {
-    pub(super) commands: BTreeMap<&'static str, BodySchema>,
+    pub(super) commands: BTreeMap<&'static str, Schema>,
     /// For clients, of the commands in whose schemas a library has a say.
-    pub(super) requests: BTreeMap<&'static str, BodySchema>,
-    pub(super) events: BTreeMap<&'static str, BodySchema>,
-    pub(super) state: BodySchema,
+    pub(super) requests: BTreeMap<&'static str, Schema>,
+    pub(super) events: BTreeMap<&'static str, Schema>,
+    pub(super) state: Schema,
     /// Those for states with values of a deployment that was rolled back.
-    wider: Vec<BodySchema>,
+    wider: Vec<Schema>,
     /// Unions and recursive schemas are not merged field by field. A state that mixes the fields of several deployments there fits
     /// none of `wider`.
     pub(super) has_unmerged_parts: bool,
-    pub(super) reply: BodySchema,
+    pub(super) reply: Schema,
+}
+
+pub(super) struct Schema {
+    pub(super) compiled: BodySchema,
+    /// `None` under the rules of release 0.3.0, where no schema takes a number beyond 2⁵³, and the engine refuses those in results.
+    source: Option<Value>,
+}
+
+impl Schema {
+    /// A JSON Pointer to the first number that JavaScript might round, although it must be exact.
+    pub(super) fn unsafe_number(&self, value: &Value) -> Option<String> {
+        doubles::first_misplaced(self.source.as_ref().unwrap_or(&Value::Null), value)
+    }
 }
 
 impl Schemas {
-    /// Also checks the names in the definition, and its initial state. With `checks_formats`, commands must have their formats.
-    pub(super) fn new(definition: &Definition, checks_formats: bool) -> Result<Self, describe::Error> {
+    /// Also checks the names in the definition, and its initial state. Under strict rules, commands must have their formats.
+    pub(super) fn new(definition: &Definition, code: &Code) -> Result<Self, describe::Error> {
         check_names(definition)?;
+        let source = |schema: &Value| code.is_uniform().then(|| schema.clone());
         let compile = |what: &str, schema: &Value, checks_formats: bool| {
-            let schema = &libraries::loosened(schema);
+            let loose = &libraries::loosened(schema);
             let compiled =
-                if checks_formats { BodySchema::with_formats(schema) } else { BodySchema::new(schema, &|_| None) };
-            compiled.map_err(|cause| describe::Error::Script(format!("the schema of its {what} is invalid: {cause}")))
+                if checks_formats { BodySchema::with_formats(loose) } else { BodySchema::new(loose, &|_| None) };
+            let invalid = |cause| describe::Error::Script(format!("the schema of its {what} is invalid: {cause}"));
+            compiled.map(|compiled| Schema { compiled, source: source(schema) }).map_err(invalid)
         };
         let compile_all = |what: &str, schemas: &Map<String, Value>, checks_formats| {
             let each = |(name, schema): (&String, _)| {
                 Ok((interned::text(name), compile(&format!("{what} '{name}'"), schema, checks_formats)?))
             };
-            schemas.iter().map(each).collect::<Result<_, describe::Error>>()
+            schemas.iter().map(each).collect::<Result<BTreeMap<_, _>, describe::Error>>()
         };
         let opened = definition.commands.iter().filter_map(|(name, it)| Some((name.clone(), libraries::opened(it)?)));
+        let mut requests = compile_all("command", &opened.collect(), code.is_strict())?;
+        for (name, request) in &mut requests {
+            request.source = definition.commands.get(*name).and_then(source);
+        }
         let schemas = Self {
-            requests: compile_all("command", &opened.collect(), checks_formats)?,
-            commands: compile_all("command", &definition.commands, checks_formats)?,
+            requests,
+            commands: compile_all("command", &definition.commands, code.is_strict())?,
             events: compile_all("event", &definition.events, false)?,
             state: compile("state", &definition.state, false)?,
             wider: definition.lineage.wider.iter().map(|it| compile("state", it, false)).collect::<Result<_, _>>()?,
@@ -142,7 +161,18 @@ fn add_signals(description: &mut Value, definition: &Definition, form: fn(&Value
 }
 
 /// Checks a value that a script has made. The error continues a sentence that begins with the value.
-pub(super) fn check(schema: &BodySchema, json: &str) -> Result<(), String> {
+pub(super) fn check(schema: &Schema, json: &str) -> Result<(), String> {
+    let value = check_stored(schema, json)?;
+    match schema.source.as_ref().and_then(|_| schema.unsafe_number(&value)) {
+        Some(pointer) => {
+            Err(format!("has a number beyond 2^53 at '{pointer}', which may be rounded; only t.number() takes it"))
+        }
+        None => Ok(()),
+    }
+}
+
+/// Like [`check`], for a value that is stored already, and so may have any number.
+pub(super) fn check_stored(schema: &Schema, json: &str) -> Result<Value, String> {
     if json::is_deeper_than(STORED_DEPTH_MAX, json.as_bytes()) {
         return Err(format!("is nested deeper than {STORED_DEPTH_MAX} levels"));
     }
@@ -151,25 +181,8 @@ pub(super) fn check(schema: &BodySchema, json: &str) -> Result<(), String> {
     }
     // The engine writes valid JSON, in which only half of a surrogate pair cannot be read.
     let value: Value = serde_json::from_str(json).map_err(|_| "has a text with half of a surrogate pair".to_owned())?;
-    match schema.check(&value, json).first() {
+    match schema.compiled.check(&value, json).first() {
         Some(Violation { pointer, detail }) => Err(format!("does not fit its schema at '{pointer}': {detail}")),
-        None => Ok(()),
-    }
-}
-
-/// A JSON Pointer to the first number that JavaScript might round.
-pub(super) fn unsafe_number(value: &Value) -> Option<String> {
-    let inside = |name: &str, value| {
-        let (rest, mut pointer) = (unsafe_number(value)?, String::new());
-        push_segment(&mut pointer, name);
-        Some(pointer + &rest)
-    };
-    match value {
-        Value::Number(number) => number.as_f64().is_none_or(|number| number.abs() > SAFE_MAX).then(String::new),
-        Value::Array(items) => {
-            items.iter().enumerate().find_map(|(place, item)| unsafe_number(item).map(|rest| format!("/{place}{rest}")))
-        }
-        Value::Object(members) => members.iter().find_map(|(name, value)| inside(name, value)),
-        _ => None,
+        None => Ok(value),
     }
 }

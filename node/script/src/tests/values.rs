@@ -272,3 +272,24 @@ fn a_key_with_half_an_emoji_fails_only_a_new_decision() {
     let kind = now.get("a").unwrap();
     assert!(kind.script().unwrap().replay(&kind.initial(), &[event]).is_ok());
 }
+
+#[test]
+fn only_a_number_takes_every_finite_double() {
+    let source = |of: &str| {
+        let schema = format!("t.object({{ n: t.array(t.nullable({of})) }})");
+        let more =
+            format!("state: {schema}, initial: {{ n: [] }}, commands: {{ go: {schema} }}, events: {{ set: {schema} }}");
+        kind_with("(_, { n }) => set(n.map((it) => it * 2))", &more)
+    };
+    let seen = go(&mut session(PATIENT, &source("t.number()")), json!({ "n": [5e17, -8e307] })).unwrap();
+    assert_eq!(seen["state"]["n"], json!([1e18, -1.6e308]));
+    for of in ["t.integer()", "t.any()"] {
+        let mut session = session(PATIENT, &source(of));
+        let seen = go(&mut session, json!({ "n": [1, 1_u64 << 53] })).unwrap();
+        assert_eq!(seen["refusals"][0]["violations"][0]["pointer"], "/n/1");
+        let error = go(&mut session, json!({ "n": [1_u64 << 52] })).unwrap_err();
+        assert!(error.contains("beyond 2^53 at '/n/0'"), "{error}");
+    }
+    let earlier = load_earlier(&crate::host(PATIENT), modules(&source("t.number()"))).unwrap();
+    assert_eq!(go(&mut Session::new(earlier, "a", "x").unwrap(), json!({ "n": [5e17] })).unwrap()["version"], 0);
+}
