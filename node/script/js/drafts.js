@@ -16,6 +16,11 @@ import { DEPTH_MAX, checksKeys, native, parse, stringify, wellFormed, write, wri
  * @property {(start: number, end: number) => any[]} open
  * @property {(patch: string) => Text | string} patched
  * @property {ArrayBuffer} [weight]
+ * @property {Map<string, Batch>} [inherited] By path, the batches with which its arrays begin. They are of the text before it.
+ *
+ * The drafts of all items of an array, whose places count from its start until one of them is touched. If an event only appends to
+ * a copy of the array, the next event gets the same drafts, so that a command with many events does not make them again each time.
+ * @typedef {{ text: Text, start: number, path: string, items: object[], bytes: number, isTouched: boolean }} Batch
  *
  * @typedef {string | Large} State
  * @typedef {{ from: number, start: number, end: number, value: any }} Entry A member. A new one has no place, so `from` is -1.
@@ -67,7 +72,7 @@ export function stateOf(json) {
 /** @type {(state: State) => any} */
 export function copyOf(state) {
   const text = typeof state === "string" ? state : state.text;
-  return typeof text === "string" ? parse(text) : draftOf(text, 0, text.bytes, text.isArray);
+  return typeof text === "string" ? parse(text) : draftOf(text, 0, text.bytes, text.isArray, "");
 }
 
 /**
@@ -78,8 +83,10 @@ export function writeState(state, value, what, culprit) {
   const text = typeof state === "string" ? state : state.text;
   if (typeof text !== "string") {
     try {
-      const patch = wellFormed(patchOf(text, value, 0));
-      return [patch, new Large(() => text.patched(patch))];
+      const patching = { text, batches: new Map() };
+      const patch = wellFormed(patchOf(patching, value, 0, ""));
+      text.inherited = undefined;
+      return [patch, new Large(() => inheriting(text.patched(patch), patching.batches))];
     } catch (thrown) {
       // `write` says what is wrong, and where.
       if (thrown !== UNFIT) throw thrown;
@@ -89,20 +96,40 @@ export function writeState(state, value, what, culprit) {
   return [json, stateOf(json)];
 }
 
+/** @type {(text: Text | string, batches: Map<string, Batch>) => Text | string} */
+function inheriting(text, batches) {
+  if (typeof text !== "string") text.inherited = batches;
+  return text;
+}
+
 /** @type {(value: any) => any} A second draft of the same text, or undefined if the value is no draft or may have changed. */
 export function cloneOfUntouched(value) {
   const draft = drafts.get(value);
   if (draft === undefined || draft.isOpen || draft.entries !== null) return undefined;
-  return draftOf(draft.text, draft.start, draft.end, isArray(draft.target));
+  touch(draft);
+  return draftOf(draft.text, draft.start, draft.end, isArray(draft.target), draft.path);
 }
 
-/** @type {(text: Text, start: number, end: number, isList: boolean) => any} */
-function draftOf(text, start, end, isList) {
+/** @type {(text: Text, start: number, end: number, isList: boolean, path: string) => any} */
+function draftOf(text, start, end, isList, path) {
   const target = isList ? [] : {};
-  const draft = new Draft(text, start, end, target);
+  const draft = new Draft(text, start, end, target, path);
   const proxy = new Proxy(target, /** @type {object} */ (draft));
   drafts.set(proxy, draft);
   return proxy;
+}
+
+/** @type {(path: string, isList: boolean, key: string | number) => string} All items of an array have the same path. */
+export const pathOf = (path, isList, key) => path + (isList ? "*" : stringify(key));
+
+/** @type {(draft: Draft) => void} Gives a draft of a batch its place in the text. */
+function touch(draft) {
+  const { batch } = draft;
+  if (batch === null) return;
+  batch.isTouched = true;
+  Object.assign(draft, { batch: null, text: batch.text, path: pathOf(batch.path, true, 0) });
+  draft.start += batch.start;
+  draft.end += batch.start;
 }
 
 /** @type {(key: string) => boolean} True for the keys that JavaScript orders by their numbers, before all others. */
@@ -118,8 +145,12 @@ class Draft {
    * @param {number} start
    * @param {number} end
    * @param {any} target Empty until the draft opens.
+   * @param {string} path Its place in the state.
    */
-  constructor(text, start, end, target) {
+  constructor(text, start, end, target, path) {
+    this.path = path;
+    /** @type {Batch | null} While this is set, `text`, `start`, `end` and `path` are those of no state; see `touch`. */
+    this.batch = null;
     this.text = text;
     this.start = start;
     this.end = end;
@@ -217,6 +248,7 @@ Object.assign(Draft.prototype, TRAPS);
 
 /** @type {(draft: Draft) => number} */
 function countOf(draft) {
+  touch(draft);
   if (draft.count < 0) draft.count = draft.text.last(draft.start, draft.end)[0];
   return draft.count;
 }
@@ -236,14 +268,17 @@ function entryOf(draft, key) {
   if (typeof key !== "string") return undefined;
   const known = draft.entries?.get(key);
   if (known !== undefined) return known.value === GONE ? undefined : known;
-  const { text, start, end } = draft;
+  touch(draft);
+  const { text, start, end, path } = draft;
   const isList = isArray(draft.target);
   if (isList && !isIndex(key)) return undefined;
+  if (isList && text.inherited?.has(path)) return void open(draft);
   const searchesMax = end - start >= LARGE_BYTES ? SEARCHES_MAX.large : isList ? 0 : SEARCHES_MAX.small;
   if (draft.searches++ >= searchesMax) return void open(draft);
   const found = text.find(start, end, isList ? +key : stringify(key));
   if (found === undefined) return undefined;
-  const value = found[4] === undefined ? draftOf(text, found[1], found[2], found[3]) : found[4];
+  const value =
+    found[4] === undefined ? draftOf(text, found[1], found[2], found[3], pathOf(path, isList, key)) : found[4];
   const entry = { from: found[0], start: found[1], end: found[2], value };
   if (typeof value === "object") note(draft, key, entry, value);
   return entry;
@@ -268,17 +303,10 @@ function appended(draft, key) {
 
 /** @type {(draft: Draft) => any} Returns the target. */
 function open(draft) {
-  const { text, target } = draft;
+  const { target } = draft;
   if (draft.isOpen) return target;
-  const parts = text.open(draft.start, draft.end);
-  const members = parts[0];
-  for (let at = 1; at < parts.length; at += 4) {
-    // This is false only for the first of two members with one name.
-    if (members[parts[at]] === parts[at + 1])
-      members[parts[at]] = draftOf(text, parts[at + 1], parts[at + 2], parts[at + 3]);
-  }
-  if (isArray(target)) for (let at = 0; at < members.length; at++) target[at] = members[at];
-  else Object.assign(target, members);
+  touch(draft);
+  if (!inherit(draft)) fill(draft);
   for (const [key, { value }] of draft.entries ?? []) {
     if (value === GONE) delete target[key];
     else target[key] = value;
@@ -289,12 +317,83 @@ function open(draft) {
   return target;
 }
 
-/** @type {(text: Text, value: any, depth: number) => string} */
-function patchOf(text, value, depth) {
+/** @type {(draft: Draft) => void} Puts the members of a draft's text into its target. */
+function fill({ text, start, end, path, target, entries }) {
+  const [parts, isList] = [text.open(start, end), isArray(target)];
+  const members = parts[0];
+  /** @type {Batch | null} */
+  const batch =
+    isList && parts.length === 1 + 4 * members.length
+      ? { text, start, path, items: members, bytes: end - 1 - start, isTouched: false }
+      : null;
+  const itemPath = pathOf(path, true, 0);
+  for (let at = 1; at < parts.length; at += 4) {
+    const key = parts[at];
+    // This is true only for the first of two members with one name.
+    if (members[key] !== parts[at + 1]) continue;
+    const fetched = batch === null ? undefined : entries?.get(`${key}`)?.value;
+    const known = drafts.get(fetched);
+    const isBlank = known?.text === text && known.start === parts[at + 1] && isUnused(known);
+    members[key] = isBlank
+      ? fetched
+      : draftOf(text, parts[at + 1], parts[at + 2], parts[at + 3], isList ? itemPath : pathOf(path, false, key));
+    if (batch !== null) join(batch, members[key]);
+  }
+  if (isList) for (let at = 0; at < members.length; at++) target[at] = members[at];
+  else Object.assign(target, members);
+}
+
+/** @type {(draft: Draft) => boolean} */
+const isUnused = (draft) => draft.batch === null && draft.entries === null && !draft.isOpen;
+
+/** @type {(batch: Batch, item: object) => void} */
+function join(batch, item) {
+  const draft = /** @type {Draft} */ (drafts.get(item));
+  draft.batch = batch;
+  draft.text = /** @type {any} */ (null);
+  draft.start -= batch.start;
+  draft.end -= batch.start;
+}
+
+/** @type {(draft: Draft) => boolean} Like `fill`, if the array begins with the items of a batch. */
+function inherit(draft) {
+  const { text, start, end, path, target } = draft;
+  const batch = text.inherited?.get(path);
+  text.inherited?.delete(path);
+  if (batch === undefined || batch.isTouched || batch.text === text || !isArray(target)) return false;
+  Object.assign(batch, { text, start, path, bytes: end - 1 - start });
+  const { items } = batch;
+  for (let at = items.length, count = text.last(start, end)[0]; at < count; at++) {
+    const found = /** @type {any[]} */ (text.find(start, end, at));
+    const isDraft = found[4] === undefined;
+    items.push(isDraft ? draftOf(text, found[1], found[2], found[3], "") : found[4]);
+    if (isDraft) join(batch, items[at]);
+    else batch.isTouched = true;
+  }
+  for (let at = 0; at < items.length; at++) target[at] = items[at];
+  return true;
+}
+
+/** @type {(text: Text, list: any[]) => Batch | undefined} The batch with whose untouched items an array begins. */
+function batchAtStart(text, list) {
+  const batch = drafts.get(list[0])?.batch;
+  if (batch?.text !== text || batch.isTouched) return undefined;
+  const { items } = batch;
+  for (let at = 0; at < items.length; at++) if (list[at] !== items[at]) return undefined;
+  return batch;
+}
+
+/**
+ * @typedef {{ text: Text, batches: Map<string, Batch> }} Patching The old text, and the batches that the new one inherits.
+ * @type {(patching: Patching, value: any, depth: number, path: string) => string}
+ */
+function patchOf(patching, value, depth, path) {
+  const { text } = patching;
   const draft = drafts.get(value);
+  if (draft?.batch?.text === text) return reference(draft.batch.start + draft.start, draft.batch.start + draft.end);
   if (draft?.text === text && draft.entries === null && !draft.isOpen) return reference(draft.start, draft.end);
   if (depth > DEPTH_MAX) throw UNFIT;
-  if (draft?.text === text && !draft.isOpen) return patchOfEntries(draft, depth);
+  if (draft?.text === text && !draft.isOpen) return patchOfEntries(patching, draft, depth, path);
   if (draft !== undefined) value = open(draft);
   const plain = typeof value === "string" ? stringify(value) : writePlain(value, depth);
   if (plain !== undefined) return plain;
@@ -302,31 +401,39 @@ function patchOf(text, value, depth) {
   const parts = [];
   if (isArray(value)) {
     if (checksKeys() && native.countKeys(value) !== value.length) throw UNFIT;
-    for (let at = 0; at < value.length; at++) parts.push(patchOf(text, value[at], depth + 1));
+    const [batch, inner] = [batchAtStart(text, value), pathOf(path, true, 0)];
+    if (batch !== undefined) parts.push(reference(batch.start + 1, batch.start + batch.bytes));
+    // The path must name one array, which it may not if keys can be lost.
+    if (batch !== undefined && checksKeys() && !path.includes("*")) patching.batches.set(path, batch);
+    for (let at = batch?.items.length ?? 0; at < value.length; at++)
+      parts.push(patchOf(patching, value[at], depth + 1, inner));
     return `[${parts.join()}]`;
   }
   for (const name of keys(value)) {
     const member = value[name];
     if (!name.isWellFormed() && checksKeys()) throw UNFIT;
-    if (member !== undefined) parts.push(`${stringify(name)}:${patchOf(text, member, depth + 1)}`);
+    if (member === undefined) continue;
+    parts.push(`${stringify(name)}:${patchOf(patching, member, depth + 1, pathOf(path, false, name))}`);
   }
   return `{${parts.join()}}`;
 }
 
-/** @type {(draft: Draft, depth: number) => string} */
-function patchOfEntries({ text, start, end, target, entries }, depth) {
+/** @type {(patching: Patching, draft: Draft, depth: number, path: string) => string} */
+function patchOfEntries(patching, { start, end, target, entries }, depth, path) {
   const isList = isArray(target);
   const isWritten = (/** @type {unknown} */ value) => isList || (value !== GONE && value !== undefined);
-  const [parts, added, changed] = /** @type {[string[], string[], Entry[]]} */ ([[], [], []]);
+  const patchOfMember = (/** @type {string} */ key, /** @type {unknown} */ value) =>
+    patchOf(patching, value, depth + 1, pathOf(path, isList, key));
+  const [parts, added, changed] = /** @type {[string[], string[], [string, Entry][]]} */ ([[], [], []]);
   for (const [key, entry] of entries ?? []) {
-    if (entry.from >= 0) changed.push(entry);
-    else if (isWritten(entry.value))
-      added.push((isList ? "" : `${stringify(key)}:`) + patchOf(text, entry.value, depth + 1));
+    if (entry.from >= 0) changed.push([key, entry]);
+    else if (isWritten(entry.value)) added.push((isList ? "" : `${stringify(key)}:`) + patchOfMember(key, entry.value));
   }
   let next = start + 1;
-  for (const { from, start: valueStart, end: valueEnd, value } of changed.sort((a, b) => a.from - b.from)) {
+  changed.sort((a, b) => a[1].from - b[1].from);
+  for (const [key, { from, start: valueStart, end: valueEnd, value }] of changed) {
     if (from > next) parts.push(reference(next, from - 1));
-    if (isWritten(value)) parts.push((isList ? "" : reference(from, valueStart)) + patchOf(text, value, depth + 1));
+    if (isWritten(value)) parts.push((isList ? "" : reference(from, valueStart)) + patchOfMember(key, value));
     next = valueEnd + 1;
   }
   if (next < end - 1) parts.push(reference(next, end - 1));

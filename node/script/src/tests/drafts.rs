@@ -112,6 +112,53 @@ fn large_states_are_refused_as_small_ones_are() {
 }
 
 #[test]
+fn many_events_give_the_bytes_of_single_commands() {
+    const STEPS: [&str; 10] = [
+        "state.list = [...state.list, item]",
+        "state.list = state.list.concat(item, item)",
+        "state = { ...state, list: [...state.list, item], head: state.head + 'é' }",
+        "state.list = [...state.list, item]; state.list[n % 200].id++",
+        "state.list = [...state.list, item]; state.other = [...state.list]",
+        "state.other = [...state.other, item]; state.list = [...state.list]",
+        "state.list[150] = structuredClone(state.list[n % 200]); state.list = [...state.list]",
+        "state.list.push(item); state.head = state.list[n % 200].text",
+        "state.list = [...state.list, n % 5 ? item : { id: 1 }].slice(0, n % 3 ? undefined : -2)",
+        "state.other[n % 200].id++; state.list[n % 200].id--",
+    ];
+    let more = "state: t.any(), events: { set: t.any() }, \
+        initial: { head: '', ...Object.fromEntries(['list', 'other'].map((name) => [name, Array.from({ length: 220 }, (_, id) => ({ id, text: 'a text of some length' }))])) }, \
+        evolve: { set(state, [code, n]) { const item = { id: n, text: 'another long text, ü' }; eval(code); return state; } }";
+    let kind = kind_of(&kind_with("(_, { n }) => ({ events: n.map((data) => ({ type: 'set', data })) })", more));
+    for seed in 0..6 {
+        let step = |event| {
+            let number = random_value(seed, event) as usize;
+            json!([
+                STEPS[if number.is_multiple_of(3) { 0 } else { (number >> 8) % STEPS.len() }],
+                (number >> 16) % 1000
+            ])
+        };
+        let (steps, mut state): (Vec<_>, _) = ((0..14).map(step).collect(), kind.initial());
+        for (step, event) in steps.iter().zip(run(&*kind, &state, json!({ "n": steps })).unwrap().events) {
+            let expected = run(&*kind, &whole(&*kind, &state), json!({ "n": [step] })).unwrap().state;
+            state = kind.evolve(state, &event).unwrap();
+            assert!(kind.state_json(&state).unwrap() == kind.state_json(&expected).unwrap(), "{seed}: {step}");
+        }
+    }
+}
+
+#[test]
+fn appending_events_reuse_the_drafts_of_a_list() {
+    let evolve = "evolve: { set(state) { const n = [...state.n], id = +(calls === n[300]); calls = n[300]; \
+        return { n: [...n, { id, text: 'a text of some length' }] }; } }";
+    let more = format!("{LIST}, state: t.any(), {evolve}");
+    let kind = kind_of(&kind_with("() => ({ events: Array(3).fill(set(0).events[0]) })", &more));
+    let accepted = run(&*kind, &kind.initial(), json!({})).unwrap();
+    let state: Value = serde_json::from_slice(&kind.state_json(&accepted.state).unwrap()).unwrap();
+    assert_eq!([500, 501, 502].map(|at| &state["n"][at]["id"]), [0, 1, 1]);
+    assert!(is_splice(&accepted.events[2].data));
+}
+
+#[test]
 fn loops_skip_removed_members_as_in_a_copy() {
     let kind = kind_of(&kind_with("(_, { n }) => set(n)", LIST));
     for change in ["state.n.pop()", "state.n.length = 9", "state.n.splice(3, 1)", "try { state.n.shift() } catch {}"] {
