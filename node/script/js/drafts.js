@@ -102,6 +102,17 @@ function inheriting(text, batches) {
   return text;
 }
 
+/**
+ * The keys of the members that may differ from those at this path of `state`. Undefined if all may.
+ * @type {(value: any, state: State, path: string) => string[] | undefined}
+ */
+export function touchedKeys(value, state, path) {
+  const draft = drafts.get(value);
+  if (draft === undefined || draft.isOpen || typeof state === "string") return undefined;
+  touch(draft);
+  return draft.text === state.text && draft.path === path ? [...(draft.entries?.keys() ?? [])] : undefined;
+}
+
 /** @type {(value: any) => any} A second draft of the same text, or undefined if the value is no draft or may have changed. */
 export function cloneOfUntouched(value) {
   const draft = drafts.get(value);

@@ -1,5 +1,5 @@
 // The module "berth/judging": finds the kinds that have schemas of a library, and runs those around a decision. "berth/standard"
-// does the work, and is evaluated only if there are any.
+// and "berth/refinements" do the work, and are evaluated only if there are any.
 
 import { copyOf } from "berth/drafts";
 import { lazily } from "berth/sealing";
@@ -9,6 +9,8 @@ import { Mistake, hasLibrary, native, parse, stringify } from "berth/shared";
 const judged = new Map();
 /** @type {() => typeof import("berth/standard")} */
 const standard = () => lazily("berth/standard");
+/** @type {() => typeof import("berth/refinements")} */
+const refinements = () => lazily("berth/refinements");
 
 /** @type {(kind: any) => boolean} True if the kind has schemas of a library. */
 export function noteLibraries(kind) {
@@ -49,15 +51,27 @@ export function refusedMessage(messages) {
 }
 
 /**
- * Has the libraries check all that a decision has made. Only development has the time for that.
- * @type {(kind: any, decider: Function, decision: any, state: import("berth/drafts").State) => void}
+ * Checks all that a decision has made against the libraries' refinements. `evolved` is the value that its last `evolve` has returned.
+ * @type {(kind: any, decider: Function, decision: any, states: { before: State, after: State, evolved: unknown }) => void}
+ * @typedef {import("berth/drafts").State} State
  */
-export function checkResults(kind, decider, { events = [], reply = null }, state) {
+export function checkResults(kind, decider, { events = [], reply = null }, { before, after, evolved }) {
   if (!judged.has(kind.name)) return;
-  const { check } = standard();
-  check(kind.reply, parse(stringify(reply)), "the reply", decider);
-  for (const { type, data = {} } of events)
-    check(kind.events[type], parse(stringify(data)), `the event ${type}`, decider);
+  const { isRefined, issuesOf } = refinements();
+  refuse(issuesOf(kind.reply, reply), "the reply", decider);
+  for (const { type, data = {} } of events) refuse(issuesOf(kind.events[type], data), `the event ${type}`, decider);
   const last = events.at(-1)?.type;
-  if (last !== undefined) check(kind.state, copyOf(state), `the state after ${last}`, kind.evolve[last]);
+  if (last === undefined || !isRefined(kind.state)) return;
+  // Only the drafts of a single event know all that was touched.
+  const issues = events.length === 1 ? issuesOf(kind.state, evolved, before) : issuesOf(kind.state, copyOf(after));
+  if (issues.length === 0) return;
+  // A stored state may break a refinement that is newer than it. It stays usable, but must not break more.
+  const [old, all] = [before, after].map((state) => issuesOf(kind.state, copyOf(state)));
+  const isNew = (/** @type {string[]} */ [pointer]) => !old.some(([known]) => known === pointer);
+  if (all.length > old.length) refuse([...all.filter(isNew), ...all], `the state after ${last}`, kind.evolve[last]);
+}
+
+/** @type {(issues: string[][], what: string, culprit: Function) => void} */
+function refuse([issue], what, culprit) {
+  if (issue !== undefined) throw new Mistake(`${what} does not fit its schema at '${issue[0]}': ${issue[1]}`, culprit);
 }

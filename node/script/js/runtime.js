@@ -124,7 +124,9 @@ function decideValid(kind, state, input) {
   if (!Array.isArray(events)) throw new Mistake("the events of a decision must be an array", decider);
   const head = { types: /** @type {string[]} */ ([]), reply, messages, calls, delete: decision.delete };
   if (decision.erase !== undefined) Object.assign(head, { erase: decision.erase });
+  const before = state;
   let lines = "";
+  let evolved;
   for (let place = 0; place < events.length; place++) {
     checkMembers(events[place], EVENT, "an event", decider);
     const { type, data = {} } = events[place];
@@ -137,6 +139,7 @@ function decideValid(kind, state, input) {
     const json = write(data, `the event ${type}`, decider);
     const after = timeless(input[2], () => evolve(kind, state, type, parse(json)), lineOf);
     state = after[1];
+    evolved = after[2];
     head.types.push(type);
     lines += `\n${json}\n${after[0]}`;
   }
@@ -149,7 +152,8 @@ function decideValid(kind, state, input) {
   const refused = refusedMessage(messages);
   if (refused !== undefined) json = writeDecision({ ...head, refused }, decider);
   // A strict schema would refuse the fields of a deployment that was rolled back, which only the node tells from mistakes.
-  if (native.isDevelopment && !asking.hasNewerFields) checkResults(kind, decider, decision, state);
+  if (native.isUniform && !asking.hasNewerFields)
+    checkResults(kind, decider, decision, { before, after: state, evolved });
   setTime(null);
   const isRemoved = decision.delete === true || decision.erase === true;
   if (events.length === 0 || isRemoved || kind.due === undefined) return json + lines;
@@ -159,15 +163,17 @@ function decideValid(kind, state, input) {
 }
 
 /**
- * Returns the new state's line of the output, and the state. That is text, so that the next event cannot change an object that a
- * module has returned.
+ * Returns the new state's line of the output, the state, and the value that the script has made. The state is text, so that the next
+ * event cannot change an object that a module has returned.
  */
 function evolve(kind, state, type, data) {
   if (!hasOwn(kind.evolve, type)) throw new Mistake(`the history has an event ${type}, but there is no evolve.${type}`);
   const evolver = kind.evolve[type];
   const before = copyOf(state);
-  const after = evolver(before, data);
-  return writeState(state, after === undefined ? before : after, `the state after ${type}`, evolver);
+  const returned = evolver(before, data);
+  const after = returned === undefined ? before : returned;
+  const written = writeState(state, after, `the state after ${type}`, evolver);
+  return [written[0], written[1], after];
 }
 
 const lineOf = (evolved) => evolved[0];

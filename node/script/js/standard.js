@@ -2,7 +2,7 @@
 // manifest gets their JSON Schema, and the library itself judges bodies. node/entity/src/script/libraries.rs is the other side.
 
 import { pretend } from "berth/globals";
-import { Mistake, hasLibrary, isStandard, parse, stringify, write } from "berth/shared";
+import { Mistake, hasLibrary, isStandard, native, parse, stringify, write } from "berth/shared";
 
 /**
  * @typedef {"input" | "output"} Form
@@ -46,6 +46,9 @@ const LENIENT = {
 
 /** @type {(value: unknown) => boolean} */
 const isObject = (value) => typeof value === "object" && value !== null && !Array.isArray(value);
+/** @type {(schema: any) => boolean} True for the output of a transformation, of which a library knows nothing. */
+const isUntyped = (schema) =>
+  !["type", "$ref", "enum", "const", ...LISTS].some((keyword) => schema?.[keyword] !== undefined);
 /** @type {(pointer: string, step: unknown) => string} */
 const below = (pointer, step) => `${pointer}/${String(step).replaceAll("~", "~0").replaceAll("/", "~1")}`;
 
@@ -203,13 +206,23 @@ function adapted(schema, inputs, form, mayClose) {
     return adapted(inner, inners, form, steps[0] !== "allOf");
   });
   copy[UNFIT] = undefined;
+  // Each side of an intersection would refuse the fields of the other.
+  if (native.isUniform && !mayClose && copy.additionalProperties === false) delete copy.additionalProperties;
   const [one, other] = inputs.map((input) => input?.default);
   copy.default = stringify(one) === stringify(other) ? one : undefined;
   // Stored states must not depend on a library's pattern for addresses, and many readers of schemas cannot look around.
   if (form === "output" || /\(\?<?[=!]/.test(copy.pattern)) copy.pattern = undefined;
   if (form === "input" || !isObject(copy.properties)) return copy;
   const hasDefault = (/** @type {string} */ name) => inputs[0]?.properties?.[name]?.default !== undefined;
-  const required = Object.keys(copy.properties).filter((name) => copy.required?.includes(name) || hasDefault(name));
+  // A transformation of an absent field may give `undefined`, which JSON leaves out.
+  const mayLack = (/** @type {string} */ name) =>
+    native.isUniform &&
+    isObject(inputs[0]?.properties?.[name]) &&
+    !inputs[0].required?.includes(name) &&
+    isUntyped(copy.properties[name]);
+  const isRequired = (/** @type {string} */ name) =>
+    (copy.required?.includes(name) && !mayLack(name)) || hasDefault(name);
+  const required = Object.keys(copy.properties).filter(isRequired);
   // Otherwise no field could be added without a migration, because a stored state might have it with another type.
   const isClosed = mayClose && !["additionalProperties", "patternProperties", "allOf"].some((it) => it in copy);
   return { ...copy, required, ...(isClosed && { additionalProperties: false }) };
@@ -276,7 +289,7 @@ function judgedByAny(choices, value, pointer, issues) {
  * Throws unless the libraries accept a value that a kind has made.
  * @type {(schema: any, value: unknown, what: string, culprit?: Function) => void}
  */
-export function check(schema, value, what, culprit) {
+function check(schema, value, what, culprit) {
   const [issue] = judge(schema, value).issues;
   if (issue !== undefined) throw new Mistake(`${what} does not fit its schema at '${issue[0]}': ${issue[1]}`, culprit);
 }

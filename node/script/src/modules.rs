@@ -10,7 +10,7 @@ use berth_node_entity::script::{Modules, Origins, Place};
 use crate::bundle::Bundle;
 use crate::failures::place_in;
 
-const BUILT_IN: [(&str, &str); 24] = [
+const BUILT_IN: [(&str, &str); 25] = [
     ("berth", include_str!("../js/berth.js")),
     ("berth/advice", include_str!("../js/advice.js")),
     ("berth/cloning", include_str!("../js/cloning.js")),
@@ -26,6 +26,7 @@ const BUILT_IN: [(&str, &str); 24] = [
     ("berth/judging", include_str!("../js/judging.js")),
     ("berth/locale", include_str!("../js/locale.js")),
     ("berth/parsing", include_str!("../js/parsing.js")),
+    ("berth/refinements", include_str!("../js/refinements.js")),
     ("berth/regions", include_str!("../js/regions.js")),
     ("berth/runtime", include_str!("../js/runtime.js")),
     ("berth/sealing", include_str!("../js/sealing.js")),

@@ -53,15 +53,42 @@ fn a_refused_message_rejects_its_sender() {
 }
 
 #[test]
-fn development_also_runs_the_refinements_of_results() {
-    let development = Options { is_development: true, ..PATIENT };
+fn a_stored_state_that_breaks_a_refinement_stays_usable() {
+    let more = "state: t.object({ n: t.array(t.object({ word: word(), text: t.string() })), spare: t.array(t.any()) }), \
+        initial: { n: [], spare: [] }, commands: { go: t.any() }, evolve: { set: (state, { n }) => void eval(n) }";
+    // The second state is large, so only its touched parts are checked.
+    for count in [2, 300] {
+        let mut session = session(PATIENT, &source("(_, { n }) => set(n)", more));
+        let items = |word: &str, count| vec![json!({ "word": word, "text": "a text of some length" }); count];
+        let state = json!({ "n": ([items("no", 1), items("yes", count)].concat()), "spare": items("no", count) });
+        session.step(json!({ "step": "given-state", "state": null, "json": state.to_string() })).unwrap();
+        for (program, is_accepted) in [
+            ("state.n[1].word = 'fine'", true),
+            ("state.n[0].text = ''; state.n.reverse()", true),
+            ("state.n[0].word = 'no'", false),
+            ("state.n.push(state.spare[0])", false),
+            ("state.n = [...state.n, { word: 'no', text: '' }]", false),
+            ("state.n.pop()", true),
+        ] {
+            assert_eq!(go(&mut session, json!({ "n": program })).is_ok(), is_accepted, "{count}: {program}");
+        }
+    }
+}
+
+#[test]
+fn production_and_development_run_the_refinements_of_results() {
     for (decide, more, named) in [
         ("() => set('no')", "", "the state after set"),
         ("() => set('no')", "events: { set: t.object({ n: word() }) }", "the event set"),
         ("() => ({ reply: 'no' })", "reply: word()", "the reply"),
     ] {
-        let error = go(&mut session(development, &source(decide, more)), json!({})).unwrap_err();
-        assert!(error.contains(named) && error.contains("say a word"), "{error}");
+        let source = source(decide, more);
+        for is_development in [false, true] {
+            let error = go(&mut session(Options { is_development, ..PATIENT }, &source), json!({})).unwrap_err();
+            assert!(error.contains(named) && error.contains("say a word"), "{error}");
+        }
+        let earlier = load_earlier(&crate::host(PATIENT), modules(&source)).unwrap();
+        assert!(go(&mut Session::new(earlier, "a", "x").unwrap(), json!({})).is_ok());
     }
     let error = go(&mut session(PATIENT, &source("() => set(1)", "")), json!({})).unwrap_err();
     assert!(error.contains("does not fit its schema at '/n'"), "{error}");
