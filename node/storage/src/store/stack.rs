@@ -19,7 +19,7 @@ use super::layer::{Layer, ShardLayer};
 use super::model::Changes;
 use super::queue::Taken;
 
-/// Limit on the parts of one round. At the limit, the top one is copied if a view shares it.
+/// Limit on the parts of one round. At the limit, the top ones are joined, which copies those that views share.
 const PARTS_MAX: usize = 8;
 
 /// The stacks of all shards that were read or written.
@@ -28,10 +28,18 @@ pub(super) struct Stacks(RwLock<HashMap<ShardId, Arc<Mutex<Stack>>>>);
 
 #[derive(Debug, Default)]
 pub(super) struct Stack {
-    /// The oldest first, each with its round. There are at most two rounds: one that is being written, and one that fills.
-    parts: Vec<(u64, Arc<ShardLayer>)>,
+    /// The oldest first. There are at most two rounds: one that is being written, and one that fills.
+    parts: Vec<Part>,
     /// The last round that has left, because it is in the file.
     written: u64,
+}
+
+#[derive(Clone, Debug)]
+struct Part {
+    round: u64,
+    /// The number of changes that were added to it, as a measure of its size.
+    writes: usize,
+    layer: Arc<ShardLayer>,
 }
 
 impl Stacks {
@@ -44,7 +52,7 @@ impl Stacks {
     pub(super) fn gather(&self, taken: &Taken) -> Layer {
         let join = |&(shard, round): &(ShardId, u64)| {
             let parts = self.of(shard).lock().parts.clone();
-            let parts = parts.into_iter().filter(|(of, _)| *of == round).map(|(_, part)| part);
+            let parts = parts.into_iter().filter(|part| part.round == round).map(|part| part.layer);
             let joined = parts.reduce(|mut older, newer| {
                 Arc::make_mut(&mut older).absorb(Arc::unwrap_or_clone(newer));
                 older
@@ -60,7 +68,7 @@ impl Stacks {
             let stack = self.of(shard);
             let mut stack = stack.lock();
             stack.written = round;
-            let parts: Vec<_> = stack.parts.extract_if(.., |(of, _)| *of == round).collect();
+            let parts: Vec<_> = stack.parts.extract_if(.., |part| part.round == round).collect();
             // Freeing them takes a while.
             drop(stack);
             drop(parts);
@@ -71,12 +79,12 @@ impl Stacks {
 impl Stack {
     /// The parts, oldest first.
     pub(super) fn layers(&self) -> impl DoubleEndedIterator<Item = &ShardLayer> + Clone {
-        self.parts.iter().map(|(_, part)| &**part)
+        self.parts.iter().map(|part| &*part.layer)
     }
 
     /// Freezes the parts for as long as the result lives.
     pub(super) fn share(&self) -> Vec<Arc<ShardLayer>> {
-        self.parts.iter().map(|(_, part)| part.clone()).collect()
+        self.parts.iter().map(|part| part.layer.clone()).collect()
     }
 
     /// Changes whenever parts leave the stack.
@@ -88,26 +96,44 @@ impl Stack {
         self.layers().rev().find_map(|layer| layer.entities.get(key)).map(|entity| entity.version)
     }
 
-    /// True if views have frozen so many parts that the next change copies one.
+    /// True if views have frozen so many parts that the next change copies some.
     pub(super) fn is_crowded(&self) -> bool {
-        self.parts.len() >= PARTS_MAX && self.parts.last().is_some_and(|(_, top)| Arc::strong_count(top) > 1)
+        self.parts.len() >= PARTS_MAX && self.parts.last().is_some_and(|top| Arc::strong_count(&top.layer) > 1)
     }
 
     /// Merges `changes`, which have passed [`super::layer::check`].
     pub(super) fn add(&mut self, round: u64, changes: Changes) {
-        let is_open = |(of, part): &(u64, Arc<ShardLayer>)| *of == round && Arc::strong_count(part) == 1;
-        while self.parts.last_chunk::<2>().is_some_and(|top| top.iter().all(is_open))
-            && let Some((_, newer)) = self.parts.pop()
-            && let Some((_, older)) = self.parts.last_mut()
+        let is_open = |part: &Part| part.round == round && Arc::strong_count(&part.layer) == 1;
+        while self.parts.last_chunk::<2>().is_some_and(|top| top.iter().all(is_open)) {
+            self.join_top();
+        }
+        let count = |parts: &[Part]| parts.iter().filter(|part| part.round == round).count();
+        if count(&self.parts) >= PARTS_MAX && !self.parts.last().is_some_and(is_open) {
+            // Joining copies frozen parts. As in a binary counter, the larger ones below are copied ever more rarely, so a steady
+            // flow of views copies each change only a few times. The first part may have a minute of changes, and stays.
+            self.join_top();
+            while count(&self.parts) > 2
+                && self.parts.last_chunk::<2>().is_some_and(|[below, top]| top.writes >= below.writes)
+            {
+                self.join_top();
+            }
+        }
+        if !self.parts.last().is_some_and(is_open) {
+            self.parts.push(Part { round, writes: 0, layer: Arc::default() });
+        }
+        if let Some(top) = self.parts.last_mut() {
+            Arc::make_mut(&mut top.layer).add(changes);
+            top.writes += 1;
+        }
+    }
+
+    /// Joins the two newest parts, which must be of one round.
+    fn join_top(&mut self) {
+        if let Some(newer) = self.parts.pop()
+            && let Some(older) = self.parts.last_mut()
         {
-            Arc::make_mut(older).absorb(Arc::unwrap_or_clone(newer));
-        }
-        let is_full = self.parts.iter().filter(|(of, _)| *of == round).count() >= PARTS_MAX;
-        if !is_full && !self.parts.last().is_some_and(is_open) {
-            self.parts.push((round, Arc::default()));
-        }
-        if let Some((_, top)) = self.parts.last_mut() {
-            Arc::make_mut(top).add(changes);
+            Arc::make_mut(&mut older.layer).absorb(Arc::unwrap_or_clone(newer.layer));
+            older.writes += newer.writes;
         }
     }
 }

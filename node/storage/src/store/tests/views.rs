@@ -120,7 +120,7 @@ async fn an_ordinary_snapshot_is_the_same_with_and_without_derived_rows() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn views_freeze_few_parts_and_copy_none() {
+async fn views_freeze_few_parts_and_never_copy_the_first() {
     let store = open_with(&SimulatedDisk::new(), idle_config()).await;
     let parts = || store.shared.stacks.of(SHARD).lock().share().iter().map(Arc::as_ptr).collect::<Vec<_>>();
     let write = |index| store.write_now(changes(index, vec![added("a", index, index, 1)])).unwrap();
@@ -130,11 +130,25 @@ async fn views_freeze_few_parts_and_copy_none() {
         views.push(store.shard_view(SHARD).unwrap());
         write(index);
     }
-    assert_eq!((parts()[0], parts().len()), (first, 8));
+    assert!(parts()[0] == first && parts().len() <= 8);
     for (view, version) in views.drain(..).zip(1..) {
         assert_eq!(view.entity(&key("a")).unwrap().unwrap().events.len(), version);
     }
     write(21);
     assert_eq!(parts(), [first]);
     assert_eq!(store.entity(SHARD, &key("a")).unwrap().unwrap().events.len(), 21);
+}
+
+#[tokio::test(start_paused = true)]
+async fn steady_views_copy_each_change_a_few_times() {
+    let store = open_with(&SimulatedDisk::new(), idle_config()).await;
+    let (mut before, mut copied) = (Vec::new(), 0);
+    for index in 1..=200 {
+        store.write_now(changes(index, vec![added(&index.to_string(), index, 1, 1)])).unwrap();
+        let parts = store.shared.stacks.of(SHARD).lock().share();
+        let new = parts.iter().filter(|part| !before.iter().any(|old| Arc::ptr_eq(old, part)));
+        copied += new.map(|part| part.entities.len()).sum::<usize>();
+        before = parts;
+    }
+    assert!((200..1000).contains(&copied), "{copied}");
 }
