@@ -38,9 +38,7 @@ async function openChat(context, settings, beside) {
     shows: (what, holds) => until(what, async () => holds(await now())),
     write: (text) => page.evaluate((said) => globalThis.write(said), text),
     set: (change) => page.evaluate((given) => void Object.assign(globalThis.session, given), change),
-    async load(length) {
-      await chat.shows(`${length} rows`, async ({ rows }) => rows.length >= length || void (await page.evaluate("loadMore()")));
-    },
+    load: (length) => until(`${length} rows`, () => page.evaluate(`renders.at(-1).rows.length >= ${length} || loadMore()`)),
   };
   await chat.shows("the first data", ({ isLoading }) => !isLoading);
   return chat;
