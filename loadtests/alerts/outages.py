@@ -4,9 +4,12 @@ afterwards. Needs promtool, curl, openssl, a C compiler, and root or user namesp
 
 import argparse
 import contextlib
+import hashlib
 import json
 import os
 import resource
+import secrets
+import shutil
 import signal
 import socket
 import subprocess
@@ -40,6 +43,9 @@ DISK_BYTES = 320 << 20
 BELOW_RESERVE_BYTES = DISK_BYTES // 25
 CONNECTIONS_MAX = 32
 GATEWAY = {"BERTH_CONNECTIONS_MAX": str(CONNECTIONS_MAX), "BERTH_HEADER_TIMEOUT": "2min", "BERTH_LEAVE_DELAY": "0s", **protocols.MCP}
+STUCK_KINDS = str(Path(__file__).with_name("stuck"))
+# The settings for those kinds. Nothing listens at that port in a node's namespace.
+STUCK = {"BERTH_SCRIPTS__ENABLED": "true", "BERTH_ENDPOINTS": '{provider = {url = "http://127.0.0.1:9"}}'}
 UNSERVED = {"BerthShardsWithoutOwner"}
 SCENARIOS: dict[str, tuple[str, Scenario, dict[str, str]]] = {}
 
@@ -57,6 +63,25 @@ def scenario(fault_class: str, **node_settings: str) -> Callable[[Scenario], Sce
 def commands(cluster: Cluster, protocol: str = "rest", seconds: float = 30) -> None:
     with ThreadPoolExecutor() as pool:
         list(pool.map(lambda number: protocols.send(protocol, cluster.address, f"counter/{number}/add", seconds), range(5)))
+
+
+def empty(folder: str) -> None:
+    subprocess.run(["find", folder, "-mindepth", "1", "-delete"], check=True)
+
+
+def as_admin(cluster: Cluster, *words: str) -> None:
+    """Runs `berth` with an admin's key. Outside loopback a change needs one, so the gateway restarts with a key, and then without."""
+    gateway, settings, key = cluster.gateway, cluster.gateway.settings, secrets.token_hex(24)
+    entry = f'{{name = "admin", hash = "sha256:{hashlib.sha256(key.encode()).hexdigest()}", roles = ["admin"]}}'
+    gateway.kill()
+    gateway.settings = settings | {"BERTH_ADMIN_AUTH__KEYS": f"[{entry}]", "BERTH_ADMIN_AUTH__ALLOW_ANONYMOUS": "false"}
+    gateway.start()
+    until("the gateway is ready", lambda: ask(gateway.admin, "GET", "/readyz").status == 200)
+    command = [f"{cluster.shape.programs}/berth", *words, "--url", "{}:{}".format(*gateway.admin), "--token-file", "-"]
+    subprocess.run(command, input=key, text=True, check=True, stdout=subprocess.DEVNULL)
+    gateway.kill()
+    gateway.settings = settings
+    cluster.start()
 
 
 @scenario("processes")
@@ -146,6 +171,29 @@ def store_damaged(cluster: Cluster, observer: Observer) -> None:
     cluster.kill_all()
     for process in cluster.processes:
         process.control.jump(25 * 3600)
+
+
+@scenario("disks")
+def all_journals_damaged(cluster: Cluster, observer: Observer) -> None:
+    """No node has a sound copy, until the operator puts copies of the disks back."""
+    commands(cluster)
+    for node in cluster.nodes:
+        node.stop(signal.SIGINT)
+    for node in cluster.nodes:
+        shutil.copytree(node.data, f"{node.data}.copy")
+        for path in Path(node.data).glob("log.*"):
+            path.write_bytes(bytes(path.stat().st_size))
+    cluster.start_all()
+
+    def is_reported() -> bool:
+        return "BerthLastCopyAtRisk" in rules.firing([rules.scrape(cluster)] * rules.STATE_MINUTES)
+
+    until("the alert fires", is_reported, 120)
+    assert "no-sound-copy" in observer.findings()
+    for node in cluster.nodes:
+        node.kill()
+        empty(node.data)
+        shutil.copytree(f"{node.data}.copy", node.data, dirs_exist_ok=True)
 
 
 @scenario("disks")
@@ -245,11 +293,48 @@ def all_disks_lost(cluster: Cluster, observer: Observer) -> None:
     cluster.restart(cluster.gateway)
     for node in cluster.nodes:
         node.kill()
-        subprocess.run(["find", node.data, "-mindepth", "1", "-delete"], check=True)
+        empty(node.data)
     cluster.start()
     observer.expect({"cluster-replaced"}, {"BerthClusterReplacedEmpty"})
     # The finding ends with the gateway.
     cluster.gateway.kill()
+
+
+@scenario("members", BERTH_CLUSTER__ID="shop", **STUCK)
+def restored_with_a_pending_call(cluster: Cluster, observer: Observer) -> None:
+    cluster.kill_all()
+    cluster.gateway.settings["BERTH_CLUSTER_ID"] = "shop"
+    for node in cluster.nodes:
+        node.settings |= {"BERTH_ARCHIVE__URL": f"{cluster.place}/archive", "BERTH_ARCHIVE__INTERVAL": "1s"}
+    cluster.start()
+    as_admin(cluster, "deploy", STUCK_KINDS)
+    cluster.command("order", "a", "charge", {})
+    charged = time.monotonic()
+
+    def is_archived() -> bool:
+        # The gauge is renewed only about once a second.
+        passed = time.monotonic() - charged
+        return all(metric(node.admin, "berth_node_archive_lag_seconds") + 2 < passed for node in cluster.nodes)
+
+    until("the archive has the call", is_archived)
+    for node in cluster.nodes:
+        node.kill()
+        empty(node.data)
+        node.settings["BERTH_ARCHIVE__RESTORE"] = "latest"
+    cluster.start()
+    observer.expect({"cluster-restored", "calls-held"}, {"BerthClusterRestored", "BerthCallsHeld"})
+    # The finding of the restore ends with the gateway's restart.
+    as_admin(cluster, "calls", "release", "--confirm")
+    cluster.delete("order", "a", erase=True)
+
+
+@scenario("members", **STUCK)
+def message_parked(cluster: Cluster, observer: Observer) -> None:
+    as_admin(cluster, "deploy", STUCK_KINDS)
+    cluster.command("order", "other", "open", {})
+    cluster.command("order", "a", "notify", {})
+    observer.expect({"messages-parked"}, {"BerthMessagesParked"})
+    cluster.delete("order", "other", erase=True)
 
 
 @scenario("members")
