@@ -48,7 +48,7 @@ kind({
     },
     take: () => emit("cleared"),
     fill: (_, body) => ({
-      events: [{ type: "cleared" }, ...range(body.count, (number) => ({ type: "added", data: { number, title: `the row ${number} of many` } }))],
+      events: [{ type: "cleared" }, ...range(body.count, (number) => ({ type: "added", data: { number, title: "a row of the list" } }))],
     }),
   },
   evolve: { cleared: () => ({ rows: [] }), added: (list, added) => ({ ...list, rows: [...list.rows, added] }) },
