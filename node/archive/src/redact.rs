@@ -9,7 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use berth_node_shard::messaging::agenda::{self, Envelope};
+use berth_node_shard::messaging::agenda::{self, CallKey, Envelope};
 use berth_node_shard::state::machine::content_hash;
 use berth_node_storage::journal::{Entry, Payload};
 use berth_node_storage::record::{AgendaChange, MessageNumber, Record};
@@ -126,11 +126,9 @@ impl<'a> Redactor<'a> {
                 Messages::All => true,
             };
         let is_erased = |entity: &str| self.erasures.covers(entity, envelope.stored_micros(number));
-        // The erasure of an ancestor does not cancel the calls with which an entity has erased itself.
-        let outlasts_ancestors = is_sender_erased && agenda::is_of_call(key);
+        let is_purge = CallKey::read(key).is_some_and(|call| call.is_purge);
         let mut ancestors = envelope.receiver().into_iter().flat_map(|receiver| receiver.ancestors());
-        let is_dropped =
-            is_erased(&envelope.to) || (!outlasts_ancestors && ancestors.any(|key| is_erased(key.as_str())));
+        let is_dropped = !is_purge && (is_erased(&envelope.to) || ancestors.any(|key| is_erased(key.as_str())));
         (may_go || is_dropped).then(|| envelope.erased())
     }
 
@@ -177,8 +175,9 @@ mod tests {
     #[test]
     fn an_erasures_own_call_stays_while_it_is_pending() {
         let erasures: Erasures = serde_json::from_str(r#"{"org.file/a/1":9,"org/a":10}"#).unwrap();
-        let goes = |made_micros, is_settled: bool| {
-            let number = MessageNumber::new(0, made_micros, 1 << 31).0.to_be_bytes();
+        let (ordinary, purge) = (0b10 << 30, 0b11 << 30);
+        let goes = |made_micros, place, is_settled: bool| {
+            let number = MessageNumber::new(0, made_micros, place).0.to_be_bytes();
             let key = Bytes::from([&b"\x08org.file/a/1\0files\0"[..], &[0; 8], &number].concat());
             let row =
                 r#"{"from":"org.file/a/1","version":1,"place":0,"to":"org.file/a/1","command":"","body":7,"left":1}"#;
@@ -186,7 +185,8 @@ mod tests {
             let change = AgendaChange { key, row: Some(row.into()) };
             Redactor::new(&erasures, (1, 1), settled).message(ShardId(0), &change).is_some()
         };
-        assert_eq!([goes(8, false), goes(9, false), goes(9, true)], [true, false, true]);
+        assert_eq!([goes(8, ordinary, false), goes(9, purge, false), goes(9, purge, true)], [true, false, true]);
+        assert!(!goes(8, purge, false), "the entity was erased twice");
     }
 
     #[test]

@@ -18,6 +18,8 @@ use crate::store;
 
 /// After the name of a command, this asks only for the uses whose body is stored. A timer gets its body from the deployed code.
 pub(super) const BODIES: &str = "/bodies";
+/// In the place of a command, this asks for the messages and results for all commands of a kind.
+pub(super) const ALL_BODIES: &str = "*/bodies";
 
 /// Limits on one search. Each timer costs the load of an entity and a script.
 const ROWS_MAX: usize = 500_000;
@@ -82,8 +84,10 @@ impl Search<'_> {
 
     fn message(&mut self, envelope: &Envelope) {
         let answer = envelope.answer.as_ref().map(|answer| (&envelope.from, answer));
-        for (entity, command) in answer.into_iter().chain([(&envelope.to, &envelope.command)]) {
-            for asked in [command.clone(), format!("{command}{BODIES}")] {
+        // A call without an answer has no command.
+        let own = Some((&envelope.to, &envelope.command)).filter(|(_, command)| !command.is_empty());
+        for (entity, command) in answer.into_iter().chain(own) {
+            for asked in [command.clone(), format!("{command}{BODIES}"), ALL_BODIES.to_owned()] {
                 if self.found.uses.contains_key(&name_of(entity, &asked))
                     && self.counted.insert(format!("{} {asked}", envelope.id()))
                 {

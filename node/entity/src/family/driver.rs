@@ -13,8 +13,9 @@ use berth_types::key;
 use super::attempts::Attempts;
 use super::life::drop_idle_tombstone;
 use super::{
-    ASKS_MAX, Ask, Asked, Deciding, ENTITIES_MAX, Group, Halt, LastState, Life, Member, NO_PARENT_DETAIL, NOT_FOUND,
-    Question, Relative, Run, RunStep, may_erase, only_erases, retired, settle, state_to_erase,
+    ASKS_MAX, Ask, Asked, DOES_MORE_DETAIL, Deciding, ENTITIES_MAX, Group, Halt, LastState, Life, Member,
+    NO_PARENT_DETAIL, NOT_FOUND, OnLastState, Question, Relative, Run, RunStep, may_erase, only_erases, retired,
+    settle, state_to_erase,
 };
 use crate::access::RETIRED;
 use crate::ambient::{Ambient, random_value};
@@ -221,8 +222,16 @@ impl Driver<'_> {
         let ambient = Ambient::new(random_value(self.seed, u64::MAX - self.asks as u64));
         let (key, principal) = (self.entries[place].key.clone(), format!("entity:{}", asker.context.key));
         match self.admit(place, *if_exists) {
-            Err(refusal @ End::Rejected(..)) if !*if_exists && may_erase(&*kind, &command) => {
-                return self.erase_deleted(place, (&command, &principal), ambient)?.ok_or(refusal);
+            Err(End::Rejected(refusal, by)) if !*if_exists && may_erase(&*kind, &command) => {
+                return match self.decide_on_last_state(place, (&command, &principal), ambient)? {
+                    OnLastState::Erases(erasure) => {
+                        let reply = erasure.reply.clone();
+                        self.entries[place].add(erasure);
+                        Ok(reply)
+                    }
+                    OnLastState::DoesMore => Err(End::rejected(refusal.reason, DOES_MORE_DETAIL.to_owned())),
+                    OnLastState::Refused => Err(End::Rejected(refusal, by)),
+                };
             }
             admitted => admitted?,
         }
@@ -256,28 +265,23 @@ impl Driver<'_> {
         }
     }
 
-    /// Erases a deleted entity, if the command [only erases](only_erases) it. Returns the reply in that case.
-    fn erase_deleted(
+    /// Decides an erasing command of a deleted entity.
+    fn decide_on_last_state(
         &mut self,
         place: usize,
         (command, principal): (&Command, &str),
         ambient: Ambient,
-    ) -> Result<Option<Bytes>, End> {
+    ) -> Result<OnLastState, End> {
         let entry = &self.entries[place];
         let ancestors = self.entries.iter().filter(|other| other.is_ancestor_of(&entry.key)).map(Entry::life);
         let member =
             Member { version: entry.version(), life: entry.life(), state: entry.state(), last: entry.last_state() };
         let Some(state) = state_to_erase(&*entry.kind, &entry.key, member, ancestors).map_err(End::Halt)? else {
-            return Ok(None);
+            return Ok(OnLastState::Refused);
         };
         self.check_script(&*entry.kind)?;
         let context = Context { now: self.now, key: &entry.key, version: entry.version(), principal };
-        let Some(erasure) = only_erases(ambient.around(|| entry.kind.decide(&state, command, &context)))? else {
-            return Ok(None);
-        };
-        let reply = erasure.reply.clone();
-        self.entries[place].add(erasure);
-        Ok(Some(reply))
+        Ok(only_erases(ambient.around(|| entry.kind.decide(&state, command, &context)))?)
     }
 
     fn read(&self, place: usize) -> Result<(Bytes, Option<State>), End> {

@@ -29,7 +29,8 @@ pub use driver::{decide, decide_observed};
 pub use life::{Life, retired, retired_alone, retirement, retires_ids, settle};
 pub use reference::Ref;
 pub use removal::{
-    LastState, NOT_DELETABLE, may_erase, only_erases, refuse_deletion, refuse_while_waiting, state_to_erase,
+    DOES_MORE_DETAIL, LastState, NOT_DELETABLE, OnLastState, may_erase, only_erases, refuse_deletion,
+    refuse_while_waiting, state_to_erase,
 };
 
 /// Limit on the entities of one command, including its own and all ancestors.

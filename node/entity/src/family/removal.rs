@@ -9,6 +9,20 @@ use crate::script::ScriptCommand;
 /// Code of the rejection for a deletion or an erasure that a guard does not allow.
 pub const NOT_DELETABLE: &str = "not-deletable";
 
+/// Replaces the text of the refusal for a command that [does more](OnLastState::DoesMore) than erase a deleted entity.
+pub const DOES_MORE_DETAIL: &str = "the entity or an ancestor is deleted, so a command may only erase it, but this one also has a call, \
+                                    a message, a reply, a run or a read; use a command without those, or DELETE with erase=true";
+
+/// The fate of an erasing command that is decided on the [last state](state_to_erase) of a deleted entity.
+#[derive(Debug)]
+pub enum OnLastState {
+    Erases(Accepted),
+    /// It is refused, and the caller may learn why.
+    DoesMore,
+    /// It is refused like any other command.
+    Refused,
+}
+
 /// The state that a deleted entity had before its tombstone.
 #[derive(Clone, Debug)]
 pub enum LastState {
@@ -66,17 +80,21 @@ pub fn state_to_erase(
     }
 }
 
-/// Returns a decision that erases its entity, and does nothing else. Only such a one counts if it is made on the
-/// [last state](state_to_erase). Any other could give a user what the deletion has taken away, as by accepting a withdrawn invitation.
-pub fn only_erases(decided: Result<Verdict, Error>) -> Result<Option<Accepted>, Error> {
+/// Accepts a decision that erases its entity, and does nothing else. Any other could give a user what the deletion has taken away: a
+/// message could accept a withdrawn invitation, and a call could pay out a withdrawn voucher.
+pub fn only_erases(decided: Result<Verdict, Error>) -> Result<OnLastState, Error> {
     let accepted = match decided {
         Ok(Verdict::Accepted(accepted)) => accepted,
-        Ok(Verdict::Rejected(_)) | Err(Error::Asks(_) | Error::TooLarge { .. } | Error::Invalid { .. }) => {
-            return Ok(None);
+        Err(Error::Asks(_)) => return Ok(OnLastState::DoesMore),
+        Ok(Verdict::Rejected(_)) | Err(Error::TooLarge { .. } | Error::Invalid { .. }) => {
+            return Ok(OnLastState::Refused);
         }
         Err(error) => return Err(error),
     };
-    let erases = matches!(accepted.events.as_slice(), [only] if only.is_erasure());
     let does_more = accepted.reply != "null" || !accepted.messages.is_empty() || !accepted.calls.is_empty();
-    Ok((erases && !does_more).then_some(accepted))
+    Ok(match matches!(accepted.events.as_slice(), [only] if only.is_erasure()) {
+        true if does_more => OnLastState::DoesMore,
+        true => OnLastState::Erases(accepted),
+        false => OnLastState::Refused,
+    })
 }

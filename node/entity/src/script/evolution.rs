@@ -198,15 +198,19 @@ fn carry_over(
 }
 
 /// The lineage after a change of the schema within one state version. A field keeps its first default, except in development, so
-/// that an entity's value does not depend on when its next event comes.
+/// that an entity's value does not depend on when its next event comes. After a rollback, states lack the field again, so a new
+/// schema that brings it back sets its default anew.
 fn with_schema(before: &Definition, schema: &Value, is_development: bool) -> Result<Lineage, String> {
     let mut lineage = before.lineage.clone();
     let mut filled = lineage.defaults.remove(&before.state_version).unwrap_or_default();
     // If a field moves into a union, the states that lack it must get it there too.
     let stored_before = defaults::optional(&before.state, &filled);
+    let hash = short_hash(schema.to_string().as_bytes());
+    let is_new = !lineage.known.contains(&hash);
     for field in Filled::all_in(schema) {
+        let is_renewed = is_development || (is_new && !field.is_required_by(&before.state));
         let known = filled.iter().position(|known| known.has_place_of(&field));
-        if known.map_or_else(|| field.may_lack_in(&stored_before), |_| is_development) {
+        if known.map_or_else(|| field.may_lack_in(&stored_before), |_| is_renewed) {
             check_default(&field, schema)?;
             known.into_iter().for_each(|place| drop(filled.remove(place)));
             filled.push(field);
@@ -214,8 +218,8 @@ fn with_schema(before: &Definition, schema: &Value, is_development: bool) -> Res
     }
     // A default may contain the object of another one.
     filled.sort_by_key(|field| field.path().len());
-    let (stored, hash) = (defaults::optional(schema, &filled), short_hash(schema.to_string().as_bytes()));
-    if !lineage.known.contains(&hash) {
+    let stored = defaults::optional(schema, &filled);
+    if is_new {
         widening::check(&stored_before, &stored)?;
         for wider in &lineage.wider {
             check_reuse(&mut Comparison::new(wider, &stored), [wider, &before.state, &stored], "state")?;
@@ -242,17 +246,25 @@ fn changed_defaults(before: &Definition, after: &Definition) -> Vec<String> {
     let version = after.state_version;
     let warn = |field: &Filled| {
         let (path, now) = (field.path(), field.schema_in(&after.state)?);
+        let returns = !field.is_required_by(&before.state);
         if !field.is_required_by(&after.state) {
+            return (!returns).then(|| {
+                format!("{path} is optional now, so states that have had no event since it was added lose its default")
+            });
+        }
+        let kept = after.defaults(version).into_iter().find(|kept| kept.has_place_of(field))?.value;
+        if returns && kept != field.value {
+            let former = &field.value;
             return Some(format!(
-                "{path} is optional now, so states that have had no event since it was added lose its default"
+                "states that lack {path} get {kept}, but those that had an event while its default was {former} keep their value"
             ));
         }
-        let is_changed = field.schema_in(&before.state).is_some_and(|old| old["default"] != now["default"]);
-        let kept = after.defaults(version).into_iter().find(|kept| kept.has_place_of(field))?.value;
+        let is_changed = returns || field.schema_in(&before.state).is_some_and(|old| old["default"] != now["default"]);
         (is_changed && now["default"] != kept)
             .then(|| format!("older states keep getting {kept} for {path}, its first default"))
     };
-    before.defaults(version).iter().filter(|_| before.state_version == version).filter_map(warn).collect()
+    let earlier = before.lineage.defaults.get(&version).filter(|_| before.state_version == version);
+    earlier.into_iter().flatten().filter_map(warn).collect()
 }
 
 fn check_default(field: &Filled, schema: &Value) -> Result<(), String> {

@@ -39,6 +39,9 @@ pub struct Definition {
     pub state_version: u32,
     /// A removed kind has no code any more. Its entities can be read, deleted and erased, but not by end users.
     pub is_removed: bool,
+    /// True if the kind is removed, and had the function `deletable` until then.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub had_guard: bool,
     pub migrate: Migrate,
     /// True if shards make the timers of all entities follow this code. It is set for a kind that was deployed before, and has or has
     /// ever had `due`. Deployments before cluster version 20 lack it, so an upgrade of Berth changes no timer.
@@ -358,6 +361,7 @@ impl Definition {
         self.commands.retain(|name, _| self.internal.contains(name));
         self.access.retain(|rule| matches!(rule, Rule::Read { .. } | Rule::Delete { .. }));
         (self.presence, self.broadcasts) = (None, Map::new());
+        self.had_guard |= self.functions.contains_key("deletable");
         let (functions, start, endpoints, erasing) = Default::default();
         Self { is_removed: true, migrate: Migrate::None, place: None, functions, start, endpoints, erasing, ..self }
     }

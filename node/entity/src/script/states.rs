@@ -96,6 +96,13 @@ impl ScriptKind {
         Ok(Stored { checked_by: Some(self.mark()), ..Stored::new(json, self.definition.state_version) })
     }
 
+    /// The reply without the newer fields of the objects that it has copied from `state`; `None` if it has none. It runs no script.
+    pub fn without_newer(&self, state: &State, reply: &[u8]) -> Option<String> {
+        let newer = self.newer.found_in([reply]);
+        let stored = self.stored(state).ok().filter(|_| !newer.is_empty())?;
+        newer.strip_copies(&self.definition.state, &self.prepared(stored).ok()?, std::str::from_utf8(reply).ok()?)
+    }
+
     /// True if only values of deployments that were rolled back keep a state from fitting its schema.
     fn fits_with_leftovers(&self, json: &str) -> bool {
         let is_mixed = || {

@@ -188,7 +188,8 @@ impl Runner {
         self.client = client.cloned();
         let ambient = self.next_ambient();
         let context = Context { now: self.now, key: &self.key, version: self.version, principal };
-        let Some(erasure) = family::only_erases(ambient.around(|| self.kind.decide(&last, command, &context)))? else {
+        let decided = ambient.around(|| self.kind.decide(&last, command, &context));
+        let family::OnLastState::Erases(erasure) = family::only_erases(decided)? else {
             return Ok(false);
         };
         effects.reply = Some(erasure.reply);

@@ -112,7 +112,7 @@ impl Executor {
         if !has_calls {
             return Vec::new();
         }
-        // The decision's own calls have its time. An erasure cancels only earlier ones, so its own finish as after a deletion.
+        // The decision's own calls have its time. Leaving that out spares them also on an owner that knows no purges.
         let until_micros = time_micros.saturating_sub((!planted::is(Bug::ErasureCancelsOwnCalls)).into());
         let cancelling = verdict.erases().then(|| Removal::Erased.row(entity, until_micros));
         cancelling.into_iter().chain([Removal::Deleted.row(entity, time_micros)]).collect()

@@ -226,8 +226,9 @@ impl Executor {
         rows.extend(sending.rows(&verdict.messages));
         if !verdict.calls.is_empty() {
             let keys_yield = self.config.version.allows(ClusterVersion::CALL_DETAILS);
-            let calls =
-                sending.call_rows(&verdict.calls, verdict.messages.len(), self.present(time_micros), keys_yield);
+            let (present, erases) =
+                (self.present(time_micros), verdict.erases() && !planted::is(Bug::ErasureCancelsOwnCalls));
+            let calls = sending.call_rows(&verdict.calls, verdict.messages.len(), present, keys_yield, erases);
             rows.extend(self.first_marks(&verdict.calls, &calls));
             rows.extend(calls);
         }

@@ -6,7 +6,6 @@ use std::collections::BTreeMap;
 
 use berth_node_entity::erased::{self, Kind, Rejected, State};
 use berth_node_entity::family::{self, ENTITIES_MAX, Life, NOT_DELETABLE};
-use berth_node_entity::script::ScriptKind;
 use berth_node_storage::record::{CALL_LANE, PARKED_LANE};
 use berth_shared::key::EntityKey;
 use berth_shared::planted::{self, Bug};
@@ -47,9 +46,9 @@ impl Change<'_> {
     }
 }
 
-/// Asks the guard of the entity that a client deletes or erases.
+/// Asks the guard of the entity that a client deletes or erases. An entity of a removed kind needs no yes for that.
 pub(super) fn ask_own(view: &View, command: &Command) -> Result<Option<Objection>, Stop> {
-    if !matches!(command.action, Action::Delete | Action::Erase) || command.is_forced() {
+    if !matches!(command.action, Action::Delete | Action::Erase) || command.is_forced() || lost_guard(&*command.kind) {
         return Ok(None);
     }
     ask((&command.key, &*command.kind, view), command, family::refuse_deletion)
@@ -140,7 +139,12 @@ impl Executor {
 
 /// Every kind in Rust has the function, if only as a default.
 fn may_object(kind: &dyn Kind) -> bool {
-    kind.script().is_none_or(ScriptKind::has_guard)
+    kind.script().is_none_or(|script| script.has_guard() || lost_guard(kind))
+}
+
+/// True for a removed kind that had a guard.
+fn lost_guard(kind: &dyn Kind) -> bool {
+    kind.script().is_some_and(|script| script.definition().had_guard)
 }
 
 fn changes<'a>(view: &'a View, command: &'a Command, verdict: &'a Verdict) -> impl Iterator<Item = Change<'a>> {
@@ -169,6 +173,14 @@ fn ask(
     match kind.script() {
         _ if view.life != Life::Exists || !may_object(kind) => Ok(None),
         None if !view.is_readable => Ok(None),
+        Some(_) if lost_guard(kind) => {
+            let detail = format!(
+                "this would remove an entity that waits for the result of a call, and whose deletable cannot answer, because the \
+                 kind {} is removed; deploy that kind again, or give up the result by deleting that entity first",
+                kind.name()
+            );
+            Ok(Some(Objection { rejected: Rejected { reason: NOT_DELETABLE, detail }, failure: None }))
+        }
         Some(_) if !view.is_readable || command.facts().is_unmigrated(key) => unanswered(None),
         Some(script) if Step::of(script, &view.state) == Step::Replay => Err(Stop::GuardOutdated(key.clone())),
         script => match refuse(kind, view.life, &view.state) {

@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use berth_node_entity::Registry;
 use berth_node_entity::erased::{self, Kind};
-use berth_node_entity::family::{self, Deciding, Halt, Life, Member, NO_PARENT_DETAIL, Question};
+use berth_node_entity::family::{self, Deciding, Halt, Life, Member, NO_PARENT_DETAIL, OnLastState, Question};
 use berth_node_storage::record::{Outcome, Status};
 use berth_shared::ids::Version;
 use berth_shared::key::{EntityKey, NO_PARENT};
@@ -103,7 +103,16 @@ impl<'a> Kin<'a> {
             refusal => refusal,
         };
         let mut verdict = match refusal {
-            Some(refusal) => self.erasure_of_deleted(view, command, time_micros)?.unwrap_or(refusal),
+            Some(mut refusal) => match self.decide_on_last_state(view, command, time_micros)? {
+                OnLastState::Erases(erasure) => {
+                    decide::conclude_run(view, command, Ok(erased::Verdict::Accepted(erasure)), None)?
+                }
+                OnLastState::DoesMore => {
+                    refusal.outcome.reply = family::DOES_MORE_DETAIL.into();
+                    refusal
+                }
+                OnLastState::Refused => refusal,
+            },
             None => {
                 let decided = match first {
                     Some(first) => decide::conclude_run(view, command, first, None),
@@ -122,6 +131,7 @@ impl<'a> Kin<'a> {
                 }
             }
         };
+        self.hide_newer_fields(view, command, &mut verdict.outcome);
         let relative = |seen: &Seen| {
             let changed = changes.iter_mut().find(|changed| changed.key == seen.key);
             let change = changed.and_then(|changed| changed.accepted.take().zip(changed.json.take()));
@@ -138,6 +148,18 @@ impl<'a> Kin<'a> {
         let unchanged = self.seen[verdict.relatives.len()..].iter().cloned();
         verdict.relatives.extend(unchanged.map(|seen| Relative { seen, change: None, timers: None }));
         Ok(verdict)
+    }
+
+    /// Code that was rolled back to cannot know the fields that a later deployment has added, so it cannot keep them from end users.
+    fn hide_newer_fields(&self, view: &View, command: &Command, outcome: &mut Outcome) {
+        if outcome.status != Status::Accepted || command.client.as_ref().is_none_or(|it| it.audience.is_none()) {
+            return;
+        }
+        for (kind, view) in self.seen.iter().map(|seen| (&seen.kind, &seen.view)).chain([(&command.kind, view)]) {
+            if let Some(reply) = kind.script().and_then(|script| script.without_newer(&view.state, &outcome.reply)) {
+                outcome.reply = reply.into();
+            }
+        }
     }
 
     /// The verdict that needs no `decide`, if there is one.
@@ -174,33 +196,27 @@ impl<'a> Kin<'a> {
             || (self.has_descendants)(&command.key).ok_or(Stop::Unreadable)?)
     }
 
-    /// Erases a deleted entity, if its refused command would [only erase](family::only_erases) it in its last state.
-    fn erasure_of_deleted(
-        &mut self,
-        view: &View,
-        command: &Command,
-        time_micros: u64,
-    ) -> Result<Option<Verdict>, Stop> {
-        let (kind, Action::Run(own)) = (&*command.kind, &command.action) else { return Ok(None) };
+    /// Decides a refused command again, if it may erase a deleted entity.
+    fn decide_on_last_state(&mut self, view: &View, command: &Command, time_micros: u64) -> Result<OnLastState, Stop> {
+        let (kind, Action::Run(own)) = (&*command.kind, &command.action) else { return Ok(OnLastState::Refused) };
         let ancestors = || self.seen.iter().map(|ancestor| ancestor.view.life);
         let is_deleted = ancestors().chain([view.life]).any(|life| life == Life::Deleted);
         // Where the id is free again, the command is meant for its next life.
         let is_retired = is_deleted && self.retires_id(command)?;
         if !is_retired || !command.is_erasing() || command.is_timer() || command.precondition != Precondition::None {
-            return Ok(None);
+            return Ok(OnLastState::Refused);
         }
         let state = family::state_to_erase(kind, &command.key, view.member(&command.key, command), ancestors());
         let Some(state) = state.map_err(|halt| Stop::of(halt, command))? else {
-            return Ok(None);
+            return Ok(OnLastState::Refused);
         };
         let last = View { deleted: false, life: Life::Exists, state, json: None, ..view.clone() };
         if !decide::is_allowed(&last, command, |ancestor| self.state_for_rules(ancestor))? {
-            return Ok(None);
+            return Ok(OnLastState::Refused);
         }
         let decided =
             decide::with_context(&last, command, time_micros, |context| kind.decide(&last.state, own, context));
-        let erasure = family::only_erases(decided)?.map(erased::Verdict::Accepted);
-        Ok(erasure.map(|erasure| decide::conclude_run(view, command, Ok(erasure), None)).transpose()?)
+        Ok(family::only_erases(decided)?)
     }
 
     /// True if the sweep no longer counts, or the entity is gone already. So a step can be repeated.

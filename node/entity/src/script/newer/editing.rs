@@ -32,6 +32,21 @@ impl Names {
         self.stripped(&shapes, json, Matching::Tags, 0)
     }
 
+    /// Removes these fields from the objects that `json` has copied unchanged from `state`, which has this schema.
+    pub(in crate::script) fn strip_copies(&self, schema: &Value, state: &str, json: &str) -> Option<String> {
+        let (stripped, mut result) = (self.strip(schema, state)?, json.to_owned());
+        let mut waiting = vec![(state, stripped.as_str())];
+        while let Some((whole, known)) = waiting.pop().filter(|_| self.occur_in(&result)) {
+            if whole != known {
+                // Within a string, its quotes would be escaped.
+                result = result.replace(whole, known);
+                let wholes = parts_of(whole);
+                waiting.extend(parts_of(known).into_iter().filter_map(|(at, part)| Some((*wholes.get(&at)?, part))));
+            }
+        }
+        (result != json).then_some(result)
+    }
+
     /// Adds the fields that `before` has and the schema forbids to the same objects in `after`.
     pub(in crate::script) fn put_back(&self, schema: &Value, before: &str, after: &str) -> Option<String> {
         self.restored(&|| Shape::all(schema, schema), before, after, 0)
@@ -94,6 +109,15 @@ impl Names {
     fn is_newer(&self, forms: &[&Shape<'_>], name: &str) -> bool {
         !forms.is_empty() && forms.iter().all(|form| form.forbids(name)) && self.has(name)
     }
+}
+
+/// The members of an object by their names, or the items of an array by their places.
+fn parts_of(json: &str) -> BTreeMap<String, &str> {
+    let parts: BTreeMap<String, &RawValue> = match serde_json::from_str::<Vec<&RawValue>>(json) {
+        Ok(items) => items.into_iter().enumerate().map(|(place, item)| (place.to_string(), item)).collect(),
+        Err(_) => serde_json::from_str(json).unwrap_or_default(),
+    };
+    parts.into_iter().map(|(at, part)| (at, part.get())).collect()
 }
 
 /// Returns the forms of a value. Most values have no newer field, and so never need them.

@@ -149,7 +149,8 @@ impl Run<'_> {
                 if earlier.peek().is_none() && !agenda.has_parked_result(&entity) {
                     unneeded.push(AgendaChange { key, row: None });
                 } else if removal == Removal::Erased {
-                    cancelled.extend(earlier.cloned());
+                    cancelled
+                        .extend(earlier.filter(|key| CallKey::read(key).is_some_and(|call| !call.is_purge)).cloned());
                 }
             }
             end_each(shard, internal, &cancelled, None).await;
@@ -165,8 +166,8 @@ impl Run<'_> {
 
     pub(super) fn is_erased(&self, key: &[u8], call: CallKey<'_>) -> bool {
         let Some(prefix) = entity_of(key).map(|entity| calls_of(&entity)) else { return true };
-        Removal::since(call.made_micros, self.relay.shard.machine().agenda.calls.under(&prefix))
-            == Some(Removal::Erased)
+        let removal = Removal::since(call.made_micros, self.relay.shard.machine().agenda.calls.under(&prefix));
+        removal == Some(Removal::Erased) && !call.is_purge
     }
 
     pub(super) fn may_start(&self) -> bool {

@@ -25,6 +25,8 @@ use super::sending::Sending;
 pub(super) const HOLD: [u8; 2] = [BREAK_LANE, b'h'];
 /// Set in the place of a call's number, which its result keeps when it is parked. No message has it.
 const CALL_PLACE: u32 = 1 << 31;
+/// Also set there if the call's decision erases its entity.
+const PURGE_PLACE: u32 = 1 << 30;
 /// Sorts marks after the calls of their entity. It is not UTF-8, so release 0.2.0 takes no mark for a call.
 const MARK: u8 = 255;
 
@@ -59,6 +61,8 @@ pub struct CallKey<'a> {
     pub deadline_micros: u64,
     /// The time of the decision.
     pub made_micros: u64,
+    /// True if that decision has erased the entity. Such a call may tell a service to erase its copy, so no erasure cancels it.
+    pub is_purge: bool,
 }
 
 /// What has happened to an entity since it made a call.
@@ -66,26 +70,35 @@ pub struct CallKey<'a> {
 pub enum Removal {
     /// The call finishes, and its result is dropped.
     Deleted,
-    /// The call is cancelled.
+    /// The call is cancelled, unless it is a [purge](CallKey::is_purge).
     Erased,
 }
 
 impl Sending<'_> {
     /// The rows of calls. Their places follow those of the decision's `messages`. Deadlines count from `present_micros`, because the
     /// relay compares them with the wall clock, of which the shard's time can be days ahead. `keys_yield` is true once all nodes know
-    /// [`Request::key_yields`].
+    /// [`Request::key_yields`]. `erases` is true if the decision erases its entity.
     pub fn call_rows(
         &self,
         calls: &[Call],
         messages: usize,
         present_micros: u64,
         keys_yield: bool,
+        erases: bool,
     ) -> Vec<AgendaChange> {
-        let row = |(place, call)| self.call_row(call, place, present_micros, keys_yield);
+        let flags = if erases { CALL_PLACE | PURGE_PLACE } else { CALL_PLACE };
+        let row = |(place, call)| self.call_row(call, place, flags, present_micros, keys_yield);
         (messages as u32..).zip(calls).filter_map(row).collect()
     }
 
-    fn call_row(&self, call: &Call, place: u32, present_micros: u64, keys_yield: bool) -> Option<AgendaChange> {
+    fn call_row(
+        &self,
+        call: &Call,
+        place: u32,
+        flags: u32,
+        present_micros: u64,
+        keys_yield: bool,
+    ) -> Option<AgendaChange> {
         let (command, fields) = call.answer.clone().unwrap_or_default();
         let request = Request {
             method: call.method.clone(),
@@ -100,7 +113,7 @@ impl Sending<'_> {
         };
         let envelope = self.to_itself(command, to_raw_value(&request).ok()?, place);
         let deadline = call.deadline(Timestamp::from_micros(present_micros)).as_micros();
-        let number = MessageNumber::new(self.incarnation, self.time_micros, CALL_PLACE | place);
+        let number = MessageNumber::new(self.incarnation, self.time_micros, flags | place);
         let key = [
             &calls_of(self.from)[..],
             call.endpoint.as_bytes(),
@@ -148,10 +161,12 @@ impl<'a> CallKey<'a> {
     pub fn read(key: &'a [u8]) -> Option<Self> {
         let rest = after_entity(key)?;
         let (endpoint, rest) = rest.split_at(rest.iter().position(|byte| *byte == 0).filter(|length| *length > 0)?);
+        let number = number_of(key)?;
         Some(Self {
             endpoint: std::str::from_utf8(endpoint).ok()?,
             deadline_micros: u64::from_be_bytes(*rest[1..].first_chunk()?),
-            made_micros: number_of(key)?.time_micros(),
+            made_micros: number.time_micros(),
+            is_purge: number.0 as u32 & PURGE_PLACE != 0,
         })
     }
 }
@@ -240,7 +255,7 @@ mod tests {
     fn row_of(call: Call, version: u64, time_micros: u64) -> AgendaChange {
         let (from, part) = (EntityKey::new("order", "17").unwrap(), Part::of_hash(1, 1, 0));
         let sending = Sending { from: &from, version, incarnation: 1, time_micros, handled: None, part, trace: None };
-        sending.call_rows(&[call], 2, time_micros, true).remove(0)
+        sending.call_rows(&[call], 2, time_micros, true, false).remove(0)
     }
 
     fn charge(cents: u32) -> Call {
@@ -252,7 +267,10 @@ mod tests {
     fn stored_calls_stay_readable() {
         let written = row_of(charge(5), 3, 9);
         assert_eq!((&written.key[..], std::str::from_utf8(&written.row.unwrap()).unwrap()), (KEY, ROW));
-        assert_eq!(CallKey::read(KEY), Some(CallKey { endpoint: "payments", deadline_micros: 16, made_micros: 9 }));
+        let call = CallKey { endpoint: "payments", deadline_micros: 16, made_micros: 9, is_purge: false };
+        assert_eq!(CallKey::read(KEY), Some(call));
+        let purge = [&KEY[..KEY.len() - 4], b"\xc0\0\0\x02"].concat();
+        assert_eq!(CallKey::read(&purge), Some(CallKey { is_purge: true, ..call }));
         let (envelope, request) = Request::read(ROW.as_bytes()).unwrap();
         let answer = request.unwrap().answer(&envelope, &CallResult::Unsent).unwrap();
         assert_eq!(answer.body.get(), r#"{"cents":5,"result":"unsent"}"#);
