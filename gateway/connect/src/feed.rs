@@ -23,6 +23,10 @@ const IDLE_WAIT: Duration = Duration::from_secs(20);
 /// After so many of those it asks anyway, which keeps its cursor recent.
 const IDLE_PAGES_MAX: u32 = 5;
 
+/// Follows Berth's answer for a kind that it does not know, as after a restore to a time before its deployment.
+pub(crate) const UNKNOWN_KIND_REMEDY: &str = "If a restore has removed the kind, deploy it again. Until then, set `paused = true` in \
+                                              this flow, so that the others can run";
+
 /// One kind per source, because a changed filter starts from the beginning: adding a kind to a list would repeat the others.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -120,6 +124,9 @@ pub(crate) fn unfit(key: &str, error: &berth_client::Error) -> Unfit {
     match error.code() {
         _ if error.is_outage() => Unfit::Outage(format!("Berth: {error}")),
         Some(Code::Unauthenticated) => Invalid::new(key, format!("Berth needs a valid `token`: {error}")).into(),
+        Some(Code::UnknownKind) => {
+            Invalid::new(key, format!("Berth refuses it: {error}. {UNKNOWN_KIND_REMEDY}")).into()
+        }
         _ => Invalid::new(key, format!("Berth refuses it: {error}")).into(),
     }
 }

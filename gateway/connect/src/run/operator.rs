@@ -9,6 +9,7 @@ use tokio::time::{Instant, sleep};
 use super::binding::{self, Objection};
 use super::{Flow, Runtime, leases, position};
 use crate::driver::{Error, Receipts, Sharing, Source};
+use crate::feed::UNKNOWN_KIND_REMEDY;
 
 /// The leases of a killed process end within this time.
 const WAIT_MAX: Duration = Duration::from_secs(12);
@@ -286,5 +287,8 @@ fn still_running() -> Error {
 }
 
 fn refused(error: &berth_client::Error) -> Error {
-    Error::Fatal(format!("the flow's consumer group: {error}"))
+    Error::Fatal(match error.code() {
+        Some(Code::UnknownKind) => format!("the flow's consumer group: {error}. {UNKNOWN_KIND_REMEDY}"),
+        _ => format!("the flow's consumer group: {error}"),
+    })
 }
