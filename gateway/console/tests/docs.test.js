@@ -80,3 +80,25 @@ test("/docs shows text from schemas as text", async (context) => {
     assert.ok((await first.locator(place).first().innerText()).includes("<img src=x onerror=alert(1)> [link](/elsewhere)"));
   assert.deepEqual([await page.locator('img, a[href*="elsewhere"], .errors-wrapper').count(), problems], [0, []]);
 });
+
+test("/docs prefills only valid bodies", async (context) => {
+  const { page, problems } = await openDocs(context, "loadtests/k6/tests/shapes", "");
+  await execute(page, page.locator('.opblock-post:has([data-path="/v1/entities/shape/{id}/choices"])'));
+  // Opening each operation would take a minute, so the others come from the description that the viewer has got.
+  await page.route("**/swagger-ui-bundle.js", async (route) => {
+    const exposing = ";{ const start = SwaggerUIBundle; SwaggerUIBundle = (options) => (globalThis.started = start(options)); }";
+    const response = await route.fetch();
+    await route.fulfill({ response, body: `${await response.text()}\n${exposing}` });
+  });
+  await page.reload();
+  await page.locator(".opblock").first().waitFor();
+  const { paths } = JSON.parse(await page.evaluate(() => globalThis.started.specSelectors.specStr()));
+  const commands = Object.entries(paths).filter(([path, { post }]) => path.includes("/shape/") && post?.["x-berth-order"] >= 0);
+  const refused = [];
+  for (const [path, { post }] of commands) {
+    const data = post.requestBody.content["application/json"].example;
+    const response = await page.request.post(new URL(path.replace("{id}", "a"), page.url()).href, { data });
+    if (!response.ok()) refused.push([data, await response.text()]);
+  }
+  assert.deepEqual([commands.length, refused, problems], [16, [], []]);
+});
