@@ -17,15 +17,30 @@ if (PREFIX_PATTERN.exec(PREFIX)?.[0] !== PREFIX) {
 
 // k6 reports success after an exception, so the end is counted.
 const finished = new Counter('finished');
+const found = new Counter('found_entities');
 
 export const options = {
   scenarios: { erase: { executor: 'shared-iterations', maxDuration: '24h' } },
-  thresholds: { checks: ['rate==1'], failed_requests: ['rate==0'], refused_requests: ['rate==0'], finished: ['count>0'] },
+  thresholds: {
+    checks: ['rate==1'],
+    failed_requests: ['rate==0'],
+    refused_requests: ['rate==0'],
+    finished: ['count>0'],
+    found_entities: ['count>0'],
+  },
 };
 
-export const handleSummary = summary('erase');
+export const handleSummary = summary('erase', outcome);
+
+/** @param {{ metrics: Record<string, { values: { count: number } } | undefined> }} data */
+function outcome({ metrics }) {
+  if (!metrics.finished?.values.count) return ['the search has not come to its end'];
+  const count = metrics.found_entities?.values.count;
+  if (count) return [`found ${count} root entities whose ids begin with ${PREFIX}`];
+  return [`no entity has an id that begins with ${PREFIX}. Check PREFIX and BASE_URL, unless they are erased already`];
+}
 
 export default function () {
-  eraseAll(PREFIX);
+  found.add(eraseAll(PREFIX));
   finished.add(1);
 }

@@ -31,7 +31,7 @@ export { audit, setup, teardown } from './lib/phases.js';
 const RATE = whole('RATE', 50, 1, 100000);
 const SECONDS = duration('DURATION', 1200, 1);
 
-const phases = [{ name: 'rollout', rate: RATE, seconds: SECONDS }];
+const phases = [{ name: 'rollout', rate: RATE, seconds: SECONDS, mayChangeCode: true }];
 
 export const options = plan(phases, { thresholds: fewDropped(RATE, SECONDS) });
 export const handleSummary = summary('rollout');

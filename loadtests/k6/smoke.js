@@ -15,7 +15,7 @@
 
 import exec from 'k6/execution';
 
-import { runCounted } from './lib/phases.js';
+import { latencyThresholds, runCounted } from './lib/phases.js';
 import { summary } from './lib/report.js';
 import { P95_MS, duration, whole } from './lib/settings.js';
 import workload from './workload.js';
@@ -46,9 +46,9 @@ export const options = {
     checks: ['rate==1'],
     failed_requests: ['rate==0'],
     refused_requests: ['rate==0'],
-    'http_req_duration{operation:read}': [`p(95)<${P95_MS}`],
-    'http_req_duration{operation:query}': [`p(95)<${P95_MS}`],
-    'http_req_duration{operation:command}': [`p(95)<${P95_MS}`],
+    ...latencyThresholds('operation:read', `p(95)<${P95_MS}`),
+    ...latencyThresholds('operation:query', `p(95)<${P95_MS}`),
+    ...latencyThresholds('operation:command', `p(95)<${P95_MS}`),
     // A run without a completed journey has checked nothing.
     journeys: ['count>0'],
     ...smoke.thresholds,

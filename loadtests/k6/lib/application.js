@@ -48,9 +48,10 @@ export function application(journey, commands) {
       console.log(`the ids of this run begin with ${prefix}`);
       return { prefix };
     },
-    journey({ prefix }) {
+    journey({ prefix, mayChangeCode = false }) {
       const [client, number] = [exec.vu.idInTest, begun++];
-      begin({ prefix, commands, probedShare, token: TOKENS.length ? TOKENS[(client + number) % TOKENS.length] : '' });
+      const token = TOKENS.length ? TOKENS[(client + number) % TOKENS.length] : '';
+      begin({ prefix, commands, probedShare, token, mayChangeCode });
       return journey(`${prefix}${client.toString(36)}-${number.toString(36)}`);
     },
     audit: () => audit.run(ERASE),

@@ -1,36 +1,54 @@
-// Checks after the load that every acknowledged version still exists. Versions have no gaps, so the highest of each entity suffices.
+// Checks after the load that every acknowledged version still exists. Versions have no gaps, but a later write may take the
+// version of a lost one, so the history must also have the state with which each version was acknowledged.
 //
 // A command may write any number of events, and timers and messages add more, so the sums of a ledger would prove nothing. Each
 // virtual user remembers its own versions instead. A counter fails the run if any of them is never compared.
 // @ts-check
 
 import { check } from 'k6';
+import exec from 'k6/execution';
 import { Counter } from 'k6/metrics';
 
 import { erase } from './cluster.js';
+import { countUncompared } from './outcomes.js';
 import { endingEarly, path, send } from './requests.js';
-import { body } from './responses.js';
+import { body, overlap, same } from './responses.js';
 
-/** @typedef {import('./requests.js').Key} Key */
+/**
+ * @typedef {import('./requests.js').Key} Key
+ * @typedef {{ version: number, text: string, isWhole: boolean }} Kept `isWhole` if API_KEY must get exactly this state.
+ */
+
+// Limit on the memory for states, of which each virtual user gets an equal share. Later writes are checked only by version.
+const KEPT_BYTES_MAX = 256 * 1024 * 1024;
+// An estimate of what k6 needs for a state besides its text.
+const ENTRY_BYTES = 500;
 
 const unaudited = new Counter('unaudited_entities');
 
 export const THRESHOLDS = { unaudited_entities: ['count==0'] };
 
-/** @type {Map<string, number>} */
+/** @type {Map<string, { version: number, states: Kept[] }>} */
 const acknowledged = new Map();
+let keptBytes = 0;
 
-/** @type {(entity: Key, version: number) => void} */
-export function acknowledge({ kind, id }, version) {
+/** @type {(entity: Key, version: number, state: unknown, isWhole: boolean) => void} */
+export function acknowledge({ kind, id }, version, state, isWhole) {
   if (version === 0) return;
   const before = acknowledged.get(`${kind}/${id}`);
   if (before === undefined) unaudited.add(1);
-  acknowledged.set(`${kind}/${id}`, Math.max(version, before ?? 0));
+  const states = before?.states ?? [];
+  acknowledged.set(`${kind}/${id}`, { version: Math.max(version, before?.version ?? 0), states });
+  if (state === undefined || state === null || version === before?.version) return;
+  const text = JSON.stringify(state);
+  keptBytes += ENTRY_BYTES + text.length;
+  if (keptBytes * exec.instance.vusInitialized <= KEPT_BYTES_MAX) states.push({ version, text, isWhole });
+  else countUncompared();
 }
 
 /** @param {boolean} erasesDeleted also erases the roots that are deleted by now, which no listing would find later. */
 export function run(erasesDeleted) {
-  for (const [key, version] of acknowledged) {
+  for (const [key, { version, states }] of acknowledged) {
     const entity = { kind: key.slice(0, key.indexOf('/')), id: key.slice(key.indexOf('/') + 1) };
     endingEarly(() => {
       const response = get(entity);
@@ -38,11 +56,24 @@ export function run(erasesDeleted) {
       if (!check(exists, { 'end: every acknowledged version exists': Boolean })) {
         console.error(`${key} has lost its acknowledged version ${version}`);
       }
+      if (exists) states.forEach((kept) => compare(entity, kept, response));
       unaudited.add(-1);
       if (erasesDeleted && response.status === 410 && !entity.kind.includes('.')) erase(entity);
     });
   }
   acknowledged.clear();
+  keptBytes = 0;
+}
+
+/** @type {(entity: Key, kept: Kept, current: import('./requests.js').Response) => void} */
+function compare(entity, { version, text, isWhole }, current) {
+  const response = current.status === 200 && body(current).version === version ? current : get(entity, `?version=${version}`);
+  // Retention or an erasure has removed it.
+  if (response.status !== 200) return;
+  const agrees = (isWhole ? same : overlap)(JSON.parse(text), body(response).state);
+  if (!check(agrees, { 'end: every acknowledged version has its state': Boolean })) {
+    console.error(`${entity.kind}/${entity.id} has another state at version ${version} than was acknowledged, so a write is lost`);
+  }
 }
 
 /**

@@ -39,13 +39,18 @@ export function prepare(kinds, allowsOtherData) {
 }
 
 /**
- * Erases the existing roots whose ids have the prefix. Their children go with them.
+ * Erases the existing roots whose ids have the prefix. Their children go with them. Returns how many it has found.
  * @param {string} prefix
  */
 export function eraseAll(prefix) {
+  let count = 0;
   for (const { kind } of rootKinds()) {
-    for (const id of ids(kind, prefix)) erase({ kind, id });
+    for (const id of ids(kind, prefix)) {
+      erase({ kind, id });
+      count += 1;
+    }
   }
+  return count;
 }
 
 /** @param {import('./requests.js').Key} entity */

@@ -3,17 +3,19 @@
 // @ts-check
 
 import { check, sleep } from 'k6';
+import { sha256 } from 'k6/crypto';
 
 import { acknowledge, isRemovedSince } from './audit.js';
 import { countCommand, countForbidden } from './outcomes.js';
 import { path, send } from './requests.js';
-import { body, header, same } from './responses.js';
+import { body, header, overlap, same } from './responses.js';
 import { BASE_URL, ENTITIES, RETRY_SECONDS } from './settings.js';
 
 /**
  * @typedef {{ accepted: boolean, reason?: string, version?: number, reply?: any, state?: any }} Outcome
  * @typedef {{ id: string, version: number, fields?: any, state?: any }} Listed
- * @typedef {{ prefix: string, commands: Record<string, string[]>, probedShare: number, token: string }} Visit
+ * @typedef {{ prefix: string, commands: Record<string, string[]>, probedShare: number, token: string, mayChangeCode: boolean }} Visit
+ * @typedef {{ response: import('./requests.js').Response, token: string }} Answered `token` is empty for API_KEY.
  */
 
 // The codes with which a kind, its rules or its family decline a well-formed command.
@@ -50,10 +52,13 @@ export function shared(kind, number = Math.floor(ENTITIES * Math.random() ** 4))
  * @type {(kind: string, parameters: Record<string, string | number | string[]>) => Listed[]}
  */
 export function query(kind, parameters) {
+  const { response, token } = get('query', kind, `${BASE_URL}/v1/entities/${kind}${search(parameters)}`, [200]);
   /** @type {Listed[]} */
-  const entities = body(get('query', kind, `${BASE_URL}/v1/entities/${kind}${search(parameters)}`, [200])).entities;
-  if (!['stale', 'session'].includes(String(parameters.consistency))) {
-    for (const { id, version } of entities) known.get(`${kind}/${id}`)?.see(version, 'query: versions never go back');
+  const entities = body(response).entities;
+  for (const { id, version, state } of entities) {
+    const found = known.get(`${kind}/${id}`);
+    if (!['stale', 'session'].includes(String(parameters.consistency))) found?.see(version, 'query: versions never go back');
+    found?.seeState({ token, version, state }, 'query: a version has only one state');
   }
   return entities;
 }
@@ -71,6 +76,20 @@ export function tomorrow() {
   return new Date(Date.now() + 86400000).toISOString();
 }
 
+/**
+ * A text of a shape such as `06[0-9]{8}`, for a unique field. It is random, but the same for the same id and shape.
+ * @type {(id: string, shape: string) => string}
+ */
+export function unique(id, shape) {
+  let place = 0;
+  return shape.replace(/\\([^])|\[(\w[\w-]*)\](?:\{(\d+)\})?/g, (_, escaped, ranges, count = 1) => {
+    if (escaped) return escaped;
+    const choices = String.fromCharCode(...Array(128).keys()).match(new RegExp(`[${ranges}]`, 'g')) ?? [];
+    const choose = () => choices[parseInt(sha256(`${id} ${place++}`, 'hex').slice(0, 8), 16) % choices.length];
+    return Array.from({ length: Number(count) }, choose).join('');
+  });
+}
+
 class Entity {
   /**
    * @param {string} kind
@@ -82,7 +101,9 @@ class Entity {
     this.isShared = false;
     /** The highest version that this virtual user has seen. */
     this.version = 0;
-    /** @type {{ token: string, version: number, state: unknown } | undefined} The answer to its last accepted command. */
+    /** @type {Map<string, unknown>} The state at that version, as each credential has seen it. */
+    this.states = new Map();
+    /** @type {{ version: number, probe: () => void } | undefined} Its last accepted command. */
     this.written = undefined;
   }
 
@@ -100,7 +121,9 @@ class Entity {
    */
   find(kind) {
     for (const deadline = Date.now() + 1000 * RETRY_SECONDS; Date.now() < deadline; sleep(0.2)) {
-      const [first] = list(kind, `${this.id}/`);
+      // The rules may hide the child from the end user.
+      const url = `${BASE_URL}/v1/entities/${kind}${search({ prefix: `${this.id}/`, limit: 1 })}`;
+      const [first] = body(send('GET', url, null, 'query', `query ${kind}`, {}, [200])).entities;
       if (first) return entity(kind, first.id);
       // The creation of the parent was rejected, and so will the commands to this child be.
       if (this.version === 0) return this.child(kind, '1');
@@ -133,11 +156,14 @@ class Entity {
       return { accepted: false, reason };
     }
     countCommand(name, Date.now() - begun);
-    this.noteWrite({ token, version, state });
-    if (Math.random() < visit.probedShare) {
-      this.checkRead(send('GET', path(this), null, 'probe', `read ${this.kind}`, {}, [200, 404, 410]));
+    const probe = () => {
       const again = post('probe');
       this.expect('retry: has no second effect', header(again, 'Idempotency-Replayed') === 'true' && body(again).version === version);
+    };
+    this.noteWrite({ token, version, state }, probe);
+    if (Math.random() < visit.probedShare) {
+      this.checkRead({ response: send('GET', path(this), null, 'probe', `read ${this.kind}`, {}, [200, 404, 410]), token: '' });
+      probe();
     }
     return { accepted: true, version, reply, state };
   }
@@ -150,39 +176,58 @@ class Entity {
   read({ until = [], ...unknown } = {}) {
     refuseOptions(unknown, 'until');
     for (const deadline = Date.now() + 1000 * RETRY_SECONDS; Date.now() < deadline; ) {
-      const response = get(until.length ? 'wait' : 'read', this.kind, path(this) + search({ until }), [200, 202, 404, 410]);
-      this.checkRead(response);
+      const { response, token } = until.length ? this.wait(until) : get('read', this.kind, path(this), [200, 404, 410]);
+      this.checkRead({ response, token });
       if (response.status !== 202) return body(response).state ?? null;
     }
     throw new Error(`${this.kind}/${this.id} has not reached ${until} in ${RETRY_SECONDS} s`);
   }
 
-  // ---- Checks
-
-  /** @param {NonNullable<Entity['written']>} answer */
-  noteWrite(answer) {
-    this.see(answer.version, 'command: versions never go back');
-    // A command without events keeps the version. So does one that takes the place of a lost write, but its state differs.
-    const last = this.written;
-    if (last?.version === answer.version && last.token === answer.token && last.state !== undefined && answer.state !== undefined) {
-      this.expect('command: a version has only one state', same(last.state, answer.state));
-    }
-    this.written = answer;
-    acknowledge(this, answer.version);
+  /** @type {(until: string | string[]) => Answered} */
+  wait(until) {
+    // For an entity that the rules hide, an end user would wait until the time is over.
+    const token = visit.token && this.version > 0 ? get('probe', this.kind, path(this), [200, 404, 410]).token : visit.token;
+    return get('wait', this.kind, path(this) + search({ until }), [200, 202, 404, 410], token);
   }
 
-  /** @param {import('./requests.js').Response} response */
-  checkRead(response) {
-    const [rule, { version, code }] = ["read: sees the caller's own writes", body(response)];
-    if (response.status < 300) this.see(version, rule);
-    else if (REJECTIONS.includes(code)) this.expect(rule, this.version === 0 || isRemovedSince(this, this.version));
+  // ---- Checks
+
+  /** @type {(answer: { token: string, version: number, state: unknown }, probe: () => void) => void} */
+  noteWrite(answer, probe) {
+    const { token, version, state } = answer;
+    this.see(version, 'command: versions never go back');
+    // A command without events keeps the version. So does one that takes the place of a lost write, but then the state differs,
+    // or the cluster has forgotten that write's key. The key of a shared entity may just have expired.
+    this.seeState(answer, 'command: a version has only one state');
+    if (version > 0 && this.written?.version === version && !this.isShared) this.written.probe();
+    else this.written = { version, probe };
+    acknowledge(this, version, state, !token && !visit.mayChangeCode);
+  }
+
+  /** @param {Answered} answered */
+  checkRead({ response, token }) {
+    const [rule, { version, state, code }] = ["read: sees the caller's own writes", body(response)];
+    if (response.status < 300) {
+      this.see(version, rule);
+      this.seeState({ token, version, state }, 'read: a version has only one state');
+    } else if (REJECTIONS.includes(code)) this.expect(rule, this.version === 0 || isRemovedSince(this, this.version));
     else throw new Error(`read ${this.kind}: ${response.status} ${response.body}`);
   }
 
   /** @type {(version: number, rule: string) => void} */
   see(version, rule) {
     this.expect(rule, version >= this.version);
+    if (version > this.version) this.states.clear();
     this.version = Math.max(this.version, version);
+  }
+
+  /** @type {(answer: { token: string, version: number, state: unknown }, rule: string) => void} */
+  seeState({ token, version, state }, rule) {
+    if (version !== this.version || version === 0 || state === undefined) return;
+    // The journey may change the object that it gets.
+    const copy = JSON.parse(JSON.stringify(state));
+    for (const [other, seen] of this.states) this.expect(rule, (other === token && !visit.mayChangeCode ? same : overlap)(seen, copy));
+    this.states.set(token, copy);
   }
 
   /** @type {(rule: string, holds: boolean) => void} */
@@ -202,17 +247,17 @@ export function begin(next) {
 
 /**
  * Reads as the end user. If the rules refuse that, it reads with API_KEY, and the report says so.
- * @type {(operation: string, kind: string, url: string, accepted: number[]) => import('./requests.js').Response}
+ * @type {(operation: string, kind: string, url: string, accepted: number[], token?: string) => Answered}
  */
-function get(operation, kind, url, accepted) {
+function get(operation, kind, url, accepted, token = visit.token) {
   const name = `${operation} ${kind}`;
-  if (visit.token) {
-    // A query gets 400 if it names a hidden field, or an index that is not for this user.
-    const response = send('GET', url, null, operation, name, credential(visit.token), [...accepted, 400, 403]);
-    if (accepted.includes(response.status)) return response;
-    countForbidden(operation, kind);
-  }
-  return send('GET', url, null, operation, name, {}, accepted);
+  // A query gets 400 if it names a hidden field, or an index that is not for this user. A hidden entity looks absent.
+  const refusals = [400, 403, 404];
+  const first = token ? send('GET', url, null, operation, name, credential(token), [...accepted, ...refusals]) : undefined;
+  if (first && !refusals.includes(first.status)) return { response: first, token };
+  const response = send('GET', url, null, operation, name, {}, accepted);
+  if (first && first.status !== response.status) countForbidden(operation === 'probe' ? 'read' : operation, kind);
+  return { response, token: '' };
 }
 
 /** @type {(token: string) => Record<string, string>} */

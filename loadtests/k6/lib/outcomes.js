@@ -42,6 +42,10 @@ export function countForbidden(operation, kind) {
   tally('forbidden', operation, kind);
 }
 
+export function countUncompared() {
+  tally('uncompared', 'write');
+}
+
 /** @param {Counted} counted */
 export function isTally({ name }) {
   return name.startsWith(`${TALLY} `);
@@ -70,6 +74,8 @@ export function remarks(counted, setup) {
   if (commands.length === 0) lines.push('no command was answered');
   if (failing.length > 0) lines.push(`nearly always rejected: ${failing.map(({ name }) => name).join(', ')}`);
   if (forbidden.length > 0) lines.push(`refused to end users, and sent again with API_KEY: ${forbidden.join(', ')}`);
+  const uncompared = sum(tallies(counted, 'uncompared'));
+  if (uncompared > 0) lines.push(`to save memory, the final check has only the versions of ${uncompared} writes, without their states`);
   return lines;
 }
 

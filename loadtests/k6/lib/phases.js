@@ -17,6 +17,7 @@ const journeys = new Counter('journeys');
 const unfinished = new Counter('unfinished_journeys');
 
 // `phases` are `{ name, rate, seconds }`, in order. The rate is constant, or reached at the end of the phase if `isRamp` is set.
+// `mayChangeCode` allows for a release that changes the shape of states.
 // `judged` names the phases that must keep the latency limit and refuse nothing. Without it, the whole run must.
 export function plan(phases, { judged = [], thresholds = {}, isWhole = true } = {}) {
   const rateMax = Math.max(...phases.map((phase) => phase.rate));
@@ -33,7 +34,7 @@ export function plan(phases, { judged = [], thresholds = {}, isWhole = true } = 
     const isJudged = judged.length === 0 || judged.includes(name);
     for (const operation of OPERATIONS) {
       const place = name && `,phase:${name}`;
-      quick[`http_req_duration{operation:${operation}${place}}`] = [isJudged ? `p(95)<${P95_MS}` : SHOWN];
+      Object.assign(quick, latencyThresholds(`operation:${operation}${place}`, isJudged ? `p(95)<${P95_MS}` : SHOWN));
     }
     if (name && isJudged) quick[`refused_requests{phase:${name}}`] = ['rate==0'];
   }
@@ -64,6 +65,11 @@ export function plan(phases, { judged = [], thresholds = {}, isWhole = true } = 
   };
 }
 
+// A rule for single attempts, and for whole requests with their retries.
+export function latencyThresholds(tags, rule) {
+  return { [`http_req_duration{${tags}}`]: [rule], [`request_latency{${tags}}`]: [rule] };
+}
+
 function stages(phase) {
   const hold = { target: phase.rate, duration: `${phase.seconds}s` };
   return phase.isRamp ? [hold] : [{ target: phase.rate, duration: '0s' }, hold];
@@ -81,7 +87,12 @@ export function journeyIn(phases) {
     let left = (Date.now() - exec.scenario.startTime) / 1000;
     const phase = phases.find(({ seconds }) => (left -= seconds) < 0) || phases[phases.length - 1];
     exec.vu.metrics.tags.phase = phase.name;
-    await runCounted(workload.journey, data);
+    try {
+      await runCounted(workload.journey, phase.mayChangeCode ? { ...data, mayChangeCode: true } : data);
+    } finally {
+      // k6's own options, such as --duration, replace all scenarios, that of the audit too.
+      if (exec.scenario.name !== 'journeys') audit();
+    }
   };
 }
 

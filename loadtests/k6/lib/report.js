@@ -6,6 +6,7 @@ import { BASE_URL, REPORT } from './settings.js';
 const OUTCOMES = ['journeys', 'dropped_iterations', 'failed_requests', 'refused_requests', 'retries'];
 
 // `notes` returns additional lines, given k6's data.
+/** @param {string} title @param {(data: any) => string[]} [notes] */
 export function summary(title, notes = () => []) {
   return (data) => {
     const [verdicts, counted] = [thresholds(data), allChecks(data.root_group)];
@@ -14,6 +15,10 @@ export function summary(title, notes = () => []) {
     const isPassed = verdicts.rows.every((row) => row[0] === 'ok');
     const head = [`${title}: ${isPassed ? 'passed' : 'FAILED'}`, `${BASE_URL}, ${seconds(data)} s`, ...notes(data)];
     head.push(...remarks(counted, data.setup_data));
+    const unaudited = data.metrics.unaudited_entities;
+    if (unaudited?.thresholds && unaudited.values.count > 0) {
+      head.push(`the final check has missed ${unaudited.values.count} entities: the run was cut off, or its last requests failed`);
+    }
     const files = { stdout: asText(head, tables) };
     if (REPORT) files[REPORT] = asPage(head, tables, isPassed);
     return files;
@@ -42,9 +47,14 @@ function isEmpty({ count, passes, fails }) {
   return count === undefined ? passes + fails === 0 : count === 0;
 }
 
-function latencies(data) {
-  const rows = Object.entries(data.metrics)
+function latencies({ metrics }) {
+  const rows = Object.entries(metrics)
     .filter(([name, metric]) => name.startsWith('http_req_duration{operation:') && metric.values.count > 0)
+    .map(([name, attempts]) => {
+      // Requests that are never retried may have no metric of their own.
+      const whole = metrics[name.replace('http_req_duration', 'request_latency')];
+      return [name, whole?.values.count > 0 ? whole : attempts];
+    })
     .map(([name, { values }]) => [
       name.slice('http_req_duration{'.length, -1),
       String(values.count),
@@ -53,7 +63,7 @@ function latencies(data) {
   // Phases may be named by their rates, so numbers sort by value.
   const order = ([name]) => name.replace(/\d+/g, (digits) => digits.padStart(9, '0'));
   rows.sort((a, b) => (order(a) < order(b) ? -1 : 1));
-  return { title: 'Latency, ms', columns: ['of', 'requests', 'p50', 'p95', 'p99', 'max'], rows };
+  return { title: 'Latency with retries, ms', columns: ['of', 'requests', 'p50', 'p95', 'p99', 'max'], rows };
 }
 
 function allChecks(group) {

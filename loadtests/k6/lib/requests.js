@@ -3,7 +3,7 @@
 
 import http from 'k6/http';
 import { check, sleep } from 'k6';
-import { Counter, Rate } from 'k6/metrics';
+import { Counter, Rate, Trend } from 'k6/metrics';
 
 import { body, header } from './responses.js';
 import { API_KEY, BASE_URL, RETRY_SECONDS } from './settings.js';
@@ -18,6 +18,8 @@ import { API_KEY, BASE_URL, RETRY_SECONDS } from './settings.js';
 const failedRequests = new Rate('failed_requests');
 const refusedRequests = new Rate('refused_requests');
 const retries = new Counter('retries');
+// The time for which a caller waits. k6's http_req_duration has each attempt by itself.
+const latency = new Trend('request_latency', true);
 
 // Each virtual user logs a wrong status once per request name, because a mistake in a journey repeats in every one.
 const logged = new Set();
@@ -79,10 +81,12 @@ export function send(method, url, text, operation, name, headers, accepted) {
   const begun = Date.now();
   let isUnknown = false;
   for (let attempt = 1; ; attempt++) {
+    const earlier = attempt === 1 ? 0 : Date.now() - begun;
     const response = http.request(method, url, text, parameters(operation, name, headers, accepted));
     const { status } = response;
     if (!RETRIED.includes(status)) {
       const isRight = accepted.includes(status);
+      latency.add(earlier + response.timings.duration, { operation });
       failedRequests.add(!isRight, { operation });
       refusedRequests.add(false, { operation });
       check(response, { 'answer: a status that this request may have': () => isRight });
@@ -99,6 +103,7 @@ export function send(method, url, text, operation, name, headers, accepted) {
     const patience = 1000 * RETRY_SECONDS * (isUnknown ? 4 : 1);
     if (Date.now() - begun + pause > patience) {
       const isRefused = !isUnknown && (status === 429 || status === 503);
+      latency.add(Date.now() - begun, { operation });
       failedRequests.add(!isRefused, { operation });
       refusedRequests.add(isRefused, { operation });
       if (!isRefused) console.error(`${name}: given up after ${attempt} attempts: ${status} ${response.error}`);

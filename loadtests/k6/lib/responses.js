@@ -47,3 +47,12 @@ function canonical(value) {
 export function same(a, b) {
   return JSON.stringify(canonical(a)) === JSON.stringify(canonical(b));
 }
+
+// True if two states of one version are equal in the fields that both have. Other rights or another release may hide a field, add
+// one, or change its type.
+export function overlap(a, b) {
+  if (typeof a !== typeof b || a === null || b === null || Array.isArray(a) !== Array.isArray(b)) return true;
+  if (typeof a !== 'object') return a === b;
+  if (Array.isArray(a) && a.length !== b.length) return false;
+  return Object.keys(a).every((key) => !Object.hasOwn(b, key) || overlap(a[key], b[key]));
+}

@@ -15,6 +15,8 @@ class Faults:
     def __init__(self, gateway: Client, command: str) -> None:
         self.gateway, self.command = gateway, command
         self.invented: dict[str, bytes] = {}
+        self.keys: set[str] = set()
+        self.first_states: dict[str, object] = {}
 
     def none(self, method: str, path: str, body: bytes | None, headers: dict[str, str]) -> tuple[int, bytes, bool]:
         """Returns the status, the body, and whether it is a replay."""
@@ -28,6 +30,43 @@ class Faults:
         answer = self.none(method, path, body, headers)
         version = json.loads(answer[1]).get("version", 0)
         return self.none(method, f"{path}?version={version - 1}", body, headers) if method == "GET" and version > 1 else answer
+
+    def old_state(self, method: str, path: str, body: bytes | None, headers: dict[str, str]) -> tuple[int, bytes, bool]:
+        """Reads have the right version, but the state of the first read."""
+        status, text, is_replay = self.none(method, path, body, headers)
+        answer = json.loads(text)
+        if method == "GET" and "state" in answer:
+            answer["state"] = self.first_states.setdefault(path, answer["state"])
+        return status, json.dumps(answer).encode(), is_replay
+
+    def new_shape(self, method: str, path: str, body: bytes | None, headers: dict[str, str]) -> tuple[int, bytes, bool]:
+        """Reads have one more field than the answers to commands, as from the node of a later release."""
+        status, text, is_replay = self.none(method, path, body, headers)
+        answer = json.loads(text)
+        if method == "GET" and "state" in answer:
+            answer["state"]["added"] = True
+        return status, json.dumps(answer).encode(), is_replay
+
+    def refused_first(self, method: str, path: str, body: bytes | None, headers: dict[str, str]) -> tuple[int, bytes, bool]:
+        key = headers.get("idempotency-key", "")
+        if not key or key in self.keys:
+            return self.none(method, path, body, headers)
+        self.keys.add(key)
+        return 503, b"busy", False
+
+    def replaced_write(self, method: str, path: str, body: bytes | None, headers: dict[str, str]) -> tuple[int, bytes, bool]:
+        """Drops one write of a counter, whose version another client then takes."""
+        was_dropped, answer = bool(self.invented), self.dropped_write(method, path, body, headers)
+        if self.invented and not was_dropped:
+            self.none("POST", f"{path.rpartition('/')[0]}/add", b'{"by": 1000}', {})
+        return answer
+
+    def forgotten_write(self, method: str, path: str, body: bytes | None, headers: dict[str, str]) -> tuple[int, bytes, bool]:
+        """Acknowledges the first addition to a counter, and loses it together with its key."""
+        if method != "POST" or self.keys:
+            return self.none(method, path, body, headers)
+        self.keys.add(headers["idempotency-key"])
+        return 200, b'{"version": 1, "state": {"value": 1}}', False
 
     def dropped_write(self, method: str, path: str, body: bytes | None, headers: dict[str, str]) -> tuple[int, bytes, bool]:
         """Acknowledges one command without passing it on, and replays that answer as Berth would."""

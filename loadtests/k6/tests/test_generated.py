@@ -4,6 +4,7 @@
 import argparse
 import asyncio
 import contextlib
+import hashlib
 import re
 import subprocess
 import sys
@@ -19,7 +20,8 @@ from families.tracker import KINDS as TRACKER
 from families.tracker import Tracker
 from harness import Local, Process, Shape, add_programs_option, environment, free_port, until
 
-VENUE = Path(__file__).resolve().parent / "kinds"
+HERE = Path(__file__).resolve().parent
+VENUE = HERE / "kinds"
 # The statuses of k6 after a crossed threshold, and after an exception in its setup.
 CROSSED, REFUSED = 99, 107
 # A busy machine must not fail a test.
@@ -40,13 +42,14 @@ class Case(unittest.TestCase):
     def berth(self, *words, program="berth"):
         done = subprocess.run([f"{options.programs}/{program}", *words], cwd=self.folder, env=environment({}), capture_output=True)
         self.assertEqual(done.returncode, 0, done.stderr)
+        return done.stdout.decode()
 
     @contextlib.contextmanager
-    def serving(self, *arguments, program="berth"):
+    def serving(self, *arguments, program="berth", settings=()):
         # Nothing listens at the endpoints.
         endpoints = [f'node.endpoints.{name}.url = "http://127.0.0.1:{free_port()}"' for name in ("mail", "model", "payments")]
         config = self.folder / "berth.toml"
-        config.write_text("\n".join(['node.scripts.time_max = "5s"', *endpoints]))
+        config.write_text("\n".join(['node.scripts.time_max = "5s"', *endpoints, *settings]))
         with Local(Shape(options.programs, nodes=1, shards=2), program, "--config", str(config), *map(str, arguments)) as cluster:
             until("the kinds are served", lambda: "/docs" in cluster.gateway.log())
             yield cluster
@@ -63,8 +66,8 @@ class Case(unittest.TestCase):
     def rewrite(self, lines):
         self.journey.write_text(f'import {{ entity, shared }} from "./lib/entities.js";\nexport default function (id) {{ {lines} }}')
 
-    def start(self, url, profile, **settings):
-        words = ["k6", "run", "--quiet", "--no-color", "--no-usage-report", "--address=", f"{self.folder}/load/{profile}.js"]
+    def start(self, url, profile, flags=(), **settings):
+        words = ["k6", "run", "--quiet", "--no-color", "--no-usage-report", "--address=", *flags, f"{self.folder}/load/{profile}.js"]
         k6 = self.enterContext(Process("k6", words, SETTINGS | {"BASE_URL": url} | settings, self.folder / "k6.log"))
         k6.doom()
         return k6
@@ -108,6 +111,35 @@ class Unedited(Case):
                 report = self.k6(cluster.url)
                 self.assertLessEqual(expected, accepted(report), report)
                 self.assertEqual("no command was answered" in report, not expected)
+
+    def test_hidden_entities_and_fields_pass(self):
+        keys = [
+            f'{{ name = "{name}", hash = "sha256:{hashlib.sha256(name.encode()).hexdigest()}", roles = ["{role}"] }}'
+            for name, role in {"service": "write", "ann": "use"}.items()
+        ]
+        (self.folder / "tokens").write_text("ann\n")
+        users = {"API_KEY": "service", "TOKENS": str(self.folder / "tokens")}
+        self.berth("k6", "load", "--kinds", HERE / "private")
+        with self.serving("--kinds", HERE / "private", settings=[f"gateway.auth.keys = [{', '.join(keys)}]"]) as cluster:
+            report = self.k6(cluster.url, **users)
+            self.assertEqual(accepted(report), {"customer/register", "club/found", "club/leave"})
+            self.assertRegex(report, "sent again with API_KEY: .*read customer")
+            self.rewrite('const one = entity("customer", id); one.send("register", {}, { asService: true }); one.read({ until: "count:eq:1" })')
+            self.k6(cluster.url, **users)
+
+    def test_unique_values_differ_and_pass(self):
+        kinds = ["phone", "handle", "badge"]
+        self.berth("k6", "load", "--kinds", HERE / "unique")
+        self.assertEqual(self.journey.read_text().count('shift: "11:11"'), 3)
+        with self.serving("--kinds", HERE / "unique") as cluster:
+            self.assertEqual(accepted(self.k6(cluster.url)), {f"{kind}/{name}" for kind in kinds for name in ("create", "work")})
+            self.berth("k6", "load", "--url", cluster.url, "--kind", "phone")
+            self.k6(cluster.url)
+            until("every phone has its value", lambda: all(phone["state"]["held"] for phone in cluster.entities("phone")))
+
+    def test_options_of_k6_pass(self):
+        report = self.k6(self.seat().url, "load", flags=["--vus=2", "--duration=1s"])
+        self.assertRegex(report, "ok +end: every acknowledged version exists")
 
     def test_every_profile_runs_the_journey(self):
         url = self.seat().url
@@ -171,14 +203,48 @@ class Guards(Case):
         self.k6(cluster.url, "erase", REFUSED, PREFIX="z")
         self.k6(cluster.url, ALLOW_OTHER_DATA="true", ERASE="true")
         self.assertEqual([seat["id"] for seat in cluster.entities("seat")], before)
-        self.k6(cluster.url, "erase", PREFIX=prefix)
+        self.assertIn("no entity has an id that begins with", self.k6(cluster.url, "erase", CROSSED, PREFIX="k6-mistyped-"))
+        self.assertIn(f"found {len(before) - 1} root entities", self.k6(cluster.url, "erase", PREFIX=prefix))
         self.assertEqual([seat["id"] for seat in cluster.entities("seat")], ["z1"])
 
     def test_faulty_proxies_fail_the_test(self):
         cluster = self.seat()
-        for fault, check in {"none": "", "dropped_write": "end: every", "stale_read": "read: sees", "stripped_keys": "retry: has"}.items():
+        checks = {"dropped_write": "end: every", "stale_read": "read: sees", "old_state": "read: a version", "stripped_keys": "retry: has"}
+        for fault, check in ({"none": ""} | checks).items():
             with self.subTest(fault), proxy(cluster, fault, "buy") as url:
                 self.assertRegex(self.k6(url, status=CROSSED if check else 0), f"FAILED +{check}" if check else "smoke: passed")
+
+    def test_commands_that_reach_too_far_are_left_out(self):
+        with self.serving("--kinds", HERE / "reaching") as cluster:
+            self.assertIn("Warning: the commands could not be tried", self.berth("k6", "load", "--url", cluster.url))
+            self.assertIn("no command was answered", self.k6(cluster.url))
+            self.berth("deployments", "--url", "http://{}:{}".format(*cluster.gateway.admin), "--out", "deployed")
+            self.berth("k6", "load", "--kinds", "deployed")
+            for command in ("book", "forward", "postpone", "set"):
+                self.assertRegex(self.journey.read_text(), rf'// \w+.send\("{command}".* sends a message to depot/(ams|rtm), which may be')
+            self.assertEqual(accepted(self.k6(cluster.url)), {"shipment/store"})
+
+    def test_latency_limit_includes_retries(self):
+        with proxy(self.seat(), "refused_first", "") as url:
+            for profile in ("smoke", "load"):
+                report = self.k6(url, profile, CROSSED, flags=["--vus=1", "--iterations=1"], P95_MS="999")
+                self.assertRegex(report, r"FAILED +request_latency\{operation:command\}")
+
+    def test_only_a_rollout_may_change_shapes(self):
+        with proxy(self.seat(), "new_shape", "") as url:
+            for profile, status in {"rollout": 0, "load": CROSSED}.items():
+                self.k6(url, profile, status, flags=["--vus=1", "--iterations=1"])
+
+    def test_later_writes_hide_no_lost_one(self):
+        with self.serving() as cluster:
+            self.berth("k6", "load", "--url", cluster.url, "--kind", "counter")
+            for fault, commands, check in [
+                ("replaced_write", ["add", "reset", "add"], "end: every acknowledged version has its state"),
+                ("forgotten_write", ["add", "add"], "retry: has no second effect"),
+            ]:
+                self.rewrite("".join(f'entity("counter", id).send("{command}");' for command in commands))
+                with self.subTest(fault), proxy(cluster, fault, "reset") as url:
+                    self.assertRegex(self.k6(url, "load", CROSSED, flags=["--vus=1", "--iterations=1"]), f"FAILED +{check}")
 
     def test_audit_finds_one_dropped_write_under_load(self):
         with self.serving() as cluster, proxy(cluster, "dropped_write", "reset") as url:

@@ -55,7 +55,7 @@ pub(super) fn pattern_sample(schema: &Value) -> Option<String> {
     [1, 0, least, least / 2].into_iter().filter_map(|times| sample(&pattern, times)).find(|text| fits(&json!(text)))
 }
 
-fn validator(schema: &Value) -> impl Fn(&Value) -> bool + use<> {
+pub(super) fn validator(schema: &Value) -> impl Fn(&Value) -> bool + use<> {
     let validator = jsonschema::options().should_validate_formats(true).build(schema).ok();
     move |value| validator.as_ref().is_some_and(|validator| validator.is_valid(value))
 }

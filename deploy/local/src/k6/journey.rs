@@ -1,5 +1,6 @@
 //! Chooses the steps of a journey, which has one entity of each kind and sends each command once. It goes over the commands again
-//! and again, and appends each one that is accepted by then. Without the kinds' code, any body that fits counts as accepted.
+//! and again, and appends each one that is accepted by then. Without the kinds' code, any body that fits counts as accepted,
+//! unless some kind makes HTTP calls: nothing tells then which commands reach it.
 
 use std::collections::BTreeSet;
 
@@ -7,9 +8,9 @@ use berth_node::entity::{EntityKey, Registry, catalog};
 use berth_shared::key::parent_kind;
 use serde_json::{Value, json};
 
-use super::Kind;
 use super::bodies::{self, ID, Ids};
 use super::trial::{Trial, Verdict};
+use super::{Kind, unique};
 
 #[derive(Default)]
 pub(super) struct Journey {
@@ -20,6 +21,14 @@ pub(super) struct Journey {
     /// The child kinds whose entity another kind creates. The script looks these up, since their ids may depend on the caller.
     pub(super) found: BTreeSet<String>,
     pub(super) is_tried: bool,
+    pub(super) cluster: Cluster,
+}
+
+/// Facts about all kinds, including those that are not in the journey.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Cluster {
+    pub(super) makes_calls: bool,
+    pub(super) has_unique_fields: bool,
 }
 
 pub(super) struct Step {
@@ -28,6 +37,8 @@ pub(super) struct Step {
     pub(super) body: Value,
     /// True if the rules forbid it to the end user.
     pub(super) needs_key: bool,
+    /// The conditions for which the journey waits afterwards.
+    pub(super) until: Vec<String>,
 }
 
 /// A command that is not in the journey yet.
@@ -40,9 +51,9 @@ struct Pending<'a> {
 
 impl Journey {
     /// `kinds` are sorted, so parents come before their children.
-    pub(super) fn plan(kinds: &[&Kind], code: Option<Registry>) -> anyhow::Result<Self> {
+    pub(super) fn plan(kinds: &[&Kind], cluster: Cluster, code: Option<Registry>) -> anyhow::Result<Self> {
         let mut trial = code.map(Trial::new).transpose()?;
-        let mut journey = Self { is_tried: trial.is_some(), ..Self::default() };
+        let mut journey = Self { is_tried: trial.is_some(), cluster, ..Self::default() };
         journey.assign_ids(kinds, None);
         let mut pending = Vec::new();
         for kind in kinds {
@@ -73,7 +84,20 @@ impl Journey {
             let body = bodies::candidates(rest.schema, &journey.ids).into_iter().next().unwrap_or(json!({}));
             journey.left_out.push((rest.step(body, false), rest.reason));
         }
+        if cluster.has_unique_fields {
+            journey.vary(kinds, trial.as_ref());
+        }
         Ok(journey)
+    }
+
+    fn vary(&mut self, kinds: &[&Kind], trial: Option<&Trial>) {
+        let claimed = trial.map(|trial| unique::sources(self.steps.iter().map(|step| &step.body), &trial.claimed));
+        for step in self.steps.iter_mut().chain(self.left_out.iter_mut().map(|(step, _)| step)) {
+            let kind = kinds.iter().find(|kind| kind.name == step.kind);
+            if let Some(schema) = kind.and_then(|kind| kind.commands.get(&step.command)) {
+                unique::vary(&mut step.body, schema, claimed.as_deref());
+            }
+        }
     }
 
     /// True if the journey has created its entity of this kind.
@@ -104,9 +128,9 @@ impl Journey {
         let mut candidates = bodies::candidates(next.schema, &self.ids).into_iter().peekable();
         while let Some(body) = candidates.peek() {
             let verdict = trial.as_mut().map(|trial| trial.attempt(&to, next.command, body, has_rules && !needs_key));
-            match verdict.transpose()?.unwrap_or(Verdict::Accepted) {
-                Verdict::Accepted => {
-                    self.steps.push(next.step(body.clone(), needs_key));
+            match verdict.transpose()?.unwrap_or(Verdict::Accepted(Vec::new())) {
+                Verdict::Accepted(until) => {
+                    self.steps.push(Step { until, ..next.step(body.clone(), needs_key) });
                     return Ok(true);
                 }
                 Verdict::Forbidden if allows_key => needs_key = true,
@@ -126,6 +150,8 @@ impl Journey {
             Some("may erase")
         } else if kind.makes_calls == Some(true) {
             Some("may make HTTP calls")
+        } else if self.cluster.makes_calls && (!self.is_tried || kind.replicated) {
+            Some("is untried, and may reach a kind that makes HTTP calls")
         } else {
             parent_kind(&kind.name).filter(|parent| !self.has(parent)).map(|_| "needs its parent")
         }
@@ -151,7 +177,7 @@ impl Journey {
 
 impl Pending<'_> {
     fn step(&self, body: Value, needs_key: bool) -> Step {
-        Step { kind: self.kind.name.clone(), command: self.command.to_owned(), body, needs_key }
+        Step { kind: self.kind.name.clone(), command: self.command.to_owned(), body, needs_key, until: Vec::new() }
     }
 }
 

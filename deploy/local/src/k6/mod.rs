@@ -1,15 +1,18 @@
 //! The command `k6`: writes a load test for the kinds of a folder or of a running cluster, to which it sends no command.
 //!
-//! `journey` chooses the steps, with candidates from `bodies`. Where the kinds' code is at hand, it tries them in a `trial`.
-//! `script` prints the result, and `files` writes it beside the library from `loadtests/k6`.
+//! `journey` chooses the steps, with candidates from `bodies`. Where the kinds' code is at hand, it tries them in a `trial`,
+//! and `reach` follows their messages. `unique` varies the values that no two journeys may share. `script` prints the result, and
+//! `files` writes it beside the library from `loadtests/k6`.
 
 mod bodies;
 mod files;
 mod journey;
+mod reach;
 mod script;
 #[cfg(test)]
 mod tests;
 mod trial;
+mod unique;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -25,7 +28,10 @@ use tokio::runtime::Runtime;
 use crate::admin_port::{Access, Address};
 use crate::typescript::once::Folder;
 use crate::{output, types};
-use journey::Journey;
+use journey::{Cluster, Journey};
+
+const HOW_TO_TRY: &str = "To have them tried, use --kinds FOLDER; `berth deployments --out FOLDER` fetches the deployed files. \
+    For kinds in Rust, run the subcommand k6 of your own program.";
 
 /// Writes a k6 load test for your kinds: a journey to edit, and profiles from smoke to soak that run it.
 #[derive(Clone, Debug, Args)]
@@ -81,6 +87,10 @@ pub(crate) fn run(
         // A program may be unable to build its kinds without its settings. The steps then stay untried.
         None => (runtime.block_on(types::served(address, access))?, own().ok()),
     };
+    let cluster = Cluster {
+        makes_calls: kinds.iter().any(|kind| kind.makes_calls == Some(true)),
+        has_unique_fields: kinds.iter().any(|kind| kind.name == unique::CLAIMS),
+    };
     kinds.retain(|kind| !kind.name.starts_with("berth-"));
     kinds.sort_by(|one, other| one.name.cmp(&other.name));
     ensure!(!kinds.is_empty(), "{address} shows no kinds; pass a credential that may read them with --token-file");
@@ -92,7 +102,7 @@ pub(crate) fn run(
     let chosen = choose(&kinds, wanted)?;
     let known = code.as_ref().map(described).transpose()?.unwrap_or_default();
     let is_known = |kind: &&Kind| known.iter().any(|own| own.name == kind.name && own.commands == kind.commands);
-    let journey = Journey::plan(&chosen, code.filter(|_| chosen.iter().all(is_known)))?;
+    let journey = Journey::plan(&chosen, cluster, code.filter(|_| chosen.iter().all(is_known)))?;
     let kept = files::write(target, &script::journey(&journey, &chosen), &script::workload(&kinds))?;
 
     let mut lines: Vec<String> = kept
@@ -126,12 +136,16 @@ fn choose<'a>(kinds: &'a [Kind], wanted: &[String]) -> anyhow::Result<Vec<&'a Ki
 
 fn summary(journey: &Journey) -> String {
     let (sent, all) = (journey.steps.len(), journey.steps.len() + journey.left_out.len());
-    let advice = match (sent, journey.is_tried) {
-        (0, _) => " It only reads, until you add commands.",
-        (_, false) => {
-            " They fit the schemas, but are untried: that needs --kinds, or the program with the kinds in Rust."
+    let reads = if sent == 0 { " It only reads, until you add commands." } else { "" };
+    let risk = match journey.cluster.makes_calls {
+        true => "Any of them may reach a kind that makes HTTP calls, so all are left out",
+        false => "They may be rejected, or send messages to real entities",
+    };
+    let advice = match journey.is_tried {
+        true => reads.to_owned(),
+        false => {
+            format!("{reads}\n\nWarning: the commands could not be tried without the kinds' code. {risk}. {HOW_TO_TRY}")
         }
-        _ => "",
     };
     let rest = if sent < all { ", and has the others as comments" } else { "" };
     format!("It sends {sent} of {all} commands{rest}.{advice}")

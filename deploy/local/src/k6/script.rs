@@ -6,9 +6,9 @@ use berth_node::entity::testing::start;
 use berth_shared::key::{parent_kind, root_kind};
 use serde_json::Value;
 
-use super::Kind;
 use super::bodies::{DATE, ID, TIME, UUID, names_kind};
 use super::journey::{Journey, Step};
+use super::{Kind, unique};
 use crate::types::text::{lines, literal, property, type_name};
 
 const HEAD: &str = "\
@@ -18,8 +18,8 @@ const HEAD: &str = "\
 /// The words that cannot name a variable of the journey.
 const RESERVED: &str = "arguments await break case catch class const continue crypto debugger default delete do else entity enum \
     eval export extends false finally for function id if implements import in instanceof interface let list new null package \
-    private protected public query return shared static super switch this throw tomorrow true try typeof undefined var void \
-    while with yield";
+    private protected public query return shared static super switch this throw tomorrow true try typeof undefined unique var \
+    void while with yield";
 /// Integers up to this far after the start of a trial are times.
 const LATER_MS_MAX: u64 = 86_400_000;
 
@@ -83,6 +83,9 @@ impl Script<'_> {
         let (body, variable) = (self.value(&step.body, &step.kind), self.variable(&step.kind));
         let options = if step.needs_key { ", { asService: true }" } else { "" };
         self.line(&format!("{variable}.send({}, {body}{options});{remark}", literal(&step.command)));
+        for condition in &step.until {
+            self.line(&format!("{variable}.read({{ until: {} }});", literal(condition)));
+        }
     }
 
     /// A query for each kind of the journey that has a suitable index, or else one listing.
@@ -163,6 +166,12 @@ impl Script<'_> {
         let is_meant = |kind: &&String| journey.ids[*kind] == text && root_kind(kind) == root_kind(receiver);
         if let Some(kind) = journey.found.iter().find(is_meant) {
             return format!("{}.id", self.variable(kind));
+        }
+        for (placeholder, [open, close]) in [(unique::TEXT, ["", ""]), (unique::INTEGER, ["Number(", ")"])] {
+            if let Some(shape) = text.strip_prefix(placeholder) {
+                self.imports.insert("unique");
+                return format!("{open}unique(id, {}){close}", literal(shape));
+            }
         }
         match text {
             ID => "id".to_owned(),

@@ -7,15 +7,20 @@ use berth_node::entity::{EntityKey, Registry};
 use berth_shared::caller::Roles;
 use serde_json::Value;
 
+use super::{reach, unique};
+
 pub(super) struct Trial {
     plan: Plan,
     world: Subject,
     /// The steps that have led to `world`. Replaying them undoes a later one.
     steps: Vec<Step>,
+    /// The values that unique fields have had.
+    pub(super) claimed: Vec<Value>,
 }
 
 pub(super) enum Verdict {
-    Accepted,
+    /// With the conditions that hold once its claims of unique values are answered.
+    Accepted(Vec<String>),
     /// No rule lets an end user send it now.
     Forbidden,
     /// The step has left no trace. The text continues a sentence that begins with the command.
@@ -26,7 +31,7 @@ impl Trial {
     pub(super) fn new(registry: Registry) -> anyhow::Result<Self> {
         let plan = Plan::new(registry, None).map_err(Error::msg)?;
         let steps = vec![Step::DeliverAll];
-        Ok(Self { world: replay(&plan, &steps)?, plan, steps })
+        Ok(Self { world: replay(&plan, &steps)?, plan, steps, claimed: Vec::new() })
     }
 
     /// True if any kind has rules for end users.
@@ -47,20 +52,22 @@ impl Trial {
         }
         let mut step =
             Step::Command { to: to.clone(), caller, name: name.to_owned(), body: body.clone(), copies: Vec::new() };
-        let before = self.calling();
         let flaw = match self.world.take(&mut step).map(|done| done.rejections.into_iter().next()) {
             Ok(Some(code)) if code == "forbidden" && is_user => return Ok(Verdict::Forbidden),
             Ok(Some(code)) => return Ok(Verdict::Unfit(format!("was rejected with {code}"))),
             Err(Stop::Impossible(_)) => return Ok(Verdict::Unfit("needs another body".to_owned())),
-            Err(Stop::Fault(_)) => Some("fails in the kind's code"),
-            Ok(None) => self.settle(to, &before),
+            Err(Stop::Fault(_)) => Some("fails in the kind's code".to_owned()),
+            Ok(None) => reach::harm(&mut self.world, &self.plan.rules.registry),
         };
-        if let Some(flaw) = flaw {
-            self.world = replay(&self.plan, &self.steps)?;
-            return Ok(Verdict::Unfit(flaw.to_owned()));
+        let verdict = match flaw {
+            Some(flaw) => Verdict::Unfit(flaw),
+            None => self.settle(to, &step)?,
+        };
+        match verdict {
+            Verdict::Accepted(_) => self.steps.extend([step, Step::DeliverAll]),
+            _ => self.world = replay(&self.plan, &self.steps)?,
         }
-        self.steps.extend([step, Step::DeliverAll]);
-        Ok(Verdict::Accepted)
+        Ok(verdict)
     }
 
     /// The ids of the existing entities of a kind.
@@ -70,29 +77,41 @@ impl Trial {
         existing.filter_map(|(key, _)| key.strip_prefix(&prefix).map(str::to_owned)).collect()
     }
 
-    /// Delivers the messages of an accepted command. Returns a reason to leave it out, if there is one.
-    fn settle(&mut self, to: &EntityKey, calling_before: &[Value]) -> Option<&'static str> {
-        let (calling, delivered) = (self.calling(), self.world.take(&mut Step::DeliverAll));
-        if calling != calling_before || self.calling() != calling_before {
-            Some("reaches a kind that makes HTTP calls")
-        } else if delivered.is_err() {
-            Some("sends a message that could not be delivered")
+    /// Takes a harmless step again, and delivers only the messages that are due at once.
+    fn settle(&mut self, to: &EntityKey, step: &Step) -> anyhow::Result<Verdict> {
+        self.world = replay(&self.plan, &[&self.steps[..], std::slice::from_ref(step)].concat())?;
+        let before = self.world.describe();
+        Ok(if self.world.take(&mut Step::DeliverAll).is_err() {
+            Verdict::Unfit("sends a message that could not be delivered".to_owned())
+        } else if !self.ids(to.kind()).iter().any(|id| id == to.id()) {
+            Verdict::Unfit("leaves no entity".to_owned())
         } else {
-            (!self.ids(to.kind()).iter().any(|id| id == to.id())).then_some("leaves no entity")
-        }
+            Verdict::Accepted(self.note_claims(to, &before["entities"][to.to_string()]["state"]))
+        })
     }
 
-    /// The entities of kinds that make HTTP calls, and the messages that are on their way to such kinds.
-    fn calling(&self) -> Vec<Value> {
-        let calls = |key: &str| {
+    /// Notes the values of all unique fields. Returns a condition for each field of `to` from which a claim has moved one.
+    fn note_claims(&mut self, to: &EntityKey, before: &Value) -> Vec<String> {
+        let (world, mut conditions) = (self.world.describe(), Vec::new());
+        for (key, entity) in world["entities"].as_object().into_iter().flatten() {
             let kind = key.split('/').next().and_then(|name| self.plan.rules.registry.get(name));
-            kind.is_some_and(|kind| !kind.endpoints().is_empty())
-        };
-        let world = self.world.describe();
-        let entities = world["entities"].as_object().into_iter().flatten().filter(|(key, _)| calls(key));
-        let messages = world["messages"].as_array().into_iter().flatten();
-        let messages = messages.filter(|message| message["to"].as_str().is_some_and(calls));
-        entities.map(|(_, entity)| entity).chain(messages).cloned().collect()
+            let (fields, after) = (kind.map(|kind| kind.unique()).unwrap_or_default(), &entity["state"]);
+            let values =
+                fields.iter().filter_map(|field| after.pointer(&format!("/{}", field.path().replace('.', "/"))));
+            for value in values.filter(|value| !value.is_null() && *value != "") {
+                self.claimed.push(value.clone());
+                let is_source = |(_, leaf): &(String, &Value)| *key == to.to_string() && *leaf == value;
+                for (pointer, _) in unique::leaves(before).into_iter().filter(is_source) {
+                    let field = pointer.trim_start_matches('/').replace('/', ".");
+                    match after.pointer(&pointer).unwrap_or(&Value::Null) {
+                        Value::Null => conditions.push(format!("{field}:eq:null")),
+                        Value::String(text) if text.is_empty() => conditions.push(format!("{field}:eq:")),
+                        _ => {}
+                    }
+                }
+            }
+        }
+        conditions
     }
 }
 
