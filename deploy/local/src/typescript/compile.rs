@@ -29,7 +29,12 @@ impl Compiler {
 
     /// The program's kinds, and those of the modules.
     pub(super) fn load(&self, modules: &Modules) -> Result<Registry, Mistake> {
-        self.run_on(&self.host, &self.deployment(modules)?)
+        self.load_on(&self.host, modules)
+    }
+
+    /// The same kinds, whose functions run in another engine.
+    pub(super) fn load_on(&self, host: &Arc<Host>, modules: &Modules) -> Result<Registry, Mistake> {
+        self.run_on(host, &self.deployment(modules)?)
     }
 
     /// The result of [`Self::load`], and the same kinds for random tests. Those run each command once, as a node does, because a

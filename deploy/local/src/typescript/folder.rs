@@ -66,6 +66,10 @@ impl Sources {
         Self { files: selection::deployed(&self.files), ..self }
     }
 
+    pub(super) fn names(&self) -> impl Iterator<Item = &str> {
+        self.files.keys().map(String::as_str)
+    }
+
     /// The files of tests, each with the other runner that it is written for.
     pub(super) fn tests(&self) -> impl Iterator<Item = (&str, Option<&'static str>)> {
         let tests = self.files.iter().filter(|(file, _)| selection::is_test(file));
@@ -80,7 +84,7 @@ impl Sources {
     /// Like [`Self::modules`]. It adds to `read` the user's files that a bundle has needed, also if that fails.
     pub(super) fn build(&self, read: &mut Vec<PathBuf>) -> Result<Modules, Mistake> {
         if let Some(esbuild) = self.esbuild.as_ref().filter(|_| !self.files.is_empty()) {
-            return bundle::of(esbuild, &self.files.keys().map(String::as_str).collect::<Vec<_>>(), true, read);
+            return bundle::of(esbuild, &self.names().collect::<Vec<_>>(), true, read);
         }
         let modules = stripped(&self.files)?;
         self.files.iter().try_for_each(|(file, source)| check_rejections(file, source))?;

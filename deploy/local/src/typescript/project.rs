@@ -172,7 +172,12 @@ impl Project {
         let has_client = |page: &&Path| is_generated(&page.join(CLIENT_TYPES.0)) == Some(true);
         let page = self.page.as_deref().filter(has_client);
         let is_of_client = |path: &Path| page.is_some_and(|page| path.starts_with(page.join("berth")));
-        let is_ours = |path: &Path| is_generated(path).unwrap_or_else(|| is_of_client(path));
+        let (manifest, for_scenarios) = (self.kinds.join(local_module::MANIFEST.0), local_module::for_scenarios());
+        if fs::read(&manifest).is_ok_and(|bytes| bytes == local_module::EARLIER_MANIFEST.as_bytes()) {
+            write(&manifest, local_module::MANIFEST.1)?;
+        }
+        let is_of_module = |path: &Path| path.ends_with(for_scenarios.0) && manifest.is_file();
+        let is_ours = |path: &Path| is_generated(path).unwrap_or_else(|| is_of_client(path) || is_of_module(path));
         library(&self.kinds, page).filter(|(path, _)| is_ours(path)).try_for_each(|(path, text)| write(&path, &text))
     }
 
@@ -192,7 +197,8 @@ fn library<'a>(kinds: &Path, page: Option<&'a Path>) -> impl Iterator<Item = (Pa
             move |(name, text): &(&str, &str)| (page.join(name), format!("{GENERATED}`. Do not edit.\n{text}"));
         site::CLIENT.iter().chain([&CLIENT_TYPES]).map(marked)
     });
-    let module = local_module::files().map(|(name, text)| (kinds.join(name), text));
+    let module = local_module::files().into_iter().chain([local_module::for_scenarios()]);
+    let module: Vec<_> = module.map(|(name, text)| (kinds.join(name), text)).collect();
     client.chain(module).chain([(kinds.join(MODULE_TYPES.0), MODULE_TYPES.1.to_owned())])
 }
 
@@ -260,9 +266,12 @@ mod tests {
         for name in ["page/berth/json.js", "page/kinds.d.ts"] {
             fs::write(path(name), "mine").unwrap();
         }
+        fs::remove_file(path("kinds/.berth/test.js")).unwrap();
+        fs::write(path("kinds/.berth/package.json"), local_module::EARLIER_MANIFEST).unwrap();
         let found = project(&folder, &[]).unwrap();
         found.refresh().and_then(|()| found.write_types(&Registry::new())).unwrap();
         assert_eq!((read("page/berth/call.js"), &*read("kinds/berth.d.ts")), (client, MODULE_TYPES.1));
+        assert!(read("kinds/.berth/package.json").contains("./test.js") && path("kinds/.berth/test.js").is_file());
         assert_eq!(["README.md", "package.json", "page/berth/json.js", "page/kinds.d.ts"].map(read), ["mine"; 4]);
         let refused = project(&folder, &["--types", path("page/kinds.d.ts").to_str().unwrap()]).unwrap_err();
         assert!(refused.to_string().starts_with("berth has not generated"), "{refused}");

@@ -1,9 +1,11 @@
 // Takes the place of the imports of node/script/js/berth.js, in the copy that Vitest and Jest get. There, `kind` returns its
-// argument, so that a test can call its functions.
+// argument, so that a test can call its functions. For scenarios, vitest/host.js takes the kinds from `project`, and adds `engine`.
 
-export const define = (definition) => definition;
+const project = (globalThis[Symbol.for("berth")] ??= { kinds: [] });
+
+export const define = (definition) => (project.kinds.push(definition), definition);
 export const isStandard = (value) => value?.["~standard"] !== undefined;
-export const noteRejection = () => {};
+export const noteRejection = () => project.engine?.noteRejection();
 
 export class Rejection {
   constructor(code, detail) {
@@ -12,9 +14,13 @@ export class Rejection {
   }
 }
 
+project.isRejection = (value) => value instanceof Rejection;
+
 export const native = {
   placeOfKind: () => null,
   nextTime(schedule, now) {
-    if (now !== 0) throw new Error(`only Berth computes the times of "${schedule}"; test them with \`berth test\``);
+    if (project.engine !== undefined) return project.engine.nextTime(schedule, now);
+    if (now !== 0) throw new Error(`only Berth computes the times of "${schedule}"; test them in a scenario`);
+    return 0;
   },
 };

@@ -30,17 +30,27 @@ export function equal(actual, expected) {
   if (show(actual) !== show(expected)) throw new Error(difference("unexpected value", show(expected), show(actual)));
 }
 
-Reflect.set(globalThis, "__main", () => {
+/** Returns whether the test is to run. Like `finishTest`, this is for runners, and has no declaration. */
+export function beginTest(name) {
   hasBegun = true;
+  scenarios = [];
+  forgetWorlds();
+  return ask({ begin: name });
+}
+
+/** Fails if the test has left a refusal unchecked. */
+export function finishTest() {
+  for (const each of scenarios) each[finish]();
+  finishWorlds();
+}
+
+Reflect.set(globalThis, "__main", () => {
   for (const { name, run } of tests) {
-    if (!ask({ begin: name })) continue;
-    scenarios = [];
-    forgetWorlds();
+    if (!beginTest(name)) continue;
     let failure = null;
     try {
       if (run() instanceof Promise) throw new Error("a test cannot be async; scenarios need no await");
-      for (const each of scenarios) each[finish]();
-      finishWorlds();
+      finishTest();
     } catch (error) {
       const message = error instanceof Error && error.name === "Error" ? error.message : String(error);
       failure = { message, stack: String(error?.stack ?? "") };

@@ -18,8 +18,12 @@ use serde_json::Value;
 use super::compile::Compiler;
 use super::exploring::{self, Explorations};
 use super::folder::Sources;
-use super::mistake;
+use super::{mistake, vitest};
 use crate::output;
+
+/// The modules that only tests may import.
+const OF_TESTS: [(&str, &str); 2] =
+    [("berth/test", include_str!("test.js")), ("berth/explore", include_str!("explore.js"))];
 
 /// Runs the tests of kinds in TypeScript, without a cluster.
 #[derive(Clone, Debug, Args)]
@@ -30,6 +34,9 @@ pub(crate) struct Arguments {
     /// Run only the tests whose name or file contains this text.
     #[arg(long, value_name = "TEXT")]
     only: Option<String>,
+    /// Serve the scenarios of a file of Vitest, which starts this program.
+    #[arg(long, hide = true, conflicts_with = "only")]
+    for_vitest: bool,
 }
 
 /// What `test.js` sends.
@@ -71,12 +78,19 @@ struct Run {
 
 pub(crate) fn run(arguments: &Arguments, kinds: &Registry) -> anyhow::Result<ExitCode> {
     let (folder, compiler) = (&arguments.folder, Compiler::new(kinds)?);
-    let Some((sources, (kinds, quick_kinds))) = load(folder, &compiler) else { return Ok(ExitCode::FAILURE) };
+    let compile = |modules: &Modules| match arguments.for_vitest {
+        true => compiler.load_on(&vitest::host(), modules).map(|kinds| (kinds.clone(), kinds)),
+        false => compiler.load_for_tests(modules),
+    };
+    let Some((sources, (kinds, quick_kinds))) = load(folder, compile) else { return Ok(ExitCode::FAILURE) };
     let files: Vec<_> = sources.tests().map(|(file, runner)| (file.to_owned(), runner)).collect();
-    ensure!(!files.is_empty(), "{} has no tests; their files end with .test.ts", folder.display());
     let (arguments, explorations, file) = (arguments.clone(), Explorations::new(quick_kinds), String::new());
     let modules = Modules::new();
     let run = Run { arguments, sources, kinds, explorations, file, modules, running: None, passed: 0, failed: 0 };
+    if run.arguments.for_vitest {
+        return run.serve_vitest().map(|()| ExitCode::SUCCESS);
+    }
+    ensure!(!files.is_empty(), "{} has no tests; their files end with .test.ts", folder.display());
     let run = Arc::new(Mutex::new(run));
     for (file, other_runner) in files {
         if let Some(runner) = other_runner {
@@ -102,18 +116,26 @@ fn run_file(run: &Arc<Mutex<Run>>, file: &str) -> Result<(), Mistake> {
 }
 
 /// Returns all files and the kinds, or else prints the mistake.
-fn load(folder: &Path, compiler: &Compiler) -> Option<(Sources, (Registry, Registry))> {
+fn load<T>(folder: &Path, compile: impl FnOnce(&Modules) -> Result<T, Mistake>) -> Option<(Sources, T)> {
     let tell = |sources: &Sources, mistake| eprintln!("{}", sources.show(folder, &mistake));
     let sources = Sources::read(folder).map_err(|mistake| tell(&Sources::default(), mistake)).ok()?;
-    let loaded = sources.clone().without_tests().modules().and_then(|modules| compiler.load_for_tests(&modules));
+    let loaded = sources.clone().without_tests().modules().and_then(|modules| compile(&modules));
     let kinds = loaded.map_err(|mistake| tell(&sources, mistake)).ok()?;
     Some((sources, kinds))
 }
 
 impl Run {
+    fn serve_vitest(mut self) -> anyhow::Result<()> {
+        let deployed = self.sources.clone().without_tests();
+        vitest::serve(&OF_TESTS, deployed.names().collect(), |request| {
+            self.answer(request).map_err(|it| it.to_string())
+        })
+    }
+
     fn answer(&mut self, request: &str) -> anyhow::Result<String> {
         let answer: Value = match (serde_json::from_str(request)?, &mut self.running) {
             (Request::Begin(name), _) => {
+                self.explorations.end_all();
                 let matches = |text: &String| name.contains(text) || self.file.contains(text);
                 self.running = self.arguments.only.as_ref().is_none_or(matches).then(|| (name, Vec::new()));
                 self.running.is_some().into()
@@ -167,8 +189,7 @@ mod engine {
         file: &str,
         host: impl FnMut(&str) -> Result<String, String> + Send + 'static,
     ) -> Result<(), Failure> {
-        let built_in = [("berth/test", include_str!("test.js")), ("berth/explore", include_str!("explore.js"))];
-        berth_node::script::run_program(modules, file, &built_in, TIME_MAX, host)
+        berth_node::script::run_program(modules, file, &super::OF_TESTS, TIME_MAX, host)
     }
 }
 

@@ -1,0 +1,124 @@
+// Scenarios under Vitest: the verdicts of `berth test`, coverage, and a breakpoint in a kind. It installs real packages.
+
+import assert from "node:assert/strict";
+import { execFileSync, spawnSync } from "node:child_process";
+import { mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { delimiter, join } from "node:path";
+import { after, before, test } from "node:test";
+import { programs } from "./harness.js";
+
+const PACKAGES = ["vitest@3.2.7", "@vitest/coverage-v8@3.2.7", "zod@4.6.7"];
+const FILES = {
+  "shop.ts": `import { cron, kind, reject, t } from "berth";
+import * as z from "zod";
+export default kind({
+  name: "shop", state: z.object({ orders: z.int().max(1000) }), initial: { orders: 0 }, events: { ordered: t.object({}) },
+  commands: { order: z.object({ items: z.array(z.string().trim()).default([]) }), look: t.object({}), crash: t.object({}), close: t.object({}) },
+  decide: {
+    order(_, { items }, { id, run, read }) {
+      const left = items.map((item) => run({ kind: "shop.shelf", id: id + "/" + item, command: "take", body: {} }));
+      return { events: [{ type: "ordered" }], reply: [left, items.map((item) => read("shop.shelf", id + "/" + item))] };
+    },
+    look: (_, __, { now }) => ({ reply: [Date.now() - now, cron("0 9 * * *").next(now) - now, Math.random(), new Date(0).getHours()] }),
+    crash: (state) => ({ reply: state.missing.member }),
+    close() {
+      return reject("never-tested");
+    },
+  },
+  evolve: { ordered: ({ orders }) => ({ orders: orders + 1 }) },
+});`,
+  // No test imports it.
+  "shelf.ts": `import { kind, reject, t } from "berth";
+kind({
+  name: "shop.shelf", state: t.integer(), initial: 1, commands: { take: t.object({}) }, events: { taken: t.object({}) },
+  decide: { take(left) {
+    debugger;
+    return left === 0 ? reject("sold-out") : { events: [{ type: "taken" }], reply: left - 1 };
+  } },
+  evolve: { taken: (left) => left - 1 },
+});`,
+  "clock.ts": `import { kind, t } from "berth";
+export default kind({
+  name: "clock", state: t.integer(), initial: 0, commands: { set: t.object({}) }, events: { set: t.object({}) },
+  decide: { set: () => ({ events: [{ type: "set" }] }) }, evolve: { set: () => Date.now() },
+});`,
+  "shop.test.ts": `import { explore, scenario, test } from "berth/test";
+import clock from "./clock.ts";
+import shop from "./shop.ts";
+const ordered = () => scenario(shop).when("order", { items: [" tea "] });
+test("fails: the clock in evolve", () => void scenario(clock).when("set"));
+test("passes: relatives", () => void ordered().thenReply([[0], [0]]).thenRelative("shop.shelf/test/tea", 0));
+test("passes: a relative's rejection", () => void ordered().when("order", { items: ["cup", "tea"] }).thenRejected("sold-out").thenState({ orders: 1 }));
+test("passes: an invalid body", () => void scenario(shop).when("order", { items: [1] }).thenInvalid("/items/0"));
+test("passes: a random test", () => explore(shop).without("crash").without("close").invariant("counts", (it) => it.orders >= 0).sequences(2).steps(20).run());
+test("fails: a random test", () => explore(shop).without("crash").without("close").invariant("stays", (it) => it.orders < 2).example("order", {}).run());
+test("fails: an unchecked rejection", () => void ordered().when("order", { items: ["tea"] }));
+test("fails: an exception", () => void scenario(shop).when("crash"));
+test("fails: time and chance are shown", () => void scenario(shop).when("look").thenReply(null));`,
+  "debugger.spec.ts": `import { Session } from "node:inspector";
+import { scenario } from "berth/test";
+import { expect, it } from "vitest";
+import shop from "./shop.ts";
+it("stops in a relative, above the decision that runs it", () => {
+  const [session, stops] = [new Session(), []];
+  session.connect();
+  session.on("Debugger.paused", ({ params }) => stops.push(params.callFrames.map((frame) => frame.functionName)));
+  session.post("Debugger.enable");
+  expect(scenario(shop).when("order", { items: ["tea"] }).state).toEqual({ orders: 1 });
+  session.disconnect();
+  expect(stops.map((names) => names.filter((name) => name === "take" || name === "order"))).toEqual([["take", "order"]]);
+  expect(Date.now()).toBeGreaterThan(1e12);
+});`,
+};
+
+const project = mkdtempSync(join(tmpdir(), "berth-scenarios-"));
+const env = { ...process.env, PATH: programs + delimiter + process.env.PATH, TZ: "Asia/Tokyo", NO_COLOR: "1" };
+const run = (program, ...words) => spawnSync(program, words, { cwd: project, env, encoding: "utf8" });
+const read = (file) => JSON.parse(readFileSync(join(project, file), "utf8"));
+const vitest = (...words) => run("npx", "--no", "--", "vitest", "run", ...words);
+
+before(() => {
+  run("berth", "init", ".");
+  for (const [name, text] of Object.entries(FILES)) writeFileSync(join(project, "kinds", name), text);
+  execFileSync("npm", ["install", "--ignore-scripts", "--no-audit", "--save-dev", ...PACKAGES], { cwd: project });
+});
+after(() => rmSync(project, { recursive: true }));
+
+test("the same files get the verdicts of berth test, and have coverage", () => {
+  const coverage = ["--coverage.enabled", "--coverage.reporter=json", "--coverage.reportOnFailure"];
+  const { stdout, stderr } = vitest(".test.ts", "--reporter=json", "--outputFile=report.json", ...coverage);
+  const results = read("report.json").testResults.flatMap((file) => file.assertionResults);
+  const own = run("berth", "test", "kinds").stdout;
+  assert.equal(results.length, 11, stdout + stderr + JSON.stringify(read("report.json")));
+  for (const { title, status, failureMessages } of results) {
+    const mustFail = title.startsWith("fails");
+    assert.equal(status, mustFail ? "failed" : "passed", `${title}: ${failureMessages}`);
+    assert.match(own, new RegExp(`^${mustFail ? "FAIL" : "ok"} .*: ${title}$`, "m"));
+  }
+  const failure = (title) => results.find((result) => result.title.includes(title)).failureMessages[0];
+  assert.match(failure("an exception"), /shop\.ts:12:\d+: .*TypeError/);
+  assert.match(failure("the clock"), /the result depends on the clock/);
+  assert.ok(own.includes(/actual: \[0,32400000,0\.\d+,0\]/.exec(failure("time and chance"))[0]), own);
+
+  const { statementMap, s: counts } = Object.values(read("coverage/coverage-final.json")).find(({ path }) =>
+    path.endsWith("kinds/shop.ts"),
+  );
+  const missed = Object.keys(counts).filter((statement) => counts[statement] === 0);
+  assert.deepEqual(
+    missed.map((statement) => statementMap[statement].start.line),
+    [14, 15],
+  );
+});
+
+test("a debugger stops in a kind", () => {
+  const { status, stdout, stderr } = vitest("debugger.spec");
+  assert.equal(status, 0, stdout + stderr);
+});
+
+test("a mistake in the kinds fails the file with its place", () => {
+  writeFileSync(join(project, "kinds/broken.ts"), 'import { kind } from "berth";\nkind({ name: "broken" });');
+  const { status, stderr } = vitest("seat.test");
+  assert.equal(status, 1);
+  assert.match(stderr, /broken\.ts:2:1.*needs the member state/s);
+});
