@@ -124,7 +124,8 @@ class Unedited(Case):
             report = self.k6(cluster.url, **users)
             self.assertEqual(accepted(report), {"customer/register", "club/found", "club/leave"})
             self.assertRegex(report, "sent again with API_KEY: .*read customer")
-            self.rewrite('const one = entity("customer", id); one.send("register", {}, { asService: true }); one.read({ until: "count:eq:1" })')
+            register = 'const one = entity("customer", id); one.send("register", {}, { asService: true });'
+            self.rewrite(register + 'one.read({ until: "count:eq:1" })')
             self.k6(cluster.url, **users)
 
     def test_unique_values_differ_and_pass(self):
