@@ -70,17 +70,23 @@ class Family:
             if removal.route == "user" and entity == self.order and not self.member_has_rights:
                 assert self.send(removal, {}, []) != [ACCEPTED], f"Secrecy: a user could {removal.verb} {entity} without a rule"
                 removal = removal._replace(route="server")
-            asks_guards = removal.route != "force" and self.world.release.has_orders
-            is_refused = asks_guards and any(thing.objects_to(removal) for thing in self.things if not thing.is_cancelled)
+            pending = [thing for thing in self.things if not thing.is_cancelled and removal.route != "force"]
+            has_code = self.world.release.has_orders
+            is_refused = any(thing.objects_to(removal) if has_code else thing.waits_below(entity) for thing in pending)
             # The erasure of a deleted entity may do nothing else.
             purge = Purge(self, entity) if removal.is_command and erases and self.lives[entity] == "exists" else None
             # As a second message of the same decision, the creation arrives during the sweep.
             follows = recreates and removal.route == "message" and not is_refused
             creation = [entity.message("set", FOUNDING if entity == self.org else {})] if follows else []
+            self.world.service.busy_for = purge.token if purge else None
             outcome, *created = self.send(removal, purge.body() if purge else {}, creation)
             if outcome == ACCEPTED:
                 self.note_removal(removal)
                 self.things += [purge] if purge else []
+                # The service is busy, so this meets the pending call of the first erasure.
+                if purge and not follows and entity == self.order:
+                    assert self.send(Removal(entity, True, "server"), {}, []) == [ACCEPTED], f"Work: {entity} cannot be erased again"
+            self.world.service.busy_for = None
             expected = "not-deletable" if is_refused else ACCEPTED
             assert outcome == expected, f"Ownership: to {removal.verb} {entity} by {removal.route} is {outcome}, and not {expected}"
             assert created == [ACCEPTED] * len(creation), f"Work: the message that creates {entity} again is answered with {created}"
@@ -147,6 +153,10 @@ class Thing(Case):
         """True if it must make this removal fail while it is pending."""
         return False
 
+    def waits_below(self, entity: Entity) -> bool:
+        """True if a descendant of the entity has a call. If its kind is removed, its guard cannot allow the entity's removal."""
+        return False
+
     def breaks_migration(self) -> bool:
         return False
 
@@ -182,5 +192,5 @@ class Purge(Thing):
 
     def faults(self, snapshot: Snapshot) -> Iterator[str]:
         yield from super().faults(snapshot)
-        if not self.has_lost("requests of its calls") and not self.world.service.keys[self.token]:
+        if not self.world.service.keys[self.token]:
             yield "Work: the erasure's own call has not arrived"

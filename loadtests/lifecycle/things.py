@@ -253,6 +253,9 @@ class Call(Thing):
     def objects_to(self, removal: Removal) -> bool:
         return self.is_guarded or (removal.entity == self.target and removal.is_command and not removal.erases)
 
+    def waits_below(self, entity: Entity) -> bool:
+        return entity != self.target
+
     def faults(self, snapshot: Snapshot) -> Iterator[str]:
         yield from super().faults(snapshot)
         charges, postings = len(set(self.world.service.keys[self.token])), snapshot.effects(self.family.ledger, self.token)

@@ -59,11 +59,15 @@ class Service(Provider):
     def __init__(self) -> None:
         super().__init__(self.answer)
         self.gate = threading.Event()
+        # The token whose requests get 429, and have no effect.
+        self.busy_for: str | None = None
         # The idempotency key of each request, by token.
         self.keys: dict[str, list[str]] = defaultdict(list)
 
     def answer(self, request: Request) -> Reply:
         keys, manner = self.keys[request.body["token"]], request.path.rpartition("/")[2]
+        if request.body["token"] == self.busy_for:
+            return 429, {}
         keys.append(request.key)
         if manner == "refuse-repetition" and len(keys) == 1:
             return None

@@ -180,7 +180,79 @@ async fn a_new_field_gets_its_default_also_in_a_later_migration() {
     };
     shop.deploy(order("size: t.integer()", &migrate(2))).await;
     assert_eq!(shop.put("idle", json!({})).await, json!({ "n": 1, "size": 14 }));
-    assert!(shop.deploy(order("size: t.integer()", &migrate(3))).await.contains("it will never run"));
+    let changes = shop.deploy(order("size: t.integer()", &migrate(3))).await;
+    for part in ["has failed or not begun are now migrated", "it will never run", "check its second argument"] {
+        assert!(changes.contains(part), "{part}: {changes}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_default_that_was_rolled_back_can_be_corrected() {
+    let shop = Shop::start(|_| {}).await;
+    let release = |fee| {
+        order(
+            &format!("fee: t.integer({{ default: {fee} }})"),
+            &format!("initial: {{ profile: {{ n: 0, fee: {fee} }} }}"),
+        )
+    };
+    shop.deploy(order("", "")).await;
+    for id in ["old", "charged", "idle"] {
+        shop.put(id, json!({})).await;
+    }
+    shop.deploy(release(5000)).await;
+    shop.put("charged", json!({})).await;
+    shop.deploy(order("", "")).await;
+    shop.put("new", json!({})).await;
+    assert!(shop.deploy(release(50)).await.contains("while its default was 5000 keep their value"));
+    for (id, fee) in [("old", 50), ("new", 50), ("charged", 5000)] {
+        assert_eq!(shop.put(id, json!({})).await["fee"], fee, "{id}");
+    }
+    shop.deploy(release(60)).await;
+    shop.deploy(order("", "")).await;
+    assert!(shop.deploy(release(60)).await.contains("older states keep getting 50"));
+    assert_eq!(shop.put("idle", json!({})).await["fee"], 50, "going back and forward changes nothing");
+}
+
+#[tokio::test(start_paused = true)]
+async fn replies_hide_newer_fields_from_end_users() {
+    let shop = Shop::start(|_| {}).await;
+    let members = "access: [allow.read('anyone'), allow.run(['put'], 'anyone')],
+        decide: { put: (state, data) => ({ ...put(state, data), reply: { copies: [state.profile], coupon: 'own' } }) }";
+    shop.deploy(order("", members)).await;
+    shop.deploy(order(COUPON, members)).await;
+    shop.put("a", json!({ "coupon": "x" })).await;
+    shop.deploy(order("", members)).await;
+    for (headers, copy) in [(&[KEY][..], json!({ "n": 0 })), (&[], json!({ "n": 0, "coupon": "x" }))] {
+        let answer = shop.0.ask("POST", "/v1/entities/order/a/put", headers, "{}").await;
+        assert_eq!(answer.json()["reply"], json!({ "copies": [copy], "coupon": "own" }), "{}", answer.text());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_removed_guard_still_protects_pending_calls() {
+    let shop = Shop::start(|_| {}).await;
+    let locker = "name: 'order.locker', deletable: () => false, endpoints: ['pay'], internal: ['done'],
+        commands: { put: t.record(t.any()), done: t.object({ result: t.callResult() }) },
+        decide: { done: () => ({}), put: (state, data) =>
+            ({ ...put(state, data), calls: data.n ? [{ endpoint: 'pay', answer: 'done' }] : [] }) }";
+    let mut second = order("", "");
+    second["modules"]["locker.js"] = order("", locker)["modules"]["order.js"].take();
+    shop.deploy(order("", "")).await;
+    shop.deploy(second).await;
+    for (id, n) in [("idle", 0), ("paying", 1)] {
+        shop.put(id, json!({})).await;
+        assert_eq!(shop.run(&format!("order.locker/{id}/1/put"), json!({ "n": n })).await.status, 200);
+    }
+    for is_dry in [true, false] {
+        let changes = shop.deploy(with(order("", ""), "dryRun", json!(is_dry))).await;
+        assert!(changes.contains("a pending result or message for order.locker/paying/1 may be parked"), "{changes}");
+    }
+    shop.deploy(order(COUPON, "")).await;
+    for (path, status) in
+        [("order/idle", 204), ("order/paying", 422), ("order.locker/paying/1?erase=true", 204), ("order/paying", 204)]
+    {
+        assert_eq!(shop.0.ask("DELETE", &format!("/v1/entities/{path}"), &[], "").await.status, status, "{path}");
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -117,6 +117,17 @@ async fn every_sender_erases_a_deleted_child_after_a_migration() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_purge_of_a_deleted_account_learns_why_it_fails() {
+    let bank = Bank::start("").await;
+    bank.run("bank.account/b/1/set", json!({ "cents": 0 })).await;
+    assert_eq!(bank.delete("bank.account/b/1").await, 204);
+    for (command, text) in [("purge", "also has a call"), ("forget", "use another id")] {
+        let answer = bank.send(&format!("bank.account/b/1/{command}"), json!({})).await;
+        assert!(answer.json()["reason"] == "id-retired" && answer.text().contains(text), "{answer:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_deletion_sees_a_call_of_the_same_job() {
     let bank = Bank::start(GUARD).await;
     Provider::start(&bank.0.seams).await;
