@@ -309,6 +309,22 @@ async fn an_erasure_cancels_earlier_calls_and_sends_its_own() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn no_later_erasure_cancels_a_purge() {
+    let erase = ("c/p/i", "?erase");
+    for later in [&[erase][..], &[("c/p/i", "notify"), erase], &[("c/p/i", "open"), ("c", "?erase")]] {
+        let stage = clinic().await;
+        start_relay(&stage);
+        for &(id, command) in [("c/p/i", "purge")].iter().chain(later) {
+            stage.run(ask(id, command)).await.version();
+            pass(&stage, SECONDS).await;
+        }
+        let requests = start_provider(&stage);
+        pass(&stage, SECONDS).await;
+        assert_eq!((requests(), stage.shard.machine().agenda.calls.under(&[]).count()), (1, 0), "{later:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_unheard_rejection_is_logged() {
     let (stage, log) = (clinic().await, Warnings::of_any_level("berth_node_shard::executor::effects"));
     deliver(&stage, "c/p/i", &["lock", "post", "close", "open"]).await;
