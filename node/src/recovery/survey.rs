@@ -49,8 +49,8 @@ pub enum Obstacle {
     /// The node is connected to enough voters to elect a leader.
     SeesQuorum,
     ServedBy(NodeId),
-    /// Another node's replica has more. Among equal ones, the one on the node with the lowest id counts, so that two operators
-    /// who reach the same nodes do not recover two replicas.
+    /// Another node's replica has more. Among equal ones, one that has reported a quorum counts, and then the one on the node with the
+    /// lowest id, so that two operators who reach the same nodes do not recover two replicas.
     Further(NodeId, LogId),
     /// An ancestor on this node was recovered from before the shard's split, and holds its keys.
     Covered(NodeId, ShardId),
@@ -59,14 +59,23 @@ pub enum Obstacle {
 }
 
 /// Finds the obstacle to a recovery on `us`, from the replicas of the other nodes and the leader known by gossip.
-pub fn obstacle(us: NodeId, ours: &Holding, others: &[(NodeId, Holding)], led_by: Option<NodeId>) -> Option<Obstacle> {
+///
+/// `preferred` are the nodes that have reported a quorum, before any correction. One of them may still say that it leads. The others
+/// then defer to it, so it must not defer to their equal replicas.
+pub fn obstacle(
+    us: NodeId,
+    ours: &Holding,
+    others: &[(NodeId, Holding)],
+    led_by: Option<NodeId>,
+    preferred: &[NodeId],
+) -> Option<Obstacle> {
     if ours.sees_quorum {
         return Some(Obstacle::SeesQuorum);
     }
     if let Some(node) = others.iter().find(|(_, holding)| holding.sees_quorum).map(|(node, _)| *node).or(led_by) {
         return Some(Obstacle::ServedBy(node));
     }
-    let rank = |node: NodeId, holding: &Holding| (holding.last, Reverse(node));
+    let rank = |node: NodeId, holding: &Holding| (holding.last, preferred.contains(&node), Reverse(node));
     let (node, best) = others.iter().max_by_key(|(node, holding)| rank(*node, holding))?;
     (rank(*node, best) > rank(us, ours)).then_some(Obstacle::Further(*node, best.last))
 }
@@ -79,6 +88,13 @@ pub fn cannot_elect(voters: &[NodeId], holdings: &[(NodeId, Holding)]) -> bool {
     let is_voter = |(node, _): &&(NodeId, Holding)| voters.contains(node);
     // A replica outside `voters` may belong to a later membership.
     seeing.iter().all(is_voter) && blind.iter().any(is_voter) && seeing.len() * 2 <= voters.len()
+}
+
+/// True if so many of `voters` report that they see no quorum that the rest is no majority, whatever a leader says by gossip. The
+/// voters of one incarnation say nothing about another.
+pub fn rules_out_owner(voters: &[NodeId], holdings: &[(NodeId, Holding)]) -> bool {
+    let blind = holdings.iter().filter(|(node, holding)| voters.contains(node) && !holding.sees_quorum);
+    blind.count() * 2 >= voters.len() && holdings.windows(2).all(|pair| pair[0].1.incarnation == pair[1].1.incarnation)
 }
 
 /// Corrects replicas that see a quorum only because their list of voters is outdated: they count connected nodes that have left
@@ -164,7 +180,7 @@ mod tests {
     fn only_the_replica_that_has_most_is_recovered_and_of_equal_ones_only_one() {
         let asked = |us: u64, ours: Holding, others: &[(u64, Holding)]| {
             let others: Vec<_> = others.iter().map(|(node, holding)| (NodeId(*node), *holding)).collect();
-            obstacle(NodeId(us), &ours, &others, None)
+            obstacle(NodeId(us), &ours, &others, None, &[])
         };
         let further = |node, term, index| Some(Obstacle::Further(NodeId(node), LogId { term, index }));
         assert_eq!(asked(5, holding(3, 10), &[]), None);
@@ -179,10 +195,10 @@ mod tests {
     fn a_shard_that_somebody_serves_is_not_recovered() {
         let us = NodeId(5);
         let serving = Holding { sees_quorum: true, ..holding(1, 1) };
-        assert_eq!(obstacle(us, &serving, &[], None), Some(Obstacle::SeesQuorum));
+        assert_eq!(obstacle(us, &serving, &[], None, &[]), Some(Obstacle::SeesQuorum));
         let others = [(NodeId(1), holding(9, 9)), (NodeId(2), serving)];
-        assert_eq!(obstacle(us, &holding(3, 10), &others, None), Some(Obstacle::ServedBy(NodeId(2))));
-        assert_eq!(obstacle(us, &holding(3, 10), &[], Some(NodeId(8))), Some(Obstacle::ServedBy(NodeId(8))));
+        assert_eq!(obstacle(us, &holding(3, 10), &others, None, &[]), Some(Obstacle::ServedBy(NodeId(2))));
+        assert_eq!(obstacle(us, &holding(3, 10), &[], Some(NodeId(8)), &[]), Some(Obstacle::ServedBy(NodeId(8))));
     }
 
     #[test]

@@ -24,7 +24,9 @@ use crate::links::Links;
 use crate::recovery::halves::{Family, Halves};
 use crate::recovery::messages::{self, Positions};
 use crate::recovery::request::{Refusal, path_name};
-use crate::recovery::survey::{Holding, Obstacle, UnsplitHolding, cannot_elect, discount_outdated, obstacle, phrase};
+use crate::recovery::survey::{
+    Holding, Obstacle, UnsplitHolding, cannot_elect, discount_outdated, obstacle, phrase, rules_out_owner,
+};
 use crate::recovery::{self, ShardHistory, Survivor, founder};
 use crate::replicas::{Replicas, sees_quorum};
 use crate::service::owners::Owners;
@@ -166,18 +168,22 @@ async fn find(context: &Context, hosted: &Replica, asked: &Asked) -> Result<Loca
     let lacks_quorum = |node| holdings.iter().any(|(other, holding)| *other == node && !holding.sees_quorum);
     let may_own = |node, term| node != context.links.node && term >= survivor.last.term && !lacks_quorum(node);
     let has_owner = hosted.group.is_serving() || leader_among(context, shard, may_own).is_some();
-    if !has_owner && cannot_elect(&hosted.group.status().voters, &holdings) {
+    let voters = hosted.group.status().voters;
+    let preferred: Vec<NodeId> =
+        holdings.iter().filter(|(_, holding)| holding.sees_quorum).map(|(node, _)| *node).collect();
+    let is_ownerless = !has_owner || (!hosted.group.is_serving() && rules_out_owner(&voters, &holdings));
+    if is_ownerless && cannot_elect(&voters, &holdings) {
         holdings.iter_mut().for_each(|(_, holding)| holding.sees_quorum = false);
     }
     if !has_owner {
-        discount_outdated(&hosted.group.status().voters, &mut holdings);
+        discount_outdated(&voters, &mut holdings);
     }
     let led_by_silent = leader_among(context, shard, |node, _| asked.silent.contains(&node));
-    let obstacle = obstacle(context.links.node, &holdings[0].1, &holdings[1..], led_by_silent);
+    let obstacle = obstacle(context.links.node, &holdings[0].1, &holdings[1..], led_by_silent, &preferred);
     let local = context.replicas.holdings(&[shard]).await.into_iter().filter(|holding| holding.shard != shard);
     family.extend(local.map(|holding| (context.links.node, holding)));
     let (founded, count) = (context.links.shard_table.founded(), highest_count(context));
-    let is_voter = hosted.group.status().voters.contains(&context.links.node);
+    let is_voter = voters.contains(&context.links.node);
     let halves = Family { founded, count, holdings: &family }.plan(&holdings[0].1, is_voter);
     let silent = halves.as_ref().ok().and_then(|halves| silent_owner(context, halves.created(), asked));
     let obstacle = obstacle.or(halves.as_ref().err().copied()).or(silent);
