@@ -138,14 +138,15 @@ impl Shared {
     pub(super) fn sync(&self, heads: &generation::Heads) -> Result<(), Error> {
         self.retired.lock().retain(File::is_read);
         self.save_erasures()?;
+        let stamp = self.erasures.lock().stamp;
         let mut slot = self.copy.lock();
         if let Some(copy) = slot.0.as_ref().filter(|copy| copy.next.is_none()) {
-            match self.begin_read().and_then(|reading| copy.finish(&reading, heads)) {
+            match self.begin_read().and_then(|reading| copy.finish(&reading, heads, stamp)) {
                 Ok(()) => return self.replace(&mut slot),
                 Err(error) => slot.fail(self, &error),
             }
         }
-        self.with_database(|database| generation::sync(database, heads))?;
+        self.with_database(|database| generation::sync(database, heads, stamp))?;
         self.measure_allocation();
         Ok(())
     }
@@ -218,7 +219,7 @@ impl Copy {
     }
 
     /// Makes a whole copy durable, with these new heads.
-    fn finish(&self, reading: &Reading, heads: &generation::Heads) -> Result<(), Error> {
+    fn finish(&self, reading: &Reading, heads: &generation::Heads, erasures_stamp: u64) -> Result<(), Error> {
         let copied = self.file.begin_read()?;
         // The engine knows these numbers without counting. They reveal code that changes rows without noting them.
         for table in Table::of_generations() {
@@ -235,7 +236,7 @@ impl Copy {
         // Earlier checkpoints have written heads to the old file only.
         let mut all = file::shard_heads(reading)?;
         all.extend(heads.iter().map(|(shard, head)| (*shard, head.clone())));
-        generation::sync(&self.file.database, &all)
+        generation::sync(&self.file.database, &all, erasures_stamp)
     }
 }
 

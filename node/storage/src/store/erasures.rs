@@ -7,6 +7,9 @@
 //! The times are saved in a small [JSON file](crate::checked_json), before the checkpoint that makes an erasure durable. After a crash
 //! before that, the journal repeats the erasure. Only the oldest time is kept, so further erasures write nothing. Without a valid file,
 //! any of the others may have erased data.
+//!
+//! Each version of the file has a higher *stamp*, which checkpoints [note in the store](super::origin). A file with a lower one than the
+//! store's is an older copy, and counts as missing.
 
 use std::io;
 use std::sync::Arc;
@@ -44,6 +47,8 @@ pub(super) struct Erasures {
     kept_micros: Option<u64>,
     has_damaged_files: bool,
     has_foreign_files: bool,
+    /// The stamp of the last record that was written, or should have been; 0 if there is none.
+    pub(super) stamp: u64,
 }
 
 /// The erasures that some files still have. They leave in *rounds*, each of which covers those from before its beginning. Times are in
@@ -66,6 +71,9 @@ pub(super) struct Record {
     kept_micros: Option<u64>,
     /// False while the node could go back to a release that erases without updating this file.
     is_complete: bool,
+    /// The time of writing, or more if the clock has gone back.
+    #[serde(default)]
+    stamp: u64,
 }
 
 impl Store {
@@ -132,16 +140,25 @@ impl Shared {
         }
     }
 
-    /// Blocks.
-    pub(super) fn load_erasures(&self, disk: &dyn Disk) {
+    /// `stamp_min` is the stamp in the store. Blocks.
+    pub(super) fn load_erasures(&self, disk: &dyn Disk, stamp_min: u64) {
         if !self.config.tracks_erasures {
             return;
         }
-        let saved = Record::read(disk).inspect_err(|error| tracing::warn!(%error, "cannot read {FILE}")).ok().flatten();
-        let Record { store_micros, journal_micros, kept_micros, is_complete } = saved.unwrap_or_default();
+        let mut saved =
+            Record::read(disk).inspect_err(|error| tracing::warn!(%error, "cannot read {FILE}")).ok().flatten();
+        if saved.take_if(|saved| saved.stamp < stamp_min).is_some() {
+            tracing::warn!("{FILE} is older than the store, so all files are cleaned of erased data");
+        }
+        let Record { store_micros, journal_micros, kept_micros, is_complete, stamp } = saved.unwrap_or_default();
         let since = |later_micros| Backlog { later_micros, ..Backlog::default() };
-        *self.erasures.lock() =
-            Erasures { store: since(store_micros), journal: since(journal_micros), kept_micros, ..Erasures::default() };
+        *self.erasures.lock() = Erasures {
+            store: since(store_micros),
+            journal: since(journal_micros),
+            kept_micros,
+            stamp: stamp.max(stamp_min),
+            ..Erasures::default()
+        };
         *self.saved_erasures.lock() = saved;
         let is_new = self.queue.lock().is_new();
         if !is_complete && !is_new {
@@ -159,19 +176,23 @@ impl Shared {
         // A node that has just started may not know the cluster version yet.
         let is_complete =
             saved.is_some_and(|saved| saved.is_complete) || self.queue.lock().allows(ClusterVersion::COMPARISONS);
-        let Erasures { store, journal, kept_micros, .. } = *self.erasures.lock();
-        let record = Record {
+        let Erasures { store, journal, kept_micros, stamp, .. } = *self.erasures.lock();
+        let mut record = Record {
             store_micros: store.oldest_micros(),
             journal_micros: journal.oldest_micros(),
             kept_micros,
             is_complete,
+            stamp,
         };
         if *saved == Some(record) {
             return Ok(());
         }
         let Ok(disk) = self.disk() else { return Ok(()) };
+        record.stamp = self.seams.clock.wall_micros().max(stamp.saturating_add(1));
         let written = record.write(&*disk).inspect_err(|error| tracing::warn!(%error, "cannot write {FILE}"));
         *saved = written.is_ok().then_some(record);
+        // Not before the write, or a crash could leave the store ahead of a file that nobody has replaced.
+        self.erasures.lock().stamp = record.stamp;
         if written.is_err() && (store.is_pending() || journal.is_pending()) {
             // After a crash, an outdated file would hide erasures. A missing one has all files cleaned.
             disk.remove(FILE).map_err(failed)?;
@@ -225,16 +246,18 @@ mod tests {
 
     /// Stored sample.
     const SAMPLE: &str = r#"{
-  "checksum": "a85fb6fe",
+  "checksum": "86f02730",
   "store_micros": null,
   "journal_micros": 7,
   "kept_micros": 5,
-  "is_complete": true
+  "is_complete": true,
+  "stamp": 9
 }"#;
 
     #[test]
     fn a_record_has_these_bytes() {
-        let record = Record { store_micros: None, journal_micros: Some(7), kept_micros: Some(5), is_complete: true };
+        let record =
+            Record { store_micros: None, journal_micros: Some(7), kept_micros: Some(5), is_complete: true, stamp: 9 };
         assert_eq!(checked_json::encode(&record).unwrap(), SAMPLE.as_bytes());
         assert_eq!(checked_json::decode::<Record>(SAMPLE.as_bytes()).unwrap(), record);
     }

@@ -40,9 +40,11 @@ pub(super) fn stage(database: &Database, rows: &[FileRow]) -> Result<Written, Er
     Ok(written)
 }
 
-/// Makes everything written so far durable, together with `heads`, the new heads of their shards.
-pub(super) fn sync(database: &Database, heads: &Heads) -> Result<(), Error> {
+/// Makes everything written so far durable, together with `heads`, the new heads of their shards, and the stamp of the record
+/// of erasures.
+pub(super) fn sync(database: &Database, heads: &Heads, erasures_stamp: u64) -> Result<(), Error> {
     let transaction = file::begin_write(database, Durability::Immediate)?;
+    super::origin::raise_erasures_stamp(&transaction, erasures_stamp)?;
     if !heads.is_empty() {
         let mut table = transaction.open_table(Table::Shard.definition()).map_err(redb::Error::from)?;
         for (shard, head) in heads {

@@ -19,7 +19,7 @@ use super::place::Place;
 use super::queue::Queue;
 use super::stack::Stacks;
 use super::statistics::Counters;
-use super::{Config, Error, JournalFlushed, Lane, copy, generation, removal, split, sweep, usage};
+use super::{Config, Error, JournalFlushed, Lane, copy, generation, origin, removal, split, sweep, usage};
 use crate::disk::{Disk, FileSize};
 
 pub(super) struct Shared {
@@ -84,6 +84,7 @@ impl Shared {
             }
         }
         queue.set_has_marks(removal::first_prefix(&transaction)?.is_some());
+        let erasures_stamp = origin::erasures_stamp(&transaction)?;
         drop(transaction);
         sums.report_to(config.fatal.clone());
         let shared = Self {
@@ -108,7 +109,7 @@ impl Shared {
             seams,
         };
         shared.remove_copy()?;
-        shared.load_erasures(disk);
+        shared.load_erasures(disk, erasures_stamp);
         shared.look_at_disk();
         Ok(shared)
     }
