@@ -104,6 +104,11 @@ pub enum Error {
          with an empty data directory"
     )]
     Foreign { file: String },
+    #[error(
+        "the data directory has the identities of two nodes: {FILE} is that of {first}, and {COPY} that of {copy}. One of them \
+         was copied from another node's directory. Remove that file, and start this node again"
+    )]
+    TwoNodes { first: String, copy: String },
     #[error("{file} is not one of Berth's files, and this release needs that name: move it out of the data directory")]
     NameTaken { file: String },
     #[error(
@@ -177,8 +182,18 @@ impl Identity {
     }
 
     /// Reads the file, or its copy if that is damaged or missing. A layout that this program does not know is no damage.
+    ///
+    /// If the two name different nodes, only an operator can tell which is right: store and journal have no node id, and pods may
+    /// swap their addresses.
     fn read(disk: &dyn Disk) -> Result<Option<Self>, Error> {
         let found = Self::read_file(disk, FILE);
+        if let Ok(Some(first)) = &found
+            && let Ok(Some(copy)) = Self::read_file(disk, COPY)
+            && first.node != copy.node
+        {
+            let named = |identity: &Self| format!("node {} at {}", identity.node, identity.address);
+            return Err(Error::TwoNodes { first: named(first), copy: named(&copy) });
+        }
         if matches!(found, Ok(None) | Err(Error::Disk(_) | Error::Damaged(_)))
             && let Ok(Some(copy)) = Self::read_file(disk, COPY)
         {
