@@ -6,8 +6,10 @@ Each scenario passes if no document is lost or wrong, and the cluster heals or s
 
 import argparse
 import contextlib
+import json
 import random
 import re
+import shlex
 import shutil
 import signal
 import subprocess
@@ -174,6 +176,76 @@ def zeroed_end(programs: str) -> None:
         cluster.wait("the late documents are served", lambda: cluster.serves(late))
 
 
+def two_damaged_journals(programs: str) -> None:
+    """Two journals are damaged, and the sound node still says that it leads a shard. `berth recover` offers each shard on one node."""
+    with started(programs, {"BERTH_STORE__CHECKPOINT_INTERVAL": "1s"}) as cluster:
+        # The stores get all entries, so the three replicas will be equal. The damaged ones have the lower ids.
+        time.sleep(4)
+        damaged = sorted(cluster.nodes, key=lambda node: node.identity()["node"])[:2]
+        for node in damaged:
+            node.pause()
+        for node in damaged:
+            node.kill()
+            overwrite(node, "log.*", 7, flip)
+        for node in damaged:
+            node.start()
+        cluster.wait("both say what they wait for", lambda: cluster.check().stdout.count("no sound majority") == 2)
+
+        def is_offered_once() -> bool:
+            lost = [shard for node in cluster.nodes for shard in ask(node.admin, "GET", "/v1/recovery").json()["shards"]]
+            obstacles = [shard["obstacle"] for shard in lost if shard["obstacle"]]
+            assert sorted(shard["shard"] for shard in lost if shard["confirm"]) == ["0", "1", "2", "system"], obstacles
+            assert all(obstacle.startswith("recover it on node") for obstacle in obstacles), obstacles
+            return True
+
+        until("each shard is offered on one node", is_offered_once, 20)
+        for node in cluster.nodes:
+            words = [f"{programs}/berth", "recover", "--url", "http://{}:{}".format(*node.admin)]
+            if offer := re.search("--confirm .*", subprocess.run(words, capture_output=True, text=True).stdout):
+                subprocess.run(words + shlex.split(offer[0]), capture_output=True)
+        cluster.heals(*damaged)
+
+
+def older_record_of_erasures(programs: str) -> None:
+    """A record from before an erasure is put back. The node cleans its files all the same, but not after an ordinary restart."""
+    with Supervised(Shape(programs, nodes=1, shards=1)) as cluster:
+        node, record = cluster.nodes[0], Path(cluster.nodes[0].data, "erasures.json")
+        cluster.put([0, 1])
+        until("the record is complete", lambda: record.exists() and json.loads(record.read_bytes())["is_complete"])
+        node.stop(signal.SIGINT)
+        older = record.read_bytes()
+        node.start()
+        cluster.wait("it serves", lambda: cluster.serves([1]))
+        assert metric(node.admin, "berth_node_erasure_age_seconds") == 0
+        cluster.delete("document", "0", erase=True)
+        node.stop(signal.SIGINT)
+        record.write_bytes(older)
+        node.start()
+        cluster.wait("it serves", lambda: cluster.serves([1]))
+        assert mark(0).encode() in Path(node.data, "log.0").read_bytes()
+        assert metric(node.admin, "berth_node_erasure_age_seconds") > 0, "the erasure is forgotten"
+
+
+def identity_of_a_neighbour(programs: str) -> None:
+    """Either identity file is replaced by a neighbour's. The node changes neither, and starts once the wrong one is removed."""
+    with Supervised(Shape(programs, shards=1)) as cluster:
+        node, neighbour = cluster.nodes[:2]
+        ours, theirs = node.identity()["node"], neighbour.identity()["node"]
+        paths = [Path(node.data, "identity.json"), Path(node.data, "identity.copy.json")]
+        for path in paths:
+            node.stop(signal.SIGINT)
+            shutil.copy(Path(neighbour.data, path.name), path)
+            before = [each.read_bytes() for each in paths]
+            node.start()
+            assert node.wait() != 0 and [each.read_bytes() for each in paths] == before, "an identity is overwritten"
+            assert all(text in node.log_tail(1) for text in ("identities of two nodes", ours, theirs)), node.log_tail()
+            path.unlink()
+            node.kill()
+            node.start()
+            cluster.wait("it is ready", lambda: ask(node.admin, "GET", "/readyz").status == 200)
+            assert [json.loads(each.read_bytes())["node"] for each in paths] == [ours, ours]
+
+
 def failed_read(programs: str) -> None:
     """An owner's reads fail for a moment. It ends, and finds its store sound."""
     with started(programs, SMALL) as cluster:
@@ -318,6 +390,9 @@ SCENARIOS = [
     flipped_stores,
     flipped_files,
     zeroed_end,
+    two_damaged_journals,
+    older_record_of_erasures,
+    identity_of_a_neighbour,
     failed_read,
     hanging_reads,
     common_pauses,
