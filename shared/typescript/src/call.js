@@ -42,6 +42,7 @@ import { HELD } from "./socket.js";
  * @property {boolean} [isReplaced]
  * @property {boolean} [isSent]
  * @property {boolean} [isUnsure] A watch may show its effect before the next news.
+ * @property {boolean} [isOvertaken] The results that have come with an earlier command's answer may have its effect.
  * @property {number} [version] It was accepted.
  * @property {string} [id] The id that a creation has generated.
  * @property {boolean} [settles] Whether a frame is going to settle it.

@@ -10,6 +10,7 @@ export class BerthError extends Error {
 
 export class RefusedError extends BerthError {
   name = "RefusedError";
+  replayed = false;
 
   /** @param {import("./index.js").Problem} problem */
   constructor(problem) {

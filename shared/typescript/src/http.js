@@ -163,6 +163,7 @@ export function refusalOf({ status, headers, body }, member) {
   // Browsers show a redirect as status 0.
   const detail = status < 400 ? "the answer is a redirect" : "the answer does not come from a gateway's API";
   const failure = Failure.refused({ detail: `${detail}; check the client's url and any proxy`, ...document, status });
+  failure.isReplayed = headers.get("idempotency-replayed") === "true";
   const seconds = headers.get("retry-after") ?? "";
   if (/^\d+$/.test(seconds)) failure.retryAfterMs = Math.min(Number(seconds) * 1000, RETRY_AFTER_MAX_MS);
   return failure;

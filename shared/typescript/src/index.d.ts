@@ -77,7 +77,8 @@ export interface Options {
   token?: string | (() => string | undefined | Promise<string | undefined>);
   /**
    * Returns the unchanging id of the user who is signed in, or nothing. While that stays the same, a missing or failing token is
-   * only an outage, and the data stays. It needs a `token` function.
+   * only an outage, and the data stays. After a sign-out, waiting commands are hidden until that user or another one signs in. It
+   * needs a `token` function.
    */
   user?: () => string | null | undefined;
   /**
@@ -674,6 +675,8 @@ export class RefusedError extends BerthError {
   readonly status: number;
   readonly code: string | undefined;
   readonly problem: Problem;
+  /** True if this refusal was already stored under the command's idempotency key. Only another key gets a new decision. */
+  readonly replayed?: boolean;
 }
 
 /** No gateway has answered in time. A `RefusedError` that `isRetryable` is one too. This call has not applied a command. */

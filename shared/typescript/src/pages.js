@@ -13,7 +13,7 @@ import { WATCHES } from "./watch.js";
 /** @typedef {import("./index.js").Page} Result */
 /** @typedef {import("./index.js").Pages} Pages */
 /** @typedef {{ cursor?: string, through?: string, limit: number, states?: boolean }} Range */
-/** @typedef {WeakMap<object, number>} Lengths The number of rows that each user has had, by tenure. */
+/** @typedef {WeakMap<object, Pages>} Lengths The last confirmed list that each user has had, by tenure. */
 /** @typedef {import("./index.js").PagesOptions & { [LENGTHS]?: Lengths }} Options */
 /**
  * @typedef {object} Part A watched range.
@@ -79,6 +79,8 @@ class List {
   /** The number of reloads since the list was last whole. */
   #reloads = 0;
   #lengths;
+  /** @type {Pages | undefined} What it has had before, while it is being loaded again. */
+  #former;
   /** @type {OptimisticRows | undefined} */
   #optimistic;
 
@@ -119,7 +121,7 @@ class List {
     const { transport, watches, kind } = this.#source;
     const waiting = [...transport.outbox.expected].filter((command) => command.kind === kind);
     const restart = () => [...this.#parts, ...(this.#change?.parts ?? [])].forEach(({ entry }) => entry && watches.restart(entry));
-    const rows = (this.#optimistic = new OptimisticRows(apply, waiting, restart));
+    const rows = (this.#optimistic = new OptimisticRows(apply, waiting, restart, () => this.#changed()));
     const stop = transport.outbox.observe(kind, (command) => [rows.note(command), this.#changed()]);
     onAbort(this.#watcher.signal, () => [stop(), rows.clear()]);
   }
@@ -129,9 +131,22 @@ class List {
     const tenure = this.#source.transport.credentials.last?.tenure;
     this.#cancel();
     this.#parts.splice(0).forEach((part) => part.stop());
-    const length = (tenure && this.#lengths.get(tenure)) ?? 0;
-    [this.#wanted, this.#loaded, this.#isLoading] = [Math.ceil(length / this.#size) || 1, 0, true];
+    this.#former = tenure && this.#lengths.get(tenure);
+    [this.#wanted, this.#loaded, this.#isLoading] = [this.#formerPages, 0, true];
     this.#plan();
+  }
+
+  get #formerPages() {
+    return Math.ceil((this.#former?.rows.length ?? 0) / this.#size) || 1;
+  }
+
+  /** Rows move and new ones arrive while the pages are loaded again, so the same number of pages may not reach as far. */
+  #fallsShort() {
+    const former = this.#former?.rows ?? [];
+    if (!this.#hasMore || this.#loaded >= this.#formerPages + SPLITS_MAX) return false;
+    const [ids, last] = [this.#shown().rows, this.#parts.at(-1)?.result?.entities ?? []].map((rows) => new Set(rows.map(({ id }) => id)));
+    // A missing row may also be gone, so the search ends with the first page that has none of the former rows.
+    return ids.size < former.length || (former.some(({ id }) => !ids.has(id)) && former.some(({ id }) => last.has(id)));
   }
 
   /** @param {Range} range */
@@ -197,13 +212,15 @@ class List {
     if (this.#change === undefined) this.#plan();
     // A part that has been replaced takes its outage with it.
     this.#report();
-    this.#isLoading &&= this.#loaded < this.#wanted;
+    this.#isLoading &&= this.#loaded < this.#wanted || (this.#former !== undefined && this.#change !== undefined);
+    if (!this.#isLoading) this.#former = undefined;
     if (!this.#hasNews) return;
     const confirmed = !this.#isLoading && this.#parts.every((part) => this.#isWhole(part)) ? this.#shown() : undefined;
     const tenure = this.#source.transport.credentials.last?.tenure;
-    if (confirmed && tenure) this.#lengths.set(tenure, confirmed.rows.length);
+    if (confirmed && tenure) this.#lengths.set(tenure, confirmed);
     if (confirmed) [this.#hasNews, this.#reloads] = [false, 0];
-    const list = this.#optimistic ? this.#optimistic.add(confirmed, this.#parts.flatMap(({ entry }) => entry ?? [])) : confirmed;
+    const mayGoBack = this.#change?.purpose === "split" && this.#change.old.some(({ entry }) => !entry?.isFramed);
+    const list = this.#optimistic ? this.#optimistic.add(confirmed, this.#parts.flatMap(({ entry }) => entry ?? []), mayGoBack) : confirmed;
     if (list) this.#watcher.emit(list);
   };
 
@@ -213,9 +230,13 @@ class List {
       return this.#begin("middle", [full], [{ ...full.range, limit: Math.ceil(full.result.entities.length / 2) || 1, states: false }]);
     }
     if (this.#loaded > 0 && !this.#hasMore) this.#wanted = this.#loaded;
+    if (this.#former && !this.#hasOnePage && this.#wanted === this.#loaded && this.#fallsShort()) this.#wanted += 1;
     if (this.#wanted === this.#loaded) return;
     const last = this.#parts.at(-1);
-    if (!this.#hasOnePage) {
+    if (!this.#hasOnePage && this.#former?.hasMore === false && this.#loaded + 1 === this.#wanted) {
+      // A list that has reached the end of its query does so again.
+      this.#begin("more", [], [this.#between(last?.range.through, undefined)]);
+    } else if (!this.#hasOnePage) {
       this.#begin("end", [], [{ cursor: last?.range.through, limit: this.#size, states: false }]);
     } else if ((last?.range.limit ?? 0) < LIMIT_MAX) {
       this.#begin("more", this.#parts, [{ limit: Math.min(this.#size * this.#wanted, LIMIT_MAX) }]);

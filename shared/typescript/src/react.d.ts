@@ -209,7 +209,7 @@ export interface FailedRun<Kind extends KindShape = AnyKind, Body = unknown> {
   body: Body;
   error: Error | undefined;
   rejected: Reason<Kind> | undefined;
-  /** Repeats this run with its idempotency key, unless it has been dealt with. */
+  /** Repeats this run, unless it has been dealt with. It has at most one effect. */
   retry: () => Promise<Outcome<Kind> | undefined>;
   /** Forgets this run. */
   dismiss: () => void;
@@ -231,7 +231,7 @@ export interface CommandState<Kind extends KindShape = AnyKind, Success = Accept
   error: Error | undefined;
   /**
    * Repeats in order the runs that `error` stands for, or else those whose errors are retryable, or else the latest run. Each keeps
-   * its idempotency key, so it has at most one effect. The result is the outcome of the last.
+   * its idempotency key, unless a 403 is stored under that, so it has at most one effect. The result is the outcome of the last.
    */
   retry: () => Promise<Outcome<Kind, Success> | undefined>;
   /** Forgets the outcome and the failed runs. */

@@ -35,6 +35,8 @@ export class Failure extends Error {
   lacksToken = false;
   /** True if the server's certificate was refused. */
   isUntrusted = false;
+  /** True if the refusal is the outcome that is stored under the command's key. */
+  isReplayed = false;
 
   /**
    * @param {"unreached" | "lost" | "refused"} kind After "unreached", nothing was sent. After "lost", anything may have been.
@@ -89,7 +91,8 @@ export class Failure extends Error {
   toError() {
     if (this.cause instanceof UserChangedError && this.kind === "unreached") return this.cause;
     if (this.isUntrusted) return new MisconfiguredError(this.message, { cause: this.cause });
-    return this.problem ? new RefusedError(this.problem) : new UnavailableError(this.message, { cause: this.cause });
+    if (this.problem === undefined) return new UnavailableError(this.message, { cause: this.cause });
+    return Object.assign(new RefusedError(this.problem), { replayed: this.isReplayed });
   }
 }
 
@@ -146,9 +149,18 @@ export class Retry {
   conclude(error, idempotencyKey) {
     const { code = "", outcome = undefined } = error instanceof RefusedError ? error.problem : {};
     const isSettled = outcome === undefined ? SETTLED.includes(code) : outcome === "settled";
-    if (idempotencyKey === undefined || !this.isUnknown || isSettled) return error;
+    if (idempotencyKey === undefined || !this.isUnknown || isSettled || isForbiddenForGood(error)) return error;
     return new UnknownOutcomeError(idempotencyKey, error);
   }
+}
+
+/**
+ * Returns true if an access rule's refusal is stored under a command's key. No attempt with that key has had an effect, or will have.
+ * Any other 403 may have come before the check of the key.
+ * @param {unknown} error
+ */
+export function isForbiddenForGood(error) {
+  return error instanceof RefusedError && error.code === "forbidden" && error.replayed;
 }
 
 /**

@@ -52,6 +52,8 @@ export class Credentials {
   session;
   /** @type {Grant | undefined} The previous user, while the function returns no token. */
   #absent;
+  /** @type {string | undefined} What the `user` function has called that user. */
+  #absentName;
   /** @type {string | undefined} The latest answer of the `user` function. */
   #userName;
   /** True if a token has told of another user before that function has. */
@@ -351,7 +353,9 @@ export class Credentials {
     if (last?.token && !wasDue) this.#previous = { subject: userOf(last.token) ?? last.token, userName: before };
     this.#abandon();
     this.#reusableUntil = -Infinity;
-    this.#grant(undefined);
+    if (name === undefined && !wasDue) this.#absentName = before;
+    // A returning user's old token only tells who that is. Requests wait for the token function, as in any outage.
+    this.#grant(name !== undefined && name === this.#absentName ? this.#absent?.token : undefined);
   }
 
   /** @param {string | undefined} token */
@@ -396,18 +400,20 @@ export class Credentials {
     const mayBeSame = isOpaque && last?.isOpaque;
     const isFirst = Boolean(token && isNamed && (last?.isAwaited || (last?.isOpaque && !hasSubject)));
     const isRenewal = last && (name === last.name || isFirst || (mayBeSame && (last.isRefused || this.#mints)));
-    const returning = token && this.#absent?.name === name ? this.#absent : undefined;
-    const absent = token || this.#user ? undefined : (this.#absent ?? (last?.token ? last : undefined));
+    const returning = this.#absent?.name === name || (token && this.#absent?.token === token) ? this.#absent : undefined;
+    const absent = token || isNamed ? undefined : (this.#absent ?? (last?.token || last?.isAwaited ? last : undefined));
     const ended = [last, this.#absent].filter((each) => each && !isRenewal && each !== absent && each !== returning);
     if (last && !isRenewal && !mayBeSame) this.session = returning?.session ?? new Session(undefined);
     const tenure = isRenewal ? last.tenure : (returning?.tenure ?? new Tenure());
     const isAwaited = !token && isNamed;
     const marks = { isOpaque, isRefused: false, isAwaited, standsIn: absent !== undefined };
     const grant = (this.last = { token, name, ...marks, edition: last?.edition ?? 0, tenure, session: this.session });
-    this.#isNameDue ||= isNamed && hasSubject && !isRenewal;
+    this.#isNameDue ||= isNamed && hasSubject && !isRenewal && !returning;
     [this.#absent, tenure.isAway] = [absent, false];
     if (absent) absent.tenure.isAway = true;
-    if (last && returning) last.tenure.heir = grant;
+    else this.#absentName = undefined;
+    // If the `user` function has said that nobody was signed in, anybody may have made the anonymous calls.
+    if (last && returning && !this.#user) last.tenure.heir = grant;
     for (const each of ended) each?.tenure.abort(new UserChangedError());
     // An opaque token may have been refused because its user has signed out, so the data goes even if calls go on.
     if (last && name !== last.name && !isFirst && !(isRenewal && this.#mints)) this.#notify(new UserChangedError());

@@ -365,6 +365,8 @@ export class Socket {
     const pending = /** @type {Pending} */ (this.#requests.get(id));
     const version = stored ?? (status < 300 ? body?.version : undefined);
     if (version !== undefined) pending.progress?.({ version, id: body?.id });
+    else if (body?.outcome === "unknown") pending.progress?.({ isUnsure: true });
+    if (updates.length > 0) this.#requests.forEach((other) => other !== pending && other.progress?.({ isOvertaken: true }));
     for (const update of updates) this.#subscriptions.get(update.id)?.(update);
     if (settled) pending.progress?.({ hasSettled: "queries" });
     if (settles && !this.#isRetired) pending.settling ??= this.#awaitFrame(id, pending);

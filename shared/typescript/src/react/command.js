@@ -3,6 +3,7 @@
 import { CLAIM, Claim } from "../claim.js";
 import { BerthError, UserChangedError } from "../errors.js";
 import { randomHex, stringifyJson } from "../json.js";
+import { isForbiddenForGood } from "../retry.js";
 
 /** @typedef {import("../react.js").Outcome} Outcome */
 /** @typedef {import("../react.js").FailedRun} FailedRun */
@@ -10,7 +11,7 @@ import { randomHex, stringifyJson } from "../json.js";
 /** @typedef {import("../index.js").CommandOptions} CommandOptions */
 /** @typedef {CommandOptions & { [CLAIM]: Claim }} Claimed The claim keeps a `retry` from running as another user. */
 /** @typedef {Pick<FailedRun, "kind" | "id" | "command">} Target */
-/** @typedef {{ number: number, owner: CommandStore, body: unknown, options: Claimed, isOutdated?: boolean }} Run */
+/** @typedef {{ number: number, owner: CommandStore, body: unknown, options: Claimed, isKeyMade: boolean, isOutdated?: boolean }} Run */
 /**
  * @typedef {object} Kept A failed run.
  * @property {Run} run
@@ -143,7 +144,7 @@ export class CommandStore {
     this.#runs.remove(({ run }) => hasTag(run) || (run.options.idempotencyKey === claimed.idempotencyKey && this.#isLike(run)));
     const past = this.#failed().filter((each) => !each.isPast && (!mayPass(each) || textOf(each.run.body) === textOf(body)));
     if (past.length > 0) this.#moveOn(past);
-    return this.#run({ number: (this.#runs.count += 1), owner: this, body, options: claimed }, false);
+    return this.#run({ number: (this.#runs.count += 1), owner: this, body, options: claimed, isKeyMade: claimed.idempotencyKey !== options.idempotencyKey }, false);
   };
 
   retry = async () => {
@@ -180,13 +181,13 @@ export class CommandStore {
   }
 
   /** @param {Run} run */
-  #repeat({ number, body, options }) {
+  #repeat({ number, body, options, isKeyMade }) {
     this.#runs.remove(({ run }) => run.number === number);
     // A signal that has ended the first run would end this one at once.
     const signal = options.signal?.aborted ? undefined : options.signal;
     const heir = options[CLAIM].tenure?.heir;
     const claim = heir ? Object.assign(new Claim(), { grant: heir }) : options[CLAIM];
-    return this.#run({ number, owner: this, body, options: { ...options, signal, [CLAIM]: claim } }, true);
+    return this.#run({ number, owner: this, body, options: { ...options, signal, [CLAIM]: claim }, isKeyMade }, true);
   }
 
   /**
@@ -197,8 +198,14 @@ export class CommandStore {
     this.#runs.running.add((this.#latest = run));
     this.#running.add(run);
     this.#show({ outcome: undefined });
-    /** @type {Outcome} */
-    const outcome = await this.#send(run.body, run.options, isRetry).catch((error) => ({ ok: false, error }));
+    /** @type {() => Promise<Outcome>} */
+    const send = () => this.#send(run.body, run.options, isRetry).catch((error) => ({ ok: false, error }));
+    let outcome = await send();
+    // The user may have got the right since, but this key would be refused until it expires.
+    if (isRetry && run.isKeyMade && !run.isOutdated && isForbiddenForGood(outcome.error)) {
+      run.options = { ...run.options, idempotencyKey: nextKey(run.options.idempotencyKey) };
+      outcome = await send();
+    }
     this.#runs.running.delete(run);
     this.#running.delete(run);
     // The next user may learn that the change has stopped a run, but nothing that a gateway has answered, and no body.
@@ -261,6 +268,12 @@ function tenureOf({ options }) {
  */
 function mayPass({ run, shown: { error } }) {
   return error instanceof BerthError && error.isRetryable && !run.options.signal?.aborted;
+}
+
+/** A key has only one successor, so that two retries at once have one effect. */
+function nextKey(key = "") {
+  const [first, count = 0] = key.split("-");
+  return `${first}-${Number(count) + 1}`;
 }
 
 /** @param {unknown} body */
