@@ -227,3 +227,56 @@ tests:
               runbook: >-
                 Do not restart or scale nodes. Ask the admin port of a node for /v1/cluster/hashes, which names the shard and the nodes that differ.
                 Save the logs and the data folders of these nodes, and report it as a bug of Berth.
+
+  - name: an outage of two minutes raises the alert while it lasts
+    interval: 15s
+    input_series:
+      - {series: 'berth_gateway_outcomes_total{namespace="default", service="berth-admin", outcome="ok"}', values: 0+1000x40 40000x7 41000+1000x80}
+      - {series: 'berth_gateway_outcomes_total{namespace="default", service="berth-admin", outcome="failed"}', values: 0x40 1000+1000x7 8000x80}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="BerthRequestsFail", alertstate="firing"})
+        eval_time: 10m
+      - expr: count(ALERTS{alertname="BerthRequestsFail", alertstate="firing"})
+        eval_time: 12m
+        exp_samples: [{labels: "{}", value: 1}]
+      - expr: count(ALERTS{alertname="BerthRequestsFail", alertstate="firing"})
+        eval_time: 14m
+        exp_samples: [{labels: "{}", value: 1}]
+      - expr: count(ALERTS{alertname="BerthRequestsFail", alertstate="firing"})
+        eval_time: 18m
+
+  - name: a short outage raises no alert afterwards, although a few requests always fail
+    interval: 15s
+    input_series:
+      - {series: 'berth_gateway_outcomes_total{namespace="default", service="berth-admin", outcome="ok"}', values: 0+1000x120}
+      - {series: 'berth_gateway_outcomes_total{namespace="default", service="berth-admin", outcome="failed"}', values: 0+1x40 1040 2040 3040+1x78}
+    promql_expr_test:
+      - expr: count(max_over_time(ALERTS{alertname="BerthRequestsFail", alertstate="firing"}[30m]))
+        eval_time: 30m
+
+  - name: rare requests that all fail raise the alert, and it stays
+    interval: 1m
+    input_series:
+      - {series: 'berth_gateway_outcomes_total{namespace="default", service="berth-admin", outcome="ok"}', values: 0x30}
+      - {series: 'berth_gateway_outcomes_total{namespace="default", service="berth-admin", outcome="failed"}', values: 0 0 1 1 1 2 2 2 3 3 3 4 4 4 5 5 5}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="BerthRequestsFail", alertstate="firing"})
+        eval_time: 4m
+      - expr: count(ALERTS{alertname="BerthRequestsFail", alertstate="firing"})
+        eval_time: 5m
+        exp_samples: [{labels: "{}", value: 1}]
+      - expr: count(ALERTS{alertname="BerthRequestsFail", alertstate="firing"})
+        eval_time: 7m
+        exp_samples: [{labels: "{}", value: 1}]
+      - expr: count(ALERTS{alertname="BerthRequestsFail", alertstate="firing"})
+        eval_time: 16m
+        exp_samples: [{labels: "{}", value: 1}]
+
+  - name: seven minutes of overload raise no alert afterwards
+    interval: 1m
+    input_series:
+      - {series: 'berth_gateway_outcomes_total{namespace="default", service="berth-admin", outcome="ok"}', values: 0+1000x30}
+      - {series: 'berth_gateway_outcomes_total{namespace="default", service="berth-admin", outcome="overloaded"}', values: 0x5 1000+1000x6 7000x18}
+    promql_expr_test:
+      - expr: count(max_over_time(ALERTS{alertname="BerthRequestsRefused", alertstate="firing"}[30m]))
+        eval_time: 30m

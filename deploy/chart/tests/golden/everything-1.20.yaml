@@ -1110,8 +1110,8 @@ spec:
             description: "{{ $labels.pod }} has not archived the writes of the last {{ $value | humanizeDuration }}. They would be lost with all disks."
             findings: archive-behind
             runbook: >-
-              Its log or `berth status` names the reason: the storage does not answer or refuses the credentials, the nodes do not see the same
-              folder, or another cluster uses the same URL. Writers notice nothing, and what is missing is archived as soon as the storage takes it.
+              `berth status` names the cause once a request to the storage has failed, and the node's log has the details. Writers notice nothing,
+              and what is missing is archived as soon as the storage takes it. See "The lag is high" in shared/manual/operate/backup.md.
         - alert: BerthGatewayWithoutNodes
           expr: berth_gateway_nodes_connected{namespace="default", service="berth-admin"} == 0
           for: 1m
@@ -1123,17 +1123,30 @@ spec:
               Its log names the reason. Check that node pods run, that the nodes' headless Service lists their addresses, that a NetworkPolicy lets the
               gateway reach port 7400, and that nodes and gateways have the same cluster id and peer secret or certificates.
         - alert: BerthRequestsFail
-          # The second half is for gateways of release 0.3.0 and earlier.
+          # It begins only if the share was too high a minute ago, and is so in the latest scrape. `for` would let it begin after an outage,
+          # which stays in the range for five minutes. The second half of each part is for gateways of release 0.3.0 and earlier.
           expr: |
-            sum(rate(berth_gateway_outcomes_total{namespace="default", service="berth-admin", outcome=~"failed|abandoned"}[5m]))
-              / sum(rate(berth_gateway_outcomes_total{namespace="default", service="berth-admin"}[5m])) > 0.01
-            or sum(rate(berth_gateway_requests_total{namespace="default", service="berth-admin", status=~"500|503|504"}[5m]))
-              / sum(rate(berth_gateway_requests_total{namespace="default", service="berth-admin"}[5m])) > 0.01
-          for: 5m
+            (
+              sum(rate(berth_gateway_outcomes_total{namespace="default", service="berth-admin", outcome=~"failed|abandoned"}[5m]))
+                / sum(rate(berth_gateway_outcomes_total{namespace="default", service="berth-admin"}[5m])) > 0.01
+              or sum(rate(berth_gateway_requests_total{namespace="default", service="berth-admin", status=~"500|503|504"}[5m]))
+                / sum(rate(berth_gateway_requests_total{namespace="default", service="berth-admin"}[5m])) > 0.01
+            ) and (
+              sum(rate(berth_gateway_outcomes_total{namespace="default", service="berth-admin", outcome=~"failed|abandoned"}[5m] offset 1m))
+                / sum(rate(berth_gateway_outcomes_total{namespace="default", service="berth-admin"}[5m] offset 1m)) > 0.01
+              or sum(rate(berth_gateway_requests_total{namespace="default", service="berth-admin", status=~"500|503|504"}[5m] offset 1m))
+                / sum(rate(berth_gateway_requests_total{namespace="default", service="berth-admin"}[5m] offset 1m)) > 0.01
+            ) and (
+              sum(irate(berth_gateway_outcomes_total{namespace="default", service="berth-admin", outcome=~"failed|abandoned"}[5m]))
+                / sum(irate(berth_gateway_outcomes_total{namespace="default", service="berth-admin"}[5m])) > 0.01
+              or sum(irate(berth_gateway_requests_total{namespace="default", service="berth-admin", status=~"500|503|504"}[5m]))
+                / sum(irate(berth_gateway_requests_total{namespace="default", service="berth-admin"}[5m])) > 0.01
+              or count(ALERTS{alertname="BerthRequestsFail", alertstate="firing"})
+            )
           labels: {severity: critical}
           annotations:
             summary: Requests fail.
-            description: "{{ $value | humanizePercentage }} of all requests have failed, or hung until their clients gave up, for 5 minutes."
+            description: "{{ $value | humanizePercentage }} of the requests of the last 5 minutes have failed, or hung until their clients gave up."
             findings: requests-fail
             runbook: >-
               503 means that a shard has no owner: see BerthShardsWithoutOwner. 504 means that a node did not answer in time: compare the nodes' processor time
@@ -1142,9 +1155,9 @@ spec:
         - alert: BerthCommandsSlow
           expr: |
             histogram_quantile(0.99, sum by (le) (
-              rate(berth_gateway_request_seconds_bucket{namespace="default", service="berth-admin", route="command"}[5m]))) > 1
+              rate(berth_gateway_request_seconds_bucket{namespace="default", service="berth-admin", route="command"}[2m]))) > 1
             or histogram_quantile(0.99, sum by (le) (
-              rate(berth_gateway_grpc_call_seconds_bucket{namespace="default", service="berth-admin", method="berth.v1.Entities/Execute"}[5m]))) > 1
+              rate(berth_gateway_grpc_call_seconds_bucket{namespace="default", service="berth-admin", method="berth.v1.Entities/Execute"}[2m]))) > 1
           for: 10m
           labels: {severity: warning}
           annotations:
@@ -1157,10 +1170,10 @@ spec:
         - alert: BerthRequestsRefused
           # The second half is for gateways of release 0.3.0 and earlier.
           expr: |
-            sum(rate(berth_gateway_outcomes_total{namespace="default", service="berth-admin", outcome="overloaded"}[5m]))
-              / sum(rate(berth_gateway_outcomes_total{namespace="default", service="berth-admin"}[5m])) > 0.05
-            or sum(rate(berth_gateway_requests_total{namespace="default", service="berth-admin", status="429"}[5m]))
-              / sum(rate(berth_gateway_requests_total{namespace="default", service="berth-admin"}[5m])) > 0.05
+            sum(rate(berth_gateway_outcomes_total{namespace="default", service="berth-admin", outcome="overloaded"}[2m]))
+              / sum(rate(berth_gateway_outcomes_total{namespace="default", service="berth-admin"}[2m])) > 0.05
+            or sum(rate(berth_gateway_requests_total{namespace="default", service="berth-admin", status="429"}[2m]))
+              / sum(rate(berth_gateway_requests_total{namespace="default", service="berth-admin"}[2m])) > 0.05
           for: 10m
           labels: {severity: warning}
           annotations:
@@ -1240,8 +1253,8 @@ spec:
               next event, or once the kind's STATE_VERSION is raised.
         - alert: BerthCredentialsRefused
           expr: |
-            sum(rate(berth_gateway_auth_refusals_total{namespace="default", service="berth-admin"}[5m]))
-              + (sum(rate(berth_node_auth_refusals_total{namespace="default", service="berth-nodes"}[5m])) or vector(0)) > 1
+            sum(rate(berth_gateway_auth_refusals_total{namespace="default", service="berth-admin"}[2m]))
+              + (sum(rate(berth_node_auth_refusals_total{namespace="default", service="berth-nodes"}[2m])) or vector(0)) > 1
           for: 15m
           labels: {severity: warning}
           annotations:
