@@ -125,7 +125,7 @@ impl Machine {
     }
 
     /// True if a script has left work for later, which never comes.
-    fn has_jobs(&self) -> bool {
+    pub(crate) fn has_jobs(&self) -> bool {
         self.context.runtime().is_job_pending()
     }
 

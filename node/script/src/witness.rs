@@ -47,6 +47,10 @@ impl Witness {
         let machine = self.loaded.take_if(|_| is_known).map_or_else(|| self.fresh(), Ok)?;
         for _ in 0..2 {
             let again = machine.invoke(decision, Asking::confirming(exchanges.to_vec()), self.time_max);
+            // A promise is a mistake of its own, which the first run has yet to be checked for.
+            if !is_spent(&again) && machine.has_jobs() {
+                return again.output.map(drop);
+            }
             // The limits apply to the first run only.
             if !is_spent(&again)
                 && !again.output.as_ref().is_ok_and(|again| is_alike(again, output, machine.has_drawn()))
