@@ -16,6 +16,8 @@ INDEXES = '[{kind = "document", on = ["code"]}]'
 READS = ["", "?consistency=stale", "?version=1", "/events", "/events?consistency=stale"]
 COLLECTIONS = ["/v1/entities/document?include=state", "/v1/entities/document?order=code", "/v1/totals/document?group=code"]
 PATHS = [f"/v1/entities/document/{entity}{read}" for entity in IDS for read in READS] + COLLECTIONS
+# Release 0.1.0 has neither past states nor queries.
+EARLIEST_PATHS = [path for path in PATHS if path not in COLLECTIONS and "version=" not in path]
 
 
 def keys(**roles: str) -> dict[str, str]:
@@ -25,8 +27,8 @@ def keys(**roles: str) -> dict[str, str]:
     return {"BERTH_AUTH__KEYS": f"[{', '.join(entries)}]"}
 
 
-def check_refusals(server: Client, status: int, moment: str) -> None:
-    """Sends each request as the user, and each read as the server too, which proves that it would reveal the secret."""
+def check_refusals(server: Client, status: int, moment: str, served: list[str]) -> None:
+    """Sends each request as the user, and the served reads as the server too, which proves that they would reveal the secret."""
     requests: list[tuple[str, str, object]] = [("GET", path, None) for path in PATHS]
     requests += [("POST", f"/v1/entities/document/{entity}/merge", {"patch": {"user": 1}}) for entity in IDS]
     requests += [("DELETE", f"/v1/entities/document/{entity}", None) for entity in IDS]
@@ -34,9 +36,9 @@ def check_refusals(server: Client, status: int, moment: str) -> None:
     for method, path, body in requests:
         answer = ask(server.address, method, path, body, {"authorization": "Bearer user"})
         assert answer.status == status and SECRET.encode() not in answer.body, f"{moment}: {method} {path}: {answer}"
-    for path in PATHS:
+    for path in served:
         until(f"the server finds the secret in {path}", lambda: SECRET.encode() in server.send("GET", path).body)
-    versions = {entity["id"]: entity["version"] for entity in server.entities("document")}
+    versions = {entity["id"]: entity["version"] for entity in server.get("/v1/entities/document")["entities"]}
     assert versions == dict.fromkeys(IDS, 1), f"{moment}: the user has changed an entity: {versions}"
     print(f"{moment}: all {len(requests)} requests of the user got {status}", flush=True)
 
@@ -54,7 +56,7 @@ def check_earlier_gateway(cluster: Cluster) -> None:
 
 
 def run(earlier: str, now: str) -> None:
-    shape = Shape(earlier, gateways=2, shards=3, node_settings={"BERTH_INDEXES": INDEXES}, gateway_settings=keys(server="admin"))
+    shape = Shape(earlier, gateways=2, shards=3, gateway_settings=keys(server="admin"))
     cluster = Cluster(shape)
     cluster.gateways[1].use(now)
     cluster.gateways[1].settings |= keys(server="admin", user="use")
@@ -63,12 +65,13 @@ def run(earlier: str, now: str) -> None:
         for entity in IDS:
             server.command("document", entity, "put", {"value": {"code": SECRET}})
         check_earlier_gateway(cluster)
-        check_refusals(server, 503, "all nodes are the earlier release")
+        check_refusals(server, 503, "all nodes are the earlier release", EARLIEST_PATHS)
         for node in cluster.nodes:
+            node.settings["BERTH_INDEXES"] = INDEXES
             cluster.restart(node, programs=now)
-            check_refusals(server, 503, f"{node.name} is this release")
+            check_refusals(server, 503, f"{node.name} is this release", EARLIEST_PATHS)
         # This lets the cluster version rise. The kind has no rules, so it stays closed.
         cluster.restart(cluster.gateway, programs=now)
         user = {"authorization": "Bearer user"}
         until("all nodes check users", lambda: all(ask(server.address, "GET", path, None, user).status != 503 for path in PATHS))
-        check_refusals(server, 403, "all programs are this release")
+        check_refusals(server, 403, "all programs are this release", PATHS)
