@@ -58,7 +58,7 @@ export function application(journey, commands) {
     teardown({ prefix }) {
       if (ERASE) eraseAll(prefix);
     },
-    thresholds: commandThresholds(commands),
+    thresholds: commandThresholds(commands, TOKENS.length > 0),
     finalThresholds: audit.THRESHOLDS,
   });
   return { ...workload(PROBED_SHARE), smoke: workload(1) };

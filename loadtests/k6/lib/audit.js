@@ -9,14 +9,15 @@ import { check } from 'k6';
 import exec from 'k6/execution';
 import { Counter } from 'k6/metrics';
 
-import { erase } from './cluster.js';
-import { countUncompared } from './outcomes.js';
+import { erase, isErasure } from './cluster.js';
+import { countUnchecked, countUncompared } from './outcomes.js';
 import { endingEarly, path, send } from './requests.js';
 import { body, overlap, same } from './responses.js';
 
 /**
  * @typedef {import('./requests.js').Key} Key
  * @typedef {{ version: number, text: string, isWhole: boolean }} Kept `isWhole` if API_KEY must get exactly this state.
+ * @typedef {{ version: number, states: Kept[], wasRead: boolean }} Written `wasRead` if a read has returned this version.
  */
 
 // Limit on the memory for states, of which each virtual user gets an equal share. Later writes are checked only by version.
@@ -28,7 +29,7 @@ const unaudited = new Counter('unaudited_entities');
 
 export const THRESHOLDS = { unaudited_entities: ['count==0'] };
 
-/** @type {Map<string, { version: number, states: Kept[] }>} */
+/** @type {Map<string, Written>} */
 const acknowledged = new Map();
 let keptBytes = 0;
 
@@ -38,7 +39,7 @@ export function acknowledge({ kind, id }, version, state, isWhole) {
   const before = acknowledged.get(`${kind}/${id}`);
   if (before === undefined) unaudited.add(1);
   const states = before?.states ?? [];
-  acknowledged.set(`${kind}/${id}`, { version: Math.max(version, before?.version ?? 0), states });
+  if (version > (before?.version ?? 0)) acknowledged.set(`${kind}/${id}`, { version, states, wasRead: false });
   if (state === undefined || state === null || version === before?.version) return;
   const text = JSON.stringify(state);
   keptBytes += ENTRY_BYTES + text.length;
@@ -46,30 +47,59 @@ export function acknowledge({ kind, id }, version, state, isWhole) {
   else countUncompared();
 }
 
+/**
+ * Notes that a read has returned a state at this version, which therefore is no deletion.
+ * @type {(entity: Key, version: number) => void}
+ */
+export function noteRead({ kind, id }, version) {
+  const written = acknowledged.get(`${kind}/${id}`);
+  if (written?.version === version) written.wasRead = true;
+}
+
 /** @param {boolean} erasesDeleted also erases the roots that are deleted by now, which no listing would find later. */
 export function run(erasesDeleted) {
-  for (const [key, { version, states }] of acknowledged) {
+  const deleted = /** @type {(Key & { version: number })[]} */ ([]);
+  for (const [key, written] of acknowledged) {
+    const { version, states } = written;
     const entity = { kind: key.slice(0, key.indexOf('/')), id: key.slice(key.indexOf('/') + 1) };
     endingEarly(() => {
       const response = get(entity);
-      const exists = response.status === 200 ? body(response).version >= version : isRemovedSince(entity, version);
-      if (!check(exists, { 'end: every acknowledged version exists': Boolean })) {
+      const exists = response.status === 200 ? body(response).version >= version : isInHistory(entity, written);
+      if (exists === undefined) countUnchecked('entity');
+      else if (!check(exists, { 'end: every acknowledged version exists': Boolean })) {
         console.error(`${key} has lost its acknowledged version ${version}`);
       }
-      if (exists) states.forEach((kept) => compare(entity, kept, response));
+      if (exists !== false) states.forEach((kept) => compare(entity, kept, response));
       unaudited.add(-1);
-      if (erasesDeleted && response.status === 410 && !entity.kind.includes('.')) erase(entity);
+      if (erasesDeleted && response.status === 410 && !entity.kind.includes('.')) deleted.push({ ...entity, version });
     });
   }
+  // An erasure takes the histories of the children too, so it waits until they are checked.
+  for (const root of deleted) endingEarly(() => erase(root));
   acknowledged.clear();
   keptBytes = 0;
+}
+
+/**
+ * For an entity that cannot be read: whether it had the version before its removal, or undefined if nothing can tell.
+ * @type {(entity: Key, written: Written) => boolean | undefined}
+ */
+function isInHistory(entity, { version, wasRead }) {
+  if (!isRemovedSince(entity, version)) return false;
+  const response = get(entity, `/events?after=${version - 1}&history=present`);
+  const [first] = body(response).events ?? [];
+  // A deletion leaves the histories of all descendants. Only retention or an erasure removes them.
+  if (!first) return response.status === 410 || ancestors(entity).some(wasErased) ? undefined : false;
+  // The acknowledged command may be this deletion, or the deletion may have taken the version of a lost write.
+  if (isDeletion(first) && first.version === version) return wasRead ? false : undefined;
+  return isErasure(first) ? undefined : true;
 }
 
 /** @type {(entity: Key, kept: Kept, current: import('./requests.js').Response) => void} */
 function compare(entity, { version, text, isWhole }, current) {
   const response = current.status === 200 && body(current).version === version ? current : get(entity, `?version=${version}`);
-  // Retention or an erasure has removed it.
-  if (response.status !== 200) return;
+  // Retention or an erasure has removed it, or this version is a deletion.
+  if (response.status !== 200) return countUnchecked('state');
   const agrees = (isWhole ? same : overlap)(JSON.parse(text), body(response).state);
   if (!check(agrees, { 'end: every acknowledged version has its state': Boolean })) {
     console.error(`${entity.kind}/${entity.id} has another state at version ${version} than was acknowledged, so a write is lost`);
@@ -81,12 +111,14 @@ function compare(entity, { version, text, isWhole }, current) {
  * @type {(entity: Key, version: number) => boolean}
  */
 export function isRemovedSince(entity, version) {
+  // The ancestors come first, because an erased one can be created again as soon as this entity has its own deletion.
+  if (ancestors(entity).some((ancestor) => get(ancestor).status === 410)) return true;
   /** @type {{ type: string }[]} */
   let events = [];
   for (let after = /** @type {number | null} */ (version - 1); after !== null && !events.some(isDeletion); ) {
     ({ events = [], next: after = null } = body(get(entity, `/events?after=${after}&history=present`)));
   }
-  return events.some(isDeletion) || hasDeletedAncestor(entity);
+  return events.some(isDeletion);
 }
 
 /** @type {(event: { type: string }) => boolean} */
@@ -95,10 +127,15 @@ function isDeletion({ type }) {
 }
 
 /** @type {(entity: Key) => boolean} */
-function hasDeletedAncestor({ kind, id }) {
-  if (!kind.includes('.')) return false;
+function wasErased(entity) {
+  return isErasure(body(get(entity, '/events?limit=1')).events?.[0]);
+}
+
+/** @type {(entity: Key) => Key[]} */
+function ancestors({ kind, id }) {
+  if (!kind.includes('.')) return [];
   const parent = { kind: kind.slice(0, kind.lastIndexOf('.')), id: id.slice(0, id.lastIndexOf('/')) };
-  return get(parent).status === 410 || hasDeletedAncestor(parent);
+  return [parent, ...ancestors(parent)];
 }
 
 /** @param {Key} entity */

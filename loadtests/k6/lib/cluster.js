@@ -28,7 +28,7 @@ export function prepare(kinds, allowsOtherData) {
     throw new Error('cannot tell whether the cluster has other data. That needs release 0.4.0, and an API_KEY with the role write');
   }
   for (const { kind, startIds = [] } of allowsOtherData ? [] : roots) {
-    for (const id of ids(kind, '')) {
+    for (const { id } of listed(kind, '')) {
       if (PREFIX_PATTERN.test(id) || startIds.includes(id)) continue;
       throw new Error(
         `the cluster has other data, such as ${kind}/${id}. The test addresses only its own entities, but their messages may ` +
@@ -45,20 +45,30 @@ export function prepare(kinds, allowsOtherData) {
 export function eraseAll(prefix) {
   let count = 0;
   for (const { kind } of rootKinds()) {
-    for (const id of ids(kind, prefix)) {
-      erase({ kind, id });
+    for (const { id, version } of listed(kind, prefix)) {
+      erase({ kind, id, version });
       count += 1;
     }
   }
   return count;
 }
 
-/** @param {import('./requests.js').Key} entity */
+/** @param {import('./requests.js').Key & { version: number }} entity with a version that it has reached. */
 export function erase(entity) {
-  const response = send('DELETE', `${path(entity)}?erase=true`, null, 'erase', `erase ${entity.kind}`, {}, [204, 422]);
-  if (!check(response, { 'erase: the entity is erased': ({ status }) => status === 204 })) {
-    console.error(`${entity.kind}/${entity.id} remains: ${body(response).detail}`);
+  const name = `erase ${entity.kind}`;
+  const response = send('DELETE', `${path(entity)}?erase=true`, null, 'erase', name, {}, [204, 422]);
+  // A plain deletion gets 204 too, so only the history proves an erasure. The version tells it from an earlier one.
+  const [first] = body(send('GET', `${path(entity)}/events?limit=1`, null, 'audit', name, {}, [200, 404, 410])).events ?? [];
+  const isErased = response.status === 204 && isErasure(first) && first.version >= entity.version;
+  if (!check(isErased, { 'erase: the entity is erased': Boolean })) {
+    const cause = body(response).detail ?? 'its history is still there. Does a proxy drop the query string of DELETE?';
+    console.error(`${entity.kind}/${entity.id} remains: ${cause}`);
   }
+}
+
+/** @type {(event?: { type: string, data?: { erased?: boolean } }) => boolean} */
+export function isErasure(event) {
+  return event?.type === 'berth-deleted' && event.data?.erased === true;
 }
 
 /** @returns {{ kind: string, startIds?: string[] }[]} */
@@ -68,12 +78,12 @@ function rootKinds() {
   return kinds.filter(({ kind }) => !kind.includes('.') && !kind.startsWith('berth-'));
 }
 
-/** @type {(kind: string, prefix: string) => Generator<string>} */
-function* ids(kind, prefix) {
+/** @type {(kind: string, prefix: string) => Generator<{ id: string, version: number }>} */
+function* listed(kind, prefix) {
   const first = `${BASE_URL}/v1/entities/${kind}?limit=1000${prefix && `&prefix=${prefix}`}`;
   for (let url = first; url; ) {
     const { entities, next } = body(send('GET', url, null, 'audit', `list ${kind}`, {}, [200]));
-    for (const { id } of entities) yield id;
+    yield* entities;
     url = next && `${first}&cursor=${encodeURIComponent(next)}`;
   }
 }

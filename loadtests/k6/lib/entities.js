@@ -4,8 +4,9 @@
 
 import { check, sleep } from 'k6';
 import { sha256 } from 'k6/crypto';
+import exec from 'k6/execution';
 
-import { acknowledge, isRemovedSince } from './audit.js';
+import { acknowledge, isRemovedSince, noteRead } from './audit.js';
 import { countCommand, countForbidden } from './outcomes.js';
 import { path, send } from './requests.js';
 import { body, header, overlap, same } from './responses.js';
@@ -20,11 +21,17 @@ import { BASE_URL, ENTITIES, RETRY_SECONDS } from './settings.js';
 
 // The codes with which a kind, its rules or its family decline a well-formed command.
 const REJECTIONS = ['rejected', 'forbidden', 'not-found', 'deleted'];
+// Limit on the entries of `childVersions`, of which each virtual user gets an equal share.
+const CHILD_VERSIONS_MAX = 200000;
 
 /** @type {Visit} */
 let visit;
 /** @type {Map<string, Entity>} The entities of this journey, and the shared ones of this virtual user. */
 const known = new Map();
+/** @type {Map<string, number>} What earlier journeys have seen of the descendants of shared entities, least recently used first. */
+const childVersions = new Map();
+/** @type {Set<string>} The requests, such as `read cart`, that a rule has refused to an end user. */
+const refused = new Set();
 
 /**
  * An entity, which need not exist yet. Its id must begin with that of the journey, or with the prefix of the run.
@@ -56,7 +63,7 @@ export function query(kind, parameters) {
   /** @type {Listed[]} */
   const entities = body(response).entities;
   for (const { id, version, state } of entities) {
-    const found = known.get(`${kind}/${id}`);
+    const found = childVersions.has(`${kind}/${id}`) ? entity(kind, id) : known.get(`${kind}/${id}`);
     if (!['stale', 'session'].includes(String(parameters.consistency))) found?.see(version, 'query: versions never go back');
     found?.seeState({ token, version, state }, 'query: a version has only one state');
   }
@@ -100,7 +107,7 @@ class Entity {
     this.id = id;
     this.isShared = false;
     /** The highest version that this virtual user has seen. */
-    this.version = 0;
+    this.version = childVersions.get(`${kind}/${id}`) ?? 0;
     /** @type {Map<string, unknown>} The state at that version, as each credential has seen it. */
     this.states = new Map();
     /** @type {{ version: number, probe: () => void } | undefined} Its last accepted command. */
@@ -152,10 +159,10 @@ class Entity {
     const { version, reply, state, code, reason = code } = body(response);
     if (response.status !== 200) {
       if (!REJECTIONS.includes(code)) throw new Error(`${name}: ${response.status} ${response.body}`);
-      countCommand(name, Date.now() - begun, reason);
+      countCommand(name, Boolean(token), Date.now() - begun, reason);
       return { accepted: false, reason };
     }
-    countCommand(name, Date.now() - begun);
+    countCommand(name, Boolean(token), Date.now() - begun);
     const probe = () => {
       const again = post('probe');
       this.expect('retry: has no second effect', header(again, 'Idempotency-Replayed') === 'true' && body(again).version === version);
@@ -209,6 +216,7 @@ class Entity {
     const [rule, { version, state, code }] = ["read: sees the caller's own writes", body(response)];
     if (response.status < 300) {
       this.see(version, rule);
+      if (response.status === 200) noteRead(this, version);
       this.seeState({ token, version, state }, 'read: a version has only one state');
     } else if (REJECTIONS.includes(code)) this.expect(rule, this.version === 0 || isRemovedSince(this, this.version));
     else throw new Error(`read ${this.kind}: ${response.status} ${response.body}`);
@@ -242,7 +250,16 @@ class Entity {
  */
 export function begin(next) {
   visit = next;
-  for (const [key, { isShared }] of known) if (!isShared) known.delete(key);
+  for (const [key, { id, isShared, version }] of known) {
+    if (isShared) continue;
+    known.delete(key);
+    childVersions.delete(key);
+    if (version > 0 && id.startsWith(`${visit.prefix}shared-`)) childVersions.set(key, version);
+  }
+  for (const key of childVersions.keys()) {
+    if (childVersions.size * exec.instance.vusInitialized <= CHILD_VERSIONS_MAX) break;
+    childVersions.delete(key);
+  }
 }
 
 /**
@@ -253,10 +270,17 @@ function get(operation, kind, url, accepted, token = visit.token) {
   const name = `${operation} ${kind}`;
   // A query gets 400 if it names a hidden field, or an index that is not for this user. A hidden entity looks absent.
   const refusals = [400, 403, 404];
-  const first = token ? send('GET', url, null, operation, name, credential(token), [...accepted, ...refusals]) : undefined;
+  const asUser = () => send('GET', url, null, operation, name, credential(token), [...accepted, ...refusals]);
+  const first = token ? asUser() : undefined;
   if (first && !refusals.includes(first.status)) return { response: first, token };
   const response = send('GET', url, null, operation, name, {}, accepted);
-  if (first && first.status !== response.status) countForbidden(operation === 'probe' ? 'read' : operation, kind);
+  if (first && first.status !== response.status && !refused.has(name)) {
+    // Somebody may have created the entity between the two requests. It is hidden only if it still looks absent.
+    if (first.status !== 404 || refusals.includes(asUser().status)) {
+      refused.add(name);
+      countForbidden(operation === 'probe' ? 'read' : operation, kind);
+    }
+  }
   return { response, token: '' };
 }
 

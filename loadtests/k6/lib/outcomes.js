@@ -18,23 +18,31 @@ const TALLY = 'tally';
 
 const latency = new Trend('command_latency', true);
 const rejected = new Rate('rejected_commands');
+// End users have a rate of their own, because the commands that prepare their entities with API_KEY would dilute it.
+const rejectedForUsers = new Rate('rejected_commands_of_end_users');
 
-/** @type {(commands: Record<string, string[]>) => Record<string, string[]>} */
-export function commandThresholds(commands) {
+/** @type {(commands: Record<string, string[]>, hasUsers: boolean) => Record<string, string[]>} */
+export function commandThresholds(commands, hasUsers) {
   const names = Object.entries(commands).flatMap(([kind, own]) => own.map((name) => `${kind}/${name}`));
   const shown = names.map((name) => [`command_latency{command:${name}}`, [SHOWN]]);
-  return { rejected_commands: [`rate<${NEARLY_ALL}`], ...Object.fromEntries(shown) };
+  const rule = `rate<${NEARLY_ALL}`;
+  const forUsers = hasUsers ? [['rejected_commands_of_end_users', [rule]]] : [];
+  return { rejected_commands: [rule], ...Object.fromEntries(forUsers), ...Object.fromEntries(shown) };
 }
 
 /**
  * @param {string} command such as `cart/checkout`.
+ * @param {boolean} isOfUser if it had an end user's token.
  * @param {number} milliseconds including retries.
  * @param {string} [reason] of the rejection, if it was one.
  */
-export function countCommand(command, milliseconds, reason) {
+export function countCommand(command, isOfUser, milliseconds, reason) {
   latency.add(milliseconds, { command });
   rejected.add(reason !== undefined);
   tally('command', command, reason ?? '');
+  if (!isOfUser) return;
+  rejectedForUsers.add(reason !== undefined);
+  tally('user', command, reason ?? '');
 }
 
 /** @type {(operation: string, kind: string) => void} */
@@ -44,6 +52,11 @@ export function countForbidden(operation, kind) {
 
 export function countUncompared() {
   tally('uncompared', 'write');
+}
+
+/** @param {'entity' | 'state'} what the final check could not find in the history, through no fault of the cluster. */
+export function countUnchecked(what) {
+  tally('unchecked', what, '');
 }
 
 /** @param {Counted} counted */
@@ -68,15 +81,25 @@ export function commandTable(counted, metrics) {
 export function remarks(counted, setup) {
   if (!setup?.prefix) return [];
   const commands = commandsOf(counted);
-  const failing = commands.filter(({ accepted, refused }) => refused >= NEARLY_ALL * (accepted + refused));
+  const failing = commands.filter(isNearlyAlwaysRejected);
+  const failingForUsers = commandsOf(counted, 'user').filter(isNearlyAlwaysRejected);
   const forbidden = tallies(counted, 'forbidden').map(({ words }) => words.join(' '));
   const lines = [`ids begin with ${setup.prefix}`];
   if (commands.length === 0) lines.push('no command was answered');
   if (failing.length > 0) lines.push(`nearly always rejected: ${failing.map(({ name }) => name).join(', ')}`);
+  if (failingForUsers.length > 0) lines.push(`nearly always rejected for end users: ${failingForUsers.map(({ name }) => name).join(', ')}`);
   if (forbidden.length > 0) lines.push(`refused to end users, and sent again with API_KEY: ${forbidden.join(', ')}`);
   const uncompared = sum(tallies(counted, 'uncompared'));
   if (uncompared > 0) lines.push(`to save memory, the final check has only the versions of ${uncompared} writes, without their states`);
+  const [entities, states] = ['entity', 'state'].map((what) => sum(tallies(counted, `unchecked ${what}`)));
+  if (entities > 0) lines.push(`not checked at the end: the last write to ${entities} entities, which ended in a deletion or an erasure`);
+  if (states > 0) lines.push(`not checked at the end: the states of ${states} writes, which the history does not have`);
   return lines;
+}
+
+/** @param {{ accepted: number, refused: number }} command */
+function isNearlyAlwaysRejected({ accepted, refused }) {
+  return refused >= NEARLY_ALL * (accepted + refused);
 }
 
 /** @param {string[]} words */
@@ -96,8 +119,8 @@ function sum(parts) {
 }
 
 /** @param {Counted[]} counted */
-function commandsOf(counted) {
-  const all = tallies(counted, 'command');
+function commandsOf(counted, sort = 'command') {
+  const all = tallies(counted, sort);
   return [...new Set(all.map(({ words }) => words[0]))].map((name) => {
     const own = all.filter(({ words }) => words[0] === name);
     const rejections = own.filter(({ words }) => words[1]);

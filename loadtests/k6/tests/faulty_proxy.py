@@ -15,6 +15,7 @@ class Faults:
     def __init__(self, gateway: Client, command: str) -> None:
         self.gateway, self.command = gateway, command
         self.invented: dict[str, bytes] = {}
+        self.shown: dict[str, bytes] = {}
         self.keys: set[str] = set()
         self.first_states: dict[str, object] = {}
 
@@ -47,6 +48,31 @@ class Faults:
             answer["state"]["added"] = True
         return status, json.dumps(answer).encode(), is_replay
 
+    def plain_deletion(self, method: str, path: str, body: bytes | None, headers: dict[str, str]) -> tuple[int, bytes, bool]:
+        return self.none(method, path.partition("?")[0] if method == "DELETE" else path, body, headers)
+
+    def created_meanwhile(self, method: str, path: str, body: bytes | None, headers: dict[str, str]) -> tuple[int, bytes, bool]:
+        """This is no fault: another client creates each entity right after a read has missed it."""
+        answer = self.none(method, path, body, headers)
+        if method == "GET" and answer[0] == 404:
+            self.none("POST", f"{path}/{self.command}", b"{}", {})
+        return answer
+
+    def lost_update(self, method: str, path: str, body: bytes | None, headers: dict[str, str]) -> tuple[int, bytes, bool]:
+        """Drops the command when it comes a second time, but shows its state until another command follows."""
+        if method == "GET":
+            return (200, self.shown[path], False) if path in self.shown else self.none(method, path, body, headers)
+        entity, _, command = path.rpartition("/")
+        if command != self.command:
+            self.shown.clear()
+            return self.none(method, path, body, headers)
+        self.keys.add(headers["idempotency-key"])
+        if len(self.keys) == 1:
+            return self.none(method, path, body, headers)
+        answer = self.dropped_write(method, path, body, headers)
+        self.shown[entity] = answer[1]
+        return answer
+
     def refused_first(self, method: str, path: str, body: bytes | None, headers: dict[str, str]) -> tuple[int, bytes, bool]:
         key = headers.get("idempotency-key", "")
         if not key or key in self.keys:
@@ -77,7 +103,7 @@ class Faults:
         if command != self.command or self.invented:
             return self.none(method, path, body, headers)
         current = json.loads(self.none("GET", entity, None, {})[1])
-        self.invented[key] = json.dumps(current | {"version": current["version"] + 1, "reply": None}).encode()
+        self.invented[key] = json.dumps(current | {"version": current.get("version", 0) + 1, "reply": None}).encode()
         return 200, self.invented[key], False
 
 
@@ -100,7 +126,7 @@ def proxy(gateway: Client, fault: str, command: str) -> Iterator[str]:
             self.end_headers()
             self.wfile.write(body)
 
-        do_POST = do_GET
+        do_POST = do_DELETE = do_GET
 
     with ThreadingHTTPServer((HOST, 0), Handler) as server:
         threading.Thread(target=server.serve_forever, daemon=True).start()

@@ -26,6 +26,9 @@ VENUE = HERE / "kinds"
 CROSSED, REFUSED = 99, 107
 # A busy machine must not fail a test.
 SETTINGS = {"P95_MS": "60000", "VUS": "2", "DURATION": "1s"}
+ONCE = ["--vus=1", "--iterations=1"]
+PLAN = '{ at: "2030-01-01T00:00:00Z", ticket: crypto.randomUUID(), contact: "ann@example.com", code: "ABC-1234" }'
+ROOM = f'const venue = entity("venue", id), room = venue.child("venue.room", "1"); venue.send("plan", {PLAN}); room.send("create");'
 SLOW_SCRIPTS = {"BERTH_SCRIPTS__TIME_MAX": "5s"}
 
 
@@ -62,6 +65,19 @@ class Case(unittest.TestCase):
     def venue(self):
         self.berth("k6", "load", "--kinds", VENUE)
         return self.enterContext(self.serving("--kinds", VENUE))
+
+    @contextlib.contextmanager
+    def private(self):
+        """Yields the cluster, and the settings for its service and one end user."""
+        keys = [
+            f'{{ name = "{name}", hash = "sha256:{hashlib.sha256(name.encode()).hexdigest()}", roles = ["{role}"] }}'
+            for name, role in {"service": "write", "ann": "use"}.items()
+        ]
+        (self.folder / "tokens").write_text("ann\n")
+        users = {"API_KEY": "service", "TOKENS": str(self.folder / "tokens")}
+        self.berth("k6", "load", "--kinds", HERE / "private")
+        with self.serving("--kinds", HERE / "private", settings=[f"gateway.auth.keys = [{', '.join(keys)}]"]) as cluster:
+            yield cluster, users
 
     def rewrite(self, lines):
         self.journey.write_text(f'import {{ entity, shared }} from "./lib/entities.js";\nexport default function (id) {{ {lines} }}')
@@ -113,14 +129,7 @@ class Unedited(Case):
                 self.assertEqual("no command was answered" in report, not expected)
 
     def test_hidden_entities_and_fields_pass(self):
-        keys = [
-            f'{{ name = "{name}", hash = "sha256:{hashlib.sha256(name.encode()).hexdigest()}", roles = ["{role}"] }}'
-            for name, role in {"service": "write", "ann": "use"}.items()
-        ]
-        (self.folder / "tokens").write_text("ann\n")
-        users = {"API_KEY": "service", "TOKENS": str(self.folder / "tokens")}
-        self.berth("k6", "load", "--kinds", HERE / "private")
-        with self.serving("--kinds", HERE / "private", settings=[f"gateway.auth.keys = [{', '.join(keys)}]"]) as cluster:
+        with self.private() as (cluster, users):
             report = self.k6(cluster.url, **users)
             self.assertEqual(accepted(report), {"customer/register", "club/found", "club/leave"})
             self.assertRegex(report, "sent again with API_KEY: .*read customer")
@@ -172,6 +181,30 @@ class Edited(Case):
             self.assertIn(f"venue/{command}", accepted(report))
             first = re.search(r"ids begin with (\S+)", report)[1] + "1-0"
             self.assertEqual([event["data"] for event in cluster.history("venue", first)], [{"erased": True}])
+
+    def test_removed_histories_are_not_counted_as_right(self):
+        url, original = self.venue().url, self.journey.read_text()
+        # The venue's last write is its deletion, which cannot be told from a lost write. An erasure also takes the room's history.
+        for command, right, unchecked in [("demolish", ["1"], 1), ("forget", [], 2)]:
+            content = re.search(rf'// venue.send\("{command}", (.*)\); //', original)[1]
+            self.rewrite(f'{ROOM} venue.send("{command}", {content})')
+            report = self.k6(url, flags=ONCE, ERASE="true")
+            self.assertEqual(re.findall(r"end: every acknowledged version exists +(\d+)", report), right)
+            self.assertIn(f"not checked at the end: the last write to {unchecked} entities", report)
+
+    def test_locked_out_end_users_fail_the_test(self):
+        with self.private() as (cluster, users):
+            self.rewrite('entity("club", id).send("found", {}, { asService: true }); entity("club", id).send("leave")')
+            report = self.k6(cluster.url, status=CROSSED, **users)
+            self.assertRegex(report, "ok +rejected_commands ")
+            self.assertIn("nearly always rejected for end users: club/leave\n", report)
+
+    def test_creation_between_reads_is_no_refusal(self):
+        (self.folder / "tokens").write_text("ann\n")
+        with self.serving() as cluster, proxy(cluster, "created_meanwhile", "add") as url:
+            self.berth("k6", "load", "--url", cluster.url, "--kind", "counter")
+            self.rewrite('if (!entity("counter", id).read()) throw new Error("nobody has created it")')
+            self.assertNotIn("refused to end users", self.k6(url, flags=ONCE, TOKENS=str(self.folder / "tokens")))
 
     def test_mistakes_fail_with_their_cause(self):
         url = self.venue().url
@@ -246,6 +279,32 @@ class Guards(Case):
                 self.rewrite("".join(f'entity("counter", id).send("{command}");' for command in commands))
                 with self.subTest(fault), proxy(cluster, fault, "reset") as url:
                     self.assertRegex(self.k6(url, "load", CROSSED, flags=["--vus=1", "--iterations=1"]), f"FAILED +{check}")
+
+    def test_deleted_parent_hides_no_lost_write(self):
+        cluster = self.venue()
+        # The room has no history at all, or its deletion takes the version of the lost write.
+        for fault, more in {"dropped_write": "", "lost_update": 'room.send("create"); room.read();'}.items():
+            self.rewrite(f'{ROOM} {more} venue.send("demolish")')
+            with self.subTest(fault), proxy(cluster, fault, "create") as url:
+                self.assertRegex(self.k6(url, status=CROSSED, flags=ONCE), "FAILED +end: every acknowledged version exists")
+
+    def test_stale_child_of_shared_entity_fails(self):
+        cluster = self.venue()
+        # Only the second journey reads.
+        self.rewrite(
+            'const venue = shared("venue", 0), room = venue.child("venue.room", "1"); if (id.endsWith("-1")) return room.read();'
+            f'venue.send("plan", {PLAN}); room.send("create"); room.send("create")'
+        )
+        twice = ["--vus=1", "--iterations=2"]
+        self.k6(cluster.url, flags=twice)
+        with proxy(cluster, "stale_read", "") as url:
+            # The smoke test also reads the second write back, which is the other wrong read.
+            self.assertRegex(self.k6(url, status=CROSSED, flags=twice), r"FAILED +read: sees the caller's own writes +\d+ +2\n")
+
+    def test_deletion_does_not_pass_as_erasure(self):
+        cluster = self.seat()
+        with proxy(cluster, "plain_deletion", "") as url:
+            self.assertRegex(self.k6(url, status=CROSSED, flags=ONCE, ERASE="true"), "FAILED +erase: the entity is erased")
 
     def test_audit_finds_one_dropped_write_under_load(self):
         with self.serving() as cluster, proxy(cluster, "dropped_write", "reset") as url:
