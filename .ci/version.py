@@ -54,7 +54,7 @@ def check_changelog(version: str) -> None:
     release = version.removesuffix("-dev")
     wanted = f"## [{release}] - {'YYYY-MM-DD' if version == release else 'Unreleased'}"
     first = next(line for line in (ROOT / "CHANGELOG.md").read_text(encoding="utf-8").splitlines() if line.startswith("## "))
-    if re.sub(r"\d{4}-\d\d-\d\d", "YYYY-MM-DD", first) != wanted:
+    if not re.fullmatch(re.escape(wanted).replace(re.escape("YYYY-MM-DD"), r"\d{4}-\d\d-\d\d"), first):
         sys.exit(f"the version is {version}, so the first section of CHANGELOG.md must be '{wanted}', but it is '{first}'")
 
 

@@ -3,7 +3,7 @@
   loadtests/run --list                  all suites
   loadtests/run kill9 upgrades          these, at their small size
   loadtests/run --full kill9            at its full size
-  loadtests/run --changed               those that guard a file which differs from the branch main
+  loadtests/run --changed               those that guard a file which differs from origin/main, or else from main
   loadtests/run --when night            those of the scheduled workflow, each at its size there
 
 The variable RUN, a number, selects the seeds; the default is 1. Ends with 0 if every command has passed.
@@ -22,7 +22,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 sys.path[0] = str(Path(__file__).resolve().parents[1])
-from suites.table import OCCASIONS, STAGES, Error, Suite, Table, changed_files, check_known, read  # noqa: E402
+from suites.table import OCCASIONS, STAGES, Error, Suite, Table, changed_files, check_known, default_base, read  # noqa: E402
 
 ROOT = Path(__file__).resolve().parents[2]
 
@@ -52,7 +52,8 @@ def main() -> int:
 def parse() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="loadtests/run", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("names", nargs="*", metavar="NAME")
-    parser.add_argument("--changed", nargs="?", const="main", metavar="BASE", help="choose by the diff from BASE (default: main)")
+    base = default_base(ROOT)
+    parser.add_argument("--changed", nargs="?", const=base, metavar="BASE", help=f"choose by the diff from BASE (default: {base})")
     parser.add_argument("--when", choices=OCCASIONS, help="choose the suites and sizes of this occasion")
     parser.add_argument("--stage", choices=STAGES, help="only the suites of this stage of .ci/run")
     parser.add_argument("--full", action="store_true", help="the full size, which needs an idle machine")
@@ -86,7 +87,8 @@ def select(table: Table, options: argparse.Namespace) -> list[Suite]:
         suites = [suite for suite in suites if options.when in suite.when]
     if options.changed:
         files = changed_files(ROOT, options.changed)
-        suites = [suite for suite in suites if any(map(suite.is_affected_by, files))]
+        if not any(map(table.is_foundation, files)):
+            suites = [suite for suite in suites if any(map(suite.is_affected_by, files))]
         if by_hand := [suite.name for suite in suites if not suite.when]:
             print(f"consider these too, which run only by hand: {', '.join(by_hand)}", file=sys.stderr)
         suites = [suite for suite in suites if suite.when]

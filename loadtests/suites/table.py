@@ -58,6 +58,10 @@ class Table:
     tools: dict[str, str]
     helpers: list[str]
     suites: dict[str, Suite]
+    foundations: list[str] = field(default_factory=list)
+
+    def is_foundation(self, file: str) -> bool:
+        return any(is_within(file, pattern) for pattern in self.foundations)
 
     def defects(self, root: Path) -> Iterator[str]:
         """Yields the test scripts that nothing runs, and the paths in the table that lead nowhere."""
@@ -87,8 +91,11 @@ def read(path: Path) -> Table:
 
 def read_suite(name: str, row: dict[str, Any], tools: Iterable[str]) -> Suite:
     try:
-        if not isinstance(row.get("commands"), list) or not isinstance(row.get("when"), dict):
-            raise Error("`commands` must be a list, and `when` a table")
+        for key in ("commands", "tools", "guards", "includes"):
+            if not isinstance(row.get(key, []), list):
+                raise Error(f"`{key}` must be a list")
+        if "commands" not in row or not isinstance(row.get("when"), dict):
+            raise Error("it needs the list `commands` and the table `when`")
         commands = [Command(entry) if isinstance(entry, str) else Command(**entry) for entry in row["commands"]]
         suite = Suite(name=name, **{**row, "commands": commands})
         check_known("tool", suite.tools, tools)
@@ -115,6 +122,12 @@ def is_script(path: Path) -> bool:
     if os.access(path, os.X_OK) or any(fnmatchcase(path.name, name) for name in TEST_NAMES):
         return True
     return path.suffix in (".py", ".js") and bool(ENTRY_POINT.search(path.read_text(encoding="utf-8")))
+
+
+def default_base(root: Path) -> str:
+    """The remote's main if there is one, so that commits on the local main count as changes."""
+    has_remote = subprocess.run(["git", "rev-parse", "--verify", "origin/main"], cwd=root, capture_output=True, check=False).returncode == 0
+    return "origin/main" if has_remote else "main"
 
 
 def changed_files(root: Path, base: str) -> list[str]:

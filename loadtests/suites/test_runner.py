@@ -12,6 +12,7 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parents[2]
 TABLE = """
 helpers = ["loadtests/run", "loadtests/suites/main.py"]
+foundations = ["toolchain"]
 
 [tools]
 greeting = "word=hello"
@@ -86,6 +87,20 @@ class Runner(unittest.TestCase):
         for words in ("switch --quiet --create work", "mv source/a b", "commit --no-gpg-sign --message second"):
             self.git(words)
         self.assertEqual(json.loads(self.output("--json --changed")), ["good"])
+
+    def test_commits_on_main_count_until_they_are_pushed(self):
+        self.git("update-ref refs/remotes/origin/main HEAD")
+        self.write("source/a", "b")
+        self.git("commit --all --no-gpg-sign --message second")
+        self.assertEqual(json.loads(self.output("--json --changed")), ["good"])
+
+    def test_a_changed_foundation_chooses_every_suite(self):
+        self.write("toolchain", "new")
+        self.assertEqual(json.loads(self.output("--json --changed")), ["good", "bad"])
+
+    def test_a_text_in_place_of_a_list_is_named(self):
+        self.write("loadtests/suites.toml", TABLE.replace('["source"]', '"source"'))
+        self.assertIn("`guards` must be a list", self.output("--check", 1))
 
     def test_scripts_without_a_row_fail_the_check(self):
         self.output("--check")
