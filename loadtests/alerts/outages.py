@@ -28,6 +28,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 from alerts import protocols, rules
 from alerts.observer import Observer
+from alerts.storage import SECRET, FailingStorage
 from chaos import catalogue, disks, limits, shim
 from chaos.cluster import Cluster, Shape
 from chaos.network import Namespaces
@@ -230,8 +231,32 @@ def archive_out_of_reach(cluster: Cluster, observer: Observer) -> None:
     # A lag of up to a minute is no warning.
     time.sleep(60)
     observer.expect({"archive-behind"}, {"BerthArchiveBehind"})
+    assert "because a folder cannot be used" in observer.status("--json").stdout
     archive.unlink()
     aside.rename(archive)
+
+
+@scenario("credentials")
+def storage_refuses(cluster: Cluster, observer: Observer) -> None:
+    with FailingStorage(cluster.network.harness_host()) as storage:
+        for node in cluster.nodes:
+            node.kill()
+            node.settings |= storage.settings
+        cluster.start()
+        for answer, cause in (((404, "NoSuchBucket"), "no such bucket"), ((403, "InvalidAccessKeyId"), "refuses the credentials")):
+            storage.answer = answer
+            until(f"the status says: {cause}", lambda: cause in observer.status().stdout)
+            observer.expect({"archive-refused"}, {"BerthCriticalFinding:archive-refused"}, lambda: commands(cluster))
+            checked = observer.status("--check")
+            assert checked.returncode == 4 and SECRET not in checked.stdout + observer.status("--json").stdout
+            assert all(ask(node.admin, "GET", "/readyz").status == 200 for node in cluster.nodes)
+        # An outage is not critical. The storage's client retries for a while before it fails.
+        storage.answer = 503, "ServiceUnavailable"
+        until("`berth status --check` passes", lambda: observer.status("--check").returncode == 0, 240)
+        assert "the storage answers with the status 503" in observer.status("--json").stdout
+        for node in cluster.nodes:
+            node.kill()
+            node.settings = {name: value for name, value in node.settings.items() if name not in storage.settings}
 
 
 @scenario("limits")

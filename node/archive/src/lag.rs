@@ -13,7 +13,7 @@ use berth_shared::ids::ShardId;
 use berth_shared::part::Part;
 use berth_shared::seam::{BootInstant, Seams};
 
-use super::coverage;
+use super::{Cause, coverage};
 
 /// How far the archive is behind the shards that this node owns.
 #[derive(Debug)]
@@ -28,6 +28,9 @@ pub struct Lag {
     obstacle: Mutex<Option<String>>,
     /// Set while the writer refuses to continue the archive.
     fork: Mutex<Option<String>>,
+    /// Why the last round has failed, and why the last base has.
+    round_failure: Mutex<Option<Cause>>,
+    base_failure: Mutex<Option<Cause>>,
     seams: Seams,
 }
 
@@ -49,6 +52,8 @@ impl Lag {
             is_incomplete: AtomicBool::new(false),
             obstacle: Mutex::default(),
             fork: Mutex::default(),
+            round_failure: Mutex::default(),
+            base_failure: Mutex::default(),
             seams,
         }
     }
@@ -79,6 +84,20 @@ impl Lag {
     /// True if the obstacle is that the archive has writes which the cluster lacks.
     pub fn is_forked(&self) -> bool {
         self.fork.lock().is_some()
+    }
+
+    /// Says why writing fails at present.
+    pub fn failure(&self) -> Option<Cause> {
+        let of_round = *self.round_failure.lock();
+        of_round.into_iter().chain(*self.base_failure.lock()).min()
+    }
+
+    pub(super) fn set_round_failure(&self, cause: Option<Cause>) {
+        *self.round_failure.lock() = cause;
+    }
+
+    pub(super) fn set_base_failure(&self, cause: Option<Cause>) {
+        *self.base_failure.lock() = cause;
     }
 
     pub(super) fn set_fork(&self, fork: Option<String>) {

@@ -42,6 +42,7 @@
 
 mod activity;
 mod ancestors;
+mod cause;
 mod choice;
 mod coverage;
 mod divide;
@@ -72,6 +73,7 @@ use std::time::Duration;
 
 pub use activity::Activity;
 pub use ancestors::note_ancestors;
+pub use cause::Cause;
 pub use divide::divide;
 pub use keys::KeyFiles;
 pub use lag::Lag;

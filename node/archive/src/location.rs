@@ -94,6 +94,10 @@ impl Location {
         &self.url
     }
 
+    pub(super) fn is_folder(&self) -> bool {
+        self.storage.local.is_some()
+    }
+
     /// The last part of the path: the cluster's id, if this is the place of one.
     pub(super) fn cluster(&self) -> String {
         let local = || self.storage.local.as_ref()?.file_name()?.to_str();

@@ -21,7 +21,7 @@ use super::messages;
 use super::round_trips::RoundTrips;
 use super::shard_sizes::ShardSizes;
 use super::shortage;
-use crate::archive::Lag;
+use crate::archive::{Cause, Lag};
 use crate::cluster::clock::NodeClock;
 use crate::cluster::incarnations::Incarnations;
 use crate::cluster::plans::Plans;
@@ -339,16 +339,26 @@ impl Notices {
             let code = if of.is_forked() { Code::ClusterRolledBack } else { Code::ArchiveUnusable };
             of.obstacle().map(|text| code.finding(text))
         });
-        self.add_source(move || {
-            let Some(lag) = lag.known() else {
-                let text = "the archive may lack all writes of some shards; if that stays so, check that all nodes reach the \
-                            same archive.url";
-                return [Code::ArchiveBehind.finding(text)];
-            };
-            let code = if lag > ARCHIVE_LAG_MAX { Code::ArchiveBehind } else { Code::ArchiveLag };
-            [code.finding(format!("the archive lacks its writes of the last {} s", lag.as_secs()))]
-        });
+        self.add_source(move || [of_lag(lag.known(), lag.failure())]);
     }
+}
+
+/// A refusal is critical at once, whatever the lag. Any other failure may pass, so it only explains the lag.
+fn of_lag(lag: Option<Duration>, failure: Option<Cause>) -> Finding {
+    let lacks = match lag {
+        Some(lag) => format!("the archive lacks its writes of the last {} s", lag.as_secs()),
+        None => "the archive may lack all writes of some shards".to_owned(),
+    };
+    let code = match (lag, failure) {
+        (_, Some(cause)) if cause.is_refusal() => Code::ArchiveRefused,
+        (Some(lag), _) if lag <= ARCHIVE_LAG_MAX => Code::ArchiveLag,
+        _ => Code::ArchiveBehind,
+    };
+    code.finding(match failure {
+        Some(cause) => format!("{lacks}, because {cause}; the node's log has the details"),
+        None if code == Code::ArchiveLag => lacks,
+        None => format!("{lacks}; if that stays so, check that all nodes reach the same archive.url"),
+    })
 }
 
 /// The URL of the admin port that is bound to `bound`. A port on all interfaces gets the host of the node's peer address.

@@ -60,6 +60,7 @@ impl Writer {
                 _ => {}
             }
             has_failed = round.is_err();
+            self.parts.lag.set_round_failure(self.cause_of(&round));
             self.retain();
             if has_failed {
                 // The folder may be gone when the storage is back.

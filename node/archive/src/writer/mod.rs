@@ -27,7 +27,7 @@ use berth_shared::seam::Seams;
 use super::erasures::Erasures;
 use super::index::{Mentions, Unindexed};
 use super::positions::Progress;
-use super::{Activity, Error, Lag, Location, maintain, names};
+use super::{Activity, Cause, Error, Lag, Location, maintain, names};
 use logs::Rounds;
 
 /// Size at which an object is closed, before compression.
@@ -274,6 +274,16 @@ impl Writer {
                     Err(error) => tracing::warn!("old or erased data stays in the archive: {}", in_one_line(&error)),
                 }
             }
+        }
+    }
+
+    /// `None` after a success, and for a fork, which has a finding of its own.
+    fn cause_of(&self, result: &Result<(), Failed>) -> Option<Cause> {
+        match result.as_ref().err()? {
+            Failed::Archive(error) => Some(Cause::of(error, self.location.is_folder())),
+            Failed::Disk(error) if self.location.is_folder() => Some(Cause::of_folder(error)),
+            Failed::Disk(_) | Failed::Store(_) => Some(Cause::Other),
+            Failed::Forked(_) => None,
         }
     }
 

@@ -74,6 +74,8 @@ codes! {
     OwnerLacksWrites: "owner-lacks-writes", Critical, "old-disk-copy.md";
     /// The archive has writes and erasures that the cluster lacks.
     ClusterRolledBack: "cluster-rolled-back", Critical, "old-disk-copy.md#if-the-archive-has-writes-that-the-cluster-lacks";
+    /// The archive's storage answers and refuses, so nothing is backed up.
+    ArchiveRefused: "archive-refused", Critical, "backup.md#the-lag-is-high";
     /// A node owns a shard as it was before a recovery.
     OutdatedOwner: "outdated-owner", Critical, "lost-quorum.md";
     /// Files of a running node were removed, and are not back yet.
