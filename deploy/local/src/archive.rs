@@ -104,6 +104,8 @@ pub(crate) async fn restore(
     ensure!(source(archive, *accept_loss, seams).await?.is_some(), "there is no archive at {}", archive.from);
     let mut settings = Settings::default();
     settings.node.archive = config;
+    // This cluster runs no scripts, so their overdue timers would fail here, and be put off.
+    settings.node.shard.agenda = false;
     let options = cluster::Options::private(*nodes, kinds, settings);
     let staging = Staging::begin(data)?;
     let restored = async {

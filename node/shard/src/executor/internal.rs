@@ -168,13 +168,14 @@ impl Executor {
             // A message that was under way within an erased family must not reach its successor.
             let erased_micros = self.erasable_with(internal).into_iter().filter_map(erased).max();
             let is_erased = erased_micros.is_some_and(|micros| internal.number().time_micros() < micros);
-            return if is_erased { Err(Undecided::Discarded) } else { Ok(()) };
+            return if is_erased { Err(Undecided::Discarded) } else { self.check_answer(internal, loaded) };
         };
         let is_applied = || loaded.agenda.contains_key(key) || self.shard.machine().agenda.calls.contains(key);
         if !self.speculation.has_row(key).unwrap_or_else(is_applied) {
             return Err(Undecided::Refused(Code::NotFound, "its row is settled already"));
         }
         self.check_result(internal)?;
+        self.check_answer(internal, loaded)?;
         // The relay drops messages whose receiver or its ancestor was erased while they waited, but a retry may come first.
         let Some((receiver, envelope)) = internal.retried_receiver().zip(internal.envelope()) else { return Ok(()) };
         if receiver.lineage().filter_map(|key| loaded.erased.get(&key)).any(|it| it.drops(envelope, internal.number()))
@@ -187,6 +188,13 @@ impl Executor {
             return Err(Undecided::Refused(Code::InProgress, "its receiver is being erased"));
         }
         Ok(())
+    }
+
+    /// Drops an answer if the entity that has asked was erased since, so that it never reaches a successor under that id.
+    fn check_answer(&self, internal: &InternalCommand, loaded: &Loaded) -> Result<(), Undecided> {
+        let Some((asker, asked)) = internal.asker() else { return Ok(()) };
+        let erased = self.speculation.erased_version(&asker).max(loaded.erased.get(&asker).map(|it| it.version));
+        if erased.is_some_and(|erased| erased >= asked) { Err(Undecided::Discarded) } else { Ok(()) }
     }
 
     /// The entities with whose erasure a message is dropped that arrives just now. Only one within a family has any.

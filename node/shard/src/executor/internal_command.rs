@@ -1,7 +1,7 @@
 //! Commands that a shard gets from agendas rather than from clients. Pure.
 
 use berth_node_storage::record::{AgendaChange, MessageNumber, Received};
-use berth_shared::ids::Term;
+use berth_shared::ids::{Term, Version};
 use berth_shared::key::EntityKey;
 use berth_shared::views::deployment_view::DeploymentId;
 use bytes::Bytes;
@@ -69,6 +69,12 @@ impl InternalCommand {
     pub(crate) fn retried_receiver(&self) -> Option<EntityKey> {
         let Self::Retry { envelope, key } = self else { return None };
         agenda::CallKey::read(key).is_none().then(|| envelope.receiver())?
+    }
+
+    /// If this is an answer, the entity that has asked, and its version then. Unique values have their own rule for late answers (U1).
+    pub(crate) fn asker(&self) -> Option<(EntityKey, Version)> {
+        let answer = self.envelope().filter(|envelope| envelope.answers && envelope.notice().is_none())?;
+        Some((answer.receiver()?, answer.version))
     }
 
     /// The entities of a family whose erasure removes both the sender and the receiver of a message that arrives just now.

@@ -112,7 +112,7 @@ impl Executor {
         let erases = self.again.iter().take(count).filter_map(Queued::command).any(Command::may_erase);
         let has_due = erases && !self.shard.agenda(Rows::due(), 1).await?.is_empty();
         if keys.is_empty() && rows.is_empty() && lookup.names.is_empty() && settled.is_empty() && senders.is_empty() {
-            let erased = if self.families.is_empty() { HashMap::new() } else { self.load_erasures(count).await? };
+            let erased = self.load_erasures(count).await?;
             return Ok(Loaded { has_due, erased, ..Loaded::default() });
         }
         keys.sort_unstable();
@@ -131,6 +131,11 @@ impl Executor {
         for internal in self.again.iter().take(count).filter_map(Queued::internal) {
             receivers.extend(internal.retried_receiver().iter().flat_map(EntityKey::lineage));
             receivers.extend(self.erasable_with(internal));
+            // Most entities have not changed since they asked, which saves the read.
+            let is_unchanged = |key: &EntityKey, asked: Version| {
+                self.shard.resident(key).is_some_and(|resident| resident.version == asked && !resident.deleted)
+            };
+            receivers.extend(internal.asker().filter(|(key, asked)| !is_unchanged(key, *asked)).map(|(key, _)| key));
         }
         let mut erased = HashMap::new();
         for key in receivers.into_iter().filter(|key| !self.shard.has_lost(key)) {

@@ -34,8 +34,8 @@ pub struct InternalMailbox {
     pub shard: Arc<Shard>,
     pub sender: mpsc::Sender<Queued>,
     pub seams: Seams,
-    /// If false, no kind runs: messages are parked and timers are put off. Deliveries go on, because only the receiver's shard can
-    /// drop a message and know that it had no effect.
+    /// If false, no kind runs: arriving messages are parked, and what is due waits. Deliveries go on, because only the receiver's
+    /// shard can drop a message and know that it had no effect.
     pub runs_kinds: bool,
     /// Decides which rows may be written.
     pub version: Committed,
@@ -171,6 +171,14 @@ impl InternalMailbox {
     fn handler(&self, envelope: &Envelope, is_result: bool) -> Option<Handler> {
         let key = envelope.receiver()?;
         let kind = self.kind(&key)?;
+        if envelope.is_erased() {
+            tracing::warn!(
+                id = envelope.id(),
+                to = envelope.to,
+                "a restored message has lost its content, because its sender or receiver was erased; it is parked until you drop it"
+            );
+            return None;
+        }
         if matches!(envelope.notice(), Some(Notice::Check(_))) {
             return Some(Handler { key, kind, action: Action::CheckValue });
         }

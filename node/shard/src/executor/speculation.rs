@@ -7,9 +7,10 @@ use std::ops::Bound;
 use bytes::Bytes;
 use hashbrown::HashMap;
 
+use berth_node_entity::family::Life;
 use berth_node_entity::uniqueness::WantedSince;
 use berth_node_storage::record::{AgendaChange, ERASED_LANE, Fingerprint, MessageNumber, Received, Scope};
-use berth_shared::ids::RequestId;
+use berth_shared::ids::{RequestId, Version};
 use berth_shared::key::EntityKey;
 use berth_shared::part::PartId;
 use berth_shared::planted::{self, Bug};
@@ -26,6 +27,8 @@ pub struct BatchNumber(pub u64);
 pub struct Speculation {
     /// Entities as they will be once everything in flight is applied, each with the last batch that changes it.
     ahead: HashMap<EntityKey, (BatchNumber, View)>,
+    /// The version of each entity's last erasure in flight. Its view may be of the next life already.
+    erasures: HashMap<EntityKey, (BatchNumber, Version)>,
     /// Bounded by batches in flight × records per batch.
     running: HashMap<Scope, Running>,
     in_flight: VecDeque<BatchNumber>,
@@ -92,6 +95,11 @@ impl Speculation {
         erasures.find(|(erased, _)| erased == entity).map(|(_, micros)| micros)
     }
 
+    /// The version of the entity's last erasure in flight.
+    pub(super) fn erased_version(&self, entity: &EntityKey) -> Option<Version> {
+        self.erasures.get(entity).map(|(_, version)| *version)
+    }
+
     pub fn changes_rows(&self) -> bool {
         !self.rows.is_empty()
     }
@@ -117,7 +125,7 @@ impl Speculation {
     /// Records a decision in `batch`: later decisions see `view`, and later attempts see the key as running.
     pub fn record(&mut self, batch: BatchNumber, command: &Command, view: Option<View>) {
         if let Some(view) = view {
-            self.ahead.insert(command.key.clone(), (batch, view));
+            self.set_view(batch, command.key.clone(), view);
         }
         self.receive(batch, command.received());
         let request = &command.request;
@@ -128,8 +136,15 @@ impl Speculation {
 
     /// Records that `command` also changes another entity.
     pub(super) fn change_relative(&mut self, batch: BatchNumber, command: &Command, key: EntityKey, view: View) {
-        self.ahead.insert(key.clone(), (batch, view));
+        self.set_view(batch, key.clone(), view);
         self.keys.entry(batch).or_default().push((command.request.scope, key));
+    }
+
+    fn set_view(&mut self, batch: BatchNumber, key: EntityKey, view: View) {
+        if matches!(view.life, Life::Erased | Life::Sweeping) {
+            self.erasures.insert(key.clone(), (batch, view.version));
+        }
+        self.ahead.insert(key, (batch, view));
     }
 
     /// Notes that `batch` receives this message, if it is one.
@@ -146,6 +161,7 @@ impl Speculation {
         self.in_flight.retain(|b| *b != batch);
         self.received.retain(|_, (last, _)| *last != batch);
         self.rows.retain(|_, (last, _)| *last != batch);
+        self.erasures.retain(|_, (last, _)| *last != batch);
         let mut joined = Vec::new();
         for (scope, key) in self.keys.remove(&batch).unwrap_or_default() {
             if let Some(running) = self.running.remove(&scope) {
@@ -161,6 +177,7 @@ impl Speculation {
     /// Voids everything decided ahead (rule W2). Running keys and rows stay, because their records may still be applied.
     pub fn discard_views(&mut self) {
         self.ahead.clear();
+        self.erasures.clear();
         self.wanted_since.clear();
         self.received.clear();
     }

@@ -34,6 +34,7 @@ impl Shard {
         Ok(first.filter(StoredEvent::is_erasure).map(|first| Erasure {
             entity: key.clone(),
             time_micros: first.time_micros,
+            version: first.version,
             cause: metadata::decode(&first.metadata).cause.into_owned(),
         }))
     }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use berth_node_entity::{Context, Decision, Due, Entity, Message, Registry, Timestamp};
 use berth_node_shard::executor;
+use berth_node_shard::executor::mailbox::InternalMailbox;
 use berth_node_shard::messaging::agenda::{self, Rows};
 use berth_node_shard::messaging::relay::{Arrived, MessageTransport, OutboxRelay, Receipt};
 use berth_node_storage::record::{AgendaChange, Delivery, MessageNumber};
@@ -238,4 +239,19 @@ async fn timers_take_no_key_once_the_cluster_version_allows_it() {
         stage.apply_held_in(crate::scripted::TERM, held).await;
         assert_eq!((expired(&stage, "a").await, stage.shard.machine().window.len()), (1, keys));
     }
+}
+
+/// A restore runs such a node.
+#[tokio::test(start_paused = true)]
+async fn a_node_that_runs_no_kinds_leaves_an_overdue_timer_due() {
+    let registry = Registry::new().add(Seat).unwrap();
+    let stage = Stage::leading_with(Options { registry, ..Options::default() }).await;
+    hold(&stage, "a", r#"{"seconds":1}"#).await;
+    let due = stage.shard.first_due_micros().await.unwrap();
+    let internal = InternalMailbox { runs_kinds: false, ..stage.internal() };
+    let relay = OutboxRelay { shard: stage.shard.clone(), internal, transport: Arc::new(Nowhere) };
+    stage.seams.spawner.spawn(relay.run(stage.group.clone()));
+    pass(&stage, Duration::from_secs(3)).await;
+    assert!(due.is_some());
+    assert_eq!(stage.shard.first_due_micros().await.unwrap(), due);
 }

@@ -324,6 +324,51 @@ async fn no_later_erasure_cancels_a_purge() {
     }
 }
 
+/// Submits the answer to a message that the invoice has sent at this version. `number` counts the answers from 1.
+fn answer_invoice(stage: &Stage, number: u128, version: u64) {
+    let row = json!({
+        "from": "job/1", "version": version, "place": 0, "to": INVOICE, "command": "post", "body": {}, "left": 9,
+        "answers": true, "ifExists": true,
+    });
+    receive(stage, number - 1, number, row.to_string().as_bytes());
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_answer_reaches_only_the_life_that_has_asked() {
+    for (erased, is_in_flight) in [("c", false), ("c/p/i", false), ("c/p/i", true)] {
+        let stage = clinic().await;
+        start_relay(&stage);
+        if is_in_flight {
+            stage.send_all([ask(erased, "?erase"), ask(erased, "open")]).await;
+        } else {
+            stage.run(ask(erased, "?erase")).await.version();
+            pass(&stage, SECONDS).await;
+            for id in ["c", "c/p", "c/p/i"] {
+                stage.run(ask(id, "open")).await.version();
+            }
+        }
+        answer_invoice(&stage, 1, 1);
+        stage.seams.spawner.sleep(Duration::from_millis(10)).await;
+        pass(&stage, SECONDS).await;
+        assert_eq!((parked(&stage), state(&stage, "c/p/i").await.posted), (0, 0), "{erased}, {is_in_flight}");
+        // The new life has begun with version 3.
+        for number in [2, 3] {
+            answer_invoice(&stage, number, 3);
+            pass(&stage, SECONDS).await;
+        }
+        assert_eq!(state(&stage, "c/p/i").await.posted, 2, "{erased}, {is_in_flight}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_log_names_the_erasure_that_has_emptied_a_message() {
+    let (stage, log) = (clinic().await, Warnings::of_any_level("berth_node_shard::executor::mailbox"));
+    deliver(&stage, "c", &["(erased)"]).await;
+    let lines = log.take();
+    assert!(lines.len() == 1 && lines[0].contains("its sender or receiver was erased"), "{lines:?}");
+    assert_eq!(parked(&stage), 1);
+}
+
 #[tokio::test(start_paused = true)]
 async fn an_unheard_rejection_is_logged() {
     let (stage, log) = (clinic().await, Warnings::of_any_level("berth_node_shard::executor::effects"));

@@ -34,6 +34,10 @@ impl Shard {
 impl OutboxRelay {
     /// Runs what is due.
     pub(super) async fn call_all(&self) {
+        // The rows stay as they are. A restore runs such nodes, and a timer that they put off would be late in the restored cluster.
+        if !self.internal.runs_kinds {
+            return;
+        }
         loop {
             // Recurring timers would fill the disks like commands.
             while self.shard.lacks_room() {

@@ -52,7 +52,7 @@ impl OutboxRelay {
             return true;
         }
         let erasure = |(entity, micros): (&EntityKey, &u64)| {
-            (entity.clone(), Erasure { entity: entity.clone(), time_micros: *micros, cause: String::new() })
+            (entity.clone(), Erasure { entity: entity.clone(), time_micros: *micros, version: 0, cause: String::new() })
         };
         let mut erasures: BTreeMap<_, _> = erased.iter().map(erasure).collect();
         if needs_causes {

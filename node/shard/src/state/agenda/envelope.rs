@@ -19,6 +19,9 @@ pub const MESSAGES_MAX: u32 = 1_000_000;
 /// The value of `loans` at which release 0.1.0 ends a chain.
 const LOANS_MAX: u32 = 10_000;
 
+/// The command of a message that has lost its content to an erasure.
+const ERASED_COMMAND: &str = "(erased)";
+
 /// A message as it is stored and sent.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -153,8 +156,13 @@ impl Envelope {
         if [&self.from, &self.to].iter().any(|key| key.split('/').next() == Some(UniqueValue::KIND)) {
             return Self { traceparent: None, ..self }.write();
         }
-        let (command, body) = ("(erased)".to_owned(), RawValue::NULL.to_owned());
+        let (command, body) = (ERASED_COMMAND.to_owned(), RawValue::NULL.to_owned());
         Self { command, body, traceparent: None, tag: None, detail: None, ..self }.write()
+    }
+
+    /// True if it has [lost its content](Self::erased).
+    pub(crate) fn is_erased(&self) -> bool {
+        self.command == ERASED_COMMAND
     }
 
     pub(super) fn write(&self) -> Bytes {

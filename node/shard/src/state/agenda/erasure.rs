@@ -1,6 +1,7 @@
 //! Decides which parked and postponed messages an erasure drops. Pure.
 
 use berth_node_storage::record::MessageNumber;
+use berth_shared::ids::Version;
 use berth_shared::key::EntityKey;
 
 use super::envelope::Envelope;
@@ -10,6 +11,8 @@ use super::envelope::Envelope;
 pub(crate) struct Erasure {
     pub(crate) entity: EntityKey,
     pub(crate) time_micros: u64,
+    /// The version of its tombstone; 0 if that was not read.
+    pub(crate) version: Version,
     /// The [id](Envelope::id) of the message that has caused it; empty if none has.
     pub(crate) cause: String,
 }
