@@ -31,6 +31,8 @@ pub struct Allowance {
     pub bytes: u64,
     /// The same for the system shard, and for shards that cannot commit without this node. It is no less.
     pub urgent_bytes: u64,
+    /// True if only urgent entries may exceed the allowance. The others would take the room that rebuilding a replica needs.
+    pub is_strict: bool,
 }
 
 #[derive(Debug, Default)]
@@ -108,12 +110,14 @@ impl Intake {
         }
     }
 
-    /// True if entries of this size may be stored. The last ones may exceed the allowance, or a large one would wait for ever.
+    /// True if entries of this size may be stored. Unless the allowance is strict, the last ones may exceed it, or a large one would
+    /// wait for ever.
     pub(super) fn admit_entries(&self, shard: ShardId, bytes: u64, now: BootInstant) -> bool {
         let state = &mut *self.0.lock();
         let Some(left) = &mut state.allowance else { return true };
         let is_urgent = || shard == SYSTEM_SHARD || state.urgent.contains(&shard);
-        if left.bytes == 0 && (left.urgent_bytes == 0 || !is_urgent()) {
+        let fits = if left.is_strict { bytes <= left.bytes } else { left.bytes > 0 };
+        if !fits && (left.urgent_bytes == 0 || !is_urgent()) {
             state.behind.entry(shard).or_insert(now);
             return false;
         }
@@ -255,7 +259,7 @@ mod tests {
     #[test]
     fn urgent_entries_get_the_last_room() {
         let (intake, later) = (Intake::default(), NOW + Duration::from_secs(1));
-        intake.allow(Allowance { bytes: 10, urgent_bytes: 30 });
+        intake.allow(Allowance { bytes: 10, urgent_bytes: 30, is_strict: false });
         intake.set_urgent([ShardId(1)].into());
         let offers = [(ShardId(0), NOW), (ShardId(0), NOW), (ShardId(0), later), (ShardId(1), later)];
         assert_eq!(offers.map(|(shard, now)| intake.admit_entries(shard, 12, now)), [true, false, false, true]);
@@ -272,5 +276,14 @@ mod tests {
         }
         let _first = intake.admit(ShardId(0), 100, 0, NOW).unwrap();
         assert!(intake.admit(ShardId(1), 100, 0, NOW).is_err());
+    }
+
+    #[test]
+    fn a_strict_allowance_refuses_larger_entries() {
+        let (intake, shard, now) = (Intake::default(), ShardId(1), BootInstant(0));
+        intake.allow(Allowance { bytes: 10, urgent_bytes: 30, is_strict: true });
+        assert!(!intake.admit_entries(shard, 11, now) && intake.behind().contains_key(&shard));
+        assert!(intake.admit_entries(shard, 10, now) && intake.behind().is_empty());
+        assert!(intake.admit_entries(SYSTEM_SHARD, 100, now));
     }
 }

@@ -108,7 +108,9 @@ impl NodeContext {
         context.replicas.set_forgotten_below(context.repairs.forgotten_below);
         // Entries arrive before the disk is watched.
         if let Ok(space) = node.disk.space() {
-            let allowed = disk_space::allowance(space, config.store.reserve.0, &context.store.statistics(), false);
+            let reserve = config.store.reserve.0;
+            let is_low = disk_space::is_low_on(space, reserve, false);
+            let allowed = disk_space::allowance(space, reserve, &context.store.statistics(), is_low);
             context.standing.groups.intake().allow(allowed);
         }
         context.register_metrics(node);

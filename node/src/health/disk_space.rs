@@ -83,7 +83,8 @@ pub(crate) async fn watch(links: Links, watched: Watched, mut shortage: Shortage
             let statistics = store.statistics();
             interval = gauge.look(now, space, reserve, &statistics);
             let allowed = allowance(space, reserve, &statistics, gauge.is_low);
-            (gauge.is_paused, reserve_bytes) = (gauge.is_low && allowed.bytes == 0, space.reserve(reserve));
+            let refuses = allowed.bytes == 0 || !shortage.intake.behind().is_empty();
+            (gauge.is_paused, reserve_bytes) = (gauge.is_low && refuses, space.reserve(reserve));
             shortage.intake.allow(allowed);
             match (was_low, gauge.is_low) {
                 (false, true) => tracing::error!(free, "the disk is nearly full"),
@@ -159,13 +160,13 @@ pub(crate) fn is_low_on(space: Space, reserve: u64, was_low: bool) -> bool {
 pub(crate) fn allowance(space: Space, reserve: u64, store: &Statistics, is_low: bool) -> Allowance {
     let reserve = space.reserve(reserve);
     if reserve == 0 {
-        return Allowance { bytes: u64::MAX, urgent_bytes: u64::MAX };
+        return Allowance { bytes: u64::MAX, urgent_bytes: u64::MAX, is_strict: false };
     }
     let left = Space { free: space.free.saturating_sub(STORE_BYTES_PER_BYTE * store.pending_bytes), ..space };
     let room = if is_low { left.free } else { left.with_reusable(store.reusable_bytes).free };
     let urgent_bytes = left.free.saturating_sub(reserve / 16) / DISK_BYTES_PER_ENTRY_BYTE;
     let bytes = room.saturating_sub(reserve - reserve / 4) / DISK_BYTES_PER_ENTRY_BYTE;
-    Allowance { bytes: bytes.min(urgent_bytes), urgent_bytes }
+    Allowance { bytes: bytes.min(urgent_bytes), urgent_bytes, is_strict: is_low }
 }
 
 /// Returns the shards whose nodes with room are no majority.
