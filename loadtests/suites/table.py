@@ -64,7 +64,7 @@ class Table:
         return any(is_within(file, pattern) for pattern in self.foundations)
 
     def defects(self, root: Path) -> Iterator[str]:
-        """Yields the test scripts that nothing runs, and the paths in the table that lead nowhere."""
+        """Yields the test scripts that nothing runs, the paths in the table that lead nowhere, and commands that could hide a failure."""
         listed = git(root, "ls-files", "-z", "--cached", "--others", "--exclude-standard")
         files = [file for file in listed if (root / file).is_file()]
         suites, folders = self.suites.values(), {file.partition("/")[0] for file in files if "/" in file}
@@ -74,6 +74,8 @@ class Table:
         yield from (f"the helper {helper} does not exist" for helper in self.helpers if helper not in files)
         for suite in suites:
             words = {word for size in SIZES for line in suite.lines(size) for word in line.split()}
+            if any("&&" in word for word in words):
+                yield f"the suite {suite.name} has && in a command: use a semicolon, because Bash goes on after a failure before &&"
             named = [word for word in words if re.fullmatch(r"[\w.-]+/[\w./-]+", word) and word.partition("/")[0] in folders]
             for pattern in [*suite.guards, *suite.includes, *named]:
                 if not any(is_within(file, pattern) for file in files):

@@ -114,6 +114,10 @@ class Runner(unittest.TestCase):
             self.write("loadtests/suites.toml", TABLE.replace(right, wrong))
             self.assertIn(wrong, self.output("--check", 1))
 
+    def test_a_chain_that_could_hide_a_failure_is_refused(self):
+        self.write("loadtests/suites.toml", TABLE.replace("echo later", "false && true; echo later"))
+        self.assertIn("use a semicolon", self.output("--check", 1))
+
 
 class RealTable(unittest.TestCase):
     def test_every_chaos_scenario_has_a_row(self):
