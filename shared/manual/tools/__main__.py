@@ -7,13 +7,16 @@ import time
 from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 
-from . import book, examples, generated, pages, rust, structure
+from . import addresses, book, examples, generated, names, pages, rust, structure
 
 STEPS = ["tools", "links", "generated", "rust", "book", "examples"]
 
 
 def links() -> Iterator[str]:
     yield from structure.defects()
+    yield from addresses.defects()
+    yield from addresses.forgotten(addresses.last_release())
+    yield from names.defects()
     yield from python(".ci/links.py")
 
 
@@ -39,16 +42,19 @@ def passes(name: str, step: Callable[[], Iterable[str] | None]) -> bool:
 
 def main() -> int:
     parser = argparse.ArgumentParser(prog="shared/manual/check", description=__doc__)
-    parser.add_argument("step", nargs="?", choices=STEPS)
+    parser.add_argument("step", nargs="?", choices=[*STEPS, "size"])
     parser.add_argument("pages", nargs="*", type=Path, metavar="PAGE", help="for `examples`: the pages to run; by default all")
     parser.add_argument("--programs", type=Path, default=pages.TARGET / "debug", metavar="FOLDER", help="the built programs")
     parser.add_argument("--write", nargs="*", type=Path, metavar="FILE", help="write these generated files; by default all")
     options = parser.parse_intermixed_args()
     programs = options.programs.resolve()
+    if options.step == "size":
+        print(structure.size_table())
+        return 0
     if options.write is not None:
         return 0 if passes("write", lambda: generated.write(programs, [path.resolve() for path in options.write])) else 1
     steps: dict[str, Callable[[], Iterable[str]]] = {
-        "tools": lambda: python("-m", "unittest", f"{__package__}.test_tools"),
+        "tools": lambda: python("-m", "unittest", f"{__package__}.test_tools", f"{__package__}.test_addresses"),
         "links": links,
         "generated": lambda: generated.defects(programs),
         "rust": lambda: rust.defects(programs),

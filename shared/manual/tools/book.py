@@ -9,6 +9,7 @@ from html import unescape
 from pathlib import Path
 from urllib.parse import unquote, urlsplit
 
+from . import addresses
 from .pages import FENCE, MANUAL, ROOT, TARGET, Defect, listed
 
 VERSION = "0.5.2"
@@ -67,6 +68,19 @@ def staged(page: Path) -> Iterator[str]:
         yield line + "\n"
 
 
+def redirects(moved: dict[str, str]) -> dict[str, str]:
+    """The former addresses of the book, each with a link to the present one. A page that has left the manual is in the repository."""
+    found = {}
+    for old, new in moved.items():
+        path, mark, anchor = new.partition("#")
+        if path.startswith("../"):
+            link = f"{repository()}/{os.path.relpath(MANUAL / path, ROOT)}"
+        else:
+            link = os.path.relpath((MANUAL / path).with_suffix(".html"), (MANUAL / old).parent)
+        found[f"{old.removesuffix('.md')}.html"] = f"{link}{mark}{anchor}"
+    return found
+
+
 def build() -> None:
     shutil.rmtree(SOURCE, ignore_errors=True)
     for page in listed():
@@ -75,8 +89,10 @@ def build() -> None:
         copy = SOURCE / page.relative_to(MANUAL)
         copy.parent.mkdir(parents=True, exist_ok=True)
         copy.write_text("".join(staged(page)), encoding="utf-8")
-    for name in ("SUMMARY.md", "book.toml"):
-        shutil.copy(MANUAL / name, SOURCE)
+    shutil.copy(MANUAL / "SUMMARY.md", SOURCE)
+    settings = (MANUAL / "book.toml").read_text(encoding="utf-8")
+    table = "".join(f'"/{old}" = "{new}"\n' for old, new in redirects(addresses.read().moved).items())
+    (SOURCE / "book.toml").write_text(f"{settings}\n[output.html.redirect]\n{table}", encoding="utf-8")
     built = subprocess.run([mdbook(), "build", "--dest-dir", BOOK], cwd=SOURCE, capture_output=True, text=True, check=False)
     if built.returncode or re.search(r"\b(WARN|ERROR)\b", built.stderr):
         raise Defect(f"mdBook reports:\n{built.stderr}")

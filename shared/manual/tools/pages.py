@@ -2,7 +2,8 @@
 
 import os
 import re
-from collections.abc import Iterator
+from collections import Counter
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -11,6 +12,7 @@ ROOT = MANUAL.parent.parent
 TARGET = (ROOT / os.environ.get("CARGO_TARGET_DIR", "target")).resolve()
 FENCE = re.compile(r"(\s*)(`{3,})(.*)")
 COMMENT = re.compile(r"\s*<!-- (cluster|run|rust): (.*) -->")
+POINTER_TITLE = "# This page has moved"
 
 
 class Defect(Exception):
@@ -83,7 +85,46 @@ def listed() -> list[Path]:
 
 def everything() -> list[Page]:
     """The project's README and the manual's pages."""
-    return [read(path) for path in [ROOT / "README.md", *sorted(MANUAL.glob("*/*.md")), MANUAL / "index.md"]]
+    return [read(path) for path in [ROOT / "README.md", *sorted(MANUAL.glob("*/*.md")), MANUAL / "index.md"] if not is_pointer(path)]
+
+
+def title(path: Path) -> str:
+    return path.read_text(encoding="utf-8").partition("\n")[0].removeprefix("# ")
+
+
+def is_pointer(path: Path) -> bool:
+    """True for a file that only links to the new place of a page. It is not part of the book."""
+    return path.read_text(encoding="utf-8").startswith(POINTER_TITLE)
+
+
+def map_prose(text: str, change: Callable[[str], str]) -> str:
+    """Changes each line outside code blocks."""
+    lines, end = [], ""
+    for line in text.split("\n"):
+        if end:
+            end = "" if line.strip() == end else end
+        elif fence := FENCE.fullmatch(line):
+            end = fence[2]
+        else:
+            line = change(line)
+        lines.append(line)
+    return "\n".join(lines)
+
+
+def anchors(text: str) -> list[str]:
+    """The anchors that GitHub derives from the headings, in their order."""
+    found: list[str] = []
+    seen: Counter[str] = Counter()
+
+    def note(line: str) -> str:
+        if heading := re.fullmatch(r"#{1,6} +(.*)", line):
+            slug = re.sub(r"\]\([^)]*\)|[^\w\- ]", "", heading[1].strip().lower()).replace(" ", "-")
+            found.append(f"{slug}-{seen[slug]}" if seen[slug] else slug)
+            seen[slug] += 1
+        return line
+
+    map_prose(text, note)
+    return found
 
 
 def fits(expected: str, line: str) -> bool:

@@ -2,8 +2,9 @@
 
 import re
 from collections.abc import Iterator
+from itertools import pairwise
 
-from .pages import ROOT
+from .pages import ROOT, anchors
 
 TABLE = re.compile(r"\[+([\w.]+)\]+")
 SETTING = re.compile(r"(# )?([a-z_0-9]+) = (\S.*)")
@@ -40,7 +41,21 @@ def entry(names: list[str], comments: list[str]) -> str:
 
 
 def of_program(name: str) -> str:
-    return "\n\n".join(toml_entries((ROOT / "config" / f"{name}.toml").read_text(encoding="utf-8")))
+    """Settings that a node has too, with the same default and text, are only linked."""
+    node, own = (list(toml_entries((ROOT / "config" / f"{file}.toml").read_text(encoding="utf-8"))) for file in ("node", name))
+    return "\n\n".join(own if name == "node" else without_shared(own, node))
+
+
+def without_shared(own: list[str], node: list[str]) -> Iterator[str]:
+    starts = [0, *(index for index, part in enumerate(own) if part.startswith("## ")), len(own)]
+    for table in (own[start:end] for start, end in pairwise(starts) if start < end):
+        has_heading = table[0].startswith("## ")
+        shared = [part for part in table if part in node and part.startswith("- **")]
+        yield from (part for part in table if part not in shared)
+        if shared:
+            names = ", ".join(f"**`{name}`**" for part in shared for name in re.findall(r"\*\*`(.+?)`\*\*", part))
+            anchor = f"#{anchors(table[0])[0]}" if has_heading else ""
+            yield f"- {names}: the same as [for nodes](node-settings.md{anchor})."
 
 
 def toml_entries(text: str) -> Iterator[str]:

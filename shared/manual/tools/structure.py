@@ -3,10 +3,11 @@
 import re
 import tomllib
 from collections.abc import Iterator
+from pathlib import Path
 
-from .pages import MANUAL, ROOT, Block, Page, everything, listed
+from .pages import MANUAL, ROOT, Block, Page, everything, is_pointer, listed
 
-TASK_WORDS_MAX = 800
+PAGES_MAX, WORDS_MAX = 200, 200_000
 PAGE_WORDS_MAX = {ROOT / "README.md": 750, MANUAL / "internals/measurements.md": 2000}
 WORDS = {"needs", "background", "eventually", "body", "from", "file"}
 NEEDS = {"kubernetes", "docker", "machines", "kafka", "nats", "postgresql", "object-store", "network", "cargo", "grpcurl", "k6"}
@@ -15,6 +16,7 @@ NEEDS = {"kubernetes", "docker", "machines", "kafka", "nats", "postgresql", "obj
 def defects() -> Iterator[str]:
     contents = listed()
     yield from (f"SUMMARY.md lists {path.relative_to(MANUAL)}, which does not exist" for path in contents if not path.exists())
+    yield from excess_size(list(sizes().values()))
     for page in everything():
         if page.path.is_relative_to(MANUAL) and page.path not in contents:
             yield f"{page.name} is missing in SUMMARY.md"
@@ -25,12 +27,31 @@ def defects() -> Iterator[str]:
             yield from (f"{page.name}:{block.line}: {defect}" for defect in block_defects(block))
 
 
+def sizes() -> dict[Path, int]:
+    """The words of each Markdown file of the manual, as `wc -w` counts them: with code, tables and generated text."""
+    return {path: len(path.read_text(encoding="utf-8").split()) for path in sorted(MANUAL.rglob("*.md")) if not is_pointer(path)}
+
+
+def size_table() -> str:
+    parts: dict[str, list[int]] = {}
+    for path, words in sizes().items():
+        parts.setdefault(str(path.parent.relative_to(MANUAL)), []).append(words)
+    parts["total"] = [words for part in parts.values() for words in part]
+    return "\n".join(f"{name:10} {len(part):4} pages {sum(part):8,} words" for name, part in parts.items())
+
+
+def excess_size(words: list[int]) -> Iterator[str]:
+    if len(words) > PAGES_MAX:
+        yield f"the manual has {len(words)} pages, and may have {PAGES_MAX}; merge pages on one subject with shared/manual/move"
+    if sum(words) > WORDS_MAX:
+        yield f"the manual has {sum(words):,} words, and may have {WORDS_MAX:,}; delete a repetition, but do not compress sentences"
+
+
 def excess_length(page: Page) -> Iterator[str]:
-    is_task = any(line.startswith("## 1. ") for line in page.prose)
-    limit = PAGE_WORDS_MAX.get(page.path, TASK_WORDS_MAX if is_task else None)
+    limit = PAGE_WORDS_MAX.get(page.path)
     count = sum(1 for word in " ".join(page.prose).split() if re.search(r"\w", word))
     if limit and count > limit:
-        yield f"{page.name} has {count} words; shorten it to {limit}, or split it"
+        yield f"{page.name} has {count} words, and may have {limit}; move a subject to another page"
 
 
 def block_defects(block: Block) -> Iterator[str]:

@@ -4,7 +4,7 @@ import tempfile
 import unittest
 from pathlib import Path
 
-from . import examples, metrics, pages, structure
+from . import commands, examples, metrics, names, pages, settings, structure
 
 
 def page(text):
@@ -41,9 +41,11 @@ class Structure(unittest.TestCase):
             with self.subTest(block):
                 self.assertTrue(list(structure.block_defects(page(f"```{block}\n```").blocks[-1])))
 
-    def test_task_pages_have_a_length(self):
-        self.assertFalse(list(structure.excess_length(page("word " * 801))))
-        self.assertTrue(list(structure.excess_length(page("## 1. Begin\n" + "word " * 801))))
+    def test_only_the_totals_are_limited(self):
+        self.assertFalse(list(structure.excess_length(page("## 1. Begin\n" + "word " * 5000))))
+        self.assertFalse(list(structure.excess_size([structure.WORDS_MAX] + [0] * (structure.PAGES_MAX - 1))))
+        self.assertTrue(list(structure.excess_size([structure.WORDS_MAX, 1])))
+        self.assertTrue(list(structure.excess_size([1] * (structure.PAGES_MAX + 1))))
 
     def test_readme_and_measurements_have_a_length(self):
         for path, limit in [(pages.ROOT / "README.md", 750), (pages.MANUAL / "internals/measurements.md", 2000)]:
@@ -51,6 +53,46 @@ class Structure(unittest.TestCase):
                 self.assertTrue(path.is_file())
                 self.assertFalse(list(structure.excess_length(pages.Page(path, ["word " * limit], []))))
                 self.assertTrue(list(structure.excess_length(pages.Page(path, ["word " * (limit + 1)], []))))
+
+
+class Names(unittest.TestCase):
+    repository = names.Repository.of(["node/shard/src/state/hold.rs", "loadtests/run"], ["lost_attempts_settle_once"])
+
+    def unknown(self, text, part="internals"):
+        written = page(text)
+        return list(names.unknown(pages.Page(pages.MANUAL / part / "a.md", written.prose, written.blocks), self.repository))
+
+    def test_existing_names_pass(self):
+        files = "`hold.rs`, `shard/state/hold.rs`, `node/shard/`, `loadtests/run --list`, `/v1/kinds`, `cart/alice`"
+        self.assertFalse(self.unknown(f"{files}, `lost_attempts_settle_once`, `tests::lost_attempts_settle_on…`"))
+
+    def test_missing_names_fail(self):
+        for name in ["shard/hold.rs", "old.rs", "node/raft", "raft/", "loadtests/gone --list", "lost_attempts_settle_on", "a_b_c_d…"]:
+            with self.subTest(name):
+                self.assertEqual(len(self.unknown(f"See `{name}`.")), 1)
+
+    def test_guides_may_name_the_readers_files(self):
+        self.assertFalse(self.unknown("`kinds/cart.ts`, `my_cart_is_empty`\n```rust\nfn my_cart_is_empty() {}\n```", "build"))
+        self.assertTrue(self.unknown("`node/gone.rs`", "build"))
+
+
+class SharedText(unittest.TestCase):
+    def test_equal_options_are_printed_once(self):
+        helps = {
+            "a": "Usage: a\n\nCommands:\n  b  Runs b\n  help  Helps\n\nOptions:\n      --url <URL>  Where\n      --at  When\n",
+            "a b": "Runs b\n\nOptions:\n      --url <URL>\n          Where\n\n      --at\n          Other\n\n  -h, --help\n",
+        }
+        text = commands.markdown(["a"], lambda words: helps[" ".join(words)])
+        self.assertEqual([text.count(word) for word in ("Where", "When", "Other", "Runs b", "help")], [1, 1, 1, 1, 0])
+        self.assertIn("Subcommands: [`b`](#a-b).", text)
+        self.assertIn("Further options: `--url` as in [`a`](#a).", text)
+
+    def test_equal_settings_are_linked(self):
+        node, own = (list(settings.toml_entries(f"[peer]\n# Secret.\nkey = 1\n# Port.\nport = {port}")) for port in (1, 2))
+        text = "\n".join(settings.without_shared(own, node))
+        self.assertNotIn("Secret.", text)
+        self.assertIn("**`peer.port`** = `2`", text)
+        self.assertIn("**`peer.key`**: the same as [for nodes](node-settings.md#peer).", text)
 
 
 class Metrics(unittest.TestCase):

@@ -1,0 +1,45 @@
+"""Turns the help of the programs into Markdown. An option that several commands share is printed at the first, and linked from the rest."""
+
+import re
+from collections.abc import Callable, Iterator
+
+from .pages import anchors
+
+OPTION = re.compile(r"^ {2,6}(?:-\w, )?(--[\w-]+).*\n(?:\n* {10}.*\n)*\n*", re.MULTILINE)
+SUBCOMMANDS = re.compile(r"^Commands:\n(?:  .*\n)+\n*", re.MULTILINE)
+EVERYWHERE = ("--help", "--version")
+
+
+def link(command: str, text: str) -> str:
+    return f"[`{text}`](#{anchors(f'# {command}')[0]})"
+
+
+def sections(words: list[str], help_of: Callable[[list[str]], str], printed: dict[str, str]) -> Iterator[str]:
+    """Describes a command and its subcommands. `printed` maps the text of each option so far to the command that shows it."""
+    command = " ".join(words)
+    shared: dict[str, list[str]] = {}
+
+    def once(option: re.Match[str]) -> str:
+        if option[1] in EVERYWHERE:
+            return ""
+        first = printed.setdefault(" ".join(option[0].split()), command)
+        if first != command:
+            shared.setdefault(first, []).append(f"`{option[1]}`")
+        return option[0] if first == command else ""
+
+    text = "".join(f"{line.rstrip()}\n" for line in help_of(words).strip().splitlines())
+    names = [name for name in re.findall(r"^  ([a-z][\w-]*)", "".join(SUBCOMMANDS.findall(text)), re.MULTILINE) if name != "help"]
+    text = re.sub(r"^Options:\n(?! )", "", OPTION.sub(once, SUBCOMMANDS.sub("", text)), flags=re.MULTILINE)
+    yield f"{'##' if len(words) == 1 else '###'} `{command}`"
+    if names:
+        yield f"Subcommands: {', '.join(link(f'{command} {name}', name) for name in names)}."
+    yield f"```text\n{text.strip()}\n```"
+    if shared:
+        yield "Further options: " + "; ".join(f"{', '.join(flags)} as in {link(first, first)}" for first, flags in shared.items()) + "."
+    for name in names:
+        yield from sections([*words, name], help_of, printed)
+
+
+def markdown(programs: list[str], help_of: Callable[[list[str]], str]) -> str:
+    printed: dict[str, str] = {}
+    return "\n\n".join(section for program in programs for section in sections([program], help_of, printed))
