@@ -1,1 +1,1 @@
-"""Chaos tests with real processes and checked histories. The manual says how to run them."""
+"""Chaos tests with real processes and checked histories. README.md says how to run them."""

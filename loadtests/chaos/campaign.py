@@ -358,11 +358,6 @@ def shares_missing(calm_requests, calm_share, fault_share, least):
 # ---- The campaign
 
 
-def write_table():
-    with open(catalogue.TABLE, "w", encoding="utf-8") as file:
-        file.write(catalogue.table())
-
-
 async def run(options, network):
     rows, missing = catalogue.available()
     rows = chosen(options, rows, missing)

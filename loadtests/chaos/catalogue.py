@@ -1,4 +1,4 @@
-"""The catalogue of faults: all rows, those that this machine can make, the order in which they are drawn, and their page in the manual."""
+"""The catalogue of faults: all rows, those that this machine can make, the order in which they are drawn, and their table."""
 
 import os
 import shutil
@@ -10,7 +10,6 @@ from chaos.scene import ROWS
 
 NUMBERED = {name: number for number, name in enumerate(ROWS, 1)}
 ROWS_LEAST = 25
-TABLE = os.path.join(os.path.dirname(os.path.abspath(__file__)), "../../shared/manual/internals/chaos-faults.md")
 # Requirement of a row → whether this machine meets it, and its name.
 NEEDS = {
     "root": (lambda: os.geteuid() == 0, "root"),
@@ -60,36 +59,17 @@ def fit_together(one, other, shape):
     return one.mixes and other.mixes and nodes <= (shape.copies - 1) // 2 and gateways < shape.gateways
 
 
-HEAD = """# The catalogue of faults
-
-Written by `run.py catalogue --table`; do not edit. [Chaos tests](chaos-tests.md#the-catalogue) says how to run the catalogue, and what
-is checked after every fault. The expected outcome must hold besides those checks. "Outlives" says that the cluster must serve while
-the fault lasts. Every fault hits real processes under load. `run.py catalogue --row TEST` injects a single one.
-
-| number | test | fault | how it is made | expected outcome | outlives | needs |
+HEAD = """| number | test | fault | how it is made | expected outcome | must serve meanwhile | needs |
 | --- | --- | --- | --- | --- | --- | --- |
-"""
-FOOT = """
-## What is not in it, and why
-
-- A node that is put back on an *older copy of its own disk*, or a copy that is started when its original is gone: it has promised to
-  others what the copy does not know. No consensus without hardware that counts survives that; a copy beside its original is
-  refused (`copied-disk`, `shared-disk`).
-- Damage to what a killed node wrote last to its journal ([Storage](storage.md)): `rotten-journal` leaves it alone.
-- Power cuts: no fault here empties the page cache. What survives them is shown by the simulated disk.
-- A kill or power cut at a single disk operation of a start, a compaction, a vacuum, the installation of a snapshot or a recovery: the
-  simulation makes these.
-- Quorums that stay lost or get new nodes, first starts, and single kinds of messages: `lost-quorum`, `recover`, `bootstrap`, `steps`
-  and `flap` of `run.py`.
 """
 
 
 def table():
-    """Renders the manual's page of faults."""
+    """Renders all faults as a table in Markdown."""
     lines = []
     for row in ROWS.values():
         needs = ", ".join(NEEDS[need][1] for need in row.needs) or "namespaces"
         outlives = "no" if row.nodes > 9 or row.gateways > 9 else "yes"
         cells = [str(NUMBERED[row.name]), f"`{row.name}`", row.fault, row.made, row.outcome, outlives, needs]
         lines.append(f"| {' | '.join(cells)} |\n")
-    return HEAD + "".join(lines) + FOOT
+    return HEAD + "".join(lines)

@@ -24,7 +24,7 @@ import sys
 # Imports this package from its parent folder: with this folder on the path, its modules could shadow the standard library.
 sys.path[0] = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
 
-from chaos import archive, bootstraps, campaign, elastic, failover, feed, feed_checks, flap, handoffs, isolation, kill9, large, large_join, legend, live, message_failover, message_rate, messages, recover, regions, restarts, returning, splits, steps, strangers, timers, wipes  # noqa: E402  pylint: disable=wrong-import-position
+from chaos import archive, bootstraps, campaign, catalogue, elastic, failover, feed, feed_checks, flap, handoffs, isolation, kill9, large, large_join, legend, live, message_failover, message_rate, messages, recover, regions, restarts, returning, splits, steps, strangers, timers, wipes  # noqa: E402  pylint: disable=wrong-import-position
 from chaos.cluster import START_SECONDS_MAX, Shape  # noqa: E402  pylint: disable=wrong-import-position
 from chaos.network import Loopback, Namespaces  # noqa: E402  pylint: disable=wrong-import-position
 from chaos.places import empty_folder  # noqa: E402  pylint: disable=wrong-import-position
@@ -117,7 +117,7 @@ def arguments():
     parser.add_argument("--pairs", type=float, default=0.25, help="catalogue: the share of faults during which a second one begins")
     parser.add_argument("--row", action="append", default=[], help="catalogue: only this one; may be given again")
     parser.add_argument("--results", help="catalogue: the file that gets a line for each fault; catalogue-SEED.jsonl when not given")
-    parser.add_argument("--table", action="store_true", help="catalogue: write the manual's page of faults, and nothing else")
+    parser.add_argument("--table", action="store_true", help="catalogue: print the table of all faults, and run none")
     parser.add_argument("--feed", action="store_true", help="switch the change feed on, and compare it with the event logs after each load")
     parser.add_argument("--node-env", action="append", default=[], metavar="NAME=VALUE", help="set for every node")
     parser.add_argument("--gateway-env", action="append", default=[], metavar="NAME=VALUE", help="set for every gateway")
@@ -137,7 +137,7 @@ def main():
     options = arguments()
     run, repeat, needs_cuts = SCENARIOS[options.scenario]
     if options.table:
-        return campaign.write_table()
+        return print(catalogue.table(), end="")
     options.repeat = options.repeat or repeat
     options.rate = options.rate or RATE_OF.get(options.scenario, RATE)
     if options.scenario == "large":

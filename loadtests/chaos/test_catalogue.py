@@ -259,9 +259,9 @@ class Excuses(unittest.TestCase):
 class TheCatalogue(unittest.TestCase):
     small, wide = Shape("", nodes=3, gateways=3), Shape("", nodes=5, replicas=5, gateways=3)
 
-    def test_the_written_table_is_that_of_the_program(self):
-        with open(catalogue.TABLE, encoding="utf-8") as file:
-            self.assertEqual(file.read(), catalogue.table(), "run.py catalogue --table writes it")
+    def test_the_table_has_every_fault(self):
+        rows = [line.split(" | ") for line in catalogue.table().splitlines()[2:]]
+        self.assertEqual([(cells[1], len(cells)) for cells in rows], [(f"`{name}`", 7) for name in ROWS])
 
     def test_it_is_large_enough(self):
         self.assertGreaterEqual(len(ROWS), catalogue.ROWS_LEAST)
