@@ -17,7 +17,7 @@ image:
   # Secrets for a private registry, as names or as {name: …}.
   pullSecrets: []
 
-# What tells the pods of this cluster from those of others, 1 to 63 visible characters. Pods with another id are strangers.
+# The installation name, 1 to 63 visible characters. Nodes and gateways refuse pods that have another name.
 # Without a value it is made at random at the first install, and kept over upgrades.
 clusterId: ""
 
