@@ -140,7 +140,7 @@ scripts:
   # The example kinds that stay after a deployment, such as [counter]. Those that have entities always stay.
   examples: []
 
-# Kinds that a Job deploys after each install, upgrade, rollback or sync: see shared/manual/operate/deploy-from-git.md. It needs
+# Kinds that a Job deploys after each install, upgrade, rollback or sync: see shared/manual/operate/deploy-kinds.md. It needs
 # scripts.enabled. With rehearse.enabled, the Job rehearses them first.
 kinds:
   # The content of a file that `berth deploy --out` has written, at most 1,000,000 bytes: --set-file kinds.file=kinds.json.
