@@ -1,6 +1,8 @@
 //! The console on the admin port: its pages, and the calls that they make below `/console/api`. `access` decides who may make
 //! which call. Entities are served by the code of the public port, under the roles of `[auth]`, so the console adds no way to
 //! read or change a state or a history.
+//!
+//! The pages never turn text into markup, and keep credentials only in memory.
 
 mod access;
 mod asking;

@@ -1,5 +1,7 @@
 //! gRPC on the same port as REST. Calls are decoded and answered here and share their path through the gateway with REST
 //! (`operations`). This file detects gRPC requests, applies limits before anything is decoded, and counts calls.
+//!
+//! The code in `generated` is committed, so that a build needs no protobuf compiler. Only `status` turns codes into gRPC statuses.
 
 mod arriving;
 mod call;

@@ -12,6 +12,8 @@
 //! | `output`, `advice` | write results, and tell a model what to do after a refusal |
 //!
 //! The SDK spawns tasks outside the seams, so the simulation leaves this module out.
+//!
+//! Arguments are read from the request's bytes, because the SDK rounds long numbers.
 
 mod address;
 mod advice;

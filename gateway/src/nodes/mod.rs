@@ -1,5 +1,7 @@
 //! Connections to nodes: one data connection per address, from the configuration, the members that nodes report, and the shard
 //! map. Also holds the snapshot of the map that requests are routed by.
+//!
+//! Of two updates for a shard, the one with the higher term and index wins.
 
 mod count;
 mod inquiry;

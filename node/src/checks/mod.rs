@@ -1,5 +1,7 @@
 //! The daily checks of stored data. The [`scrub`] verifies the checksums in this node's files, and the [`comparison`] finds what
 //! checksums cannot: a replica that has stored something else than the others. Neither touches the path of a command.
+//!
+//! A replica is rebuilt only if all other voters agree with each other, and differ from it, in their events.
 
 pub(crate) mod comparison;
 mod progress_file;
