@@ -31,7 +31,7 @@ clusterId: ""
 # `helm test` and the Job of kinds.file read `admin-key`, the plain key for the admin ports, from another Secret that you create: …-keys.
 existingSecret: ""
 
-# The region of this release's nodes and gateways, for a cluster that spans several: see shared/manual/operate/regions-on-kubernetes.md.
+# The region of this release's nodes and gateways, for a cluster that spans several: see shared/manual/operate/regions.md.
 region: ""
 # Takes the region from the pod's label topology.kubernetes.io/region instead, and spreads the pods over regions. This is for one
 # Kubernetes cluster that spans regions, and needs Kubernetes 1.35 or later.

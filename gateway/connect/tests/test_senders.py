@@ -38,7 +38,7 @@ class Senders(unittest.TestCase):
         self.berth, self.flow, self.port = shared_berth(), unique("flow"), free_port()
 
     def of_manual(self, name, **variables):
-        page = (ROOT / "shared/manual/connect/other-senders.md").read_text()
+        page = (ROOT / "shared/manual/connect/receive-webhooks.md").read_text()
         config = re.search(rf"\[flows\.{name}\][^`]*", page)[0].replace(f"flows.{name}", f"flows.{self.flow}")
         config = re.sub(r"0\.0\.0\.0:\d+", f"{HOST}:{self.port}", config).replace('"failed"', f'"{folder("letters")}"')
         return Connector(self.berth, re.sub(r"id: \.\w+", f'id: "{self.flow}"', config), variables)
