@@ -9,30 +9,16 @@ fn main() -> std::process::ExitCode {
     match std::env::var("MANUAL_PAGE").as_deref() {
         Ok("access") => std::process::Termination::report(build_access::main()),
         Ok("calls") => std::process::Termination::report(build_calls::main()),
-        Ok("consumer-groups") => std::process::Termination::report(build_consumer_groups::main()),
-        Ok("expiry") => std::process::Termination::report(build_expiry::main()),
-        Ok("messages-and-timers") => std::process::Termination::report(build_messages_and_timers::main()),
+        Ok("feed") => std::process::Termination::report(build_feed::main()),
         Ok("replicated-kinds") => std::process::Termination::report(build_replicated_kinds::main()),
         Ok("rust-client") => std::process::Termination::report(build_rust_client::main()),
-        Ok("settings") => std::process::Termination::report(build_settings::main()),
-        Ok("unique") => std::process::Termination::report(build_unique::main()),
         Ok("rust-in-production") => std::process::Termination::report(start_rust_in_production::main()),
         Ok("write-a-kind") => std::process::Termination::report(start_write_a_kind::main()),
         Ok(page) => panic!("{page} has no main"),
         Err(_) => {
-            build_access::strangers_stay_out();
-            build_calls::an_outage_leaves_the_invoice_in_doubt();
-            build_change_a_released_kind::old_events_have_an_unknown_supplier();
-            build_expiry::sessions_expire_and_the_job_runs();
             build_random_tests::closed_accounts_are_empty();
-            build_random_tests::transfers_keep_the_money();
             build_replicated_kinds::the_highest_bid_wins_everywhere();
-            build_test_a_kind::a_returned_book_is_lent_again();
-            build_test_a_kind::bad_commands_change_nothing();
-            build_test_a_kind::a_reminder_rings_once();
             build_test_a_kind::a_refused_withdrawal_deposits_nothing();
-            build_unique::a_new_address_releases_the_old_one();
-            start_build_a_shop::only_staff_describe_products();
             start_write_a_kind::a_book_has_one_reader();
             std::process::ExitCode::SUCCESS
         }
@@ -110,29 +96,11 @@ impl Entity for Room {
 pub fn main() -> std::process::ExitCode {
     berth_local::main_with(|| Registry::new().add(Room))
 }
-
-pub fn strangers_stay_out() {
-    use serde_json::json;
-
-    berth_node::entity::testing::Scenario::new(Room)
-        .as_user("alice")
-        .when("open", json!({}))
-        .then_sees(json!({ "owner": "jwt:alice", "members": ["jwt:alice"] }))
-        .as_user("eve")
-        .then_sees_nothing()
-        .when_deleted()
-        .then_forbidden()
-        .claim("roles", ["moderator"])
-        .when_deleted()
-        .then_accepted();
-}
 }
 
 // shared/manual/build/calls.md
 #[rustfmt::skip]
 mod build_calls {
-use std::time::Duration;
-
 use berth_node::entity::{Call, CallResult, Context, Decision, Entity, Registry, Rejection};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -145,24 +113,21 @@ enum Command {
     Charged { result: CallResult },
 }
 
-#[derive(Clone, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Copy, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
-enum Event {
-    Charging,
-    Paid,
-    Declined,
-    Doubted,
-}
-
-#[derive(Clone, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "kebab-case")]
-enum State {
+enum Status {
     #[default]
     Open,
     Charging,
     Paid,
     Declined,
     InDoubt,
+}
+
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+enum Event {
+    Moved { status: Status },
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -180,132 +145,64 @@ struct Invoice;
 impl Entity for Invoice {
     const KIND: &'static str = "invoice";
     const ENDPOINTS: &'static [&'static str] = &["payments"];
-    const INTERNAL: &'static [&'static str] = &["charged"]; // Clients cannot report a payment.
-    type State = State;
+    const INTERNAL: &'static [&'static str] = &["charged"];
+    type State = Status;
     type Command = Command;
     type Event = Event;
     type Reply = ();
     type Rejection = NotOpen;
 
-    fn decide(&self, state: &State, command: &Command, context: &Context<'_>) -> Result<Decision<Event>, NotOpen> {
+    fn decide(&self, state: &Status, command: &Command, context: &Context<'_>) -> Result<Decision<Event>, NotOpen> {
+        let moved = |status| Decision::event(Event::Moved { status });
         Ok(match (state, command) {
-            (State::Open, Command::Pay { cents }) => Decision::event(Event::Charging).call(
+            (Status::Open, Command::Pay { cents }) => moved(Status::Charging).call(
                 Call::post("payments", "/charges", json!({ "amount": cents }))
                     .key(format!("invoice-{}", context.key.id()))
-                    .within(Duration::from_secs(600))
                     .answer("charged", json!({})),
             ),
             (_, Command::Pay { .. }) => return Err(NotOpen),
-            (_, Command::Charged { result }) => Decision::event(match result {
-                CallResult::Response { status: 200..300, .. } => Event::Paid,
-                CallResult::Response { status: 400..500, .. } | CallResult::Unsent => Event::Declined,
-                _ => Event::Doubted, // The card may have been charged.
+            (_, Command::Charged { result }) => moved(match result {
+                CallResult::Response { status: 200..300, .. } => Status::Paid,
+                CallResult::Response { status: 400..500, .. } | CallResult::Unsent => Status::Declined,
+                _ => Status::InDoubt,
             }),
         })
     }
 
-    fn evolve(state: &mut State, event: &Event) {
-        *state = match event {
-            Event::Charging => State::Charging,
-            Event::Paid => State::Paid,
-            Event::Declined => State::Declined,
-            Event::Doubted => State::InDoubt,
-        };
+    fn evolve(state: &mut Status, Event::Moved { status }: &Event) {
+        *state = *status;
     }
 
-    /// An invoice that was deleted meanwhile would miss its result.
-    fn deletable(state: &State) -> bool {
-        !matches!(state, State::Charging)
+    fn deletable(state: &Status) -> bool {
+        !matches!(state, Status::Charging)
     }
 }
 
 pub fn main() -> std::process::ExitCode {
     berth_local::main_with(|| Registry::new().add(Invoice))
 }
-
-pub fn an_outage_leaves_the_invoice_in_doubt() {
-    use berth_node::entity::testing::Scenario;
-
-    let paying = || Scenario::new(Invoice).when("pay", json!({ "cents": 500 }));
-    paying().when_call_ends("charged", CallResult::response(201, json!({}))).then_events([Event::Paid]);
-    paying().when_time_passes(Duration::from_secs(600)).then_events([Event::Doubted]);
-}
 }
 
 // shared/manual/build/change-a-released-kind.md
 #[rustfmt::skip]
 mod build_change_a_released_kind {
-use std::collections::BTreeMap;
-use std::convert::Infallible;
+use serde_json::Value; enum Event { Delivered { pieces: u64, supplier: String } } struct Stock; impl Stock {
 
-use berth_node::entity::{Context, Decision, Entity};
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-use serde_json::Value;
+const STATE_VERSION: u32 = 1; // The default is 0.
 
-#[derive(Clone, Default, Serialize, Deserialize, JsonSchema)]
-pub struct State {
-    pieces: u64,
-    suppliers: BTreeMap<String, u64>,
-}
-
-#[derive(Deserialize, JsonSchema)]
-#[serde(rename_all = "kebab-case", deny_unknown_fields)]
-pub enum Command {
-    Receive { pieces: u64, supplier: Option<String> }, // Old clients send no supplier.
-}
-
-#[derive(Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "kebab-case")]
-pub enum Event {
-    Delivered { pieces: u64, supplier: String },
-}
-
-pub struct Stock;
-
-impl Entity for Stock {
-    const KIND: &'static str = "stock";
-    const STATE_VERSION: u32 = 1; // The default is 0.
-    type State = State;
-    type Command = Command;
-    type Event = Event;
-    type Reply = ();
-    type Rejection = Infallible;
-
-    fn decide(&self, _: &State, command: &Command, _: &Context<'_>) -> Result<Decision<Event>, Infallible> {
-        let Command::Receive { pieces, supplier } = command;
-        let supplier = supplier.clone().unwrap_or("unknown".into());
-        Ok(Decision::event(Event::Delivered { pieces: *pieces, supplier }))
-    }
-
-    fn evolve(state: &mut State, event: &Event) {
-        let Event::Delivered { pieces, supplier } = event;
-        state.pieces += pieces;
-        *state.suppliers.entry(supplier.clone()).or_default() += pieces;
-    }
-
-    fn upcast(event_type: &str, data: &Value) -> Option<Event> {
-        match event_type {
-            "received" => Some(Event::Delivered { pieces: data["pieces"].as_u64()?, supplier: "unknown".into() }),
-            _ => None,
-        }
+fn upcast(event_type: &str, data: &Value) -> Option<Event> {
+    match event_type {
+        "received" => Some(Event::Delivered { pieces: data["pieces"].as_u64()?, supplier: "unknown".into() }),
+        _ => None,
     }
 }
 
-pub fn old_events_have_an_unknown_supplier() {
-    use berth_node::entity::testing::Scenario;
-    use serde_json::json;
-
-    Scenario::new(Stock)
-        .given_stored("received", json!({ "pieces": 3 }))
-        .when("receive", json!({ "pieces": 2, "supplier": "acme" }))
-        .then_state(json!({ "pieces": 5, "suppliers": { "acme": 2, "unknown": 3 } }));
 }
 }
 
-// shared/manual/build/consumer-groups.md
+// shared/manual/build/feed.md
 #[rustfmt::skip]
-mod build_consumer_groups {
+mod build_feed {
 #[tokio::main]
 pub async fn main() -> Result<(), berth_client::Error> {
     let client = berth_client::Client::new("http://127.0.0.1:8080")?;
@@ -320,253 +217,25 @@ pub async fn main() -> Result<(), berth_client::Error> {
 }
 }
 
-// shared/manual/build/expiry.md
-#[rustfmt::skip]
-mod build_expiry {
-use std::convert::Infallible;
-use std::time::Duration;
-
-use berth_node::entity::{Context, Cron, Decision, Due, Entity, Message, Registry, Start, Timestamp};
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-use serde_json::json;
-
-#[derive(Clone, Default, Serialize, Deserialize, JsonSchema)]
-struct Timer {
-    at: Option<Timestamp>,
-}
-
-#[derive(Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "kebab-case")]
-enum Event {
-    Scheduled { at: Timestamp },
-}
-
-#[derive(Deserialize, JsonSchema)]
-#[serde(rename_all = "kebab-case", deny_unknown_fields)]
-enum SessionCommand {
-    Extend { seconds: u32 },
-    Expire,
-}
-
-struct Session;
-
-impl Entity for Session {
-    const KIND: &'static str = "session";
-    const INTERNAL: &'static [&'static str] = &["expire"];
-    type State = Timer;
-    type Command = SessionCommand;
-    type Event = Event;
-    type Reply = ();
-    type Rejection = Infallible;
-
-    fn decide(&self, _: &Timer, command: &SessionCommand, context: &Context<'_>) -> Result<Decision<Event>, Infallible> {
-        Ok(match command {
-            SessionCommand::Extend { seconds } => {
-                Decision::event(Event::Scheduled { at: context.now + Duration::from_secs((*seconds).into()) })
-            }
-            SessionCommand::Expire => Decision::no_change().delete(),
-        })
-    }
-
-    fn evolve(state: &mut Timer, Event::Scheduled { at }: &Event) {
-        state.at = Some(*at);
-    }
-
-    fn due(state: &Timer) -> Option<Due<SessionCommand>> {
-        state.at.map(|at| Due::at(at, SessionCommand::Expire))
-    }
-}
-
-#[derive(Deserialize, JsonSchema)]
-#[serde(rename_all = "kebab-case", deny_unknown_fields)]
-enum JobCommand {
-    Schedule,
-    Run,
-}
-
-struct Job {
-    schedule: Cron,
-}
-
-impl Entity for Job {
-    const KIND: &'static str = "job";
-    const START: &'static [Start] = &[Start::new("nightly", "schedule")];
-    const INTERNAL: &'static [&'static str] = &["run"];
-    type State = Timer;
-    type Command = JobCommand;
-    type Event = Event;
-    type Reply = ();
-    type Rejection = Infallible;
-
-    fn decide(&self, _: &Timer, command: &JobCommand, context: &Context<'_>) -> Result<Decision<Event>, Infallible> {
-        let scheduled = Decision::event(Event::Scheduled { at: self.schedule.next(context.now) });
-        Ok(match command {
-            JobCommand::Schedule => scheduled,
-            JobCommand::Run => scheduled.send(Message::new("counter", "nights", "add", json!({}))),
-        })
-    }
-
-    fn evolve(state: &mut Timer, Event::Scheduled { at }: &Event) {
-        state.at = Some(*at);
-    }
-
-    fn due(state: &Timer) -> Option<Due<JobCommand>> {
-        state.at.map(|at| Due::at(at, JobCommand::Run))
-    }
-}
-
-fn nightly() -> Job {
-    Job { schedule: Cron::new("30 3 * * *").expect("the schedule is valid") }
-}
-
-pub fn main() -> std::process::ExitCode {
-    berth_local::main_with(|| Registry::built_in().add(Session)?.add(nightly()))
-}
-
-pub fn sessions_expire_and_the_job_runs() {
-    use berth_node::entity::testing::Scenario;
-
-    let day = Duration::from_secs(24 * 3600);
-    Scenario::new(Session).when("extend", json!({ "seconds": 60 })).when_time_passes(day).then_deleted();
-    Scenario::new(nightly())
-        .when_started("nightly")
-        .when_time_passes(day)
-        .then_messages([Message::new("counter", "nights", "add", json!({}))]);
-}
-}
-
-// shared/manual/build/feed.md
-#[rustfmt::skip]
-mod build_feed {
-async fn load_cursor() -> std::io::Result<Option<String>> { unimplemented!() }
-
-async fn store_in_one_transaction(_: &[berth_client::FeedEvent], _: &str) -> std::io::Result<()> { unimplemented!() }
-
-async fn example_2(client: berth_client::Client) -> Result<(), Box<dyn std::error::Error>> {
-let cursor = load_cursor().await?.unwrap_or_default(); // An empty cursor begins at the start.
-let mut feed = client.feed().kind("counter").cursor(cursor);
-loop {
-    let page = feed.next().await?;
-    store_in_one_transaction(&page.events, &page.cursor).await?;
-}
-Ok(())
-}
-}
-
 // shared/manual/build/messages-and-timers.md
 #[rustfmt::skip]
 mod build_messages_and_timers {
-use std::time::Duration;
+enum Event { Redeemed } enum Command { Expire } struct State { until: Option<berth_node::entity::Timestamp> }
 
-use berth_node::entity::{Context, Decision, Due, Entity, Message, Outcome, Registry, Rejection, Timestamp};
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
+use berth_node::entity::{Decision, Due, Message};
 use serde_json::json;
 
-#[derive(Deserialize, JsonSchema)]
-#[serde(rename_all = "kebab-case", deny_unknown_fields)]
-enum Command {
-    Issue { seconds: u32 },
-    Redeem { account: String },
-    Expire,
-    Paid { outcome: Outcome },
+fn redeem(account: &str) -> Decision<Event> {
+    let deposit = Message::new("account", account, "deposit", json!({ "amountCents": 500 }));
+    Decision::event(Event::Redeemed).send(deposit.answer("paid"))
 }
 
-#[derive(Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "kebab-case")]
-enum Event {
-    Issued { until: Timestamp },
-    Redeemed,
-    Paid,
-    Failed,
-    Expired,
+fn due(state: &State) -> Option<Due<Command>> {
+    state.until.map(|until| Due::at(until, Command::Expire))
 }
 
-#[derive(Clone, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(tag = "status", rename_all = "kebab-case")]
-enum State {
-    #[default]
-    New,
-    Valid { until: Timestamp },
-    Paying,
-    Closed,
-}
-
-#[derive(Debug, thiserror::Error)]
-#[error("the coupon does not allow that now")]
-struct NotNow;
-
-impl Rejection for NotNow {
-    fn code(&self) -> &'static str {
-        "not-now"
-    }
-}
-
-struct Coupon;
-
-impl Entity for Coupon {
-    const KIND: &'static str = "coupon";
-    const INTERNAL: &'static [&'static str] = &["expire", "paid"]; // Clients cannot send these.
-    type State = State;
-    type Command = Command;
-    type Event = Event;
-    type Reply = ();
-    type Rejection = NotNow;
-
-    fn decide(&self, state: &State, command: &Command, context: &Context<'_>) -> Result<Decision<Event>, NotNow> {
-        Ok(match (state, command) {
-            (State::New, Command::Issue { seconds }) => {
-                Decision::event(Event::Issued { until: context.now + Duration::from_secs((*seconds).into()) })
-            }
-            (State::Valid { until }, Command::Redeem { account }) if context.now < *until => {
-                let deposit = Message::new("account", account, "deposit", json!({ "amountCents": 500 }));
-                Decision::event(Event::Redeemed).send(deposit.answer("paid"))
-            }
-            (State::Valid { .. }, Command::Expire) => Decision::event(Event::Expired),
-            (State::Paying, Command::Paid { outcome: Outcome::Accepted(_) }) => Decision::event(Event::Paid),
-            (State::Paying, Command::Paid { outcome: Outcome::Rejected(_) }) => Decision::event(Event::Failed),
-            _ => return Err(NotNow),
-        })
-    }
-
-    fn evolve(state: &mut State, event: &Event) {
-        *state = match event {
-            Event::Issued { until } => State::Valid { until: *until },
-            Event::Redeemed => State::Paying,
-            Event::Paid | Event::Failed | Event::Expired => State::Closed,
-        };
-    }
-
-    fn due(state: &State) -> Option<Due<Command>> {
-        match state {
-            State::Valid { until } => Some(Due::at(*until, Command::Expire)),
-            _ => None,
-        }
-    }
-
-    /// A coupon that was deleted meanwhile would miss its answer.
-    fn deletable(state: &State) -> bool {
-        !matches!(state, State::Paying)
-    }
-}
-
-pub fn main() -> std::process::ExitCode {
-    berth_local::main_with(|| Registry::built_in().add(Coupon)) // `built_in` has `account`.
-}
-
-fn pay(account: &str) -> Message {
-    Message::new("account", account, "deposit", json!({ "amountCents": 500 })).answer("paid").tag(account)
-}
-
-/// For the command `paid`.
-fn describe_failure(context: &Context<'_>) -> Option<String> {
-    let answer = context.answer()?;
-    Some(format!("{} was not paid: {}", answer.tag.as_str()?, answer.detail))
-}
-
-use berth_node::entity::Happened;
 use berth_node::entity::kinds::cart::{self, Cart};
+use berth_node::entity::{Happened, Registry};
 
 fn kinds() -> Registry {
     Registry::built_in().on::<Cart>(|happened, _cart| match happened {
@@ -574,12 +243,21 @@ fn kinds() -> Registry {
         _ => Vec::new(),
     })
 }
+}
 
-fn counted_kinds() -> Registry {
-    Registry::built_in().on_change::<Cart>(|before, after, _cart| match (before, after) {
-        (None, Some(_)) => vec![Message::new("counter", "carts", "add", json!({ "by": 1 }))],
-        (Some(_), None) => vec![Message::new("counter", "carts", "add", json!({ "by": -1 }))],
-        _ => Vec::new(),
+// shared/manual/build/queries-in-decisions.md
+#[rustfmt::skip]
+mod build_queries_in_decisions {
+use berth_node::entity::{Context, Index, Message, Outcome, Query};
+
+const INDEXES: &[Index] = &[Index::on(&["@tenant", "room", "hour"]).named("room")];
+
+/// Postpones the visit in this slot, and returns whether the slot is free then.
+fn make_room(context: &Context<'_>, room: &str, hour: i64) -> bool {
+    let query = Query::index("room").eq("room", room).eq("hour", hour);
+    context.query_json("clinic.visit", query).into_iter().all(|row| {
+        let postpone = Message::new("clinic.visit", row.id, "postpone", serde_json::json!({}));
+        matches!(context.try_run(postpone), Outcome::Accepted(_))
     })
 }
 }
@@ -599,36 +277,11 @@ const INDEXES: &'static [berth_node::entity::Index] = &[
 // shared/manual/build/random-tests.md
 #[rustfmt::skip]
 mod build_random_tests {
-use berth_node::entity::kinds::{Account, Transfer};
-use berth_node::entity::testing::Explore;
-use serde_json::json;
+use berth_node::entity::{kinds::Account, testing::Explore};
 
 pub fn closed_accounts_are_empty() {
     Explore::new(Account)
         .invariant("a closed account is empty", |account| account.open || account.balance_cents == 0)
-        .run();
-}
-
-fn small_accounts() -> Explore<Account> {
-    Explore::new(Account).invariant("at most 100 cents", |account| account.balance_cents <= 100)
-}
-
-use berth_node::entity::Registry;
-use berth_node::entity::testing::Entities;
-
-fn money(entities: &Entities) -> u64 {
-    entities.all::<Account>().map(|(_id, account)| account.balance_cents).sum()
-}
-
-pub fn transfers_keep_the_money() {
-    Explore::kinds(Registry::new().add(Account).unwrap().add(Transfer).unwrap())
-        .given("account/a", "open", json!({}))
-        .given("account/a", "deposit", json!({ "amountCents": 10 }))
-        .without("account/deposit")
-        .without("account/withdraw")
-        .without_deletions()
-        .invariant("no money appears", |entities| money(entities) <= 10)
-        .invariant_at_rest("no money vanishes", |entities| money(entities) == 10)
         .run();
 }
 }
@@ -735,112 +388,11 @@ Ok(())
 }
 }
 
-// shared/manual/build/settings.md
-#[rustfmt::skip]
-mod build_settings {
-use std::convert::Infallible;
-
-use berth_node::entity::{Context, Decision, Entity, Registry};
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Settings {
-    voucher: Voucher,
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Voucher {
-    value_cents: u64,
-}
-
-#[derive(Clone, Default, Serialize, Deserialize, JsonSchema)]
-struct State {
-    cents: u64,
-}
-
-#[derive(Deserialize, JsonSchema)]
-#[serde(rename_all = "kebab-case", deny_unknown_fields)]
-enum Command {
-    Issue,
-}
-
-#[derive(Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "kebab-case")]
-enum Event {
-    Issued { cents: u64 },
-}
-
-impl Entity for Voucher {
-    const KIND: &'static str = "voucher";
-    type State = State;
-    type Command = Command;
-    type Event = Event;
-    type Reply = ();
-    type Rejection = Infallible;
-
-    fn decide(&self, _: &State, _: &Command, _: &Context<'_>) -> Result<Decision<Event>, Infallible> {
-        Ok(Decision::event(Event::Issued { cents: self.value_cents }))
-    }
-
-    fn evolve(state: &mut State, Event::Issued { cents }: &Event) {
-        state.cents = *cents;
-    }
-}
-
-pub fn main() -> std::process::ExitCode {
-    berth_local::main_with_settings(|settings: Settings| Registry::new().add(settings.voucher))
-}
-}
-
 // shared/manual/build/test-a-kind.md
 #[rustfmt::skip]
 mod build_test_a_kind {
-use crate::start_write_a_kind as library;
-
-use berth_node::entity::testing::Scenario;
-use library::{Book, Event};
+use berth_node::entity::{Message, Outcome, kinds::Transfer, testing::Scenario};
 use serde_json::json;
-
-pub fn a_returned_book_is_lent_again() {
-    Scenario::new(Book)
-        .given([Event::Lent { reader: "ann".into() }, Event::Returned])
-        .when("lend", json!({ "reader": "bob" }))
-        .then_events([Event::Lent { reader: "bob".into() }])
-        .then_state(json!({ "lentTo": "bob", "loans": 2 }));
-}
-
-pub fn bad_commands_change_nothing() {
-    Scenario::new(Book)
-        .given([Event::Lent { reader: "ann".into() }])
-        .when("lend", json!({ "reader": "bob" }))
-        .then_rejected("already-lent")
-        .when("lend", json!({ "reader": "" }))
-        .then_invalid("/reader")
-        .when("burn", json!({}))
-        .then_unknown_command()
-        .then_version(1);
-}
-
-use std::time::Duration;
-
-use berth_node::entity::kinds::Reminder;
-use berth_node::entity::testing::start;
-
-pub fn a_reminder_rings_once() {
-    let hour = Duration::from_secs(3600);
-    Scenario::new(Reminder)
-        .when("set", json!({ "dueAt": start() + hour }))
-        .then_timer_at(start() + hour)
-        .when_time_passes(hour)
-        .then_version(2)
-        .then_no_timer();
-}
-
-use berth_node::entity::kinds::Transfer;
-use berth_node::entity::{Message, Outcome};
 
 pub fn a_refused_withdrawal_deposits_nothing() {
     Scenario::new(Transfer)
@@ -851,168 +403,29 @@ pub fn a_refused_withdrawal_deposits_nothing() {
 }
 }
 
-// shared/manual/build/unique.md
+// shared/manual/reference/kinds.md
 #[rustfmt::skip]
-mod build_unique {
-use std::convert::Infallible;
+mod reference_kinds {
+use berth_node::entity::Registry; fn kinds(_: u64) -> Registry { Registry::new() }
 
-use berth_node::entity::{Context, Decision, Entity, Outcome, Registry, Unique};
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
-#[derive(Clone, Default, Serialize, Deserialize, JsonSchema)]
-struct State {
-    email: Option<String>,
-    wanted: Option<String>,
+#[derive(serde::Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Settings {
+    voucher_cents: u64,
 }
 
-#[derive(Deserialize, JsonSchema)]
-#[serde(rename_all = "kebab-case", deny_unknown_fields)]
-enum Command {
-    SetEmail { email: String },
-    Claimed { outcome: Outcome },
-}
-
-#[derive(Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "kebab-case")]
-enum Event {
-    Wanted { email: String },
-    Granted,
-    Refused,
-}
-
-struct User;
-
-impl Entity for User {
-    const KIND: &'static str = "user";
-    const UNIQUE: &'static [Unique] = &[Unique::field("email").claimed_from("wanted").answer("claimed")];
-    const INTERNAL: &'static [&'static str] = &["claimed"];
-    type State = State;
-    type Command = Command;
-    type Event = Event;
-    type Reply = ();
-    type Rejection = Infallible;
-
-    fn decide(&self, _: &State, command: &Command, _: &Context<'_>) -> Result<Decision<Event>, Infallible> {
-        Ok(Decision::event(match command {
-            // Values are compared exactly, so normalize them.
-            Command::SetEmail { email } => Event::Wanted { email: email.to_lowercase() },
-            Command::Claimed { outcome: Outcome::Accepted(_) } => Event::Granted,
-            Command::Claimed { outcome: Outcome::Rejected(_) } => Event::Refused,
-        }))
-    }
-
-    fn evolve(state: &mut State, event: &Event) {
-        match event {
-            Event::Wanted { email } => state.wanted = Some(email.clone()),
-            Event::Granted => state.email = state.wanted.take(),
-            Event::Refused => state.wanted = None,
-        }
-    }
-}
-
-pub fn main() -> std::process::ExitCode {
-    berth_local::main_with(|| Registry::new().add(User))
-}
-
-pub fn a_new_address_releases_the_old_one() {
-    use berth_node::entity::testing::Scenario;
-    use serde_json::json;
-
-    Scenario::new(User)
-        .given([Event::Wanted { email: "old@example.com".into() }])
-        .when_answered("claimed", Outcome::Accepted(json!(null)))
-        .when("set-email", json!({ "email": "new@example.com" }))
-        .then_claimed(json!(["new@example.com"]))
-        .when_answered("claimed", Outcome::Accepted(json!(null)))
-        .then_released(json!(["old@example.com"]));
+fn run() -> std::process::ExitCode {
+    berth_local::main_with_settings(|settings: Settings| kinds(settings.voucher_cents))
 }
 }
 
 // shared/manual/reference/presence.md
 #[rustfmt::skip]
 mod reference_presence {
-use berth_node::entity::Who::In;
-use berth_node::entity::{Allow, Broadcast, Presence};
-use schemars::JsonSchema;
+use berth_node::entity::{Broadcast, Presence}; #[derive(schemars::JsonSchema)] struct Cursor { x: f64, y: f64 }
 
-#[derive(JsonSchema)]
-#[serde(deny_unknown_fields)]
-struct Cursor {
-    x: f64,
-    y: f64,
-}
-
-// These go into the kind's `impl Entity`.
 const PRESENCE: Option<Presence> = Some(Presence::of::<Cursor>());
 const BROADCASTS: &[Broadcast] = &[Broadcast::of::<char>("cheer")];
-const ACCESS: &[Allow] = &[Allow::read(In("members")), Allow::signal(In("members"))];
-}
-
-// shared/manual/start/build-a-shop.md
-#[rustfmt::skip]
-mod start_build_a_shop {
-use std::convert::Infallible;
-
-use berth_node::entity::Who::{Anyone, Claim};
-use berth_node::entity::{Allow, Context, Decision, Entity, Index};
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
-#[derive(Clone, Default, Serialize, Deserialize, JsonSchema)]
-struct State {
-    cents: u32,
-    tags: Vec<String>,
-    supplier: String,
-}
-
-#[derive(Deserialize, JsonSchema)]
-#[serde(rename_all = "kebab-case", deny_unknown_fields)]
-enum Command {
-    Describe(State),
-}
-
-#[derive(Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "kebab-case")]
-enum Event {
-    Described(State),
-}
-
-struct Product;
-
-impl Entity for Product {
-    const KIND: &'static str = "product";
-    const ACCESS: &'static [Allow] = &[Allow::read(Anyone), Allow::run(&["describe"], Claim("roles", "staff"))];
-    const SHOWN_STATE: &'static [&'static str] = &["cents", "tags"];
-    const INDEXES: &'static [Index] = &[Index::on(&["tags[]", "cents"])];
-    type State = State;
-    type Command = Command;
-    type Event = Event;
-    type Reply = ();
-    type Rejection = Infallible;
-
-    fn decide(&self, _: &State, Command::Describe(new): &Command, _: &Context<'_>) -> Result<Decision<Event>, Infallible> {
-        Ok(Decision::event(Event::Described(new.clone())))
-    }
-
-    fn evolve(state: &mut State, Event::Described(new): &Event) {
-        *state = new.clone();
-    }
-}
-
-pub fn only_staff_describe_products() {
-    use serde_json::json;
-
-    let sencha = json!({ "cents": 450, "tags": ["tea"], "supplier": "farm-7" });
-    berth_node::entity::testing::Scenario::new(Product)
-        .as_user("sam")
-        .claim("roles", ["staff"])
-        .when("describe", sencha.clone())
-        .as_user("ann")
-        .then_sees(json!({ "cents": 450, "tags": ["tea"] }))
-        .when("describe", sencha)
-        .then_forbidden();
-}
 }
 
 // shared/manual/start/rust-in-production.md
