@@ -1,9 +1,9 @@
 # The values of the chart. Each is shown with its default. `helm install berth deploy/chart` needs none of them.
 # production.yaml has the values for production.
 #
-# A value or table that is left empty (null) has its default. The exceptions are those where null means "none": resources, security
-# contexts, annotations, labels and timeouts, with their entries; single settings; disruptionBudget, networkPolicy.enabled,
-# archive.restore, gateways.replicas and serviceMonitor.interval.
+# A value or table that is left empty (null) has its default. For the following, null means "none" instead: resources, security contexts,
+# annotations, labels and timeouts, and their entries; an entry of `settings`; and disruptionBudget, networkPolicy.enabled, archive.restore,
+# gateways.replicas and serviceMonitor.interval.
 # Put texts that look like numbers in quotes: YAML reads 1.10 as 1.1 and 0123 as 83.
 
 # The image with the programs berth, berth-node, berth-gateway and berth-connect. deploy/image makes it. All pods run it.
@@ -40,22 +40,22 @@ regionFromLabel: false
 # "istio" or "linkerd", if the release runs beside that service mesh: see shared/manual/operate/service-meshes.md.
 mesh: ""
 
-# What all nodes must agree on. `shards` and `replicas` are fixed at the first start, and the chart refuses to change them.
+# Settings that are the same on all nodes. `shards` and `replicas` are fixed at the first start, and the chart refuses to change them.
 # config/node.toml explains each.
 cluster:
   # The number of shards at the first start; splits add more without changing it. Without a value, a new cluster gets two for each
   # node, at least 6, and an existing or restored one keeps its number.
   shards: null
-  # "auto" doubles the shards as nodes and data grow, and "manual" leaves that to `berth split`. Without a value "auto", but "manual"
-  # if `shards` is set, or was set in an earlier install. See shared/manual/operate/scaling.md.
+  # "auto" doubles the shards as nodes and data grow, and "manual" leaves that to `berth split`. The default is "auto", but "manual" if
+  # `shards` is set, or was set in an earlier install. See shared/manual/operate/scaling.md.
   split: null
-  # The cluster wants this many shards for each node but one. Without a value, 2.
+  # The cluster splits its shards when it has fewer than this many per node, not counting one node. Without a value, 2.
   shardsPerNode: null
-  # The cluster wants more shards when their mean size exceeds this. Without a value, 4GiB.
+  # The cluster splits its shards when their mean size exceeds this. Without a value, 4GiB.
   shardSize: null
-  # Copies of every shard, on different nodes: 1, 3 or 5.
+  # Replicas of every shard, on different nodes: 1, 3 or 5.
   replicas: 3
-  # How long a node may be away before its copies are made anew on others. Without a value 30s, or with persistence 5min, which leaves
+  # How long a node may be away before its replicas are rebuilt on other nodes. The default is 30s, or 5min with persistence, which leaves
   # time to pull an image and to attach a volume.
   replaceAfter: null
   # How many new nodes the first start waits for. Without a value, nodes.replicas. If a first start is stuck because there is no room
@@ -84,7 +84,7 @@ force:
   # "https" or "http", to switch gateways.tls on or off, although requests fail until all gateways are replaced.
   scheme: null
 
-# How nodes and gateways know each other.
+# Authentication between nodes and gateways.
 peer:
   # "secret": each proves that it has the cluster's secret; data between pods is not encrypted. "mtls": TLS with certificates on both
   # sides. "off": everybody who reaches the peer port is trusted. A running cluster changes it in steps: see
@@ -92,16 +92,16 @@ peer:
   security: secret
   # 16 characters or more. Without a value it is made at random at the first install, and kept.
   secret: ""
-  # The entry of the chart's Secret, or of existingSecret, with the secret that pods prove. `secret` above sets only peer-secret.
+  # The entry of the chart's Secret, or of existingSecret, with the secret that pods use. `secret` above sets only peer-secret.
   secretEntry: peer-secret
   # An entry with a second secret that pods accept during a rotation, such as peer-secret-2. In its own Secret, the chart makes it at random.
   otherSecretEntry: ""
   mtls:
     # The step before security "mtls": pods use mTLS with those that have certificates too, and `security` with the others.
     permissive: false
-    # A Secret with tls.crt, tls.key and ca.crt, as cert-manager makes it. The certificate must be good for servers and for clients.
+    # A Secret with tls.crt, tls.key and ca.crt, as cert-manager makes it. The certificate must be valid for servers and for clients.
     existingSecret: ""
-    # Another one for gateways. Without it they use the same.
+    # A separate Secret for gateways. Without it, they use the same one as nodes.
     gatewaysExistingSecret: ""
     # DNS names, one of which the certificate of the other side must have. Without any, every certificate of ca.crt is accepted.
     names: []
@@ -115,7 +115,7 @@ auth:
   # the Secret …-keys as `api-key`; gateways get its hash only.
   key: ""
   # More keys: {name: shop, hash: "sha256:…", roles: [read, "write:cart"]}. The roles are read, write, use, erase, audit,
-  # replicate and admin. A key may have claims, such as {roles: [staff]}. A change holds within about a minute, without a restart.
+  # replicate and admin. A key may have claims, such as {roles: [staff]}. A change takes effect within about a minute, without a restart.
   keys: []
   # For tokens: the keys of [auth.jwt] in config/gateway.toml, such as {issuer: …, audience: …, jwks_url: …}.
   jwt: {}
@@ -135,7 +135,7 @@ adminAuth:
 scripts:
   # Lets the nodes run deployed kinds. Their workers may take up to a quarter of a node's memory.
   enabled: false
-  # Limit on the processor time of one call of a script. Without a value, 500ms.
+  # Limit on the processor time of one run of a script. Without a value, 500ms.
   timeMax: ""
   # The example kinds that stay after a deployment, such as [counter]. Those that have entities always stay.
   examples: []
@@ -248,8 +248,8 @@ app: {}
 endpoints: {}
 
 nodes:
-  # The chart refuses an upgrade to fewer nodes than the shards have copies. With persistence, remove one node at a time.
-  # Ignored while autoscaling is enabled.
+  # The chart refuses an upgrade to fewer nodes than each shard has replicas. With persistence, remove one node at a time. Ignored while
+  # autoscaling is enabled.
   replicas: 3
   # Adds nodes when they are busy or their disks fill, and removes them when that is safe: see shared/manual/operate/autoscaling.md. It needs
   # Kubernetes 1.23 and a metrics server. With persistence it only adds nodes.
@@ -264,12 +264,13 @@ nodes:
     # Whether a metrics adapter serves berth_node_pressure to Kubernetes. With false, the autoscaler follows only processor time, and
     # never removes a node.
     adapter: true
-    # Nodes are added after this long a need, and at most half as many again within twice this time. From 60 to 900.
+    # Nodes are added once the load has been too high for this long. Within twice this time, their number grows by at most half. From 60 to
+    # 900.
     growAfterSeconds: 300
     # One node is removed each time that the cluster has been calm and too large for this long. From 60 to 1800, and at least twice the
     # interval of Prometheus's scrapes.
     shrinkAfterSeconds: 900
-  # The image of nodes with kinds of your own. Its ENTRYPOINT is run. What is empty is taken from `image` above.
+  # The image of nodes with kinds of your own. Its ENTRYPOINT is run. Empty values are taken from `image` above.
   image:
     repository: ""
     tag: ""
@@ -278,12 +279,12 @@ nodes:
   command: []
   # As `settings` above, by the names in config/node.toml, such as {shard: {resident_bytes_max: 1GiB}}.
   settings: {}
-  # The zone that nodes say they run in. Without a value, the pod's label topology.kubernetes.io/zone, which Kubernetes sets from 1.35
-  # on. Before that, nodes of a plain install have no zone, which is fine: Kubernetes spreads them over zones all the same.
+  # The zone of the nodes. Without a value, the pod's label topology.kubernetes.io/zone, which Kubernetes sets from 1.35 on. Before that,
+  # nodes of a plain install have no zone, which is fine: Kubernetes spreads them over zones all the same.
   zone: ""
-  # By default nodes are a Deployment and keep their data in an emptyDir. It lasts as long as the pod, and other nodes have copies.
-  # Each replaced pod gets its copies from others. With persistence nodes are a StatefulSet with one volume each, which also
-  # outlives the loss of all pods at once. Cannot be changed for a running cluster.
+  # By default nodes are a Deployment and keep their data in an emptyDir. That data lasts only as long as the pod, so each new pod gets its
+  # replicas from other nodes. With persistence, nodes are a StatefulSet with one volume each, and the data survives even the loss of all
+  # pods at once. This cannot be changed for a running cluster.
   persistence:
     enabled: false
     # Beside the events, a day of idempotency keys takes about 1.8 GB for each 100 commands a second; see
@@ -306,12 +307,12 @@ nodes:
       memory: 1536Mi
     limits:
       memory: 1536Mi
-  # A node that is told to stop hands its shards to others first. This is how long it may take. With persistence it keeps its
-  # copies, and needs up to 20 s to hand over its ownerships and 10 s for a last round of the archive. It takes longer if a shard would
-  # lose its quorum because another node is away.
+  # A node that is told to stop hands its shards to others first. This is how long it may take. With persistence it keeps its replicas, and
+  # needs up to 20 s to hand over its ownerships and 10 s for a last round of the archive. It takes longer if a shard would lose its quorum
+  # because another node is away.
   terminationGracePeriodSeconds: 600
-  # How long such a node waits where no other one is there that stays, as when all pods are deleted at once: new pods must come within this
-  # time, or the data goes with the old ones. It is also how long an uninstall takes.
+  # How long a stopping node waits for a successor if all other nodes are stopping too, as when all pods are deleted at once. New pods must
+  # start within this time, or the data is lost with the old ones. It is also how long an uninstall takes.
   successorWait: 60s
   # An existing ServiceAccount, for access to the archive by the pods' identity.
   serviceAccountName: ""
@@ -365,9 +366,9 @@ gateways:
     enabled: false
     minReplicas: 2
     maxReplicas: 10
-    # Of the requested processor time. Needs a metrics server.
+    # The target, as a percentage of the requested processor time. Needs a metrics server.
     targetCPUUtilizationPercentage: 70
-  # A gateway that is told to stop is taken out of the Service, accepts for 5 s more, and ends what is under way within 20 s.
+  # A gateway that is told to stop is taken out of the Service, accepts requests for 5 s more, and then has 20 s to finish them.
   terminationGracePeriodSeconds: 60
   disruptionBudget: true
   extraEnv: []
@@ -413,7 +414,7 @@ connect:
       memory: 128Mi
     limits:
       memory: 1Gi
-  # A pod that is told to stop finishes its pages and releases its partitions within 10 s.
+  # A pod that is told to stop finishes the records that it has read, and releases its partitions within 10 s.
   terminationGracePeriodSeconds: 30
   disruptionBudget: true
   extraEnv: []
@@ -464,15 +465,16 @@ replicate:
 ingress:
   enabled: false
   className: ""
-  # What ingress-nginx needs; other controllers ignore it. shared/manual/operate/proxies.md says why. For another controller, see its row
-  # there.
+  # The annotations that ingress-nginx needs; other controllers ignore them. shared/manual/operate/proxies.md says why. For another
+  # controller, see its row there.
   annotations:
-    # The gateway refuses what is above its own limit of 1 MiB, with a problem document.
+    # This is above the gateway's own limit of 1 MiB, so that clients get the gateway's problem document for a large body.
     nginx.ingress.kubernetes.io/proxy-body-size: 2m
     nginx.ingress.kubernetes.io/proxy-buffer-size: 16k
-    # Silence, not the whole answer: above the longest answer (30 s) and the pings of live histories (15 s) and sockets (10 s).
+    # This limits silence, and not the whole response. It must exceed the longest wait for a response (30 s), and the time between the pings
+    # of live histories (15 s) and sockets (10 s).
     nginx.ingress.kubernetes.io/proxy-read-timeout: "60"
-    # Never with non_idempotent.
+    # Never add non_idempotent, which could run a command twice.
     nginx.ingress.kubernetes.io/proxy-next-upstream: error timeout
     nginx.ingress.kubernetes.io/proxy-next-upstream-tries: "2"
   # Such as [berth.example.com]. Without any, every host.
@@ -486,7 +488,7 @@ ingress:
   grpc:
     enabled: false
     annotations:
-      # A Watch is silent while its entity does not change.
+      # This is long because a gRPC Watch is silent while its entity does not change.
       nginx.ingress.kubernetes.io/proxy-read-timeout: "3600"
 
 # A route of the Gateway API, version 1.2 or later.

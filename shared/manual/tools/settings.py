@@ -1,7 +1,7 @@
 """Turns the commented files in config/ and the chart's values.yaml into Markdown. Tests keep those files equal to the code."""
 
 import re
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from itertools import pairwise
 
 from .pages import ROOT, anchors
@@ -9,6 +9,8 @@ from .pages import ROOT, anchors
 TABLE = re.compile(r"\[+([\w.]+)\]+")
 SETTING = re.compile(r"(# )?([a-z_0-9]+) = (\S.*)")
 VALUE = re.compile(r"( *)([\w./-]+):(?: +(.*))?")
+# The program whose page has the settings that a program shares with it.
+OTHER = {"node": "gateway", "gateway": "node", "connect": "node"}
 
 
 def markdown(text: str) -> str:
@@ -41,21 +43,24 @@ def entry(names: list[str], comments: list[str]) -> str:
 
 
 def of_program(name: str) -> str:
-    """Settings that a node has too, with the same default and text, are only linked."""
-    node, own = (list(toml_entries((ROOT / "config" / f"{file}.toml").read_text(encoding="utf-8"))) for file in ("node", name))
-    return "\n\n".join(own if name == "node" else without_shared(own, node))
+    """Settings that a node has too, with the same default and text, are only linked. So are a node's copies of a gateway's `[auth]`."""
+    own, other = (list(toml_entries((ROOT / "config" / f"{file}.toml").read_text(encoding="utf-8"))) for file in (name, OTHER[name]))
+    if name != "node":
+        return "\n\n".join(without_shared(own, other, lambda anchor: f"[for nodes](node-settings.md{anchor})"))
+    renamed = [re.sub(r"\bauth\.", "admin_auth.", part) for part in other if part.startswith("- **`auth.")]
+    return "\n\n".join(without_shared(own, renamed, lambda anchor: f"[for gateways](gateway-settings.md{anchor.replace('admin_', '')})"))
 
 
-def without_shared(own: list[str], node: list[str]) -> Iterator[str]:
+def without_shared(own: list[str], other: list[str], link: Callable[[str], str]) -> Iterator[str]:
+    """Replaces the entries that are in `other` by one entry per table, which `link` completes from the table's anchor."""
     starts = [0, *(index for index, part in enumerate(own) if part.startswith("## ")), len(own)]
     for table in (own[start:end] for start, end in pairwise(starts) if start < end):
-        has_heading = table[0].startswith("## ")
-        shared = [part for part in table if part in node and part.startswith("- **")]
+        shared = [part for part in table if part in other and part.startswith("- **")]
         yield from (part for part in table if part not in shared)
         if shared:
             names = ", ".join(f"**`{name}`**" for part in shared for name in re.findall(r"\*\*`(.+?)`\*\*", part))
-            anchor = f"#{anchors(table[0])[0]}" if has_heading else ""
-            yield f"- {names}: the same as [for nodes](node-settings.md{anchor})."
+            anchor = f"#{anchors(table[0])[0]}" if table[0].startswith("## ") else ""
+            yield f"- {names}: the same as {link(anchor)}."
 
 
 def toml_entries(text: str) -> Iterator[str]:

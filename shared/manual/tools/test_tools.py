@@ -89,7 +89,7 @@ class SharedText(unittest.TestCase):
 
     def test_equal_settings_are_linked(self):
         node, own = (list(settings.toml_entries(f"[peer]\n# Secret.\nkey = 1\n# Port.\nport = {port}")) for port in (1, 2))
-        text = "\n".join(settings.without_shared(own, node))
+        text = "\n".join(settings.without_shared(own, node, lambda anchor: f"[for nodes](node-settings.md{anchor})"))
         self.assertNotIn("Secret.", text)
         self.assertIn("**`peer.port`** = `2`", text)
         self.assertIn("**`peer.key`**: the same as [for nodes](node-settings.md#peer).", text)
