@@ -67,6 +67,8 @@ test("the kinds in the manual have sound types", (context) => {
   for (const page of [...pages.map((name) => `shared/manual/${name}`), "README.md"]) {
     for (const [, name, code] of readFileSync(join(root, page), "utf8").matchAll(/^```ts file=kinds\/(\S+)\n(.*?)^```/gms)) {
       mkdirSync(join(folder, page), { recursive: true });
+      // Pages that begin with `berth init` may import its kind.
+      if (code.includes('"./seat.ts"')) copyFileSync(join(root, "deploy/local/template/kinds/seat.ts"), join(folder, page, "seat.ts"));
       writeFileSync(join(folder, page, name), code);
       count++;
     }
