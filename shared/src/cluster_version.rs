@@ -20,7 +20,7 @@
 //! | 17 | 0.2.0 | requests about the capacity of a node, the pending messages of an entity, and the changes of indexes |
 //! | 18 | 0.2.0 | plans with shifts, the removal of old plans, requests about load, and brief reports |
 //! | 19 | 0.3.0 | deployments that name their runtime, requests for the busiest entities, tags that name a history, fingerprints of canonical JSON, presence, and the marks, details and shared limits of calls |
-//! | 20 | 0.4.0 | trials of deployments, marks for the renewed timers of scripts, requests to compare what replicas have stored, answers of the feed that name histories, shared reads and views of families |
+//! | 20 | 0.4.0 | trials of deployments, marks for the renewed timers of scripts, requests to compare what replicas have stored, answers of the feed that name histories, shared reads and views of families, queries that compare times as instants and decimals as numbers |
 
 use std::fmt;
 use std::sync::Arc;
@@ -112,8 +112,6 @@ impl ClusterVersion {
     pub const SHIFTS: Self = Self(18);
     /// Nodes give brief reports, without what they know of others.
     pub const BRIEF_REPORTS: Self = Self(18);
-    /// Deployments name the rules under which their scripts run.
-    pub const SCRIPT_RUNTIME: Self = Self(19);
     /// A call has a mark while it has had no effect, and may be at most once.
     pub const CALL_MARKS: Self = Self(19);
     /// Calls may name headers of their response, and results have the members for them and for earlier attempts.
@@ -150,6 +148,9 @@ impl ClusterVersion {
     /// Nodes check several users in one read, hold views of families, and tell the lifetime of keys. Nothing is stored, so a
     /// gateway uses this with each node that supports it.
     pub const SHARED_READS: Self = Self(20);
+    /// Queries may name the collated fields of an index. Their rows need no gate, because older programs remove them as garbage,
+    /// but older gateways would refuse their cursors.
+    pub const COLLATIONS: Self = Self(20);
     /// The newest version that this program supports.
     pub const NEWEST: Self = Self(20);
 

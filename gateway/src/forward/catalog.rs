@@ -9,7 +9,7 @@ use berth_shared::cluster_version::ClusterVersion;
 use berth_shared::problem::Code;
 use berth_shared::protocol::message::{Request, Response};
 use berth_shared::protocol::peer;
-use berth_shared::protocol::query::{self, Definition, Types, schema};
+use berth_shared::protocol::query::{self, Definition, FieldError, Layout, TypedField, schema};
 use berth_shared::round_trip::TimeLimit;
 use berth_shared::seam::BootInstant;
 use futures_util::StreamExt;
@@ -30,9 +30,10 @@ const GRACE: TimeLimit = TimeLimit::from_millis(200).plus_trips(2);
 #[derive(Debug)]
 pub(crate) struct Catalog {
     /// The different schemas of the state; more than one only during a rolling update.
-    pub(crate) schemas: Vec<serde_json::Value>,
+    schemas: Vec<serde_json::Value>,
     /// The different indexes, ascending, each with whether all nodes are ready to serve it.
     pub(crate) indexes: Vec<(Definition, bool)>,
+    layouts: BTreeMap<Definition, Vec<Layout>>,
 }
 
 /// Names a catalog.
@@ -76,32 +77,44 @@ impl Catalog {
                 .iter()
                 .all(|node| node.indexes.iter().any(|index| index.is_complete && index.definition.covers(wanted)))
         };
-        Self {
+        let catalog = Self {
             schemas: schemas.into_iter().filter_map(|schema| serde_json::from_str(schema).ok()).collect(),
-            indexes: declared.into_iter().map(|definition| (definition.clone(), is_ready(definition))).collect(),
-        }
+            indexes: declared.iter().map(|&definition| (definition.clone(), is_ready(definition))).collect(),
+            layouts: BTreeMap::new(),
+        };
+        let find = |field: &str| catalog.field(field).or_else(|_| untyped(field));
+        let layouts = declared.into_iter().filter_map(|index| {
+            let layout = Layout::new(index, &find).ok()?;
+            let superseded = layout.superseded();
+            Some((index.clone(), [layout].into_iter().chain(superseded).collect()))
+        });
+        Self { layouts: layouts.collect(), ..catalog }
     }
 
-    /// True if the field leads into an array in any of the schemas.
+    /// The layout of one of the indexes, followed by its superseded one if it has any.
+    pub(crate) fn layouts(&self, index: &Definition) -> &[Layout] {
+        self.layouts.get(index).map_or(&[], Vec::as_slice)
+    }
+
+    /// True if the field, in the spelling of indexes, leads into an array in any of the schemas.
     pub(crate) fn is_array(&self, field: &str) -> bool {
-        self.schemas.iter().any(|schema| schema::is_array(schema, field))
+        field.contains("[]") && self.field(field).is_ok_and(|field| field.path.is_array())
     }
 
-    /// The types that a field has in any of the schemas.
-    pub(crate) fn types(&self, field: &str) -> Result<Types, schema::Error> {
-        let either = |one: Result<Types, _>, other: Result<Types, _>| match (one, other) {
-            (Ok(one), Ok(other)) => Ok(Types {
-                null: one.null || other.null,
-                boolean: one.boolean || other.boolean,
-                number: one.number || other.number,
-                text: one.text || other.text,
-                time: one.time || other.time,
-            }),
+    /// A field in any spelling, with the values that it has in any of the schemas.
+    pub(crate) fn field(&self, spelling: &str) -> Result<TypedField, FieldError> {
+        let either = |one: Result<TypedField, _>, other: Result<TypedField, _>| match (one, other) {
+            (Ok(one), Ok(other)) if one.name() == other.name() => Ok(one.or(other)),
+            (_, Ok(other)) if other.name() == spelling => Ok(other),
             (one, other) => one.or(other),
         };
-        let types = self.schemas.iter().map(|schema| schema::types(schema, field)).reduce(either);
-        types.unwrap_or_else(|| schema::types(&serde_json::Value::Bool(true), field))
+        let found = self.schemas.iter().map(|schema| TypedField::new(schema, spelling)).reduce(either);
+        found.unwrap_or_else(|| untyped(spelling))
     }
+}
+
+fn untyped(field: &str) -> Result<TypedField, FieldError> {
+    TypedField::new(&serde_json::Value::Bool(true), field)
 }
 
 impl<N: Nodes> Forward<N> {

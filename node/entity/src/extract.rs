@@ -8,7 +8,8 @@ use serde::ser::{self, Serializer};
 use serde_json::Error;
 use smallvec::SmallVec;
 
-use berth_types::index::{Number, Scalar, Step};
+use berth_types::field_path::Step;
+use berth_types::index::{Number, Scalar};
 
 use crate::json::RAW_VALUE;
 

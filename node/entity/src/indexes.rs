@@ -7,7 +7,8 @@ use smallvec::SmallVec;
 
 use berth_types::ids::Version;
 use berth_types::index::{
-    self, ELEMENTS_MAX, FIELDS_MAX, INDEXES_MAX, Number, PARENT, Scalar, TENANT, UPDATED, Value, schema,
+    self, ELEMENTS_MAX, FIELDS_MAX, FieldError, INDEXES_MAX, Layout, Number, PARENT, Scalar, TENANT, TypedField,
+    UPDATED, Value,
 };
 
 use super::erased::{Kind, State};
@@ -29,6 +30,8 @@ const VALUES_BYTES_MAX: usize = 1024 * 1024;
 pub struct Indexes {
     kind: Arc<dyn Kind>,
     declared: Vec<Declared>,
+    /// For the indexes with times, those that earlier releases have in their place.
+    superseded: Vec<Declared>,
     /// The distinct fields of all indexes. Each is extracted once, into the slot with its position.
     fields: Vec<String>,
     /// Those of the fields that hold ids of relatives, each with their kind.
@@ -40,6 +43,12 @@ pub struct Indexes {
 #[derive(Clone, Debug)]
 pub struct Declared {
     pub definition: Definition,
+    /// Set if decisions can query it. It is no part of the hash.
+    pub name: Option<String>,
+    /// The fields that its rows have.
+    pub layout: Layout,
+    /// True if it has the [superseded](Layout::superseded) layout.
+    pub is_superseded: bool,
     /// See [`Definition::rows_hash`].
     pub hash: u64,
     /// The slot of each field.
@@ -76,49 +85,71 @@ pub enum Cause {
     #[error(transparent)]
     Definition(#[from] index::Error),
     #[error(transparent)]
-    Field(#[from] schema::Error),
+    Field(#[from] FieldError),
 }
 
 impl Indexes {
     pub(super) fn new(kind: Arc<dyn Kind>) -> Self {
-        Self { kind, declared: Vec::new(), fields: Vec::new(), references: Vec::new(), paths: Paths::default() }
+        let (declared, superseded) = (Vec::new(), Vec::new());
+        Self { kind, declared, superseded, fields: Vec::new(), references: Vec::new(), paths: Paths::default() }
     }
 
     /// Adds an index. One that is already there is ignored, so that an index can move between configuration and code.
-    pub(super) fn add(&mut self, definition: Definition) -> Result<(), Cause> {
+    /// Returns its place.
+    pub(super) fn add(&mut self, definition: Definition) -> Result<usize, Cause> {
         definition.check()?;
-        if self.declared.iter().any(|declared| declared.definition == definition) {
-            return Ok(());
+        let layout = Layout::new(&definition, &|field| TypedField::new(self.kind.state_schema(), field))?;
+        let definition = layout.declared().clone();
+        // Two spellings may name one field.
+        definition.check()?;
+        if let Some(place) = self.declared.iter().position(|declared| declared.definition == definition) {
+            return Ok(place);
         }
         if self.declared.len() == INDEXES_MAX {
             return Err(Cause::TooMany);
         }
-        for field in definition.fields() {
-            schema::types(self.kind.state_schema(), field)?;
-        }
-        let (array, lists) = self.find_arrays(&definition)?;
-        let slots = definition.fields().map(|field| self.slot(field)).collect();
+        let (array, lists) = find_arrays(&layout)?;
+        let slots = layout.fields().iter().map(|field| self.slot(field)).collect();
         // A new default changes the rows of entities without an event, so it makes another index.
         let defaults = self.kind.script().map(|script| script.defaults_in(&definition)).unwrap_or_default();
         let source = [self.kind.name(), &defaults].concat();
-        let hash = match array.is_some() || !lists.is_empty() {
-            false => definition.rows_hash(&source, self.kind.state_version()),
-            true => definition.array_rows_hash(&source, self.kind.state_version()),
+        let (has_array, state_version) = (array.is_some() || !lists.is_empty(), self.kind.state_version());
+        let hash_of = |layout: &Layout| match has_array {
+            false => layout.stored().rows_hash(&source, state_version),
+            true => layout.stored().array_rows_hash(&source, state_version),
         };
-        self.declared.push(Declared { definition, hash, slots, array, lists });
+        let declared = Declared {
+            definition,
+            name: None,
+            hash: hash_of(&layout),
+            layout,
+            is_superseded: false,
+            slots,
+            array,
+            lists,
+        };
+        if let Some(layout) = declared.layout.superseded() {
+            self.superseded.push(Declared { hash: hash_of(&layout), layout, is_superseded: true, ..declared.clone() });
+        }
+        self.declared.push(declared);
+        Ok(self.declared.len() - 1)
+    }
+
+    /// Names the index at this place. The error is a sentence for the kind's author.
+    pub(super) fn name(&mut self, place: usize, name: &str) -> Result<(), String> {
+        if let Some(earlier) = &self.declared[place].name {
+            return Err(format!("it is named {earlier:?} already"));
+        }
+        if self.named(name).is_some() {
+            return Err("another index has that name".to_owned());
+        }
+        self.declared[place].name = Some(name.to_owned());
         Ok(())
     }
 
-    /// Returns the places of the index's array fields: in `on`, and in `with`.
-    fn find_arrays(&self, definition: &Definition) -> Result<(Option<usize>, Vec<usize>), Cause> {
-        let arrays =
-            definition.fields().enumerate().filter(|(_, field)| schema::is_array(self.kind.state_schema(), field));
-        let (on, with): (Vec<usize>, _) =
-            arrays.map(|(place, _)| place).partition(|place| *place < definition.on.len());
-        match on[..] {
-            [one, other, ..] => Err(Cause::TwoArrays(definition.on[one].clone(), definition.on[other].clone())),
-            _ => Ok((on.first().copied(), with)),
-        }
+    /// The index with this name, and its place in [`Self::iter`].
+    pub fn named(&self, name: &str) -> Option<(usize, &Declared)> {
+        self.declared.iter().enumerate().find(|(_, declared)| declared.name.as_deref() == Some(name))
     }
 
     /// The indexed fields that hold ids of relatives, each with their kind.
@@ -128,6 +159,17 @@ impl Indexes {
 
     pub fn iter(&self) -> impl ExactSizeIterator<Item = &Declared> {
         self.declared.iter()
+    }
+
+    /// The indexes whose rows a shard may have: the declared ones, and then the superseded ones.
+    pub fn stored(&self) -> impl Iterator<Item = &Declared> {
+        self.declared.iter().chain(&self.superseded)
+    }
+
+    /// A copy that also has the superseded indexes in [`Self::iter`] and [`Self::rows`]. `None` if there are none.
+    pub fn with_superseded(&self) -> Option<Self> {
+        let all = || Self { declared: self.stored().cloned().collect(), superseded: Vec::new(), ..self.clone() };
+        (!self.superseded.is_empty()).then(all)
     }
 
     /// Returns an entity's rows, each with the place of its index in [`Self::iter`]. `updated_micros` is the time of its last event.
@@ -155,7 +197,7 @@ impl Indexes {
         let mut rows = Vec::with_capacity(self.declared.len());
         for (place, declared) in self.declared.iter().enumerate() {
             if declared.array.is_none() && declared.lists.is_empty() {
-                rows.push((place, declared.row(&declared.values(&fields), id, version)));
+                rows.push((place, declared.layout.row(&declared.values(&fields), id, version)));
             } else {
                 let own =
                     declared.array_rows(&fields, id, version).unwrap_or_else(|| vec![Row::unreadable(id, version)]);
@@ -165,17 +207,28 @@ impl Indexes {
         rows
     }
 
-    fn slot(&mut self, field: &str) -> usize {
-        if let Some(slot) = self.fields.iter().position(|known| known == field) {
+    fn slot(&mut self, field: &TypedField) -> usize {
+        let name = field.name();
+        if let Some(slot) = self.fields.iter().position(|known| known == name) {
             return slot;
         }
-        if !index::is_built_in(field) {
-            let state = self.kind.state_schema();
-            self.paths.add(&schema::path(state, field), self.fields.len());
-            self.references.extend(schema::referred_kind(state, field).map(|kind| (field.to_owned(), kind)));
+        if !index::is_built_in(name) {
+            self.paths.add(&field.path.steps().collect::<Vec<_>>(), self.fields.len());
+            self.references.extend(field.referred_kind.clone().map(|kind| (name.to_owned(), kind)));
         }
-        self.fields.push(field.to_owned());
+        self.fields.push(name.to_owned());
         self.fields.len() - 1
+    }
+}
+
+/// Returns the places of an index's array fields: in `on`, and in `with`.
+fn find_arrays(layout: &Layout) -> Result<(Option<usize>, Vec<usize>), Cause> {
+    let sorted_by = &layout.declared().on;
+    let arrays = layout.fields().iter().enumerate().filter(|(_, field)| field.path.is_array());
+    let (on, with): (Vec<usize>, _) = arrays.map(|(place, _)| place).partition(|place| *place < sorted_by.len());
+    match on[..] {
+        [one, other, ..] => Err(Cause::TwoArrays(sorted_by[one].clone(), sorted_by[other].clone())),
+        _ => Ok((on.first().copied(), with)),
     }
 }
 
@@ -194,11 +247,6 @@ impl Declared {
         self.slots.iter().map(|slot| fields.get(*slot)).collect()
     }
 
-    fn row(&self, values: &[&[u8]], id: &str, version: Version) -> Row {
-        let (on, with) = values.split_at(self.definition.on.len());
-        Row::new(on, with, id, version)
-    }
-
     /// The rows of an index with array fields. `None` if one has too many distinct values, or the rows are too large.
     fn array_rows(&self, fields: &Fields, id: &str, version: Version) -> Option<Vec<Row>> {
         let elements = |place: usize| Some(fields.elements(self.slots[place])).filter(|all| all.len() <= ELEMENTS_MAX);
@@ -211,13 +259,18 @@ impl Declared {
         if value_bytes > VALUE_BYTES_MAX {
             return None;
         }
-        let Some(array) = self.array else { return Some(vec![self.row(&values, id, version)]) };
+        let Some(array) = self.array else { return Some(vec![self.layout.row(&values, id, version)]) };
         let row = |element| {
             values[array] = element;
-            self.row(&values, id, version)
+            self.layout.row(&values, id, version)
         };
         let elements = elements(array).filter(|all| all.len() * value_bytes <= VALUES_BYTES_MAX)?;
-        let rows: Vec<Row> = elements.into_iter().map(row).collect();
+        let mut rows: Vec<Row> = elements.into_iter().map(row).collect();
+        if self.layout.is_collated() {
+            // Several elements may spell one time or decimal.
+            rows.sort_by(|one, other| one.key.cmp(&other.key));
+            rows.dedup_by(|one, other| one.key == other.key);
+        }
         (rows.iter().map(|row| row.key.len()).sum::<usize>() <= KEYS_BYTES_MAX).then_some(rows)
     }
 }

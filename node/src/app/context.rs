@@ -87,6 +87,7 @@ impl NodeContext {
         let supported = config.peer.versions.supported();
         let versions = Arc::new(NodeVersions::new(identity.cluster_version(), supported, config.cluster.hold_version));
         observe::version(&node.metrics, &versions.committed);
+        crate::maintenance::superseded::begin(&node.program.own().definitions, &versions.committed);
         let peers =
             Peers::refusing_older(seams.for_consensus(), node.speaker(cluster), Some(versions.committed.clone()));
         for member in identity.record().into_iter().flat_map(|record| &record.members) {

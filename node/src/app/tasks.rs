@@ -31,7 +31,9 @@ use crate::health::{
 use crate::lifecycle::announce::{self, Announcer};
 use crate::lifecycle::{drain, giving_way, readiness, regions};
 use crate::maintenance::backfill::Backfill;
-use crate::maintenance::{compaction, consumers, incarnations, recounting, renewal, retention, system_shard, version};
+use crate::maintenance::{
+    compaction, consumers, incarnations, recounting, renewal, retention, superseded, system_shard, version,
+};
 use crate::repair::mending::Mending;
 use crate::service::backlog::Backlog;
 use crate::service::{self, Service};
@@ -328,6 +330,8 @@ fn maintain_derived(node: &Node, context: &NodeContext) {
         node.while_running(consumers::run(registry, context.links.shard_table.clone(), page, node.seams.clone()));
     }
     let (definitions, committed) = (node.program.own().definitions.clone(), context.versions.committed.clone());
+    let gossip = context.links.gossip.clone();
+    node.while_running(superseded::retire(definitions.clone(), committed.clone(), gossip, node.seams.clone()));
     if committed.allows(ClusterVersion::INDEX_RANGES) {
         definitions.separate_halves();
     } else {

@@ -7,5 +7,6 @@ pub(crate) mod incarnations;
 pub(crate) mod recounting;
 pub(crate) mod renewal;
 pub(crate) mod retention;
+pub(crate) mod superseded;
 pub(crate) mod system_shard;
 pub(crate) mod version;

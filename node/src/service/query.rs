@@ -11,7 +11,8 @@ use berth_shared::problem::Code;
 use berth_shared::protocol::message::Response;
 use berth_shared::protocol::peer::Reply;
 use berth_shared::protocol::query::{
-    ARRAYS_AND_IN_NOT_YET, Answer, Catalog, Coverage, FAMILIES_NOT_YET, Includes, PARENT, Paging, Request, Selection,
+    ARRAYS_AND_IN_NOT_YET, Answer, COLLATIONS_NOT_YET, Catalog, Coverage, FAMILIES_NOT_YET, Includes, PARENT, Paging,
+    Request, Selection,
 };
 use berth_shared::protocol::views::{VIEWERS_MAX, ViewId, Viewer};
 use berth_shared::seam::BootInstant;
@@ -179,6 +180,7 @@ impl Service {
         match plan.version {
             version if self.versions.committed.allows(version) => Ok(plan),
             ClusterVersion::ARRAYS_AND_IN => Err(Error::NeedsUpdate(ARRAYS_AND_IN_NOT_YET)),
+            ClusterVersion::COLLATIONS => Err(Error::NeedsUpdate(COLLATIONS_NOT_YET)),
             _ => Err(Error::NeedsUpdate(FAMILIES_NOT_YET)),
         }
     }

@@ -8,6 +8,7 @@ mod admission;
 mod archive;
 mod array_queries;
 mod calls;
+mod collations;
 mod comparisons;
 mod deployments;
 mod derived;

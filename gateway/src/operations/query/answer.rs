@@ -1,12 +1,13 @@
 //! Answers to listings, queries and totals, for both protocols. Values are JSON already. Pure.
 
 use berth_shared::ids::Version;
-use berth_shared::protocol::query::{self as wire, Aggregates, Definition, Value};
+use berth_shared::protocol::query::{self as wire, Collation, Layout, Number, Scalar, UPDATED, Value, decimal};
 use berth_shared::protocol::tags::History;
 use bytes::Bytes;
 use http::HeaderValue;
+use serde::Serialize;
 
-use super::value::{object, shown};
+use crate::operations::parse::format_time;
 use crate::operations::staleness::Lag;
 
 /// A result, and how current it is.
@@ -60,29 +61,67 @@ pub(crate) struct Group {
     pub(crate) max: Option<String>,
 }
 
+/// The value of a field as users see it.
+#[derive(Debug, Serialize)]
+#[serde(untagged)]
+enum Shown {
+    Scalar(Scalar<'static>),
+    Json(serde_json::Value),
+}
+
 impl Entity {
-    pub(super) fn of(history: Option<History>, found: wire::Match, index: &Definition) -> Self {
-        let fields = Some(values(index.fields(), &found.fields));
+    /// The fields are the declared ones, as the state has them.
+    pub(super) fn of(history: Option<History>, found: wire::Match, layout: &Layout) -> Self {
+        let value = |field| Some((field, Shown::of(field, found.fields.get(layout.stored().position(field)?)?)));
+        let fields = Some(object(layout.declared().fields().filter_map(value)));
         Self { id: found.id, version: found.version, history, fields, state: found.state.map(Bytes::from) }
     }
 }
 
 impl Group {
-    pub(super) fn of(group: &wire::Group, aggregates: &Aggregates) -> Self {
-        let Aggregates { group: key, sum, min, max } = aggregates;
-        let by_field = |fields: &[String], found: &[Value]| values(fields.iter().map(String::as_str), found);
-        // A sum beyond the range of doubles is null, since JSON has no infinity.
-        let sums = sum.iter().map(String::as_str).zip(group.sum.iter().map(wire::Sum::number));
+    /// `fields` are those to group by, and of the sums, minimums and maximums. `names` are the same as the request spells them.
+    pub(super) fn of(group: &wire::Group, layout: &Layout, fields: [&[String]; 4], names: [&[String]; 4]) -> Self {
+        let by_name = |place: usize, values: Vec<Shown>| object(names[place].iter().map(String::as_str).zip(values));
+        let values = |place: usize, values: &[Value]| {
+            let shown = fields[place].iter().zip(values).map(|(field, value)| match layout.collation(field) {
+                Some(collation) => Shown::Json(collation.shown(value)),
+                None => Shown::of(field, value),
+            });
+            by_name(place, shown.collect())
+        };
+        let sums = fields[1].iter().zip(&group.sum).map(|(field, sum)| match (layout.collation(field), sum.number()) {
+            (Some(Collation::Decimal { scale }), Some(Number::Integer(units))) => {
+                Shown::Json(decimal::format(units, scale).into())
+            }
+            // A sum beyond the range of doubles is null, since JSON has no infinity.
+            (_, number) => Shown::Scalar(number.map_or(Scalar::Null, Scalar::Number)),
+        });
         Self {
-            key: by_field(key, &group.key),
+            key: values(0, &group.key),
             count: group.count,
-            sum: (!sum.is_empty()).then(|| object(sums)),
-            min: (!min.is_empty()).then(|| by_field(min, &group.min)),
-            max: (!max.is_empty()).then(|| by_field(max, &group.max)),
+            sum: (!group.sum.is_empty()).then(|| by_name(1, sums.collect())),
+            min: (!group.min.is_empty()).then(|| values(2, &group.min)),
+            max: (!group.max.is_empty()).then(|| values(3, &group.max)),
         }
     }
 }
 
-fn values<'a>(fields: impl Iterator<Item = &'a str>, values: &[Value]) -> String {
-    object(fields.zip(values).map(|(field, value)| (field, shown(field, value))))
+impl Shown {
+    fn of(field: &str, value: &Value) -> Self {
+        match value.scalar() {
+            _ if value.is_list() => Self::Json(value.to_json()),
+            Scalar::Number(Number::Integer(micros)) if field == UPDATED => {
+                Self::Json(format_time(u64::try_from(micros).unwrap_or(0)).into())
+            }
+            scalar => Self::Scalar(scalar),
+        }
+    }
+}
+
+/// A JSON object with these members, in this order.
+fn object<'a>(members: impl Iterator<Item = (&'a str, Shown)>) -> String {
+    let mut json = Vec::new();
+    // Text and finite numbers always serialize.
+    let _ = serde::Serializer::collect_map(&mut serde_json::Serializer::new(&mut json), members);
+    String::from_utf8(json).unwrap_or_default()
 }

@@ -6,7 +6,7 @@
 //! | --- | --- |
 //! | 1 | layout version, 2; the cursors of plain listings have 1 |
 //! | 4 | CRC32C of the kind, the order, the sorted conditions, and the remaining bytes |
-//! | 4 | CRC32C of the index's `on`, which determines the layout of its keys |
+//! | 4 | CRC32C of the index's stored `on`, which determines the layout of its keys |
 //! | 1 or more | the key after which the next page begins: the values of `on`, and the id |
 //!
 //! It names no shard, node or cluster, so it stays valid whoever owns the rows and however they are divided. The checksum detects
@@ -15,7 +15,7 @@
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use berth_shared::key::ID_BYTES_MAX;
-use berth_shared::protocol::query::{Definition, FIELDS_MAX, TEXT_BYTES_MAX};
+use berth_shared::protocol::query::{Definition, FIELDS_MAX, Layout, TEXT_BYTES_MAX};
 
 use super::request::QueryRequest;
 
@@ -29,7 +29,7 @@ const BYTES_MAX: usize = 9 + FIELDS_MAX * (TEXT_BYTES_MAX + 32) + ID_BYTES_MAX;
 pub(super) struct Cursor {
     /// The checksum of the index's `on`.
     index: u32,
-    pub(super) key: Vec<u8>,
+    key: Vec<u8>,
 }
 
 /// Reason to refuse a cursor.
@@ -55,6 +55,15 @@ impl Cursor {
     /// Returns whether this is a position in `index`.
     pub(super) fn is_in(&self, index: &Definition) -> bool {
         self.index == checksum_of(index)
+    }
+
+    /// The key in these rows. A position in the order of texts is translated to that of instants, but not back, because it has lost
+    /// its spelling.
+    pub(super) fn key_in(&self, layout: &Layout) -> Option<Vec<u8>> {
+        match self.is_in(layout.stored()) {
+            true => Some(self.key.clone()),
+            false => self.is_in(layout.declared()).then(|| layout.collate_key(&self.key)),
+        }
     }
 
     pub(super) fn encode(&self, request: &QueryRequest) -> String {

@@ -5,13 +5,15 @@ use berth_shared::protocol::query::{self as wire, CatalogIndex, Definition, Filt
 
 use super::cursor::Cursor;
 use super::plan::Question;
+use super::reading::Reading;
 use super::tenant::Scope;
 use super::{Paging, QueryRequest, Request, TotalsRequest};
 use crate::forward::catalog::Catalog;
 
 const SCHEMA: &str = r#"{"type":"object","required":["status","total"],
     "properties":{"status":{"type":"string"},"total":{"type":"integer"},"paid":{"type":"boolean"},
-    "due":{"pattern":"TIME"},"any":true,"tags":{"type":"array","items":{"type":"string"}}}}"#;
+    "due":{"pattern":"TIME"},"at":{"type":"string","format":"date-time"},"price":{"type":"string","x-berth-decimal":2},
+    "any":true,"tags":{"type":"array","items":{"type":"string"}}}}"#;
 
 /// Plans a query.
 pub(crate) fn query(request: &QueryRequest) {
@@ -50,6 +52,8 @@ fn plan(question: &Question<'_>) {
         Definition::new(&["status", "@updated"], &["total", "paid"]),
         Definition::new(&["any.a"], &["any.b", "due"]),
         Definition::new(&[TENANT, "total"], &["status", "@updated"]),
+        Definition::new(&[TENANT, "at"], &["price"]),
+        Definition::new(&["at", "status"], &[]),
         Definition::new(&["tags[]", "total"], &["status"]),
         Definition::new(&[TENANT, "any[].a"], &["status"]),
         Definition::new(&[wire::PARENT, "status"], &["tags[]"]),
@@ -59,8 +63,10 @@ fn plan(question: &Question<'_>) {
     for scope in [Scope::All, Scope::Prefixes(vec!["acme/".to_owned()])] {
         let Ok(plan) = question.plan(&catalog, &scope) else { continue };
         assert!(!plan.indexes.is_empty(), "{question:?}");
-        for index in plan.indexes {
-            let filter = Filter::new(index, &plan.conditions).unwrap_or_else(|error| panic!("{question:?}: {error}"));
+        for reading in plan.indexes.iter().flat_map(|index| Reading::all(&plan, index, question)) {
+            let (index, filter) =
+                (reading.layout.declared(), Filter::new(reading.layout.stored(), &reading.conditions));
+            let filter = filter.unwrap_or_else(|error| panic!("{question:?}: {error}"));
             let mut totalled = question.totals.iter().flat_map(|fields| fields.iter());
             assert!(!totalled.any(|field| index.with.contains(field) && catalog.is_array(field)), "{question:?}");
             for array in index.on.iter().map(String::as_str).filter(|field| catalog.is_array(field)) {

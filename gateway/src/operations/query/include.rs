@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use berth_shared::auth::{Principal, Role, Target};
 use berth_shared::key::EntityKey;
-use berth_shared::protocol::query::{Included, Includes, Reference, schema};
+use berth_shared::protocol::query::{Included, Includes, Reference};
 use bytes::Bytes;
 
 use crate::forward::catalog::Catalog;
@@ -16,7 +16,7 @@ pub(super) fn plan(fields: &[String], catalog: &Catalog, principal: &Principal) 
         return Ok(None);
     }
     let reference = |field: &String| {
-        let kind = catalog.schemas.iter().find_map(|state| schema::referred_kind(state, field)).ok_or_else(|| {
+        let kind = catalog.field(field).ok().and_then(|field| field.referred_kind).ok_or_else(|| {
             Problem::invalid(format!(
                 "include takes state, or a field with ids of one kind of relative, and {field:?} is none; declare it with \
                  t.ref in TypeScript, or as a Ref in Rust"

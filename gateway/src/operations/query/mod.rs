@@ -3,19 +3,18 @@
 
 mod answer;
 mod arrays;
-mod choices;
 mod cursor;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
 mod include;
 mod live;
+mod misses;
 mod plan;
+mod reading;
 mod request;
-mod subschemas;
+mod spelling;
 mod tenant;
-mod time;
 mod until;
-mod value;
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
@@ -24,7 +23,7 @@ use berth_shared::auth::{Principal, Role, Target};
 use berth_shared::cluster_version::ClusterVersion;
 use berth_shared::problem::Code;
 use berth_shared::protocol::message::Consistency;
-use berth_shared::protocol::query::{self as wire, Definition};
+use berth_shared::protocol::query as wire;
 use berth_shared::seam::BootInstant;
 use futures_util::future::BoxFuture;
 
@@ -38,7 +37,10 @@ pub(crate) use self::until::Until;
 
 use self::cursor::Cursor;
 use self::live::End;
+use self::misses::{Miss, Misses};
 use self::plan::{Advice, Plan, Question};
+use self::reading::Reading;
+use self::spelling::Respelled;
 use super::Operations;
 use super::problem::{Problem, ProblemCode};
 use super::staleness::Lag;
@@ -58,11 +60,11 @@ trait Request: Send + Sync + 'static {
     /// Checks what can be checked without the kind's schema.
     fn question(&self) -> Result<Question<'_>, Problem>;
 
-    /// Reads `rows` from the nodes.
+    /// Reads the rows from the nodes.
     fn read<'a, N: Nodes>(
         &'a self,
         forward: &'a Forward<N>,
-        rows: Rows<'a>,
+        rows: (Rows<'a>, &'a Reading<'a>),
         question: &'a Question<'a>,
         principal: &'a Principal,
     ) -> BoxFuture<'a, Result<(Self::Content, Sources), Failure>>;
@@ -88,18 +90,18 @@ impl Request for QueryRequest {
     fn read<'a, N: Nodes>(
         &'a self,
         forward: &'a Forward<N>,
-        rows: Rows<'a>,
+        (rows, reading): (Rows<'a>, &'a Reading<'a>),
         question: &'a Question<'a>,
         principal: &'a Principal,
     ) -> BoxFuture<'a, Result<(FoundPage, Sources), Failure>> {
         Box::pin(async move {
             let paging = wire::Paging {
                 descending: self.order.as_ref().is_some_and(|order| order.is_descending),
-                after: question.cursor.as_ref().map(|cursor| cursor.key.clone()).unwrap_or_default(),
+                after: reading.after.clone().unwrap_or_default(),
                 limit: self.paging.limit,
                 wants_state: self.paging.includes_state,
             };
-            let (mut page, sources) = read_page(forward, rows, paging, question).await?;
+            let (mut page, sources) = read_page(forward, rows, paging, reading, question).await?;
             let history = |kind: &str, id: &str| super::tags::history_of_row(forward.nodes(), kind, id, &sources.seen);
             let included = rows.includes.map(|includes| {
                 let referred = page.entities.iter().flat_map(|row| includes.of_row(rows.kind, rows.index, row));
@@ -123,10 +125,14 @@ impl Request for QueryRequest {
                 entities: page
                     .entities
                     .into_iter()
-                    .map(|found| Entity::of(history(&self.kind, &found.id), found, rows.index))
+                    .map(|found| Entity::of(history(&self.kind, &found.id), found, reading.layout))
                     .collect(),
                 included,
-                next: page.more_after.map(|key| Cursor::new(rows.index, key).encode(self)),
+                next: page.more_after.map(|key| match &self.through {
+                    // Clients compare the two, and this one may have been translated.
+                    Some(through) if reading.through.as_ref() == Some(&key) => through.clone(),
+                    _ => Cursor::new(rows.index, key).encode(self),
+                }),
                 unreadable: sources.unreadable,
             };
             Ok((found, sources))
@@ -146,19 +152,20 @@ impl Request for TotalsRequest {
     fn read<'a, N: Nodes>(
         &'a self,
         forward: &'a Forward<N>,
-        rows: Rows<'a>,
-        _: &'a Question<'a>,
+        (rows, reading): (Rows<'a>, &'a Reading<'a>),
+        question: &'a Question<'a>,
         _: &'a Principal,
     ) -> BoxFuture<'a, Result<(Totals, Sources), Failure>> {
         Box::pin(async move {
-            let Self { group, sum, min, max, .. } = self.clone();
+            let [group, sum, min, max] = question.totals.map(|fields| reading.compared(fields));
             let aggregates = wire::Aggregates { group, sum, min, max };
             let (mut groups, sources) = forward.totals(rows, &aggregates).await?;
             // As in SQL, a count of nothing is 0 rather than absent.
             if groups.is_empty() && aggregates.group.is_empty() {
                 groups.push(wire::Group::empty(Vec::new(), &aggregates));
             }
-            let groups = groups.iter().map(|group| Group::of(group, &aggregates)).collect();
+            let names = [&*self.group, &*self.sum, &*self.min, &*self.max];
+            let groups = groups.iter().map(|group| Group::of(group, reading.layout, question.totals, names)).collect();
             Ok((Totals { groups, unreadable: sources.unreadable }, sources))
         })
     }
@@ -229,6 +236,9 @@ impl<N: Nodes> Operations<N> {
                     fetched => fetched?,
                 },
             };
+            let respelled = Respelled::of(question, &catalog);
+            let respelled = respelled.as_ref().map(|respelled| respelled.apply(question)).transpose()?;
+            let question = respelled.as_ref().unwrap_or(question);
             let planned = include::plan(question.references, &catalog, caller.principal).and_then(|includes| {
                 let mut plan = question.plan(&catalog, &scope)?;
                 plan.includes = includes;
@@ -314,14 +324,14 @@ impl<N: Nodes> Operations<N> {
     ) -> Result<Answer<R::Content>, Failure> {
         let (kind, traceparent) = (question.kind, caller.traceparent);
         let consistency = |part| self.consistency_of_part(part, question.consistency, caller.session);
-        let (mut reason, mut refused) = (None, None);
-        for &index in &plan.indexes {
-            let version = plan.version(index);
+        let mut misses = Misses::default();
+        for reading in plan.indexes.iter().flat_map(|index| Reading::all(plan, index, question)) {
+            let (index, version) = (reading.layout.stored(), reading.version);
             let rows = Rows {
                 acting,
                 kind,
                 index,
-                conditions: &plan.conditions,
+                conditions: &reading.conditions,
                 includes: plan.includes.as_ref(),
                 version,
                 consistency: &consistency,
@@ -330,39 +340,23 @@ impl<N: Nodes> Operations<N> {
                 sharing: question.sharing,
             };
             if let Some(interest) = question.interest {
-                interest.set_range(index, &plan.conditions, wire::ancestor_of(kind, &plan.conditions));
+                interest.set_range(index, &reading.conditions, wire::ancestor_of(kind, &plan.conditions));
             }
-            match request.read(&self.forward, rows, question, caller.principal).await {
+            match request.read(&self.forward, (rows, &reading), question, caller.principal).await {
                 Ok((content, sources)) => {
                     let lag = (question.consistency == Consistency::Stale).then(|| Lag::of(sources.lag_micros));
                     let session = caller.session.after_all(self.forward.nodes().cluster(), sources.seen);
                     return Ok(Answer { content, session, lag });
                 }
-                Err(Failure::Refused(Code::Building, progress)) => _ = reason.get_or_insert(progress),
-                Err(Failure::Refused(Code::NoIndex, _)) => _ = reason.get_or_insert_with(|| not_everywhere(index)),
-                // Only nodes know the rules. Another index may prove that the caller reads only its own entities.
-                Err(Failure::Refused(Code::Forbidden, why)) => {
-                    if refused.is_none() || why == wire::NO_READER_BELOW {
-                        refused = Some(Failure::Refused(Code::Forbidden, why));
+                Err(failure) => {
+                    if misses.note(failure, &reading)? == Miss::CatalogIsWrong {
+                        self.metrics.index_misses.increment();
+                        self.forward.forget_catalog(Subject { name: kind, is_for_users: acting.is_checked() });
                     }
-                    continue;
                 }
-                // Another index may need nothing new.
-                Err(failure @ Failure::Refused(Code::NeedsUpdate, _)) if version == ClusterVersion::FAMILIES => {
-                    refused = Some(failure);
-                    continue;
-                }
-                Err(Failure::Refused(Code::NeedsUpdate, _)) if version == ClusterVersion::ARRAYS_AND_IN => {
-                    return Err(Failure::Refused(Code::NeedsUpdate, wire::ARRAYS_AND_IN_NOT_YET.to_owned()));
-                }
-                Err(failure) => return Err(failure),
             }
-            self.metrics.index_misses.increment();
-            self.forward.forget_catalog(Subject { name: kind, is_for_users: acting.is_checked() });
         }
-        Err(refused
-            .filter(|_| reason.is_none())
-            .unwrap_or_else(|| Failure::Refused(Code::Building, reason.unwrap_or_default())))
+        Err(misses.into_failure())
     }
 }
 
@@ -371,9 +365,10 @@ async fn read_page<N: Nodes>(
     forward: &Forward<N>,
     rows: Rows<'_>,
     paging: wire::Paging,
+    reading: &Reading<'_>,
     question: &Question<'_>,
 ) -> Result<(Page, Sources), Failure> {
-    let (through, is_descending) = (question.through.as_ref().map(|cursor| &cursor.key[..]), paging.descending);
+    let (through, is_descending) = (reading.through.as_deref(), paging.descending);
     if !question.is_live {
         let (mut page, sources) = forward.query(rows, &paging).await?;
         if let Some(through) = through {
@@ -384,8 +379,7 @@ async fn read_page<N: Nodes>(
     let (FullPage { page, next_key }, sources) = forward.full_page(rows, paging, through).await?;
     if let Some(interest) = question.interest {
         // The beginning of a page is its end in the opposite order.
-        let start =
-            question.cursor.as_ref().map(|cursor| End { key: cursor.key.clone(), is_descending: !is_descending });
+        let start = reading.after.clone().map(|key| End { key, is_descending: !is_descending });
         for end in start.into_iter().chain(next_key.map(|key| End { key, is_descending })) {
             interest.end_at(end);
         }
@@ -395,11 +389,4 @@ async fn read_page<N: Nodes>(
 
 fn may_fit_other_nodes(problem: &Problem) -> bool {
     matches!(problem.code(), ProblemCode::Shared(Code::NoIndex | Code::InvalidRequest))
-}
-
-fn not_everywhere(index: &Definition) -> String {
-    format!(
-        "the index with {index} is declared on only some nodes; try again after the rolling update, or give all nodes the same \
-        indexes"
-    )
 }

@@ -10,11 +10,11 @@ use berth_shared::protocol::query::{
     self as wire, Definition, FIELDS_MAX, INDEXES_MAX, Includes, Operator, PARENT, TENANT, check_field,
 };
 
+use super::arrays;
 use super::cursor::Cursor;
 use super::live::Interest;
 use super::request::{CONDITIONS_MAX, Condition};
 use super::tenant::Scope;
-use super::{arrays, choices, time, value};
 use crate::forward::catalog::Catalog;
 use crate::forward::query::Sharing;
 use crate::operations::parse::check_kind;
@@ -26,7 +26,7 @@ const SEPARATOR_HINT: &str =
     "order takes one field, as -FIELD to sort descending; repeat include, group, sum, min or max for several fields";
 
 /// The parts of a query or of totals that decide about the index.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Question<'a> {
     pub(super) kind: &'a str,
     pub(super) conditions: &'a [Condition],
@@ -48,13 +48,13 @@ pub(super) struct Question<'a> {
 
 #[derive(Debug)]
 pub(super) struct Plan<'a> {
-    /// With typed values, and narrowed to the caller's tenant.
+    /// On the declared fields, with typed values, and narrowed to the caller's tenant.
     pub(super) conditions: Vec<wire::Condition>,
     /// The indexes that fit, the best first. Never empty.
     pub(super) indexes: Vec<&'a Definition>,
     /// Depends on the caller's roles, and so is added later.
     pub(super) includes: Option<Includes>,
-    catalog: &'a Catalog,
+    pub(super) catalog: &'a Catalog,
 }
 
 /// The index that would serve a request best.
@@ -139,18 +139,17 @@ impl<'a> Question<'a> {
         catalog: &Catalog,
         scope: &Scope,
     ) -> Result<(Vec<wire::Condition>, Option<&'static str>), Problem> {
-        let types = |field: &str| catalog.types(field).map_err(|error| Problem::invalid(error.to_string()));
+        let find = |field: &str| catalog.field(field).map_err(|error| Problem::invalid(error.to_string()));
         let mut conditions = Vec::with_capacity(self.conditions.len());
         for condition in self.conditions {
-            let (types, is_timestamp) =
-                (types(&condition.field)?, time::is_timestamp(&catalog.schemas, &condition.field));
-            for alternative in condition.alternatives()? {
-                conditions.push(value::read(&alternative, types, is_timestamp)?);
+            let field = find(&condition.field)?;
+            for Condition { operator, value, .. } in condition.alternatives()? {
+                conditions.push(field.parse_condition(operator, &value).map_err(Problem::invalid)?);
             }
         }
-        conditions.iter().try_for_each(|condition| choices::check(&catalog.schemas, condition))?;
         for field in self.fields().skip(self.conditions.len()) {
-            if !types(field)?.number && self.totals[1].iter().any(|summed| summed == field) {
+            let found = find(field)?;
+            if !found.types.number && !found.is_decimal() && self.totals[1].iter().any(|summed| summed == field) {
                 return Err(Problem::invalid(format!("sum needs a field with numbers, and {field:?} has none")));
             }
         }
@@ -168,7 +167,7 @@ impl<'a> Question<'a> {
         let fields = distinct(confining.into_iter().chain(self.fields()));
         check_count(fields.len())?;
         let arrays: Vec<_> = fields.iter().copied().filter(|field| catalog.is_array(field)).collect();
-        check_equalities(conditions, &arrays)?;
+        check_equalities(conditions, &arrays, catalog)?;
         let group = self.is_for_totals.then_some(self.totals[0]);
         let mut needs = Needs { conditions, order: None, fields, arrays, group, totals: self.totals, first };
         needs.order = self.order.filter(|field| !needs.is_fixed(field));
@@ -195,7 +194,8 @@ impl<'a> Question<'a> {
             return Err(no_index(self.kind, &needs.ideal(self.references)?, first, catalog));
         }
         // A cursor is a position in one order of rows, which a better index must not change between two pages.
-        fitting.retain(|(index, _)| self.cursor.iter().chain(&self.through).all(|cursor| cursor.is_in(index)));
+        let has = |index, cursor: &Cursor| catalog.layouts(index).iter().any(|layout| cursor.is_in(layout.stored()));
+        fitting.retain(|(index, _)| self.cursor.iter().chain(&self.through).all(|cursor| has(index, cursor)));
         if fitting.is_empty() {
             return Err(Problem::invalid(
                 "the index of this cursor is no longer declared, or this caller may not use it; start again without a cursor",
@@ -207,7 +207,7 @@ impl<'a> Question<'a> {
     }
 
     /// The fields of the conditions, followed by all others.
-    fn fields(&self) -> impl Iterator<Item = &'a str> + use<'a> {
+    pub(super) fn fields(&self) -> impl Iterator<Item = &'a str> + use<'a> {
         let others = self.totals.into_iter().flatten().chain(self.references).map(String::as_str);
         self.conditions.iter().map(|condition| condition.field.as_str()).chain(self.order).chain(others)
     }
@@ -320,10 +320,14 @@ fn distinct<'a>(fields: impl Iterator<Item = &'a str>) -> Vec<&'a str> {
 }
 
 /// Refuses two `eq` that no entity can meet. Their author means either value. One of the `arrays` may have both.
-fn check_equalities(conditions: &[wire::Condition], arrays: &[&str]) -> Result<(), Problem> {
+fn check_equalities(conditions: &[wire::Condition], arrays: &[&str], catalog: &Catalog) -> Result<(), Problem> {
     let equalities =
         || conditions.iter().filter(|it| it.operator == Operator::Eq && !arrays.contains(&it.field.as_str()));
-    match equalities().find(|one| equalities().any(|other| one.field == other.field && one.value != other.value)) {
+    let differ = |one: &wire::Condition, other: &wire::Condition| {
+        let collation = || catalog.field(&one.field).ok()?.collation();
+        one.value != other.value && collation().is_none_or(|it| it.condition(one) != it.condition(other))
+    };
+    match equalities().find(|one| equalities().any(|other| one.field == other.field && differ(one, other))) {
         Some(wire::Condition { field, .. }) => Err(Problem::invalid(format!(
             "the field {field:?} has two eq conditions with different values, which nothing can match, because all conditions \
             must hold; use {field}:in:[…] to match either"

@@ -6,6 +6,7 @@ use std::time::Duration;
 use berth_shared::auth::Principal;
 use berth_shared::protocol::message::Consistency;
 use berth_shared::protocol::query::IN_VALUES_MAX;
+use serde_json::value::RawValue;
 
 pub(crate) use berth_shared::protocol::query::Operator;
 
@@ -94,18 +95,17 @@ impl Condition {
                 "{parameter} must be FIELD:OPERATOR:VALUE, such as status:eq:open, but is {text:?}"
             )));
         };
-        let operator = Operator::ALL.into_iter().find(|operator| operator.as_str() == name).ok_or_else(|| {
-            Problem::invalid(format!("the operator {name:?} is unknown; use eq, ne, lt, le, gt, ge, prefix, in or has"))
-        })?;
+        let operator = Operator::parse(name).map_err(Problem::invalid)?;
         Ok(Self { field: field.to_owned(), operator, value: value.to_owned() })
     }
 
     /// The condition itself, or for `in` one for each value of its JSON array. One of them must hold.
     pub(super) fn alternatives(&self) -> Result<Vec<Self>, Problem> {
         let Self { field, operator: Operator::In, value: list } = self else { return Ok(vec![self.clone()]) };
-        let is_valid = |values: &Vec<serde_json::Value>| {
+        // The values stay text, because a double would round a long decimal.
+        let is_valid = |values: &Vec<&RawValue>| {
             (1..=IN_VALUES_MAX).contains(&values.len())
-                && values.iter().all(|value| !value.is_array() && !value.is_object())
+                && values.iter().all(|value| !value.get().starts_with(['[', '{']))
         };
         let values = serde_json::from_str(list).ok().filter(is_valid).ok_or_else(|| {
             Problem::invalid(format!(
@@ -114,7 +114,7 @@ impl Condition {
         })?;
         Ok(values
             .iter()
-            .map(|value| Self { field: field.clone(), operator: Operator::In, value: value.to_string() })
+            .map(|value| Self { field: field.clone(), operator: Operator::In, value: value.get().to_owned() })
             .collect())
     }
 }

@@ -1,17 +1,16 @@
 //! The conditions of `until`. They are written, typed and compared like those of `where`, but tested on one state, and so need no
 //! index. Pure.
 
-use berth_shared::protocol::query as wire;
+use berth_shared::protocol::query::{self as wire, TypedField};
 use serde_json::Value as Json;
 
 use super::request::{CONDITIONS_MAX, Condition};
-use super::{choices, time, value};
 use crate::forward::catalog::Catalog;
 use crate::operations::problem::Problem;
 
 /// Conditions that must all hold. Each is a list of alternatives on one field: one, or those of `in`.
 #[derive(Debug)]
-pub(crate) struct Until<C = wire::Condition>(Vec<Vec<C>>);
+pub(crate) struct Until<C = (TypedField, wire::Condition)>(Vec<Vec<C>>);
 
 impl Until<Condition> {
     /// Checks what can be checked without the kind's schema.
@@ -32,9 +31,9 @@ impl Until<Condition> {
     /// otherwise wait in vain.
     pub(crate) fn typed(&self, catalog: &Catalog) -> Result<Until, Problem> {
         let typed = |condition: &Condition| {
-            let types = catalog.types(&condition.field).map_err(|error| Problem::invalid(format!("until: {error}")))?;
-            let typed = value::read(condition, types, time::is_timestamp(&catalog.schemas, &condition.field))?;
-            choices::check(&catalog.schemas, &typed).map(|()| typed)
+            let field = catalog.field(&condition.field).map_err(|error| Problem::invalid(format!("until: {error}")))?;
+            let typed = field.parse_condition(condition.operator, &condition.value).map_err(Problem::invalid)?;
+            Ok((field, typed))
         };
         self.0.iter().map(|alternatives| alternatives.iter().map(typed).collect()).collect::<Result<_, _>>().map(Until)
     }
@@ -44,19 +43,8 @@ impl Until {
     /// `state` is JSON. As in an index, a missing field counts as null.
     pub(crate) fn is_met(&self, state: &[u8]) -> bool {
         let Ok(state) = serde_json::from_slice::<Json>(state) else { return false };
-        let holds = |condition: &wire::Condition| holds_below(&state, condition.field.split('.'), condition);
+        let holds = |(field, condition): &(TypedField, _)| field.is_met_in(&state, condition);
         self.0.iter().all(|alternatives| alternatives.iter().any(holds))
-    }
-}
-
-/// A name that ends with `[]` stands for any element of that array.
-fn holds_below(json: &Json, mut path: std::str::Split<'_, char>, condition: &wire::Condition) -> bool {
-    let Some(name) = path.next() else { return condition.holds_for_json(json) };
-    match name.strip_suffix("[]") {
-        Some(name) => {
-            json[name].as_array().into_iter().flatten().any(|element| holds_below(element, path.clone(), condition))
-        }
-        None => holds_below(&json[name], path, condition),
     }
 }
 
@@ -71,8 +59,10 @@ mod tests {
             "status": {"type": "string", "enum": ["open", "done", "failed"]},
             "note": {"type": ["string", "null"]},
             "total": {"type": "object", "properties": {"cents": {"type": "integer"}}},
+            "due": {"type": "string", "format": "date-time"},
+            "lines": {"type": "array", "items": {"properties": {"price": {"type": "string", "x-berth-decimal": 2}}}},
         }});
-        let catalog = Catalog { schemas: vec![schema], indexes: Vec::new() };
+        let catalog = Catalog::of(&[wire::Catalog { schema: schema.to_string(), indexes: Vec::new() }]);
         let texts: Vec<String> = texts.iter().map(|text| (*text).to_owned()).collect();
         let typed = Until::parse(&texts).and_then(|until| until.typed(&catalog));
         typed.map_err(|problem| problem.into_content().detail.into_owned())
@@ -80,7 +70,8 @@ mod tests {
 
     #[test]
     fn all_conditions_must_hold() {
-        let state = br#"{"status":"done","total":{"cents":10}}"#;
+        let state =
+            br#"{"status":"done","total":{"cents":10},"due":"2030-01-01T11:00:00+02:00","lines":[{"price":"9.5"}]}"#;
         for (texts, is_met) in [
             (&["status:eq:done"][..], true),
             (&["status:ne:done"], false),
@@ -90,6 +81,10 @@ mod tests {
             (&["status:prefix:do", "total.cents:lt:9"], false),
             (&["total.cents:in:[1,10.0]", "total.cents:le:10", "total.cents:ge:10"], true),
             (&["note:eq:null"], true),
+            (&["due:eq:2030-01-01T09:00:00.000Z", "due:lt:2030-01-01T10", "due:prefix:2030-01-01T11"], true),
+            (&["due:ge:2030-01-01T10:00:00Z"], false),
+            (&["lines[].price:eq:9.50", "lines.price:lt:10", "lines.price:in:[1,9.5]"], true),
+            (&["lines.price:gt:10"], false),
             (&[r#"note:in:["null"]"#], false),
         ] {
             assert_eq!(until(texts).unwrap().is_met(state), is_met, "{texts:?}");
@@ -110,6 +105,8 @@ mod tests {
             ("status:in:[[]]", "JSON array"),
             (&many, "1 to 16"),
             ("total.cents:gt:ten", "wrong type"),
+            ("due:gt:tomorrow", "the beginning of a time"),
+            ("lines.price:gt:0.001", "at most 2 digits after the point"),
             ("@updated:gt:2026-01-01T00:00:00Z", "only fields of the state"),
         ] {
             let error = until(&[text]).unwrap_err();

@@ -9,7 +9,8 @@ use serde_json::value::RawValue;
 use serde_json::{Value as Json, json};
 
 use berth_types::index::row::{Parts, Row};
-use berth_types::index::{Definition, Value, schema};
+use berth_types::index::{Definition, TypedField, Value};
+use berth_types::schema::Types;
 
 use crate::kinds::counter;
 use crate::{Context, Decision, Entity, Index, Registry, Timestamp};
@@ -175,8 +176,8 @@ fn only_a_failure_in_an_indexed_field_makes_an_entity_unreadable() {
 fn the_schema_gives_the_types_of_a_field() {
     let registry = orders();
     let types = |kind: &str, field| {
-        let schema::Types { null, boolean, number, text, time } =
-            schema::types(registry.get(kind).unwrap().state_schema(), field).unwrap();
+        let Types { null, boolean, number, text, time } =
+            TypedField::new(registry.get(kind).unwrap().state_schema(), field).unwrap().types;
         let all = [(null, "null"), (boolean, "boolean"), (number, "number"), (text, "text"), (time, "time")];
         all.into_iter().filter(|(is_allowed, _)| *is_allowed).map(|(_, name)| name).collect::<Vec<_>>().join(" ")
     };
@@ -207,9 +208,8 @@ fn a_wrong_index_is_refused_with_its_cause() {
         ("cart", "total", "the state has no field \"total\"; it has items, status, totalCents"),
         ("cart", "items.tea.price", "it has items.tea.quantity, items.tea.unitPriceCents"),
         ("cart", "status.name", "the state has no field \"status.name\""),
-        ("cart", "items", "arrays and objects cannot be indexed"),
+        ("cart", "items", "objects cannot be indexed"),
         ("order", "tags.0", "the state has no field"),
-        ("order", "tags", "or the elements, as in tags[]"),
         ("order", "stops[]", "name a member"),
         ("order", "stops[].town", "it has stops[].city"),
         ("order", "labels[]", "never an array"),
@@ -306,6 +306,17 @@ fn a_member_named_with_brackets_stays_one() {
     assert_eq!(indexed(&orders(), "order", "form[]", &json!({ "form[]": "a" })), "a");
     assert_eq!(last("order", "form[]"), (false, true), "its stored rows stay valid");
     assert_eq!(last("document", "form[]"), (true, false), "rows with the other meaning are not used");
+}
+
+#[test]
+fn all_spellings_declare_one_index() {
+    let add = |registry: Registry, on: &[&str]| registry.add_index("order", Definition::new(on, &[]).on, Vec::new());
+    let both = add(add(orders(), &["stops.city"]).unwrap(), &["stops[].city"]).unwrap();
+    let declared: Vec<_> = both.indexes("order").unwrap().iter().skip(1).map(|index| index.hash).collect();
+    let state_version = both.get("order").unwrap().state_version();
+    assert_eq!(declared, [Definition::new(&["stops[].city"], &[]).array_rows_hash("order", state_version)]);
+    assert_eq!(element_rows("order", "tags", &json!({ "tags": ["a", "b"] })).len(), 2);
+    assert!(add(orders(), &["tags", "tags[]"]).unwrap_err().to_string().contains("appears twice"));
 }
 
 #[test]

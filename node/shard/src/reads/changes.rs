@@ -104,12 +104,13 @@ fn keys<'a>(indexes: Option<&'a Indexes>, change: &Change) -> Vec<(Cow<'a, [Stri
         return vec![(vec![(*mark).to_owned()].into(), false, key.as_str().into())];
     }
     let mut keys = Vec::new();
-    for index in indexes.into_iter().flat_map(Indexes::iter) {
+    for index in indexes.into_iter().flat_map(Indexes::stored) {
         let of = |all: &Option<IndexKeys>| all.iter().flat_map(|all| all.of_index(index.hash)).collect::<Vec<_>>();
         let (old, new) = (of(&change.old), of(&change.new));
         // Queries only count the unreadable entities, so one that stays unreadable changes no answer.
         if old != new || old.iter().any(|key| key.first() != Some(&UNREADABLE)) {
-            let (on, is_same) = (&index.definition.on[..], old == new && change.same_carried.contains(&index.hash));
+            let (on, is_same) =
+                (&index.layout.stored().on[..], old == new && change.same_carried.contains(&index.hash));
             keys.extend(old.iter().chain(&new).map(|key| (Cow::Borrowed(on), is_same, key.to_vec())));
         }
     }

@@ -108,7 +108,7 @@ impl EndUser {
     pub fn for_selection(self, selection: &Selection) -> Result<Self, String> {
         let fixed = selection.fixed();
         let texts = fixed.iter().filter_map(|it| Some((it.field.clone(), it.value.whole_text()?))).collect();
-        self.for_range(&selection.index, texts, ancestor_of(&selection.kind, fixed))
+        self.for_range(&selection.index.as_declared(), texts, ancestor_of(&selection.kind, fixed))
     }
 
     /// Likewise for a listing, which must then pass [`Self::may_list`].

@@ -1,9 +1,9 @@
 //! Fuzz entry points for the values and rows of indexes; see `loadtests/fuzz`.
 
 use super::row::{self, Parts};
-use super::{Condition, FIELDS_MAX, Number, Operator, Sum, Value, schema};
+use super::{Collation, Condition, Definition, FIELDS_MAX, Layout, Number, Operator, Sum, TypedField, Value};
 
-/// Takes the data as a series of values, as a row, and as a line with a field followed by a schema. Panics if an invariant is
+/// Takes the data as a series of values, as a row, as a time, operand or position, and as a line with a field followed by a schema. Panics if an invariant is
 /// violated.
 pub fn values(data: &[u8]) {
     let (mut values, mut rest, mut sum) = (Vec::new(), data, Sum::default());
@@ -35,8 +35,27 @@ pub fn values(data: &[u8]) {
     if let Some((field, schema)) = std::str::from_utf8(data).ok().and_then(|text| text.split_once('\n'))
         && let Ok(schema) = serde_json::from_str(schema)
     {
-        let _ = (schema::types(&schema, field), schema::referred_kind(&schema, field));
+        let _ = TypedField::new(&schema, field);
     }
+    check_collations(&String::from_utf8_lossy(data), data);
+}
+
+fn check_collations(text: &str, key: &[u8]) {
+    let schema = serde_json::json!({ "properties": {
+        "at": { "type": "string", "format": "date-time" },
+        "price": { "type": "string", "x-berth-decimal": 2 },
+    }});
+    let layout = Layout::new(&Definition::new(&["at", "price"], &[]), &|field| TypedField::new(&schema, field));
+    let layout = layout.unwrap_or_else(|error| panic!("{error}"));
+    for (field, operator) in layout.fields().iter().flat_map(|field| Operator::ALL.map(|operator| (field, operator))) {
+        layout.conditions(field.parse_condition(operator, text).ok().as_slice());
+    }
+    for collation in [Collation::Instant, Collation::Decimal { scale: 2 }] {
+        let collated = collation.apply(Value::text(text).as_bytes());
+        assert_eq!(collation.apply(collated.as_bytes()), collated, "a collated value stays as it is");
+        collation.shown(&collated);
+    }
+    let _ = (layout.key_at(text), layout.position(&layout.collate_key(key)));
 }
 
 fn check_conditions(value: &Value, operand: &Value) {

@@ -8,36 +8,30 @@
 //!
 //! [`ClusterVersion::FEED_AND_QUERIES`]: crate::cluster_version::ClusterVersion::FEED_AND_QUERIES
 
-mod condition;
 mod family;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 #[cfg(test)]
 mod tests;
 mod totals;
-mod words;
 
 use serde::{Deserialize, Serialize};
 
-pub use berth_types::index::schema::{self, Types};
+pub use berth_types::field_path::FieldPath;
 pub use berth_types::index::{
-    Definition, ELEMENTS_MAX, FIELDS_MAX, INDEXES_MAX, Number, PARENT, Scalar, Step, TENANT, TEXT_BYTES_MAX, UPDATED,
-    Value, check_field, is_built_in, parent, row, steps, tenant,
+    CONDITIONS_MAX, Collation, Condition, Definition, ELEMENTS_MAX, FIELDS_MAX, FieldError, Filter, IN_VALUES_MAX,
+    INDEXES_MAX, Layout, Number, Operator, PARENT, STORED_FIELDS_MAX, Scalar, TENANT, TEXT_BYTES_MAX, TypedField,
+    UPDATED, Value, Words, check_field, declared_field, is_built_in, parent, row, tenant,
 };
-pub use condition::{Condition, Filter, Operator};
+pub use berth_types::{decimal, schema};
 pub use family::{Included, Includes, NO_READER_BELOW, Reference, ancestor_of, ancestor_of_prefix, id_prefix};
 pub use totals::{Aggregates, Group, Sum};
-pub use words::Words;
 
 use crate::ids::{ShardId, Version};
 use crate::part::PartId;
 use crate::protocol::message::{Consistency, Listed, ReadPosition};
 use crate::protocol::shard_map::ShardOwner;
 
-/// Limit on the conditions of a query, without those with [`Operator::In`].
-pub const CONDITIONS_MAX: usize = 32;
-/// Limit on the values of `in` for one field.
-pub const IN_VALUES_MAX: usize = 16;
 /// Explains why a query that needs [`ClusterVersion::ARRAYS_AND_IN`] is refused.
 ///
 /// [`ClusterVersion::ARRAYS_AND_IN`]: crate::cluster_version::ClusterVersion::ARRAYS_AND_IN
@@ -47,6 +41,11 @@ pub const ARRAYS_AND_IN_NOT_YET: &str = "the operator in and indexes on arrays w
 /// [`ClusterVersion::FAMILIES`]: crate::cluster_version::ClusterVersion::FAMILIES
 pub const FAMILIES_NOT_YET: &str = "the operator has, include of references, and indexes with @parent or with an array in `with` \
                                     work once all nodes and gateways are updated; try again after the rolling update";
+/// Explains why a query that needs [`ClusterVersion::COLLATIONS`] is refused.
+///
+/// [`ClusterVersion::COLLATIONS`]: crate::cluster_version::ClusterVersion::COLLATIONS
+pub const COLLATIONS_NOT_YET: &str = "indexes with decimals, and the order of instants, work once all nodes and gateways are \
+                                      updated; try again after the rolling update";
 /// Limit on the entities of a page.
 pub const LIMIT_MAX: u32 = 1000;
 /// Limit on the groups of totals, on each node and in the whole answer.
@@ -125,7 +124,7 @@ impl Answer {
 /// The indexes that one node has for a kind.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Catalog {
-    /// The JSON Schema of the state, for [`schema::types`].
+    /// The JSON Schema of the state, for [`TypedField::new`].
     pub schema: String,
     /// In the order of their declaration.
     pub indexes: Vec<CatalogIndex>,
@@ -144,7 +143,7 @@ pub struct Selection {
     /// Each part has a consistency of its own, because a session token has a position for each shard.
     pub parts: Vec<(PartId, Consistency)>,
     pub kind: String,
-    /// The node uses any index that [covers](Definition::covers) this one, and answers with these fields only.
+    /// The [stored](Layout::stored) fields. The node uses any index that [covers](Definition::covers) this one, and answers with these fields only.
     pub index: Definition,
     /// All must hold, except as [`Operator::In`] says, and name fields of the index. The node derives the range of keys to read from them.
     pub conditions: Vec<Condition>,

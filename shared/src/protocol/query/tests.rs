@@ -73,7 +73,8 @@ fn one_condition_after_the_fixed_fields_reads_exactly_its_rows() {
 }
 
 #[test]
-fn has_finds_all_words_in_any_case() {
+fn has_finds_all_words_in_any_case_and_form() {
+    let accent_behind_cut = format!("{}zu\u{308}rich", "x".repeat(TEXT_BYTES_MAX - 2));
     let cut = format!("{}é tail", "x".repeat(TEXT_BYTES_MAX - 1));
     for (text, words, is_found) in [
         ("Login fails in Safari", "safari LOGIN", true),
@@ -84,6 +85,16 @@ fn has_finds_all_words_in_any_case() {
         ("STRASSE", "straße", true),
         ("Grüße, ΟΔΌΣ", "GRÜSSE οδός", true),
         ("登录失败", "失败", true),
+        ("Zu\u{308}rich", "ZÜRICH", true),
+        ("Zürich", "zu\u{308}r", true),
+        ("Zu\u{308}rich", "zu", false),
+        ("Zürich", "zurich", false),
+        ("\u{1109}\u{1165}\u{110b}\u{116e}\u{11af}", "서울", true),
+        ("İstanbul", "istanbul", true),
+        ("istanbul", "I\u{307}STANBUL", true),
+        ("Ｔｏｋｙｏ ｶﾞｽ", "tokyo ガス", true),
+        (&accent_behind_cut, "zü", true),
+        (&accent_behind_cut, "zu", false),
         (&cut, "XX", true),
         (&cut, "TAIL xé", true),
         (&cut, "xx head", false),

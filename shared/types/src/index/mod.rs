@@ -1,18 +1,31 @@
-//! Secondary indexes, as kinds, shards and gateways all see them: their definitions, the values of their fields, and the layout of
-//! their rows. Pure.
+//! Secondary indexes, as kinds, shards and gateways all see them: their definitions, the values of their fields, the layout of
+//! their rows, and the conditions that select rows. Pure.
 
+mod clause;
+mod collation;
+mod condition;
+mod field;
+mod layout;
 pub mod row;
-pub mod schema;
 #[cfg(test)]
 mod tests;
+mod time;
 mod value;
+mod words;
 
+use std::borrow::Cow;
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
+pub use clause::Clause;
+pub use collation::Collation;
+pub use condition::{CONDITIONS_MAX, Condition, Filter, IN_VALUES_MAX, Operator};
+pub use field::{FieldError, TypedField};
+pub use layout::Layout;
 pub use value::{Number, Scalar, TEXT_BYTES_MAX, Value};
+pub use words::Words;
 
 /// The field with the time of an entity's last event. Its value is an integer: microseconds since 1970.
 pub const UPDATED: &str = "@updated";
@@ -26,6 +39,8 @@ pub const PARENT: &str = "@parent";
 pub const INDEXES_MAX: usize = 8;
 /// Limit on the fields of an index, in `on` and `with` together.
 pub const FIELDS_MAX: usize = 8;
+/// Limit on the fields of a row, which has those with a [`Collation`] twice.
+pub const STORED_FIELDS_MAX: usize = 2 * FIELDS_MAX;
 /// Limit on the distinct elements of an indexed array. Every change of an entity rewrites the row of each.
 pub const ELEMENTS_MAX: usize = 256;
 /// Limit on the length of a field's path.
@@ -40,15 +55,6 @@ pub struct Definition {
     pub on: Vec<String>,
     /// Further fields that each row carries, for conditions and totals.
     pub with: Vec<String>,
-}
-
-/// One step of a field's path.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Step<'a> {
-    /// Into the member of an object.
-    Member(&'a str),
-    /// Into each element of an array. It is written as `[]` after the array's name.
-    Elements,
 }
 
 /// Reasons why fields do not form an index, whatever the kind.
@@ -92,9 +98,30 @@ impl Definition {
         self.on == other.on && other.with.iter().all(|field| self.with.contains(field))
     }
 
+    /// True for the [stored](Layout::stored) fields of an index with times or decimals.
+    pub fn is_collated(&self) -> bool {
+        self.fields().any(|field| declared_field(field) != field)
+    }
+
+    /// The index as its kind declares it, if these are its [stored](Layout::stored) fields.
+    pub fn as_declared(&self) -> Cow<'_, Self> {
+        if !self.is_collated() {
+            return Cow::Borrowed(self);
+        }
+        let on = self.on.iter().map(|field| declared_field(field).to_owned()).collect();
+        let mut declared = Self { on, with: Vec::new() };
+        for field in self.with.iter().map(|field| declared_field(field)) {
+            // One more than an index may have is enough for a refusal.
+            if declared.with.len() <= FIELDS_MAX && declared.position(field).is_none() {
+                declared.with.push(field.to_owned());
+            }
+        }
+        Cow::Owned(declared)
+    }
+
     /// Identifies the stored rows of this index. They are rebuilt if the kind's state version or the layout of rows changes.
     pub fn rows_hash(&self, kind: &str, state_version: u32) -> u64 {
-        // The separators are unambiguous, because neither kinds nor fields contain them.
+        // The separators are unambiguous, because kinds do not contain them, and fields only before a collation.
         let (on, with) = (self.on.join(","), self.with.join(","));
         xxh3_64(format!("{}:{kind}:{state_version}:{on}:{with}", row::LAYOUT).as_bytes())
     }
@@ -137,17 +164,14 @@ pub fn check_field(field: &str) -> Result<(), Error> {
     Ok(())
 }
 
+/// The declared field whose values a [stored](Layout::stored) one has.
+pub fn declared_field(stored: &str) -> &str {
+    stored.split_once(collation::SEPARATOR).map_or(stored, |(field, _)| field)
+}
+
 /// True for the fields that every entity has, whatever its state.
 pub fn is_built_in(field: &str) -> bool {
     matches!(field, UPDATED | TENANT | PARENT)
-}
-
-/// The steps of a field's path, by its spelling alone; see also [`schema::path`].
-pub fn steps(field: &str) -> impl Iterator<Item = Step<'_>> {
-    field.split('.').flat_map(|name| {
-        let array = name.strip_suffix("[]").filter(|array| !array.is_empty());
-        [Some(Step::Member(array.unwrap_or(name))), array.map(|_| Step::Elements)].into_iter().flatten()
-    })
 }
 
 /// The tenant of an id; see [`TENANT`].

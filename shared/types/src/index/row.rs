@@ -8,9 +8,11 @@
 //! With an array field in `on`, an entity has one row for each distinct element, and none if the array is empty. An array field in
 //! `with` is one value: the list of its elements.
 //!
+//! Times and decimals have further values; see [`Layout`](super::Layout).
+//!
 //! A key names no shard, replica or state version. So it is also a position in the index of the whole cluster, as cursors keep it.
 
-use super::{FIELDS_MAX, Value};
+use super::{STORED_FIELDS_MAX, Value};
 use crate::ids::Version;
 
 /// The version of this layout and of the encoding of values. It is part of an index's hash, so raising it rebuilds all indexes.
@@ -34,7 +36,7 @@ pub struct Row {
 #[derive(Clone, Copy, Debug)]
 pub struct Parts<'a> {
     /// The encoded values of `on`, then of `with`. The remaining places are empty.
-    pub fields: [&'a [u8]; FIELDS_MAX],
+    pub fields: [&'a [u8]; STORED_FIELDS_MAX],
     pub id: &'a [u8],
     pub version: Version,
 }
@@ -62,7 +64,7 @@ impl<'a> Parts<'a> {
     #[inline]
     pub fn of(key: &'a [u8], value: &'a [u8], on: usize, with: usize) -> Option<Self> {
         let (version, mut rest) = value.split_first_chunk()?;
-        let mut parts = Self { fields: [&[]; FIELDS_MAX], id: key, version: Version::from_le_bytes(*version) };
+        let mut parts = Self { fields: [&[]; STORED_FIELDS_MAX], id: key, version: Version::from_le_bytes(*version) };
         for field in parts.fields.get_mut(..on)? {
             (*field, parts.id) = Value::split(parts.id)?;
         }

@@ -132,7 +132,7 @@ fn malformed_definitions_are_refused() {
 #[test]
 fn a_cycle_of_references_ends_the_search() {
     let schema = json!({ "anyOf": [{ "$ref": "#" }, { "$ref": "#" }] });
-    assert!(schema::types(&schema, "a.b").is_ok_and(|types| types.text));
+    assert!(TypedField::new(&schema, "a.b").is_ok_and(|field| field.types.text));
 }
 
 fn numbers() -> impl Strategy<Value = Number> {

@@ -114,6 +114,11 @@ impl Value {
         }
     }
 
+    /// Takes bytes that [`Self::split`] has returned, without a further check.
+    pub(super) fn from_valid_bytes(bytes: &[u8]) -> Self {
+        Self(bytes.to_vec())
+    }
+
     /// `None` unless the bytes are exactly the encoding of one value.
     pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
         let (_, []) = Self::split(bytes)? else { return None };

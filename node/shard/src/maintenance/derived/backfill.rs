@@ -29,7 +29,7 @@ use crate::state::machine::{Machine, rehydrate};
 pub(super) struct Generation(u32, u32);
 
 impl Generation {
-    fn of(machine: &Machine) -> Self {
+    pub(super) fn of(machine: &Machine) -> Self {
         Self(machine.head().generation, machine.derived.redeclarations)
     }
 }
@@ -65,14 +65,16 @@ enum Step {
     Purge {
         due: u64,
     },
+    /// Gives up the superseded indexes.
+    Retire,
 }
 
 /// The entities of one step.
 #[derive(Default)]
-struct Page {
-    keys: Vec<EntityKey>,
+pub(super) struct Page {
+    pub(super) keys: Vec<EntityKey>,
     /// The next step continues after this id; `None` at the end.
-    more_after: Option<String>,
+    pub(super) more_after: Option<String>,
 }
 
 /// An entity's index rows, as a step has computed them.
@@ -100,12 +102,16 @@ impl Shard {
     }
 
     /// Takes one step that visits at most `entities_max` entities, or removes some rows. Returns false if there was nothing to
-    /// do. Calls for one shard must not overlap. A step that fails, as while a snapshot is installed, can be repeated.
+    /// do. A step that fails, as while a snapshot is installed, can be repeated.
     pub fn backfill(&self, entities_max: usize) -> BoxFuture<'_, Result<bool, store::Error>> {
-        Box::pin(self.backfill_step(entities_max))
+        Box::pin(async move {
+            let _step = self.state.backfilling.lock().await;
+            self.backfill_step(entities_max).await
+        })
     }
 
-    async fn backfill_step(&self, entities_max: usize) -> Result<bool, store::Error> {
+    /// The caller holds the lock for steps.
+    pub(super) async fn backfill_step(&self, entities_max: usize) -> Result<bool, store::Error> {
         let (generation, step) = {
             let machine = self.machine();
             (Generation::of(&machine), machine.derived.next_step())
@@ -113,6 +119,7 @@ impl Shard {
         match step {
             None => return Ok(false),
             Some(Step::Sweep { from, kept }) => self.sweep(generation, from, kept).await?,
+            Some(Step::Retire) => self.write_derived(generation, |derived, _| derived.retire_superseded()).await?,
             Some(Step::Purge { due }) => self.purge(generation, due).await?,
             Some(Step::Feed { kind, status }) => self.backfill_feed(generation, &kind, status, entities_max).await?,
             Some(Step::Indexes { kind, declared, after }) => {
@@ -164,11 +171,14 @@ impl Shard {
 
     /// Lists entities, deleted ones included. Those that appear later get their rows when they are applied.
     async fn list(&self, kind: &str, after: String, limit: usize) -> Result<Page, store::Error> {
-        let (store, id) = (self.store.clone(), self.id);
-        let span = Span { kind: kind.to_owned(), prefix: String::new() };
+        self.list_span(Span { kind: kind.to_owned(), prefix: String::new() }, after, limit).await
+    }
+
+    pub(super) async fn list_span(&self, span: Span, after: String, limit: usize) -> Result<Page, store::Error> {
+        let (store, id, kind) = (self.store.clone(), self.id, span.kind.clone());
         let listed = self.blocking(move || store.list_all(&span, &[(id, after)], limit)).await?;
         let listed = listed.into_iter().next().unwrap_or_default();
-        let keys = listed.entities.iter().filter_map(|(entity, _)| EntityKey::new(kind, entity).ok());
+        let keys = listed.entities.iter().filter_map(|(entity, _)| EntityKey::new(&kind, entity).ok());
         Ok(Page { keys: keys.collect(), more_after: listed.more_after })
     }
 
@@ -224,7 +234,7 @@ impl Shard {
     }
 
     /// Writes the index rows of entities of one kind, together with the progress that `advance` records.
-    async fn backfill_indexes(
+    pub(super) async fn backfill_indexes(
         &self,
         generation: Generation,
         declared: Arc<Indexes>,
@@ -296,6 +306,9 @@ impl Maintained {
         if let Some(from) = self.sweep_from.clone() {
             return Some(Step::Sweep { from, kept: self.prefixes() });
         }
+        if self.needs_retirement() {
+            return Some(Step::Retire);
+        }
         let (mut moving, mut retry, range) = (None, None, self.range_number());
         for (kind, status) in &self.kinds {
             if let Some(status) = status.feed.as_ref().filter(|feed| !feed.is_complete) {
@@ -339,6 +352,9 @@ impl Maintained {
 impl Status {
     fn advance(&mut self, more_after: Option<String>) {
         (self.is_complete, self.after, self.after_version) = (more_after.is_none(), more_after.unwrap_or_default(), 0);
+        if self.is_complete {
+            self.families.clear();
+        }
     }
 }
 

@@ -4,7 +4,7 @@ use serde_json::Value;
 
 use berth_shared::key::EntityKey;
 use berth_shared::protocol::query::row::Parts;
-use berth_shared::protocol::query::{self, Definition, Filter, PARENT, Step, TENANT, Words, schema};
+use berth_shared::protocol::query::{self, FieldPath, Filter, Layout, PARENT, TENANT, Words};
 
 use super::Error;
 use crate::reads::in_view::States;
@@ -13,27 +13,14 @@ use crate::state::history::Past;
 /// A state that is read counts as this many rows, towards the limits of a page and of totals.
 pub(super) const ROWS_PER_STATE: usize = 32;
 
-/// Where the fields of an index have their values.
+/// The paths of the fields in the rows of an index. Collated fields are never searched, and have none.
 #[derive(Debug, Default)]
-pub(super) struct LongTexts(Vec<Place>);
-
-#[derive(Debug)]
-enum Place {
-    Tenant,
-    Parent,
-    /// The names of members. `None` stands for all elements of an array.
-    State(Vec<Option<String>>),
-}
+pub(super) struct LongTexts(Vec<Option<FieldPath>>);
 
 impl LongTexts {
-    pub(super) fn new(index: &Definition, state_schema: &Value) -> Self {
-        let name = |step| if let Step::Member(name) = step { Some(name.to_owned()) } else { None };
-        let place = |field| match field {
-            TENANT => Place::Tenant,
-            PARENT => Place::Parent,
-            _ => Place::State(schema::path(state_schema, field).into_iter().map(name).collect()),
-        };
-        Self(index.fields().map(place).collect())
+    pub(super) fn new(layout: &Layout) -> Self {
+        let path = |name| layout.fields().iter().find(|field| field.name() == name).map(|field| field.path.clone());
+        Self(layout.stored().fields().map(path).collect())
     }
 
     /// Whether the entity of a row has the words that the row leaves open. `None` if there are none.
@@ -55,20 +42,14 @@ impl LongTexts {
             Past::Deleted => return Ok(Some(false)),
             _ => return Err(Error::Late),
         };
-        let has = |(field, words): (usize, &Words)| match self.0.get(field) {
-            Some(Place::Tenant) => query::tenant(&id).is_some_and(|text| words.are_in_text(text)),
-            Some(Place::Parent) => query::parent(&id).is_some_and(|text| words.are_in_text(text)),
-            Some(Place::State(path)) => has_words(&state, path, words),
-            None => false,
+        let has = |(field, words): (usize, &Words)| {
+            let has_words = |text: Option<&str>| text.is_some_and(|text| words.are_in_text(text));
+            self.0.get(field).and_then(Option::as_ref).is_some_and(|path| match path.as_str() {
+                TENANT => has_words(query::tenant(&id)),
+                PARENT => has_words(query::parent(&id)),
+                _ => path.values(&state).into_iter().any(|value| has_words(value.as_str())),
+            })
         };
         Ok(Some(open.all(has)))
-    }
-}
-
-fn has_words(value: &Value, path: &[Option<String>], words: &Words) -> bool {
-    match path.split_first() {
-        None => value.as_str().is_some_and(|text| words.are_in_text(text)),
-        Some((Some(name), rest)) => has_words(&value[name], rest, words),
-        Some((None, rest)) => value.as_array().into_iter().flatten().any(|element| has_words(element, rest, words)),
     }
 }

@@ -165,7 +165,12 @@ pub async fn catalog(indexes: Arc<Indexes>, mut readers: Vec<Reader>) -> Result<
             for viewer in viewers {
                 let view = viewer.view()?;
                 for (declared, described) in indexes.iter().zip(&mut catalog) {
-                    described.is_complete &= matches!(view.index_progress(declared.hash)?, Progress::Complete { .. });
+                    let mut is_complete = false;
+                    // Its superseded rows answer meanwhile.
+                    for stored in indexes.stored().filter(|stored| stored.definition == declared.definition) {
+                        is_complete |= matches!(view.index_progress(stored.hash)?, Progress::Complete { .. });
+                    }
+                    described.is_complete &= is_complete;
                 }
             }
             Ok::<_, store::Error>(catalog)

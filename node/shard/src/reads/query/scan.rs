@@ -11,7 +11,7 @@ use berth_shared::cluster_version::ClusterVersion;
 use berth_shared::key::{self, EntityKey};
 use berth_shared::protocol::query::row::{ABOVE, Parts, Row, UNREADABLE};
 use berth_shared::protocol::query::{
-    self, Condition, Definition, Filter, Includes, Operator, PARENT, Selection, TENANT, Value,
+    self, Condition, Definition, Filter, Includes, Operator, PARENT, STORED_FIELDS_MAX, Selection, TENANT, Value,
 };
 
 use super::long_texts::{LongTexts, ROWS_PER_STATE};
@@ -89,21 +89,27 @@ impl Plan {
     /// It ignores the selection's parts.
     pub fn new(registry: &Registry, selection: &Selection) -> Result<Self, Error> {
         let Selection { kind, index, conditions, prefix, .. } = selection;
-        index.check().map_err(|error| Error::Invalid(format!("the index cannot be used: {error}")))?;
+        index.as_declared().check().map_err(|error| Error::Invalid(format!("the index cannot be used: {error}")))?;
+        if index.fields().count() > STORED_FIELDS_MAX {
+            return Err(Error::Invalid(format!("a row has at most {STORED_FIELDS_MAX} fields")));
+        }
         Filter::new(index, conditions).map_err(Error::Invalid)?;
-        let declared = registry.indexes(kind).into_iter().flat_map(|indexes| indexes.iter());
-        let covering: Vec<_> = declared.filter(|declared| declared.definition.covers(index)).collect();
+        let declared = registry.indexes(kind).into_iter().flat_map(|indexes| indexes.stored());
+        let covering: Vec<_> = declared.filter(|declared| declared.layout.stored().covers(index)).collect();
         let array = covering.first().and_then(|declared| declared.array_field());
-        let scans =
-            covering.iter().map(|declared| Scan::new(registry, declared, selection)).collect::<Result<Vec<_>, _>>()?;
+        let array = index.on.iter().map(String::as_str).find(|field| Some(query::declared_field(field)) == array);
+        let scans = covering.iter().map(|declared| Scan::new(declared, selection)).collect::<Result<Vec<_>, _>>()?;
         if scans.is_empty() {
             return Err(Error::NoIndex(index.to_string()));
         }
         let id_conditions = conditions.iter().filter(|it| it.field == TENANT || it.field == PARENT).cloned().collect();
         let lists = covering.iter().take(1).flat_map(|declared| declared.list_fields());
-        let lists: Vec<_> = lists.filter(|field| index.position(field).is_some()).map(str::to_owned).collect();
+        let lists = lists.filter(|list| index.fields().any(|field| query::declared_field(field) == *list));
+        let lists: Vec<_> = lists.map(str::to_owned).collect();
         let uses = |operator| conditions.iter().any(|condition| condition.operator == operator);
-        let version = if uses(Operator::Has) || !lists.is_empty() || index.position(PARENT).is_some() {
+        let version = if index.is_collated() {
+            ClusterVersion::COLLATIONS
+        } else if uses(Operator::Has) || !lists.is_empty() || index.position(PARENT).is_some() {
             ClusterVersion::FAMILIES
         } else if array.is_some() || uses(Operator::In) {
             ClusterVersion::ARRAYS_AND_IN
@@ -142,13 +148,13 @@ impl Plan {
                 return Err(Error::NoIndex(self.index.to_string()));
             }
         }
-        (self.includes, self.version) = (Some(includes), ClusterVersion::FAMILIES);
+        (self.includes, self.version) = (Some(includes), self.version.max(ClusterVersion::FAMILIES));
         Ok(())
     }
 
     /// True if a row has all elements of this array field.
     pub(super) fn is_list(&self, field: &str) -> bool {
-        self.lists.iter().any(|list| list == field)
+        self.lists.iter().any(|list| list == query::declared_field(field))
     }
 
     /// Checks that no entity counts twice in a page, or in a group of totals by the fields `group`. A gateway that knows no arrays
@@ -192,10 +198,9 @@ impl Plan {
 }
 
 impl Scan {
-    fn new(registry: &Registry, declared: &Declared, selection: &Selection) -> Result<Self, Error> {
-        let stored = &declared.definition;
+    fn new(declared: &Declared, selection: &Selection) -> Result<Self, Error> {
+        let stored = declared.layout.stored();
         let searches = selection.conditions.iter().any(|condition| condition.operator == Operator::Has);
-        let searched = registry.get(&selection.kind).filter(|_| searches);
         Ok(Self {
             hash: declared.hash,
             filter: Filter::new(stored, &selection.conditions).map_err(Error::Invalid)?,
@@ -205,7 +210,7 @@ impl Scan {
             kind: selection.kind.clone(),
             prefix: selection.prefix.clone(),
             ancestor: query::ancestor_of(&selection.kind, &selection.conditions),
-            long_texts: searched.map(|kind| LongTexts::new(stored, kind.state_schema())),
+            long_texts: searches.then(|| LongTexts::new(&declared.layout)),
         })
     }
 

@@ -20,6 +20,7 @@ use super::families::Entry;
 use super::history::{self, Commands};
 use super::layout::{self, FeedRow, IndexKeys, Status};
 use super::recent::{self, Change, Recent};
+use super::superseded::Superseded;
 use super::view::damaged;
 use crate::state::entities::Entities;
 
@@ -192,8 +193,11 @@ impl Maintained {
             begin(&layout::feed_prefix(kind), &mut self.kinds.entry(kind.to_owned()).or_default().feed);
         }
         for (kind, declared) in self.definitions.indexes() {
-            for (hash, slot) in &mut self.kinds.entry(kind.to_owned()).or_default().indexes_or_new(declared).each {
-                begin(&layout::index_prefix(*hash), slot);
+            let indexes = self.kinds.entry(kind.to_owned()).or_default().indexes_or_new(declared);
+            for (index, (hash, slot)) in declared.iter().zip(&mut indexes.each) {
+                if !index.is_superseded || self.definitions.superseded() == Superseded::Built {
+                    begin(&layout::index_prefix(*hash), slot);
+                }
             }
         }
     }
@@ -401,7 +405,7 @@ impl Maintained {
 }
 
 impl KindStatus {
-    fn indexes_or_new(&mut self, declared: &Arc<Indexes>) -> &mut IndexStatus {
+    pub(super) fn indexes_or_new(&mut self, declared: &Arc<Indexes>) -> &mut IndexStatus {
         self.indexes.get_or_insert_with(|| IndexStatus {
             declared: declared.clone(),
             each: declared.iter().map(|index| (index.hash, None)).collect(),
@@ -421,7 +425,8 @@ impl IndexStatus {
     }
 
     fn are_complete(&self) -> bool {
-        self.each.iter().all(|(_, status)| status.as_ref().is_some_and(|status| status.is_complete))
+        let mut indexes = self.declared.iter().zip(&self.each);
+        indexes.all(|(index, (_, status))| status.as_ref().map_or(index.is_superseded, |status| status.is_complete))
     }
 
     /// Replaces the index rows under the `old` keys by `rows`, each with the place of its index among the declared ones. They go

@@ -10,9 +10,10 @@
 //! 2. While any definition is maintained, every `Changes` also writes the *mark*: the applied entry. If the mark differs from the
 //!    shard's head, entries were applied without derived rows, as by an earlier release. All statuses are then void.
 //! 3. Rows of definitions that are not maintained are garbage, which a *sweep* removes in small steps. A declared definition is
-//!    maintained from the end of a sweep on, so it never starts with old rows.
+//!    maintained from the end of a sweep on, so it never starts with old rows. An index without any may begin earlier.
 //! 4. A *backfill* then visits the existing entities in the order of their ids, and stores its position with their rows. It reads
-//!    without a lock, and skips what has changed since. Only a complete definition may answer.
+//!    without a lock, and skips what has changed since. Only a complete definition may answer, except that the owner builds the
+//!    rows of a [wanted] family first, for its own decisions.
 //! 5. A deleted entity has no index row. After an erasure, readers see none of the entity's earlier feed rows.
 //! 6. After a split, the halves share all rows but the statuses and the mark. Each writes and removes only those of its own
 //!    entities. A step that began before the split writes nothing, because the shard has a new generation. Index rows then move
@@ -30,10 +31,13 @@ pub(crate) mod maintained;
 pub(crate) mod recent;
 mod relations;
 pub(crate) mod separation;
+mod superseded;
 pub(crate) mod view;
+pub(crate) mod wanted;
 
 pub use definitions::{Activity, Definitions, Error, Settings};
 pub use layout::{FeedRow, IndexKeys};
 pub(crate) use maintained::Maintained;
 pub use separation::IndexRange;
+pub use superseded::Superseded;
 pub use view::{HeldView, Progress, View, Viewer};

@@ -97,7 +97,7 @@ pub(crate) fn movable(
     let plain = indexes.iter().find(|index| index.array_field().is_none());
     let mut prefixes = Vec::new();
     for index in indexes.iter().filter(|index| plain.is_none_or(|plain| plain.hash == index.hash)) {
-        let (on, with) = (index.definition.on.len(), index.definition.with.len());
+        let (on, with) = (index.layout.stored().on.len(), index.layout.stored().with.len());
         prefixes.extend(
             ranges(index.hash, view.head().part).skip(1).map(|range| (layout::index_prefix(range.hash), on, with)),
         );

@@ -1,4 +1,5 @@
-//! The conditions of a query, and their translation to ranges of keys and to tests on encoded values.
+//! The conditions of a query, and their translation to ranges of keys and to tests on encoded values. Gateways send them to nodes,
+//! so a change of [`Condition`] or [`Operator`] is a change of the wire.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,8 +7,12 @@ use serde::{Deserialize, Serialize};
 
 use super::row::{ABOVE, Parts, UNREADABLE};
 use super::words::Words;
-use super::{CONDITIONS_MAX, Definition, IN_VALUES_MAX, TEXT_BYTES_MAX, Value};
+use super::{Definition, TEXT_BYTES_MAX, Value};
 
+/// Limit on the conditions of a query, without those with [`Operator::In`].
+pub const CONDITIONS_MAX: usize = 32;
+/// Limit on the values of `in` for one field.
+pub const IN_VALUES_MAX: usize = 16;
 /// Limit on the ranges of keys that a query reads in each shard. Further fields with `in` only filter the rows.
 const RANGES_MAX: usize = 64;
 
@@ -33,7 +38,7 @@ pub enum Operator {
     Prefix,
     /// Like `Eq`, but all such conditions on one field are alternatives: one of them must hold.
     In,
-    /// The text contains each word of the operand, ignoring case. Since version 19.
+    /// The text contains each word of the operand, ignoring case and the Unicode form. Since version 19.
     Has,
 }
 
@@ -65,6 +70,12 @@ struct Test {
 impl Operator {
     pub const ALL: [Self; 9] =
         [Self::Eq, Self::Ne, Self::Lt, Self::Le, Self::Gt, Self::Ge, Self::Prefix, Self::In, Self::Has];
+
+    /// The inverse of [`Self::as_str`]. The error is a sentence for the caller.
+    pub fn parse(name: &str) -> Result<Self, String> {
+        let known = Self::ALL.into_iter().find(|operator| operator.as_str() == name);
+        known.ok_or_else(|| format!("the operator {name:?} is unknown; use eq, ne, lt, le, gt, ge, prefix, in or has"))
+    }
 
     /// The name in `where`.
     pub fn as_str(self) -> &'static str {

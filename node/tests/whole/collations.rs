@@ -1,0 +1,256 @@
+//! Times, decimals, words and the spellings of fields in queries through a gateway, and the update that gives an index of times
+//! its new order.
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use berth_node::entity::{Context, Decision, Entity, Index, Registry};
+use berth_shared::auth::ApiKey;
+use berth_shared::cluster_version::ClusterVersion;
+use berth_shared::protocol::peer::Versions;
+use berth_shared::views::deployment_view::Upload;
+use berth_testkit::TestCluster;
+use berth_testkit::http::Answer;
+use http_body_util::BodyExt;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+const VISIT: &str = r#"import { allow, kind, t } from "berth";
+    const visit = t.object({
+        at: t.nullable(t.string({ format: "date-time" })), fee: t.decimal(2), town: t.string(),
+        breaks: t.array(t.time()), lines: t.array(t.object({ sku: t.string() })), secret: t.nullable(t.time()),
+    });
+    kind({ name: "visit", state: visit, initial: { at: null, fee: "0", town: "", breaks: [], lines: [], secret: null },
+        indexes: [{ on: ["at"], with: ["fee", "town"] }, { on: ["fee"] }, { on: ["breaks"] }, { on: ["lines.sku"] }, { on: ["secret"] }],
+        access: [allow.read("anyone")], shownState: ["at", "fee", "town"],
+        commands: { put: visit }, events: { put: visit },
+        decide: { put: (_, data) => ({ events: [{ type: "put", data }] }) }, evolve: { put: (_, data) => data } });"#;
+const USER: (&str, &str) = ("authorization", "Bearer admin-key");
+
+async fn put(cluster: &TestCluster, path: &str, body: &Value) {
+    let answer = cluster.ask("POST", &format!("/v1/entities/{path}/put"), &[], &body.to_string()).await;
+    assert_eq!(answer.status, 200, "{}", answer.text());
+}
+
+fn ids(page: &Value) -> String {
+    let entities = page["entities"].as_array().unwrap_or_else(|| panic!("{page}"));
+    entities.iter().map(|entity| entity["id"].as_str().unwrap()).collect::<Vec<_>>().join(" ")
+}
+
+async fn get(cluster: &TestCluster, path: &str) -> Answer {
+    cluster.get(&format!("/v1/{}", path.replace('"', "%22"))).await
+}
+
+/// Opens a live query. Each call of the result waits for its next page.
+async fn live(cluster: &TestCluster, path: &str) -> impl AsyncFnMut() -> String + use<> {
+    let (mut connection, headers) = (cluster.gateway().await, [("accept", "text/event-stream")]);
+    let mut body = connection.begin("GET", &format!("/v1/{path}"), &headers, "").await.unwrap().into_body();
+    let spawner = cluster.seams.spawner;
+    async move || {
+        let _open = &connection;
+        loop {
+            let frame = spawner.timeout(Duration::from_secs(5), body.frame()).await.expect("a page follows");
+            let data = frame.unwrap().unwrap().into_data().unwrap();
+            if let Some((_, page)) = std::str::from_utf8(&data).unwrap().split_once("data: ") {
+                return ids(&serde_json::from_str(page).unwrap());
+            }
+        }
+    }
+}
+
+fn visit(at: &str, fee: &str, town: &str) -> Value {
+    json!({ "at": at, "fee": fee, "town": town, "breaks": [], "lines": [], "secret": null })
+}
+
+async fn visits() -> TestCluster {
+    let mut gateway = berth_testkit::GatewayConfig::default();
+    // SHA-256 of admin-key, which here is the key of a user.
+    let hash = "sha256:69a5265506c94c77b787a7d7377b7685a0eff82e33920a71e7ee22cd6154953e".to_owned();
+    gateway.auth.keys =
+        vec![ApiKey { name: "ann".to_owned(), hash, roles: vec!["use".to_owned()], ..ApiKey::default() }];
+    gateway.auth.anonymous_roles = vec!["write".to_owned()];
+    let nodes = TestCluster::nodes(1).shards(2).configure(|config| config.scripts.enabled = true);
+    let cluster = nodes.with_gateway_config(gateway).start().await;
+    let upload = Upload { modules: [("a.js".to_owned(), VISIT.to_owned())].into(), remove: Vec::new() };
+    assert!(cluster.gateways[0].deploy(upload).await.unwrap().complete);
+    let mut nine = visit("2030-01-01T11:00:00+02:00", "0.10", "Zu\u{308}rich");
+    nine["breaks"] = json!(["2030-01-01T12:00:00Z", "2030-01-01T13:00:00+01:00"]);
+    nine["lines"] = json!([{ "sku": "tea" }]);
+    put(&cluster, "visit/nine", &nine).await;
+    put(&cluster, "visit/ten", &visit("2030-01-01T10:00:00.000Z", "0.2", "İstanbul")).await;
+    put(&cluster, "visit/later", &visit("2030-01-01T10:00:00.500Z", "10", "\u{1109}\u{1165}\u{110b}\u{116e}\u{11af}"))
+        .await;
+    cluster
+}
+
+#[tokio::test(start_paused = true)]
+async fn queries_compare_by_the_declared_type() {
+    let cluster = visits().await;
+    for (parameters, expected) in [
+        ("where=at:ge:2030-01-01T10:00:00Z", "ten later"),
+        ("where=at:eq:2030-01-01T10:00:00.000000Z&where=at:eq:2030-01-01T12:00:00+02:00", "ten"),
+        ("where=at:lt:2030-01-01T10", "nine"),
+        ("order=-at", "later ten nine"),
+        ("where=at:prefix:2030-01-01T11", "nine"),
+        ("where=at:has:02:00", "nine"),
+        ("where=breaks:eq:2030-01-01T14:00:00%2B02:00", "nine"),
+        ("where=fee:gt:0.15&order=-fee", "later ten"),
+        (r#"where=fee:in:[0.1,"0.20"]&order=at"#, "nine ten"),
+        ("where=town:has:Z%C3%BCrich", "nine"),
+        ("where=town:has:istanbul", "ten"),
+        ("where=town:has:%EC%84%9C%EC%9A%B8", "later"),
+        ("where=lines.sku:eq:tea", "nine"),
+        ("where=lines[].sku:eq:tea", "nine"),
+    ] {
+        assert_eq!(ids(&get(&cluster, &format!("entities/visit?{parameters}")).await.json()), expected, "{parameters}");
+    }
+    let first = get(&cluster, "entities/visit?order=at&limit=1").await.json();
+    assert_eq!(
+        first["entities"][0]["fields"],
+        json!({ "at": "2030-01-01T11:00:00+02:00", "fee": "0.10", "town": "Zu\u{308}rich" })
+    );
+    let rest = get(&cluster, &format!("entities/visit?order=at&cursor={}", first["next"].as_str().unwrap())).await;
+    assert_eq!(ids(&rest.json()), "ten later");
+
+    for (parameters, cause) in [("at:ge:tomorrow", "the beginning of a time"), ("fee:gt:0.105", "at most 2 digits")] {
+        let answer = get(&cluster, &format!("entities/visit?where={parameters}")).await;
+        assert!(answer.status == 400 && answer.text().contains(cause), "{}", answer.text());
+    }
+    assert_eq!(ids(&cluster.ask("GET", "/v1/entities/visit?order=at", &[USER], "").await.json()), "nine ten later");
+    assert_eq!(cluster.ask("GET", "/v1/entities/visit?order=secret", &[USER], "").await.status, 400);
+}
+
+#[tokio::test(start_paused = true)]
+async fn totals_and_streams_compare_by_the_declared_type() {
+    let cluster = visits().await;
+    let groups =
+        async |parameters: &str| get(&cluster, &format!("totals/visit?{parameters}")).await.json()["groups"].take();
+    assert_eq!(
+        groups("where=fee:lt:1&sum=fee&min=at&max=at&max=fee").await,
+        json!([{
+            "key": {}, "count": 2, "sum": { "fee": "0.30" },
+            "min": { "at": "2030-01-01T09:00:00.000Z" }, "max": { "at": "2030-01-01T10:00:00.000Z", "fee": "0.20" },
+        }])
+    );
+    assert_eq!(groups("where=fee:lt:0&sum=fee").await, json!([{ "key": {}, "count": 0, "sum": { "fee": "0.00" } }]));
+    assert_eq!(groups("group=breaks").await, json!([{ "key": { "breaks": "2030-01-01T12:00:00.000Z" }, "count": 1 }]));
+
+    let awaited = get(&cluster, "entities/visit/nine?until=at:lt:2030-01-01T10:00:00Z&until=fee:eq:0.1").await;
+    assert_eq!(awaited.status, 200, "{}", awaited.text());
+
+    let mut next = live(&cluster, "entities/visit?where=at:lt:2030-01-01T10:00:00Z").await;
+    assert_eq!(next().await, "nine");
+    put(&cluster, "visit/eight", &visit("2030-01-01T20:00:00+12:00", "0", "")).await;
+    assert_eq!(next().await, "eight nine");
+}
+
+#[derive(Clone, Default, Serialize, Deserialize, JsonSchema)]
+struct Text {
+    at: String,
+}
+
+#[derive(Clone, Default, Serialize, Deserialize, JsonSchema)]
+struct Time {
+    #[schemars(extend("format" = "date-time"))]
+    at: String,
+}
+
+#[derive(Clone, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+enum Change {
+    Put { at: String },
+}
+
+/// Earlier releases index a time as the text that it is. So the state `Text` gives their rows, under their hash.
+macro_rules! slot {
+    ($kind:ident, $state:ident) => {
+        struct $kind;
+
+        impl Entity for $kind {
+            const KIND: &'static str = "slot";
+            const INDEXES: &'static [Index] = &[Index::on(&["at"])];
+            type State = $state;
+            type Command = Change;
+            type Event = Change;
+            type Reply = ();
+            type Rejection = Infallible;
+
+            fn decide(&self, _: &$state, change: &Change, _: &Context<'_>) -> Result<Decision<Change>, Infallible> {
+                Ok(Decision::event(change.clone()))
+            }
+
+            fn evolve(state: &mut $state, Change::Put { at }: &Change) {
+                state.at.clone_from(at);
+            }
+        }
+    };
+}
+
+slot!(SlotBefore, Text);
+slot!(SlotAfter, Time);
+
+fn metric(cluster: &TestCluster, place: usize, name: &str) -> u64 {
+    let page = cluster.node(place).metrics.page.render().unwrap();
+    let line = page.lines().find(|line| line.starts_with(&format!("berth_node_{name}{{"))).unwrap();
+    line.rsplit(' ').next().unwrap().parse().unwrap()
+}
+
+/// Each shard has one replica, so every answer merges the rows of both nodes.
+#[tokio::test(start_paused = true)]
+async fn an_old_index_and_its_cursors_last_through_the_update() {
+    const AS_TEXTS: &str = "b c d e f g h a";
+    const AS_TIMES: &str = "a b c d e f g h";
+    let older = Versions { newest: ClusterVersion::COLLATIONS.0 - 1, ..Versions::default() };
+    let nodes = TestCluster::nodes(2).shards(2).kinds(Registry::built_in().add(SlotBefore).unwrap());
+    let nodes = nodes.configure(|config| (config.peer.versions, config.cluster.replicas) = (older, 1));
+    let mut cluster = nodes.with_gateway().start().await;
+    put(&cluster, "slot/a", &json!({ "at": "2030-01-01T12:00:00+12:00" })).await;
+    for (hour, id) in (1..).zip('b'..='h') {
+        put(&cluster, &format!("slot/{id}"), &json!({ "at": format!("2030-01-01T0{hour}:00:00Z") })).await;
+    }
+    let owners = ('a'..='h').map(|id| cluster.owner_of("slot", &id.to_string())).collect::<Vec<_>>();
+    assert!(owners.contains(&0) && owners.contains(&1), "{owners:?}");
+    let page =
+        async |cluster: &TestCluster, more: &str| get(cluster, &format!("entities/slot?order=at{more}")).await.json();
+    let old_cursor = page(&cluster, "&limit=3").await["next"].as_str().unwrap().to_owned();
+    let (after, through) = (format!("&cursor={old_cursor}"), format!("&through={old_cursor}"));
+
+    cluster.kinds = Registry::built_in().add(SlotAfter).unwrap();
+    for place in 0..2 {
+        cluster.stop(place).await;
+        let config = &mut cluster.machines[place].config;
+        config.peer.versions = Versions::default();
+        if place == 1 {
+            (config.store.forced_backfill_entities, config.store.forced_backfill_pause) =
+                (Some(1), Some(Duration::from_secs(30)));
+        }
+        cluster.run(place).await.unwrap();
+        cluster.pass(10).await;
+        assert_eq!(ids(&page(&cluster, "").await), AS_TEXTS);
+    }
+
+    // The first node has both orders, and the second only the old one, for longer than a node waits after the version has risen.
+    let mut next = live(&cluster, "entities/slot?where=at:ge:2030-01-02").await;
+    assert_eq!(next().await, "");
+    cluster.pass(65).await;
+    assert_eq!(metric(&cluster, 0, "cluster_version"), u64::from(ClusterVersion::COLLATIONS.0));
+    assert_eq!([0, 1].map(|place| metric(&cluster, place, "building_replicas")), [0, 1]);
+    assert_eq!(ids(&page(&cluster, "").await), AS_TEXTS);
+    assert_eq!(ids(&page(&cluster, &after).await), "e f g h a");
+
+    let end = cluster.seams.clock.now() + Duration::from_secs(600);
+    while metric(&cluster, 0, "derived_rows_removed") == 0 {
+        assert!(cluster.seams.clock.now() < end, "the old rows are removed");
+        cluster.pass(5).await;
+        let found = ids(&page(&cluster, "").await);
+        assert!(found == AS_TEXTS || found == AS_TIMES, "{found}");
+    }
+    assert_eq!(ids(&page(&cluster, "").await), AS_TIMES);
+    assert_eq!(ids(&page(&cluster, &after).await), "e f g h");
+    let first = page(&cluster, &through).await;
+    assert_eq!((ids(&first).as_str(), &first["next"]), ("a b c d", &json!(old_cursor)));
+    let moved = ('a'..='h').zip(owners).find(|(_, owner)| *owner == 0).unwrap().0.to_string();
+    put(&cluster, &format!("slot/{moved}"), &json!({ "at": "2030-01-01T23:00:00-02:00" })).await;
+    assert_eq!(next().await, moved);
+}
