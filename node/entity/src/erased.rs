@@ -258,10 +258,10 @@ pub enum Error {
     TooLarge { kind: &'static str, what: &'static str, size: usize, size_max: usize },
     #[error("kind {kind} decided a change that is not allowed: {message}")]
     Change { kind: &'static str, message: String },
-    #[error("kind {kind} cannot run or read a relative: {message}")]
+    #[error("kind {kind} cannot run, read or query a relative: {message}")]
     Family { kind: &'static str, message: String },
     /// Not a fault of the kind. The decision has called `run` or `read`, so it needs [`family::decide`](super::family::decide).
-    #[error("the decision has called run or read, which cannot be answered here")]
+    #[error("the decision has called run, read or query, which cannot be answered here")]
     Asks(Box<Question>),
     /// Not a fault of the kind. A library such as zod has refused the command's body.
     #[error("the body is invalid: {detail}")]

@@ -24,6 +24,7 @@ use berth_types::index::Definition;
 pub struct Index {
     on: &'static [&'static str],
     with: &'static [&'static str],
+    pub(super) name: Option<&'static str>,
 }
 
 impl Index {
@@ -32,7 +33,7 @@ impl Index {
 
     /// An index that is sorted by these fields. A query fixes leading ones with `eq`, and is ordered by the next.
     pub const fn on(fields: &'static [&'static str]) -> Self {
-        Self { on: fields, with: &[] }
+        Self { on: fields, with: &[], name: None }
     }
 
     /// Sets further fields that each row carries. Queries can return, test and total them, but not order by them.
@@ -40,6 +41,14 @@ impl Index {
     #[must_use]
     pub const fn with(self, fields: &'static [&'static str]) -> Self {
         Self { with: fields, ..self }
+    }
+
+    /// Lets the decisions of the family [query](super::Context::query) the index by this name, in the form `[a-z][a-z0-9-]{0,63}`.
+    /// The kind must have a parent. The index must begin with `@tenant` or `@parent`, and cannot have `@updated`. Naming an index
+    /// does not rebuild it.
+    #[must_use]
+    pub const fn named(self, name: &'static str) -> Self {
+        Self { name: Some(name), ..self }
     }
 
     pub(super) fn definition(&self) -> Definition {

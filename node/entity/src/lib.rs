@@ -18,6 +18,8 @@ pub mod catalog;
 mod commands;
 #[doc(hidden)]
 pub mod cron;
+#[doc(hidden)]
+pub mod decimal;
 mod describe;
 #[doc(hidden)]
 pub mod erased;
@@ -74,7 +76,9 @@ pub use call::{Call, CallResult};
 #[doc(inline)]
 pub use cron::Cron;
 #[doc(inline)]
-pub use family::Ref;
+pub use decimal::Decimal;
+#[doc(inline)]
+pub use family::{Query, Ref, Row};
 pub use index::Index;
 pub use message::{Answer, Due, Message, Outcome};
 pub use registry::{Happened, Registry};

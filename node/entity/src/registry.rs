@@ -315,7 +315,7 @@ impl Registry {
     #[expect(clippy::should_implement_trait, reason = "the operator `+` would say less")]
     pub fn add<E: Entity>(self, entity: E) -> Result<Self, Error> {
         self.check_name(E::KIND)?;
-        let kind = contain(E::KIND, "describing itself", || Erased::new(entity))?;
+        let kind = contain(E::KIND, "describing itself", || Erased::new(entity, &self))?;
         let kind = kind.map_err(|source| Error::Types { kind: E::KIND, source })?;
         self.insert(Arc::new(kind), E::INDEXES)
     }
@@ -351,9 +351,10 @@ impl Registry {
         let name = ScriptKind::lasting_name(name);
         self.check_name(name)?;
         let refused = |source| Error::Types { kind: name, source };
-        self = self.insert(Arc::new(ScriptKind::new(name, definition, code, newer, host).map_err(refused)?), &[])?;
-        for index in definition.indexes() {
-            self.declare(name, index).map_err(|error| refused(describe::Error::Index(Box::new(error))))?;
+        let kind = ScriptKind::new(name, definition, code, newer, host, &self).map_err(refused)?;
+        self = self.insert(Arc::new(kind), &[])?;
+        for (index_name, index) in definition.indexes() {
+            self.declare_in_code(name, index_name, &index).map_err(refused)?;
         }
         Ok(self)
     }
@@ -376,8 +377,7 @@ impl Registry {
         }
         self.kinds.insert(name, kind);
         for index in indexes {
-            let refused = |error| Error::Types { kind: name, source: describe::Error::Index(Box::new(error)) };
-            self.declare(name, index.definition()).map_err(refused)?;
+            self.declare_in_code(name, index.name, &index.definition()).map_err(refused)?;
         }
         Ok(self)
     }
@@ -395,7 +395,16 @@ impl Registry {
         self.indexes.get(kind)
     }
 
-    fn declare(&mut self, kind: &str, definition: Definition) -> Result<(), indexes::Error> {
+    fn declare_in_code(&mut self, kind: &str, name: Option<&str>, index: &Definition) -> Result<(), describe::Error> {
+        let place = self.declare(kind, index.clone()).map_err(|error| describe::Error::Index(Box::new(error)))?;
+        let Some((name, indexes)) = name.zip(self.indexes.get_mut(kind)) else { return Ok(()) };
+        let named =
+            family::check_named_index(kind, name, index).and_then(|()| Arc::make_mut(indexes).name(place, name));
+        named.map_err(|cause| describe::Error::Family(format!("its index {index} cannot be named {name:?}: {cause}")))
+    }
+
+    /// Returns the place of the index among those of its kind.
+    fn declare(&mut self, kind: &str, definition: Definition) -> Result<usize, indexes::Error> {
         let refused = |cause| indexes::Error { kind: kind.to_owned(), definition: definition.to_string(), cause };
         let Some(kind) = self.kinds.get(kind) else {
             let known: Vec<_> = self.kinds.keys().copied().collect();
@@ -407,6 +416,10 @@ impl Registry {
 
     pub fn get(&self, kind: &str) -> Option<&Arc<dyn Kind>> {
         self.kinds.get(kind)
+    }
+
+    pub(crate) fn state_schema(&self, kind: &str) -> Option<&serde_json::Value> {
+        self.get(kind).map(|kind| kind.state_schema())
     }
 
     /// All kinds, sorted by name.

@@ -12,7 +12,7 @@ const OPTIONAL = [
 ];
 /** The members of the elements of lists. */
 const ELEMENTS = {
-  indexes: ["on", "with"],
+  indexes: ["name", "on", "with"],
   unique: ["field", "claimedFrom", "answer"],
   start: ["id", "command", "body"],
 };
@@ -56,6 +56,9 @@ function add(definition, place) {
     const elements = Array.isArray(definition[list]) ? definition[list] : [];
     for (const element of elements) checkMembers(element, members, `an element of ${list} of the kind ${name}`);
   }
+  if (!native.isUniform && Array.isArray(definition.indexes) && definition.indexes.some((it) => "name" in it)) {
+    throw new Mistake(`an index of the kind ${name} has a name`);
+  }
   if (definition.retention !== undefined)
     checkMembers(definition.retention, ["for", "last"], `the retention of ${name}`);
   const { broadcasts = {} } = definition;
@@ -72,6 +75,7 @@ function add(definition, place) {
     migrate: migrate === "replay" ? migrate : migrate === undefined ? "none" : "function",
     migrateSource: typeof migrate === "function" ? String(migrate) : undefined,
     functions: placesOfFunctions(definition),
+    newerCall: native.isUniform ? undefined : Object.values(definition.decide).map(newerCallIn).find(Boolean),
     place,
   });
   Object.assign(data, convertSchemas(definition));
@@ -84,6 +88,22 @@ function add(definition, place) {
   described.push(`[${write(name, "the name")},${write(data, `the kind ${name}`)}]`);
   kinds.set(name, definition);
   return definition;
+}
+
+/**
+ * Finds a member that the context of release 0.3.0 lacks, in the source of a function of `decide`.
+ * @type {(decider: Function) => string | undefined}
+ */
+function newerCallIn(decider) {
+  const [source, newer] = [String(decider), "(parent|root|query|tryRun)"];
+  const third = /^[^(=]*\((?:(?:[^(){}[\],]|\{(?:[^{}]|\{[^{}]*\})*\}|\[[^\]]*\])*,){2}\s*(\w+|\{[^}]*\})/.exec(
+    source,
+  )?.[1];
+  if (third === undefined) return undefined;
+  const isName = !third.startsWith("{");
+  const patterns = isName ? (source.match(new RegExp(`\\{[^{}]*\\}\\s*=\\s*${third}\\s*[;,\\n]`, "g")) ?? []) : [third];
+  const member = isName ? new RegExp(`(?<![\\w$.])${third}\\.${newer}\\b`).exec(source) : null;
+  return (member ?? new RegExp(`[{,]\\s*${newer}\\s*[,:=}]`).exec(patterns.join()))?.[1];
 }
 
 /** @type {(definition: any) => void} */

@@ -1,5 +1,5 @@
-// The module "berth/family": `run` and `read`. Each waits for the node, which may have other functions run on top of the decision
-// meanwhile. Its side is node/entity/src/family.
+// The module "berth/family": `run`, `tryRun`, `read` and `query`. Each waits for the node, which may have other functions run on top
+// of the decision meanwhile. Its side is node/entity/src/family.
 
 import { forgetRejection } from "berth/advice";
 import { copyOf, stateOf } from "berth/drafts";
@@ -7,6 +7,7 @@ import { pretend } from "berth/globals";
 import { Mistake, checkMembers, native, parse, stringify, write } from "berth/shared";
 
 const RUN = ["kind", "id", "command", "body", "ifExists"];
+const QUERY = ["where", "limit", "descending", "after"];
 /** Thrown to end a decision. It is no `Error`, because recording a stack takes time. */
 const ENDED = Object.freeze(Object.create(null));
 
@@ -27,21 +28,61 @@ export function endAsking() {
   asking = null;
 }
 
-export const run = (message) =>
-  ask(false, () => {
-    checkMembers(message, RUN, "the argument of run");
-    if (typeof message.command !== "string") throw new Mistake("run needs a command");
-    return message;
-  });
+export const run = (message) => ask("run", () => checkedRun("run", message));
 
-export const read = (kind, id) => ask(true, () => ({ kind, id }));
+export const tryRun = (message) => ask("tryRun", () => ({ ...checkedRun("tryRun", message), isTried: true }));
 
-/** `make` returns the call. */
-function ask(isRead, make) {
+export const read = (kind, id) => ask("read", () => checkedAddress("read", { kind, id }));
+
+export const query = (kind, index, options = {}) =>
+  ask("query", () => ({ kind, query: checkedQuery(kind, index, options) }));
+
+/** @type {(name: string, message: any) => object} */
+function checkedRun(name, message) {
+  checkMembers(message, RUN, `the argument of ${name}`);
+  if (typeof message.command !== "string") throw new Mistake(`${name} needs a command`);
+  return checkedAddress(name, message);
+}
+
+/** @type {(name: string, call: any) => object} */
+function checkedAddress(name, call) {
+  if (typeof call.kind === "string" && typeof call.id === "string") return call;
+  throw new Mistake(`${name} needs a kind and an id as strings, not ${stringify([call.kind, call.id])}`);
+}
+
+/** @type {(kind: unknown, index: unknown, options: any) => object} The node checks the rest against the index. */
+function checkedQuery(kind, index, options) {
+  if (typeof kind !== "string" || typeof index !== "string") {
+    throw new Mistake("query needs a kind and the name of an index as strings, and then its options");
+  }
+  checkMembers(options, QUERY, "the third argument of query");
+  const { where = {}, limit, descending = false, after = null } = options;
+  if (!isObject(where)) throw new Mistake("the where of a query must be an object, with a condition for each field");
+  for (const [field, condition] of Object.entries(where)) {
+    // JSON would drop it, and the query would match too much.
+    if (condition === undefined || (isObject(condition) && Object.values(condition).includes(undefined))) {
+      throw new Mistake(`the condition on ${field} has undefined; use null for a missing field, or leave it out`);
+    }
+  }
+  if (limit !== undefined && !(Number.isSafeInteger(limit) && limit >= 0)) {
+    throw new Mistake("the limit of a query must be a whole number that is not negative");
+  }
+  if (typeof descending !== "boolean") throw new Mistake("descending of a query must be true or false");
+  if (after !== null && typeof after !== "string") {
+    throw new Mistake("after of a query must be the position of a row, or null");
+  }
+  return { index, where, limit, descending, after };
+}
+
+/** @type {(value: unknown) => boolean} */
+const isObject = (value) => typeof value === "object" && value !== null && !Array.isArray(value);
+
+/** @type {(name: string, make: () => object) => any} `make` returns the call. */
+function ask(name, make) {
   const own = asking;
-  if (own === null) throw new Mistake("run and read work only while decide runs");
-  const question = own.end === null ? questionOf(own, make) : null;
-  const wantsDraft = isRead && native.isUniform;
+  if (own === null) throw new Mistake(`${name} works only while decide runs`);
+  const question = own.end === null ? questionOf(own, name, make) : null;
+  const wantsDraft = name === "read" && native.isUniform;
   const answer = question === null ? undefined : wait(own, question, wantsDraft);
   if (answer === undefined) {
     own.end ??= ENDED;
@@ -51,14 +92,10 @@ function ask(isRead, make) {
   return wantsDraft ? copyOf(stateOf(answer[0])) : parse(answer[0]);
 }
 
-/** @type {(own: Asking, make: () => any) => string | null} Null if the call is a mistake. */
-function questionOf(own, make) {
+/** @type {(own: Asking, name: string, make: () => object) => string | null} Null if the call is a mistake. */
+function questionOf(own, name, make) {
   try {
-    const call = make();
-    if (typeof call.kind !== "string" || typeof call.id !== "string") {
-      throw new Mistake(`run and read need a kind and an id as strings, not ${stringify([call.kind, call.id])}`);
-    }
-    return write(call, "the argument of run");
+    return write(make(), `the argument of ${name}`);
   } catch (error) {
     if (!(error instanceof Mistake)) throw error;
     own.end = error;

@@ -6,12 +6,12 @@ import { advise, adviseTime, forgetRejection } from "berth/advice";
 // oxlint-disable-next-line import/no-unassigned-import -- It adds a global.
 import "berth/console";
 import { describe, kinds } from "berth/definition";
-import { LARGE_BYTES, copyOf, stateOf, writeState } from "berth/drafts";
-import { beginAsking, endAsking, read, run } from "berth/family";
-import { endLoading, hasRefused, random, randomId, setTime, throwRefusal, timeless } from "berth/globals";
+import { copyOf, stateOf, writeState } from "berth/drafts";
+import { beginAsking, endAsking, query, read, run, tryRun } from "berth/family";
+import { endLoading, hasRefused, pretend, random, randomId, setTime, throwRefusal, timeless } from "berth/globals";
 // oxlint-disable-next-line import/no-unassigned-import -- It replaces methods of built-in objects.
 import "berth/locale";
-import { checkResults, judgeBody, refusedMessage } from "berth/judging";
+import { brokenRefinements, checkResults, judgeBody, refusedMessage } from "berth/judging";
 import { noteGlobals, seal, tidyGlobals } from "berth/sealing";
 import {
   Mistake,
@@ -24,8 +24,8 @@ import {
   wellFormed,
   write,
   writeDecision,
-  writePlain,
 } from "berth/shared";
+import { checkVariables, isFresh, isSpoiled, noteVariables } from "berth/variables";
 // oxlint-disable-next-line import/no-unassigned-import -- It adds globals.
 import "berth/web";
 
@@ -81,12 +81,37 @@ class Context {
   get read() {
     return read;
   }
+
+  get tryRun() {
+    return newer("tryRun", tryRun);
+  }
+
+  get query() {
+    return newer("query", query);
+  }
+
+  get parent() {
+    return newer("parent", this.kind.includes(".") ? this.id.slice(0, this.id.lastIndexOf("/")) : null);
+  }
+
+  get root() {
+    return newer("root", this.kind.includes(".") ? this.id.slice(0, this.id.indexOf("/")) : this.id);
+  }
+}
+
+/**
+ * Code that keeps the rules of release 0.3.0 may also run on nodes of that release, which lack these members.
+ * @type {<Value>(name: string, value: Value) => Value}
+ */
+function newer(name, value) {
+  if (native.isUniform) return value;
+  throw new Mistake(`context.${name} needs the rules of release 0.4.0; finish the upgrade, and then deploy again`);
 }
 
 function decide(kind, state, input) {
   setTime(input[2]);
   try {
-    const judged = judgeBody(kind.name, input[1], input[0]);
+    const judged = judgeBody(kind.name, input[1], input[0], input[10]);
     if (judged?.issues.length) return wellFormed(stringify({ invalid: judged.issues }));
     if (judged !== undefined) input[0] = judged.value;
     return decideValid(kind, state, input);
@@ -180,6 +205,8 @@ const lineOf = (evolved) => evolved[0];
 
 const due = (kind, state) => write(kind.due(copyOf(state)) ?? null, "the timer", kind.due);
 
+const refine = (kind, state, now) => wellFormed(stringify(pretend(now, () => brokenRefinements(kind, state))));
+
 /** In the order of `Function`. */
 const FUNCTIONS = [
   decide,
@@ -187,6 +214,7 @@ const FUNCTIONS = [
   (kind, state) => write(kind.deletable(copyOf(state)), "the result of deletable", kind.deletable),
   (kind, state, from) => write(kind.migrate(copyOf(state), from), "the migrated state", kind.migrate),
   (kind, state, [type, data]) => evolve(kind, state, type, data)[0],
+  refine,
 ];
 
 function invoke(name, number, state, input) {
@@ -196,43 +224,25 @@ function invoke(name, number, state, input) {
   const isDecision = FUNCTIONS[number] === decide;
   const outer = setDeciding(isDecision);
   try {
-    return isDecision ? call() : timeless(null, call);
+    return isDecision || FUNCTIONS[number] === refine ? call() : timeless(null, call);
   } finally {
     setDeciding(outer);
     throwRefusal();
-    guardInitial(kind, isDecision, input);
+    checkVariables(kind, isDecision, input);
   }
-}
-
-/** @type {Map<object, string | undefined>} The JSON of each kind's `initial`, as the modules have left it. */
-const initials = new Map();
-/** Once this is set, the runtime is replaced. */
-let hasChangedInitial = false;
-
-/**
- * A shallow copy of `initial` shares its arrays and objects, so a change of those would reach the next entity. That fails a decision.
- * A large one is compared only for a new entity, whose state is written whole anyway.
- */
-function guardInitial(kind, isDecision, input) {
-  const json = initials.get(kind);
-  if (json === undefined || (json.length >= LARGE_BYTES && !(isDecision && parse(input)[4] === 0))) return;
-  if (writePlain(kind.initial) === json) return;
-  hasChangedInitial = true;
-  const advice =
-    "which all entities share; copy it with structuredClone, because { ...initial } shares its arrays and objects";
-  if (isDecision) throw new Mistake(`the command has changed the constant that is the kind's initial state, ${advice}`);
 }
 
 function finishLoading() {
   endLoading();
-  if (native.isUniform) for (const kind of kinds.values()) initials.set(kind, writePlain(kind.initial));
-  seal([...Object.values(berth), Context, Mistake, Rejection, random, randomId, read, run]);
+  if (native.isUniform) noteVariables(kinds);
+  seal([...Object.values(berth), Context, Mistake, Rejection, random, randomId, query, read, run, tryRun]);
 }
 
 Object.defineProperties(globalThis, {
   __describe: { value: describe },
   __invoke: { value: invoke },
+  __isFresh: { value: isFresh },
   __seal: { value: finishLoading },
-  __tidy: { value: () => !hasRefused() && !hasChangedInitial && tidyGlobals() },
+  __tidy: { value: () => !hasRefused() && !isSpoiled() && tidyGlobals() },
 });
 noteGlobals();

@@ -28,7 +28,7 @@ impl Attempts<'_> {
     /// Takes the decision past the call that has stopped it.
     pub(super) fn go_on(&mut self, waiting: Option<Waiting>, asked: Asked) -> Result<Verdict, Error> {
         if let Some((waiting, script)) = waiting.zip(self.kind.script()) {
-            return script.resume(waiting, &asked.json);
+            return script.resume(waiting, &asked.found.into_json());
         }
         self.answers.push(Arc::new(asked));
         self.run()

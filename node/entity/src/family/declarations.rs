@@ -2,6 +2,7 @@
 
 use serde_json::Value;
 
+use berth_types::index::{Definition, PARENT, TENANT, UPDATED};
 use berth_types::key;
 
 use super::REF;
@@ -36,6 +37,21 @@ pub(crate) fn check_kind(registry: &Registry, kind: &dyn Kind) -> Result<(), des
             "its state has a reference to {name:?}, which is no kind of its family; use a plain string for other families"
         ))),
         None => Ok(()),
+    }
+}
+
+/// Checks that decisions can query this index of a kind.
+pub(crate) fn check_named_index(kind: &str, name: &str, index: &Definition) -> Result<(), String> {
+    if key::check_name(name).is_err() {
+        Err("a name is a lower-case letter followed by up to 63 lower-case letters, digits or hyphens".to_owned())
+    } else if key::parent_kind(kind).is_none() {
+        Err("decisions query only their own family, so only a kind with a parent can name an index".to_owned())
+    } else if index.on.first().is_none_or(|first| first != TENANT && first != PARENT) {
+        Err(format!("decisions query only their own family, so `on` must begin with {TENANT} or {PARENT}"))
+    } else if index.position(UPDATED).is_some() {
+        Err(format!("{UPDATED} is set only after a decision; index a time of the state instead"))
+    } else {
+        Ok(())
     }
 }
 

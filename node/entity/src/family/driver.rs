@@ -6,16 +6,16 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use berth_types::event::{EventBody, is_tombstone};
-use berth_types::ids::Version;
 use berth_types::key;
 
 use super::attempts::Attempts;
+use super::entry::Entry;
 use super::life::drop_idle_tombstone;
+use super::querying::Queries;
 use super::{
-    ASKS_MAX, Ask, Asked, DOES_MORE_DETAIL, Deciding, ENTITIES_MAX, Group, Halt, LastState, Life, Member,
-    NO_PARENT_DETAIL, NOT_FOUND, OnLastState, Question, Relative, Run, RunStep, may_erase, only_erases, retired,
-    settle, state_to_erase,
+    ASKS_MAX, Ask, Asked, Bug, DOES_MORE_DETAIL, Deciding, ENTITIES_MAX, Found, Group, Halt, Life, Member, NESTING_MAX,
+    NO_PARENT_DETAIL, NOT_FOUND, OnLastState, Question, Relative, Run, RunStep, STATES_BYTES_MAX, Seen, Source,
+    may_erase, only_erases, retired, state_to_erase,
 };
 use crate::access::RETIRED;
 use crate::ambient::{Ambient, random_value};
@@ -27,31 +27,34 @@ use crate::json::shorten;
 use crate::script::{Cause, Failure, Host, Migrate, shown_slice};
 use crate::{Context, EntityKey, Registry, Timestamp, call};
 
-/// The answer to `read` if there is no such relative.
-const ABSENT: (Bytes, Option<State>) = (Bytes::from_static(b"null"), None);
+const STATES: &str = "the bytes of the states that a command runs, reads and queries";
 
-/// Decides a command with all that it runs and reads. `relatives` is called once for each other entity, and returns `None` for one
-/// that is not in memory.
-pub fn decide(deciding: Deciding<'_>, relatives: &mut dyn FnMut(&EntityKey) -> Option<Member>) -> Result<Group, Halt> {
-    decide_observed(deciding, &mut |_| {}, relatives)
+/// Decides a command with all that it runs, reads and queries.
+pub fn decide(deciding: Deciding<'_>, source: &mut dyn Source) -> Result<Group, Halt> {
+    decide_observed(deciding, &mut |_| {}, source)
 }
 
 /// Like [`decide`], and tells `observer` of each `run`.
 pub fn decide_observed(
     deciding: Deciding<'_>,
     observer: &mut dyn FnMut(RunStep<'_>),
-    relatives: &mut dyn FnMut(&EntityKey) -> Option<Member>,
+    source: &mut dyn Source,
 ) -> Result<Group, Halt> {
     let Deciding { registry, kind, own, command, context, ambient, first, may_block } = deciding;
     let mut driver = Driver {
         registry,
-        relatives,
+        source,
         observer,
         now: context.now,
         seed: ambient.seed(),
         may_block,
         entries: vec![Entry::new(context.key.clone(), kind.clone(), own)],
+        deciding: Vec::new(),
+        tries: Vec::new(),
+        undo: Vec::new(),
+        queries: Queries::default(),
         asks: 0,
+        bytes_read: 0,
         spent_before: Host::spent(),
     };
     let attempts = driver.begin(0, context.key, (command, context.principal), ambient);
@@ -62,36 +65,33 @@ pub fn decide_observed(
     };
     let is_accepted = matches!(verdict, Verdict::Accepted(_));
     let has_asked = driver.asks > 0;
-    let relatives = driver.entries.into_iter().skip(1).map(|entry| entry.into_relative(is_accepted));
-    Ok(Group { verdict, refuser, has_asked, relatives: relatives.collect::<Result<_, _>>().map_err(Halt::Failed)? })
+    Ok(Group { verdict, refuser, has_asked, relatives: driver.into_relatives(is_accepted).map_err(Halt::Failed)? })
 }
 
-struct Driver<'a> {
-    registry: &'a Registry,
-    relatives: &'a mut dyn FnMut(&EntityKey) -> Option<Member>,
+pub(super) struct Driver<'a> {
+    pub(super) registry: &'a Registry,
+    pub(super) source: &'a mut dyn Source,
     observer: &'a mut dyn FnMut(RunStep<'_>),
     now: Timestamp,
     seed: u128,
     may_block: bool,
     /// The first one is the command's own entity. An entry's ancestors have entries too.
-    entries: Vec<Entry>,
+    pub(super) entries: Vec<Entry>,
+    /// The places of the entries whose decisions have begun and not ended, the innermost last.
+    deciding: Vec<usize>,
+    /// For each `try_run` that has not ended, the length of `undo` at its beginning.
+    tries: Vec<usize>,
+    /// The changes that entries had before a `try_run` wrote to them, each with the entry's place.
+    undo: Vec<(usize, Option<Accepted>)>,
+    pub(super) queries: Queries,
     asks: usize,
+    /// The sum of the entries' own.
+    bytes_read: usize,
     spent_before: Duration,
 }
 
-/// An entity that the command has touched.
-struct Entry {
-    key: EntityKey,
-    kind: Arc<dyn Kind>,
-    before: Member,
-    /// The merged decisions so far. It has events.
-    changes: Option<Accepted>,
-    /// True while one of its commands waits for a call.
-    is_deciding: bool,
-}
-
-/// The end of the whole command.
-enum End {
+/// The end of the whole command. Only a `try_run` stops a rejection on its way.
+pub(super) enum End {
     /// With the entity whose `decide` has rejected it, if one has.
     Rejected(Rejected, Option<EntityKey>),
     Halt(Halt),
@@ -128,8 +128,8 @@ impl Driver<'_> {
         (command, principal): (&'a Command, &'a str),
         ambient: Ambient,
     ) -> Attempts<'a> {
-        let entry = &mut self.entries[place];
-        entry.is_deciding = true;
+        self.deciding.push(place);
+        let entry = &self.entries[place];
         let context = Context { now: self.now, key, version: entry.version(), principal };
         let (kind, state) = (entry.kind.clone(), entry.state());
         Attempts { kind, state, command, context, ambient, answers: Vec::new() }
@@ -150,7 +150,7 @@ impl Driver<'_> {
             match decided {
                 Ok(Verdict::Accepted(mut accepted)) => {
                     drop_idle_tombstone(self.entries[place].life(), &mut accepted);
-                    self.entries[place].is_deciding = false;
+                    self.deciding.pop();
                     return Ok(accepted);
                 }
                 Ok(Verdict::Rejected(rejected)) => {
@@ -158,52 +158,93 @@ impl Driver<'_> {
                 }
                 Err(Error::Asks(question)) => {
                     let Question { ask, waiting } = *question;
-                    let (json, state) = self.answer(&attempts, &ask)?;
+                    let found = self.answer(&attempts, &ask)?;
                     self.check_script(&*attempts.kind)?;
-                    decided = attempts.go_on(waiting, Asked { ask, json, state });
+                    decided = attempts.go_on(waiting, Asked { ask, found });
                 }
                 Err(error) => return Err(error.into()),
             }
         }
     }
 
-    fn answer(&mut self, asker: &Attempts<'_>, ask: &Ask) -> Result<(Bytes, Option<State>), End> {
-        let (from, kind) = (asker.context.key, asker.kind.name());
+    fn answer(&mut self, asker: &Attempts<'_>, ask: &Ask) -> Result<Found, End> {
+        let (from, sender) = (asker.context.key, asker.kind.name());
         self.asks += 1;
-        check_size(kind, "the calls of run and read", self.asks, ASKS_MAX)?;
-        self.check_kind(from, &ask.kind).map_err(|message| mistake(kind, message))?;
-        let place = match address(from, ask) {
-            Ok(key) => self.place_of(key)?,
-            // The id often comes from a client, and `read` and `if_exists` are the ways to check it.
-            Err(_) if ask.run.is_none() => return Ok(ABSENT),
-            Err(_) if ask.run.as_ref().is_some_and(|run| run.if_exists) => return Err(End::absent(&ask.kind)),
-            Err(message) => return Err(mistake(kind, message)),
-        };
-        match &ask.run {
-            Some(run) => {
-                (self.observer)(RunStep::Began { kind: &ask.kind, command: &run.command });
-                let reply = self.run(asker, place, run);
-                (self.observer)(reply.as_ref().map_or_else(End::step, |_| RunStep::Accepted));
-                Ok((reply?, None))
-            }
-            None => self.read(place),
-        }
+        check_size(sender, "the calls of run and read, and the queries, of a command", self.asks, ASKS_MAX)?;
+        self.source.note_call()?;
+        let (Ask::Read { kind, .. } | Ask::Run(Run { kind, .. }) | Ask::Query { kind, .. }) = ask;
+        let kind = relative_kind(self.registry, from, kind).map_err(|message| mistake(sender, message))?;
+        Ok(match ask {
+            Ask::Read { id, .. } => match address(from, kind.name(), id) {
+                Ok(key) => Found::State(self.read(key)?),
+                // The id often comes from a client, and `read` and `if_exists` are the ways to check it.
+                Err(_) => Found::State(None),
+            },
+            Ask::Run(run) if run.is_tried => Found::Reply(self.try_run(asker, run)?),
+            Ask::Run(run) => Found::Reply(self.run(asker, run)?),
+            Ask::Query { query, .. } => Found::Rows(self.query(sender, kind, query)?),
+        })
     }
 
-    fn check_kind(&self, from: &EntityKey, kind: &str) -> Result<(), String> {
-        match self.registry.get(kind) {
-            None => Err(format!("there is no kind {kind:?}")),
-            Some(_) if key::root_kind(kind) == from.root().0 => Ok(()),
-            Some(_) => Err(format!("the kind {kind} belongs to another family; send it a message instead")),
+    /// Returns the [outcome](crate::Outcome) as JSON. After a rejection, the entries that the run has added stay, because the
+    /// rejection rests on them.
+    fn try_run(&mut self, asker: &Attempts<'_>, run: &Run) -> Result<Bytes, End> {
+        let (depth, known, undo_from) = (self.deciding.len(), self.entries.len(), self.undo.len());
+        self.tries.push(undo_from);
+        let result = self.run(asker, run);
+        self.tries.pop();
+        let outcome = match result {
+            Ok(reply) => [br#"{"accepted":"#, &reply[..], b"}"].concat(),
+            Err(End::Rejected(Rejected { reason, .. }, _)) => {
+                self.deciding.truncate(depth);
+                if !self.has_bug(Bug::TryRunKeepsWrites) {
+                    self.undo
+                        .drain(undo_from..)
+                        .rev()
+                        .for_each(|(place, changes)| self.entries[place].restore(changes));
+                }
+                if self.has_bug(Bug::TryRunForgetsReads) {
+                    self.entries.truncate(known);
+                }
+                format!(r#"{{"rejected":"{reason}"}}"#).into_bytes()
+            }
+            Err(halt) => return Err(halt),
+        };
+        if self.tries.is_empty() {
+            self.undo.clear();
         }
+        Ok(outcome.into())
+    }
+
+    /// Adds a decision to an entry, so that a `try_run` around it can take it back.
+    fn write(&mut self, place: usize, accepted: Accepted) {
+        if let Some(&since) = self.tries.last()
+            && self.undo[since..].iter().all(|(saved, _)| *saved != place)
+        {
+            self.undo.push((place, self.entries[place].changes.clone()));
+        }
+        self.entries[place].add(accepted);
     }
 
     /// Returns the reply.
-    fn run(&mut self, asker: &Attempts<'_>, place: usize, run: &Run) -> Result<Bytes, End> {
-        let Run { command: name, body, if_exists } = run;
+    fn run(&mut self, asker: &Attempts<'_>, run: &Run) -> Result<Bytes, End> {
+        let place = match address(asker.context.key, &run.kind, &run.id) {
+            Ok(key) => self.place_of(key)?,
+            Err(_) if run.if_exists => return Err(End::absent(&run.kind)),
+            Err(message) => return Err(mistake(asker.kind.name(), message)),
+        };
+        check_size(asker.kind.name(), "the nesting of the runs of a command", self.deciding.len(), NESTING_MAX)?;
+        (self.observer)(RunStep::Began { kind: &run.kind, command: &run.command });
+        let reply = self.run_at(asker, place, run);
+        (self.observer)(reply.as_ref().map_or_else(End::step, |_| RunStep::Accepted));
+        reply
+    }
+
+    fn run_at(&mut self, asker: &Attempts<'_>, place: usize, run: &Run) -> Result<Bytes, End> {
+        let Run { command: name, body, if_exists, .. } = run;
         let kind = self.entries[place].kind.clone();
         let (sender, receiver) = (asker.kind.name(), kind.name());
-        if self.entries[place].is_deciding {
+        if self.deciding.contains(&place) {
             let message = format!("the command {name:?} would run on a {receiver} that is still deciding, in a cycle");
             return Err(mistake(sender, message));
         }
@@ -226,7 +267,7 @@ impl Driver<'_> {
                 return match self.decide_on_last_state(place, (&command, &principal), ambient)? {
                     OnLastState::Erases(erasure) => {
                         let reply = erasure.reply.clone();
-                        self.entries[place].add(erasure);
+                        self.write(place, erasure);
                         Ok(reply)
                     }
                     OnLastState::DoesMore => Err(End::rejected(refusal.reason, DOES_MORE_DETAIL.to_owned())),
@@ -235,8 +276,8 @@ impl Driver<'_> {
             }
             admitted => admitted?,
         }
-        if let Some(migration) = self.migration(place)? {
-            self.entries[place].add(migration);
+        if let Some(migration) = self.migration(&*kind, &key, &self.entries[place].state())? {
+            self.write(place, migration);
         }
         let attempts = self.begin(place, &key, (&command, &principal), ambient);
         let accepted = match self.complete(place, attempts, None) {
@@ -244,7 +285,7 @@ impl Driver<'_> {
             decided => decided?,
         };
         let reply = accepted.reply.clone();
-        self.entries[place].add(accepted);
+        self.write(place, accepted);
         Ok(reply)
     }
 
@@ -284,28 +325,38 @@ impl Driver<'_> {
         Ok(only_erases(ambient.around(|| entry.kind.decide(&state, command, &context)))?)
     }
 
-    fn read(&self, place: usize) -> Result<(Bytes, Option<State>), End> {
+    fn read(&mut self, key: EntityKey) -> Result<Option<Seen>, End> {
+        let place = self.place_of(key)?;
         let entry = &self.entries[place];
         if entry.life() != Life::Exists || self.check_ancestors(place).is_err() {
-            return Ok(ABSENT);
+            return Ok(None);
         }
-        let state = self.migration(place)?.map_or_else(|| entry.state(), |migration| migration.state);
-        let json = match entry.kind.script() {
+        let seen = self.seen(&*entry.kind, &entry.key, entry.state())?;
+        let more = seen.json.len().saturating_sub(entry.bytes_read);
+        self.entries[place].bytes_read += more;
+        self.bytes_read += more;
+        self.check_bytes()?;
+        Ok(Some(seen))
+    }
+
+    /// A state as a decision gets it: migrated, and with its defaults.
+    pub(super) fn seen(&self, kind: &dyn Kind, key: &EntityKey, state: State) -> Result<Seen, End> {
+        let state = self.migration(kind, key, &state)?.map_or(state, |migration| migration.state);
+        let json = match kind.script() {
             Some(script) => script.json_with_defaults(&state)?,
-            None => entry.kind.state_json(&state)?,
+            None => kind.state_json(&state)?,
         };
-        Ok((json, Some(state)))
+        Ok(Seen { state, json })
     }
 
     /// The decision that converts a script's state of an earlier version.
-    fn migration(&self, place: usize) -> Result<Option<Accepted>, End> {
-        let (entry, state) = (&self.entries[place], self.entries[place].state());
-        let Some(script) = entry.kind.script().filter(|script| script.is_outdated(&state)) else { return Ok(None) };
+    pub(super) fn migration(&self, kind: &dyn Kind, key: &EntityKey, state: &State) -> Result<Option<Accepted>, End> {
+        let Some(script) = kind.script().filter(|script| script.is_outdated(state)) else { return Ok(None) };
         if script.definition().migrate == Migrate::Replay {
-            return Err(End::Halt(Halt::Outdated(entry.key.clone())));
+            return Err(End::Halt(Halt::Outdated(key.clone())));
         }
         self.check_script(script)?;
-        script.migrate(&state).map(Some).map_err(|error| End::Halt(Halt::Unmigrated(error)))
+        script.migrate(state).map(Some).map_err(|error| End::Halt(Halt::Unmigrated(error)))
     }
 
     /// Finds or adds the entries of an entity and its ancestors.
@@ -320,15 +371,19 @@ impl Driver<'_> {
         check_size(own, "the entities of a command", self.entries.len() + 1, ENTITIES_MAX)?;
         let kind = self.registry.get(key.kind());
         let kind = kind.ok_or_else(|| mistake(own, format!("there is no kind {:?}", key.kind())))?.clone();
-        let member = (self.relatives)(&key).ok_or_else(|| End::Halt(Halt::Missing(key.clone())))?;
+        let member = self.source.member(&key).ok_or_else(|| End::Halt(Halt::Missing(key.clone())))?;
         self.entries.push(Entry::new(key, kind, member));
         Ok(self.entries.len() - 1)
     }
 
     /// An ancestor that is deciding may be about to create itself.
+    pub(super) fn may_have_children(&self, place: usize) -> bool {
+        self.entries[place].life() == Life::Exists || self.deciding.contains(&place)
+    }
+
     fn check_ancestors(&self, place: usize) -> Result<(), End> {
-        let mut ancestors = self.entries.iter().filter(|entry| entry.is_ancestor_of(&self.entries[place].key));
-        if ancestors.all(|entry| entry.life() == Life::Exists || entry.is_deciding) {
+        let is_ancestor = |other: &usize| self.entries[*other].is_ancestor_of(&self.entries[place].key);
+        if (0..self.entries.len()).filter(is_ancestor).all(|ancestor| self.may_have_children(ancestor)) {
             return Ok(());
         }
         Err(End::rejected(NOT_FOUND, NO_PARENT_DETAIL.to_owned()))
@@ -365,72 +420,25 @@ impl Driver<'_> {
         check_size(kind, "the messages and calls", sent, MESSAGES_MAX)?;
         check_size(kind, "the bodies of the messages and calls", sent_bytes, EVENT_BYTES_MAX)
     }
-}
 
-impl Entry {
-    fn new(key: EntityKey, kind: Arc<dyn Kind>, before: Member) -> Self {
-        Self { key, kind, before, changes: None, is_deciding: false }
+    pub(super) fn check_bytes(&self) -> Result<(), Error> {
+        check_size(self.entries[0].kind.name(), STATES, self.bytes_read + self.queries.bytes, STATES_BYTES_MAX)
     }
 
-    fn is_ancestor_of(&self, other: &EntityKey) -> bool {
-        key::is_ancestor_kind(self.key.kind(), other.kind())
-            && other.id().strip_prefix(self.key.id()).is_some_and(|rest| rest.starts_with('/'))
-    }
-
-    fn life(&self) -> Life {
-        match self.changes.as_ref().and_then(|changes| changes.events.last()) {
-            None => self.before.life,
-            Some(last) if last.is_erasure() => Life::Sweeping,
-            Some(last) if is_tombstone(&last.event_type) => Life::Deleted,
-            Some(_) => Life::Exists,
-        }
-    }
-
-    fn version(&self) -> Version {
-        self.before.version + self.changes.as_ref().map_or(0, |changes| changes.events.len() as Version)
-    }
-
-    fn state(&self) -> State {
-        match &self.changes {
-            Some(changes) => changes.state.clone(),
-            None if self.before.life == Life::Exists => self.before.state.clone(),
-            None => self.kind.initial(),
-        }
-    }
-
-    /// The state before the tombstone, which this command may have decided itself.
-    fn last_state(&self) -> LastState {
-        let Some((_, events)) = self.changes.as_ref().and_then(|changes| changes.events.split_last()) else {
-            return self.before.last.clone();
+    /// Only now are the sizes of the changed states known. A state that was also read counts once.
+    fn into_relatives(self, is_accepted: bool) -> Result<Vec<Relative>, Error> {
+        let (own, mut bytes) = (self.entries[0].kind.name(), self.bytes_read + self.queries.bytes);
+        let finish = |entry: Entry| {
+            let bytes_read = entry.bytes_read;
+            let relative = entry.into_relative(is_accepted)?;
+            bytes += relative.json.as_ref().map_or(0, |json| json.len().saturating_sub(bytes_read));
+            check_size(own, STATES, bytes, STATES_BYTES_MAX).map(|()| relative)
         };
-        let first = if self.before.life == Life::Exists { self.before.state.clone() } else { self.kind.initial() };
-        let folded = events.iter().try_fold(first, |state, event| self.kind.evolve(state, event));
-        folded.map_or(LastState::Lost, LastState::Known)
+        self.entries.into_iter().skip(1).map(finish).collect()
     }
 
-    fn add(&mut self, next: Accepted) {
-        if next.events.is_empty() {
-            return;
-        }
-        let Some(changes) = &mut self.changes else {
-            self.changes = Some(next);
-            return;
-        };
-        if next.events.last().is_some_and(EventBody::is_erasure) {
-            changes.events.clear();
-        }
-        changes.events.extend(next.events);
-        changes.messages.extend(next.messages);
-        changes.calls.extend(next.calls);
-        (changes.state, changes.reply) = (next.state, next.reply);
-    }
-
-    fn into_relative(self, is_accepted: bool) -> Result<Relative, Error> {
-        let Self { key, kind, before, changes, .. } = self;
-        let mut accepted = changes.filter(|_| is_accepted);
-        // Each of the merged decisions had something to delete, if it deleted.
-        let json = accepted.as_mut().map(|accepted| settle(&*kind, Life::Exists, accepted, None)).transpose()?;
-        Ok(Relative { key, kind, before, accepted, json })
+    pub(super) fn has_bug(&self, bug: Bug) -> bool {
+        cfg!(debug_assertions) && self.source.has_bug(bug)
     }
 }
 
@@ -458,8 +466,16 @@ impl From<Error> for End {
     }
 }
 
+fn relative_kind<'a>(registry: &'a Registry, from: &EntityKey, name: &str) -> Result<&'a Arc<dyn Kind>, String> {
+    match registry.get(name) {
+        None => Err(format!("there is no kind {name:?}")),
+        Some(kind) if key::root_kind(name) == from.root().0 => Ok(kind),
+        Some(_) => Err(format!("the kind {name} belongs to another family; send it a message instead")),
+    }
+}
+
 /// The errors quote no id, because a node logs them.
-fn address(from: &EntityKey, Ask { kind, id, .. }: &Ask) -> Result<EntityKey, String> {
+fn address(from: &EntityKey, kind: &str, id: &str) -> Result<EntityKey, String> {
     if from.root().1.contains('/') && kind.contains('.') {
         return Err("this entity's id has a slash, so it can have no children".to_owned());
     }
@@ -470,6 +486,6 @@ fn address(from: &EntityKey, Ask { kind, id, .. }: &Ask) -> Result<EntityKey, St
     Ok(key)
 }
 
-fn mistake(kind: &'static str, message: String) -> End {
+pub(super) fn mistake(kind: &'static str, message: String) -> End {
     Error::Family { kind, message: shorten(message, DETAIL_BYTES_MAX) }.into()
 }

@@ -5,9 +5,15 @@ mod asking;
 mod attempts;
 mod declarations;
 mod driver;
+mod entry;
 mod life;
+mod merge;
+mod plan;
+mod query;
+mod querying;
 mod reference;
 mod removal;
+mod source;
 #[cfg(test)]
 mod tests;
 
@@ -22,21 +28,32 @@ use crate::erased::{Accepted, Command, Error, Kind, State, Verdict};
 use crate::{Context, EntityKey, Registry};
 
 pub use asking::Question;
-pub(crate) use asking::{Ask, Asked, Asking, Run, interruption};
-pub use berth_types::index::schema::REFERENCE as REF;
-pub(crate) use declarations::{check_erasing, check_kind, undeclared_erasure};
+pub(crate) use asking::{Ask, Asked, Asking, Found, Run, Seen, interruption};
+pub use berth_types::schema::REFERENCE as REF;
+pub(crate) use declarations::{check_erasing, check_kind, check_named_index, undeclared_erasure};
 pub use driver::{decide, decide_observed};
 pub use life::{Life, retired, retired_alone, retirement, retires_ids, settle};
+pub use query::{Query, Row};
 pub use reference::Ref;
 pub use removal::{
     DOES_MORE_DETAIL, LastState, NOT_DELETABLE, OnLastState, may_erase, only_erases, refuse_deletion,
     refuse_while_waiting, state_to_erase,
 };
+pub use source::{Bug, Changed, Scan, Source, Stopped};
 
-/// Limit on the entities of one command, including its own and all ancestors.
-pub const ENTITIES_MAX: usize = 32;
-/// Limit on the calls of `run` and `read` in one command. Each one repeats the decision of a kind in Rust.
-pub const ASKS_MAX: usize = 128;
+/// Limit on the entities of one command, including its own and all ancestors. Each becomes a record of its group. Those that a
+/// query returns do not count.
+pub const ENTITIES_MAX: usize = 256;
+/// Limit on the calls of `run`, `try_run`, `read` and `query` in one command. Each one repeats the decision of a kind in Rust.
+pub const ASKS_MAX: usize = 512;
+/// Limit on runs inside each other, which share one stack.
+pub const NESTING_MAX: usize = 32;
+/// Limit on the rows that the queries of one command look at.
+pub const ROWS_SCANNED_MAX: usize = 16_384;
+/// Limit on the rows that the queries of one command return.
+pub const ROWS_RETURNED_MAX: usize = 1000;
+/// Limit on the JSON of the relatives that one command runs, reads and queries.
+pub const STATES_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// Interval at which a timer rings again if it has used `run` or `read` and changed nothing, because the cause may be a relative.
 /// It rings in the next such interval, and so within a minute.
 pub const WAITING_TIMER_MICROS: u64 = 29_000_000;
@@ -77,7 +94,7 @@ pub struct Group {
     pub verdict: Verdict,
     /// The entity whose `decide` has rejected the command, if one has.
     pub refuser: Option<EntityKey>,
-    /// True if the decision has used `run` or `read`.
+    /// True if the decision has run, read or queried relatives.
     pub has_asked: bool,
     /// All other entities on which the verdict rests. Ancestors come before their children.
     pub relatives: Vec<Relative>,
@@ -117,8 +134,12 @@ pub enum Halt {
     Missing(EntityKey),
     /// The caller did not have the state of this entity before its tombstone, which has this version.
     MissingLastState(EntityKey, Version),
-    /// The command runs one on an erased entity whose descendants are not gone yet.
+    /// The command runs one on an erased entity whose descendants are not gone yet, or such descendants crowd a query's range.
     Sweeping,
+    /// The source has stopped a query.
+    Stopped,
+    /// A query's index lacks the values of this entity, which might match.
+    Unindexed(EntityKey),
     /// A script must run, but the thread must not block.
     Blocks,
     /// This entity's history must first be replayed for a higher state version.

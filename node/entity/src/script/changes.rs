@@ -7,6 +7,7 @@ use serde_json::{Map, Value};
 use super::manifest::Kept;
 use super::newer::{self, Field};
 use super::{Definition, Manifest, Migrate, Modules, Origins, Terms, widening};
+use crate::Registry;
 
 /// Limit on the names in one sentence.
 const NAMES_MAX: usize = 10;
@@ -48,6 +49,27 @@ impl Change {
         let parts: Vec<_> = parts.into_iter().filter_map(|(how, files)| Some(format!("{how} {}", files?))).collect();
         let text = (!parts.is_empty()).then(|| format!("files: {}", parts.join("; ")))?;
         Some(Self { kind: None, text, is_warning: false, accept: None })
+    }
+
+    /// The warnings about indexes that decisions query: those that go away, and those for which commands will wait.
+    pub fn of_named_indexes(before: &Registry, after: &Registry, terms: &Terms) -> Vec<Self> {
+        let mut changes = Vec::new();
+        for kind in after.iter().filter(|kind| kind.script().is_some()).map(|kind| kind.name()) {
+            let [old, new] =
+                [before, after].map(|kinds| kinds.indexes(kind).map_or_else(Vec::new, |all| all.iter().collect()));
+            let lost = old.iter().filter(|index| new.iter().all(|kept| kept.name != index.name));
+            changes.extend(names(lost.filter_map(|index| index.name.as_ref())).map(|names| {
+                Self::warning(kind, format!("commands fail if they still query these indexes, which go away: {names}"))
+            }));
+            let built = new.iter().filter(|index| old.iter().all(|kept| kept.hash != index.hash));
+            let built = names(built.filter_map(|index| index.name.as_ref())).filter(|_| terms.may_have_entities(kind));
+            changes.extend(built.map(|names| {
+                let pause =
+                    "commands that query them wait until their own family is done, and get 503 if that takes too long";
+                Self::warning(kind, format!("these named indexes are built anew: {names}. Meanwhile, {pause}"))
+            }));
+        }
+        changes
     }
 
     /// True if one of `accepted` is this name, or its first segments.

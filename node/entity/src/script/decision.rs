@@ -6,9 +6,11 @@ use serde::Deserialize;
 use serde_json::Value;
 use serde_json::value::RawValue;
 
+use berth_types::index::Clause;
+
 use super::Code;
 use crate::call::Members;
-use crate::family::{Ask, Run};
+use crate::family::{Ask, Query, Run};
 use crate::message::Written;
 use crate::{Call, Message, Timestamp};
 
@@ -41,17 +43,31 @@ pub(super) struct Head<'a> {
     pub(super) due: Option<&'a RawValue>,
 }
 
-/// A call of `run`, or of `read` if it has no command.
+/// A call of `run` or `tryRun` if it has a command, of `query` if it has a query, and otherwise of `read`.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub(super) struct Asks {
     kind: String,
+    #[serde(default)]
     id: String,
     command: Option<String>,
     #[serde(default = "empty_body")]
     body: Box<RawValue>,
     #[serde(default)]
     if_exists: bool,
+    #[serde(default)]
+    is_tried: bool,
+    query: Option<Queried>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Queried {
+    index: String,
+    r#where: serde_json::Map<String, Value>,
+    limit: Option<usize>,
+    descending: bool,
+    after: Option<String>,
 }
 
 #[derive(Deserialize)]
@@ -167,13 +183,18 @@ impl Head<'_> {
 }
 
 impl Asks {
-    pub(super) fn into_ask(self, strip: Strip<'_>) -> Ask {
-        let Self { kind, id, command, body, if_exists } = self;
-        let run = command.map(|command| {
-            let body = strip((&kind, &command), body.get()).unwrap_or_else(|| body.get().to_owned());
-            Run { command, body, if_exists }
-        });
-        Ask { kind, id, run }
+    /// The error is a sentence for the script's author.
+    pub(super) fn into_ask(self, strip: Strip<'_>) -> Result<Ask, String> {
+        let Self { kind, id, command, body, if_exists, is_tried, query } = self;
+        if let Some(Queried { index, r#where, limit, descending, after }) = query {
+            let clauses =
+                Clause::all(&r#where).map_err(|cause| format!("the `where` of a query is invalid: {cause}"))?;
+            let query = Query { clauses, limit, is_descending: descending, after, ..Query::index(index) };
+            return Ok(Ask::Query { kind, query });
+        }
+        let Some(command) = command else { return Ok(Ask::Read { kind, id }) };
+        let body = strip((&kind, &command), body.get()).unwrap_or_else(|| body.get().to_owned());
+        Ok(Ask::Run(Run { kind, id, command, body, if_exists, is_tried }))
     }
 }
 

@@ -10,9 +10,10 @@ use serde_json::{Map, Value, json};
 
 use super::evolution::{self, Inherited, Lineage};
 use super::{
-    Change, Code, Deployment, Failure, Host, Modules, Place, RUNTIME, Terms, changes, interned, libraries, short_hash,
+    Change, Code, Deployment, Failure, Host, Modules, Place, RUNTIME, Terms, changes, interned, libraries, older_nodes,
+    short_hash,
 };
-use crate::access::{Names, ancestor_field};
+use crate::access::{Names, ancestor_field, shown_path};
 use crate::{Allow, Registry, Retention, Start, Unique, Who, violations};
 
 /// Limit on the kinds of a deployment.
@@ -107,6 +108,9 @@ pub(super) enum Kept {
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct Indexed {
+    /// Release 0.3.0 takes none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    name: Option<String>,
     on: Vec<String>,
     #[serde(default)]
     with: Vec<String>,
@@ -198,7 +202,7 @@ impl Manifest {
             after.renews_timers = !terms.lacks_trials && (before.has_had_due() || after.has_due());
         }
         if terms.has_older_nodes {
-            manifest.refuse_new_features()?;
+            older_nodes::refuse_new_features(&manifest)?;
             // Otherwise no node could load the modules.
             host.engine.describe(&Code::new(modules.clone(), 0)).map_err(|mut failure| {
                 failure.message += "; that needs release 0.3.0, so finish the upgrade of the cluster first";
@@ -228,6 +232,12 @@ impl Manifest {
         for (name, definition) in &deployment.manifest.kinds {
             let refused = |message: String| Failure::invalid(in_script_terms(&message)).at(definition.place.clone());
             registry.check_family(name).map_err(|error| refused(error.to_string()))?;
+            if terms.lacks_trials && needs_common_reader(&registry, name, definition) {
+                return Err(refused(format!(
+                    "the kind {name} spells a field in a new way, or names one behind a $ref; that needs release 0.4.0, so finish \
+                     the upgrade of the cluster first"
+                )));
+            }
         }
         Ok((deployment.manifest, all))
     }
@@ -238,27 +248,6 @@ impl Manifest {
             let fields = definition.access.iter().flat_map(|rule| rule.callers().fields());
             fields.filter_map(move |field| ancestor_field(kind, field))
         })
-    }
-
-    /// Refuses what the nodes of release 0.2.0 cannot read, or would ignore.
-    fn refuse_new_features(&self) -> Result<(), Failure> {
-        for (name, definition) in &self.kinds {
-            let is_new = |rule: &Rule| matches!(rule.callers(), Callers::All(_) | Callers::ClaimIn(..));
-            let feature = match definition {
-                _ if name.contains('.') => "has a parent",
-                Definition { erasing, .. } if !erasing.is_empty() => "has `erasing`",
-                Definition { presence: Some(_), .. } => "has `presence`",
-                Definition { broadcasts, .. } if !broadcasts.is_empty() => "has `broadcasts`",
-                Definition { access, .. } if access.iter().any(is_new) => {
-                    "has a rule with several conditions, or with a claim in a field"
-                }
-                _ => continue,
-            };
-            let message =
-                format!("the kind {name} {feature}, which needs cluster version 19; finish the upgrade first");
-            return Err(Failure::invalid(message).at(definition.place.clone()));
-        }
-        Ok(())
     }
 
     /// The manifest as release 0.2.0 would have computed it, for a cluster that still has such nodes.
@@ -279,7 +268,11 @@ impl Manifest {
             }
             failure
         })?;
-        Ok(Self { runtime, ..Self::read(&described)? })
+        let manifest = Self { runtime, ..Self::read(&described)? };
+        if terms.lacks_trials && !terms.is_rollback {
+            older_nodes::refuse_new_calls(&manifest, &described, modules)?;
+        }
+        Ok(manifest)
     }
 
     fn read(described: &str) -> Result<Self, Failure> {
@@ -323,6 +316,14 @@ impl Manifest {
         }
         Ok(())
     }
+}
+
+/// True if nodes of release 0.3.0 would refuse a field in the kind's indexes, rules or shown fields.
+fn needs_common_reader(registry: &Registry, name: &str, definition: &Definition) -> bool {
+    let state = berth_types::schema::Schema::new(&definition.state);
+    let is_respelled = |field: &String| state.field(field).is_ok_and(|found| found.path.as_str() != field);
+    definition.indexes.iter().flat_map(|index| index.on.iter().chain(&index.with)).any(is_respelled)
+        || registry.get(name).and_then(|kind| kind.access()).is_some_and(|access| access.needs_common_reader())
 }
 
 impl Definition {
@@ -371,7 +372,8 @@ impl Definition {
         let mut earlier = self.shown_earlier.clone();
         earlier.retain(|version, _| *version < next_version);
         let has_readers = self.access.iter().any(|rule| matches!(rule, Rule::Read { .. }));
-        let own = has_readers.then(|| Names { state: self.shown_state.clone(), events: self.shown_events.clone() });
+        let state = self.shown_state.iter().map(|spelling| shown_path(&self.state, spelling)).collect();
+        let own = has_readers.then(|| Names { state, events: self.shown_events.clone() });
         let own = own.unwrap_or_default();
         if next_version > self.state_version && earlier.values().next_back() != Some(&own) {
             earlier.insert(self.state_version, own);
@@ -386,8 +388,11 @@ impl Definition {
         indexed.chain(self.unique.iter().map(|unique| &unique.field)).chain(members).map(String::as_str)
     }
 
-    pub(crate) fn indexes(&self) -> impl Iterator<Item = berth_types::index::Definition> {
-        self.indexes.iter().cloned().map(|Indexed { on, with }| berth_types::index::Definition { on, with })
+    /// Each with its name, if it has one.
+    pub(crate) fn indexes(&self) -> impl Iterator<Item = (Option<&str>, berth_types::index::Definition)> {
+        self.indexes.iter().map(|Indexed { name, on, with }| {
+            (name.as_deref(), berth_types::index::Definition { on: on.clone(), with: with.clone() })
+        })
     }
 
     pub(super) fn retention(&self) -> Retention {
@@ -427,7 +432,7 @@ impl Definition {
 }
 
 impl Rule {
-    fn callers(&self) -> &Callers {
+    pub(super) fn callers(&self) -> &Callers {
         let (Self::Run { who, .. } | Self::Read { who } | Self::Delete { who } | Self::Signal { who }) = self;
         who
     }

@@ -105,15 +105,14 @@ impl ScriptKind {
         let Some(paused) = ran.paused else { return self.read_decision(&function, &request, &output) };
         let strip = |command: (&str, &str), body: &str| self.newer.strip_body(&request.newer, command, body);
         let ask = self.read::<Asks>(&function, &output)?.into_ask(&strip);
+        let ask = ask.map_err(|message| self.mistake(&function, message))?;
         Err(Error::Asks(Box::new(Question { ask, waiting: Some(Waiting { request, paused }) })))
     }
 
     /// Lets a decision go on with the answer to its call.
-    pub(crate) fn resume(&self, Waiting { mut request, paused }: Waiting, json: &[u8]) -> Result<Verdict, Error> {
-        request.newer.add(self.newer.found_in([json]));
-        let text = String::from_utf8(json.to_vec());
-        let json = text.map_err(|error| Error::StateUnreadable { kind: self.name, message: error.to_string() })?;
-        let answer = Answer { json, has_newer_fields: !request.newer.is_empty() };
+    pub(crate) fn resume(&self, Waiting { mut request, paused }: Waiting, json: &Bytes) -> Result<Verdict, Error> {
+        request.newer.add(self.newer.found_in([&json[..]]));
+        let answer = Answer { json: json.clone(), has_newer_fields: !request.newer.is_empty() };
         let ran = paused.resume(&self.code, request.invocation(), answer);
         Host::spend(ran.processor_time);
         self.verdict(request, ran)
@@ -193,6 +192,9 @@ impl ScriptKind {
     /// The state as `read` returns it. It runs no script.
     pub(crate) fn json_with_defaults(&self, state: &State) -> Result<Bytes, Error> {
         let stored = self.stored(state)?;
+        if self.is_prepared(stored) {
+            return Ok(stored.json.clone());
+        }
         Ok(match self.prepared(stored)? {
             Cow::Borrowed(_) => stored.json.clone(),
             Cow::Owned(filled) => filled.into(),
@@ -459,6 +461,7 @@ fn input(command: &ScriptCommand, context: &Context<'_>, ambient: &Ambient, has_
         ambient.claims.as_json(),
         roles.join(" "),
         has_newer_fields,
+        command.is_checked,
     );
     // Texts and numbers always encode.
     format!("[{},{}", command.body, serde_json::to_string(&rest).unwrap_or_default().trim_start_matches('['))

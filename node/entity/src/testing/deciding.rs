@@ -64,6 +64,12 @@ impl Runner {
                 return self.exceed(error.to_string(), effects);
             }
             Err(Halt::Failed(error) | Halt::Unmigrated(error)) => return Err(error.into()),
+            Err(Halt::Unindexed(key)) => {
+                let cause = "its state cannot be read, or an indexed array is too large";
+                return Err(Error::Family(format!(
+                    "a query cannot be answered, because its index omits {key}: {cause}"
+                )));
+            }
             Err(halt) => return Err(Error::Family(format!("a test cannot go on after {halt:?}"))),
         };
         let mut accepted = match verdict {
@@ -227,22 +233,14 @@ impl Runner {
             first: None,
             may_block: true,
         };
-        family::decide(deciding, &mut |key| match self.relatives.get(key) {
-            Some(relative) => Some(relative.member()),
-            None => Some(Member {
-                version: 0,
-                life: Life::Unused,
-                state: self.registry.get(key.kind())?.initial(),
-                last: LastState::Lost,
-            }),
-        })
+        family::decide(deciding, &mut &*self)
     }
 
     fn is_orphan(&self) -> bool {
         self.key.ancestors().any(|key| self.relatives.get(&key).is_none_or(|ancestor| !ancestor.exists))
     }
 
-    fn member(&self) -> Member {
+    pub(super) fn member(&self) -> Member {
         let last = self.last_state.clone().map_or(LastState::Lost, LastState::Known);
         Member { version: self.version, life: self.life(), state: self.state.clone(), last }
     }

@@ -30,6 +30,7 @@ mod regions;
 mod relatives;
 mod runner;
 mod session;
+mod source;
 mod step;
 #[cfg(test)]
 mod tests;

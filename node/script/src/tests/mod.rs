@@ -1,5 +1,6 @@
 //! Tests of scripts in the real engine, through the interfaces that nodes and `berth test` use.
 
+mod decimals;
 mod drafts;
 mod families;
 mod features;
@@ -7,9 +8,12 @@ mod globals;
 mod libraries;
 mod limits;
 mod mistakes;
+mod queries;
 mod releases;
+mod schemas;
 mod signals;
 mod values;
+mod variables;
 mod workers;
 
 use std::sync::Arc;

@@ -24,7 +24,7 @@ pub(super) fn all() -> Registry {
     Registry::new().add(Org).unwrap().add(Seat).unwrap().add(Issue).unwrap().add(Comment).unwrap().add(Counter).unwrap()
 }
 
-pub(super) struct Refusal(&'static str);
+pub(super) struct Refusal(pub(super) &'static str);
 
 impl fmt::Display for Refusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -1,7 +1,10 @@
 //! Commands that run and read relatives, rules on ancestors, and the end of a family, through worlds and scenarios.
 
+mod club;
 mod kinds;
+mod queries;
 mod rules;
+mod stored;
 
 use serde_json::{Value, json};
 
@@ -45,11 +48,39 @@ fn attempt(steps: Value, relatives: impl Fn(&EntityKey) -> bool) -> Result<Group
     let (own, ambient) = (unused(&registry, &key), Ambient::new(1));
     let deciding =
         Deciding { registry: &registry, kind, own, command: &command, context, ambient, first: None, may_block: false };
-    decide(deciding, &mut |key| {
-        let state = registry.get("org").unwrap().state_from_json(br#"{"members":[],"credits":2}"#).unwrap();
-        let org = Member { version: 5, life: Life::Exists, state, last: super::LastState::Lost };
-        relatives(key).then(|| if key.kind() == "org" { org } else { unused(&registry, key) })
-    })
+    decide(
+        deciding,
+        &mut Members(|key: &EntityKey| {
+            let state = registry.get("org").unwrap().state_from_json(br#"{"members":[],"credits":2}"#).unwrap();
+            let org = Member { version: 5, life: Life::Exists, state, last: super::LastState::Lost };
+            relatives(key).then(|| if key.kind() == "org" { org } else { unused(&registry, key) })
+        }),
+    )
+}
+
+/// A source for commands without queries.
+struct Members<F>(F);
+
+impl<F: Fn(&EntityKey) -> Option<Member>> Source for Members<F> {
+    fn member(&mut self, key: &EntityKey) -> Option<Member> {
+        self.0(key)
+    }
+
+    fn ahead(&mut self, _: &EntityKey, _: &dyn Kind) -> Result<Vec<Arc<Changed>>, Stopped> {
+        Err(Stopped)
+    }
+
+    fn rows(&mut self, _: &Scan) -> Result<Vec<crate::indexes::Row>, Stopped> {
+        Err(Stopped)
+    }
+
+    fn exist(&mut self, _: &[EntityKey]) -> Result<Vec<bool>, Stopped> {
+        Err(Stopped)
+    }
+
+    fn states(&mut self, _: &dyn Kind, _: &[(EntityKey, Version)]) -> Result<Vec<State>, Stopped> {
+        Err(Stopped)
+    }
 }
 
 fn outcome(steps: Value) -> Result<Value, String> {
@@ -118,14 +149,14 @@ fn foreign_ids_are_not_found_with_if_exists() {
     let kind = registry.get("org").unwrap();
     let command = kind.decode("spend", b"{}").unwrap();
     for id in ["bob", "other/bob", ""] {
-        let run = Some(Run { command: "take".to_owned(), body: "{}".to_owned(), if_exists: true });
-        let ask = Ask { kind: "org.seat".to_owned(), id: id.to_owned(), run };
+        let [seat, to, take, body] = ["org.seat", id, "take", "{}"].map(str::to_owned);
+        let ask = Ask::Run(Run { kind: seat, id: to, command: take, body, if_exists: true, is_tried: false });
         let first = Some(Box::new(Question { ask, waiting: None }));
         let context = Context { now: crate::testing::start(), key: &key, version: 0, principal: "" };
         let (own, ambient) = (unused(&registry, &key), Ambient::new(1));
         let deciding =
             Deciding { registry: &registry, kind, own, command: &command, context, ambient, first, may_block: false };
-        let verdict = decide(deciding, &mut |_| None).unwrap().verdict;
+        let verdict = decide(deciding, &mut Members(|_: &EntityKey| None)).unwrap().verdict;
         assert!(matches!(verdict, Verdict::Rejected(rejected) if rejected.reason == NOT_FOUND), "{id}");
     }
 }

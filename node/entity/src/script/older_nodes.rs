@@ -1,0 +1,50 @@
+//! Refuses a deployment that the nodes of an earlier release could not run, while the cluster may still have such nodes. Pure.
+
+use serde_json::Value;
+
+use super::manifest::{Callers, Rule};
+use super::{Definition, Failure, Manifest, Modules};
+
+/// Refuses what the nodes of release 0.2.0 cannot read, or would ignore.
+pub(super) fn refuse_new_features(manifest: &Manifest) -> Result<(), Failure> {
+    for (name, definition) in &manifest.kinds {
+        let is_new = |rule: &Rule| matches!(rule.callers(), Callers::All(_) | Callers::ClaimIn(..));
+        let feature = match definition {
+            _ if name.contains('.') => "has a parent",
+            Definition { erasing, .. } if !erasing.is_empty() => "has `erasing`",
+            Definition { presence: Some(_), .. } => "has `presence`",
+            Definition { broadcasts, .. } if !broadcasts.is_empty() => "has `broadcasts`",
+            Definition { access, .. } if access.iter().any(is_new) => {
+                "has a rule with several conditions, or with a claim in a field"
+            }
+            _ => continue,
+        };
+        let message = format!("the kind {name} {feature}, which needs cluster version 19; finish the upgrade first");
+        return Err(Failure::invalid(message).at(definition.place.clone()));
+    }
+    Ok(())
+}
+
+/// Refuses code that uses the members which `context` has gained since release 0.3.0. It reads only the source, so it cannot find
+/// every use. One that it misses fails its command.
+///
+/// `described` is the engine's description of the kinds, with what `js/definition.js` has found in their `decide`.
+pub(super) fn refuse_new_calls(manifest: &Manifest, described: &str, modules: &Modules) -> Result<(), Failure> {
+    let refusal = |user: String, member: &str| {
+        let advice = "that needs release 0.4.0, so finish the upgrade of the cluster first";
+        Failure::invalid(format!("{user} uses context.{member}; {advice}"))
+    };
+    for (name, kind) in serde_json::from_str::<Vec<(String, Value)>>(described).unwrap_or_default() {
+        if let Some(member) = kind["newerCall"].as_str() {
+            let place = manifest.kinds.get(&name).and_then(|kind| kind.place.clone());
+            return Err(refusal(format!("the kind {name}"), member).at(place));
+        }
+    }
+    // Unlike the other names, this one is rare enough to be searched for in helper functions too.
+    let has_try_run =
+        |source: &str| source.split(|it: char| !it.is_alphanumeric() && it != '_').any(|it| it == "tryRun");
+    match modules.iter().find(|(_, source)| has_try_run(source)) {
+        Some((path, _)) => Err(refusal(path.clone(), "tryRun")),
+        None => Ok(()),
+    }
+}
