@@ -45,7 +45,16 @@ export function sortings() {
   });
 }
 
-export const prices = () =>
-  ["USD", "EUR", "GBP", "JPY", "CAD", "CHF", "KWD"].map((currency) =>
-    [0, -0.004, 1.005, 1234567.5].toLocaleString("en-US", { style: "currency", currency }),
+const LOCALES = "en-US en-AU en-CA en-GB en-IN de es es-MX fr it ja nl pl pt sv zh".split(" ");
+const NUMBERS = [0, -0.004, 1.005, 1234, -1234567.5, NaN];
+
+export function prices() {
+  const currencies = ["USD", "EUR", "GBP", "JPY", "CAD", "CHF", "KWD", "SEK"];
+  /** @type {Intl.NumberFormatOptions[]} */
+  const styles = currencies.map((currency) => ({ style: "currency", currency }));
+  styles.push({}, { style: "percent" }, { useGrouping: true, signDisplay: "always" });
+  // run.py takes a narrow space of Node.js for an ordinary one.
+  return LOCALES.map((locale) =>
+    styles.map((style) => NUMBERS.toLocaleString(locale, style).replaceAll("\u202f", "_")),
   );
+}

@@ -5,10 +5,6 @@ import { lazily } from "berth/sealing";
 import { native, stringify } from "berth/shared";
 
 const COLLATION = ["sensitivity", "numeric", "caseFirst", "ignorePunctuation"];
-const DIGITS = ["minimumIntegerDigits", "minimumFractionDigits", "maximumFractionDigits", "useGrouping", "signDisplay"];
-/** Deployments of release 0.3.0 lack these options. */
-const STYLES = native.isUniform ? ["style", "currency", "currencyDisplay"] : [];
-const SIGN_DISPLAYS = ["auto", "always", "exceptZero", "negative", "never"];
 /** These languages have their own rules for upper and lower case. */
 const SPECIAL_CASES = /^(az|el|hy|lt|tr)(-|$)/i;
 
@@ -27,15 +23,10 @@ export function first(locales) {
 }
 
 /** Returns the options, unless one has a name that is not `known`. */
-function checked(method, options, known) {
+export function checked(method, options, known) {
   const unknown = Object.keys(options ?? {}).find((name) => options[name] !== undefined && !known.includes(name));
   if (unknown !== undefined) throw unsupported(method, `the option ${unknown}`);
   return options ?? {};
-}
-
-function checkEnglish(method, locales) {
-  const locale = first(locales);
-  if (locale !== undefined && !/^en(-US)?$/i.test(locale)) throw unsupported(method, `the locale ${locale}`);
 }
 
 export function localeCompare(text, other, locales, options) {
@@ -53,67 +44,8 @@ const changeCase = (method, plain) => (text, locales) => {
   return plain(`${text}`);
 };
 
-export function formatNumber(number, locales, options, method = "toLocaleString") {
-  checkEnglish(method, locales);
-  const given = checked(method, options, [...DIGITS, ...STYLES]);
-  const { before, gap, after, power, usual } = styleOf(method, given);
-  const { minimumFractionDigits: least = Math.min(usual[0], given.maximumFractionDigits ?? usual[0]) } = given;
-  const { maximumFractionDigits: most = Math.max(least, usual[1]) } = given;
-  if (!Number.isInteger(least) || !Number.isInteger(most) || least < 0 || most < least || most > 100) {
-    throw new RangeError("the numbers of fraction digits must be integers from 0 to 100, the minimum first");
-  }
-  const { useGrouping = true, minimumIntegerDigits: width = 1 } = given;
-  if (!Number.isInteger(width) || width < 1 || width > 21)
-    throw new RangeError("minimumIntegerDigits must be from 1 to 21");
-  if (typeof useGrouping !== "boolean") throw unsupported(method, `useGrouping: ${useGrouping}`);
-  const { signDisplay = "auto" } = given;
-  if (!SIGN_DISPLAYS.includes(signDisplay)) throw unsupported(method, `signDisplay: ${signDisplay}`);
-  if (Number.isNaN(number)) return `${signOf(number, true, signDisplay)}${before}NaN${after}`;
-  if (number === Infinity || number === -Infinity) return `${signOf(number, false, signDisplay)}${before}∞${after}`;
-  const digits = String(scaled(number < 0 ? -number : number, most + power)).padStart(most + width, "0");
-  const whole = digits.slice(0, digits.length - most);
-  const fraction = digits.slice(whole.length).replace(/0+$/, "").padEnd(least, "0");
-  const sign = signOf(number, !/[1-9]/.test(digits), signDisplay);
-  return sign + before + gap + (useGrouping ? grouped(whole) : whole) + (fraction === "" ? "" : `.${fraction}`) + after;
-}
-
-/**
- * The texts around a number, the power of ten by which it is multiplied, and its usual range of fraction digits.
- * @type {(method: string, given: any) => { before: string, gap: string, after: string, power: number, usual: number[] }}
- */
-function styleOf(method, { style = "decimal", currency, currencyDisplay = "symbol" }) {
-  const plain = { before: "", gap: "", after: "", power: 0, usual: [0, 3] };
-  if (style === "decimal") return plain;
-  if (style === "percent") return { ...plain, after: "%", power: 2, usual: [0, 0] };
-  if (style !== "currency") throw unsupported(method, `style: ${style}`);
-  if (currencyDisplay !== "symbol" && currencyDisplay !== "code") {
-    throw unsupported(method, `currencyDisplay: ${currencyDisplay}`);
-  }
-  const { symbol, gap, digits } = lazily("berth/currencies").currencyOf(currency, currencyDisplay === "code");
-  return { ...plain, before: symbol, gap, usual: [digits, digits] };
-}
-
-/** @type {(number: number | bigint, isZero: boolean, display: string) => string} `isZero` is about the rounded number. */
-function signOf(number, isZero, display) {
-  if (display === "never" || (isZero && (display === "exceptZero" || display === "negative"))) return "";
-  if (number < 0 || Object.is(number, -0)) return "-";
-  return display === "always" || display === "exceptZero" ? "+" : "";
-}
-
-/** Multiplies by 10 ** places and rounds. As in browsers, that applies to the decimal form: 1.0005 becomes 1.001. */
-function scaled(number, places) {
-  if (typeof number === "bigint") return number * 10n ** BigInt(places);
-  const [mantissa, exponent] = number.toExponential().split("e");
-  const digits = mantissa.replace(".", "");
-  const shift = Number(exponent) - (digits.length - 1) + places;
-  const unit = 10n ** BigInt(Math.abs(shift));
-  return shift >= 0 ? BigInt(digits) * unit : (BigInt(digits) + unit / 2n) / unit;
-}
-
-function grouped(whole) {
-  const head = whole.length % 3 || 3;
-  return whole.slice(0, head) + whole.slice(head).replace(/.../g, ",$&");
-}
+export const formatNumber = (number, locales, options, method = "toLocaleString") =>
+  lazily("berth/numbers").format(number, locales, options, method);
 
 const formatDate =
   (method, shown) =>
