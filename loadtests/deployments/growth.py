@@ -53,15 +53,15 @@ kind({
   },
   evolve: { cleared: () => ({ rows: [] }), added: (list, added) => ({ ...list, rows: [...list.rows, added] }) },
 });
-for (let n = 0; n < 100; n++) {
+for (let n = 0; n < OTHER_KINDS; n++) {
   kind({ name: `other-${n}`, state: row, initial: { number: 0, title: "" }, commands: {}, events: {}, decide: {}, evolve: {} });
 }
 """
-SHOPS = {"small": 100, "large": 5000}
+SHOPS = {"small": 100, "large": 20_000}
 
 
-def prepare(cluster: Cluster) -> None:
-    upload(cluster, {"shop.js": SOURCE})
+def prepare(cluster: Cluster, other_kinds: int) -> None:
+    upload(cluster, {"shop.js": SOURCE.replace("OTHER_KINDS", str(other_kinds))})
     for shop, members in SHOPS.items():
         cluster.command("shop", shop, "open", {"count": members})
 
@@ -88,19 +88,22 @@ def main() -> None:
     options = parser.parse_args()
 
     with Cluster(Shape(options.programs, nodes=1, shards=1, node_settings=SETTINGS)) as cluster:
-        prepare(cluster)
+        prepare(cluster, other_kinds=0)
+        alone = cost(cluster, options.rounds, "small", "order", 3)
+        prepare(cluster, other_kinds=250)
         cases = [("small", "order", 3), ("small", "order", 30), ("small", "order", 10), ("large", "order", 10)]
         cases += [("small", "fill", 200), ("small", "fill", 800)]
         few, many, small, large, short, long = (cost(cluster, options.rounds, *case) for case in cases)
     development = SETTINGS | {"BERTH_SCRIPTS__DEVELOPMENT": "true"}
     with Cluster(Shape(options.programs, nodes=1, shards=1, node_settings=development)) as cluster:
-        prepare(cluster)
+        prepare(cluster, other_kinds=250)
         checked = cost(cluster, options.rounds, "small", "order", 3)
 
     # Each of the 800 events copies the list, so the script's own work is 16 times that of 200.
     lines = [
         ("30 relatives against 3", many, few, 10),
-        ("reading 5,000 members against 100", large, small, 2),
+        ("reading 20,000 members against 100", large, small, 1.5),
+        ("252 kinds against 2", few, alone, 1.5),
         ("800 events against 200", long, short, 10),
         ("development against production", checked, few, 10),
     ]

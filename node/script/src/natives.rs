@@ -3,11 +3,13 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use rquickjs::{Ctx, Exception, Function, IntoJs, Object, Value};
 use rustix::time::ClockId;
 
 use berth_node_entity::ambient::random_value;
+use berth_node_entity::script::outline::Outline;
 use berth_node_entity::script::{Answer, Invocation, Ran};
 use berth_node_entity::{Cron, Timestamp};
 
@@ -31,6 +33,11 @@ pub(crate) trait Outside: Send + Sync {
     /// Waits for the answer to the call of `run` or `read` that is the output of `question`. `None` ends the decision.
     fn ask(&self, _question: Ran, _nested: Nested<'_>) -> Option<Answer> {
         None
+    }
+
+    /// The outline of an answer, if that is large.
+    fn outline(&self, answer: &Bytes) -> Option<Arc<Outline>> {
+        Outline::new(answer.clone()).map(Arc::new)
     }
 
     /// Limit on the stack of scripts. This default suits a thread that was not made for them.

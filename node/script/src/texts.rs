@@ -16,11 +16,11 @@ const TINY_BYTES: usize = 32;
 /// Returns a string, or for a large state the object that `js/drafts.js` calls `Text`.
 pub(crate) fn state<'js>(ctx: &Ctx<'js>, json: &str) -> Result<Value<'js>> {
     let outline = (json.len() >= LARGE_BYTES).then(|| Outline::new(json.to_owned().into())).flatten();
-    outline.map_or_else(|| json.into_js(ctx), |outline| text(ctx, outline))
+    outline.map_or_else(|| json.into_js(ctx), |outline| text(ctx, Arc::new(outline)))
 }
 
-fn text<'js>(ctx: &Ctx<'js>, outline: Outline) -> Result<Value<'js>> {
-    let (text, outline) = (Object::new(ctx.clone())?, Arc::new(outline));
+pub(crate) fn text<'js>(ctx: &Ctx<'js>, outline: Arc<Outline>) -> Result<Value<'js>> {
+    let text = Object::new(ctx.clone())?;
     text.set("bytes", outline.json().len())?;
     text.set("isArray", outline.json().starts_with(b"["))?;
 

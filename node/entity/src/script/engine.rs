@@ -3,6 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::{Failure, Modules};
@@ -50,7 +51,9 @@ pub trait Paused: fmt::Debug + Send + Sync {
 /// The result of `run` or `read`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Answer {
-    pub json: String,
+    /// For `read`, it shares the bytes of the state, by which an engine can tell that it has had them before.
+    #[serde(with = "as_text")]
+    pub json: Bytes,
     /// True if the decision has now seen fields of a deployment that was rolled back.
     pub has_newer_fields: bool,
 }
@@ -114,6 +117,8 @@ pub enum Function {
     Migrate,
     /// Takes the pair of an event's type and data. Returns the state after it, as a [patch](super::patch).
     Replay,
+    /// Takes the time in milliseconds. Returns the refinements that the state breaks, as pairs of a JSON Pointer and a message.
+    Refine,
 }
 
 /// How long a script is expected to run.
@@ -194,5 +199,18 @@ impl Ran {
     /// The result of a script that has not run.
     pub fn failed(failure: Failure) -> Self {
         Self::new(Err(failure), Duration::ZERO)
+    }
+}
+
+mod as_text {
+    use bytes::Bytes;
+    use serde::{Deserialize, Deserializer, Serializer, ser};
+
+    pub(super) fn serialize<S: Serializer>(json: &Bytes, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(std::str::from_utf8(json).map_err(ser::Error::custom)?)
+    }
+
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Bytes, D::Error> {
+        String::deserialize(deserializer).map(Bytes::from)
     }
 }

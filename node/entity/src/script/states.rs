@@ -125,7 +125,7 @@ impl ScriptKind {
     /// The state as a script gets it: with the defaults of fields that are newer than it.
     pub(super) fn prepared<'a>(&self, stored: &'a Stored) -> Result<Cow<'a, str>, Error> {
         let json = self.text_of(stored)?;
-        if stored.checked_by == Some(self.mark()) && self.definition.lineage.wider.is_empty() {
+        if self.is_prepared(stored) {
             return Ok(Cow::Borrowed(json));
         }
         let json = match self.defaults.get(&stored.version) {
@@ -142,6 +142,13 @@ impl ScriptKind {
             return Err(self.mistake("state", format!("it was stored under another schema, and {cause}. {advice}")));
         }
         Ok(json)
+    }
+
+    /// True if a script can get the state as it is. That takes no look at its text.
+    pub(super) fn is_prepared(&self, stored: &Stored) -> bool {
+        let lineage = &self.definition.lineage;
+        let is_own = stored.checked_by == Some(self.mark()) && lineage.wider.is_empty();
+        is_own || !(lineage.may_misfit || self.defaults.contains_key(&stored.version))
     }
 
     /// The state, unless it is of another version than the script expects.

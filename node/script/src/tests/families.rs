@@ -113,6 +113,21 @@ fn a_large_relative_reads_like_a_small_one() {
 }
 
 #[test]
+fn a_large_relative_is_read_anew_after_each_change() {
+    let decide = "(_, { n }, { run, read }) => { const first = read('a', 'x').n; read('a', 'x').n.length = 0; \
+        if (n) run({ kind: 'a', id: 'x', command: 'go', body: { n } }); return { reply: [first[0], read('a', 'x').n[0]] }; }";
+    let source =
+        family(decide, "").replace("set(a.n + n)", "set(Array(20_000).fill(n))").replace("[a.n + n, principal]", "0");
+    let host = crate::host(Options { workers: 1, is_development: true, ..PATIENT });
+    let mut session = Session::new(load(&host, modules(&source)).unwrap(), "a.b", "x/1").unwrap();
+    let json = json!({ "n": vec![1; 20_000] }).to_string();
+    session.step(json!({ "step": "given-relative", "entity": "a/x", "json": json })).unwrap();
+    for (n, reply) in [(0, [1, 1]), (0, [1, 1]), (2, [1, 2]), (3, [2, 3]), (0, [3, 3])] {
+        assert_eq!(go(&mut session, json!({ "n": n })).unwrap()["reply"], json!(reply));
+    }
+}
+
+#[test]
 fn a_rejection_of_a_relative_cannot_be_caught() {
     for host in [crate::host(PATIENT), crate::simulated_host(PATIENT)] {
         let mut session = nesting(&host);

@@ -79,7 +79,7 @@ fn a_decision_outlives_the_worker_in_which_it_waits() {
             3 => drop(pool.invoke(&Code::new(modules(""), RUNTIME), &[invocation], Pace::Quick)),
             _ => assert_eq!(run(&pool, &["7"]), [Ok(json!(7))]),
         }
-        let answer = Answer { json: number.to_string(), has_newer_fields: false };
+        let answer = Answer { json: number.to_string().into(), has_newer_fields: false };
         ran = ran.paused.unwrap().resume(&code(), invocation, answer);
     }
     assert!(ran.paused.is_none() && ran.output.unwrap().contains("[1,2,3]"));

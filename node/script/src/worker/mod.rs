@@ -3,6 +3,7 @@
 //! A worker has no state that must survive. It gets no settings, secrets or open files, but it is no sandbox: it runs as the
 //! node's user.
 
+mod kept;
 mod node;
 mod serving;
 mod watchdog;
@@ -29,6 +30,7 @@ use crate::calls::Exchange;
 use crate::failures::too_long;
 use crate::log::Log;
 use crate::natives::now;
+use kept::Kept;
 use wire::{Reply, Request};
 
 /// A process that has this environment variable becomes a worker before its `main` runs.
@@ -48,6 +50,7 @@ pub(crate) struct Worker {
     child: Child,
     socket: BufReader<Socket>,
     buffer: Vec<u8>,
+    kept: Kept,
     time_max: Duration,
     /// The processor time that is in `books`.
     booked: Duration,
@@ -92,8 +95,8 @@ impl Worker {
         let (child, socket) = spawn().map_err(|error| failed(&error))?;
         books.workers.fetch_add(1, Ordering::Relaxed);
         let (socket, time_max) = (BufReader::with_capacity(32 * 1024, Socket(socket)), options.time_max);
-        let mut worker =
-            Self { child, socket, buffer: Vec::new(), time_max, booked: Duration::ZERO, is_usable: true, books };
+        let (buffer, kept) = Default::default();
+        let mut worker = Self { child, socket, buffer, kept, time_max, booked: Duration::ZERO, is_usable: true, books };
         worker.ask(&Request::Begin(options), None, &[], &mut Vec::new()).map_err(|death| failed(&death))?;
         Ok(worker)
     }
@@ -133,7 +136,8 @@ impl Worker {
         running: &[Invocation<'_>],
         results: &mut Vec<Ran>,
     ) -> Result<Stop, Death> {
-        self.ask(&Request::Resume(answer.map(Cow::Borrowed)), None, running, results)
+        let sent = answer.map(|answer| self.kept.send(answer));
+        self.ask(&Request::Resume(sent), None, running, results)
     }
 
     pub(crate) fn run_program(&mut self, code: &Code, entry: &str, host: ProgramHost<'_>) -> Result<(), Failure> {

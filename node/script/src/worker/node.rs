@@ -7,10 +7,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use bytes::Bytes;
 use parking_lot::Mutex;
 
+use berth_node_entity::script::outline::Outline;
 use berth_node_entity::script::{Answer, Ran};
 
+use super::kept::Kept;
 use super::serving::STACK_BYTES;
 use super::watchdog::Watchdog;
 use super::wire::{self, Reply, Request};
@@ -20,13 +23,14 @@ use crate::natives::{Nested, Outside};
 pub(super) struct Node {
     pub(super) watchdog: Arc<Watchdog>,
     requests: Mutex<BufReader<UnixStream>>,
+    kept: Mutex<Kept>,
     has_paused: AtomicBool,
 }
 
 impl Node {
     pub(super) fn new(socket: UnixStream, watchdog: Arc<Watchdog>) -> Self {
         let requests = Mutex::new(BufReader::with_capacity(32 * 1024, socket));
-        Self { watchdog, requests, has_paused: AtomicBool::new(false) }
+        Self { watchdog, requests, kept: Mutex::default(), has_paused: AtomicBool::new(false) }
     }
 
     pub(super) fn receive<'a>(&self, buffer: &'a mut Vec<u8>) -> io::Result<Request<'a>> {
@@ -45,7 +49,10 @@ impl Node {
         let mut buffer = Vec::new();
         loop {
             let (invocations, earlier) = match self.receive(&mut buffer)? {
-                Request::Resume(answer) => return Ok(answer.map(std::borrow::Cow::into_owned)),
+                Request::Resume(None) => return Ok(None),
+                Request::Resume(Some(sent)) => {
+                    return Ok(Some(self.kept.lock().receive(sent).ok_or(io::ErrorKind::InvalidInput)?));
+                }
                 Request::Invoke(_, invocations, earlier) => (invocations, earlier),
                 _ => return Err(io::ErrorKind::InvalidInput.into()),
             };
@@ -73,6 +80,10 @@ impl Outside for Node {
 
     fn ask(&self, question: Ran, nested: Nested<'_>) -> Option<Answer> {
         self.wait(question, nested).unwrap_or_else(|_| std::process::exit(0))
+    }
+
+    fn outline(&self, answer: &Bytes) -> Option<Arc<Outline>> {
+        self.kept.lock().outline(answer)
     }
 
     fn stack_bytes_max(&self) -> usize {

@@ -7,8 +7,9 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use berth_node_entity::script::{Answer, Code, Invocation, Options, Ran};
+use berth_node_entity::script::{Code, Invocation, Options, Ran};
 
+use super::kept::Sent;
 use crate::calls::Exchange;
 use crate::log::Line;
 
@@ -29,7 +30,7 @@ pub(super) enum Request<'a> {
     /// invocation runs on top of it, and the others are left out.
     Invoke(u128, #[serde(borrow)] Vec<Invocation<'a>>, Cow<'a, [Exchange]>),
     /// Lets the innermost paused decision go on, or ends it.
-    Resume(Option<Cow<'a, Answer>>),
+    Resume(Option<Sent<'a>>),
     /// Runs a module as a program of tests.
     Program(Cow<'a, Code>, &'a str),
     /// The result of a [`Reply::Question`].
