@@ -3,6 +3,7 @@
 
 import { copyOf } from "berth/drafts";
 import { lazily } from "berth/sealing";
+import { isFinal } from "berth/shapes";
 import { Mistake, hasLibrary, native, parse, stringify } from "berth/shared";
 
 /** @type {Map<string, any>} Those kinds, by name. */
@@ -28,12 +29,15 @@ export function noteLibraries(kind) {
 export const convertSchemas = (kind) => (noteLibraries(kind) ? standard().converted(kind) : {});
 
 /**
- * Returns the body with its defaults, and the reasons why it is invalid. Undefined if no library has a say.
- * @type {(kind: string, command: string, body: unknown) => ReturnType<typeof import("berth/standard").judge> | undefined}
+ * Returns the body with its defaults, and the reasons why it is invalid. Undefined if no library has a say. `isChecked` is true if
+ * the body is known to fit the whole JSON Schema.
+ * @type {(kind: string, command: string, body: unknown, isChecked?: boolean) => Judged | undefined}
+ * @typedef {ReturnType<typeof import("berth/standard").judge>} Judged
  */
-export function judgeBody(kind, command, body) {
+export function judgeBody(kind, command, body, isChecked = false) {
   const commands = judged.get(kind)?.commands;
-  return commands && Object.hasOwn(commands, command) ? standard().judge(commands[command], body) : undefined;
+  if (commands === undefined || !Object.hasOwn(commands, command)) return undefined;
+  return isChecked && isFinal(commands[command], body) ? undefined : standard().judge(commands[command], body);
 }
 
 /**
@@ -70,6 +74,9 @@ export function checkResults(kind, decider, { events = [], reply = null }, { bef
   const isNew = (/** @type {string[]} */ [pointer]) => !old.some(([known]) => known === pointer);
   if (all.length > old.length) refuse([...all.filter(isNew), ...all], `the state after ${last}`, kind.evolve[last]);
 }
+
+/** @type {(kind: any, state: State) => string[][]} The refinements that a stored state breaks, or the first of them. */
+export const brokenRefinements = (kind, state) => refinements().issuesOf(kind.state, copyOf(state)).slice(0, 64);
 
 /** @type {(issues: string[][], what: string, culprit: Function) => void} */
 function refuse([issue], what, culprit) {

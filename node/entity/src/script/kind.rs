@@ -11,6 +11,7 @@ use bytes::Bytes;
 use serde_json::Value;
 
 use berth_types::event::EventBody;
+use berth_types::field_path::FieldPath;
 
 use super::defaults::{self, Filled};
 use super::outline::{LARGE_BYTES, Outline};
@@ -50,6 +51,8 @@ pub struct ScriptCommand {
     pub name: &'static str,
     /// JSON.
     pub body: Arc<str>,
+    /// False if the parts of libraries' schemas were left to the script, as they are for a client.
+    pub(super) is_checked: bool,
 }
 
 /// The state of an entity.
@@ -83,6 +86,7 @@ impl ScriptKind {
         code: &Arc<Code>,
         newer: &Arc<NewerFields>,
         host: Option<&Arc<Host>>,
+        known: &crate::Registry,
     ) -> Result<Self, describe::Error> {
         let (schemas, description) = (Schemas::new(definition, code)?, schemas::description(name, definition));
         let declared = Declared {
@@ -92,7 +96,8 @@ impl ScriptKind {
         };
         let versioned =
             |access: Access| access.of_version(definition.state_version, &definition.shown_earlier, &description);
-        let access = Access::new(declared, &description)?.map(versioned).transpose()?;
+        let access = Access::with_ancestors(declared, &description, &|name| known.state_schema(name))?;
+        let access = access.map(versioned).transpose()?;
         let initial = definition.initial_json.clone().unwrap_or_else(|| definition.initial.to_string());
         let initial = Stored::new(initial.into(), definition.state_version);
         Ok(Self {
@@ -130,7 +135,7 @@ impl ScriptKind {
     /// Describes the defaults that an index has in its rows, in place of fields that stored states lack. Empty if there are none.
     pub(crate) fn defaults_in(&self, index: &berth_types::index::Definition) -> String {
         let added = self.defaults.get(&self.definition.state_version).into_iter().flatten();
-        let used = added.filter(|added| index.fields().any(|field| added.covers(field)));
+        let used = added.filter(|added| index.fields().any(|field| added.covers(&FieldPath::parse(field))));
         used.map(|added| format!(" {}={}", added.path(), added.value)).collect::<Vec<_>>().concat()
     }
 
@@ -165,7 +170,7 @@ impl ScriptKind {
         state.downcast().ok_or(Error::Foreign(self.name))
     }
 
-    fn decode_with(&self, name: &'static str, schema: &Schema, body: &[u8]) -> Result<Command, CommandError> {
+    fn decode_with(&self, name: &'static str, schema: &Schema, body: &[u8]) -> Result<ScriptCommand, CommandError> {
         let unreadable = |error: json::Error| CommandError::Invalid { detail: error.to_string(), violations: vec![] };
         let text = json::arguments(body).map_err(unreadable)?;
         let value: Value =
@@ -179,8 +184,8 @@ impl ScriptKind {
         match violations.first() {
             Some(first) => Err(CommandError::invalid(&format!("{} at '{}'", first.detail, first.pointer), violations)),
             // Of two members with one name, the script sees the last one, which is the one that was checked.
-            None if self.code.is_strict() => Ok(ScriptCommand { name, body: text.into() }.erased()),
-            None => Ok(ScriptCommand { name, body: value.to_string().into() }.erased()),
+            None if self.code.is_strict() => Ok(ScriptCommand { name, body: text.into(), is_checked: true }),
+            None => Ok(ScriptCommand { name, body: value.to_string().into(), is_checked: true }),
         }
     }
 
@@ -271,12 +276,14 @@ impl Kind for ScriptKind {
 
     fn decode(&self, command: &str, body: &[u8]) -> Result<Command, CommandError> {
         let (name, schema) = self.schemas.commands.get_key_value(command).ok_or_else(|| self.unknown_command())?;
-        self.decode_with(name, schema, body)
+        self.decode_with(name, schema, body).map(ScriptCommand::erased)
     }
 
     fn decode_request(&self, command: &str, body: &[u8]) -> Result<Command, CommandError> {
         match self.schemas.requests.get_key_value(command) {
-            Some((name, schema)) => self.decode_with(name, schema, body),
+            Some((name, schema)) => {
+                Ok(ScriptCommand { is_checked: false, ..self.decode_with(name, schema, body)? }.erased())
+            }
             None => self.decode(command, body),
         }
     }
