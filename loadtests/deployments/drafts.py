@@ -21,7 +21,7 @@ SOURCE = (Path(__file__).resolve().parents[2] / "node/script/src/tests/scrambler
 # Stands in for the module "berth" and the runtime. It prints the reply and the state of each command.
 IN_NODE = r"""
 const t = new Proxy({}, { get: () => () => ({}) });
-const write = (value) => JSON.stringify(value, (_, it) => (typeof it === "string" ? it.toWellFormed() : it));
+const write = JSON.stringify;
 function kind({ initial, decide, evolve }) {
   delete Object.prototype.__proto__;
   let state = write(initial);

@@ -38,16 +38,48 @@ kind({
   } },
   evolve: { taken: (left) => left - 1 },
 });`,
+  "desk.ts": `import { kind, reject, t } from "berth";
+const seat = t.object({ row: t.integer() });
+kind({
+  name: "desk.seat", state: seat, initial: { row: 0 }, commands: { take: seat }, events: { taken: seat },
+  indexes: [{ name: "row", on: ["@parent", "row"] }],
+  decide: { take: (_, data, { parent, query }) =>
+    query("desk.seat", "row", { where: { "@parent": parent, ...data } }).length ? reject("taken") : { events: [{ type: "taken", data }] } },
+  evolve: { taken: (_, data) => data },
+});
+export default kind({
+  name: "desk", state: t.null(), initial: null, commands: { seat: t.object({ rows: t.array(t.integer()) }) }, events: { seated: t.object({}) },
+  decide: { seat: (_, { rows }, { root, tryRun }) => ({
+    events: [{ type: "seated" }],
+    reply: rows.flatMap((row, place) => tryRun({ kind: "desk.seat", id: root + "/" + place, command: "take", body: { row } }).rejected ?? []),
+  }) },
+  evolve: { seated: () => null },
+});`,
+  "desk.test.ts": `import { scenario, test } from "berth/test";
+import desk from "./desk.ts";
+const rows = (length) => ({ rows: Array.from({ length }, (_, row) => row) });
+test("passes: queries and tried runs", () => void scenario(desk).when("seat", { rows: [1, 2, 1] }).thenReply(["taken"]).thenRelative("desk.seat/test/2", null));
+test("passes: too many entities", () => void scenario(desk).when("seat", rows(256)).thenRejected("too-large"));`,
   "clock.ts": `import { kind, t } from "berth";
 export default kind({
   name: "clock", state: t.integer(), initial: 0, commands: { set: t.object({}) }, events: { set: t.object({}) },
   decide: { set: () => ({ events: [{ type: "set" }] }) }, evolve: { set: () => Date.now() },
 });`,
+  "team.ts": `import { kind, t } from "berth";
+const [empty, member] = [{ members: [] }, t.object({ weight: t.number() })];
+export default kind({
+  name: "team", state: t.object({ members: t.array(member) }), initial: empty, commands: { open: member, join: member }, events: { open: member, join: member },
+  decide: { open: (_, data) => ({ events: [{ type: "open", data }] }), join: (_, data) => ({ events: [{ type: "join", data }] }) },
+  evolve: { open(_, data) { const team = { ...empty }; team.members.push(data); return team; }, join: (team, data) => void team.members.push(data) },
+});`,
   "shop.test.ts": `import { explore, scenario, test } from "berth/test";
+import team from "./team.ts";
 import clock from "./clock.ts";
 import shop from "./shop.ts";
 const ordered = () => scenario(shop).when("order", { items: [" tea "] });
 test("fails: the clock in evolve", () => void scenario(clock).when("set"));
+test("passes: a huge number", () => void scenario(team).when("join", { weight: 1e300 }).thenState({ members: [{ weight: 1e300 }] }));
+test("fails: a changed initial state", () => void scenario(team).when("open", { weight: 1 }));
 test("passes: relatives", () => void ordered().thenReply([[0], [0]]).thenRelative("shop.shelf/test/tea", 0));
 test("passes: a relative's rejection", () => void ordered().when("order", { items: ["cup", "tea"] }).thenRejected("sold-out").thenState({ orders: 1 }));
 test("passes: an invalid body", () => void scenario(shop).when("order", { items: [1] }).thenInvalid("/items/0"));
@@ -90,7 +122,7 @@ test("the same files get the verdicts of berth test, and have coverage", () => {
   const { stdout, stderr } = vitest(".test.ts", "--reporter=json", "--outputFile=report.json", ...coverage);
   const results = read("report.json").testResults.flatMap((file) => file.assertionResults);
   const own = run("berth", "test", "kinds").stdout;
-  assert.equal(results.length, 11, stdout + stderr + JSON.stringify(read("report.json")));
+  assert.equal(results.length, 15, stdout + stderr + JSON.stringify(read("report.json")));
   for (const { title, status, failureMessages } of results) {
     const mustFail = title.startsWith("fails");
     assert.equal(status, mustFail ? "failed" : "passed", `${title}: ${failureMessages}`);
@@ -98,6 +130,7 @@ test("the same files get the verdicts of berth test, and have coverage", () => {
   }
   const failure = (title) => results.find((result) => result.title.includes(title)).failureMessages[0];
   assert.match(failure("an exception"), /shop\.ts:12:\d+: .*TypeError/);
+  assert.match(failure("a changed initial"), /structuredClone/);
   assert.match(failure("the clock"), /the result depends on the clock/);
   assert.ok(own.includes(/actual: \[0,32400000,0\.\d+,0\]/.exec(failure("time and chance"))[0]), own);
 

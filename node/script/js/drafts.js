@@ -5,7 +5,7 @@
 // draft: it moves its members into the proxy's target and drops its traps, so it is then an ordinary array or object. The new state
 // is written as a patch (node/entity/src/script/patch.rs), in which all that is untouched is a reference to the text.
 
-import { DEPTH_MAX, checksKeys, native, parse, stringify, wellFormed, write, writePlain } from "berth/shared";
+import { DEPTH_MAX, checksKeys, native, parse, stringify, watcher, wellFormed, write, writePlain } from "berth/shared";
 
 /**
  * @typedef {object} Text
@@ -406,9 +406,11 @@ function patchOf(patching, value, depth, path) {
   if (depth > DEPTH_MAX) throw UNFIT;
   if (draft?.text === text && !draft.isOpen) return patchOfEntries(patching, draft, depth, path);
   if (draft !== undefined) value = open(draft);
+  if (typeof value === "string" && !value.isWellFormed() && checksKeys()) throw UNFIT;
   const plain = typeof value === "string" ? stringify(value) : writePlain(value, depth);
   if (plain !== undefined) return plain;
   if (!isContainer(value)) throw UNFIT;
+  watcher?.(value);
   const parts = [];
   if (isArray(value)) {
     if (checksKeys() && native.countKeys(value) !== value.length) throw UNFIT;

@@ -14,6 +14,7 @@ const { MAX_SAFE_INTEGER } = Number;
 
 /** Deeper values are refused, so a cycle is too. */
 export const DEPTH_MAX = 100;
+const CUTTING = "cut texts with Array.from(text), or call toWellFormed() on the part";
 
 export class Rejection {
   constructor(code, detail) {
@@ -54,17 +55,26 @@ export function warn(place, text) {
   given.add(line);
 }
 
+/** @type {((object: object) => void) | null} Sees each array and object that is written. */
+export let watcher = null;
+
+/** @type {(watch: (object: object) => void) => void} */
+export function setWatcher(watch) {
+  watcher = watch;
+}
+
 /**
  * The JSON of a value at this depth, in one native pass. Undefined if it has anything but plain data, such as a draft.
- * @type {(value: unknown, depth?: number) => string | undefined}
+ * @type {(value: unknown, depth?: number, watch?: typeof watcher) => string | undefined}
  */
-export const writePlain = (value, depth = 0) => native.write?.(value, depth, plainObject, plainArray);
+export const writePlain = (value, depth = 0, watch = watcher) =>
+  native.write?.(value, depth, plainObject, plainArray, watch);
 
 let isDeciding = false;
 
 /**
- * Says whether the innermost call is a decision, and returns the earlier value. Only a decision is refused for keys that would be
- * lost, because a replay must take all that was once stored.
+ * Says whether the innermost call is a decision, and returns the earlier value. Only a decision is refused for keys and texts
+ * that JSON would change, because a replay must take all that was once stored.
  * @type {(decides: boolean) => boolean}
  */
 export function setDeciding(decides) {
@@ -80,7 +90,7 @@ export function write(value, what, culprit, isState = false) {
   const plain = writePlain(value);
   if (plain !== undefined) return plain;
   // The node knows which schemas take a number beyond 2^53.
-  const rules = { refusesNames: isState && checksKeys(), allowsDoubles: native.isUniform, hasDoubles: false };
+  const rules = { isExact: isState && checksKeys(), allowsDoubles: native.isUniform, hasDoubles: false };
   const problem = problemIn(value, 0, rules);
   if (problem !== null) throw mistakeOf(problem, what, culprit);
   return wellFormed(stringify(value, rules.hasDoubles ? exactly : undefined));
@@ -124,6 +134,9 @@ export function wellFormed(json) {
 /** It builds nothing unless there is a problem. */
 function problemIn(value, depth, rules) {
   const type = typeof value;
+  if (type === "string" && rules.isExact && !value.isWellFormed()) {
+    return { path: [], found: `a text with half of an emoji; ${CUTTING}` };
+  }
   if (type === "string" || type === "boolean" || value === null) return null;
   if (type === "number") {
     if (value <= MAX_SAFE_INTEGER && value >= -MAX_SAFE_INTEGER) return null;
@@ -134,13 +147,14 @@ function problemIn(value, depth, rules) {
   if (type !== "object")
     return { path: [], found: `${type === "undefined" ? type : `a ${type}`}, which JSON cannot hold` };
   if (depth > DEPTH_MAX) return { path: [], found: `a cycle, or more than ${DEPTH_MAX} levels` };
+  watcher?.(value);
   if (isArray(value)) {
     for (let place = 0; place < value.length; place++) {
       const problem = problemIn(value[place], depth + 1, rules);
       if (problem !== null) return within(place, problem);
     }
     // The result of a regular expression has names that nobody means to store.
-    const name = rules.refusesNames && !("input" in value) ? Object.keys(value)[value.length] : undefined;
+    const name = rules.isExact && !("input" in value) ? Object.keys(value)[value.length] : undefined;
     return name === undefined
       ? null
       : { path: [], found: `an array with the key ${stringify(name)}, which JSON cannot hold; use an object` };
@@ -156,10 +170,7 @@ function problemIn(value, depth, rules) {
     const member = value[name];
     if (member === undefined) continue;
     if (!name.isWellFormed() && checksKeys()) {
-      return {
-        path: [],
-        found: "an object with half of an emoji in a key; cut texts with Array.from(text), or use toWellFormed()",
-      };
+      return { path: [], found: `an object with half of an emoji in a key; ${CUTTING}` };
     }
     const problem = problemIn(member, depth + 1, rules);
     if (problem !== null) return within(name, problem);

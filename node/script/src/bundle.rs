@@ -31,6 +31,11 @@ impl Bundle {
         result
     }
 
+    /// The parts of the bundle's text that come from the user's own files.
+    pub(crate) fn own_parts<'a>(&self, text: &'a str) -> Vec<&'a str> {
+        self.origins.own_parts(text.len()).into_iter().filter_map(|part| text.get(part)).collect()
+    }
+
     fn at(&self, line: u32, column: u32) -> Option<Origin<'_>> {
         self.origins.at(self.lines.get(line.checked_sub(1)? as usize)?.saturating_add(column.saturating_sub(1)))
     }

@@ -7,12 +7,14 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use rquickjs::convert::List;
+use rquickjs::function::Constructor;
 use rquickjs::{Ctx, Function, IntoJs, Object, Value};
 use serde::{Deserialize, Serialize};
 
 use berth_node_entity::script::{self, Answer, Cause, Failure, Invocation, Ran};
 
-use crate::failures::{caught, too_long};
+use crate::failures::{caught, out_of_memory, too_long};
+use crate::machine::MEMORY_BYTES_MAX;
 use crate::modules::Sources;
 use crate::natives::{Outside, Running, Shared, States};
 use crate::witness::{Witness, is_alike};
@@ -103,6 +105,10 @@ impl Calls {
             let again = self.call(ctx, invocation, asking, States::Copies, time_max);
             (output, processor_time) = (again.output, processor_time + again.processor_time);
         }
+        // zod, for one, catches the error of a full heap, and fails in another way. The node then tries a fresh worker.
+        if output.as_ref().is_err_and(|failure| !is_limit(failure)) && !has_room(ctx) {
+            output = Err(out_of_memory());
+        }
         let asking = take(&mut self.shared.lock().asking);
         if output.is_ok() && (asking.end == Some(End::Diverged) || asking.is_catching_up()) {
             output = Err(Failure::invalid(OTHER));
@@ -170,7 +176,11 @@ impl Calls {
         }
         let answer = self.shared.lock().asking.take().cloned();
         let Some(Answer { json, has_newer_fields }) = answer else { return Ok(Value::new_undefined(ctx.clone())) };
-        let text = if wants_draft { self.shared.state(ctx, &json)? } else { json.into_js(ctx)? };
+        let gets_draft = wants_draft && self.shared.lock().states == States::Drafts;
+        let text = match gets_draft.then(|| self.outside.outline(&json)).flatten() {
+            Some(outline) => crate::texts::text(ctx, outline)?,
+            None => std::str::from_utf8(&json)?.into_js(ctx)?,
+        };
         List((text, has_newer_fields)).into_js(ctx)
     }
 
@@ -201,6 +211,13 @@ pub(crate) fn is_spent(ran: &Ran) -> bool {
 
 fn is_limit(failure: &Failure) -> bool {
     matches!(failure.cause, Cause::Time | Cause::Memory)
+}
+
+/// True if at least half of a command's memory is free. Asking QuickJS would walk its heap, but an untouched buffer costs little.
+pub(crate) fn has_room(ctx: &Ctx<'_>) -> bool {
+    let buffers = ctx.globals().get::<_, Constructor<'_>>("ArrayBuffer");
+    let probe = buffers.and_then(|buffers| buffers.construct::<_, Value<'_>>((MEMORY_BYTES_MAX / 2,)));
+    probe.map_err(|_| drop(ctx.catch())).is_ok()
 }
 
 /// Removes the globals that a call has added. False if it has left something behind that the next call might notice.

@@ -96,6 +96,6 @@ pub(crate) fn of_loading(failure: Failure, taken_bytes: usize) -> Failure {
     Failure { cause: Cause::Memory, message, ..failure }
 }
 
-fn out_of_memory() -> Failure {
+pub(crate) fn out_of_memory() -> Failure {
     Failure::new(Cause::Memory, format!("it needs more than {} MiB of memory", MEMORY_BYTES_MAX >> 20))
 }

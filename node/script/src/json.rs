@@ -15,6 +15,8 @@ struct Writer<'js> {
     /// The prototypes of plain objects and of arrays.
     object: Object<'js>,
     array: Object<'js>,
+    /// Gets each array and object.
+    watcher: Option<Function<'js>>,
     json: Vec<u8>,
 }
 
@@ -24,8 +26,14 @@ pub(crate) fn install<'js>(ctx: &Ctx<'js>, native: &Object<'js>) -> Result<()> {
 }
 
 /// `depth` is that of the value in the whole text.
-fn write<'js>(value: Value<'js>, depth: usize, object: Object<'js>, array: Object<'js>) -> Result<Option<String>> {
-    let mut writer = Writer { object, array, json: Vec::with_capacity(256) };
+fn write<'js>(
+    value: Value<'js>,
+    depth: usize,
+    object: Object<'js>,
+    array: Object<'js>,
+    watcher: Option<Function<'js>>,
+) -> Result<Option<String>> {
+    let mut writer = Writer { object, array, watcher, json: Vec::with_capacity(256) };
     Ok(if writer.value(&value, depth)? { String::from_utf8(writer.json).ok() } else { None })
 }
 
@@ -35,6 +43,9 @@ impl<'js> Writer<'js> {
         if let Some(object) = value.as_object() {
             if depth > DEPTH_MAX || value.is_proxy() || object.contains_key(PredefinedAtom::ToJSON)? {
                 return Ok(false);
+            }
+            if let Some(watcher) = &self.watcher {
+                watcher.call::<_, ()>((object.clone(),))?;
             }
             return match object.get_prototype() {
                 Some(prototype) if value.is_array() => Ok(prototype == self.array && self.items(object, depth)?),

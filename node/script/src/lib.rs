@@ -22,6 +22,7 @@ mod simulated;
 #[cfg(test)]
 mod tests;
 mod texts;
+mod variables;
 mod web;
 mod witness;
 mod worker;

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -12,12 +13,14 @@ use berth_node_entity::script::{Cause, Code, Failure, Invocation, Ran};
 
 use crate::calls::{self, Asking, Calls};
 use crate::failures::{caught, of_loading};
-use crate::modules::{ENTRY, Sources};
+use crate::modules::{Declaring, ENTRY, Sources};
 use crate::natives::{self, Outside, Setting, Shared};
 use crate::witness::Witness;
 
 /// Evaluating all modules may take this many times as long as a call.
 const LOAD_FACTOR: u32 = 10;
+/// After this many calls, a runtime is replaced if their leftovers fill half of its heap.
+const CALLS_PER_PROBE: u32 = 16;
 pub(crate) const MEMORY_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// All of standard JavaScript but `performance` and `WeakRef`, which show the clock and the garbage collector.
@@ -26,6 +29,7 @@ type Intrinsics = (Date, Eval, RegExpCompiler, RegExp, Json, Proxy, MapSet, Type
 pub(crate) struct Machine {
     context: Context,
     calls: Calls,
+    finished_calls: AtomicU32,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -45,7 +49,7 @@ impl Machine {
         outside: Arc<dyn Outside>,
         witness: Option<Arc<Mutex<Witness>>>,
     ) -> Result<Self, Failure> {
-        let sources = Sources::new(&code.modules);
+        let sources = Sources::of(code);
         let failed = |error| Failure::new(Cause::Busy, format!("cannot create a runtime: {error}"));
         let (runtime, shared) = (Runtime::new().map_err(failed)?, Shared::default());
         runtime.set_memory_limit(MEMORY_BYTES_MAX);
@@ -58,12 +62,16 @@ impl Machine {
         let setting = Setting { sources: sources.clone(), purpose, is_strict, is_uniform, outside: outside.clone() };
         let calls = Calls { sources, shared, outside, witness };
         context.with(|ctx| calls.install(&ctx, &natives::install(&ctx, &calls.shared, setting)?)).map_err(failed)?;
-        Ok(Self { context, calls })
+        Ok(Self { context, calls, finished_calls: AtomicU32::new(0) })
     }
 
     /// Loads modules that a deployment has checked and described, without doing either again, and without output.
     pub(crate) fn load_quietly(&self, code: &Code, time_max: Duration) -> Result<(), Failure> {
         self.calls.shared.lock().is_muted = true;
+        // Not for a description, where a further statement would change the message about an unfinished module.
+        if code.is_uniform() {
+            self.context.runtime().set_loader(self.calls.sources.clone(), Declaring(self.calls.sources.clone()));
+        }
         self.within(time_max, |ctx| ctx.globals().get::<_, Object<'_>>("berthNative")?.set("skipsDescription", true))?;
         self.load_all(code, time_max)
     }
@@ -121,7 +129,15 @@ impl Machine {
 
     /// False if the call with this result has left something behind that the next call might notice.
     pub(crate) fn is_clean_after(&self, ran: &Ran) -> bool {
-        !calls::is_spent(ran) && !self.has_jobs() && self.context.with(|ctx| calls::tidy(&ctx))
+        let probes = (self.finished_calls.fetch_add(1, Ordering::Relaxed) % CALLS_PER_PROBE) + 1 == CALLS_PER_PROBE;
+        let is_tidy = |ctx: Ctx<'_>| calls::tidy(&ctx) && (!probes || calls::has_room(&ctx));
+        !calls::is_spent(ran) && !self.has_jobs() && self.context.with(is_tidy)
+    }
+
+    /// True if no call has changed a variable of the user's own modules. Only development knows that.
+    pub(crate) fn is_fresh(&self) -> bool {
+        let ask = |ctx: Ctx<'_>| ctx.globals().get::<_, Function<'_>>("__isFresh")?.call(());
+        self.context.with(ask).unwrap_or(false)
     }
 
     /// True if a script has left work for later, which never comes.

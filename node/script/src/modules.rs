@@ -5,18 +5,19 @@ use std::sync::Arc;
 use rquickjs::loader::{ImportAttributes, Loader, Resolver};
 use rquickjs::{Ctx, Error, Exception, Module, Object};
 
-use berth_node_entity::script::{Modules, Origins, Place};
+use berth_node_entity::script::{Code, Modules, Origins, Place};
 
 use crate::bundle::Bundle;
 use crate::failures::place_in;
+use crate::variables;
 
-const BUILT_IN: [(&str, &str); 25] = [
+const BUILT_IN: &[(&str, &str)] = &[
     ("berth", include_str!("../js/berth.js")),
     ("berth/advice", include_str!("../js/advice.js")),
     ("berth/cloning", include_str!("../js/cloning.js")),
     ("berth/console", include_str!("../js/console.js")),
-    ("berth/currencies", include_str!("../js/currencies.js")),
     ("berth/dates", include_str!("../js/dates.js")),
+    ("berth/decimal", include_str!("../js/decimal.js")),
     ("berth/definition", include_str!("../js/definition.js")),
     ("berth/drafts", include_str!("../js/drafts.js")),
     ("berth/encoding", include_str!("../js/encoding.js")),
@@ -25,21 +26,27 @@ const BUILT_IN: [(&str, &str); 25] = [
     ("berth/intl", include_str!("../js/intl.js")),
     ("berth/judging", include_str!("../js/judging.js")),
     ("berth/locale", include_str!("../js/locale.js")),
+    ("berth/numbers", include_str!("../js/numbers.js")),
     ("berth/parsing", include_str!("../js/parsing.js")),
     ("berth/refinements", include_str!("../js/refinements.js")),
     ("berth/regions", include_str!("../js/regions.js")),
     ("berth/runtime", include_str!("../js/runtime.js")),
     ("berth/sealing", include_str!("../js/sealing.js")),
+    ("berth/shapes", include_str!("../js/shapes.js")),
     ("berth/shared", include_str!("../js/shared.js")),
     ("berth/sorting", include_str!("../js/sorting.js")),
     ("berth/spellings", include_str!("../js/spellings.js")),
     ("berth/standard", include_str!("../js/standard.js")),
     ("berth/url", include_str!("../js/url.js")),
+    ("berth/variables", include_str!("../js/variables.js")),
     ("berth/web", include_str!("../js/web.js")),
 ];
 
 /// The name of the module that imports all others.
 pub(crate) const ENTRY: &str = "berth/entry";
+
+/// The statement of the module "berth" that release 0.3.0 lacks.
+const NEWER_EXPORTS: &str = r#"export { decimal } from "berth/decimal";"#;
 
 const NEEDS_ESBUILD: &str = "run `npm install --save-dev esbuild` in the project";
 
@@ -47,11 +54,25 @@ const NEEDS_ESBUILD: &str = "run `npm install --save-dev esbuild` in the project
 #[derive(Clone)]
 pub(crate) struct Sources(Arc<Modules>, Option<Arc<Bundle>>);
 
+/// Loads the user's modules with a last statement that [declares their variables](variables).
+pub(crate) struct Declaring(pub(crate) Sources);
+
 impl Sources {
     pub(crate) fn new(modules: &Modules) -> Self {
         let mut all = modules.clone();
         all.extend(BUILT_IN.iter().map(|(name, source)| ((*name).to_owned(), (*source).to_owned())));
         Self(Arc::new(all), Bundle::of(modules).map(Arc::new))
+    }
+
+    /// Code that keeps the rules of release 0.3.0 may also run on nodes of that release, so it cannot import what those lack.
+    pub(crate) fn of(code: &Code) -> Self {
+        let mut sources = Self::new(&code.modules);
+        if !code.is_uniform()
+            && let Some(berth) = Arc::make_mut(&mut sources.0).get_mut("berth")
+        {
+            *berth = berth.replace(NEWER_EXPORTS, "");
+        }
+        sources
     }
 
     /// The text, with each position in a bundle replaced by its origin.
@@ -162,6 +183,23 @@ impl Loader for Sources {
         _: Option<ImportAttributes<'js>>,
     ) -> rquickjs::Result<Module<'js>> {
         Module::declare(ctx.clone(), name, self.0.get(name).ok_or_else(|| Error::new_loading(name))?.as_str())
+    }
+}
+
+impl Loader for Declaring {
+    fn load<'js>(
+        &mut self,
+        ctx: &Ctx<'js>,
+        name: &str,
+        attributes: Option<ImportAttributes<'js>>,
+    ) -> rquickjs::Result<Module<'js>> {
+        let Sources(modules, bundle) = &self.0;
+        let Some(source) = modules.get(name).filter(|_| !is_built_in(name)) else {
+            return self.0.load(ctx, name, attributes);
+        };
+        let bundle = bundle.as_ref().filter(|_| name == Origins::BUNDLE);
+        let parts = bundle.map_or_else(|| vec![source.as_str()], |bundle| bundle.own_parts(source));
+        Module::declare(ctx.clone(), name, source.clone() + &variables::declaration(parts))
     }
 }
 

@@ -2,7 +2,8 @@
 //! lacks what other commands have left behind, and the second one sees what this command leaves.
 //!
 //! Loading takes far longer than a command. So the runtime is a fresh one only the first time that a command runs, and otherwise one
-//! that stays loaded.
+//! that stays loaded. That one is dropped once a variable of the user's own modules has changed in it, because both runtimes would
+//! then have the same leftovers, and agree.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -62,7 +63,7 @@ impl Witness {
             }
         }
         self.confirmed.insert(command);
-        if is_known {
+        if is_known && machine.is_fresh() {
             self.loaded = Some(machine);
         }
         Ok(())

@@ -2,6 +2,7 @@
 //! [`Origins`]. So errors can name the user's own files, and a node that knows nothing of this still runs the bundle. Pure.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
@@ -82,6 +83,21 @@ impl Origins {
         self.after(last?, left)
     }
 
+    /// The parts of a bundle of this length that come from the user's own files.
+    pub fn own_parts(&self, length: usize) -> Vec<Range<usize>> {
+        let (mut parts, mut offset, mut start) = (Vec::new(), 0_usize, None);
+        for &(distance, file, line, _) in &self.marks {
+            offset = offset.saturating_add(distance as usize);
+            let is_own = line > 0 || self.files.get(file as usize).is_some_and(|file| self.hashes.contains_key(file));
+            match is_own {
+                true => start = start.or(Some(offset)),
+                false => parts.extend(start.take().map(|start| start..offset)),
+            }
+        }
+        parts.extend(start.map(|start| start..length));
+        parts
+    }
+
     fn after(&self, (_, file, line, column): (u32, u32, u32, u32), distance: u32) -> Option<Origin<'_>> {
         let position = (line > 0).then(|| (line, column.saturating_add(distance)));
         Some(Origin { file: self.files.get(file as usize)?, position })
@@ -107,5 +123,6 @@ mod tests {
         let read = Origins::of(&[(Origins::BUNDLE.to_owned(), stored.to_owned())].into()).unwrap();
         assert_eq!(all.map(|(offset, _)| (offset, read.at(offset).unwrap())), all);
         assert_eq!(read.at(1), None);
+        assert_eq!(read.own_parts(30), std::slice::from_ref(&(10..30)));
     }
 }

@@ -99,6 +99,8 @@ fn large_states_are_refused_as_small_ones_are() {
         ("state.n[7].id = NaN", "n.7.id is NaN"),
         ("state.n[7].id = new Map()", "n.7.id is an instance of Map"),
         ("state.n[7] = undefined", "n.7 is undefined"),
+        ("state.n[7].text = '😀'[0]", "n.7.text is a text with half of an emoji"),
+        ("state.n.push({ id: 1, text: '😀'[1] })", "n.500.text is a text with half of an emoji"),
         ("state.n[7]['😀'[0]] = 1", "n.7 is an object with half of an emoji in a key"),
         ("state.n[-1] = state.n[0]", r#"n is an array with the key "-1""#),
         ("state.n[7].id = state", "a cycle"),

@@ -46,6 +46,19 @@ fn leftovers_in_the_heap_fail_no_command() {
 }
 
 #[test]
+fn a_caught_error_of_a_full_heap_blames_no_command() {
+    for (mebibytes, commands, instead) in [(25, 5, "throw new Error('something else')"), (1, 80, "return reject('no')")]
+    {
+        let keep = format!("calls = [calls, new Uint8Array({mebibytes} << 20)]");
+        let decide = format!("() => {{ try {{ {keep}; }} catch {{ {instead}; }} return set(1); }}");
+        let mut session = session(PATIENT, &kind_with(&decide, ""));
+        for version in 1..=commands {
+            assert_eq!(go(&mut session, json!({})).unwrap()["version"], version);
+        }
+    }
+}
+
+#[test]
 fn the_modules_have_their_own_memory() {
     let source =
         kind_with("() => set(new Uint8Array(40 << 20).length)", "") + "globalThis.table = new Uint8Array(40 << 20);";

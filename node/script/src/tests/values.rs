@@ -98,6 +98,10 @@ fn locales_work_as_in_node_or_throw() {
         ),
         ("(1234.5).toLocaleString('en', { minimumFractionDigits: 2 })", json!("1,234.50")),
         ("(999.5).toLocaleString('en', { maximumFractionDigits: 0 })", json!("1,000")),
+        (
+            "['de', 'en-IN', 'nl-NL'].map((it) => (-123456.5).toLocaleString(it, { style: 'currency', currency: 'EUR' }))",
+            json!(["-123.456,50\u{a0}€", "-€1,23,456.50", "€\u{a0}-123.456,50"]),
+        ),
         ("['b', 'Z', 'ä', 'A', 'a'].sort((a, b) => a.localeCompare(b)).join('')", json!("aAäbZ")),
         ("['b', 'Z', 'ä'].sort((a, b) => a.localeCompare(b, 'sv')).join('')", json!("bZä")),
         ("'ann'.localeCompare('Ánn', 'en', { sensitivity: 'base' })", json!(0)),
@@ -112,7 +116,7 @@ fn locales_work_as_in_node_or_throw() {
         ("new Date(0).toLocaleDateString('en-CA', { month: 'long' })", "these options with the locale en-CA"),
         ("new Intl.Locale('de').getWeekInfo()", "without a region"),
         ("[1].toLocaleString('en-US', { style: 'unit', unit: 'meter' })", "option unit"),
-        ("(1).toLocaleString('de-DE', { style: 'currency', currency: 'EUR' })", "locale de-DE"),
+        ("(1).toLocaleString('de-AT', { style: 'currency', currency: 'EUR' })", "locale de-AT, only en-US, "),
         ("'I'.toLocaleLowerCase('tr')", "locale tr"),
         ("'a'.localeCompare('b', 'en_US')", "is not a locale"),
     ] {
@@ -150,7 +154,7 @@ fn formats_are_checked_in_new_commands_only() {
 }
 
 #[test]
-fn half_an_emoji_becomes_a_replacement_character() {
+fn half_an_emoji_outside_a_state_becomes_a_replacement_character() {
     let mut session = session(
         PATIENT,
         &kind_with("(_, { n }) => n[0] === '!' ? reject('no', n.slice(0, 2)) : set(n.slice(0, -1))", ""),
@@ -261,16 +265,23 @@ fn results_have_the_bytes_of_stringify() {
 }
 
 #[test]
-fn a_key_with_half_an_emoji_fails_only_a_new_decision() {
-    let source = kind_with("(_, { n }) => set(n)", "evolve: { set: (_, { n }) => ({ n: { [n[0]]: 1 } }) }");
+fn half_an_emoji_in_a_state_fails_only_a_new_decision() {
     let host = crate::host(PATIENT);
-    let [now, earlier] = [load, load_earlier].map(|load| load(&host, modules(&source)).unwrap());
-    let add = |kinds: &Registry| go(&mut Session::new(kinds.clone(), "a", "x").unwrap(), json!({ "n": "😀" }));
-    assert!(add(&now).unwrap_err().contains("half of an emoji in a key"));
-    assert_eq!(add(&earlier).unwrap()["state"]["n"], json!({ "\u{fffd}": 1 }));
-    let event = berth_types::event::EventBody { event_type: "set".into(), data: r#"{"n":"😀"}"#.into() };
-    let kind = now.get("a").unwrap();
-    assert!(kind.script().unwrap().replay(&kind.initial(), &[event]).is_ok());
+    for (value, cause, replaced) in [
+        ("{ [n[0]]: 1 }", "n is an object with half of an emoji in a key", json!({ "\u{fffd}": 1 })),
+        ("[n, n.slice(1)]", "n.1 is a text with half of an emoji", json!(["😀", "\u{fffd}"])),
+    ] {
+        let source =
+            kind_with("(_, { n }) => set(n)", &format!("evolve: {{ set: (_, {{ n }}) => ({{ n: {value} }}) }}"));
+        let [now, earlier] = [load, load_earlier].map(|load| load(&host, modules(&source)).unwrap());
+        let add = |kinds: &Registry| go(&mut Session::new(kinds.clone(), "a", "x").unwrap(), json!({ "n": "😀" }));
+        assert!(add(&now).unwrap_err().contains(cause));
+        assert_eq!(add(&earlier).unwrap()["state"]["n"], replaced);
+        let event = berth_types::event::EventBody { event_type: "set".into(), data: r#"{"n":"😀"}"#.into() };
+        let kind = now.get("a").unwrap();
+        let replayed = kind.script().unwrap().replay(&kind.initial(), &[event]).unwrap();
+        assert_eq!(kind.state_json(&replayed).unwrap(), json!({ "n": replaced }).to_string());
+    }
 }
 
 #[test]

@@ -103,9 +103,27 @@ const native = {
   },
 };
 
+/** Node.js 20 lacks `JSON.rawJSON`. "berth/shared" gets a stand-in, and keeps it. */
+async function importShared() {
+  if ("rawJSON" in JSON) return import("berth/shared");
+  const mark = crypto.randomUUID();
+  const marked = new RegExp(`"${mark}([^"]*)"`, "g");
+  Object.assign(JSON, {
+    rawJSON: (/** @type {string} */ text) => mark + text,
+    stringify: (/** @type {[any]} */ ...all) => stringify(...all)?.replace(marked, "$1"),
+  });
+  try {
+    return await import("berth/shared");
+  } finally {
+    Reflect.deleteProperty(JSON, "rawJSON");
+    JSON.stringify = stringify;
+  }
+}
+
 Reflect.set(globalThis, "berthNative", native);
-const { Mistake, Rejection } = await import("berth/shared");
-const { define } = await import("berth/definition");
+const { Mistake, Rejection } = await importShared();
+const { define, kinds } = await import("berth/definition");
+const { noteVariables } = await import("berth/variables");
 const { noteRejection } = await import("berth/advice");
 const [plain, kept] = [valuesOf(REPLACED), valuesOf(KEPT)];
 await import("berth/runtime");
@@ -129,6 +147,7 @@ export async function ready(vitest, send, files) {
   const project = Reflect.get(globalThis, Symbol.for("berth")) ?? { kinds: [] };
   for (const definition of project.kinds) define(definition);
   globals.endLoading();
+  noteVariables(kinds);
   Object.defineProperty(Rejection, Symbol.hasInstance, { value: project.isRejection ?? (() => false) });
   project.engine = {
     noteRejection,

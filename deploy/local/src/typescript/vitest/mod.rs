@@ -26,6 +26,7 @@ macro_rules! of_workers {
 /// The built-in modules that Node.js shares with workers.
 const SHARED: &[(&str, &str)] = &of_workers!(
     "advice",
+    "decimal",
     "definition",
     "drafts",
     "family",
@@ -34,9 +35,11 @@ const SHARED: &[(&str, &str)] = &of_workers!(
     "refinements",
     "runtime",
     "sealing",
+    "shapes",
     "shared",
     "spellings",
-    "standard"
+    "standard",
+    "variables"
 );
 /// The other modules that it needs. It has its own console, locales and globals of browsers.
 const OWN: [(&str, &str); 6] = [

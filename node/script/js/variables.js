@@ -1,0 +1,147 @@
+// The module "berth/variables": notices what a command leaves in the user's own modules, where the next entity would find it.
+//
+// Comparing all variables after each command would make it depend on the size of the project, so only development does that.
+// Production compares the kind's `initial`, and those objects of the variables that turn up in a result, as they do after a shallow
+// copy. The variables of packages are left alone, because they hold caches. src/variables.rs finds the names.
+
+import { LARGE_BYTES } from "berth/drafts";
+import { Mistake, native, parse, placeOf, setWatcher, warn, writePlain } from "berth/shared";
+
+/**
+ * @typedef {{ name: string, read: () => unknown, value?: unknown, parts: object[] }} Variable `parts` are the objects in it.
+ * @typedef {{ name: string, members: unknown[] }} Original An object as the modules have left it, and the variable that has it.
+ */
+
+/** Limit on the members that are remembered. Those nearest to a variable come first. */
+const MEMBERS_MAX = 20_000;
+const COPYING = "copy it with structuredClone, because a spread shares its arrays and objects";
+const { getOwnPropertyDescriptors, getPrototypeOf, is, prototype: plainObject } = Object;
+
+/** @type {Variable[]} */
+let variables = [];
+/** @type {Map<object, Original>} */
+const originals = new Map();
+/** @type {Map<object, string | undefined>} The JSON of each kind's `initial`. */
+const initials = new Map();
+/** @type {string | null} The variable of a changed object that the running call has put into a result. */
+let leaked = null;
+let [hasLeaked, hasChanged] = [false, false];
+
+/** True if the runtime must be replaced. */
+export const isSpoiled = () => hasLeaked;
+/** True while no call has changed a variable. Only development knows that. */
+export const isFresh = () => !hasChanged;
+
+/** @type {(readers: [string, () => unknown][]) => void} Each module calls this at its end. It may name variables that it lacks. */
+export function declare(readers) {
+  for (const [name, read] of readers) if (!(name in globalThis)) variables.push({ name, read, parts: [] });
+}
+
+/** @type {(kinds: Map<string, any>) => void} Remembers the variables as the modules have left them. */
+export function noteVariables(kinds) {
+  variables = variables.filter((variable) => succeeds(() => ((variable.value = variable.read()), true)));
+  /** @type {[any, { name: string, parts: object[] }][]} */
+  const waiting = variables.map((variable) => [variable.value, variable]);
+  for (const kind of kinds.values()) {
+    initials.set(kind, writePlain(kind.initial, 0, null));
+    waiting.push([kind.initial, { name: `initial of the kind ${kind.name}`, parts: [] }]);
+  }
+  let room = MEMBERS_MAX;
+  for (const [value, owner] of waiting) {
+    if (typeof value !== "object" || value === null || originals.has(value)) continue;
+    if (!succeeds(() => sizeOf(value) <= room && isData(value) && kinds.get(value.name) !== value)) continue;
+    room -= sizeOf(value);
+    const members = membersOf(value);
+    originals.set(value, { name: owner.name, members });
+    owner.parts.push(value);
+    for (const member of members) if (typeof member === "object") waiting.push([member, owner]);
+  }
+  setWatcher(watch);
+}
+
+/** @type {(kind: any, isDecision: boolean, input: string) => void} Ends a call. Only a decision fails, so that any history replays. */
+export function checkVariables(kind, isDecision, input) {
+  const [name, isInitial] = [leaked, hasChangedInitial(kind, isDecision, input)];
+  leaked = null;
+  if (isInitial || name !== null) {
+    hasLeaked = true;
+    if (!isDecision) return;
+    const cause = isInitial
+      ? "the command has changed the constant that is the kind's initial state"
+      : `the result has a changed part of the constant ${name}`;
+    throw new Mistake(`${cause}, which all entities share; ${COPYING}`);
+  }
+  if (native.isDevelopment) warnOfChanges(isDecision ? () => kind.decide[parse(input)[1]] : () => undefined);
+}
+
+/** @type {(kind: any, isDecision: boolean, input: string) => boolean} A large one counts only for a new entity, which writes it whole. */
+function hasChangedInitial(kind, isDecision, input) {
+  const json = initials.get(kind);
+  if (json === undefined || (json.length >= LARGE_BYTES && !(isDecision && parse(input)[4] === 0))) return false;
+  return writePlain(kind.initial, 0, null) !== json;
+}
+
+/** @type {(culpritOf: () => Function | undefined) => void} It may be a harmless cache, so it fails no command by itself. */
+function warnOfChanges(culpritOf) {
+  const changed = variables.filter(({ read, value, parts }) => !is(read(), value) || !parts.every(isOriginal));
+  if (changed.length === 0) return;
+  hasChanged = true;
+  variables = variables.filter((variable) => !changed.includes(variable));
+  for (const { name } of changed) {
+    const text = `the variable ${name} of a module has changed, and other entities will see that; keep such values in the state`;
+    warn(placeOf(culpritOf()), text);
+  }
+}
+
+/** @type {(object: object) => void} Sees each array and object of a result. A list that was only sorted has nothing of an entity. */
+function watch(object) {
+  const original = originals.get(object);
+  if (original === undefined || isOriginal(object)) return;
+  if (!Array.isArray(object) || !hasSameItems(object, original.members)) leaked ??= original.name;
+}
+
+/** @type {(object: object) => boolean} */
+function isOriginal(object) {
+  const [before, now] = [/** @type {Original} */ (originals.get(object)).members, membersOf(object)];
+  return before.length === now.length && before.every((member, place) => is(member, now[place]));
+}
+
+/** @type {(one: unknown[], other: unknown[]) => boolean} */
+function hasSameItems(one, other) {
+  const counts = new Map();
+  for (const item of one) counts.set(item, (counts.get(item) ?? 0) + 1);
+  for (const item of other) counts.set(item, (counts.get(item) ?? 0) - 1);
+  return [...counts.values()].every((count) => count === 0);
+}
+
+/** @type {(object: any) => unknown[]} Its items, or its keys and values in turn. */
+function membersOf(object) {
+  if (Array.isArray(object) || object instanceof Set) return [...object];
+  return (object instanceof Map ? [...object] : Object.entries(object)).flat();
+}
+
+/** @type {(object: any) => number} */
+function sizeOf(object) {
+  if (Array.isArray(object)) return object.length;
+  if (object instanceof Map || object instanceof Set) return object.size;
+  return isPlain(object) ? Object.keys(object).length : Infinity;
+}
+
+/** @type {(object: object) => boolean} */
+const isPlain = (object) => getPrototypeOf(object) === plainObject || getPrototypeOf(object) === null;
+
+/** @type {(object: any) => boolean} False for a schema, and for an object whose members are computed. */
+function isData(object) {
+  if (!isPlain(object)) return true;
+  if ("~standard" in object || ("type" in object && "additionalProperties" in object)) return false;
+  return Object.values(getOwnPropertyDescriptors(object)).every((descriptor) => "value" in descriptor);
+}
+
+/** @type {(test: () => boolean) => boolean} A name may be that of no variable, and a proxy may throw. */
+function succeeds(test) {
+  try {
+    return test();
+  } catch {
+    return false;
+  }
+}
