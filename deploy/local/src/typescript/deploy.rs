@@ -177,10 +177,7 @@ impl Cluster {
         show: impl FnOnce(&Mistake) -> String,
         again: &str,
     ) -> anyhow::Result<ExitCode> {
-        let body = serde_json::to_vec(&body_of(proposal)?)?;
-        let put = async |asking: &mut Asking<'_>| asking.put(PATH, body).await;
-        let answer = ask_within(UPLOAD_MAX, &Seams::system(), &self.address, &self.access, HINT, put).await;
-        let view: DeploymentView = match answer {
+        let view = match self.put(proposal).await? {
             Err(Error::Mistake(mistake)) => return Ok(refuse(&show(&mistake))),
             Err(error @ (Error::Late { .. } | Error::Garbled { .. })) if !options.dry_run => {
                 bail!("{error}. The deployment may have taken effect, and it is safe to repeat {again}")
@@ -200,6 +197,12 @@ impl Cluster {
         Ok(if is_refused { refuse("It would be refused.") } else { ExitCode::SUCCESS })
     }
 
+    async fn put(&self, proposal: &Proposal) -> anyhow::Result<Result<DeploymentView, Error>> {
+        let body = serde_json::to_vec(&body_of(proposal)?)?;
+        let put = async |asking: &mut Asking<'_>| asking.put(PATH, body).await;
+        Ok(ask_within(UPLOAD_MAX, &Seams::system(), &self.address, &self.access, HINT, put).await)
+    }
+
     /// The cluster's id and its deployment, which the archive must have. `None` if there is nothing to rehearse.
     async fn target(&self, proposal: &mut Proposal) -> anyhow::Result<Option<rehearse::Target>> {
         let (view, cluster) = (self.get::<DeploymentView>(PATH).await?, self.get::<ClusterView>("/v1/cluster").await?);
@@ -214,7 +217,9 @@ impl Cluster {
         if let Ok(serving) = self.modules(deployment).await {
             // A rehearsal says nothing about a deployment that somebody else makes meanwhile.
             proposal.if_deployment.get_or_insert(deployment);
-            if serving == proposal.modules {
+            // After an upgrade, the same files get the rules of the new release.
+            let dry_run = Proposal { dry_run: true, ..proposal.clone() };
+            if serving == proposal.modules && self.put(&dry_run).await?.is_ok_and(|view| view.changes.is_empty()) {
                 output::line(&format!(
                     "There is nothing to rehearse, because deployment {deployment} has these files."
                 ))?;

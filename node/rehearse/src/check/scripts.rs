@@ -1,15 +1,22 @@
 //! Takes the stored state of a script's entity through a new deployment: its `migrate`, its schema and its `due`. No script folds
 //! stored events, so only a migration changes a state.
 
+use std::collections::BTreeSet;
+
+use berth_node_entity::Timestamp;
 use berth_node_entity::erased::{Kind, State};
 use berth_node_entity::script::ScriptKind;
 use berth_node_shard::executor::migration_step::{SLICE_BYTES, SLICE_EVENTS, Step, replayable};
 use berth_shared::key::EntityKey;
+use berth_shared::schema::Forms;
 
 use super::states::Before;
-use super::{Plan, Walk};
+use super::{Checks, Plan, Walk};
 use crate::Error;
+use crate::difference::named;
+use crate::findings::{Check, Finding, Level};
 use crate::folding::{self, Fault, Folded};
+use crate::pointer::without_keys;
 
 impl Walk<'_> {
     /// The state that the new deployment would work with.
@@ -58,5 +65,28 @@ impl Walk<'_> {
             };
         }
         Ok(script.check_state(&state).map(|()| state).map_err(Fault::from))
+    }
+}
+
+impl Checks {
+    /// These are only notes, because such a state stays usable. A library's message may quote data, so it counts as a value.
+    pub(super) fn find_broken_refinements(&self, (plan, script): (&Plan, &ScriptKind), key: &EntityKey, state: &State) {
+        let note = |text: String| Finding::new(Level::Note, Check::State, text);
+        let broken = script.broken_refinements(state, Timestamp::from_micros(self.now_micros));
+        let broken = broken.unwrap_or_else(|error| {
+            let text = "a refinement throws or passes a limit on the state, so commands that change it may fail";
+            self.findings.add(key, note(text.to_owned()).with_values(error.to_string()));
+            Vec::new()
+        });
+        let mut reported = BTreeSet::new();
+        for violation in broken {
+            let pointer = without_keys(&violation.pointer, Forms::new(plan.outline.state_schema()));
+            let text = format!("the state breaks a refinement of its schema at {}", named(&pointer));
+            let finding = note(text).at(&pointer);
+            if reported.insert(pointer) {
+                self.findings
+                    .add(key, finding.with_values(format!("{}: {}", named(&violation.pointer), violation.detail)));
+            }
+        }
     }
 }

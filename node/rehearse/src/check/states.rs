@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use berth_node_entity::erased::{self, STATE_BYTES_MAX, State};
 use berth_node_entity::script::Migrate;
 use berth_shared::key::EntityKey;
+use berth_shared::protocol::query::row::UNREADABLE;
 use serde_json::Value;
 
 use super::declarations::to_review;
@@ -51,6 +52,10 @@ impl Walk<'_> {
             }
             (before, is_migrated) = (self.before_deployment(plan, key, stored)?, script.is_outdated(stored));
             state = self.migrated(script, key, stored.clone())?;
+            state.iter().for_each(|state| checks.find_broken_refinements((plan, script), key, state));
+        }
+        if !is_deleted {
+            checks.find_omissions(key, state.as_ref().ok());
         }
         let now = match state.and_then(|state| folding::finish(&*plan.kind, &state, is_deleted)) {
             Ok(now) => now,
@@ -87,6 +92,25 @@ impl Walk<'_> {
 }
 
 impl Checks {
+    /// A decision gets every match or none, so one entity that a named index omits stops the queries of its family. `state` is
+    /// `None` if it cannot be read or migrated, which has a finding of its own.
+    fn find_omissions(&self, key: &EntityKey, state: Option<&State>) {
+        let indexes = self.combined.kinds.registry.indexes(key.kind());
+        let Some(indexes) = indexes.filter(|all| all.iter().any(|index| index.name.is_some())) else { return };
+        let rows = indexes.rows(key.id(), 0, 0, state);
+        let omitting = rows.iter().filter(|(_, row)| row.key.first() == Some(&UNREADABLE));
+        for name in omitting.filter_map(|(place, _)| indexes.iter().nth(*place)?.name.as_ref()) {
+            let text = format!("the index {name:?} omits the entity, so the commands of its family cannot query it");
+            let finding = if state.is_some() {
+                let accept = format!("{}/indexes/{name}", key.kind());
+                to_review(Check::Index, &format!("an array is too large, and {text}"), &accept, &self.arguments)
+            } else {
+                Finding::new(Level::Note, Check::Index, text)
+            };
+            self.findings.add(key, finding);
+        }
+    }
+
     /// Each replica takes its own snapshots, so the result must not depend on where folding begins.
     fn compare_with_snapshot(&self, plan: &Plan, key: &EntityKey, now: &Folded, from_snapshot: FromSnapshot) {
         let other = match from_snapshot {

@@ -76,6 +76,19 @@ fn a_stored_state_that_breaks_a_refinement_stays_usable() {
 }
 
 #[test]
+fn a_stored_state_tells_its_broken_refinements() {
+    let files = modules(&source("() => ({})", "state: t.object({ n: t.record(word()) }), initial: { n: {} }"));
+    let host = crate::host(PATIENT);
+    let [now, earlier] = [load, load_earlier].map(|load| {
+        let kind = load(&host, files.clone()).unwrap().get("a").unwrap().clone();
+        let state = kind.state_from_json(br#"{"n":{"a":"yes","b":"no"}}"#).unwrap();
+        let broken = kind.script().unwrap().broken_refinements(&state, berth_node_entity::Timestamp::from_micros(0));
+        broken.unwrap().into_iter().map(|it| format!("{} {}", it.pointer, it.detail)).collect::<Vec<_>>()
+    });
+    assert_eq!((now, earlier), (vec!["/n/b say a word".to_owned()], vec![]));
+}
+
+#[test]
 fn production_and_development_run_the_refinements_of_results() {
     for (decide, more, named) in [
         ("() => set('no')", "", "the state after set"),

@@ -39,6 +39,9 @@ export default kind({
 });
 "#;
 const MORE: &str = "/* more */";
+/// Stands in for a library's schema of a text with a refinement.
+const SHORT: &str = r#"note: { "~standard": { vendor: "small", jsonSchema: { input: () => ({ type: "string" }), output: () => ({ type: "string" }) },
+  validate: (value) => (value.length < 3 ? { value } : { issues: [{ message: `${value} is long` }] }) } }"#;
 const DUE: &str = r#"due: () => ({ at: 7_000_000_000_000, command: "remind" }),"#;
 
 struct Project(TempDir);
@@ -137,6 +140,7 @@ async fn changes_are_judged(project: &Project, rehearse: &[&str]) {
     let replays = format!(r#"stateVersion: 1, migrate: "replay", {DUE}"#);
     for (changes, code, parts) in [
         (&[(MORE, DUE)][..], 0, &["a timer is set (cart/ann)"][..]),
+        (&[("note: t.string()", SHORT)], 0, &["the state breaks a refinement of its schema at /note (cart/ann)"]),
         (&[(MORE, throws)], 1, &["throws an exception, at cart.ts:25:", "cart/ann"]),
         (
             &[(MORE, "stateVersion: 1, migrate: (old) => ({ ...old, cents: old.note }),")],
@@ -210,6 +214,18 @@ kind({ ...set, name: "co.ticket", state: t.object({ of: t.ref("co") }), initial:
 for (const name of ["bag"]) kind({ ...set, name, state: t.object({}), initial: {} });
 "#;
 
+async fn named_indexes_are_reported(project: &Project, rehearse: &[&str], deploy: &[&str]) {
+    let tags = [
+        (KIND, FAMILY),
+        (r#"of: t.ref("co") }"#, r#"of: t.ref("co"), tags: t.optional(t.array(t.integer())) }"#),
+        (r#"{ on: ["@tenant"], with: ["of"] }"#, r#"{ name: "tag", on: ["@tenant", "tags[]"] }"#),
+        ("/* ticket */", "stateVersion: 1, migrate: (it) => ({ ...it, tags: [...Array(257).keys()] })"),
+    ];
+    let omitted = "--accept co.ticket/indexes/tag (co.ticket/acme/1)";
+    project.expect(&tags, rehearse, 1, &[r#"commands that query the index "tag" wait"#, omitted]).await;
+    project.expect(&tags, deploy, 0, &["these named indexes are built anew: tag"]).await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn stored_children_are_rehearsed_and_found() {
     let project = Project(tempfile::tempdir().unwrap());
@@ -235,6 +251,9 @@ async fn stored_children_are_rehearsed_and_found() {
     project.expect(&widens, &rehearse, 1, &["co.ticket: 1 entity", "/boss", "(co/acme)"]).await;
     let empties = [(KIND, FAMILY), ("/* co */", "stateVersion: 1, migrate: (it) => ({ boss: '', guest: it.boss })")];
     project.expect(&empties, &rehearse, 1, &["--accept co/empty/boss (co/acme)"]).await;
+
+    named_indexes_are_reported(&project, &rehearse, &["deploy", &kinds, "--url", &local.greeting.admin, "--dry-run"])
+        .await;
 
     local.client().entity("bag", "a").execute("set", json!({})).await.unwrap();
     local.client().entity("bag", "a").delete().await.unwrap();
