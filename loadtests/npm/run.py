@@ -2,7 +2,8 @@
 """Runs real npm packages in kinds. Run `npm ci` in this folder first.
 
 Passes if each package gives the results of Node.js in UTC, and if the schemas of zod, valibot and ArkType fill in defaults, refuse
-bodies, reach the OpenAPI document and MCP, and take a new field without a migration.
+bodies, reach the OpenAPI document and MCP, and take a new field without a migration. A schema must behave alike inline, behind
+references and from zod.
 """
 
 import argparse
@@ -15,10 +16,14 @@ import tempfile
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
+import ways
+
 from harness import Local, Shape, add_programs_option
 
 HERE = Path(__file__).resolve().parent
 LIBRARIES = ["zod", "mini", "valibot", "arktype"]
+# A debug build takes seconds to load all these packages.
+VARIABLES = {"TZ": "UTC", "LC_ALL": "en_US.UTF-8", "BERTH_SCRIPTS__TIME_MAX": "5s"}
 IN_NODE = """
 import { initial, uses } from "./uses.js";
 console.log(JSON.stringify(Object.entries(uses).map(([name, use]) => [name, use(structuredClone(initial))])));
@@ -34,7 +39,7 @@ ADDITIONS = {
 
 
 def run(folder: Path, *words: str) -> str:
-    ran = subprocess.run(words, cwd=folder, env=os.environ | {"TZ": "UTC", "LC_ALL": "en_US.UTF-8"}, capture_output=True, text=True)
+    ran = subprocess.run(words, cwd=folder, env=os.environ | VARIABLES, capture_output=True, text=True)
     if ran.returncode != 0:
         sys.exit(f"{' '.join(words)} fails:\n{ran.stdout}{ran.stderr}")
     return ran.stdout
@@ -89,7 +94,7 @@ def main() -> None:
     programs = parser.parse_args().programs
     berth = os.path.join(programs, "berth")
 
-    shape = Shape(programs, nodes=1, shards=1, gateway_settings={"BERTH_MCP__KINDS": json.dumps(LIBRARIES)})
+    shape = Shape(programs, nodes=1, shards=1, gateway_settings={"BERTH_MCP__KINDS": json.dumps(LIBRARIES + ways.WAYS), **ways.SETTINGS})
     run(HERE, "npx", "--no", "tsc")
     with tempfile.TemporaryDirectory() as place, Local(shape, "berth", "--scripts") as cluster:
         project = Path(shutil.copytree(HERE, Path(place, "project"), ignore=shutil.ignore_patterns("node_modules", "tsconfig.json")))
@@ -98,13 +103,15 @@ def main() -> None:
         run(project, *deploy)
         different = compare_uses(cluster)
         check_schemas(cluster)
+        ways.check(cluster, berth)
         run(project, berth, "test", "kinds")
         check_unfit_types(project, berth)
 
-        orders = project / "kinds/orders.ts"
-        for old, new in ADDITIONS.items():
-            orders.write_text(orders.read_text().replace(old, new))
+        for file, additions in [(project / "kinds/orders.ts", ADDITIONS), (project / "kinds/ways.ts", ways.ADDITIONS)]:
+            for old, new in additions.items():
+                file.write_text(file.read_text().replace(old, new))
         run(project, *deploy)
+        ways.check_defaults(cluster)
         for kind in LIBRARIES:
             assert cluster.command(kind, "a", "add", {"name": "milk"})["state"]["note"] == "none", kind
     print("the schemas of zod, valibot and ArkType work")

@@ -4,13 +4,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
+use berth_node::config::ScriptsConfig;
 use berth_node::entity::Registry;
 use berth_node::entity::script::{Deployment, Host, Manifest, Modules, Options};
+use berth_shared::process::config::{Environment, Validate};
 use berth_shared::views::deployment_view::Mistake;
 
 use super::{SWITCHED_OFF, mistake};
 
-/// Limit on one call of a script. It is above that of a node, so that a busy machine fails no test.
+/// The variable for a node's `scripts.time_max`.
+pub(super) const TIME_VARIABLE: &str = "BERTH_SCRIPTS__TIME_MAX";
+/// The highest value of that setting.
 const TIME_MAX: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Debug)]
@@ -21,8 +25,24 @@ pub(super) struct Compiler {
 }
 
 impl Compiler {
+    /// For modules on their way to a cluster, which applies its own limit on time.
     pub(super) fn new(kinds: &Registry) -> anyhow::Result<Self> {
-        let options = Options { is_development: true, time_max: TIME_MAX, ..Options::default() };
+        Self::with_limit(kinds, TIME_MAX)
+    }
+
+    /// With the limit that a node would have in this environment.
+    pub(super) fn like_a_node(kinds: &Registry) -> anyhow::Result<Self> {
+        let mut config = ScriptsConfig::default();
+        if let Some(text) = Environment::of_process().get(TIME_VARIABLE).filter(|text| !text.is_empty()) {
+            let invalid = || format!("{TIME_VARIABLE} is invalid");
+            config.time_max = text.parse().with_context(invalid)?;
+            config.validate().with_context(invalid)?;
+        }
+        Self::with_limit(kinds, config.time_max.0)
+    }
+
+    fn with_limit(kinds: &Registry, time_max: Duration) -> anyhow::Result<Self> {
+        let options = Options { is_development: true, time_max, ..Options::default() };
         let host = berth_node::scripts_host(options).filter(|_| cfg!(feature = "typescript")).context(SWITCHED_OFF)?;
         Ok(Self { host, own: kinds.without(|kind| kinds.is_example(kind)) })
     }
@@ -41,7 +61,7 @@ impl Compiler {
     /// second run in a fresh context takes many times as long.
     pub(super) fn load_for_tests(&self, modules: &Modules) -> Result<(Registry, Registry), Mistake> {
         let deployment = self.deployment(modules)?;
-        let quick = berth_node::scripts_host(Options { time_max: TIME_MAX, ..Options::default() });
+        let quick = berth_node::scripts_host(Options { is_development: false, ..self.host.options() });
         Ok((self.run_on(&self.host, &deployment)?, self.run_on(quick.as_ref().unwrap_or(&self.host), &deployment)?))
     }
 

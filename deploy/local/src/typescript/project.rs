@@ -2,6 +2,8 @@
 //! keep up to date.
 #![expect(clippy::disallowed_methods, reason = "the user's files are in no simulation")]
 
+use std::collections::BTreeMap;
+use std::fmt::Write as _;
 use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -102,7 +104,7 @@ pub(crate) fn init(Arguments { folder }: &Arguments) -> anyhow::Result<()> {
 
 /// `own` are the program's kinds.
 pub(crate) fn check(CheckArguments { folder }: &CheckArguments, own: &Registry) -> anyhow::Result<ExitCode> {
-    let (compiler, sources) = (Compiler::new(own)?, Sources::read(folder).map(Sources::without_tests));
+    let (compiler, sources) = (Compiler::like_a_node(own)?, Sources::read(folder).map(Sources::without_tests));
     let kinds = match sources.clone().and_then(|sources| compiler.load(&sources.modules()?)) {
         Ok(kinds) => kinds,
         Err(mistake) => {
@@ -131,18 +133,24 @@ fn example() -> anyhow::Result<Registry> {
 
 /// Unlike the types for clients, these have the internal commands.
 fn project_types(kinds: &Registry) -> anyhow::Result<String> {
-    let mut descriptions = Vec::new();
+    let (mut descriptions, mut indexes) = (Vec::new(), String::new());
     for (kind, script) in kinds.iter().filter_map(|kind| Some((kind, kind.script()?))) {
         let mut description: serde_json::Value = serde_json::from_slice(kind.description())?;
-        description["commands"] = serde_json::to_value(script.definition())?["commands"].take();
+        let mut definition = serde_json::to_value(script.definition())?;
+        description["commands"] = definition["commands"].take();
+        let declared = definition["indexes"].as_array().into_iter().flatten();
+        let named: BTreeMap<_, _> = declared.filter_map(|index| Some((index["name"].as_str()?, index))).collect();
+        // JSON is also a type.
+        writeln!(indexes, "    {:?}: {};", kind.name(), serde_json::to_string(&named)?)?;
         description["events"] = serde_json::json!({});
         descriptions.push(description);
     }
     let module = types::with_bigint(&serde_json::to_vec(&descriptions)?)?;
     let declarations = module.find("export ").map_or("", |start| &module[start..]);
     Ok(format!(
-        "{GENERATED}`. Do not edit.\n// The project's kinds, with which `tsc` checks messages, `run` and `read`.\n\n\
-         declare module \"berth\" {{\n  interface ProjectKinds extends Kinds {{}}\n}}\n\n{declarations}"
+        "{GENERATED}`. Do not edit.\n// The project's kinds, with which `tsc` checks messages, `run`, `read` and `query`.\n\n\
+         declare module \"berth\" {{\n  interface ProjectKinds extends Kinds {{}}\n  \
+         interface ProjectIndexes {{\n{indexes}  }}\n}}\n\n{declarations}"
     ))
 }
 

@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::compile::Compiler;
+use super::compile::{Compiler, TIME_VARIABLE};
 use super::exploring::{self, Explorations};
 use super::folder::Sources;
 use super::{mistake, vitest};
@@ -77,7 +77,7 @@ struct Run {
 }
 
 pub(crate) fn run(arguments: &Arguments, kinds: &Registry) -> anyhow::Result<ExitCode> {
-    let (folder, compiler) = (&arguments.folder, Compiler::new(kinds)?);
+    let (folder, compiler) = (&arguments.folder, Compiler::like_a_node(kinds)?);
     let compile = |modules: &Modules| match arguments.for_vitest {
         true => compiler.load_on(&vitest::host(), modules).map(|kinds| (kinds.clone(), kinds)),
         false => compiler.load_for_tests(modules),
@@ -168,7 +168,12 @@ impl Run {
         self.explorations.end_all();
         *if failure.is_some() { &mut self.failed } else { &mut self.passed } += 1;
         let text = match failure {
-            Some(mistake) => format!("FAIL  {name}\n{}\n", self.sources.show(&self.arguments.folder, &mistake)),
+            Some(mut mistake) => {
+                if mistake.message.contains("scripts.time_max") {
+                    mistake.message += &["; if your nodes allow more, set ", TIME_VARIABLE, " here too"].concat();
+                }
+                format!("FAIL  {name}\n{}\n", self.sources.show(&self.arguments.folder, &mistake))
+            }
             None => format!("ok    {name}"),
         };
         output::line(&text).map(drop)
@@ -177,6 +182,7 @@ impl Run {
 
 #[cfg(feature = "typescript")]
 mod engine {
+    use berth_node::entity::script::Cause;
     pub(super) use berth_node::script::own_place;
 
     use super::{Failure, Modules};
@@ -189,7 +195,12 @@ mod engine {
         file: &str,
         host: impl FnMut(&str) -> Result<String, String> + Send + 'static,
     ) -> Result<(), Failure> {
-        berth_node::script::run_program(modules, file, &super::OF_TESTS, TIME_MAX, host)
+        berth_node::script::run_program(modules, file, &super::OF_TESTS, TIME_MAX, host).map_err(|mut failure| {
+            if failure.cause == Cause::Time {
+                failure.message += ", which is the limit for all tests of one file";
+            }
+            failure
+        })
     }
 }
 

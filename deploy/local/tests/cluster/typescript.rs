@@ -127,6 +127,29 @@ async fn the_tracker_passes_its_tests() {
 }
 
 #[tokio::test]
+async fn tests_have_the_time_limit_of_a_node() {
+    let folder = tempfile::tempdir().unwrap();
+    let seat = include_str!("../../template/kinds/seat.ts").replace("decide: {", "decide: { spin() { for (;;); },");
+    fs::write(folder.path().join("seat.ts"), seat.replace("commands: {", "commands: { spin: t.object({}),")).unwrap();
+    let head = r#"import { scenario, test } from "berth/test"; import seat from "./seat.ts";"#;
+    fs::write(
+        folder.path().join("a.test.ts"),
+        format!(r#"{head} test("spins", () => {{ scenario(seat).when("spin"); }});"#),
+    )
+    .unwrap();
+    for (limit, said) in [
+        ("", "longer than 500ms, which is scripts.time_max; if your nodes allow more, set BERTH_SCRIPTS__TIME_MAX"),
+        ("600ms", "longer than 600ms"),
+        ("6s", "BERTH_SCRIPTS__TIME_MAX is invalid"),
+    ] {
+        let mut process = berth(&["test", text(folder.path())], &[("BERTH_SCRIPTS__TIME_MAX", limit)]);
+        assert_eq!(process.ended().await.code(), Some(1));
+        let output = process.output() + &process.errors();
+        assert!(output.contains(said), "{limit}: {output}");
+    }
+}
+
+#[tokio::test]
 async fn random_failures_repeat_when_pasted() {
     let folder = tempfile::tempdir().unwrap();
     fs::write(folder.path().join("seat.ts"), include_str!("../../template/kinds/seat.ts")).unwrap();
