@@ -105,6 +105,10 @@ impl Service {
         self.check_cluster()?;
         let known =
             self.registry().get(kind).cloned().ok_or_else(|| self.unknown_kind("there is no such kind".to_owned()))?;
+        // Clients wait for an unknown kind to come back, whereas a 403 would end their watches.
+        if known.script().is_some_and(|script| script.definition().is_removed) {
+            return Err((Code::UnknownKind, format!("the kind {kind} is removed")));
+        }
         let closed = || forbidden(format!("the kind {kind} has no access rules, so the role use allows nothing there"));
         known.access().cloned().ok_or_else(closed)
     }

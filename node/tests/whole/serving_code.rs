@@ -135,13 +135,13 @@ async fn a_removed_kind_grants_nothing() {
     }
     shop.deploy(order("", "")).await;
     for path in paths {
-        assert_eq!((shop.status("GET", path, &[KEY]).await, shop.status("GET", path, &[]).await), (403, 200), "{path}");
+        assert_eq!((shop.status("GET", path, &[KEY]).await, shop.status("GET", path, &[]).await), (404, 200), "{path}");
     }
-    assert_eq!(shop.status("DELETE", paths[0], &[KEY]).await, 403);
+    assert_eq!(shop.status("DELETE", paths[0], &[KEY]).await, 404);
     for (path, _connection, mut body) in streams {
         let refusal = async {
             while let Some(Ok(frame)) = body.frame().await
-                && !frame.data_ref().is_some_and(|data| String::from_utf8_lossy(data).contains("forbidden"))
+                && !frame.data_ref().is_some_and(|data| String::from_utf8_lossy(data).contains("unknown-kind"))
             {
             }
         };

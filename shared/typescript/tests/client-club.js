@@ -43,6 +43,7 @@ export async function startClub({ nodes = 1, origin = "http://127.0.0.1:1" } = {
     ...cluster,
     as,
     deploy,
+    rollBack: () => promisify(execFile)(join(programs, "berth"), ["rollback", "--url", cluster.admin]),
     hasFrames: (await featuresOf(cluster.url)).includes("frames"),
     /** Opens a room with so many posts of a third member. */
     async room(count = 0, text = "earlier") {
