@@ -21,7 +21,7 @@ use super::{Config, Error, Shared, generation, removal};
 
 /// Doublings of the pause after failed copies: from a minute to about four hours.
 const BACKOFF_DOUBLINGS_MAX: u32 = 8;
-/// A count of pages that leads to no copy is followed by a pause of this many times its duration. After a copy, erasures wait likewise.
+/// After a count of pages that leads to no copy, the next count waits this many times its duration. After a copy, erasures wait likewise.
 const PAUSE_FACTOR: u32 = 100;
 /// An erasure that just misses a copy waits for that one, the pause and the next one, which must take less than a day together.
 const PAUSE_MAX: Duration = Duration::from_hours(6);
@@ -52,11 +52,11 @@ pub(super) fn name_of_next(name: &str) -> String {
 /// Looks every now and then whether a copy is due, and makes it.
 pub(super) async fn run(shared: Arc<Shared>) {
     let (spawner, interval) = (shared.seams.spawner, shared.config.vacuum_interval);
-    let (mut last, mut failures) = (None, 0);
+    let (mut last, mut next_count, mut failures) = (None, BootInstant(0), 0);
     loop {
         spawner.sleep(interval).await;
         blocking(&shared, tidy).await;
-        match attempt(&shared, last).await {
+        match attempt(&shared, last, &mut next_count).await {
             Ok(None) => {}
             Ok(copied) => (last, failures) = (copied, 0),
             Err(error) => {
@@ -82,7 +82,11 @@ fn tidy(shared: &Shared) {
 }
 
 /// Replaces the file by a copy if one is due and fits.
-async fn attempt(shared: &Arc<Shared>, last: Option<Copied>) -> Result<Option<Copied>, Error> {
+async fn attempt(
+    shared: &Arc<Shared>,
+    last: Option<Copied>,
+    next_count: &mut BootInstant,
+) -> Result<Option<Copied>, Error> {
     let Config { vacuum_bytes_min, vacuum_factor, .. } = shared.config;
     let (clock, growth) = (&shared.seams.clock, || shared.counters.growth.load(Ordering::Relaxed));
     let has_erasures = shared.erasures.lock().store.is_pending();
@@ -91,7 +95,7 @@ async fn attempt(shared: &Arc<Shared>, last: Option<Copied>) -> Result<Option<Co
     let bytes = shared.file_size.lock().bytes();
     let has_changed = |last: Copied| bytes >= last.file_bytes * vacuum_factor.min(2) || growth() < last.growth;
     let may_shrink = bytes >= vacuum_bytes_min && last.is_none_or(has_changed);
-    if !is_due(shared, bytes, may_shrink, erases).await? {
+    if !is_due(shared, bytes, may_shrink, erases, next_count).await? {
         return Ok(None);
     }
     // A copy that is made anyway serves the erasures too. Otherwise frequent ones would put them off for ever.
@@ -127,8 +131,15 @@ async fn remove_erased_rows(shared: &Arc<Shared>) -> Result<bool, Error> {
     Ok(false)
 }
 
-/// True if a file of so many bytes is to be copied, and the disk has room. It counts the pages only if the answer depends on that.
-async fn is_due(shared: &Arc<Shared>, bytes: u64, may_shrink: bool, erases: bool) -> Result<bool, Error> {
+/// True if a file of so many bytes is to be copied, and the disk has room. It counts the pages only if the answer depends on that, and
+/// not before `next_count`.
+async fn is_due(
+    shared: &Arc<Shared>,
+    bytes: u64,
+    may_shrink: bool,
+    erases: bool,
+    next_count: &mut BootInstant,
+) -> Result<bool, Error> {
     // The copy's pages are full at first, but changes split some of them.
     let lacking_for = |content: u64| blocking(shared, move |shared| shared.lacking_bytes(content + content / 8));
     if (!may_shrink && !erases) || (erases && lacking_for(bytes).await? == 0) {
@@ -148,9 +159,13 @@ async fn is_due(shared: &Arc<Shared>, bytes: u64, may_shrink: bool, erases: bool
         return Ok(false);
     }
     let began = shared.seams.clock.now();
+    if began < *next_count {
+        return Ok(false);
+    }
     let is_due = is_due_with(blocking(shared, Usage::count).await?.page_bytes).await?;
     if !is_due {
-        shared.seams.spawner.sleep(pause_after(shared.seams.clock.now().since(began))).await;
+        let ended = shared.seams.clock.now();
+        *next_count = ended + pause_after(ended.since(began));
     }
     Ok(is_due)
 }

@@ -1,5 +1,8 @@
 //! Erased data leaves the files of store and journal, and its room can be used again.
 
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use berth_shared::seam::{BootInstant, Clock};
 use tokio::task::JoinHandle;
 
 use super::*;
@@ -296,6 +299,36 @@ async fn an_erasure_during_a_copy_gets_another() {
     minutes(5).await;
     node.assert_clean();
     assert_eq!(node.store.statistics().vacuums, 2);
+}
+
+/// A clock on which everything takes long, because ten seconds pass between two looks.
+#[derive(Debug, Default)]
+struct Racing(AtomicU64);
+
+impl Clock for Racing {
+    fn now(&self) -> BootInstant {
+        BootInstant(self.0.fetch_add(10_000_000_000, Ordering::Relaxed))
+    }
+
+    fn wall_micros(&self) -> u64 {
+        0
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slow_count_of_pages_delays_no_erasure() {
+    let seams = Seams { clock: Arc::new(Racing::default()), ..Seams::simulated(1) };
+    let config = Config { tracks_erasures: true, vacuum_bytes_min: 0, vacuum_factor: 1000, ..Config::default() };
+    let disk = SimulatedDisk::new();
+    let store = with_marks(Store::open(&disk, flushed_journal(), config, seams).await.unwrap());
+    store.write(person(1, "ann")).await.unwrap();
+    store.checkpoint().await.unwrap();
+    minutes(3).await;
+    let copies = store.statistics().vacuums;
+    store.write(erasure(2, "ann")).await.unwrap();
+    minutes(3).await;
+    assert_eq!(store.statistics().vacuums, copies + 1);
+    assert_eq!(disk.files_with(ANN), NOWHERE);
 }
 
 #[tokio::test(start_paused = true)]
