@@ -15,10 +15,11 @@ use smallvec::SmallVec;
 use super::computing::Computed;
 use super::facts::Fact;
 use super::families::NOT_YET;
-use super::grouping::Group;
+use super::grouping::{Group, RECORD_BYTES};
 use super::kin::Stop;
 use super::lifecycle::report_start;
 use super::loading::Missing;
+use super::queried::Place;
 use super::{Draft, Executor, Loaded};
 use crate::executor::command::{Action, Command};
 use crate::executor::decide::{Verdict, View, decide};
@@ -37,6 +38,9 @@ pub(super) struct Decision {
     time_micros: u64,
     agenda: Option<Box<Agenda>>,
     group: Group,
+    /// Set if a job has decided, and the family may query.
+    place: Option<Place>,
+    has_queried: bool,
 }
 
 /// The fate of a command that gets no decision of its entity.
@@ -61,6 +65,8 @@ pub(super) enum Undecided {
     Lacks(Fact),
     /// The command is decided again with the next batch.
     Later,
+    /// The command is decided again before any other, once the batches in flight are applied.
+    Unsettled,
 }
 
 impl Executor {
@@ -99,6 +105,13 @@ impl Executor {
                 self.count_for_family(&command.key);
                 self.record(term, batch, command, decision, draft);
             }
+            // At once, so that it shares a job with the other commands of this round.
+            Err(Undecided::Lacks(Fact::NeedsJob)) => {
+                command.ahead.1.add(Fact::NeedsJob);
+                if let Some(command) = self.take_turn(command, loaded) {
+                    self.again.push_front(command.into());
+                }
+            }
             Err(undecided) => self.conclude(batch, command.into(), undecided, draft),
         }
     }
@@ -122,7 +135,7 @@ impl Executor {
     pub(super) fn decision(
         &mut self,
         command: &mut Command,
-        computed: Option<Computed>,
+        mut computed: Option<Computed>,
         loaded: &Loaded,
     ) -> Result<Decision, Undecided> {
         self.check_internal(command, loaded)?;
@@ -133,6 +146,7 @@ impl Executor {
         let code = if matches!(command.action, Action::Migrate(_)) { Code::Internal } else { Code::Unavailable };
         let view = view.map_err(|detail| Undecided::Failed(code, detail))?;
         let mut time_micros = self.next_time();
+        let (place, has_queried) = computed.as_mut().map_or((None, false), |it| (it.place.take(), it.has_queried));
         let (mut verdict, timers) =
             if self.families.needs_job(command) && !matches!(command.action, Action::PassTime(_)) {
                 let (verdict, timers) = self.script_verdict(&view, command, computed, time_micros)?;
@@ -142,7 +156,10 @@ impl Executor {
             };
         self.check_family_version(command, &verdict)?;
         self.check_waiting(&view, command, &verdict)?;
-        let relatives = std::mem::take(&mut verdict.relatives);
+        let mut relatives = std::mem::take(&mut verdict.relatives);
+        if has_queried {
+            self.add_witnesses(command, &mut relatives)?;
+        }
         let mut verdict = self.check_messages(&view, command, verdict)?;
         self.check_refused_result(command, &verdict)?;
         self.check_calls(&view, command, &mut verdict)?;
@@ -158,7 +175,12 @@ impl Executor {
             group = self.group_of((&view, command, &mut verdict), relatives)?;
             time_micros = self.schedule(&mut group, command, time_micros, loaded)?;
         }
-        let agenda = self.effects_of((&view, command, &verdict), timers, time_micros, command, loaded)?;
+        let mut agenda = self.effects_of((&view, command, &verdict), timers, time_micros, command, loaded)?;
+        let may_be_large = agenda.is_some() || group.has_changes();
+        if may_be_large && group.refuse_if_too_large((&view, command, &mut verdict), agenda.as_deref()) {
+            self.check_refused_result(command, &verdict)?;
+            agenda = self.effects_of((&view, command, &verdict), timers, time_micros, command, loaded)?;
+        }
         self.check_chain(command, verdict.messages.len() + verdict.calls.len() + group.sent())?;
         if let Some(agenda) = &agenda {
             self.check_room(command, &agenda.rows)?;
@@ -166,7 +188,7 @@ impl Executor {
         self.report_limit(command, &verdict.outcome);
         self.report_unheard(command, &verdict);
         report_start(&view, command, &verdict);
-        Ok(Decision { verdict, base_version: view.version, time_micros, agenda, group })
+        Ok(Decision { verdict, base_version: view.version, time_micros, agenda, group, place, has_queried })
     }
 
     /// The verdict of a kind whose code runs on the executor's task.
@@ -226,7 +248,7 @@ impl Executor {
         decision: Decision,
         draft: &mut Draft,
     ) {
-        let Decision { verdict, base_version, time_micros, agenda, mut group } = decision;
+        let Decision { verdict, base_version, time_micros, agenda, mut group, place, has_queried } = decision;
         let (version, changed) = (base_version + verdict.events.len() as Version, !verdict.events.is_empty());
         let stored = changed
             || !matches!(command.request.origin, KeyOrigin::Gateway { .. } | KeyOrigin::Internal)
@@ -240,6 +262,11 @@ impl Executor {
         }
         let next = changed.then(|| self.view_after(&command, version, &verdict));
         self.speculation.record(batch, &command, next);
+        if !self.speculation.queried.is_empty()
+            && let Some(key) = changed.then_some(&command.key).or_else(|| group.first_changed())
+        {
+            self.speculation.queried.note_change(key, place.as_ref(), has_queried);
+        }
         if let Some(sequence) = &command.sequence {
             self.senders.record(batch, sequence.key.clone());
         }
@@ -251,7 +278,8 @@ impl Executor {
         let is_erased = verdict.deleted && command.is_run() && verdict.erases();
         let (outcome, json) = (verdict.outcome.clone(), if is_erased { None } else { verdict.json.clone() });
         let events = self.note_effects(batch, &command, verdict, agenda.as_deref(), draft);
-        draft.bytes += outcome.reply.len();
+        let metadata = if changed { metadata_of(&command) } else { Bytes::new() };
+        draft.bytes += outcome.reply.len() + metadata.len();
         draft.records.push(Record {
             key: command.key.clone(),
             request: command.request,
@@ -259,7 +287,7 @@ impl Executor {
             time_micros,
             outcome: outcome.clone(),
             events,
-            metadata: if changed { metadata_of(&command) } else { Bytes::new() },
+            metadata,
             agenda,
             is_joined: false,
         });
@@ -308,6 +336,7 @@ impl Executor {
             }
         }
         let changed = !events.is_empty();
+        draft.bytes += RECORD_BYTES + command.key.as_str().len();
         if changed {
             draft.bytes += events.iter().map(|event| event.data.len()).sum::<usize>();
             draft.state_bytes +=

@@ -21,6 +21,7 @@ use crate::executor::command::{Action, Command};
 use crate::executor::decide::{Verdict, View, migrate, with_context};
 use crate::executor::families::Relatives;
 use crate::executor::kin::{Kin, Relative, Seen, Stop};
+use crate::executor::queried::{Overlay, Place};
 
 /// A batch for the engine is closed once its states and bodies exceed this.
 const BATCH_BYTES_MAX: usize = 128 * 1024;
@@ -53,12 +54,16 @@ pub(super) struct Prepared {
     pub(super) migration: Option<Computed>,
     /// `None` if the migration has failed.
     pub(super) own: Option<Computed>,
+    pub(super) is_heavy: bool,
 }
 
 pub(super) struct Computed {
     /// The time that the script has seen. Its record gets a later one.
     pub(super) time_micros: u64,
     pub(super) result: Result<Scripted, Stop>,
+    /// Set if the family may query.
+    pub(super) place: Option<Place>,
+    pub(super) has_queried: bool,
 }
 
 /// All that the executor needs from a kind for one decision.
@@ -165,9 +170,10 @@ impl Job {
         let decided = decided.filter(|(.., version)| *version == view.version).map(|(request, ran, _)| (request, ran));
         let source = |key: &EntityKey, kind: &dyn Kind| self.relative(key, kind);
         let has_descendants = |key: &EntityKey| self.relatives.has_descendants(key);
-        let kin = Kin::new(&self.relatives.registry, &source, true).with_descendants(&has_descendants);
+        let mut kin = Kin::new(&self.relatives.registry, &source, true).with_descendants(&has_descendants);
+        kin.scanner = self.relatives.scanner(&command.key);
         let began = self.clock.now();
-        let (prepared, spent) =
+        let (mut prepared, spent) =
             Host::measure(self.pace, || prepare(&mut view, &mut command, decided, kin, self.time_micros));
         let took = self.clock.now().since(began);
         if took >= SLOW_GROUP && !prepared.seen.is_empty() {
@@ -178,6 +184,9 @@ impl Job {
             && let Some(host) = script.host()
         {
             host.charge(command.attempt_of(script), earlier + spent, self.time_micros);
+        }
+        if let Some(overlay) = self.relatives.overlay(&command.key) {
+            prepared.lay_over(overlay, &command.key, &view);
         }
         if !self.commands.is_empty() {
             let verdict = prepared.own.as_ref().and_then(|own| own.result.as_ref().ok()).map(|own| &own.verdict);
@@ -195,6 +204,30 @@ impl Prepared {
     pub(super) fn rests_on(&self, kind: &Arc<dyn Kind>, view: &View) -> bool {
         let (own_kind, own) = &self.basis;
         Arc::ptr_eq(own_kind, kind) && own.is_same(view, &**kind)
+    }
+
+    /// The place of the command's first decision, if it has queried.
+    pub(super) fn place_of_query(&self) -> Option<&Place> {
+        let own = self.own.as_ref().filter(|own| own.has_queried)?;
+        self.migration.as_ref().unwrap_or(own).place.as_ref()
+    }
+
+    /// Gives the decisions their places, and shows their changes to the job's later queries. `view` is the command's entity after them.
+    fn lay_over(&mut self, overlay: &mut Overlay, key: &EntityKey, view: &View) {
+        for computed in self.migration.iter_mut().chain(&mut self.own) {
+            let verdict = computed.result.as_ref().ok().map(|scripted| &scripted.verdict);
+            let mut has_changes = verdict.is_some_and(|verdict| !verdict.events.is_empty());
+            if has_changes {
+                overlay.change(key, view);
+            }
+            for Relative { seen, change, .. } in verdict.iter().flat_map(|verdict| &verdict.relatives) {
+                if let Some(change) = change {
+                    overlay.change(&seen.key, &after(&seen.view, change));
+                    has_changes = true;
+                }
+            }
+            computed.place = Some(overlay.advance(has_changes));
+        }
     }
 }
 
@@ -223,14 +256,15 @@ fn prepare(
 ) -> Prepared {
     let kind = command.kind.clone();
     let basis = (kind.clone(), view.clone());
-    let mut prepared = Prepared { request_id: command.request_id, basis, seen: Vec::new(), migration: None, own: None };
+    let request_id = command.request_id;
+    let mut prepared = Prepared { request_id, basis, seen: Vec::new(), migration: None, own: None, is_heavy: false };
     if command.needs_migration(view) && !command.is_migration() {
         let migration = compute(&*kind, view, time_micros, |view| Ok((migrate(view, command, None)?, None)));
         if prepared.migration.insert(migration).result.is_err() {
             return prepared;
         }
     }
-    prepared.own = Some(compute(&*kind, view, time_micros, |view| {
+    let own = compute(&*kind, view, time_micros, |view| {
         if !matches!(command.action, Action::Wake) {
             let first = decided.zip(kind.script()).map(|((request, ran), script)| script.verdict(request, ran));
             return Ok((kin.decide(view, command, time_micros, first)?, None));
@@ -241,8 +275,9 @@ fn prepare(
         };
         command.action = Action::Run(run.clone());
         Ok((kin.decide(view, command, time_micros, None)?, due))
-    }));
-    prepared.seen = kin.seen;
+    });
+    prepared.own = Some(Computed { has_queried: kin.effort.has_queried, ..own });
+    (prepared.seen, prepared.is_heavy) = (kin.seen, kin.effort.is_heavy());
     prepared
 }
 
@@ -268,7 +303,7 @@ fn compute(
     {
         *view = after(view, verdict);
     }
-    Computed { time_micros, result }
+    Computed { time_micros, result, place: None, has_queried: false }
 }
 
 /// The entity after a verdict with events. If a sweep follows, the executor knows better, and has later commands computed again.

@@ -13,6 +13,8 @@ pub(super) enum Fact {
     Waiting(Vec<EntityKey>),
     /// The migration of this entity has failed, so its guard cannot answer.
     Unmigrated(EntityKey),
+    /// The command is decided in a job, although it runs no script.
+    NeedsJob,
 }
 
 /// The facts of one command, in proportion to its entities. A later one replaces an earlier one.
@@ -36,6 +38,10 @@ impl Facts {
         let found =
             self.0.iter().rev().find_map(|fact| if let Fact::Waiting(keys) = fact { Some(&keys[..]) } else { None });
         found.unwrap_or_default()
+    }
+
+    pub(super) fn needs_job(&self) -> bool {
+        self.0.iter().any(|fact| matches!(fact, Fact::NeedsJob))
     }
 
     pub(super) fn is_unmigrated(&self, entity: &EntityKey) -> bool {

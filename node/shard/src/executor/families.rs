@@ -1,7 +1,8 @@
 //! The executor's knowledge of which kinds form families, and its access to the relatives of a command's entity.
 //!
 //! A family with only Rust kinds is decided on the executor's task. If it has a script kind, all its commands are computed in
-//! [jobs](super::computing), because any of them may run a script.
+//! [jobs](super::computing), because any of them may run a script. A command in Rust moves to a job once it queries or asks for
+//! much, and the family's commands behind it follow.
 
 use std::sync::Arc;
 
@@ -9,8 +10,9 @@ use hashbrown::{HashMap, HashSet};
 
 use berth_node_entity::Registry;
 use berth_node_entity::erased::{self, Kind};
-use berth_node_entity::family::Life;
+use berth_node_entity::family::{ENTITIES_MAX, Life};
 use berth_shared::cluster_version::ClusterVersion;
+use berth_shared::entity_permits::root_of;
 use berth_shared::key::{EntityKey, root_kind};
 use berth_shared::planted::{self, Bug};
 use berth_shared::problem::Code;
@@ -19,11 +21,14 @@ use super::batching::{KIND_FAILED, Undecided};
 use super::command::{Answer, Command};
 use super::decide::{Verdict, View};
 use super::facts::Fact;
-use super::kin::{Kin, Stop};
+use super::kin::{Kin, Relative, Seen, Stop};
 use super::loading::Missing;
 use super::migrating::REPLAYING;
+use super::queried::Overlay;
+use super::scanning::Scanner;
 use super::{Executor, Loaded};
 use crate::Shard;
+use crate::state::derived::wanted::FamilyRows;
 use crate::state::kinds::stored;
 
 pub(super) const NOT_YET: &str = "kinds with a parent, and commands that erase their entity, work once all nodes and gateways run \
@@ -40,24 +45,46 @@ const SWEEPING: &str = "the entity is being erased, and its id can be used again
 const TOO_MANY_WAITING: &str = "too many of the entities that this would remove wait for the results of calls, and nothing was \
                                 written; try again later, or have an admin send DELETE with force=true";
 
+const BUILDING: &str =
+    "the command queries its family, whose entities are being migrated or indexed, and nothing was written; try again";
+
+const UNINDEXED: &str = "the command queries its family, in which an entity cannot be migrated, read or indexed, and nothing was \
+                         written; the owner's log names it. Repair its kind, or erase that entity";
+
+const CROWDED: &str = "a query of the command meets too many descendants of a deleted entity, which are being removed, and nothing \
+                       was written; try again";
+
+/// Limit on the heavy families that a shard remembers. At the limit, it forgets all.
+const HEAVY_MAX: usize = 4096;
+
 /// The families of one registry.
 #[derive(Default)]
 pub(super) struct Families {
     pub(super) registry: Arc<Registry>,
     /// The kinds of the roots, each with whether its family has a script kind.
     roots: HashMap<&'static str, bool>,
+    /// Those whose family has a named index.
+    queried: HashSet<&'static str>,
+    /// The roots of the families whose last decision in a job was heavy.
+    heavy: HashSet<EntityKey>,
 }
 
 impl Families {
-    pub(super) fn follow(&mut self, registry: Arc<Registry>) {
+    /// Returns true if the registry is another one.
+    pub(super) fn follow(&mut self, registry: Arc<Registry>) -> bool {
         if Arc::ptr_eq(&self.registry, &registry) {
-            return;
+            return false;
         }
         self.roots.clear();
+        self.queried.clear();
         for kind in registry.iter().filter(|kind| registry.is_in_family(kind.name())) {
             *self.roots.entry(root_kind(kind.name())).or_default() |= kind.script().is_some();
+            if registry.indexes(kind.name()).is_some_and(|indexes| indexes.iter().any(|index| index.name.is_some())) {
+                self.queried.insert(root_kind(kind.name()));
+            }
         }
         self.registry = registry;
+        true
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -69,7 +96,28 @@ impl Families {
     }
 
     pub(super) fn needs_job(&self, command: &Command) -> bool {
-        command.kind.script().is_some() || (!self.is_empty() && self.roots.get(command.key.root().0) == Some(&true))
+        command.kind.script().is_some()
+            || (!self.is_empty() && self.roots.get(command.key.root().0) == Some(&true))
+            || command.facts().needs_job()
+    }
+
+    pub(super) fn may_query(&self, key: &EntityKey) -> bool {
+        !self.queried.is_empty() && self.queried.contains(key.root().0)
+    }
+
+    pub(super) fn is_heavy(&self, key: &EntityKey) -> bool {
+        !self.heavy.is_empty() && self.heavy.contains(&root_of(key))
+    }
+
+    pub(super) fn note_effort(&mut self, key: &EntityKey, is_heavy: bool) {
+        if self.heavy.len() == HEAVY_MAX {
+            self.heavy.clear();
+        }
+        if is_heavy {
+            self.heavy.insert(root_of(key));
+        } else if !self.heavy.is_empty() {
+            self.heavy.remove(&root_of(key));
+        }
     }
 }
 
@@ -79,9 +127,20 @@ pub(super) struct Relatives {
     shard: Arc<Shard>,
     /// The entities of the job's families that were ahead of the machine at its start.
     ahead: HashMap<EntityKey, View>,
+    /// By the roots of the job's families that may query.
+    overlays: HashMap<EntityKey, Overlay>,
 }
 
 impl Relatives {
+    pub(super) fn scanner(&self, key: &EntityKey) -> Option<Scanner<'_>> {
+        let overlay = if self.overlays.is_empty() { None } else { self.overlays.get(&root_of(key)) };
+        Some(Scanner::new(&self.shard, overlay?))
+    }
+
+    pub(super) fn overlay(&mut self, key: &EntityKey) -> Option<&mut Overlay> {
+        if self.overlays.is_empty() { None } else { self.overlays.get_mut(&root_of(key)) }
+    }
+
     /// Blocks.
     pub(super) fn has_descendants(&self, key: &EntityKey) -> Option<bool> {
         let found = stored::has_descendants(&self.shard.store, self.shard.id, &self.registry, key);
@@ -101,7 +160,7 @@ impl Relatives {
 }
 
 impl Executor {
-    pub(super) fn relatives_for(&self, commands: &[(Command, View)]) -> Relatives {
+    pub(super) fn relatives_for(&mut self, commands: &[(Command, View)]) -> Relatives {
         let keys = commands.iter().map(|(command, _)| &command.key).filter(|key| self.families.has(key));
         let roots: HashSet<_> = keys.map(EntityKey::root).collect();
         let mut ahead = HashMap::new();
@@ -109,7 +168,38 @@ impl Executor {
             let related = self.speculation.views().filter(|(key, _)| roots.contains(&key.root()));
             ahead.extend(related.map(|(key, view)| (key.clone(), view.clone())));
         }
-        Relatives { registry: self.families.registry.clone(), shard: self.shard.clone(), ahead }
+        let overlays = self.overlays_for(commands, &ahead);
+        Relatives { registry: self.families.registry.clone(), shard: self.shard.clone(), ahead, overlays }
+    }
+
+    fn overlays_for(
+        &mut self,
+        commands: &[(Command, View)],
+        ahead: &HashMap<EntityKey, View>,
+    ) -> HashMap<EntityKey, Overlay> {
+        let keys = commands.iter().map(|(command, _)| &command.key).filter(|key| self.families.may_query(key));
+        let mut families: HashMap<_, _> = keys.map(|key| (key.root(), (key, Vec::new()))).collect();
+        if families.is_empty() {
+            return HashMap::new();
+        }
+        for (key, view) in ahead {
+            families.entry(key.root()).and_modify(|(_, in_flight)| in_flight.push((key, view)));
+        }
+        self.speculation.prune_queried();
+        let queried = &mut self.speculation.queried;
+        families.into_values().map(|(key, ahead)| (root_of(key), queried.begin_job(root_of(key), &ahead))).collect()
+    }
+
+    /// Adds the [witnesses](super::queried) of a decision that has queried. If they do not fit, it waits until they are applied.
+    pub(super) fn add_witnesses(&self, command: &Command, relatives: &mut Vec<Relative>) -> Result<(), Undecided> {
+        for key in self.speculation.queried.witnesses(&command.key).iter().filter(|_| !planted::is(Bug::OmitWitness)) {
+            let has_record = *key == command.key || relatives.iter().any(|relative| relative.seen.key == *key);
+            let Some(view) = self.speculation.view(key).filter(|_| !has_record) else { continue };
+            let kind = self.families.registry.get(key.kind()).filter(|_| 1 + relatives.len() < ENTITIES_MAX);
+            let seen = Seen { key: key.clone(), kind: kind.ok_or(Undecided::Unsettled)?.clone(), view: view.clone() };
+            relatives.push(Relative { seen, change: None, timers: None });
+        }
+        Ok(())
     }
 
     /// Decides a command of a family that has only Rust kinds.
@@ -154,11 +244,27 @@ impl Executor {
         if error.is_passing() { self.failed(command, error) } else { Undecided::Penalized(UNMIGRATED) }
     }
 
+    /// Has the relay build the family's rows of this kind before any others.
+    fn want_rows(&self, family: FamilyRows) -> Undecided {
+        self.shard.state.wanted_families.lock().add(family);
+        self.shard.state.agenda_changed.notify_waiters();
+        Undecided::Delayed(BUILDING)
+    }
+
     /// The fate of a command that has no verdict.
     pub(super) fn stopped(&mut self, command: &Command, stop: Stop) -> Undecided {
         match stop {
             Stop::Missing(key) => Undecided::Missing(Missing::Entity(key)),
             Stop::MissingLastState(key, tombstone) => Undecided::Missing(Missing::LastState(key, tombstone)),
+            Stop::NeedsJob => Undecided::Lacks(Fact::NeedsJob),
+            Stop::Building(kind) => self.want_rows(FamilyRows { root: root_of(&command.key), kind }),
+            Stop::Unindexed(key) => {
+                let kind = self.families.registry.get(key.kind()).map_or("", |kind| kind.name());
+                let family = FamilyRows { root: root_of(&command.key), kind };
+                let has_failed = self.shard.state.wanted_families.lock().has_failed(&family, self.seams.clock.now());
+                if has_failed { Undecided::Penalized(UNINDEXED) } else { self.want_rows(family) }
+            }
+            Stop::Crowded => Undecided::Delayed(CROWDED),
             Stop::Unreadable => Undecided::Failed(Code::Unavailable, UNREADABLE),
             Stop::GuardOutdated(key) if self.has_failed_replay(&key) => Undecided::Lacks(Fact::Unmigrated(key)),
             Stop::Outdated(key) if self.has_failed_replay(&key) => Undecided::Penalized(UNMIGRATED),

@@ -2,6 +2,7 @@
 //! would: reactions, claims, messages, calls and its timer. One that was only read gets a record without events, so that the group
 //! is dropped if that entity is at another version (rule W1).
 
+use berth_node_entity::erased;
 use berth_node_storage::record::{Agenda, Fingerprint, KeyOrigin, Outcome, Record, RequestKey, Status};
 use berth_shared::ids::Version;
 use berth_shared::key::{EntityKey, segments_of};
@@ -18,6 +19,12 @@ use super::in_flight::Recorded;
 use super::kin::{Relative, Seen};
 use super::speculation::BatchNumber;
 use super::{Draft, Executor, Loaded};
+
+/// Limit on the records of one command, encoded. A frame between nodes has 4 MiB, and the batch may be nearly full already.
+const ENCODED_BYTES_MAX: usize = 3328 * 1024;
+/// Upper bounds on the fixed fields of an encoded record, and on its metadata without the principal.
+pub(super) const RECORD_BYTES: usize = 80;
+const METADATA_BYTES: usize = 768;
 
 /// The records of a command besides that of its own entity. The entities that change come first, parents before their children and
 /// tombstones last, so that readers of the feed never see a child without its parent.
@@ -43,6 +50,10 @@ impl Group {
         self.parts.iter().any(Part::changes)
     }
 
+    pub(super) fn first_changed(&self) -> Option<&EntityKey> {
+        self.parts.iter().find(|part| part.changes()).map(|part| &part.command.key)
+    }
+
     pub(super) fn keys(&self) -> impl Iterator<Item = &EntityKey> {
         self.parts.iter().map(|part| &part.command.key)
     }
@@ -50,6 +61,33 @@ impl Group {
     /// The number of messages and calls.
     pub(super) fn sent(&self) -> usize {
         self.parts.iter().map(|part| part.verdict.messages.len() + part.verdict.calls.len()).sum()
+    }
+
+    /// Leaves only read records.
+    fn drop_changes(&mut self) {
+        for part in &mut self.parts {
+            (part.verdict, part.agenda) = (Verdict::without_events(&part.view, Outcome::done()), None);
+        }
+    }
+
+    /// Refuses the command if its records would not fit into a message to the other replicas, and returns true then. The limits of a
+    /// decision do not ensure that, because they leave out reactions, ids and envelopes.
+    pub(super) fn refuse_if_too_large(
+        &mut self,
+        (view, command, own): (&View, &Command, &mut Verdict),
+        agenda: Option<&Agenda>,
+    ) -> bool {
+        let bytes = |key, verdict, agenda| encoded_bytes(key, verdict, agenda) + command.principal.len();
+        let parts = self.parts.iter().map(|part| bytes(&part.command.key, &part.verdict, part.agenda.as_deref()));
+        let size = parts.sum::<usize>() + bytes(&command.key, own, agenda);
+        if size <= ENCODED_BYTES_MAX {
+            return false;
+        }
+        let (kind, what) = (command.kind.name(), "the events, messages and reactions of a command");
+        let detail = erased::Error::TooLarge { kind, what, size, size_max: ENCODED_BYTES_MAX }.to_string();
+        *own = Verdict::refused(view, Status::TooLarge, detail, "");
+        self.drop_changes();
+        true
     }
 
     /// Splits off the parts that follow the command's own record.
@@ -153,6 +191,7 @@ impl Executor {
             }
             let metadata = if changed { metadata.clone() } else { Bytes::new() };
             let events = self.note_effects(batch, &follower, verdict, agenda.as_deref(), draft);
+            draft.bytes += metadata.len();
             draft.records.push(Record {
                 key: follower.key,
                 request: follower.request,
@@ -167,6 +206,15 @@ impl Executor {
             draft.decided.push(Recorded::Relative);
         }
     }
+}
+
+/// An upper bound on the size of an entity's record, without the principal.
+fn encoded_bytes(key: &EntityKey, verdict: &Verdict, agenda: Option<&Agenda>) -> usize {
+    let events = verdict.events.iter().map(|event| 5 + event.event_type.len() + event.data.len());
+    let rows = agenda.iter().flat_map(|agenda| &agenda.rows);
+    let rows = rows.map(|change| 7 + change.key.len() + change.row.as_ref().map_or(0, Bytes::len));
+    let metadata = if verdict.events.is_empty() { 0 } else { METADATA_BYTES };
+    RECORD_BYTES + key.as_str().len() + verdict.outcome.reply.len() + metadata + events.chain(rows).sum::<usize>()
 }
 
 /// The place of an entity's record in its group.

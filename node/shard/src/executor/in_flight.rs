@@ -40,10 +40,21 @@ pub enum Recorded {
 #[derive(Debug)]
 pub struct Finished {
     pub batch: BatchNumber,
-    /// Set if every record was applied.
-    pub applied: Option<Applied>,
+    pub fate: Fate,
     /// Commands whose records were dropped or not appended, to be decided again.
     pub again: Vec<Queued>,
+}
+
+#[derive(Debug)]
+pub enum Fate {
+    /// Every record was applied.
+    Applied(Applied),
+    /// The batch is in the log, and at least one record was dropped.
+    Dropped,
+    /// The batch was not appended.
+    Refused,
+    /// The batch may still be applied.
+    Unknown,
 }
 
 /// Answers the commands of a batch once its result is known, and notifies the executor in any case.
@@ -72,7 +83,7 @@ impl InFlight {
         let decided = self.decided.take();
         match result {
             Proposed::NotLeader => {
-                self.tell(None, decided.into_iter().filter_map(Recorded::into_queued).collect());
+                self.tell(Fate::Refused, decided.into_iter().filter_map(Recorded::into_queued).collect());
             }
             Proposed::Applied(applied) => {
                 let seen = ReadPosition { incarnation: applied.incarnation, index: applied.log_id.index };
@@ -90,16 +101,16 @@ impl InFlight {
                 // The executor learns of it first. Otherwise a caller who repeats an answered request would be told that it is
                 // still running.
                 let is_whole = applied.verdicts.iter().all(|verdict| *verdict == Verdict::Applied);
-                self.tell(is_whole.then_some(applied), again);
+                self.tell(if is_whole { Fate::Applied(applied) } else { Fate::Dropped }, again);
                 done.into_iter().for_each(|decided| decided.answer(seen));
             }
         }
     }
 
-    fn tell(&mut self, applied: Option<Applied>, again: Vec<Queued>) {
+    fn tell(&mut self, fate: Fate, again: Vec<Queued>) {
         if let Some(sender) = self.sender.take() {
             // The executor is gone only when the node is stopping.
-            let _ = sender.send(Finished { batch: self.batch, applied, again });
+            let _ = sender.send(Finished { batch: self.batch, fate, again });
         }
     }
 }
@@ -108,7 +119,7 @@ impl Drop for InFlight {
     /// A batch that was not finished has an unknown result. Dropping its answers tells the gateways so.
     fn drop(&mut self) {
         drop(self.decided.take());
-        self.tell(None, Vec::new());
+        self.tell(Fate::Unknown, Vec::new());
     }
 }
 

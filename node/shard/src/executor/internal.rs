@@ -149,6 +149,10 @@ impl Executor {
                 return self.again.push_front(queued);
             }
             Undecided::Later => return self.again.push_back(queued),
+            Undecided::Unsettled => {
+                self.settling = true;
+                return self.again.push_front(queued);
+            }
         };
         let received = queued.internal().and_then(InternalCommand::received);
         self.speculation.receive(batch, received);

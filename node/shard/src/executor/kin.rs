@@ -1,16 +1,18 @@
 //! Decides a command of an entity in a family: against its ancestors, and with the relatives that it runs and reads. It notes every
-//! entity that it looks at, because the decision holds only while they stay as they were. Pure, except that scripts block.
+//! entity that it looks at, because the decision holds only while they stay as they were. Pure, except that scripts and
+//! queries block.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 
 use berth_node_entity::Registry;
-use berth_node_entity::erased::{self, Kind};
+use berth_node_entity::erased::{self, Kind, State};
 use berth_node_entity::family::{self, Deciding, Halt, Life, Member, NO_PARENT_DETAIL, OnLastState, Question};
 use berth_node_storage::record::{Outcome, Status};
 use berth_shared::ids::Version;
 use berth_shared::key::{EntityKey, NO_PARENT};
+use berth_shared::planted::{self, Bug};
 use berth_shared::protocol::message::Precondition;
 
 use super::command::{Action, Command};
@@ -18,7 +20,12 @@ use super::computing::Timers;
 use super::decide::{self, Verdict, View};
 use super::guards;
 use super::migration_step::Step;
+use super::scanning::Scanner;
+use super::supplying::{Effort, Supplier};
 use crate::state::agenda::Sweep;
+
+/// A decision that misses a relative after this many moves to a job, which does not start over for each.
+const RESTARTS_MAX: usize = 8;
 
 /// Returns an entity of this kind as the next decision must see it; `None` if it is not at hand.
 pub(super) type Source<'a> = &'a dyn Fn(&EntityKey, &dyn Kind) -> Option<View>;
@@ -35,6 +42,11 @@ pub(super) struct Kin<'a> {
     may_block: bool,
     /// At most [`family::ENTITIES_MAX`].
     pub(super) seen: Vec<Seen>,
+    /// Set in a job, if the family may query.
+    pub(super) scanner: Option<Scanner<'a>>,
+    /// The states that queries may have shown, with their kinds. Only the command of an end user keeps them.
+    pub(super) found: Vec<(&'static str, State)>,
+    pub(super) effort: Effort,
 }
 
 #[derive(Clone, Debug)]
@@ -60,6 +72,14 @@ pub(super) enum Stop {
     Missing(EntityKey),
     /// The state of this deleted entity before the tombstone with this version must be loaded first.
     MissingLastState(EntityKey, Version),
+    /// The decision queries, or is too much work for the executor's task.
+    NeedsJob,
+    /// An index of this kind lacks rows of the family.
+    Building(&'static str),
+    /// An index has this relative as unreadable, perhaps only until it is migrated.
+    Unindexed(EntityKey),
+    /// A query can run once the descendants of a deleted entity have left its range.
+    Crowded,
     /// The history of a relative cannot be folded.
     Unreadable,
     /// The history of this relative must first be replayed with new code.
@@ -81,7 +101,8 @@ pub(super) enum Stop {
 
 impl<'a> Kin<'a> {
     pub(super) fn new(registry: &'a Registry, source: Source<'a>, may_block: bool) -> Self {
-        Self { registry, source, has_descendants: &|_| Some(false), may_block, seen: Vec::new() }
+        let (seen, scanner, found, effort) = Default::default();
+        Self { registry, source, has_descendants: &|_| Some(false), may_block, seen, scanner, found, effort }
     }
 
     /// Only a job needs this, because only script kinds stay in a family once they are removed.
@@ -155,8 +176,10 @@ impl<'a> Kin<'a> {
         if outcome.status != Status::Accepted || command.client.as_ref().is_none_or(|it| it.audience.is_none()) {
             return;
         }
-        for (kind, view) in self.seen.iter().map(|seen| (&seen.kind, &seen.view)).chain([(&command.kind, view)]) {
-            if let Some(reply) = kind.script().and_then(|script| script.without_newer(&view.state, &outcome.reply)) {
+        let seen = self.seen.iter().map(|seen| (&seen.kind, &seen.view.state));
+        let found = self.found.iter().filter_map(|(kind, state)| Some((self.registry.get(kind)?, state)));
+        for (kind, state) in seen.chain(found).chain([(&command.kind, &view.state)]) {
+            if let Some(reply) = kind.script().and_then(|script| script.without_newer(state, &outcome.reply)) {
                 outcome.reply = reply.into();
             }
         }
@@ -245,17 +268,20 @@ impl<'a> Kin<'a> {
             first: Some(ask),
             may_block: self.may_block,
         };
-        let mut stop = None;
         let mut observer = super::run_spans::observer(command.answer.sampled_trace());
-        let decided = family::decide_observed(deciding, &mut observer, &mut |key| {
-            self.look(key).map(|seen| seen.view.member(key, command)).map_err(|cause| stop = Some(cause)).ok()
-        });
+        let mut supplier = Supplier { kin: self, command, stop: None };
+        let decided = family::decide_observed(deciding, &mut observer, &mut supplier);
+        let stop = supplier.stop;
         let (decided, refuser) = match decided {
             Ok(group) => {
+                if planted::is(Bug::TryRunForgetsReads) {
+                    self.seen.retain(|seen| group.relatives.iter().any(|relative| relative.key == seen.key));
+                }
                 *changes = group.relatives;
                 (Ok(group.verdict), group.refuser)
             }
             Err(Halt::Failed(error)) => (Err(error), None),
+            Err(Halt::Sweeping) if self.effort.has_scanned_most() => return Err(Stop::Crowded),
             Err(halt) => return Err(stop.unwrap_or_else(|| Stop::of(halt, command))),
         };
         Ok(Verdict { refuser, ..decide::conclude_run(view, command, decided, None)? })
@@ -277,7 +303,12 @@ impl<'a> Kin<'a> {
         Ok(Some(json?))
     }
 
-    fn look(&mut self, key: &EntityKey) -> Result<&Seen, Stop> {
+    /// Stops heavy work on the executor's task.
+    pub(super) fn check_effort(&self) -> Result<(), Stop> {
+        if !self.may_block && self.effort.is_heavy() { Err(Stop::NeedsJob) } else { Ok(()) }
+    }
+
+    pub(super) fn look(&mut self, key: &EntityKey) -> Result<&Seen, Stop> {
         let seen = self.see(key)?;
         if seen.view.is_readable || seen.view.deleted { Ok(seen) } else { Err(Stop::Unreadable) }
     }
@@ -287,15 +318,20 @@ impl<'a> Kin<'a> {
         let known = self.seen.iter().position(|seen| seen.key == *key);
         if known.is_none() {
             let kind = self.registry.get(key.kind()).ok_or(Stop::Unreadable)?.clone();
-            let view = (self.source)(key, &*kind).ok_or_else(|| Stop::Missing(key.clone()))?;
+            let Some(view) = (self.source)(key, &*kind) else {
+                let is_cold = !self.may_block && self.seen.len() >= RESTARTS_MAX;
+                return Err(if is_cold { Stop::NeedsJob } else { Stop::Missing(key.clone()) });
+            };
             self.seen.push(Seen { key: key.clone(), kind, view });
+            self.effort.relatives += 1;
+            self.check_effort()?;
         }
         Ok(&self.seen[known.unwrap_or(self.seen.len() - 1)])
     }
 }
 
 impl View {
-    fn member(&self, key: &EntityKey, command: &Command) -> Member {
+    pub(super) fn member(&self, key: &EntityKey, command: &Command) -> Member {
         let last = command.facts().last_state(key, self.version);
         Member { version: self.version, life: self.life, state: self.state.clone(), last }
     }
@@ -307,6 +343,9 @@ impl Stop {
             Halt::Missing(key) => Self::Missing(key),
             Halt::MissingLastState(key, tombstone) => Self::MissingLastState(key, tombstone),
             Halt::Sweeping => Self::Sweeping,
+            Halt::Unindexed(key) => Self::Unindexed(key),
+            // The supplier has the reason, which takes precedence.
+            Halt::Stopped => Self::Unreadable,
             Halt::Outdated(key) => Self::Outdated(key),
             Halt::Unmigrated(error) => Self::Unmigrated(error),
             Halt::Failed(error) => Self::Failed(error),

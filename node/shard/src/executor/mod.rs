@@ -34,14 +34,18 @@ pub mod migrating;
 pub mod migration_step;
 pub mod pause;
 mod proposing;
+mod queried;
 pub mod queued;
 mod replay_turns;
 mod replicated;
 mod run_spans;
+mod scanning;
 mod scripts;
 mod senders;
 mod sequences;
+mod settling;
 pub mod speculation;
+mod supplying;
 mod timing;
 mod turns;
 
@@ -57,9 +61,8 @@ use tokio::sync::{mpsc, watch};
 use berth_node_storage::record::Record;
 use berth_node_storage::store;
 use berth_shared::ids::Term;
-use berth_shared::planted::{self, Bug};
 use berth_shared::problem::Code;
-use berth_shared::protocol::message::{ReadPosition, Response};
+use berth_shared::protocol::message::Response;
 use berth_shared::replicated::Origin;
 use berth_shared::seam::{Seams, direct};
 
@@ -71,7 +74,7 @@ use crate::executor::queued::Queued;
 use crate::executor::speculation::{BatchNumber, Speculation};
 use crate::group::Group;
 use crate::metrics::Batches;
-use crate::state::machine::{After, Applied};
+use crate::state::machine::After;
 use crate::state::time::ShardTime;
 use admission::refuse_expired;
 use busy::Counting;
@@ -86,7 +89,7 @@ pub use config::Config;
 
 /// Limit on records per batch; more wait for the next one.
 const BATCH_RECORDS_MAX: usize = 256;
-/// A batch is closed once its events and replies exceed this.
+/// A batch is closed once its records exceed this.
 const BATCH_BYTES_MAX: usize = 512 * 1024;
 /// A batch is closed once its states, which are kept until it is applied, exceed this.
 const BATCH_STATE_BYTES_MAX: usize = 8 * 1024 * 1024;
@@ -165,8 +168,10 @@ pub struct Executor {
     counting: Counting,
     /// The data that the first command of `again` has just missed.
     missing: Option<Missing>,
-    /// Set while decisions wait for the batches in flight to settle, after a deployment, or one that was not applied in full.
+    /// Set while decisions wait for the batches in flight to settle, as after a deployment, or one that was not applied in full.
     settling: bool,
+    /// The last batch of this term whose result is unknown. Nothing is decided until a later one is in the log.
+    unknown: Option<BatchNumber>,
     /// Commands to decide before the mailbox is read. Bounded by the commands in flight, those that joined them, those that
     /// waited, and one mailbox.
     again: VecDeque<Queued>,
@@ -233,6 +238,7 @@ impl Executor {
             counting: Counting::new(seams.clock.now()),
             missing: None,
             settling: false,
+            unknown: None,
             again: VecDeque::new(),
             waiting: VecDeque::new(),
             in_flight: VecDeque::new(),
@@ -300,76 +306,6 @@ impl Executor {
         self.again.extend(waiting.take(BATCH_RECORDS_MAX / 2));
     }
 
-    /// Starts a new term without speculation. Everything of earlier terms is settled by then, because this node leads only once
-    /// it has applied its own blank entry.
-    ///
-    /// The answers in flight are abandoned at once: the group may keep its callbacks for as long as a partition lasts, while
-    /// the gateways could already learn the outcome from the next owner.
-    fn leadership_changed(&mut self) {
-        (self.term, self.origin) = (*self.leading.borrow_and_update(), None);
-        self.time = ShardTime::new(self.seams.clock.now(), self.shard.time_micros());
-        if !planted::is(Bug::DecideOnLeftovers) {
-            self.discard_speculation();
-        }
-        self.in_flight.drain(..).for_each(|(_, answers)| answers.abandon());
-        let held = self.turns.take_all();
-        self.look_again(held);
-        // Joined attempts wrote nothing themselves, and their gateway remembers that an earlier attempt is unsettled.
-        let joined = if self.term.is_some() { self.speculation.settle_all() } else { self.speculation.part_joined() };
-        self.again.extend(joined.into_iter().map(Queued::Entity));
-        self.again.extend(self.senders.take_waiting(self.last_batch).into_iter().map(Queued::Entity));
-        if self.term.is_some() {
-            self.senders = Senders::default();
-            self.settling = false;
-        }
-    }
-
-    /// Voids everything decided ahead (rule W2). Outcomes that rested on it are decided again.
-    fn discard_speculation(&mut self) {
-        self.speculation.discard_views();
-        self.shard.machine().discard_expected();
-        self.again.extend(self.waiting.drain(..).map(|waiting| waiting.decided.command.into()));
-    }
-
-    fn batch_finished(&mut self, finished: Finished) {
-        let Finished { batch, applied, again } = finished;
-        if planted::is(Bug::DecideOnLeftovers) && !self.in_flight.iter().any(|(number, _)| *number == batch) {
-            return;
-        }
-        if planted::is(Bug::DecideOnLeftovers) && !again.is_empty() {
-            // Otherwise it would be decided on the same state again, forever.
-            self.discard_speculation();
-        }
-        self.in_flight.retain(|(number, _)| *number != batch);
-        let joined = self.speculation.finished(batch);
-        self.again.extend(again);
-        self.again.extend(joined.into_iter().map(Queued::Entity));
-        self.again.extend(self.senders.finished(batch, applied.is_some()).into_iter().map(Queued::Entity));
-        match applied {
-            Some(applied) => self.release(batch, &applied),
-            None => {
-                self.discard_speculation();
-                self.settling = true;
-            }
-        }
-        if self.speculation.in_flight_len() == 0 {
-            self.settling = false;
-        }
-    }
-
-    /// Answers the outcomes that rested on `batch`, if this node holds the lease; otherwise they are decided again.
-    fn release(&mut self, batch: BatchNumber, applied: &Applied) {
-        let leads = self.term.is_some_and(|term| self.group.holds_lease(term));
-        let seen = ReadPosition { incarnation: applied.incarnation, index: applied.log_id.index };
-        while let Some(waiting) = self.waiting.pop_front_if(|waiting| waiting.rests_on <= batch) {
-            if leads && !self.shard.has_lost(&waiting.decided.command.key) {
-                waiting.decided.answer(seen);
-            } else {
-                self.again.push_back(waiting.decided.command.into());
-            }
-        }
-    }
-
     /// Refuses waiting commands while the owner must not decide. Without a lease it refuses all of them: waiting for a batch that
     /// cannot be applied would leave callers in doubt about commands that were never looked at. With a lease it refuses only
     /// expired ones, so that they do not keep others out of the queue.
@@ -404,7 +340,9 @@ impl Executor {
             return self.refuse_undecided();
         };
         self.renew_kinds(BATCH_RECORDS_MAX);
-        self.families.follow(self.shard.registry());
+        if self.families.follow(self.shard.registry()) {
+            self.speculation.queried.clear();
+        }
         self.last_states.expire(|| self.seams.clock.now());
         let count = self.again.len().min(BATCH_RECORDS_MAX);
         let mut loaded = match self.load(count).await {
@@ -423,13 +361,18 @@ impl Executor {
                 .drain(..count)
                 .for_each(|command| command.into_answer().refuse(Code::Unavailable, detail));
         }
+        if self.unknown.is_some() {
+            let time_micros = self.next_time();
+            self.settling = true;
+            return self.propose_time(term, time_micros).await;
+        }
         let batch = BatchNumber(self.last_batch.0 + 1);
         let draft = self.fill((term, batch), count, &mut loaded).await;
         if !draft.records.is_empty() {
             self.last_batch = batch;
             self.propose(term, batch, draft).await;
         } else if self.speculation.in_flight_len() == 0 && self.senders.has_waiting() {
-            // They wait for a batch with an unknown result, which only a later batch can settle.
+            // They wait for a batch that was not applied in full, which only a later batch can settle.
             let time_micros = self.next_time();
             self.propose_time(term, time_micros).await;
         } else if self.is_record_overdue() {

@@ -7,6 +7,7 @@ use berth_shared::cluster_version::ClusterVersion;
 use berth_shared::ids::Term;
 use berth_shared::planted::{self, Bug};
 use berth_shared::protocol::message::Response;
+use berth_shared::seam::simulation::{self, Mishap};
 use berth_shared::telemetry::{Role, Tracing};
 
 use super::grouping::Group;
@@ -34,6 +35,12 @@ impl Executor {
             let seen = self.shard.seen();
             draft.decided.drain(..).for_each(|decided| decided.answer(seen));
         }
+        let mishap = simulation::mishap();
+        if let Some(Mishap::DropsRecord(place)) = mishap
+            && let Some(place) = place.checked_rem(draft.records.len())
+        {
+            draft.records[place].base_version += u64::from(u32::MAX);
+        }
         self.batches.records.record(draft.records.len() as f64);
         // The first traced command of a batch shows the commit in its trace.
         let traced = draft.decided.iter().find_map(Recorded::trace);
@@ -54,6 +61,10 @@ impl Executor {
             }
             in_flight.finish(result);
         };
+        if mishap == Some(Mishap::LosesOutcome) {
+            drop(done);
+            return self.group.propose(term, batch, Box::new(drop)).await;
+        }
         self.group.propose(term, batch, Box::new(done)).await;
     }
 

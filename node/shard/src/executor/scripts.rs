@@ -15,6 +15,7 @@ use berth_shared::seam::Spawner;
 use super::admission::refuse_expired;
 use super::batching::{KIND_FAILED, Undecided};
 use super::computing::{Computed, Job, Prepared, Scripted, Timers};
+use super::facts::Fact;
 use super::internal::OUT_OF_ORDER;
 use super::kin::Seen;
 use super::loading::Missing;
@@ -59,7 +60,13 @@ impl Executor {
     /// waits for its turn.
     pub(super) fn take_turn(&mut self, mut command: Command, loaded: &Loaded) -> Option<Command> {
         if !self.families.needs_job(&command) {
-            return Some(command);
+            if !self.turns.has(&command.key) {
+                return Some(command);
+            }
+            command.ahead.1.add(Fact::NeedsJob);
+        }
+        if let Some(prepared) = &command.ahead.0 {
+            self.families.note_effort(&command.key, prepared.is_heavy);
         }
         let (script, is_first) = (self.script_for(&command, loaded), !self.turns.has(&command.key));
         let missing = match &script {
@@ -91,6 +98,10 @@ impl Executor {
 
     /// Drops the command's results if a relative on which they rest has changed. Returns one that must be loaded to tell.
     fn check_relatives(&self, command: &mut Command, loaded: &Loaded) -> Option<EntityKey> {
+        let place = command.ahead.0.as_ref()?.place_of_query();
+        if place.is_some_and(|place| !self.speculation.queried.is_current(&command.key, place)) {
+            command.ahead.0 = None;
+        }
         for Seen { key, kind, view } in &command.ahead.0.as_ref()?.seen {
             let Some(now) = self.view_of_relative(key, &**kind, loaded) else { return Some(key.clone()) };
             let is_same_kind = self.families.registry.get(key.kind()).is_some_and(|now| Arc::ptr_eq(now, kind));
@@ -112,6 +123,10 @@ impl Executor {
         }
         if let Queued::Entity(command) = &mut queued {
             command.ahead.0 = None;
+            // Otherwise each message of the part that queries would need a job of its own.
+            if self.families.may_query(&command.key) && !self.families.needs_job(command) {
+                command.ahead.1.add(Fact::NeedsJob);
+            }
         }
         let script = queued.command().and_then(|command| self.script_for(command, loaded));
         self.hold(queued, script);
@@ -148,8 +163,10 @@ impl Executor {
             return None;
         }
         let view = self.view(command, loaded)?.ok()?;
-        let Some(script) = command.kind.script() else { return Some(Script { view, estimate: None }) };
-        let estimate = script.host().and_then(|host| host.slow_estimate(command.attempt_of(script)));
+        // The command itself may be light, so it does not count towards the work for which others are refused.
+        let if_heavy = self.families.is_heavy(&command.key).then_some(Duration::ZERO);
+        let Some(script) = command.kind.script() else { return Some(Script { view, estimate: if_heavy }) };
+        let estimate = script.host().and_then(|host| host.slow_estimate(command.attempt_of(script))).or(if_heavy);
         (self.check_script(script, command).is_ok() && !command.needs_replay(&view))
             .then_some(Script { view, estimate })
     }
@@ -199,7 +216,7 @@ impl Executor {
         {
             return Ok((verdict, Timers::default()));
         }
-        let Some(Computed { time_micros, result }) = computed else {
+        let Some(Computed { time_micros, result, .. }) = computed else {
             command.kind.script().map_or(Ok(()), |script| self.check_script(script, command))?;
             // Its penalty has ended just now.
             return Err(Undecided::Later);

@@ -17,6 +17,7 @@ use berth_shared::planted::{self, Bug};
 
 use crate::executor::command::Command;
 use crate::executor::decide::View;
+use crate::executor::queried::Queried;
 use crate::state::agenda::{self, Agenda};
 
 /// Number of a batch, counted from 1 over the life of the executor.
@@ -38,6 +39,7 @@ pub struct Speculation {
     rows: BTreeMap<Bytes, (BatchNumber, bool)>,
     /// The unique values that entities are claiming. It outlasts batches, and is voided with the decisions.
     pub(super) wanted_since: WantedSince,
+    pub(super) queried: Queried,
     /// Keys of each batch in flight, to be released together.
     keys: HashMap<BatchNumber, Vec<(Scope, EntityKey)>>,
 }
@@ -171,7 +173,14 @@ impl Speculation {
                 self.ahead.remove(&key);
             }
         }
+        self.prune_queried();
         joined
+    }
+
+    pub(super) fn prune_queried(&mut self) {
+        if !self.queried.is_empty() {
+            self.queried.prune(|key| self.ahead.contains_key(key));
+        }
     }
 
     /// Voids everything decided ahead (rule W2). Running keys and rows stay, because their records may still be applied.
@@ -179,6 +188,7 @@ impl Speculation {
         self.ahead.clear();
         self.erasures.clear();
         self.wanted_since.clear();
+        self.queried.clear();
         self.received.clear();
     }
 

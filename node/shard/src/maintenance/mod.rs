@@ -1,7 +1,7 @@
 //! Work on a shard that no request asks for: hand-offs, splits, preloading, the recounting of inherited keys, the backfill
 //! of derived rows, the removal of old events, and the digests by which replicas are compared.
 
-mod derived;
+pub(crate) mod derived;
 pub mod digests;
 pub mod hand_off;
 pub(crate) mod recounting;

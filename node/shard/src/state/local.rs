@@ -10,6 +10,7 @@ use tokio::sync::Notify;
 
 use berth_shared::protocol::message::ReadPosition;
 
+use super::derived::wanted::Wanted;
 use super::fold_turns::FoldTurns;
 use super::key_range::Holding;
 use super::kinds::{Kinds, Program};
@@ -46,6 +47,9 @@ pub(crate) struct Local {
     /// Held while a batch is prepared and applied, and for each background write of derived rows. The index keys and histories
     /// that were read for the batch thus stay current. Not used without definitions.
     pub(crate) deriving: tokio::sync::Mutex<()>,
+    /// Held for each step of the background work on derived rows.
+    pub(crate) backfilling: tokio::sync::Mutex<()>,
+    pub(crate) wanted_families: Mutex<Wanted>,
     /// The generation in which all index rows are in the shard's own ranges; `u64::MAX` if there is none.
     pub(super) separated_in: AtomicU64,
     /// Notified when something is sent, or due.
@@ -70,6 +74,8 @@ impl Local {
             refolding: tokio::sync::Mutex::default(),
             fold_turns: FoldTurns::default(),
             deriving: tokio::sync::Mutex::default(),
+            backfilling: tokio::sync::Mutex::default(),
+            wanted_families: Mutex::default(),
             separated_in: AtomicU64::new(u64::MAX),
             agenda_changed: Notify::new(),
         }

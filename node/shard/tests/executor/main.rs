@@ -8,6 +8,7 @@ mod members;
 #[expect(dead_code, reason = "the tests of replication use the rest")]
 mod scripted;
 mod teams;
+mod wards;
 
 mod calls;
 mod compared;
@@ -16,6 +17,7 @@ mod deleting;
 mod deliveries;
 mod families;
 mod feed;
+mod large_groups;
 mod lifecycle;
 mod lifecycle_scenarios;
 mod limits;
@@ -28,6 +30,7 @@ mod pipelining;
 mod polls;
 mod proposing;
 mod queries;
+mod querying;
 mod reads;
 mod refusals;
 mod releases;

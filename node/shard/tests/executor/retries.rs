@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use berth_node_shard::executor;
 use berth_node_shard::executor::command::Answer;
-use berth_node_shard::executor::in_flight::{Decided, InFlight, Recorded};
+use berth_node_shard::executor::in_flight::{Decided, Fate, InFlight, Recorded};
 use berth_node_shard::executor::speculation::BatchNumber;
 use berth_node_shard::group::Proposed;
 use berth_node_shard::state::window::RowId;
@@ -71,7 +71,7 @@ async fn a_request_that_was_answered_is_no_longer_running() {
     let decided = Decided { command: stage.command(&ask(), answer), outcome, version: 1, json: None };
     InFlight::new(BatchNumber(1), vec![Recorded::Entity(decided)], told).finish(Proposed::Applied(applied));
     let finished = heard.lock().take().expect("the executor learned of it before the caller");
-    assert!(finished.applied.is_some() && finished.again.is_empty());
+    assert!(matches!(finished.fate, Fate::Applied(_)) && finished.again.is_empty());
 }
 
 #[tokio::test(start_paused = true)]

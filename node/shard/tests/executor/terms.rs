@@ -90,11 +90,12 @@ async fn a_record_with_a_known_key_is_answered_with_the_stored_outcome() {
     let stage = Stage::leading().await;
     let ask = || Ask::add("a", r#"{"by":5}"#).key("k").request(1);
     let mut first = stage.send(ask()).await;
-    // The result becomes unknown, a retry is decided, and then the first record is applied after all, before the retry.
+    // The result becomes unknown, and a retry is decided. Only a faulty group could apply the first record after that.
     let lost = stage.take().lose();
     stage.settle().await;
     assert_eq!(first.answered(), Some(Answered::Abandoned));
     let mut retry = stage.send(ask().attempt(2)).await;
+    assert_eq!(stage.apply_next().await, [Verdict::Applied], "the record that settles the unknown batch");
     assert_eq!(stage.apply_in(TERM, &lost).await.verdicts.to_vec(), [Verdict::Applied]);
     assert_eq!(stage.apply_next().await, [Verdict::KnownKey]);
     assert_eq!(retry.answered(), Some(Answered::counted(1, 5).replay()));

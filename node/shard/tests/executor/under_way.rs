@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use berth_node_entity::family::ENTITIES_MAX;
 use berth_node_entity::testing::World;
 use berth_node_entity::{Allow, Call, CallResult, Context, Decision, Entity, Message, Registry, Who};
 use berth_node_shard::executor;
@@ -252,7 +253,7 @@ async fn a_charging_invoice_stops_every_removal_above_it() {
 
 #[tokio::test(start_paused = true)]
 async fn more_waiting_descendants_than_a_group_delay_a_removal() {
-    for (count, is_deleted) in [(30, true), (31, false)] {
+    for (count, is_deleted) in [(ENTITIES_MAX - 2, true), (ENTITIES_MAX - 1, false)] {
         let (stage, ids) = (clinic().await, (0..count).map(|n| format!("c/p/{n}")).collect::<Vec<_>>());
         stage.send_all(ids.iter().map(|id| ask(id, "notify"))).await;
         stage.apply_all().await;

@@ -100,8 +100,21 @@ async fn an_attempt_that_joined_a_lost_one_executes_it_if_it_was_not_applied() {
     drop(stage.take().lose());
     stage.settle().await;
     assert_eq!(first.unwrap(), Answered::Abandoned);
-    assert_eq!(stage.apply_next().await, [Verdict::Applied]);
+    stage.apply_all().await;
     assert_eq!(second.answered(), Some(Answered::counted(1, 5)));
+}
+
+/// Otherwise the first decision would be dropped, and the second one applied to another state with the same version.
+#[tokio::test(start_paused = true)]
+async fn decisions_wait_until_an_unknown_batch_is_settled() {
+    let stage = Stage::leading().await;
+    stage.send(Ask::add("a", r#"{"by":100}"#)).await;
+    let lost = stage.take().lose();
+    let first = stage.send(Ask::increment("a")).await;
+    let second = stage.send(Ask::increment("a")).await;
+    stage.apply_in(TERM, &lost).await;
+    stage.apply_all().await;
+    assert_eq!((first.unwrap(), second.unwrap()), (Answered::counted(2, 101), Answered::counted(3, 102)));
 }
 
 #[tokio::test(start_paused = true)]

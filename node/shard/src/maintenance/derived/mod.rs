@@ -1,4 +1,5 @@
 //! Builds and removes [derived rows](crate::state::derived) in the background.
 
 mod backfill;
+pub(crate) mod family;
 mod removal;

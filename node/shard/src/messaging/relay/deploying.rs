@@ -44,6 +44,7 @@ impl OutboxRelay {
                     self.migrate_all(&kinds),
                     self.renew_scripts(&kinds),
                     self.migrate_wanted(),
+                    self.index_wanted(),
                     retry
                 );
             };
@@ -111,7 +112,7 @@ impl OutboxRelay {
     }
 
     /// Returns false if the kind's `migrate` fails. Waits for as long as anything else is in the way.
-    async fn migrate(&self, key: &EntityKey) -> bool {
+    pub(super) async fn migrate(&self, key: &EntityKey) -> bool {
         let mut pause = PAUSE_MIN;
         loop {
             if !self.shard.lacks_room()

@@ -1,12 +1,13 @@
 //! The outbox relay works off a shard's agenda while this node owns the shard. It delivers messages, runs what is due, retries
-//! parked messages, drops those to erased entities, sweeps the descendants of deleted ones, sets timers anew after a release, and
-//! migrates entities after a deployment.
+//! parked messages, drops those to erased entities, sweeps the descendants of deleted ones, sets timers anew after a release,
+//! migrates entities after a deployment, and builds the index rows for which commands wait.
 
 mod bugs;
 mod delivering;
 mod deploying;
 mod due;
 mod erasing;
+mod indexing;
 mod outbox;
 mod receivers;
 mod renewing;

@@ -14,6 +14,8 @@
 //!
 //! Statuses and the mark sort last, so a partly received snapshot never has a status without its rows.
 
+use std::collections::BTreeSet;
+
 use bytes::{BufMut, Bytes};
 
 use berth_node_storage::store::lanes::FEED;
@@ -53,6 +55,8 @@ pub(crate) struct Status {
     /// The id of a long history that has its feed rows up to `after_version`. Neither is stored.
     pub(crate) partly_done: String,
     pub(crate) after_version: Version,
+    /// The roots of the families that have their rows in an incomplete index. They are not stored either.
+    pub(crate) families: BTreeSet<EntityKey>,
 }
 
 /// The erasure of a history that was too long to lose all its feed rows at once. Readers skip those that are left.

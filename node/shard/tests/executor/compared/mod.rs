@@ -9,7 +9,7 @@ use berth_node_entity::testing::parts::{Caller, Generator, Plan, Step, Stop, Sub
 use berth_node_entity::{EntityKey, Registry, Timestamp};
 use serde_json::{Value, json};
 
-use crate::{members, teams};
+use crate::{members, teams, wards};
 use driver::{Driver, whole_millis};
 
 const STEPS: usize = 60;
@@ -112,6 +112,17 @@ async fn families_agree_with_the_executor() {
     let mut plan = Plan::new(teams::kinds(), None).unwrap();
     plan.set_ids("team", ["a", "b", "c"].map(str::to_owned).into()).unwrap();
     plan.add_user("a").unwrap();
+    compare(plan, None, 12).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn queries_and_tried_runs_agree_with_the_executor() {
+    let mut plan = Plan::new(wards::kinds::<1>(), None).unwrap();
+    plan.set_ids("ward", ["a", "b"].map(str::to_owned).into()).unwrap();
+    for kind in wards::KINDS {
+        plan.without(&format!("{kind}/fill")).unwrap();
+        plan.without(&format!("{kind}/tag")).unwrap();
+    }
     compare(plan, None, 12).await;
 }
 

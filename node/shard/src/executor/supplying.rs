@@ -1,0 +1,117 @@
+//! Supplies the family's driver with the relatives and rows that one decision asks for, and measures that work. Long work must not
+//! hold up other tenants, so it moves from the executor's task to a job, and from the quick job to the slow one.
+
+use std::sync::Arc;
+
+use berth_node_entity::erased::{Kind, State};
+use berth_node_entity::family::{self, Changed, Member, Scan, Stopped};
+use berth_node_entity::indexes::Row;
+use berth_shared::ids::Version;
+use berth_shared::key::EntityKey;
+use berth_shared::planted::{self, Bug};
+
+use super::command::Command;
+use super::kin::{Kin, Stop};
+use super::scanning::Scanner;
+
+/// A decision is heavy beyond any of these.
+const LIGHT_RELATIVES_MAX: usize = 32;
+const LIGHT_CALLS_MAX: usize = 128;
+const LIGHT_ROWS_MAX: usize = 2048;
+const LIGHT_STATES_MAX: usize = 128;
+
+/// The work of one command's decision.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Effort {
+    pub(super) has_queried: bool,
+    pub(super) relatives: usize,
+    calls: usize,
+    rows: usize,
+    states: usize,
+}
+
+pub(super) struct Supplier<'a, 'k> {
+    pub(super) kin: &'a mut Kin<'k>,
+    pub(super) command: &'a Command,
+    /// The reason why the driver was stopped.
+    pub(super) stop: Option<Stop>,
+}
+
+impl Effort {
+    pub(super) fn is_heavy(&self) -> bool {
+        self.relatives > LIGHT_RELATIVES_MAX
+            || self.calls > LIGHT_CALLS_MAX
+            || self.rows > LIGHT_ROWS_MAX
+            || self.states > LIGHT_STATES_MAX
+    }
+
+    /// True if its queries have read about as many rows as they may.
+    pub(super) fn has_scanned_most(&self) -> bool {
+        self.rows > family::ROWS_SCANNED_MAX / 2
+    }
+}
+
+impl Supplier<'_, '_> {
+    fn scan<T>(&mut self, read: impl FnOnce(&mut Scanner<'_>) -> Result<T, Stop>) -> Result<T, Stopped> {
+        self.kin.effort.has_queried = true;
+        let result = self.kin.scanner.as_mut().map_or(Err(Stop::NeedsJob), read);
+        result.map_err(|stop| self.stop_for(stop))
+    }
+
+    fn note_found<'s>(&mut self, kind: &dyn Kind, states: impl Iterator<Item = &'s State>) {
+        if kind.script().is_some() && self.command.needs_rule() {
+            self.kin.found.extend(states.map(|state| (kind.name(), state.clone())));
+        }
+    }
+
+    fn stop_for(&mut self, stop: Stop) -> Stopped {
+        self.stop = Some(stop);
+        Stopped
+    }
+}
+
+impl family::Source for Supplier<'_, '_> {
+    fn member(&mut self, key: &EntityKey) -> Option<Member> {
+        let member = self.kin.look(key).map(|seen| seen.view.member(key, self.command));
+        member.map_err(|stop| self.stop_for(stop)).ok()
+    }
+
+    fn note_call(&mut self) -> Result<(), Stopped> {
+        self.kin.effort.calls += 1;
+        self.kin.check_effort().map_err(|stop| self.stop_for(stop))
+    }
+
+    fn ahead(&mut self, _root: &EntityKey, kind: &dyn Kind) -> Result<Vec<Arc<Changed>>, Stopped> {
+        let ahead = self.scan(|scanner| Ok(scanner.ahead(kind.name())))?;
+        self.note_found(kind, ahead.iter().map(|changed| &changed.member.state));
+        Ok(ahead)
+    }
+
+    fn rows(&mut self, scan: &Scan) -> Result<Vec<Row>, Stopped> {
+        let rows = self.scan(|scanner| scanner.rows(scan))?;
+        self.kin.effort.rows += rows.len();
+        Ok(rows)
+    }
+
+    fn exist(&mut self, ancestors: &[EntityKey]) -> Result<Vec<bool>, Stopped> {
+        self.scan(|scanner| ancestors.iter().map(|key| scanner.exists(key)).collect())
+    }
+
+    fn states(&mut self, kind: &dyn Kind, rows: &[(EntityKey, Version)]) -> Result<Vec<State>, Stopped> {
+        self.kin.effort.states += rows.len();
+        let states: Vec<State> =
+            self.scan(|scanner| rows.iter().map(|(key, version)| scanner.state(key, *version)).collect())?;
+        self.note_found(kind, states.iter());
+        Ok(states)
+    }
+
+    fn has_bug(&self, bug: family::Bug) -> bool {
+        planted::is(match bug {
+            family::Bug::QuerySkipsOwnRuns => Bug::QuerySkipsOwnRuns,
+            family::Bug::LimitBeforeMerge => Bug::LimitBeforeMerge,
+            family::Bug::QueryShowsOrphans => Bug::QueryShowsOrphans,
+            family::Bug::TryRunKeepsWrites => Bug::TryRunKeepsWrites,
+            family::Bug::TryRunForgetsReads => Bug::TryRunForgetsReads,
+        })
+    }
+}

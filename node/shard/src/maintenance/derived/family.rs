@@ -1,0 +1,133 @@
+//! Builds the rows of one family in the named indexes of a kind, ahead of the backfill, because a command waits for them.
+
+use std::ops::ControlFlow;
+use std::sync::Arc;
+
+use berth_node_entity::indexes::Indexes;
+use berth_node_storage::store::{self, Direction, Purpose, Span};
+use berth_shared::key::EntityKey;
+use berth_shared::protocol::query::row::{ABOVE, UNREADABLE};
+
+use super::backfill::Generation;
+use crate::Shard;
+use crate::state::derived::maintained::Maintained;
+use crate::state::derived::wanted::FamilyRows;
+use crate::state::derived::{View, separation};
+
+/// The progress of building one family's rows.
+#[derive(Default)]
+pub(crate) struct Build {
+    /// The entities up to this id have their rows, as long as the shard has this generation.
+    done: Option<(Generation, String)>,
+}
+
+/// The named indexes of a kind at the start of a step.
+struct Named {
+    generation: Generation,
+    declared: Arc<Indexes>,
+    hashes: Vec<u64>,
+    /// Those that wait for the end of a sweep.
+    unmaintained: Vec<u64>,
+    is_built: bool,
+}
+
+impl Shard {
+    /// Takes one step that visits at most `entities_max` entities. Returns true once the family has all its rows, though some may
+    /// mark their entities as unreadable.
+    pub(crate) async fn build_family(
+        &self,
+        family: &FamilyRows,
+        build: &mut Build,
+        entities_max: usize,
+    ) -> Result<bool, store::Error> {
+        let _step = self.state.backfilling.lock().await;
+        let Some(named) = self.named_indexes(family).filter(|named| !named.is_built) else { return Ok(true) };
+        if !named.unmaintained.is_empty() {
+            return self.begin_early(family.kind, named, entities_max).await.map(|()| false);
+        }
+        let Named { generation, declared, hashes, .. } = named;
+        let after = build.done.clone().filter(|(of, _)| *of == generation).map(|(_, id)| id).unwrap_or_default();
+        let store = self.store.clone();
+        self.blocking(move || store.check_room(Purpose::Growth)).await?;
+        let span = Span { kind: family.kind.to_owned(), prefix: family.prefix() };
+        let page = self.list_span(span, after, entities_max).await?;
+        let mut is_built = false;
+        let advance = |derived: &mut Maintained| match page.more_after {
+            Some(id) => build.done = Some((generation, id)),
+            None => {
+                derived.note_built(family, &hashes);
+                is_built = true;
+            }
+        };
+        self.backfill_indexes(generation, declared, &page.keys, advance).await?;
+        Ok(is_built)
+    }
+
+    /// The family's first entities that a named index has as unreadable, ascending.
+    pub(crate) async fn unindexed(&self, family: &FamilyRows, limit: usize) -> Result<Vec<EntityKey>, store::Error> {
+        let hashes = self.named_indexes(family).map(|named| named.hashes).unwrap_or_default();
+        let (viewer, family) = (self.viewer(), family.clone());
+        self.blocking(move || unindexed(&viewer.view()?, &family, &hashes, limit)).await
+    }
+
+    /// Computes the rows of some of the family's entities again, because the program may have been repaired.
+    pub(crate) async fn reindex(&self, family: &FamilyRows, keys: &[EntityKey]) -> Result<(), store::Error> {
+        let _step = self.state.backfilling.lock().await;
+        let Some(Named { generation, declared, .. }) = self.named_indexes(family) else { return Ok(()) };
+        self.backfill_indexes(generation, declared, keys, |_| {}).await
+    }
+
+    /// A sweep may take minutes. Only an index with old rows must wait for it, as after a quick rollback, and then helps it along.
+    async fn begin_early(&self, kind: &str, named: Named, entities_max: usize) -> Result<(), store::Error> {
+        let (viewer, hashes) = (self.viewer(), named.unmaintained.clone());
+        if self.blocking(move || has_rows(&viewer.view()?, &hashes)).await? {
+            return self.backfill_step(entities_max).await.map(drop);
+        }
+        self.write_derived(named.generation, |derived, _| derived.begin_indexes(kind, &named.unmaintained)).await
+    }
+
+    fn named_indexes(&self, family: &FamilyRows) -> Option<Named> {
+        let machine = self.machine();
+        let derived = Some(&machine.derived).filter(|derived| !derived.is_closed)?;
+        let (_, declared) = derived.definitions.indexes().find(|(kind, _)| *kind == family.kind)?;
+        let named = declared.iter().filter(|index| index.name.is_some() && !index.is_superseded);
+        let hashes: Vec<u64> = named.map(|index| index.hash).collect();
+        let is_unmaintained = |hash: &u64| derived.index_status(family.kind, *hash).is_none();
+        Some(Named {
+            generation: Generation::of(&machine),
+            declared: declared.clone(),
+            unmaintained: hashes.iter().copied().filter(is_unmaintained).collect(),
+            is_built: hashes.iter().all(|hash| derived.has_rows_of(family.kind, *hash, &family.root)),
+            hashes,
+        })
+    }
+}
+
+/// True if any of these indexes has a row in a range of the shard or of its ancestors. Blocks.
+fn has_rows(view: &View, hashes: &[u64]) -> Result<bool, store::Error> {
+    let mut has_rows = false;
+    for range in hashes.iter().flat_map(|hash| separation::ranges(*hash, view.head().part)) {
+        view.scan_index(range, &[], None, Direction::Ascending, &mut |_, _| {
+            has_rows = true;
+            ControlFlow::Break(())
+        })?;
+    }
+    Ok(has_rows)
+}
+
+/// Blocks.
+fn unindexed(view: &View, family: &FamilyRows, hashes: &[u64], limit: usize) -> Result<Vec<EntityKey>, store::Error> {
+    let from = [&[UNREADABLE], family.prefix().as_bytes()].concat();
+    let (to, mut keys) = ([&from[..], &[ABOVE]].concat(), Vec::new());
+    for range in hashes.iter().flat_map(|hash| view.index_ranges(*hash)) {
+        let end = keys.len() + limit;
+        view.scan_index(range, &from, Some(&to), Direction::Ascending, &mut |key, _| {
+            keys.extend(std::str::from_utf8(&key[1..]).ok().and_then(|id| EntityKey::new(family.kind, id).ok()));
+            if keys.len() < end { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        })?;
+    }
+    keys.sort_unstable();
+    keys.dedup();
+    keys.truncate(limit);
+    Ok(keys)
+}
