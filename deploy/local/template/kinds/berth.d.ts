@@ -55,6 +55,10 @@ declare module "berth" {
     number(options?: NumberOptions): Schema<number>;
     boolean(options?: Notes): Schema<boolean>;
     null(): Schema<null>;
+    /** A time with its offset, such as "2030-01-31T12:00:00Z". Queries compare it as an instant. In code, use `Date.parse`. */
+    time(options?: Omit<Notes, "format">): Schema<string>;
+    /** An exact number as text, such as "12.50", with at most 18 digits, `scale` of them after the point. See `decimal`. */
+    decimal(scale: number, options?: Omit<Notes, "format">): Schema<string>;
     /** The whole id of a relative of this kind, such as "acme/ann". Queries can `include` that entity. */
     ref(kind: string, options?: Notes): Schema<string>;
     /** Any JSON. */
@@ -86,6 +90,18 @@ declare module "berth" {
     outcome<Reply extends AnySchema = Schema<Json>>(reply?: Reply): Schema<Outcome<Infer<Reply>>>;
     /** The field `result` of the command that answers a call. */
     callResult(): Schema<CallResult>;
+  };
+
+  /** Computes exactly with the texts of `t.decimal`. A number must be an integer. Only `round` drops digits. */
+  export const decimal: {
+    add(...values: (string | number)[]): string;
+    subtract(value: string | number, amount: string | number): string;
+    /** The result has the digits after the point of both, so round it before you store it. */
+    multiply(value: string | number, factor: string | number): string;
+    /** Gives exactly `scale` digits after the point. Halves go away from zero. */
+    round(value: string | number, scale: number): string;
+    /** -1 if `one` is less than `other`, 0 if they are equal, and 1 if it is greater. `<` and `===` would compare texts. */
+    compare(one: string | number, other: string | number): -1 | 0 | 1;
   };
 
   /** Builds the rules for callers with the role `use`. All conditions of a rule must hold, and whatever no rule allows is refused. */
@@ -171,8 +187,11 @@ declare module "berth" {
     migrate?: Replay | ((old: any, from: number) => Returned<Infer<State>, State>);
     /** How long events are kept, or how many. By default, all are kept for ever. */
     retention?: { for: number } | { last: number };
-    /** Each index is sorted by the fields `on`, and also carries those in `with`. */
-    indexes?: readonly { on: readonly Indexed<State>[]; with?: readonly Indexed<State>[] }[];
+    /**
+     * Each index is sorted by the fields `on`, and also carries those in `with`. Decisions can `query` one that has a `name`. It must
+     * begin with "@tenant" or "@parent".
+     */
+    indexes?: readonly { name?: string; on: readonly Indexed<State>[]; with?: readonly Indexed<State>[] }[];
     /** Fields whose values no two entities share. A value in `claimedFrom` is claimed, and `answer` gets the outcome. */
     unique?: readonly { field: Path<State>; claimedFrom: Path<State>; answer: Name<Commands> }[];
     /** Entities that Berth creates by itself, each with its first command. */
@@ -221,6 +240,10 @@ declare module "berth" {
     readonly now: number;
     readonly kind: string;
     readonly id: string;
+    /** The id of the entity's parent, or null if its kind has none. */
+    readonly parent: string | null;
+    /** The id of the family's root, which may be this entity. */
+    readonly root: string;
     /** The number of events before this command. */
     readonly version: number;
     /** The caller: "jwt:SUBJECT", "key:NAME" or "entity:KIND/ID". It is empty for timers and anonymous clients. */
@@ -241,11 +264,60 @@ declare module "berth" {
     run<Reply = Json, const Given extends Run = KnownRun>(
       message: Given & NoInfer<KnownRun extends Given ? unknown : Or<MessageMistake<Given, keyof Run>, unknown>>,
     ): NoInfer<KnownRun extends Given ? Reply : PartOf<Given["kind"], "reply", Reply>>;
+    /** Like `run`, but returns the code of a rejection, which undoes only this call. Failures and limits still end the command. */
+    tryRun<Reply = Json, const Given extends Run = KnownRun>(
+      message: Given & NoInfer<KnownRun extends Given ? unknown : Or<MessageMistake<Given, keyof Run>, unknown>>,
+    ): Outcome<NoInfer<KnownRun extends Given ? Reply : PartOf<Given["kind"], "reply", Reply>>>;
     /** The state of a relative, or null if the family has no such entity. */
     read<State = JsonObject, const To extends Suggested<keyof ProjectKinds> = string>(
       kind: To extends unknown ? Or<KindMistake<To>, To> : never,
       id: string,
     ): NoInfer<PartOf<To, "state", State>> | null;
+    /**
+     * The family's entities of a kind that match, in the order of a named index. It sees them as `read` does, and returns every
+     * match up to `limit`, or the command fails.
+     */
+    query<
+      State = JsonObject,
+      const To extends Suggested<keyof ProjectKinds> = string,
+      const Index extends string = string,
+    >(
+      kind: To extends unknown ? Or<KindMistake<To>, To> : never,
+      index: Index extends unknown ? Or<IndexMistake<To, Index>, Index> : never,
+      ...options: NoInfer<QueryArguments<WhereOf<To, Index>>>
+    ): Row<NoInfer<PartOf<To, "state", State>>>[];
+  }
+
+  export interface Query<Where = { readonly [field: string]: Condition | undefined }> {
+    /** The conditions by field, which must all hold. Berth adds that for "@tenant". */
+    where?: Where;
+    /** By default, the query returns all matches. */
+    limit?: number;
+    descending?: boolean;
+    /** Continues behind the row with this `position`. */
+    after?: string | null;
+  }
+
+  /** A value that the field must have, or comparisons that must all hold. Those of order never match null. */
+  export type Condition<Value = Scalar> =
+    | Value
+    | {
+        eq?: Value;
+        ne?: Value;
+        in?: readonly Value[];
+        lt?: Bound<Value>;
+        le?: Bound<Value>;
+        gt?: Bound<Value>;
+        ge?: Bound<Value>;
+        prefix?: Bound<Value> & string;
+      };
+
+  /** An entity that a query has found. */
+  export interface Row<State = JsonObject> {
+    id: string;
+    state: State;
+    /** The row's place in its index, for `after`. It may be stored, and stays valid when the index is rebuilt. */
+    position: string;
   }
 
   /** A command for another entity, which takes effect exactly once. */
@@ -340,6 +412,8 @@ declare module "berth" {
 
   /** The state, the reply and the commands of the project's kinds, by name. berth-kinds.d.ts adds them. */
   export interface ProjectKinds {}
+  /** The named indexes of each of those kinds. */
+  export interface ProjectIndexes {}
 
   export interface Kind<Types extends KindTypes = KindTypes> {
     readonly name: string;
@@ -466,6 +540,48 @@ declare module "berth" {
       ? { [Key in keyof Value]: AsJson<Value[Key]> }
       : Value;
   type Indexed<State> = Path<State> | "@updated" | "@tenant" | "@parent";
+  type Scalar = string | number | boolean | null;
+  type Bound<Value> = Value extends string ? string : Value extends number ? number : Extract<Value, boolean>;
+  type IndexMistake<To, Index extends string> = To extends keyof ProjectIndexes
+    ? Index extends keyof ProjectIndexes[To]
+      ? never
+      : Unknown<Index, `${To} has no index named ${Index}`>
+    : never;
+  type QueryArguments<Where> = {} extends Where ? [options?: Query<Where>] : [options: Query<Where> & { where: Where }];
+  type WhereOf<To, Index> = Or<
+    WhereIn<At<At<ProjectIndexes, To>, Index>, PartOf<To, "state", Json>>,
+    Query["where"] & {}
+  >;
+  type WhereIn<Declared, State> = Declared extends { on: [infer First, ...infer Others]; with: (infer Carried)[] }
+    ? Flat<
+        { [Field in (Others[number] | Carried) & string]?: Condition<ValueAt<State, Field>> } & (First extends "@parent"
+          ? { "@parent": string | null | { eq: string } }
+          : { "@tenant"?: never })
+      >
+    : never;
+  /** The values that an index has for a field. It takes a missing member for null, and an array for each of its elements. */
+  type ValueAt<Value, Field> = Json extends Value
+    ? Scalar
+    : Field extends "@tenant" | "@parent"
+      ? string
+      : Field extends `${infer First}.${infer Rest}`
+        ? ValueAt<MemberOf<Value, First>, Rest>
+        : MemberOf<Value, Field> extends infer Last
+          ? Last extends Scalar
+            ? Last
+            : null
+          : never;
+  type MemberOf<Value, Step> = Step extends `${infer Name}[]`
+    ? MemberOf<Value, Name>
+    : Value extends object
+      ? Step extends keyof Value
+        ? Value[Step] extends infer Member
+          ? Member extends readonly (infer Element)[]
+            ? Element
+            : Member
+          : never
+        : null
+      : null;
 
   // TypeScript lets a function return more fields than its type has, and explains a wrong one at great length. So `kind` infers
   // what each function returns, and reviews that. A function with a mistake must then be a sentence, which the error quotes.

@@ -1,6 +1,6 @@
 // Mistakes that the types of "berth" and "berth/test" must catch. `tsc` fails if a marked line compiles, or any other does not.
 
-import { allow, kind, reject, t } from "berth";
+import { allow, decimal, kind, reject, t } from "berth";
 import { equal, explore, scenario } from "berth/test";
 
 const shape = {
@@ -180,3 +180,24 @@ kind({ ...valid, access: [allow.read(MEMBER, { in: "raeder" })] });
 // @ts-expect-error: a new entity has nothing to read
 allow.read(MEMBER, "new");
 scenario(child).givenRelative("shelf/test", {}).when("remind").thenRejectedByRelative("full");
+
+const bill = t.object({ total: t.decimal(2), due: t.nullable(t.time()) });
+kind({
+  ...valid,
+  state: bill,
+  initial: { total: "0.00", due: null },
+  shownState: ["total"],
+  evolve: { ...evolve, lent: (old) => ({ ...old, total: decimal.round(decimal.multiply(old.total, "1.19"), 2) }) },
+});
+// @ts-expect-error: a decimal is text
+kind({ ...valid, state: bill, initial: { total: 0, due: null } });
+// @ts-expect-error: a time is text
+kind({ ...valid, state: bill, initial: { total: decimal.add(), due: Date.now() } });
+// @ts-expect-error: a decimal needs its scale
+t.decimal();
+// @ts-expect-error: a time has its own format
+t.time({ format: "date" });
+// @ts-expect-error: the result is text
+Math.abs(decimal.subtract("1.00", "0.50"));
+// @ts-expect-error: a missing amount is no zero
+decimal.compare(null, 0);

@@ -11,6 +11,7 @@ export default kind({
     "next-number": t.object({ title: t.string() }),
     closed: t.object({ reason: t.enum(["done", "duplicate"]) }),
     dismiss: t.object({ ticket: t.string() }),
+    expire: t.object({ after: t.nullable(t.string()) }),
   },
   internal: ["next-number", "closed"],
   events: { moved: t.object({ city: t.string() }), numbered: t.object({}), counted: t.object({ by: t.integer() }) },
@@ -30,6 +31,15 @@ export default kind({
     dismiss(_, { ticket }, { run }) {
       run({ kind: "team.ticket", id: ticket, command: "close", body: { reason: "duplicate" } });
       return {};
+    },
+    expire(_, { after }, { id, now, query, tryRun }) {
+      if (query("team.ticket", "children", { where: { "@parent": id }, limit: 1 }).length === 0) return {};
+      const where = { title: { prefix: "Re: " }, until: null, status: { in: ["new", "open"] } } as const;
+      const replies = query("team.ticket", "due", { where }).concat(query("team.ticket", "due"));
+      const rows = query("team.ticket", "due", { where: { status: "open", until: { lt: now } }, limit: 50, after });
+      const close = (id: string) => tryRun({ id, kind: "team.ticket", command: "close", body: { reason: "done" } });
+      const closed = rows.filter((row) => row.state.title !== "" && close(row.id).rejected === undefined);
+      return { reply: closed.length + replies.length };
     },
   },
 

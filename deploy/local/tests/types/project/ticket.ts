@@ -8,7 +8,11 @@ export default kind({
   initial: { status: "new", title: "", until: null },
   commands: { open: t.object({ title: t.string() }), close: t.object({ reason }) },
   events: { opened: t.object({ title: t.string(), until: t.integer() }), closed: t.object({}) },
-  indexes: [{ on: ["status"] }],
+  indexes: [
+    { on: ["status"] },
+    { name: "due", on: ["@tenant", "status", "until"], with: ["title"] },
+    { name: "children", on: ["@parent"] },
+  ],
   stateVersion: 1,
   migrate: (old) => ({ status: "open", title: String(old.name), until: null }),
 
@@ -19,9 +23,9 @@ export default kind({
       const number = run<number>({ kind: "team", id: team, command: "next-number", body: { title } });
       return { events: [{ type: "opened", data: { title, until: now + 1000 } }], reply: number };
     },
-    close: (_, { reason }, { id }) => ({
+    close: (_, { reason }, { root }) => ({
       events: [{ type: "closed" }],
-      messages: [{ kind: "team", id: id.split("/")[0], command: "closed", body: { reason } }],
+      messages: [{ kind: "team", id: root, command: "closed", body: { reason } }],
     }),
   },
 
