@@ -22,6 +22,9 @@ pub(crate) struct Outline {
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) inherited: BTreeSet<String>,
     pub(crate) indexes: Vec<Definition>,
+    /// Those of them that decisions can query, by their names.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) named_indexes: BTreeMap<String, Definition>,
     /// The unique fields; `None` if the program does not tell them.
     pub(crate) unique: Option<Vec<String>>,
     /// Retention by age; `None` if there is none.
@@ -39,8 +42,9 @@ impl Outline {
         let parse = |json: &[u8]| serde_json::from_slice(json).unwrap_or_default();
         let mut outline =
             Self { state_version: kind.state_version(), description: parse(kind.description()), ..Self::default() };
-        let indexes = kinds.indexes(kind.name()).into_iter().flat_map(|indexes| indexes.iter());
-        outline.indexes = indexes.map(|index| index.definition.clone()).collect();
+        let indexes = || kinds.indexes(kind.name()).into_iter().flat_map(|indexes| indexes.iter());
+        outline.indexes = indexes().map(|index| index.definition.clone()).collect();
+        outline.named_indexes = indexes().filter_map(|it| Some((it.name.clone()?, it.definition.clone()))).collect();
         outline.unique = Some(kind.unique().iter().map(|unique| unique.path().to_owned()).collect());
         match kind.retention() {
             Retention::Forever => {}
@@ -48,7 +52,7 @@ impl Outline {
             Retention::Last(events) => outline.keeps_events = Some(events),
         }
         let named = kinds.iter().filter_map(|other| other.access()).flat_map(|access| access.ancestor_fields());
-        outline.inherited = named.filter(|(of, _)| *of == kind.name()).map(|(_, path)| path.to_owned()).collect();
+        outline.inherited = named.filter(|(of, _)| *of == kind.name()).map(|(_, path)| path.to_string()).collect();
         if let Some(access) = kind.access() {
             outline.shown = parse(access.description());
             let runners = names(&outline.shown["commands"]).map(|name| (format!("run/{name}"), access.runners(name)));

@@ -134,6 +134,7 @@ impl Case {
         }
         if !terms.is_development {
             changes.extend(rehearse::new_access(&previous.registry, &kinds));
+            changes.extend(Change::of_named_indexes(&previous.registry, &kinds, &terms));
         }
         let changes = review::judged(changes, &terms, &proposal.accept);
         let row = self.row(&next, earlier.zip(history))?;

@@ -71,6 +71,12 @@ fn notes(before: &Outline, after: &Outline, is_script: bool) -> Vec<String> {
     for index in after.indexes.iter().filter(is_rebuilt) {
         notes.push(format!("the index {index} is built in the background, and cannot be queried until then"));
     }
+    for name in before.named_indexes.keys().filter(|name| !after.named_indexes.contains_key(*name)) {
+        notes.push(format!("no index is named {name:?} any more, so commands that query it fail"));
+    }
+    for (name, _) in after.named_indexes.iter().filter(|(_, index)| is_rebuilt(index)) {
+        notes.push(format!("commands that query the index {name:?} wait until it is built for their family"));
+    }
     notes
 }
 
