@@ -115,8 +115,8 @@ fn a_script_reaches_each_limit() {
     let mut session = root(PATIENT, INDEXES);
     for (code, limit, name) in [
         ("for (let n = 1; n < COUNT; n++) put(n, n)", 256, "the entities of a command"),
-        ("for (let n = 0; n < COUNT; n++) ids({ limit: 1 })", 512, "the calls of run and read, and the queries"),
-        ("ids(); ids(); ids(); ids({ limit: COUNT - 3 * 255 })", 1000, "the rows that the queries of a command return"),
+        ("for (let n = 0; n < COUNT; n++) ids({ limit: 1 })", 512, "the runs, reads and queries"),
+        ("ids(); ids(); ids(); ids({ limit: COUNT - 3 * 255 })", 1000, "the rows returned to a command"),
         ("context.id === 'x/COUNT' ? 0 : run(on(Number(context.id.slice(2)) + 1, n))", 32, "the nesting of the runs"),
     ] {
         let mut reply = |count: usize| reply_to(&mut session, &code.replace("COUNT", &count.to_string()));
