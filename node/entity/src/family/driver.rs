@@ -27,7 +27,7 @@ use crate::json::shorten;
 use crate::script::{Cause, Failure, Host, Migrate, shown_slice};
 use crate::{Context, EntityKey, Registry, Timestamp, call};
 
-const STATES: &str = "the bytes of the states that a command runs, reads and queries";
+const STATES: &str = "the bytes of the states used by a command";
 
 /// Decides a command with all that it runs, reads and queries.
 pub fn decide(deciding: Deciding<'_>, source: &mut dyn Source) -> Result<Group, Halt> {
@@ -170,7 +170,7 @@ impl Driver<'_> {
     fn answer(&mut self, asker: &Attempts<'_>, ask: &Ask) -> Result<Found, End> {
         let (from, sender) = (asker.context.key, asker.kind.name());
         self.asks += 1;
-        check_size(sender, "the calls of run and read, and the queries, of a command", self.asks, ASKS_MAX)?;
+        check_size(sender, "the runs, reads and queries of a command", self.asks, ASKS_MAX)?;
         self.source.note_call()?;
         let (Ask::Read { kind, .. } | Ask::Run(Run { kind, .. }) | Ask::Query { kind, .. }) = ask;
         let kind = relative_kind(self.registry, from, kind).map_err(|message| mistake(sender, message))?;

@@ -77,7 +77,7 @@ impl Driver<'_> {
         let wanted = query.limit.unwrap_or(usize::MAX).min(ROWS_RETURNED_MAX + 1 - self.queries.returned);
         let hits = self.search(&view, plan.ranges.clone(), query.is_descending, wanted)?;
         self.queries.returned += hits.len();
-        self.check_limit("the rows that the queries of a command return", self.queries.returned, ROWS_RETURNED_MAX)?;
+        self.check_limit("the rows returned to a command", self.queries.returned, ROWS_RETURNED_MAX)?;
         let mut rows = Vec::with_capacity(hits.len());
         for some in hits.chunks(STATES_AT_ONCE) {
             rows.extend(self.with_states(&plan, &**kind, some)?);
@@ -151,7 +151,7 @@ impl Driver<'_> {
             // The command may be within the limit once they are gone.
             return Err(End::Halt(Halt::Sweeping));
         }
-        self.check_limit("the rows that the queries of a command scan", self.queries.scanned, ROWS_SCANNED_MAX)
+        self.check_limit("the rows scanned by a command", self.queries.scanned, ROWS_SCANNED_MAX)
     }
 
     /// Asks the source about the ancestors that the command has not touched. Returns true if one of those is gone.

@@ -183,7 +183,7 @@ fn mistakes_fail_the_whole_command() {
         (json!([run("org.issue.comment", "acme/1/1", "write"), "idle"]), "rejected with not-found"),
         (json!([run("org", "acme", "close"), run("org", "acme", "spend")]), "rejected with id-retired"),
         (reads(ENTITIES_MAX - 1, 1), "the entities of a command"),
-        (reads(ASKS_MAX + 1, 0), "the calls of run and read"),
+        (reads(ASKS_MAX + 1, 0), "the runs, reads and queries"),
     ] {
         let error = outcome(steps.clone()).unwrap_err();
         assert!(error.contains(expected), "{steps}: {error}");

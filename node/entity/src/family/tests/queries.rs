@@ -238,13 +238,13 @@ fn runs_nest_32_deep() {
 #[test]
 fn queries_return_1000_rows_together() {
     let steps = json!([{ "count": { "index": "room", "limit": 400 } }, { "count": { "index": "room" } }]);
-    assert_limit(1000, "the rows that the queries of a command return", |rows| store_of(rows - 400).reply(&steps));
+    assert_limit(1000, "the rows returned to a command", |rows| store_of(rows - 400).reply(&steps));
 }
 
 #[test]
 fn queries_scan_16384_rows_together() {
     let (none, first) = (json!([["end", "gt", 0]]), |count| json!({ "count": { "index": "room", "limit": count } }));
-    assert_limit(16_384, "the rows that the queries of a command scan", |rows| {
+    assert_limit(16_384, "the rows scanned by a command", |rows| {
         // Changed entities count like stored ones.
         let mut store = store_of(400);
         store.ahead = store.stored.clone().into_iter().take(300).collect();
