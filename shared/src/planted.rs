@@ -187,10 +187,30 @@ pub enum Bug {
     RescueKeepsPartialShard,
     /// The comparison of replicas leaves out their events.
     ComparisonIgnoresEvents,
+    /// A query in a decision does not see the uncommitted changes of earlier commands.
+    QuerySkipsSpeculation,
+    /// A query in a decision does not see the changes of its own command's runs.
+    QuerySkipsOwnRuns,
+    /// A query in a decision applies its limit to the stored rows, before it replaces those of changed entities.
+    LimitBeforeMerge,
+    /// A query in a decision returns descendants of a deleted entity until they are swept.
+    QueryShowsOrphans,
+    /// The result of a job counts, although its queries would now get other answers.
+    KeepStaleJob,
+    /// A command that has queried is applied, although an uncommitted command that it has seen is dropped.
+    OmitWitness,
+    /// An owner goes on deciding while a batch with an unknown outcome may still be applied.
+    QueryAfterUnknownBatch,
+    /// A query in a decision is answered from an index that lacks rows of its family.
+    QueryIncompleteIndex,
+    /// The changes of a rejected `tryRun` are kept.
+    TryRunKeepsWrites,
+    /// The entities that only a rejected `tryRun` has seen get no records.
+    TryRunForgetsReads,
 }
 
 impl Bug {
-    pub const ALL: [Self; 87] = [
+    pub const ALL: [Self; 97] = [
         Self::SkipFsync,
         Self::AcknowledgeBeforeCommit,
         Self::DropBaseVersionCheck,
@@ -278,6 +298,16 @@ impl Bug {
         Self::IgnoreJournalEnd,
         Self::RescueKeepsPartialShard,
         Self::ComparisonIgnoresEvents,
+        Self::QuerySkipsSpeculation,
+        Self::QuerySkipsOwnRuns,
+        Self::LimitBeforeMerge,
+        Self::QueryShowsOrphans,
+        Self::KeepStaleJob,
+        Self::OmitWitness,
+        Self::QueryAfterUnknownBatch,
+        Self::QueryIncompleteIndex,
+        Self::TryRunKeepsWrites,
+        Self::TryRunForgetsReads,
     ];
 
     /// Name on a command line.
@@ -371,6 +401,16 @@ impl Bug {
             Self::IgnoreJournalEnd => "ignore-journal-end",
             Self::RescueKeepsPartialShard => "rescue-keeps-partial-shard",
             Self::ComparisonIgnoresEvents => "comparison-ignores-events",
+            Self::QuerySkipsSpeculation => "query-skips-speculation",
+            Self::QuerySkipsOwnRuns => "query-skips-own-runs",
+            Self::LimitBeforeMerge => "limit-before-merge",
+            Self::QueryShowsOrphans => "query-shows-orphans",
+            Self::KeepStaleJob => "keep-stale-job",
+            Self::OmitWitness => "omit-witness",
+            Self::QueryAfterUnknownBatch => "query-after-unknown-batch",
+            Self::QueryIncompleteIndex => "query-incomplete-index",
+            Self::TryRunKeepsWrites => "try-run-keeps-writes",
+            Self::TryRunForgetsReads => "try-run-forgets-reads",
         }
     }
 }

@@ -19,7 +19,7 @@ use crate::payer::Payer;
 use crate::plan::Configure;
 use crate::plan::stretch::Site;
 use crate::relay::Relay;
-use crate::{family, firm, lifecycle, provider, ticket};
+use crate::{family, firm, lifecycle, provider, ticket, ward};
 
 /// Number of seed nodes, unless the cluster has more founders. Further nodes are numbered after them.
 pub const NODES: usize = 3;
@@ -110,6 +110,8 @@ pub struct Settings {
     pub has_calls: bool,
     /// True if it has the kinds of [`family`] and [`firm`], and that endpoint too.
     pub has_families: bool,
+    /// True if it has the kinds of [`ward`].
+    pub has_wards: bool,
     /// True if it runs scripts.
     pub has_scripts: bool,
     /// True if it shifts shards at the slightest load, and within a second.
@@ -202,6 +204,9 @@ pub async fn start_node(
     }
     if settings.has_families {
         kinds = firm::add(family::add(kinds)?)?;
+    }
+    if settings.has_wards && !settings.has_scripts {
+        kinds = ward::add(kinds)?;
     }
     if settings.pace.is_some() {
         kinds = kinds.add(ticket::Kind::<false>)?.add(ticket::Kind::<true>)?;

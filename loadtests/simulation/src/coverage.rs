@@ -8,6 +8,8 @@ use crate::history::History;
 use crate::history::calls::{Calls, End};
 use crate::history::deployments::Way;
 use crate::history::families::{self, Families, Outcome};
+use crate::history::wards::Wards;
+use crate::ward::{Change, GONE};
 
 /// Returns the counts that are not zero.
 pub fn of(history: &History) -> Vec<(&'static str, usize)> {
@@ -55,6 +57,7 @@ pub fn of(history: &History) -> Vec<(&'static str, usize)> {
     ]);
     counts.extend(of_calls(&history.calls));
     counts.extend(of_families(&history.families));
+    counts.extend(of_wards(&history.wards));
     let mut episodes: Vec<&str> = history.families.episodes.iter().flatten().copied().collect();
     episodes.sort_unstable();
     counts.extend(episodes.chunk_by(|one, other| one == other).map(|alike| (alike[0], alike.len())));
@@ -113,5 +116,21 @@ fn of_families(seen: &Families) -> [(&'static str, usize); 9] {
         ("desks shown in frames", seen.sightings.iter().filter(|it| it.way == families::Way::Frame).count()),
         ("families erased", seen.closings.len()),
         ("events of families in the feed", seen.partitions.iter().map(|partition| partition.items.len()).sum()),
+    ]
+}
+
+fn of_wards(seen: &Wards) -> [(&'static str, usize); 8] {
+    let works = || seen.logs.values().flatten().map(|(_, work)| work);
+    let answers = |is_wanted: fn(&str) -> bool| works().flat_map(|it| &it.answers).filter(|it| is_wanted(it)).count();
+    let rejected = seen.commands.iter().filter(|command| command.rejection.is_some()).count();
+    [
+        ("commands of wards accepted", seen.commands.len() - rejected),
+        ("commands of wards rejected", rejected),
+        ("committed queries with rows", answers(|answer| answer.contains('@'))),
+        ("committed queries without rows", answers(str::is_empty)),
+        ("tried commands that were rejected", answers(|answer| [GONE, "taken", "unfit", "refused"].contains(&answer))),
+        ("patients and visits deleted", works().filter(|work| work.change == Change::Delete).count()),
+        ("migrations of visits", seen.migrations),
+        ("changes of a named index", seen.rebuilds),
     ]
 }

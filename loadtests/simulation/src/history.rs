@@ -7,6 +7,7 @@ pub mod derived;
 pub mod families;
 pub mod lifecycle;
 pub mod sockets;
+pub mod wards;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -177,6 +178,7 @@ pub struct History {
     pub deployments: deployments::Deployments,
     pub families: families::Families,
     pub sockets: sockets::Sockets,
+    pub wards: wards::Wards,
     /// Spans after steps of wall clocks, since the start.
     pub resumed: Vec<Resumed>,
     /// Timers that were set one after the other, in runs with such spans.

@@ -48,6 +48,9 @@
 //! and an erased organization takes its children along ([`check::families`]). In the family of a [`firm`], deletions and erasures
 //! meet calls, timers and guards.
 //!
+//! **Queries in decisions.** In directed plans, clerks book, move and cancel the visits of a [`ward`] with `query` and `try_run`,
+//! while owners lose batches within their term. A serial replay must give every answer ([`check::wards`]).
+//!
 //! **Sockets.** In some plans, a client sends commands over a socket without waiting, and cuts it at random. They take effect once
 //! and in order, and its watch never shows an effect before the answer.
 //!
@@ -107,6 +110,7 @@ pub mod summary;
 pub mod ticket;
 pub mod trace;
 pub mod traffic;
+pub mod ward;
 pub mod watch;
 pub mod world;
 

@@ -7,6 +7,7 @@ mod clocks;
 pub mod damage;
 pub mod derived;
 pub mod directed;
+mod draw;
 mod elastic;
 mod filter;
 mod hooks;
@@ -24,23 +25,23 @@ mod tests;
 mod trigger;
 mod workloads;
 
-use std::ops::Range;
 use std::time::Duration;
 
 use berth_shared::planted::Bug;
-use berth_shared::seam::Random;
 use berth_shared::seam::random::SeededRandom;
 
 use crate::client::Style;
 use crate::cluster::{NODES, SHARDS, gateway_name, node_name};
 use crate::history::Resumed;
-pub use action::{Action, Ambush, Cut, DiskFault, FOLLOWERS, How, OWNER, Part, Scheduled, Stop};
+pub use action::{Action, Ambush, Cut, DiskFault, FOLLOWERS, How, Mishaps, OWNER, Part, Scheduled, Stop};
+use draw::Draw;
 pub use filter::{Filter, Traffic};
 pub use hooks::{Configure, Hook, Script, knob, set_knobs};
 pub use recovery::Loss;
 pub use splits::EarlySplit;
 pub use strikes::Strike;
 pub use trigger::{ANOTHER, IT, Moment, Trigger};
+pub use workloads::Wards;
 
 /// How long things break.
 const FAULTS_LAST: Duration = Duration::from_secs(12);
@@ -83,6 +84,7 @@ pub struct Plan {
     pub family_pause: Option<Duration>,
     /// Mean pause between two bursts of commands over a socket; `None` for no socket.
     pub socket_pause: Option<Duration>,
+    pub wards: Option<Wards>,
     /// True if work costs processor time, so that shards shift.
     pub balances: bool,
     /// True if the machines then take turns at being slow, so that shards shift about once a second.
@@ -260,6 +262,7 @@ impl Plan {
             deployment_pause: None,
             family_pause: None,
             socket_pause: None,
+            wards: None,
             balances: false,
             are_slow_in_turn: false,
             derived: None,
@@ -472,29 +475,4 @@ fn early_stop(draw: &mut Draw, beginnings: &mut Vec<Scheduled>) {
     beginnings.push(Scheduled { at, action: Action::Stop { host: host.clone(), how } });
     let at = at + Duration::from_millis(draw.below(1000));
     beginnings.push(Scheduled { at, action: Action::Start { host } });
-}
-
-struct Draw(SeededRandom);
-
-impl Draw {
-    fn below(&mut self, limit: u64) -> u64 {
-        self.0.next_u64() % limit
-    }
-
-    fn chance(&mut self, percent: u64) -> bool {
-        self.below(100) < percent
-    }
-
-    fn millis(&mut self, range: Range<u64>) -> Duration {
-        Duration::from_millis(range.start + self.below(range.end - range.start))
-    }
-
-    fn one_of<T: Copy>(&mut self, choices: &[T]) -> T {
-        choices[self.below(choices.len() as u64) as usize]
-    }
-
-    /// A kill or a power cut.
-    fn stop(&mut self) -> Stop {
-        self.one_of(&[Stop::Kill, Stop::PowerCut])
-    }
 }

@@ -12,6 +12,7 @@ mod shifts;
 mod sockets;
 mod splits;
 mod stretched;
+mod wards;
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -28,6 +29,7 @@ use crate::check::lifecycle::{NO_LEAK, ONE_HOLDER, STARTS_ONCE};
 use crate::check::regions::NO_MAJORITY;
 use crate::check::repairs::SAME_EVENTS;
 use crate::check::replicated::{DELETED, ECHOES, EQUAL, ERASED, IDLE, KEPT, LOST_TAGS, MERGED};
+use crate::check::wards::SERIAL_ANSWERS;
 use crate::check::{consumed, feed, live, queried, sequences};
 use crate::history::Violation;
 use crate::plan::{Flaw, Plan};
@@ -98,6 +100,7 @@ pub fn directed_plans() -> BTreeMap<&'static str, Directed> {
         plan!(families::families_fail_over_and_split),
         plan!(families::families_are_restored),
         plan!(families::firms_meet_faults),
+        plan!(wards::wards_meet_faults),
     ];
     plans.chain(of_families).chain([plan!(replicated::tags_meet_restores)]).map(|plan| (plan.name, plan)).collect()
 }
@@ -150,6 +153,16 @@ fn of_bug(bug: Bug) -> Case {
         // Without its result, the bill no longer keeps its firm, and the script sees that first.
         Bug::RelativeDropsResult | Bug::DescendantsNotAsked => (plan!(families::firms_pay_and_close), GUARDED),
         Bug::ErasureCancelsOwnCalls => (plan!(families::firms_pay_and_close), ERASED_ALIKE),
+        Bug::QuerySkipsSpeculation
+        | Bug::QuerySkipsOwnRuns
+        | Bug::LimitBeforeMerge
+        | Bug::QueryShowsOrphans
+        | Bug::OmitWitness
+        | Bug::QueryAfterUnknownBatch
+        | Bug::TryRunKeepsWrites
+        | Bug::TryRunForgetsReads => (plan!(wards::wards_lose_batches), SERIAL_ANSWERS),
+        Bug::KeepStaleJob => (plan!(wards::labs_lose_batches), SERIAL_ANSWERS),
+        Bug::QueryIncompleteIndex => (plan!(wards::labs_are_released), SERIAL_ANSWERS),
         Bug::EveryTagSurvives => (plan!(replicated::tags_meet_recoveries), LOST_TAGS),
         Bug::RejectionLeavesNoSequence => (plan!(replayed_sequences), sequences::ONCE),
         Bug::EraseInOneTransaction => (plan!(erasure_on_small_disks), "processes run"),

@@ -148,10 +148,11 @@ fn host_names(plan: &Plan) -> Vec<String> {
 }
 
 /// Repairs take seconds, and their faults are aimed at disk operations. So plans with damage can afford coarser, cheaper steps.
+/// So can those with a ward, whose faults are aimed at batches.
 fn tick(plan: &Plan) -> Duration {
     match plan.large {
         Some(large) => large.tick,
-        None if plan.has_incidents() => Duration::from_millis(knob("tick", 5)),
+        None if plan.has_incidents() || plan.wards.is_some() => Duration::from_millis(knob("tick", 5)),
         None => Duration::from_millis(knob("tick", TICK.as_millis() as u64)),
     }
 }

@@ -10,7 +10,7 @@ use berth_shared::part::Part;
 use berth_shared::planted::Bug;
 use berth_shared::seam::clock::{BootInstant, Clock};
 use berth_shared::seam::random::SeededRandom;
-use berth_shared::seam::simulation::{self, Pauses, Phase, SplitStep};
+use berth_shared::seam::simulation::{self, Mishap, Pauses, Phase, SplitStep};
 use berth_shared::seam::{Random, Seams, Spawner};
 use parking_lot::Mutex;
 use tokio::runtime;
@@ -18,7 +18,7 @@ use tokio::sync::Notify;
 use turmoil::net::TcpStream;
 
 use crate::network::{self, HostNetwork, Socket};
-use crate::plan::Filter;
+use crate::plan::{Filter, Mishaps};
 use crate::trace::Trace;
 
 /// Start of all wall clocks, 2026-01-01.
@@ -43,6 +43,9 @@ pub struct World {
     planted: Option<Bug>,
     /// Steps of splits that the run has not yet reacted to.
     reached: Mutex<Vec<Reached>>,
+    pub mishaps: Mutex<Mishaps>,
+    /// The names of those that have happened, for the report.
+    pub happened: Mutex<Vec<&'static str>>,
 }
 
 /// A step that a host has reached in the split of `part`.
@@ -114,6 +117,8 @@ impl World {
             looked_into: Mutex::default(),
             planted: None,
             reached: Mutex::default(),
+            mishaps: Mutex::default(),
+            happened: Mutex::default(),
         }
     }
 
@@ -196,6 +201,21 @@ impl simulation::World for Entrance {
         host.phases.lock().entry(phase).or_default().0 += 1;
         host.has_repaired.fetch_or(phase == Phase::Repair, Ordering::Relaxed);
         Some(Box::new(InPhase(host, phase)))
+    }
+
+    fn mishap(&self) -> Option<Mishap> {
+        // Runs without mishaps draw nothing here.
+        let shares = Some(*self.0.mishaps.lock()).filter(|shares| *shares != Mishaps::default())?;
+        let (mishap, name) = match self.next_u64() % 100 {
+            drawn if drawn < shares.dropped_percent => {
+                (Mishap::DropsRecord(self.next_u64() as usize), "batches with a dropped record")
+            }
+            drawn if drawn >= 100 - shares.unknown_percent => (Mishap::LosesOutcome, "batches with a lost outcome"),
+            _ => return None,
+        };
+        self.0.running()?.note(format_args!("{mishap:?}"), &[]);
+        self.0.happened.lock().push(name);
+        Some(mishap)
     }
 
     fn reach(&self, step: SplitStep, part: Part) {

@@ -33,6 +33,20 @@ pub trait World: fmt::Debug {
 
     /// Notes that the running process has reached a step of a split.
     fn reach(&self, _step: SplitStep, _part: Part) {}
+
+    /// Draws the fate of a batch that the running process is about to propose.
+    fn mishap(&self) -> Option<Mishap> {
+        None
+    }
+}
+
+/// A fate of a batch that an owner must survive within its term. Faults of machines and links hardly ever cause one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Mishap {
+    /// The record at this place, modulo their number, is dropped with its group.
+    DropsRecord(usize),
+    /// The batch is applied, but its owner is told at once that the outcome is unknown.
+    LosesOutcome,
 }
 
 /// Work of a node that a simulation interrupts on purpose.
@@ -116,6 +130,11 @@ pub fn reach(step: SplitStep, part: Part) {
     if let Some(world) = current() {
         world.reach(step, part);
     }
+}
+
+/// The mishap that the simulation, if there is one, has for the next batch. A build without debug assertions has none.
+pub fn mishap() -> Option<Mishap> {
+    if cfg!(debug_assertions) { current()?.mishap() } else { None }
 }
 
 impl Drop for Entered {

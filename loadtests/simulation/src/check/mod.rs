@@ -36,6 +36,7 @@ mod session;
 mod single_writer;
 pub(crate) mod sockets;
 pub mod splits;
+pub mod wards;
 
 pub use complete::incomplete;
 pub use placed::{unfollowed, unplaced};
@@ -68,6 +69,7 @@ pub fn all(history: &History) -> Vec<Violation> {
         calls::check,
         deployments::check,
         families::check,
+        wards::check,
         sockets::check,
         money::check,
         answered::check,

@@ -108,7 +108,7 @@ impl Client {
         }
     }
 
-    async fn ask_admin(&mut self, method: &str, body: &str) -> Option<(u16, Value)> {
+    pub(super) async fn ask_admin(&mut self, method: &str, body: &str) -> Option<(u16, Value)> {
         let address = gateway_admin_address(self.draw(self.connections.len() as u64) as usize);
         let credential = format!("Bearer {ADMIN_KEY}");
         let mut connection = Connection::new(self.seams.clone(), address);

@@ -17,6 +17,7 @@ mod script;
 mod socket;
 mod strangers;
 mod transfers;
+mod wards;
 mod workload;
 
 use std::collections::BTreeMap;

@@ -82,6 +82,8 @@ pub enum Action {
         host: String,
         percent: u64,
     },
+    /// Lasts until everything is mended.
+    Mishaps(Mishaps),
     /// The wall clock of a host is wrong by this much from now on.
     SetWallClock {
         host: String,
@@ -152,6 +154,13 @@ pub enum Action {
     },
     /// Starts a client. The run does not end before it.
     Script(Script),
+}
+
+/// The shares of all batches that meet a [`Mishap`](berth_shared::seam::simulation::Mishap).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Mishaps {
+    pub dropped_percent: u64,
+    pub unknown_percent: u64,
 }
 
 /// As soon as a shard is at this step of a move, the process of one that takes part ends a moment later, and comes back. Where it
@@ -252,6 +261,7 @@ impl Action {
             | Self::Script(_)
             | Self::AssignRolesOf(_)
             | Self::Lose { .. }
+            | Self::Mishaps(_)
             | Self::Ambush(_)
             | Self::AssignRoles
             | Self::PauseClients { .. }
@@ -299,6 +309,7 @@ impl Action {
             | Self::Mend(_)
             | Self::MendGossip { .. }
             | Self::Lose { .. }
+            | Self::Mishaps(_)
             | Self::Repeat { .. }
             | Self::Replace { .. }
             | Self::AssignRoles

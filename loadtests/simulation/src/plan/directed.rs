@@ -39,6 +39,7 @@ impl Plan {
             deployment_pause: None,
             family_pause: None,
             socket_pause: None,
+            wards: None,
             balances: false,
             are_slow_in_turn: false,
             derived: None,

@@ -7,7 +7,21 @@ use super::Plan;
 /// A turn has three commands and a few reads, which is about the load of one other client.
 pub(super) const FAMILY_PAUSE: Duration = Duration::from_millis(300);
 
+/// The users of a [`ward`](crate::ward).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Wards {
+    /// Mean pause between two commands of a clerk.
+    pub pause: Duration,
+    /// Mean pause between two deployments; `None` for kinds in Rust.
+    pub release_pause: Option<Duration>,
+}
+
 impl Plan {
+    /// True if the cluster takes deployments.
+    pub fn has_scripts(&self) -> bool {
+        self.deployment_pause.is_some() || self.wards.is_some_and(|wards| wards.release_pause.is_some())
+    }
+
     /// Adds unique values and jobs. They need one cluster, so this one takes the place of clusters that replicate.
     #[must_use]
     pub fn with_lifecycle(self) -> Self {

@@ -19,8 +19,8 @@ impl Run<'_> {
         let host = self.world.host(CLIENTS).clone();
         let (world, history) = (self.world.clone(), self.history.clone());
         let (count, gateways, style) = (self.plan.clients, self.plan.gateways, self.plan.style);
-        let (derived, family_pause, socket_pause) =
-            (self.plan.derived.clone(), self.plan.family_pause, self.plan.socket_pause);
+        let Plan { family_pause, socket_pause, wards, .. } = *self.plan;
+        let derived = self.plan.derived.clone();
         self.sim.client(CLIENTS, async move {
             world.run_here(CLIENTS);
             let seams = host.seams();
@@ -63,11 +63,13 @@ impl Run<'_> {
             });
             let dragging = socket_pause.map(|pause| client(count + 11).drag_until([last, end], pause, timeout));
             let dragging = dragging.map(|dragging| seams.spawner.spawn(Box::pin(dragging)));
+            let booking = wards.map(|wards| seams.spawner.spawn(client(count + 13).use_ward_until(last, wards)));
             if probes_timers {
                 let probes = client(count + 4).probe_until(end).await;
                 history.lock().probes = probes;
             }
-            for worker in working.into_iter().chain(using).chain(deploying).chain(sharing).chain(billing) {
+            for worker in working.into_iter().chain(using).chain(deploying).chain(sharing).chain(billing).chain(booking)
+            {
                 worker.await?;
             }
             if let Some(transfers) = transfers {

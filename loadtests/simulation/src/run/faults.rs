@@ -8,7 +8,7 @@ use berth_shared::ids::ShardId;
 use super::Run;
 use crate::cluster;
 use crate::history::Violation;
-use crate::plan::{Action, Cut, DiskFault, How, Stop};
+use crate::plan::{Action, Cut, DiskFault, How, Mishaps, Stop};
 
 /// A wall clock that is wrong by this much has been stepped.
 const STEP_MICROS_MIN: u64 = 3_000_000_000;
@@ -45,6 +45,7 @@ impl Run<'_> {
             Action::MendGossip { host } => self.cut_gossip(host, false),
             Action::Lose { per_million } => self.sim.set_fail_rate(f64::from(*per_million) / 1e6),
             Action::Repeat { host, percent } => self.world.host(host).set_repeats_percent(*percent),
+            Action::Mishaps(mishaps) => *self.world.mishaps.lock() = *mishaps,
             Action::SetWallClock { host, offset_micros } => self.set_wall_clock(host, *offset_micros),
             Action::Ambush(ambush) => self.ambushes.push(ambush.clone()),
             Action::Damage(incident) => self.damaging.waiting.push((self.sim.elapsed(), incident.clone())),
@@ -83,6 +84,9 @@ impl Run<'_> {
             self.mend(&cut);
         }
         self.sim.set_fail_rate(0.0);
+        *self.world.mishaps.lock() = Mishaps::default();
+        let happened = std::mem::take(&mut *self.world.happened.lock());
+        happened.into_iter().for_each(|mishap| self.count(mishap));
         self.world.hosts().iter().for_each(|host| host.set_repeats_percent(0));
         (self.ambushes, self.replacing, self.soon) = (Vec::new(), Vec::new(), Vec::new());
         self.returning.clear();

@@ -113,7 +113,8 @@ impl Run<'_> {
             has_lifecycle: self.plan.lifecycle_pause.is_some(),
             has_calls: self.plan.call_pause.is_some(),
             has_families: self.plan.family_pause.is_some(),
-            has_scripts: self.plan.deployment_pause.is_some(),
+            has_wards: self.plan.wards.is_some(),
+            has_scripts: self.plan.has_scripts(),
             balances: self.plan.balances,
             pace,
             declares: false,
@@ -128,8 +129,7 @@ impl Run<'_> {
         let (world, gateways) = (self.world.clone(), self.gateways.clone());
         let host = self.world.host(&name).clone();
         let region = self.plan.stretch.as_ref().and_then(|stretch| stretch.region_of(&name));
-        let (takes_deployments, has_families) =
-            (self.plan.deployment_pause.is_some(), self.plan.family_pause.is_some());
+        let (takes_deployments, has_families) = (self.plan.has_scripts(), self.plan.family_pause.is_some());
         self.there.insert(name.clone());
         self.sim.host(name.clone(), move || {
             let (world, name, host, gateways) = (world.clone(), name.clone(), host.clone(), gateways.clone());

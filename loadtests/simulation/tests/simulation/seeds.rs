@@ -90,6 +90,12 @@ fn shared_answers_reach_only_members() {
 }
 
 #[test]
+fn queries_in_decisions_outlast_faults() {
+    let covered = ["committed queries with rows", "tried commands that were rejected", "seeds with a failover"];
+    assert_covers("wards_meet_faults", &covered);
+}
+
+#[test]
 fn lost_tags_match_nothing() {
     let places = ["if-match", "if-none-match", "a command", "a page", "last-event-id"];
     let wanted = places.map(|place| ["history: None", "history: Some"].map(|tag| [place, tag])).concat();
