@@ -34,12 +34,12 @@ pub(super) struct Erased<E: Entity> {
 }
 
 impl<E: Entity> Erased<E> {
-    pub(super) fn new(entity: E) -> Result<Self, describe::Error> {
+    pub(super) fn new(entity: E, known: &super::Registry) -> Result<Self, describe::Error> {
         let rules = Rules { kind: E::KIND, internal: E::INTERNAL, refuses_altered_numbers: E::REFUSES_ALTERED_NUMBERS };
         let (description, commands) = describe::entity::<E>(rules)?;
         let declared = Declared { rules: E::ACCESS, shown_state: E::SHOWN_STATE, shown_events: E::SHOWN_EVENTS };
         let described = serde_json::from_slice(&description.json)?;
-        let access = Access::new(declared, &described)?.map(Arc::new);
+        let access = Access::with_ancestors(declared, &described, &|name| known.state_schema(name))?.map(Arc::new);
         let signals = Signals::new(&described, BodySchema::with_formats)?;
         Ok(Self { entity, initial: State::new(E::State::default()), description, access, signals, commands })
     }

@@ -10,8 +10,10 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 
+use berth_types::field_path::FieldPath;
 use berth_types::ids::Version;
-use berth_types::index::{Scalar, Step, schema};
+use berth_types::index::{self, Scalar};
+use berth_types::schema::Schema;
 
 use super::erased::{self, Kind, State};
 use super::extract::{Fields, Paths};
@@ -89,7 +91,7 @@ impl UniqueFields {
                 if seen.contains(&field) {
                     return Err(refused(format!("the field {field:?} is named twice")));
                 }
-                paths.add(&field.split('.').map(Step::Member).collect::<Vec<_>>(), seen.len());
+                paths.add(&FieldPath::literal(field).steps().collect::<Vec<_>>(), seen.len());
                 seen.push(field);
             }
         }
@@ -169,7 +171,7 @@ impl UniqueFields {
             .find(|(_, values)| values.has(value))?;
         let field = if values.held == Some(value) { unique.field } else { unique.claimed_from };
         let json: Value = serde_json::from_slice(&self.kind.state_json(state).ok()?).ok()?;
-        field.split('.').try_fold(&json, |json, name| json.get(name)).cloned()
+        FieldPath::literal(field).values(&json).pop().cloned()
     }
 
     /// The values of each declaration.
@@ -201,10 +203,12 @@ fn check_declaration(kind: &dyn Kind, &Unique { field, claimed_from, answer }: &
         return Err("it needs both claimed_from and answer".to_owned());
     }
     for field in [field, claimed_from] {
-        if field.starts_with('@') || schema::is_array(kind.state_schema(), field) {
+        let found = Schema::new(kind.state_schema()).field(field);
+        if field.starts_with('@') || found.as_ref().is_ok_and(|found| found.path.is_array()) {
             return Err(format!("{field:?} is not a single field of the state"));
         }
-        schema::types(kind.state_schema(), field).map_err(|error| error.to_string())?;
+        index::check_field(field).map_err(|error| error.to_string())?;
+        found.map_err(|error| error.to_string())?;
     }
     let body = json!({ "outcome": Outcome::Accepted(Value::Null) }).to_string();
     let decoded = kind.decode(answer, body.as_bytes());

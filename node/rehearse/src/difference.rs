@@ -2,9 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use berth_shared::field_path::FieldPath;
+use berth_shared::schema::Forms;
 use serde_json::Value;
 
-use crate::schema::{Schema, below};
+use crate::pointer::below;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Change {
@@ -23,12 +25,12 @@ pub(crate) type Differences = BTreeMap<(Change, String), String>;
 pub(crate) struct Side<'a> {
     /// `None` where a member is missing.
     value: Option<&'a Value>,
-    schema: Schema<'a>,
+    schema: Forms<'a>,
 }
 
 impl<'a> Side<'a> {
     pub(crate) fn new(value: &'a Value, schema: &'a Value) -> Self {
-        Self { value: Some(value), schema: Schema::new(schema) }
+        Self { value: Some(value), schema: Forms::new(schema) }
     }
 
     fn member(&self, name: &str) -> Self {
@@ -58,9 +60,9 @@ pub(crate) fn principals_at<'a>(state: &'a Value, field: &str) -> BTreeSet<&'a s
 fn found_at<'a>(state: &'a Value, field: &str) -> Vec<&'a Value> {
     let items = |value: &'a Value| value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice);
     let step = |values: Vec<&'a Value>, name: &str| {
-        values.into_iter().filter_map(|value| value.get(name.trim_end_matches("[]"))).flat_map(items).collect()
+        values.into_iter().filter_map(|value| value.get(name)).flat_map(items).collect()
     };
-    field.split('.').fold(vec![state], step)
+    FieldPath::parse(field).names().fold(vec![state], step)
 }
 
 /// `place` is the pointer with `*`, and the exact one.
@@ -88,7 +90,7 @@ fn compare(before: &Side<'_>, after: &Side<'_>, place: (&str, &str), found: &mut
             } else if !is_in_order && sorted_old.iter().zip(&sorted_new).all(|(old, new)| old.0 == new.0) {
                 return note(Change::Order, before, after, place, found);
             }
-            let (schemas, masked) = ((before.schema.elements(), after.schema.elements()), below(place.0, "*"));
+            let (schemas, masked) = ((before.schema.items(), after.schema.items()), below(place.0, "*"));
             for (position, (old, new)) in old.into_iter().zip(new).enumerate().filter(|(_, (old, new))| old.1 != new.1)
             {
                 let before = Side { value: Some(old.1), schema: schemas.0.clone() };

@@ -2,10 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use berth_shared::schema::Forms;
 use serde_json::Value;
 
 use crate::difference::named;
-use crate::schema::{Schema, below};
+use crate::pointer::below;
 
 /// A value that is no object and no array, or the key of a map.
 struct Leaf {
@@ -23,7 +24,7 @@ type Leaves = BTreeMap<String, Leaf>;
 pub(crate) fn values([old, new]: [(&Value, &Value); 2], counts_replaced: bool) -> BTreeMap<String, String> {
     let [old, new] = [old, new].map(|(state, schema)| {
         let mut leaves = Leaves::new();
-        collect(state, &Schema::new(schema), ("", ""), &mut leaves);
+        collect(state, &Forms::new(schema), ("", ""), &mut leaves);
         leaves
     });
     let is_kept =
@@ -43,7 +44,7 @@ pub(crate) fn values([old, new]: [(&Value, &Value); 2], counts_replaced: bool) -
     lost
 }
 
-fn collect(value: &Value, schema: &Schema<'_>, (masked, exact): (&str, &str), leaves: &mut Leaves) {
+fn collect(value: &Value, schema: &Forms<'_>, (masked, exact): (&str, &str), leaves: &mut Leaves) {
     let text = match value {
         Value::Object(members) => {
             for (name, member) in members {
@@ -57,7 +58,7 @@ fn collect(value: &Value, schema: &Schema<'_>, (masked, exact): (&str, &str), le
             return;
         }
         Value::Array(items) => {
-            let (masked, schema) = (below(masked, "*"), schema.elements());
+            let (masked, schema) = (below(masked, "*"), schema.items());
             for (position, item) in items.iter().enumerate() {
                 collect(item, &schema, (&masked, &format!("{exact}/{position}")), leaves);
             }

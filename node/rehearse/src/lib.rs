@@ -33,10 +33,10 @@ mod folding;
 pub mod fuzz;
 mod outline;
 pub mod pages;
+mod pointer;
 mod previous;
 mod progress;
 mod rehearsal;
-mod schema;
 
 pub use arguments::{Archive, Arguments, Target};
 pub use check::exposure::new_access;

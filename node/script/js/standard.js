@@ -178,7 +178,8 @@ function refuseUnfit(schema, what, path) {
 }
 
 /**
- * Replaces references by their targets, because indexes and rules follow none. Recursive ones stay, and are moved to `pointer`.
+ * Replaces references by their targets, because a library's schema may become a part of another, and its two forms are read side by
+ * side. Recursive ones stay, and are moved to `pointer`.
  * @type {(schema: any, root: any, open: string[], pointer: string) => any}
  */
 function inlined(schema, root, open, pointer) {

@@ -4,6 +4,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 
 use berth_types::access::{Readers, User};
+use berth_types::field_path::FieldPath;
 use berth_types::key::EntityKey;
 use bytes::Bytes;
 
@@ -142,7 +143,7 @@ impl Audience {
     }
 
     /// The kind and the path of each field of an ancestor that a rule names.
-    pub fn ancestor_fields(&self) -> impl Iterator<Item = (&'static str, &'static str)> {
+    pub fn ancestor_fields(&self) -> impl Iterator<Item = (&'static str, &'static FieldPath)> {
         self.memberships().filter_map(|membership| Some((membership.ancestor?, membership.path)))
     }
 
@@ -152,14 +153,14 @@ impl Audience {
     }
 
     /// The entity's own fields that a rule names.
-    pub(super) fn named_fields(&self) -> impl Iterator<Item = &'static str> {
+    pub(super) fn named_fields(&self) -> impl Iterator<Item = &'static FieldPath> {
         self.memberships().filter(|membership| membership.ancestor.is_none()).map(|membership| membership.path)
     }
 
     /// The entity's own fields whose principals need to meet no other condition.
-    pub(super) fn member_fields(&self) -> impl Iterator<Item = &'static str> {
+    pub(super) fn member_fields(&self) -> impl Iterator<Item = &'static FieldPath> {
         self.rules.iter().filter_map(|rule| match rule.0[..] {
-            [Condition::In(Membership { ancestor: None, path, claim: None })] => Some(path),
+            [Condition::In(Membership { ancestor: None, path, claim: None, .. })] => Some(path),
             _ => None,
         })
     }

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use berth_types::field_path::FieldPath;
 use berth_types::key::EntityKey;
 
 use super::members;
@@ -21,7 +22,7 @@ pub(super) struct Members(Arc<[String]>);
 
 struct Cache {
     /// By the hash of the entity's key, and the field's path.
-    entries: BTreeMap<(u64, &'static str), Arc<Entry>>,
+    entries: BTreeMap<(u64, &'static FieldPath), Arc<Entry>>,
     bytes: usize,
 }
 
@@ -33,7 +34,7 @@ struct Entry {
     members: Members,
 }
 
-pub(super) fn members(key: &EntityKey, state: &[u8], path: &'static str) -> Members {
+pub(super) fn members(key: &EntityKey, state: &[u8], path: &'static FieldPath) -> Members {
     if state.len() < STATE_BYTES_MIN {
         return Members::of(state, path);
     }
@@ -58,7 +59,7 @@ pub(super) fn members(key: &EntityKey, state: &[u8], path: &'static str) -> Memb
 }
 
 impl Members {
-    fn of(state: &[u8], path: &str) -> Self {
+    fn of(state: &[u8], path: &FieldPath) -> Self {
         let mut all = members::all(state, path);
         all.sort_unstable();
         Self(all.into())

@@ -2,6 +2,8 @@
 
 use serde_json::{Value, json};
 
+use berth_types::field_path::FieldPath;
+
 use super::members;
 use super::shape::Shape;
 
@@ -15,8 +17,10 @@ pub fn shown(bytes: &[u8]) {
     });
     let shape = Shape::of(&json!({ "type": "object", "properties": properties })).expect("it has no reference");
     let copy = shape.copy(bytes);
-    let listed = members::all(bytes, "members");
-    assert!(listed.iter().take(8).all(|principal| members::contain(bytes, "members", principal)));
+    for field in ["members", "any[].user"].map(FieldPath::parse) {
+        let listed = members::all(bytes, &field);
+        assert!(listed.iter().take(8).all(|principal| members::contain(bytes, &field, principal)));
+    }
     if serde_json::from_slice::<Value>(bytes).is_ok() {
         let copied: Value = serde_json::from_slice(&copy).expect("the copy of JSON is JSON");
         assert!(copied.as_object().into_iter().flatten().all(|(name, _)| properties.get(name).is_some()));

@@ -7,6 +7,8 @@ use serde::Deserializer;
 use serde::de::{MapAccess, SeqAccess, Visitor};
 use serde_json::value::RawValue;
 
+use berth_types::field_path::{FieldPath, Step};
+
 /// Calls `visit` with the name and the value of each member of an object, or with `None` and each element of an array. Both are
 /// JSON. Returns false if `json` is neither, or is malformed.
 pub(super) fn each<'a>(json: &'a str, visit: impl FnMut(Option<&'a str>, &'a str)) -> bool {
@@ -19,36 +21,52 @@ pub(super) fn text(json: &str) -> Option<Cow<'_, str>> {
     if content.contains('\\') { serde_json::from_str(json).ok().map(Cow::Owned) } else { Some(content.into()) }
 }
 
-/// True if the field at this dotted path is `principal`, or has it as an element or as a key.
-pub(super) fn contain(state: &[u8], field: &str, principal: &str) -> bool {
+/// True if the field is `principal`, or has it as an element or as a key.
+pub(super) fn contain(state: &[u8], field: &FieldPath, principal: &str) -> bool {
     let mut is_found = false;
-    principals(state, field, |found| is_found |= found == principal);
+    principals(state, field, &mut |found| is_found |= found == principal);
     is_found
 }
 
-/// All principals in the field at this dotted path.
-pub fn all(state: &[u8], field: &str) -> Vec<String> {
+/// All principals in the field.
+pub(super) fn all(state: &[u8], field: &FieldPath) -> Vec<String> {
     let mut all = Vec::new();
-    principals(state, field, |found| all.push(found.into_owned()));
+    principals(state, field, &mut |found| all.push(found.into_owned()));
     all
 }
 
-/// The place of the field's value in the state.
-pub(super) fn span(state: &[u8], field: &str) -> Option<std::ops::Range<usize>> {
-    let value = value_at(state, field)?;
+/// The place of the field's value in the state, or that of the first array on the way to it.
+pub(super) fn span(state: &[u8], field: &FieldPath) -> Option<std::ops::Range<usize>> {
+    let mut names = field.steps().map_while(|step| if let Step::Member(name) = step { Some(name) } else { None });
+    let value = names.try_fold(std::str::from_utf8(state).ok()?, member)?;
     let start = value.as_ptr().addr() - state.as_ptr().addr();
     Some(start..start + value.len())
 }
 
-fn value_at<'a>(state: &'a [u8], field: &str) -> Option<&'a str> {
-    field.split('.').try_fold(std::str::from_utf8(state).ok()?, member)
+fn principals<'a>(state: &'a [u8], field: &FieldPath, visit: &mut impl FnMut(Cow<'a, str>)) {
+    if let Ok(state) = std::str::from_utf8(state) {
+        principals_below(state, field.segments(), visit);
+    }
 }
 
-fn principals<'a>(state: &'a [u8], field: &str, mut visit: impl FnMut(Cow<'a, str>)) {
-    let Some(value) = value_at(state, field) else { return };
-    match text(value) {
-        Some(principal) => visit(principal),
-        None => _ = each(value, |key, element| text(key.unwrap_or(element)).into_iter().for_each(&mut visit)),
+fn principals_below<'a, 'p>(
+    json: &'a str,
+    mut path: impl Iterator<Item = (&'p str, bool)> + Clone,
+    visit: &mut impl FnMut(Cow<'a, str>),
+) {
+    let Some((name, is_array)) = path.next() else {
+        match text(json) {
+            Some(principal) => visit(principal),
+            None => _ = each(json, |key, element| text(key.unwrap_or(element)).into_iter().for_each(&mut *visit)),
+        }
+        return;
+    };
+    match member(json, name) {
+        Some(value) if !is_array => principals_below(value, path, visit),
+        Some(array) if array.starts_with('[') => {
+            each(array, |_, element| principals_below(element, path.clone(), visit));
+        }
+        _ => {}
     }
 }
 

@@ -14,6 +14,7 @@ mod shown;
 #[cfg(test)]
 mod tests;
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
@@ -21,12 +22,14 @@ use serde_json::{Value, json};
 
 use berth_types::access::HIDDEN;
 use berth_types::event::EventBody;
+use berth_types::field_path::FieldPath;
 use berth_types::index;
+use berth_types::schema::{Forms, Schema};
 
 pub use audience::{Audience, Range, Standing};
-pub use members::all as members_at;
 pub use query::members_digest;
 pub(crate) use rule::ancestor_field;
+pub(crate) use schema::shown_path;
 pub(crate) use shown::Names;
 pub use shown::Shown;
 
@@ -66,6 +69,8 @@ pub struct Access {
     query_schema: String,
     /// The fields of read rules as indexes name them. Those that are maps cannot be indexed, and are left out.
     own_fields: Vec<String>,
+    /// True if release 0.3.0 would refuse the declarations, because of a reference or the spelling of a path.
+    needs_common_reader: bool,
 }
 
 /// Reasons why the declarations do not fit the kind.
@@ -93,6 +98,10 @@ pub enum Error {
     Ancestor(String),
     #[error("its ACCESS names '{name}', which is no field of that ancestor's state; the state has: {known}")]
     AncestorField { name: String, known: String },
+    #[error(
+        "its ACCESS names '{0}', which has another meaning in that ancestor's state; add the ancestor's kind first"
+    )]
+    AncestorOrder(String),
     #[error("its {place} names '{name}', which is no field of the state's JSON; the state has: {known}")]
     Field { place: &'static str, name: String, known: String },
     #[error("its ACCESS has In(\"{0}\"), but that field is not a text, an array of texts or a map")]
@@ -107,15 +116,30 @@ impl Access {
     /// Checks the declarations against the kind's [description](crate::erased::Kind::description). Returns `None` for a kind
     /// without rules.
     pub fn new(declared: Declared<'_>, description: &Value) -> Result<Option<Self>, Error> {
+        Self::with_ancestors(declared, description, &|_| None)
+    }
+
+    /// Like [`Self::new`]. `state_of` returns the schema of a kind's state, if that kind is known already.
+    pub(crate) fn with_ancestors<'a>(
+        declared: Declared<'_>,
+        description: &'a Value,
+        state_of: &dyn Fn(&str) -> Option<&'a Value>,
+    ) -> Result<Option<Self>, Error> {
         let Declared { rules, shown_state, shown_events } = declared;
         let kind = description["kind"].as_str().unwrap_or_default();
-        let rules: Vec<_> = rules.iter().map(|allow| (allow.action, Rule::new(kind, allow.who))).collect();
+        let state = &description["state"];
+        let resolve = |ancestor: Option<&str>, spelling: &str| match ancestor.map_or(Some(state), state_of) {
+            Some(state) => members_path(state, spelling),
+            None => FieldPath::parse(spelling).ending_in_elements(false),
+        };
+        let rules: Vec<_> = rules.iter().map(|allow| (allow.action, Rule::new(kind, allow.who, &resolve))).collect();
         rules.iter().try_for_each(|(action, rule)| check_rule(*action, rule, description))?;
-        for name in shown_state {
-            field_shape("SHOWN_STATE", name, &description["state"])?;
-        }
-        let owned = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect();
-        let names = Names { state: owned(shown_state), events: owned(shown_events) };
+        let names = Names {
+            state: shown_state.iter().map(|spelling| shown_path(state, spelling)).collect(),
+            events: shown_events.iter().map(|name| (*name).to_owned()).collect(),
+        };
+        let shown_paths: Vec<&str> = names.state.iter().map(String::as_str).collect();
+        shown_paths.iter().try_for_each(|path| field_shape("SHOWN_STATE", path, state).map(drop))?;
         let shown = Shown::new(&names, description)?;
         if rules.is_empty() {
             return Ok(None);
@@ -129,23 +153,23 @@ impl Access {
         let (readers, deleters) =
             (of(&|action| action == Action::Read, false), of(&|action| action == Action::Delete, false));
 
-        let member_fields: Vec<&str> = readers.member_fields().collect();
-        let queried = [shown_state, &readers.named_fields().collect::<Vec<_>>()].concat();
-        let spellings = member_fields.iter().flat_map(|field| [(*field).to_owned(), format!("{field}[]")]);
-        let own_fields = spellings.filter(|field| index::schema::types(&description["state"], field).is_ok()).collect();
-        let mut described = description.clone();
-        retain(&mut described["commands"], |name| runners.contains_key(name));
-        if let Some(Value::Array(erasing)) = described.get_mut("erasing") {
-            erasing.retain(|name| name.as_str().is_some_and(|name| runners.contains_key(name)));
-        }
-        retain(&mut described["events"], |name| shown_events.contains(&name));
-        // Even if all types are shown, a history may have one that this release does not know.
-        described["events"][HIDDEN] = json!({ "description": "An event that this caller may not see.", "type": "object", "additionalProperties": false });
-        described["state"] = schema::select(&description["state"], shown_state);
+        let named: Vec<String> = readers.named_fields().map(schema::names_of).collect();
+        let queried: Vec<&str> = names.state.iter().chain(&named).map(String::as_str).collect();
+        let is_new = |membership: Membership| {
+            let Membership { ancestor, path, spelling, .. } = membership;
+            *path != FieldPath::literal(spelling)
+                || ancestor.map_or(Some(state), state_of).is_some_and(|it| schema::has_reference(it, &[spelling]))
+        };
+        let has_reference =
+            |event: &&str| matches!(Schema::new(&description["events"][event]).inlined(), Cow::Owned(_));
         Ok(Some(Self {
-            query_schema: schema::select(&description["state"], &queried).to_string(),
-            description: described.to_string().into(),
-            own_fields,
+            needs_common_reader: shown_paths != shown_state
+                || schema::has_reference(state, &shown_paths)
+                || shown_events.iter().any(has_reference)
+                || rules.iter().flat_map(|(_, rule)| rule.memberships()).any(is_new),
+            query_schema: schema::select(state, &queried).to_string(),
+            description: described(description, &names, |name| runners.contains_key(name)).to_string().into(),
+            own_fields: readers.member_fields().flat_map(|path| indexable(state, path)).collect(),
             runners,
             readers,
             deleters,
@@ -169,7 +193,7 @@ impl Access {
     }
 
     /// The kind and the path of each field of an ancestor that any rule names.
-    pub fn ancestor_fields(&self) -> impl Iterator<Item = (&'static str, &'static str)> {
+    pub fn ancestor_fields(&self) -> impl Iterator<Item = (&'static str, &'static FieldPath)> {
         self.audiences().flat_map(Audience::ancestor_fields)
     }
 
@@ -181,12 +205,20 @@ impl Access {
     pub(crate) fn check_ancestors<'a>(&self, state_of: impl Fn(&str) -> Option<&'a Value>) -> Result<(), Error> {
         for membership in self.audiences().flat_map(Audience::memberships) {
             let Some(state) = membership.ancestor.and_then(&state_of) else { continue };
-            if !schema::has(state, membership.path) {
-                return Err(Error::AncestorField { name: membership.field(), known: names_in(&state["properties"]) });
+            if members_path(state, membership.spelling) != *membership.path {
+                return Err(Error::AncestorOrder(membership.field()));
+            }
+            if !schema::has(state, &schema::names_of(membership.path)) {
+                return Err(Error::AncestorField { name: membership.field(), known: fields_in(state) });
             }
             check_members(membership, state)?;
         }
         Ok(())
+    }
+
+    /// True if nodes of release 0.3.0 could not load a kind with these declarations.
+    pub(crate) fn needs_common_reader(&self) -> bool {
+        self.needs_common_reader
     }
 
     /// The users who may run this command.
@@ -272,7 +304,7 @@ fn check_rule(action: Action, rule: &Rule, description: &Value) -> Result<(), Er
     for own in rule.memberships().filter(|membership| membership.ancestor.is_none()) {
         // A state that is a map has every field, so on a child a misspelt ancestor would pass.
         let is_child = description["kind"].as_str().is_some_and(|kind| kind.contains('.'));
-        if own.path.starts_with('@') && (is_child || !schema::has(state, own.path)) {
+        if own.spelling.starts_with('@') && (is_child || !schema::has(state, &schema::names_of(own.path))) {
             return Err(Error::Ancestor(own.field()));
         }
         check_members(own, state)?;
@@ -284,15 +316,52 @@ fn check_rule(action: Action, rule: &Rule, description: &Value) -> Result<(), Er
 }
 
 fn check_members(membership: Membership, state: &Value) -> Result<(), Error> {
-    let has_members = field_shape("ACCESS", membership.path, state)?.has_members_at(membership.path);
-    if has_members { Ok(()) } else { Err(Error::Members(membership.field())) }
+    if can_hold_members(state, membership.path)? { Ok(()) } else { Err(Error::Members(membership.field())) }
+}
+
+fn can_hold_members(state: &Value, path: &FieldPath) -> Result<bool, Error> {
+    Ok(field_shape("ACCESS", &schema::names_of(path), state)?.has_members_at(path))
+}
+
+/// The path of a rule's field, in any spelling. The literal reading comes first, because release 0.3.0 knew no other, and its
+/// rules must not come to allow more users.
+fn members_path(state: &Value, spelling: &str) -> FieldPath {
+    let (literal, forms) = (FieldPath::literal(spelling), Forms::new(state));
+    let completed = forms.complete(spelling);
+    let is_literal = can_hold_members(state, &literal).unwrap_or(false) || forms.at(&completed).is_empty();
+    if is_literal { literal } else { completed.ending_in_elements(false) }
+}
+
+/// The spellings with which an index can have the principals in a rule's field.
+fn indexable(state: &Value, path: &FieldPath) -> impl Iterator<Item = String> {
+    let is_canonical = |field: &String| Schema::new(state).field(field).is_ok_and(|found| found.path.as_str() == field);
+    let all = [path.to_string(), format!("{path}[]")];
+    all.into_iter().filter(move |field| index::check_field(field).is_ok() && is_canonical(field))
+}
+
+/// See [`Access::description`].
+fn described(description: &Value, shown: &Names, may_run: impl Fn(&str) -> bool) -> Value {
+    let mut described = description.clone();
+    if let Some(commands) = described["commands"].as_object_mut() {
+        commands.retain(|name, _| may_run(name));
+    }
+    if let Some(Value::Array(erasing)) = described.get_mut("erasing") {
+        erasing.retain(|name| name.as_str().is_some_and(&may_run));
+    }
+    let event = |name: &String| (name.clone(), Schema::new(&description["events"][name]).inlined().into_owned());
+    described["events"] = shown.events.iter().map(event).collect();
+    // Even if all types are shown, a history may have one that this release does not know.
+    described["events"][HIDDEN] = json!({ "description": "An event that this caller may not see.", "type": "object", "additionalProperties": false });
+    let paths: Vec<&str> = shown.state.iter().map(String::as_str).collect();
+    described["state"] = schema::select(&description["state"], &paths);
+    described
 }
 
 /// The shape of a state that has only this field.
 fn field_shape(place: &'static str, field: &str, state: &Value) -> Result<Shape, Error> {
     let name = field.to_owned();
     if !schema::has(state, field) {
-        return Err(Error::Field { place, name, known: names_in(&state["properties"]) });
+        return Err(Error::Field { place, name, known: fields_in(state) });
     }
     Shape::of(&schema::select(state, &[field])).ok_or(Error::Recursive { place, name })
 }
@@ -300,15 +369,13 @@ fn field_shape(place: &'static str, field: &str, state: &Value) -> Result<Shape,
 fn event_shape(event_type: &str, description: &Value) -> Result<Shape, Error> {
     let (name, events) = (event_type.to_owned(), &description["events"]);
     let Some(schema) = events.get(event_type) else { return Err(Error::Event { name, known: names_in(events) }) };
-    Shape::of(schema).ok_or(Error::Recursive { place: "SHOWN_EVENTS", name })
+    Shape::of(&Schema::new(schema).inlined()).ok_or(Error::Recursive { place: "SHOWN_EVENTS", name })
 }
 
 fn names_in(object: &Value) -> String {
     object.as_object().into_iter().flatten().map(|(name, _)| name.as_str()).collect::<Vec<_>>().join(", ")
 }
 
-fn retain(object: &mut Value, keeps: impl Fn(&str) -> bool) {
-    if let Some(members) = object.as_object_mut() {
-        members.retain(|name, _| keeps(name));
-    }
+fn fields_in(state: &Value) -> String {
+    Vec::from_iter(Forms::new(state).fields()).join(", ")
 }

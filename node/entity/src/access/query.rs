@@ -3,16 +3,19 @@
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use berth_types::access::User;
+use berth_types::field_path::FieldPath;
 use berth_types::index::{self, Definition, PARENT, TENANT};
 use berth_types::key;
 
-use super::rule::{Condition, Membership, Rule};
-use super::{Access, Range, members, shown};
+use super::rule::{Condition, Membership, Rule, has_values_of};
+use super::{Access, Range, members};
 
 impl Access {
     /// True if [`Self::check_query`] can allow this index to some user.
     pub fn offers(&self, index: &Definition) -> bool {
-        index.fields().all(|field| self.shows(field) || self.readers.named_fields().any(|path| names(path, field)))
+        index
+            .fields()
+            .all(|field| self.shows(field) || self.readers.named_fields().any(|path| has_values_of(field, path)))
     }
 
     /// Checks that a query reads only rows that `user` may see. Filtering its results would not be enough, because cursors hold
@@ -46,7 +49,9 @@ impl Access {
         };
         match index.fields().find(|field| !self.shows(field) && !proves(field)) {
             None => Ok(()),
-            Some(field) if !user.is_anonymous() && self.readers.member_fields().any(|path| names(path, field)) => {
+            Some(field)
+                if !user.is_anonymous() && self.readers.member_fields().any(|path| has_values_of(field, path)) =>
+            {
                 Err(format!(
                     "the kind does not show the field {field}; leave it out, or use only where={field}:eq:{} for it",
                     user.principal
@@ -62,7 +67,8 @@ impl Access {
     fn way_to_own(&self, user: User<'_>, index: &Definition) -> String {
         let is_used = |field: &&String| index.position(field).is_some();
         // An index is sorted by at most one array field.
-        let is_possible = |field: &&String| !field.contains("[]") || !index.on.iter().any(|used| used.contains("[]"));
+        let is_array = |field: &String| FieldPath::parse(field).is_array();
+        let is_possible = |field: &&String| !is_array(field) || !index.on.iter().any(is_array);
         let field = self.own_fields.iter().find(is_used).or_else(|| self.own_fields.iter().find(is_possible));
         let own =
             |field| format!("add where={field}:eq:{} in place of any other condition on that field", user.principal);
@@ -82,20 +88,20 @@ impl Access {
 
     /// True if the field of an index is a shown field, or lies below one.
     fn shows(&self, field: &str) -> bool {
-        let path = field.replace("[]", "");
-        index::is_built_in(field) || self.names.state.iter().any(|shown| shown::is_within(&path, shown))
+        let path = FieldPath::parse(field);
+        index::is_built_in(field) || self.names.state.iter().any(|shown| path.is_within(&FieldPath::literal(shown)))
     }
 }
 
-/// A hash that changes with the fields of a state at these dotted paths. It is the same on all nodes of a release.
-pub fn members_digest(state: &[u8], paths: &[&str]) -> u64 {
+/// A hash that changes with the fields of a state at these paths. It is the same on all nodes of a release.
+pub fn members_digest(state: &[u8], paths: &[&FieldPath]) -> u64 {
     let mut hasher = DefaultHasher::new();
     paths.iter().for_each(|path| members::span(state, path).map(|span| &state[span]).hash(&mut hasher));
     hasher.finish()
 }
 
 /// How a query can meet a condition on an ancestor or on a claim.
-fn way_through(Membership { ancestor, path, claim }: Membership) -> Option<String> {
+fn way_through(Membership { ancestor, path, claim, .. }: Membership) -> Option<String> {
     match ancestor {
         Some(kind) => Some(format!(
             "name one {kind} to which it belongs, with where={}:eq:ID on an index that begins with that field, or with \
@@ -104,9 +110,4 @@ fn way_through(Membership { ancestor, path, claim }: Membership) -> Option<Strin
         )),
         None => claim.map(|claim| format!("add where={path}:eq:VALUE with the value of its claim {claim}")),
     }
-}
-
-/// True if the field of an index has the values at this path.
-fn names(path: &str, field: &str) -> bool {
-    field.strip_suffix("[]").unwrap_or(field) == path
 }

@@ -1,12 +1,17 @@
 //! One access rule: conditions that must all hold. Pure.
 
 use berth_types::access::{Joint, User};
+use berth_types::field_path::FieldPath;
 use berth_types::key::{self, EntityKey};
 use bytes::Bytes;
 
 use super::{Range, Standing, cache, members};
 use crate::allow::Who;
 use crate::family::Life;
+use crate::script::interned;
+
+/// Gives the path for the spelling of a field, in the state of the entity itself or of the ancestor with this kind.
+pub(super) type Resolve<'a> = &'a dyn Fn(Option<&str>, &str) -> FieldPath;
 
 /// Conditions that need a state come last.
 #[derive(Clone, Debug)]
@@ -26,27 +31,30 @@ pub(super) enum Condition {
 pub(super) struct Membership {
     /// The kind of the ancestor that has the field. `None` for the entity itself.
     pub(super) ancestor: Option<&'static str>,
-    pub(super) path: &'static str,
+    /// It ends with the field that has the principals, also if that is an array.
+    pub(super) path: &'static FieldPath,
+    /// The path as the rule has it.
+    pub(super) spelling: &'static str,
     pub(super) claim: Option<&'static str>,
 }
 
 impl Rule {
-    pub(super) fn new(kind: &str, who: Who) -> Self {
+    pub(super) fn new(kind: &str, who: Who, resolve: Resolve<'_>) -> Self {
         let mut rule = Self(Vec::new());
-        rule.add(kind, who);
+        rule.add(kind, who, resolve);
         rule.0.sort_by_key(|condition| matches!(condition, Condition::In(_)));
         rule
     }
 
-    fn add(&mut self, kind: &str, who: Who) {
+    fn add(&mut self, kind: &str, who: Who, resolve: Resolve<'_>) {
         self.0.push(match who {
-            Who::All(all) => return all.iter().for_each(|who| self.add(kind, *who)),
+            Who::All(all) => return all.iter().for_each(|who| self.add(kind, *who, resolve)),
             Who::Anyone => Condition::Anyone,
             Who::New => Condition::New,
             Who::Id => Condition::Id,
             Who::Claim(name, value) => Condition::Claim(name, value),
-            Who::In(field) => Condition::In(Membership::new(kind, field, None)),
-            Who::ClaimIn(name, field) => Condition::In(Membership::new(kind, field, Some(name))),
+            Who::In(field) => Condition::In(Membership::new(kind, field, None, resolve)),
+            Who::ClaimIn(name, field) => Condition::In(Membership::new(kind, field, Some(name), resolve)),
         });
     }
 
@@ -97,8 +105,7 @@ impl Rule {
                 find(range.ancestors, kind).is_some_and(|(key, json)| membership.includes(user, key, json))
             }
             Condition::In(membership) => range.fixed.iter().any(|(field, value)| {
-                field.strip_suffix("[]").unwrap_or(field) == membership.path
-                    && membership.any_text(user, |text| text == *value)
+                has_values_of(field, membership.path) && membership.any_text(user, |text| text == *value)
             }),
         })
     }
@@ -118,7 +125,7 @@ impl Rule {
                 Condition::New => return None,
                 Condition::Id => joint.name = Some(own_name(key).to_owned()),
                 Condition::Claim(name, value) => joint.claims.push((name.to_owned(), vec![value.to_owned()])),
-                Condition::In(membership @ Membership { ancestor, path, claim }) => {
+                Condition::In(membership @ Membership { ancestor, path, claim, .. }) => {
                     let (key, json) = ancestor.map_or(state.map(|state| (key, state)), |kind| find(ancestors, kind))?;
                     let mut listed = match only.filter(|_| claim.is_none()) {
                         Some(&[only]) => Vec::from_iter(membership.contains(key, json, only).then(|| only.to_owned())),
@@ -166,14 +173,16 @@ pub(crate) fn ancestor_field<'a>(kind: &str, field: &'a str) -> Option<(&'a str,
 
 impl Membership {
     /// A field that names no ancestor is the entity's own.
-    fn new(kind: &str, field: &'static str, claim: Option<&'static str>) -> Self {
+    fn new(kind: &str, field: &'static str, claim: Option<&'static str>, resolve: Resolve<'_>) -> Self {
         let named = ancestor_field(kind, field);
-        Self { ancestor: named.map(|(ancestor, _)| ancestor), path: named.map_or(field, |(_, path)| path), claim }
+        let (ancestor, spelling) = (named.map(|(ancestor, _)| ancestor), named.map_or(field, |(_, path)| path));
+        let path = &interned::list(std::iter::once(resolve(ancestor, spelling)))[0];
+        Self { ancestor, path, spelling, claim }
     }
 
-    /// The field as the rule has it.
+    /// The field with its ancestor, the same for all its spellings.
     pub(super) fn field(self) -> String {
-        self.ancestor.map_or_else(|| self.path.to_owned(), |kind| format!("@{kind}.{}", self.path))
+        self.ancestor.map_or_else(|| self.path.to_string(), |kind| format!("@{kind}.{}", self.path))
     }
 
     /// `key` and `json` are those of the entity that has the field.
@@ -203,6 +212,11 @@ impl Membership {
             None => test(user.principal),
         }
     }
+}
+
+/// True if the field of an index has the principals in the field of a rule.
+pub(super) fn has_values_of(indexed: &str, path: &FieldPath) -> bool {
+    indexed.strip_suffix("[]").unwrap_or(indexed) == path.as_str()
 }
 
 /// The name that [`Who::Id`] compares: the id, or its last segment for a child.

@@ -1,76 +1,118 @@
 //! Reduces the JSON Schema of a state to some of its fields. Pure.
 //!
-//! An object with `properties` is taken to have no others unless it says so, because a struct never writes any.
+//! A path here has only names. It leads through arrays to the fields of their elements, and `[]` in it is part of a name.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use serde_json::{Map, Value, json};
 
-/// The keywords that list other schemas for the same value.
-const ALTERNATIVES: [&str; 3] = ["anyOf", "oneOf", "allOf"];
+use berth_types::field_path::FieldPath;
+use berth_types::schema::{Forms, Schema};
 
-/// True if the schema has a field at this dotted path. A path leads through arrays to the fields of their elements.
-pub(super) fn has(schema: &Value, path: &str) -> bool {
-    reduce(schema, &[Some(path)]).is_some()
+/// Limits on the references that one selection follows, in all and inside each other. They may form cycles.
+const REFERENCES_MAX: usize = 4096;
+const DEPTH_MAX: usize = 32;
+
+/// The names that remain of a path.
+type Rest<'p> = &'p [&'p str];
+
+/// The path of a shown field, in any spelling. `[]` is part of a name wherever the state can have that name, as a map can. Release
+/// 0.3.0 knew no other reading, and its kinds must not come to show more.
+pub(crate) fn shown_path(state: &Value, spelling: &str) -> String {
+    let forms = Forms::new(state);
+    if has(state, spelling) || forms.at(&forms.complete(spelling)).is_empty() {
+        return spelling.to_owned();
+    }
+    names_of(&FieldPath::parse(spelling))
 }
 
-/// The schema of a state that has only the fields at these paths.
-pub(super) fn select(schema: &Value, paths: &[&str]) -> Value {
-    let paths: Vec<_> = paths.iter().copied().map(Some).collect();
-    reduce(schema, &paths).unwrap_or_else(|| json!({ "type": "object", "properties": {} }))
+/// The names of a path, joined by dots.
+pub(super) fn names_of(path: &FieldPath) -> String {
+    path.names().collect::<Vec<_>>().join(".")
 }
 
-/// True if the schema allows any JSON, as that of `serde_json::Value` does.
-pub(super) fn is_free_form(schema: &Value) -> bool {
-    let limits = ["type", "enum", "const", "properties", "$ref"].into_iter().chain(ALTERNATIVES);
-    *schema != Value::Bool(false) && limits.into_iter().all(|keyword| schema.get(keyword).is_none())
+/// True if the schema has a field at this path.
+pub(super) fn has(state: &Value, path: &str) -> bool {
+    Reducer::default().run(state, &[path]).is_some()
 }
 
-pub(super) fn alternatives(schema: &Value) -> impl Iterator<Item = &Value> {
-    ALTERNATIVES.into_iter().filter_map(|keyword| schema[keyword].as_array()).flatten()
+/// The schema of a state that has only the fields at these paths. Only a recursive type leaves a reference in it.
+pub(super) fn select(state: &Value, paths: &[&str]) -> Value {
+    Reducer::default().run(state, paths).unwrap_or_else(|| json!({ "type": "object", "properties": {} }))
+}
+
+/// True if a reference lies on the way to one of these fields, or inside one.
+pub(super) fn has_reference(state: &Value, paths: &[&str]) -> bool {
+    let mut reducer = Reducer::default();
+    reducer.run(state, paths);
+    reducer.references > 0
 }
 
 /// The schemas of the values of a map.
-pub(super) fn entries(schema: &Value) -> impl Iterator<Item = &Value> {
-    let patterns = schema["patternProperties"].as_object().into_iter().flat_map(Map::values);
-    let others =
-        ["additionalProperties", "unevaluatedProperties"].into_iter().filter_map(|keyword| schema.get(keyword));
-    patterns.chain(others).filter(|entry| **entry != Value::Bool(false))
+pub(super) fn entries(schema: Schema<'_>) -> impl Iterator<Item = Schema<'_>> {
+    schema.entries().filter(|entry| *entry.json() != false)
 }
 
-pub(super) fn has_type(schema: &Value, name: &str) -> bool {
-    schema["type"] == name || schema["type"].as_array().is_some_and(|names| names.iter().any(|known| known == name))
+#[derive(Default)]
+struct Reducer {
+    /// The references that were followed, and those among them that enclose the present subschema.
+    references: usize,
+    depth: usize,
 }
 
-/// Keeps what `paths` lead to; a path that has ended is `None`, and keeps everything. Returns `None` if none leads anywhere.
-fn reduce(schema: &Value, paths: &[Option<&str>]) -> Option<Value> {
-    // A reference stays, so that its type is refused as recursive.
-    if paths.contains(&None) || (!paths.is_empty() && schema.get("$ref").is_some()) {
-        return Some(schema.clone());
+impl Reducer {
+    fn run(&mut self, state: &Value, paths: &[&str]) -> Option<Value> {
+        let paths: Vec<FieldPath> = paths.iter().map(|path| FieldPath::literal(path)).collect();
+        let names: Vec<Vec<&str>> = paths.iter().map(|path| path.names().collect()).collect();
+        self.reduce(Schema::new(state), &names.iter().map(Vec::as_slice).collect::<Vec<_>>())
     }
-    let mut forms: Vec<Value> = alternatives(schema).filter_map(|form| reduce(form, paths)).collect();
-    forms.extend(reduce_object(schema, paths));
-    let items = schema.get("items").and_then(|items| reduce(items, paths));
-    forms.extend(items.map(|items| json!({ "type": "array", "items": items })));
-    if !forms.is_empty() && (has_type(schema, "null") || alternatives(schema).any(|form| has_type(form, "null"))) {
-        forms.push(json!({ "type": "null" }));
-    }
-    if forms.len() > 1 { Some(json!({ "anyOf": forms })) } else { forms.pop() }
-}
 
-fn reduce_object(schema: &Value, paths: &[Option<&str>]) -> Option<Value> {
-    let mut below: BTreeMap<&str, Vec<Option<&str>>> = BTreeMap::new();
-    for path in paths.iter().flatten() {
-        let (name, rest) = path.split_once('.').map_or((*path, None), |(name, rest)| (name, Some(rest)));
-        below.entry(name).or_default().push(rest);
+    /// Keeps what `paths` lead to; a path that has ended keeps everything. Returns `None` if none leads anywhere.
+    fn reduce(&mut self, schema: Schema<'_>, paths: &[Rest<'_>]) -> Option<Value> {
+        if paths.iter().any(|path| path.is_empty()) {
+            let whole = schema.inlined();
+            self.references += usize::from(matches!(whole, Cow::Owned(_)));
+            return Some(whole.into_owned());
+        }
+        if paths.is_empty() || schema.json().get("$ref").is_none() {
+            return self.reduce_forms(schema, paths);
+        }
+        self.references += 1;
+        if self.references > REFERENCES_MAX || self.depth == DEPTH_MAX || schema.referred().is_none() {
+            // The reference stays, so that the field is refused.
+            return Some(schema.json().clone());
+        }
+        self.depth += 1;
+        let reduced = self.reduce_forms(schema, paths);
+        self.depth -= 1;
+        reduced
     }
-    let anything = is_free_form(schema).then(|| json!({}));
-    let property = |(name, rest): (&str, Vec<Option<&str>>)| {
-        let whole = schema["properties"].get(name).or_else(|| entries(schema).next()).or(anything.as_ref());
-        Some((name.to_owned(), reduce(whole.filter(|_| !name.is_empty())?, &rest)?))
-    };
-    let properties: Map<String, Value> = below.into_iter().filter_map(property).collect();
-    let is_kept = |name: &&Value| name.as_str().is_some_and(|name| properties.contains_key(name));
-    let required: Vec<&Value> = schema["required"].as_array().into_iter().flatten().filter(is_kept).collect();
-    (!properties.is_empty()).then(|| json!({ "type": "object", "properties": properties, "required": required }))
+
+    fn reduce_forms(&mut self, schema: Schema<'_>, paths: &[Rest<'_>]) -> Option<Value> {
+        let mut forms: Vec<Value> = schema.alternatives().filter_map(|form| self.reduce(form, paths)).collect();
+        forms.extend(self.reduce_object(schema, paths));
+        let items = schema.json().get("items").and_then(|items| self.reduce(schema.with(items), paths));
+        forms.extend(items.map(|items| json!({ "type": "array", "items": items })));
+        let is_nullable = |form: Schema<'_>| form.referred().unwrap_or(form).has_type("null");
+        if !forms.is_empty() && (schema.has_type("null") || schema.unions().flatten().any(is_nullable)) {
+            forms.push(json!({ "type": "null" }));
+        }
+        if forms.len() > 1 { Some(json!({ "anyOf": forms })) } else { forms.pop() }
+    }
+
+    fn reduce_object(&mut self, schema: Schema<'_>, paths: &[Rest<'_>]) -> Option<Value> {
+        let mut below: BTreeMap<&str, Vec<Rest<'_>>> = BTreeMap::new();
+        for (name, rest) in paths.iter().filter_map(|path| path.split_first()).filter(|(name, _)| !name.is_empty()) {
+            below.entry(name).or_default().push(rest);
+        }
+        let anything = json!({});
+        let other = entries(schema).next().or(schema.is_free_form().then(|| Schema::new(&anything)));
+        let property = |(name, rest): (&str, Vec<Rest<'_>>)| {
+            Some((name.to_owned(), self.reduce(schema.property(name).or(other)?, &rest)?))
+        };
+        let properties: Map<String, Value> = below.into_iter().filter_map(property).collect();
+        let required: Vec<&str> = schema.required().filter(|name| properties.contains_key(*name)).collect();
+        (!properties.is_empty()).then(|| json!({ "type": "object", "properties": properties, "required": required }))
+    }
 }

@@ -5,7 +5,11 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-use super::{members, schema};
+use berth_types::field_path::{FieldPath, Step};
+use berth_types::schema::Schema;
+
+use super::members;
+use super::schema::entries;
 
 /// The values that a schema allows, as far as that matters for copying. The default allows only `null`.
 #[derive(Debug, Default)]
@@ -23,10 +27,10 @@ pub(super) struct Shape {
 }
 
 impl Shape {
-    /// Returns `None` for a recursive type. Only those have references, because all other schemas are inlined.
+    /// Returns `None` for a recursive type. The caller has inlined all other references.
     pub(super) fn of(schema: &Value) -> Option<Self> {
         let mut shape = Self::default();
-        shape.add(schema).map(|()| shape)
+        shape.add(Schema::new(schema)).map(|()| shape)
     }
 
     /// Returns the described parts of `json`, or `{}` if there are none or it is malformed.
@@ -36,38 +40,40 @@ impl Shape {
         if is_copied { out } else { b"{}".to_vec() }
     }
 
-    /// True if the field at this dotted path can hold principals.
-    pub(super) fn has_members_at(&self, path: &str) -> bool {
+    /// True if the field at this path can hold principals.
+    pub(super) fn has_members_at(&self, path: &FieldPath) -> bool {
         let is_text = |shape: &Self| shape.has_text || shape.is_free_form;
-        let field = path.split('.').try_fold(self, |shape, name| shape.field(name));
+        let field = path.steps().try_fold(self, |shape, step| match step {
+            Step::Member(name) => shape.field(name),
+            Step::Elements => shape.items.as_deref(),
+        });
         field.is_some_and(|field| {
             is_text(field) || field.entries.is_some() || field.items.as_deref().is_some_and(is_text)
         })
     }
 
     /// Allows the values of another schema too.
-    fn add(&mut self, schema: &Value) -> Option<()> {
-        if schema.get("$ref").is_some() {
+    fn add(&mut self, schema: Schema<'_>) -> Option<()> {
+        if schema.json().get("$ref").is_some() {
             return None;
         }
-        let listed = || schema["enum"].as_array().into_iter().flatten().chain(schema.get("const"));
-        self.is_free_form |= schema::is_free_form(schema);
-        self.has_text |= schema::has_type(schema, "string") || listed().any(Value::is_string);
-        self.has_others |= ["number", "integer", "boolean"].into_iter().any(|name| schema::has_type(schema, name))
-            || listed().any(|value| value.is_number() || value.is_boolean());
-        if schema::has_type(schema, "object") || schema.get("properties").is_some() {
+        let listed = schema.listed().unwrap_or_default();
+        self.is_free_form |= schema.is_free_form();
+        self.has_text |= schema.has_type("string") || listed.iter().any(Value::is_string);
+        self.has_others |= ["number", "integer", "boolean"].into_iter().any(|name| schema.has_type(name))
+            || listed.iter().any(|value| value.is_number() || value.is_boolean());
+        if schema.has_type("object") || schema.json().get("properties").is_some() {
             let fields = self.fields.get_or_insert_default();
-            for (name, property) in schema["properties"].as_object().into_iter().flatten() {
-                fields.entry(name.clone()).or_default().add(property)?;
+            for (name, property) in schema.properties() {
+                fields.entry(name.to_owned()).or_default().add(property)?;
             }
-            schema::entries(schema).try_for_each(|entry| self.entries.get_or_insert_default().add(entry))?;
+            entries(schema).try_for_each(|entry| self.entries.get_or_insert_default().add(entry))?;
         }
-        if schema::has_type(schema, "array") {
+        if schema.has_type("array") {
             let items = self.items.get_or_insert_default();
-            let mut forms = schema["prefixItems"].as_array().into_iter().flatten().chain(schema.get("items"));
-            forms.try_for_each(|form| items.add(form))?;
+            schema.items().try_for_each(|form| items.add(form))?;
         }
-        schema::alternatives(schema).try_for_each(|form| self.add(form))
+        schema.alternatives().try_for_each(|form| self.add(form))
     }
 
     fn field(&self, name: &str) -> Option<&Self> {

@@ -8,6 +8,7 @@ use serde_json::Value;
 
 use berth_types::access::HIDDEN;
 use berth_types::event::{EventBody, SUMMARY, is_tombstone};
+use berth_types::field_path::FieldPath;
 
 use super::shape::Shape;
 use super::{Error, event_shape, schema};
@@ -16,6 +17,7 @@ use crate::script::shown_slice;
 /// The fields and event types that one release shows. Manifests store it.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Names {
+    /// See [`schema::shown_path`].
     pub(crate) state: Vec<String>,
     pub(crate) events: Vec<String>,
 }
@@ -31,6 +33,7 @@ pub struct Shown {
 impl Names {
     /// The names that both show. Of a field and a part of it, that is the part.
     pub(super) fn common(&self, other: &Self) -> Self {
+        let is_within = |path: &str, field: &str| FieldPath::literal(path).is_within(&FieldPath::literal(field));
         let within = |paths: &[String], others: &[String]| -> Vec<String> {
             paths.iter().filter(|path| others.iter().any(|field| is_within(path, field))).cloned().collect()
         };
@@ -64,9 +67,4 @@ impl Shown {
             None => EventBody { event_type: HIDDEN.into(), data: "{}".into() },
         }
     }
-}
-
-/// True if the dotted path is that field, or lies below it.
-pub(super) fn is_within(path: &str, field: &str) -> bool {
-    path.strip_prefix(field).is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
 }

@@ -142,7 +142,7 @@ fn mistaken_declarations_are_named() {
         (of_rule(Allow::read(In("member"))), "'member', which is no field"),
         (of_rule(Allow::read(In("count"))), "not a text"),
         (of_rule(Allow::read(In("best"))), "not a text"),
-        (of_rule(Allow::read(In("seats.pin"))), "not a text"),
+        (of_rule(Allow::read(In("seats.row"))), "not a text"),
         (declare(&[], &["best.rwo"], &[]), "SHOWN_STATE names 'best.rwo'"),
         (declare(&[], &[""], &[]), "SHOWN_STATE names ''"),
         (declare(&[], &["tree"], &[]), "recursive"),
@@ -184,6 +184,68 @@ fn only_described_parts_are_copied() {
         description.contains("row") && !["pin", "code", "tree"].iter().any(|name| description.contains(name)),
         "{description}"
     );
+}
+
+/// What a reader sees of a state, and who reads by a rule on `field`.
+fn outcome(schema: &Value, field: &'static str, state: &Value) -> (Option<Value>, Option<Vec<String>>) {
+    let description = json!({ "kind": "a", "state": schema, "commands": {}, "events": {} });
+    let declare = |who, shown_state| {
+        Access::new(Declared { rules: &[Allow::read(who)], shown_state, shown_events: &[] }, &description)
+            .ok()
+            .flatten()
+    };
+    let (state, key, shown) = (state.to_string(), crate::EntityKey::new("a", "x").unwrap(), [field]);
+    let seen =
+        declare(Anyone, &shown).map(|access| serde_json::from_slice(&access.shown_state(state.as_bytes())).unwrap());
+    let readers = declare(In(field), &[]).map(|access| access.readers().list(&key, Some(state.as_bytes()), &[], None));
+    (seen, readers.map(|readers| readers.principals))
+}
+
+/// The expected values are those of release 0.3.0.
+#[test]
+fn released_declarations_show_and_allow_no_more() {
+    let (text, object) = (json!({ "type": "string" }), |fields| json!({ "type": "object", "properties": fields }));
+    let list = |item: &Value| json!({ "type": "array", "items": item });
+    let seat = object(json!({ "user": text }));
+    let schema = object(json!({
+        "any": {},
+        "map": { "type": "object", "additionalProperties": list(&text) },
+        "either": { "anyOf": [seat, list(&seat)] },
+        "tags": list(&text),
+        "tags[]": text,
+        "open": { "type": "object" },
+    }));
+    let seats = json!([{ "user": "ann", "pin": 1 }]);
+    let state = json!({
+        "any": { "seats": seats }, "map": { "staff": ["ann"] }, "either": seats, "tags": ["ann"], "tags[]": "bob", "open": { "a": 1 },
+    });
+    for (field, seen, readers) in [
+        ("any.seats[].user", json!({ "any": {} }), Some(vec![])),
+        ("any.seats.user", json!({ "any": {} }), Some(vec![])),
+        ("map.staff[]", json!({ "map": {} }), Some(vec![])),
+        ("either.user", json!({ "either": [{ "user": "ann" }] }), Some(vec![])),
+        ("tags[]", json!({ "tags[]": "bob" }), Some(vec!["bob".to_owned()])),
+        ("open", json!({ "open": {} }), None),
+    ] {
+        assert_eq!(outcome(&schema, field, &state), (Some(seen), readers), "{field}");
+    }
+}
+
+#[test]
+fn rules_lead_through_arrays() {
+    let state =
+        json!({ "seats": [{ "row": 1, "pin": "b" }, { "pin": "a" }, 7], "members": ["c"], "best": { "pin": "d" } });
+    let schema = Registry::new().add(Room).unwrap().get("room").unwrap().state_schema().clone();
+    for field in ["seats[].pin", "seats.pin"] {
+        let expected = (Some(json!({ "seats": [{ "pin": "b" }, { "pin": "a" }] })), Some(vec!["a".into(), "b".into()]));
+        assert_eq!(outcome(&schema, field, &state), expected, "{field}");
+        assert_eq!(outcome(&schema, field, &json!({ "seats": { "0": { "pin": "a" } } })).1, Some(vec![]), "{field}");
+    }
+    assert_eq!(outcome(&schema, "members[]", &state), outcome(&schema, "members", &state));
+    assert_eq!(["best[].pin", "code[]"].map(|field| outcome(&schema, field, &state)), [(None, None), (None, None)]);
+
+    let (path, json) = (FieldPath::parse("seats[].pin"), |pin| json!({ "seats": [{ "pin": pin }] }).to_string());
+    assert_ne!(members_digest(json("a").as_bytes(), &[&path]), members_digest(json("b").as_bytes(), &[&path]));
 }
 
 #[test]

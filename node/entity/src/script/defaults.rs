@@ -1,5 +1,5 @@
 //! Required fields that were added to a state's schema with a `default`. Stored states may lack them, so they are filled in before
-//! a script or an index sees one. Pure.
+//! a script or an index sees one. Schemas are read as if they had been written without references. Pure.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -8,7 +8,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
 
-use berth_types::index::{self, Step};
+use berth_types::field_path::{FieldPath, Step};
+use berth_types::schema::Schema;
 
 use super::widening::members;
 use crate::json::push_segment;
@@ -35,9 +36,10 @@ enum Turn {
 }
 
 impl Filled {
-    /// All required fields with a default, outside of references and of unions without a tag.
+    /// All required fields with a default, outside of recursive types and of unions without a tag.
     pub(super) fn all_in(schema: &Value) -> Vec<Self> {
-        let (mut found, mut waiting) = (Vec::new(), vec![(Vec::new(), schema)]);
+        let schema = Schema::new(schema).inlined();
+        let (mut found, mut waiting) = (Vec::new(), vec![(Vec::new(), &*schema)]);
         while let Some((within, schema)) = waiting.pop() {
             for (name, field) in members(schema.get("properties")) {
                 let value = field.get("default").filter(|_| requires(schema, name)).cloned();
@@ -56,16 +58,16 @@ impl Filled {
     }
 
     pub(super) fn is_required_by(&self, schema: &Value) -> bool {
-        self.object_in(schema).is_some_and(|object| requires(object, &self.name))
+        self.object_in(&Schema::new(schema).inlined()).is_some_and(|object| requires(object, &self.name))
     }
 
     /// True if a state of this schema may have the field's object without the field.
     pub(super) fn may_lack_in(&self, schema: &Value) -> bool {
-        self.object_in(schema).is_some() && !self.is_required_by(schema)
+        self.object_in(&Schema::new(schema).inlined()).is_some_and(|object| !requires(object, &self.name))
     }
 
-    pub(super) fn schema_in<'a>(&self, schema: &'a Value) -> Option<&'a Value> {
-        self.object_in(schema)?["properties"].get(&self.name)
+    pub(super) fn schema_in(&self, schema: &Value) -> Option<Value> {
+        self.object_in(&Schema::new(schema).inlined())?["properties"].get(&self.name).cloned()
     }
 
     /// True if the initial state has another value there.
@@ -79,8 +81,8 @@ impl Filled {
     }
 
     /// True if the field of an index or a rule, such as `items[].sku`, is this one or lies inside it.
-    pub(super) fn covers(&self, field: &str) -> bool {
-        let mut steps = index::steps(field);
+    pub(super) fn covers(&self, field: &FieldPath) -> bool {
+        let mut steps = field.steps();
         let mut own = self.names().chain([Some(self.name.as_str())]);
         own.all(|name| steps.next().is_some_and(|step| name.is_none_or(|name| step == Step::Member(name))))
     }
@@ -98,6 +100,11 @@ impl Filled {
             Turn::Each => Some(None),
             Turn::Form { .. } => None,
         })
+    }
+
+    /// True if the schema has the field without following a reference.
+    pub(super) fn is_inline_in(&self, schema: &Value) -> bool {
+        self.object_in(schema).is_some_and(|object| object["properties"].get(&self.name).is_some())
     }
 
     fn object_in<'a>(&self, schema: &'a Value) -> Option<&'a Value> {
@@ -143,6 +150,9 @@ impl Filled {
 
 /// The schema of stored states, in which these fields are optional.
 pub(super) fn optional(schema: &Value, fields: &[Filled]) -> Value {
+    // A definition may serve several places, of which only some have the field's default.
+    let is_inline = fields.iter().all(|field| field.is_inline_in(schema));
+    let schema = &*if is_inline { Cow::Borrowed(schema) } else { Schema::new(schema).inlined() };
     let mut relaxed = schema.clone();
     for field in fields {
         let object = field.pointer_in(schema).and_then(|pointer| relaxed.pointer_mut(&pointer));
@@ -174,7 +184,7 @@ pub(super) fn fill<'a>(fields: &[Filled], state: &'a str) -> Cow<'a, str> {
 }
 
 fn requires(object: &Value, name: &str) -> bool {
-    object["required"].as_array().is_some_and(|names| names.iter().any(|required| required == name))
+    Schema::new(object).requires(name)
 }
 
 fn is_value(json: &RawValue, value: &Value) -> bool {
@@ -203,7 +213,7 @@ fn forms(schema: &Value) -> Vec<(Turn, String, &Value)> {
 /// The only value of a field that every stored object of this form has.
 fn tag_of<'a>(form: &'a Value, name: &str) -> Option<&'a Value> {
     let field = &form["properties"][name];
-    let only = field.get("const").or_else(|| field["enum"].as_array().filter(|all| all.len() == 1)?.first())?;
+    let [only] = Schema::new(field).listed()? else { return None };
     let is_exact = only.is_string() || only.is_boolean() || only.is_i64();
     (is_exact && requires(form, name) && field.get("default").is_none()).then_some(only)
 }
@@ -237,7 +247,7 @@ mod tests {
         assert!(matches!(fill(&all, r#"{"tag":null,"list":[]}"#), Cow::Borrowed(_)));
         assert_eq!(Filled::all_in(&optional(&schema, &all)), []);
         assert_eq!(
-            ["list[].n", "list[].n.a", "list", "n"].map(|field| all[2].covers(field)),
+            ["list[].n", "list[].n.a", "list", "n"].map(|field| all[2].covers(&FieldPath::parse(field))),
             [true, true, false, false]
         );
     }
@@ -261,7 +271,7 @@ mod tests {
         assert_eq!(Filled::all_in(&optional(&schema, &all)), []);
         let stored = r#"{"within":["tagged",null,{"tag":["is","a"]}],"name":"n","value":1}"#;
         let read: Filled = serde_json::from_str(stored).unwrap();
-        assert!(all.contains(&read) && read.covers("tagged[].n"));
+        assert!(all.contains(&read) && read.covers(&FieldPath::parse("tagged[].n")));
         assert_eq!(serde_json::to_string(&read).unwrap(), stored);
     }
 }

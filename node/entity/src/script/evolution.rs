@@ -6,6 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
+use berth_types::schema::{Forms, Schema};
+
 use super::changes::of_newer_fields;
 use super::defaults::{self, Filled};
 use super::engine::{RUNTIME, STRICT_RUNTIME};
@@ -169,15 +171,16 @@ fn carry_over(
     let lineage = match before.state == after.state {
         true => Ok(before.lineage.clone()),
         false if terms.has_older_nodes => widening::check(&before.state, &after.state).map(|()| Lineage::default()),
-        false => with_schema(before, &after.state, terms.is_development),
+        false => with_schema(before, &after.state, terms),
     };
     let advice = format!("Set stateVersion to {next}, and add `migrate`");
     let lineage = lineage.map_err(|change| {
         format!("has changed its state's schema, so that stored states may not fit: {change}. {advice}")
     })?;
     // Indexes and rules read the stored state.
-    let is_used = |definition: &Definition, field: &Filled| definition.read_fields().any(|used| field.covers(used));
-    let is_among = |named: &[String], field: &Filled| named.iter().any(|named| field.covers(named));
+    let covers = |field: &Filled, used: &str| field.covers(&Forms::new(&after.state).complete(used));
+    let is_used = |definition: &Definition, field: &Filled| definition.read_fields().any(|used| covers(field, used));
+    let is_among = |named: &[String], field: &Filled| named.iter().any(|named| covers(field, named));
     let was_used = |field: &Filled| {
         (is_used(before, field) || is_among(&inherited.before, field))
             && before.defaults(old).iter().any(|it| it.has_place_of(field))
@@ -200,7 +203,7 @@ fn carry_over(
 /// The lineage after a change of the schema within one state version. A field keeps its first default, except in development, so
 /// that an entity's value does not depend on when its next event comes. After a rollback, states lack the field again, so a new
 /// schema that brings it back sets its default anew.
-fn with_schema(before: &Definition, schema: &Value, is_development: bool) -> Result<Lineage, String> {
+fn with_schema(before: &Definition, schema: &Value, terms: &Terms) -> Result<Lineage, String> {
     let mut lineage = before.lineage.clone();
     let mut filled = lineage.defaults.remove(&before.state_version).unwrap_or_default();
     // If a field moves into a union, the states that lack it must get it there too.
@@ -208,24 +211,31 @@ fn with_schema(before: &Definition, schema: &Value, is_development: bool) -> Res
     let hash = short_hash(schema.to_string().as_bytes());
     let is_new = !lineage.known.contains(&hash);
     for field in Filled::all_in(schema) {
-        let is_renewed = is_development || (is_new && !field.is_required_by(&before.state));
+        let is_renewed = terms.is_development || (is_new && !field.is_required_by(&before.state));
         let known = filled.iter().position(|known| known.has_place_of(&field));
         if known.map_or_else(|| field.may_lack_in(&stored_before), |_| is_renewed) {
             check_default(&field, schema)?;
+            // Nodes of release 0.3.0 would not fill it in.
+            if terms.lacks_trials && !field.is_inline_in(schema) {
+                return Err(format!("{} lies behind a $ref, where a default needs cluster version 20", field.path()));
+            }
             known.into_iter().for_each(|place| drop(filled.remove(place)));
             filled.push(field);
         }
     }
     // A default may contain the object of another one.
     filled.sort_by_key(|field| field.path().len());
-    let stored = defaults::optional(schema, &filled);
+    // Only schemas without references are compared and merged field by field.
+    let inlined = |schema: &Value| Schema::new(schema).inlined().into_owned();
+    let (serving, stored) = (inlined(&before.state), inlined(&defaults::optional(schema, &filled)));
+    let schema = &inlined(schema);
     if is_new {
         widening::check(&stored_before, &stored)?;
         for wider in &lineage.wider {
-            check_reuse(&mut Comparison::new(wider, &stored), [wider, &before.state, &stored], "state")?;
+            check_reuse(&mut Comparison::new(wider, &stored), [wider, &serving, &stored], "state")?;
         }
     }
-    let earlier = std::mem::take(&mut lineage.wider).into_iter().chain([before.state.clone()]);
+    let earlier = std::mem::take(&mut lineage.wider).into_iter().chain([serving]);
     let (referring, plain): (Vec<_>, Vec<_>) = earlier
         .filter(|earlier| widening::check(earlier, &stored).is_err())
         .partition(|earlier| widening::has_reference(earlier) || widening::has_reference(schema));
@@ -268,8 +278,8 @@ fn changed_defaults(before: &Definition, after: &Definition) -> Vec<String> {
 }
 
 fn check_default(field: &Filled, schema: &Value) -> Result<(), String> {
-    let (only, own) = (json!({ "const": field.value }), field.schema_in(schema).unwrap_or(&Value::Null));
-    let fits = Comparison::new(&only, schema).within(&only, own, "");
+    let (only, own) = (json!({ "const": field.value }), field.schema_in(schema).unwrap_or_default());
+    let fits = Comparison::new(&only, schema).within(&only, &own, "");
     fits.map_err(|_| format!("the default of {} does not fit that field", field.path()))
 }
 

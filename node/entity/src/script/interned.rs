@@ -27,7 +27,7 @@ pub(super) fn texts(texts: &[String]) -> &'static [&'static str] {
     list(texts.iter().map(|each| text(each)))
 }
 
-pub(super) fn list<T: Debug + Send + Sync + 'static>(items: impl Iterator<Item = T>) -> &'static [T] {
+pub(crate) fn list<T: Debug + Send + Sync + 'static>(items: impl Iterator<Item = T>) -> &'static [T] {
     let items: Vec<T> = items.collect();
     let key = format!("{}{items:?}", std::any::type_name::<T>());
     let mut lists = LISTS.lock().unwrap_or_else(PoisonError::into_inner);

@@ -5,11 +5,13 @@ use std::collections::{BTreeSet, VecDeque};
 
 use berth_node_entity::Registry;
 use berth_node_entity::script::Change;
+use berth_shared::field_path::{FieldPath, Step};
+use berth_shared::schema::Forms;
 use serde_json::Value;
 
 use crate::difference::named;
 use crate::outline::{Outline, names, own_field};
-use crate::schema::{Schema, below};
+use crate::pointer::below;
 
 /// The event that stands for hidden ones.
 const HIDDEN: &str = "berth-hidden";
@@ -132,7 +134,7 @@ fn new_rules(before: &Outline, after: &Outline) -> Vec<Exposure> {
             let who = if who.is_empty() { "every signed-in user" } else { who.as_str() };
             let subject = match users.split('&').find_map(own_field) {
                 _ if creates => Subject::Future,
-                Some(field) => Subject::State(field.split('.').map(|name| Some(name.to_owned())).collect()),
+                Some(field) => Subject::State(FieldPath::parse(field).steps().map(name_of).collect()),
                 None => Subject::All,
             };
             let text = format!("{who} could newly {verb}{}", if creates { " to create an entity" } else { "" });
@@ -172,7 +174,7 @@ fn users_of(condition: &str) -> String {
 /// The highest places that the schema `after` has, and `before` lacks or restricts to known fields.
 fn new_paths(before: &Value, after: &Value) -> Vec<Path> {
     let (mut found, mut seen) = (Vec::new(), BTreeSet::new());
-    let mut open = VecDeque::from([(Path::new(), Schema::new(before), Schema::new(after))]);
+    let mut open = VecDeque::from([(Path::new(), Forms::new(before), Forms::new(after))]);
     // Breadth first, so that a field of a recursive type is named at its highest place.
     while let Some((path, old, new)) = open.pop_front() {
         if new.is_empty() || old.is_free_form() || !seen.insert((old.identity(), new.identity())) {
@@ -183,12 +185,15 @@ fn new_paths(before: &Value, after: &Value) -> Vec<Path> {
             continue;
         }
         let deeper = |name: Option<&str>| [&path[..], &[name.map(str::to_owned)]].concat();
-        open.push_back((deeper(None), old.elements(), new.elements()));
-        let fields: BTreeSet<&str> = new.fields().collect();
-        open.extend(fields.into_iter().map(|name| (deeper(Some(name)), old.member(name), new.member(name))));
+        open.push_back((deeper(None), old.unnamed(), new.unnamed()));
+        open.extend(new.fields().into_iter().map(|name| (deeper(Some(name)), old.member(name), new.member(name))));
     }
     found.sort();
     found
+}
+
+fn name_of(step: Step<'_>) -> Option<String> {
+    if let Step::Member(name) = step { Some(name.to_owned()) } else { None }
 }
 
 fn pointer(path: &Path) -> String {

@@ -7,14 +7,15 @@ use berth_node_entity::{CallResult, Outcome};
 use berth_node_shard::messaging::agenda::{self, CallKey, Envelope};
 use berth_node_storage::record::{CALL_LANE, DUE_LANE, SENT_LANE};
 use berth_shared::key::EntityKey;
+use berth_shared::schema::Forms;
 use serde_json::json;
 
 use super::declarations::to_review;
 use super::{Plan, Walk};
 use crate::findings::{Check, Finding, Level};
 use crate::outline::is_system_kind;
+use crate::pointer::without_keys;
 use crate::previous::protocol::{self, Command, Request};
-use crate::schema::{self, Schema};
 use crate::{Error, folding};
 
 /// The command of a message whose content an erasure has removed. It is parked with every release.
@@ -118,7 +119,7 @@ fn is_removed(kind: &dyn Kind) -> bool {
 fn place_of(plan: &Plan, command: &str, error: &CommandError) -> Option<String> {
     let CommandError::Invalid { violations, .. } = error else { return None };
     let schema = plan.outline.description["commands"].get(command)?;
-    Some(schema::without_keys(&violations.first()?.pointer, Schema::new(schema))).filter(|pointer| !pointer.is_empty())
+    Some(without_keys(&violations.first()?.pointer, Forms::new(schema))).filter(|pointer| !pointer.is_empty())
 }
 
 fn cause_of(error: &CommandError, pointer: Option<&str>) -> String {

@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
+use berth_types::schema::Schema;
+
 use super::{COMBINING, OPAQUE, list};
 
 /// Limits on the forms of one schema, and on the work to find them.
@@ -62,7 +64,7 @@ pub(in crate::script) fn of<'a>(schema: &'a Value, root: &'a Value) -> Option<Ve
 /// Follows a reference within one document.
 pub(super) fn target<'a>(reference: &Value, root: &'a Value) -> Option<&'a Value> {
     // Below an `$id`, references lead elsewhere.
-    let target = root.pointer(reference.as_str()?.strip_prefix('#')?)?;
+    let target = Schema::new(root).resolve(reference.as_str()?)?.json();
     (!super::members(Some(root)).any(|(_, member)| has_id(member))).then_some(target)
 }
 

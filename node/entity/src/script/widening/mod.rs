@@ -21,9 +21,10 @@ const STEPS_MAX: usize = 1_000_000;
 /// Keywords that combine schemas.
 const COMBINING: [&str; 4] = ["$ref", "allOf", "anyOf", "oneOf"];
 /// Keywords that are compared only for equality, in groups that have a meaning together, with the type that they limit.
-const OPAQUE: [(&[&str], Option<Type>); 8] = [
+const OPAQUE: [(&[&str], Option<Type>); 9] = [
     (&["not"], None),
     (&["if", "then", "else"], None),
+    (&[berth_types::decimal::KEYWORD], Some(Type::String)),
     (&["pattern"], Some(Type::String)),
     (&["contains", "minContains", "maxContains"], Some(Type::Array)),
     (&["dependentRequired"], Some(Type::Object)),

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use berth_node_entity::erased::Kind;
 use berth_node_entity::{Registry, access};
+use berth_shared::field_path::FieldPath;
 use berth_shared::key;
 
 use crate::state::entities::Resident;
@@ -36,7 +37,7 @@ pub(super) enum Role {
 #[derive(Debug)]
 pub(super) struct Members {
     kind: Arc<dyn Kind>,
-    paths: Vec<&'static str>,
+    paths: Vec<&'static FieldPath>,
 }
 
 impl Relations {

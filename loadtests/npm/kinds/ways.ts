@@ -1,0 +1,57 @@
+// One kind, with its schema written in three ways. ways.py checks that every feature treats them alike.
+
+import { allow, kind, t } from "berth";
+import type { Schema } from "berth";
+import { z } from "zod";
+
+type User = { name: string; pin: number };
+type State = { owner: User; members: string[]; lines: { sku: string; price: string; at: string; buyer: User }[] };
+
+const user = t.object({ name: t.string(), pin: t.integer() });
+const inline = t.object({
+  owner: user,
+  members: t.array(t.string()),
+  lines: t.array(t.object({ sku: t.string(), price: t.decimal(2), at: t.time(), buyer: user })),
+});
+
+const named = (name: string) => ({ $ref: `#/$defs/${name}` }) as unknown as Schema<unknown>;
+const referring = {
+  ...t.object({ owner: named("user"), members: named("texts"), lines: t.array(named("line")) }),
+  $defs: {
+    user,
+    texts: t.array(t.string()),
+    price: t.decimal(2),
+    time: t.time(),
+    line: t.object({ sku: t.string(), price: named("price"), at: named("time"), buyer: named("user") }),
+  },
+};
+
+// With an id, zod writes a reference.
+const zodUser = z.strictObject({ name: z.string(), pin: z.int() }).meta({ id: "user" });
+const price = z
+  .string()
+  .regex(/^-?\d{1,16}(\.\d{1,2})?$/)
+  .meta({ "x-berth-decimal": 2 });
+const fromZod = z.strictObject({
+  owner: zodUser,
+  members: z.array(z.string()),
+  lines: z.array(z.strictObject({ sku: z.string(), price, at: z.iso.datetime({ offset: true }), buyer: zodUser })),
+});
+
+const initial = { owner: { name: "", pin: 0 }, members: [], lines: [] };
+for (const [name, schema] of Object.entries({ inline, referring, "from-zod": fromZod })) {
+  const state = schema as unknown as Schema<State>;
+  kind({
+    name,
+    state,
+    initial,
+    commands: { put: state, look: t.object({}) },
+    events: { put: state },
+    decide: { put: (_, data) => ({ events: [{ type: "put", data }] }), look: (stored) => ({ reply: stored }) },
+    evolve: { put: (_, data) => data },
+    indexes: [{ on: ["lines.price"] }, { on: ["lines[].at"] }, { on: ["members"] }, { on: ["lines.buyer.name"] }],
+    access: [allow.read({ in: "members[]" }), allow.read({ in: "lines[].buyer.name" })],
+    shownState: ["owner.name", "lines[].sku"],
+    shownEvents: [],
+  });
+}
