@@ -238,13 +238,14 @@ function choicesOf(schema, type, root) {
 }
 
 /** @param {Schema} schema */
-function hintOf({ description, format, minimum, maximum, default: implied }) {
+function hintOf({ description, format, "x-berth-decimal": scale, minimum, maximum, default: implied }) {
   // The limits of the integer types would only distract.
   const isTelling = (/** @type {unknown} */ limit) =>
     typeof limit === "number" && limit !== 0 && Math.abs(limit) < 2 ** 31 - 1;
   const parts = [
     typeof description === "string" && description,
     format === "date-time" && "A time such as 2030-01-31T12:00:00Z.",
+    typeof scale === "number" && `A decimal with at most ${scale} digits after the point.`,
     isTelling(minimum) && `At least ${minimum}.`,
     isTelling(maximum) && `At most ${maximum}.`,
     implied !== undefined && implied !== null && `The default is ${stringifyJson(implied)}.`,

@@ -1,8 +1,11 @@
 // The module "berth", which the modules of kinds import. It only builds data; "berth/runtime" runs the kinds.
 
 import { noteRejection } from "berth/advice";
+import { decimalSchema } from "berth/decimal";
 import { define } from "berth/definition";
 import { Rejection, isStandard, native } from "berth/shared";
+
+export { decimal } from "berth/decimal";
 
 export const kind = (definition) => define(definition);
 
@@ -48,6 +51,17 @@ const optional = new WeakSet();
 
 const ofType = (type) => (options) => ({ type, ...options });
 
+/**
+ * Nodes of release 0.3.0 lack the function, so it fails under their rules.
+ * @type {(name: string, make: (...values: any[]) => object) => (...values: any[]) => object}
+ */
+function sinceRelease4(name, make) {
+  if (native.isUniform) return make;
+  return () => {
+    throw new TypeError(`${name} is unknown`);
+  };
+}
+
 function schema(value) {
   if (isStandard(value) || (typeof value === "object" && value !== null && !Array.isArray(value))) return value;
   const hint = typeof value === "function" ? "; call the function, as in t.string()" : "";
@@ -77,6 +91,8 @@ export const t = {
   number: ofType("number"),
   boolean: ofType("boolean"),
   null: ofType("null"),
+  time: sinceRelease4("t.time", (options) => ({ type: "string", format: "date-time", ...options })),
+  decimal: sinceRelease4("t.decimal", (scale, options) => ({ ...decimalSchema(scale), ...options })),
   ref(name, options) {
     if (typeof name !== "string") throw new TypeError('t.ref takes the name of a kind, as in t.ref("org.member")');
     return { type: "string", "x-berth-ref": name, ...options };

@@ -17,6 +17,7 @@ import httpx
 import pydantic
 import pytest
 from berth_client import Client, Code, Outcome, Page, Snapshot, Update
+from berth_client._options import conditions
 from berth_client.testing import AsyncFixture, Fixture
 from kinds import AsyncBill, Bill, BillPutLinesItem, BillState, Org, OrgIssue, OrgMember
 from opentelemetry import trace
@@ -150,8 +151,11 @@ def test_models_lose_no_value(berth: Fixture) -> None:
     for value in (pydantic.SecretStr("hidden"), float("nan")):
         with pytest.raises((TypeError, ValueError), match="cannot be written"):
             bill.execute("put", Loose(texts=[value]))
-    with pytest.raises(TypeError, match="compared with a Decimal"):
-        berth.client.page("bill", where=("total", "gt", Decimal(200)))
+
+
+def test_decimals_in_conditions_keep_their_digits() -> None:
+    written = conditions("where", [("total", "gt", Decimal("9007199254740993.10")), ("total", "in", [Decimal("1E+2")])])
+    assert written == [("where", 'total:gt:"9007199254740993.10"'), ("where", 'total:in:["100"]')]
 
 
 def test_sorted_lists_and_sets_lose_no_value(berth: Fixture) -> None:

@@ -4,7 +4,6 @@ import math
 import re
 from collections.abc import Mapping, Sequence
 from datetime import datetime
-from decimal import Decimal
 from typing import Any, Literal, Protocol, TypeAlias, TypedDict, TypeVar, cast, runtime_checkable
 from urllib.parse import quote
 from uuid import UUID
@@ -170,8 +169,6 @@ def conditions(parameter: str, given: Any) -> list[tuple[str, str]]:
     for condition in [given] if is_single else given or ():
         if not isinstance(condition, str):
             field, operator, value = condition
-            if any(isinstance(one, Decimal) for one in (value if isinstance(value, list | tuple) else [value])):
-                raise TypeError(f"{field} cannot be compared with a Decimal, because texts do not compare as numbers; pass a number or str")
             condition = f"{field}:{operator}:{to_json(value)}"
         written.append((parameter, condition))
     return written

@@ -121,6 +121,8 @@ export interface KindShape {
   strictFields?: boolean;
   /** The kinds that fields of `state` refer to, each with its state. `berth types` sets it. */
   referenced?: { kind: string; state: unknown };
+  /** The fields of `state` that are decimals. `berth types` sets it. */
+  decimals?: string;
   /** The body of each command. */
   commands: object;
   /** The data of each type of event. */
@@ -200,12 +202,12 @@ export interface Client<Kinds extends KindsShape<Kinds> = AnyKinds> {
   totals<Name extends keyof Kinds & string, Named extends string = string>(
     kind: Name,
     query?: TotalsQuery<FieldOf<Kinds, Name, Named>> & ReadOptions,
-  ): Promise<Totals>;
+  ): Promise<Totals<DecimalsOf<Kinds[Name]>>>;
   /** Reports totals whenever they change. They share the connection of watches. */
   watchTotals<Name extends keyof Kinds & string, Named extends string = string>(
     kind: Name,
     query: TotalsQuery<FieldOf<Kinds, Name, Named>>,
-    listener: (totals: Totals) => void,
+    listener: (totals: Totals<DecimalsOf<Kinds[Name]>>) => void,
     options?: WatchOptions,
   ): Stop;
   /** Reads one page of the change feed. */
@@ -596,11 +598,15 @@ export interface TotalsQuery<Name extends string = string> {
   max?: readonly Name[];
 }
 
-export interface Totals {
+/** The fields of a kind that are decimals. */
+export type DecimalsOf<Kind> = Kind extends { decimals: infer Fields extends string } ? Fields : never;
+
+/** The sums of the fields `Decimals` are exact, as text. */
+export interface Totals<Decimals extends string = never> {
   groups: {
     key: Record<string, Value>;
     count: number;
-    sum?: Record<string, number | bigint | null>;
+    sum?: Record<string, number | bigint | null> & { [Field in Decimals]?: string | null };
     min?: Record<string, Value>;
     max?: Record<string, Value>;
   }[];

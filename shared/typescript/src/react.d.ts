@@ -12,6 +12,7 @@ import type {
   CommandOptions,
   Computed,
   CreateOptions,
+  DecimalsOf,
   Entity,
   EntityMethods,
   Field,
@@ -70,7 +71,7 @@ export function useTotals<Kinds extends KindsShape<Kinds>, Name extends keyof Ki
   kind: Name,
   query: TotalsQuery<FieldOf<Kinds, Name, Named>> | null,
   options?: { initial?: Totals },
-): LiveData<Totals>;
+): LiveData<Totals<DecimalsOf<Kinds[Name]>>>;
 
 /** Like the next, with the expected effects of the client's waiting commands. Give each row's `key` to React. */
 export function usePages<

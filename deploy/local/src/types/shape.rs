@@ -3,6 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use berth_shared::decimal;
+use berth_shared::schema::{Forms, Schema, TextType};
 use serde_json::{Map, Value};
 
 use super::Kind;
@@ -203,10 +205,9 @@ impl Reader<'_> {
                 let names: Vec<String> = forms.iter().enumerate().map(named).collect();
                 forms.iter().zip(names).map(|(form, words)| (self.body(form, &words), words)).collect()
             }
-            None => types(keywords)
-                .into_iter()
-                .map(|name| (self.of_type(name, keywords, words), words.to_owned()))
-                .collect(),
+            None => {
+                types(schema).into_iter().map(|name| (self.of_type(name, keywords, words), words.to_owned())).collect()
+            }
         };
         self.any_of(bodies, words)
     }
@@ -307,22 +308,16 @@ impl Reader<'_> {
 
 /// All values of a schema that lists them. An enum of Rust with comments is a choice of such lists.
 fn values(schema: &Value) -> Option<Vec<&Value>> {
-    if let Some(value) = schema.get("const") {
-        return Some(vec![value]);
-    }
-    if let Some(all) = schema["enum"].as_array() {
+    if let Some(all) = Schema::new(schema).listed() {
         return Some(all.iter().collect());
     }
     let forms = schema["oneOf"].as_array().or(schema["anyOf"].as_array())?;
     Some(forms.iter().map(values).collect::<Option<Vec<_>>>()?.concat())
 }
 
-fn types(keywords: &Map<String, Value>) -> Vec<&str> {
-    match keywords.get("type") {
-        Some(Value::String(name)) => vec![name],
-        Some(Value::Array(names)) => names.iter().filter_map(Value::as_str).collect(),
-        _ => keywords.get("properties").map(|_| "object").into_iter().collect(),
-    }
+/// The names of a schema's types. One with `properties` is an object even if it does not say so.
+pub(super) fn types(schema: &Value) -> Vec<&str> {
+    Schema::new(schema).type_names().unwrap_or_else(|| schema.get("properties").map(|_| "object").into_iter().collect())
 }
 
 /// Names an alternative after its tag or its only member, or else by its number.
@@ -336,6 +331,12 @@ fn label(form: &Value, place: usize) -> String {
     tag.or(only).map_or_else(|| (place + 1).to_string(), str::to_owned)
 }
 
-fn description(schema: &Value) -> String {
-    schema["description"].as_str().unwrap_or_default().to_owned()
+/// The schema's description. A decimal is text in every language, so only this tells it from other texts.
+pub(super) fn description(schema: &Value) -> String {
+    let of_decimal = Forms::new(schema).iter().find_map(|form| match form.text_type() {
+        TextType::Decimal { scale } => Some(decimal::description(scale)),
+        _ => None,
+    });
+    let own = schema["description"].as_str().map(str::to_owned);
+    own.into_iter().chain(of_decimal).collect::<Vec<_>>().join("\n")
 }

@@ -12,6 +12,7 @@ mod tests;
 use std::cell::Cell;
 use std::collections::BTreeSet;
 
+use berth_shared::schema::{self, TextType};
 use serde_json::Value;
 
 /// Stands for an absent field where null has a meaning of its own.
@@ -23,7 +24,7 @@ const NESTING_MAX: u32 = 16;
 
 /// The schema of one command.
 struct Schema<'a> {
-    root: &'a Value,
+    root: schema::Schema<'a>,
     /// Bounds the work for one tool or call, because references and unions multiply. At 0, every value has the form `Any`.
     steps_left: Cell<usize>,
 }
@@ -53,7 +54,7 @@ enum Type {
 
 impl<'a> Schema<'a> {
     fn new(root: &'a Value, steps_max: usize) -> Self {
-        Self { root, steps_left: Cell::new(steps_max) }
+        Self { root: schema::Schema::new(root), steps_left: Cell::new(steps_max) }
     }
 
     /// The forms of a value that must fit all these subschemas.
@@ -73,12 +74,10 @@ impl<'a> Schema<'a> {
             return anything();
         }
         let mut all = vec![vec![schema]];
-        let referred = schema["$ref"].as_str().and_then(|target| self.root.pointer(target.strip_prefix('#')?));
-        for inner in referred.into_iter().chain(elements(&schema["allOf"])) {
-            all = self.both(all, &self.alternatives(inner, nesting + 1));
-        }
-        for union in ["anyOf", "oneOf"].into_iter().filter_map(|keyword| schema[keyword].as_array()) {
-            let choices: Vec<_> = union.iter().flat_map(|choice| self.alternatives(choice, nesting + 1)).collect();
+        let schema = self.root.with(schema);
+        for union in schema.parts().map(|part| vec![part]).chain(schema.unions()) {
+            let choices: Vec<_> =
+                union.iter().flat_map(|choice| self.alternatives(choice.json(), nesting + 1)).collect();
             all = self.both(all, &choices);
         }
         all
@@ -102,23 +101,22 @@ fn anything<'a>() -> Vec<Parts<'a>> {
     vec![Vec::new()]
 }
 
-fn elements(array: &Value) -> &[Value] {
-    array.as_array().map_or(&[], Vec::as_slice)
+/// Reads a subschema's own keywords, which need no root.
+fn own(part: &Value) -> schema::Schema<'_> {
+    schema::Schema::new(part)
 }
 
 impl<'a> Form<'a> {
     fn of_parts(parts: Parts<'a>) -> Vec<Self> {
-        let listed = |part: &&'a Value| -> Option<&'a [Value]> {
-            part.get("const").map(std::slice::from_ref).or_else(|| part["enum"].as_array().map(Vec::as_slice))
-        };
-        let listed = parts.iter().filter_map(listed).min_by_key(|values| values.len());
+        let listed = parts.iter().filter_map(|part| own(part).listed()).min_by_key(|values| values.len());
         let has = |keyword| parts.iter().any(|part| part.get(keyword).is_some());
         if listed.is_none() && !has("type") {
             let of = if has("properties") { Type::Object } else { Type::Any };
             return vec![Self { of, parts, values: None }];
         }
         let form = |of: Type| {
-            let is_named = |part: &&Value| names(part, of.name()) || (of == Type::Number && names(part, "integer"));
+            let is_named =
+                |part: &&Value| own(part).has_type(of.name()) || (of == Type::Number && own(part).has_type("integer"));
             let values = listed.map(|all| all.iter().filter(|value| Type::of(value) == of).collect::<Vec<_>>());
             let is_allowed = parts.iter().filter(|part| part.get("type").is_some()).all(is_named);
             (is_allowed && values.as_ref().is_none_or(|values| !values.is_empty())).then(|| Self {
@@ -146,9 +144,17 @@ impl<'a> Form<'a> {
     }
 
     fn type_name(&self) -> &'static str {
-        let is_integer = self.parts.iter().any(|part| names(part, "integer") && !names(part, "number"))
+        let is_integer = self.parts.iter().any(|part| own(part).has_type("integer") && !own(part).has_type("number"))
             || self.values.as_ref().is_some_and(|all| all.iter().all(|value| value.is_i64() || value.is_u64()));
         if self.of == Type::Number && is_integer { "integer" } else { self.of.name() }
+    }
+
+    /// The scale, if this is the form of a decimal.
+    fn decimal_scale(&self) -> Option<u8> {
+        self.parts.iter().filter(|_| self.of == Type::String).find_map(|part| match own(part).text_type() {
+            TextType::Decimal { scale } => Some(scale),
+            _ => None,
+        })
     }
 
     /// The names of the members that the form describes or requires.
@@ -158,7 +164,7 @@ impl<'a> Form<'a> {
     }
 
     fn required(&self) -> impl Iterator<Item = &'a str> {
-        self.parts.iter().flat_map(|part| elements(&part["required"])).filter_map(Value::as_str)
+        self.parts.iter().flat_map(|part| own(part).required())
     }
 
     fn describes(&self, name: &str) -> bool {
@@ -177,18 +183,13 @@ impl<'a> Form<'a> {
 
     /// The subschemas for an element of an array.
     fn element(&self, place: usize) -> Parts<'a> {
-        self.parts.iter().filter_map(|part| part["prefixItems"].get(place).or_else(|| part.get("items"))).collect()
+        self.parts.iter().filter_map(|part| Some(own(part).item(place)?.json())).collect()
     }
 
     /// The number of leading elements that have subschemas of their own.
     fn tuple_length(&self) -> usize {
-        self.parts.iter().map(|part| elements(&part["prefixItems"]).len()).max().unwrap_or(0)
+        self.parts.iter().map(|part| part["prefixItems"].as_array().map_or(0, Vec::len)).max().unwrap_or(0)
     }
-}
-
-/// True if the keyword `type` of a subschema has this name.
-fn names(schema: &Value, name: &str) -> bool {
-    schema["type"] == name || elements(&schema["type"]).iter().any(|listed| listed == name)
 }
 
 impl Type {

@@ -6,6 +6,7 @@
 //! - Objects are left open. Gemini refuses `additionalProperties`, and clients add it for a strict mode.
 //! - A strict model must send every field, so an optional one also takes null, or [`ABSENT`] if null has a meaning.
 
+use berth_shared::decimal;
 use serde_json::{Map, Value, json};
 
 use super::{ABSENT, AS_TEXT, Form, Schema, Type, list};
@@ -125,6 +126,9 @@ impl<'a> Writer<'a> {
         if let Some(values) = &form.values {
             describe(&mut choice, &format!("One of {}.", list(values)));
         }
+        if let Some(scale) = form.decimal_scale() {
+            describe(&mut choice, &decimal::description(scale));
+        }
         add_keywords(&mut choice, form, has_fields);
         self.schema.spend(choice["description"].as_str().map_or(0, str::len) / BYTES_PER_STEP);
         choice
@@ -166,6 +170,10 @@ fn add_keywords(choice: &mut Value, form: &Form<'_>, has_fields: bool) {
             ("minItems" | "maxItems", Type::Array) => true,
             ("format", Type::String) => value == "date-time",
             ("minimum" | "maximum" | "minItems" | "maxItems" | "format", _) => continue,
+            ("pattern", _) if form.decimal_scale().is_some_and(|scale| *value == decimal::pattern(scale)) => continue,
+            ("examples", _) if form.decimal_scale().is_some_and(|scale| *value == json!([decimal::example(scale)])) => {
+                continue;
+            }
             ("properties" | "required", _) if has_fields => continue,
             ("additionalProperties", _) if value.is_boolean() => continue,
             (keyword, _) if UNSAID.contains(&keyword) || keyword.starts_with('$') || keyword.starts_with("x-") => {

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use berth_shared::decimal;
 use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
 use serde_json::Value;
 use serde_json::value::RawValue;
@@ -165,15 +166,21 @@ impl<'a> Repair<'a> {
     }
 }
 
-/// A value without its quotes, or an integer with quotes, if only that can fit.
+/// A value without its quotes, or an integer or a decimal with quotes, if only that can fit.
 fn retyped(forms: &[Form<'_>], json: &str) -> Option<String> {
     let fits = |json: &str| forms.iter().any(|form| form.admits(json));
     let other = match Type::of_json(json) {
         _ if fits(json) => return None,
         Type::String => unquoted(json).filter(|inner| Type::of_json(inner) != Type::String),
-        _ => is_exact_integer(json).then(|| format!("\"{json}\"")),
+        _ => (is_exact_integer(json) || is_exact_decimal(forms, json)).then(|| format!("\"{json}\"")),
     };
     other.filter(|other| fits(other))
+}
+
+/// True for a number that one of the forms takes as a decimal, and that is too short to have been rounded.
+fn is_exact_decimal(forms: &[Form<'_>], json: &str) -> bool {
+    json.bytes().filter(u8::is_ascii_digit).count() <= EXACT_DIGITS_MAX
+        && forms.iter().filter_map(Form::decimal_scale).any(|scale| decimal::parse(json, scale).is_ok())
 }
 
 /// True for null, also in quotes.

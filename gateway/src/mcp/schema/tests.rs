@@ -1,5 +1,6 @@
 //! Tests of both directions: the schemas that models get, and the bodies that kinds get.
 
+use berth_shared::decimal;
 use proptest::prelude::*;
 use serde_json::{Value, json};
 
@@ -70,7 +71,7 @@ fn assert_portable(schema: &Value, depth: usize) {
         "{schema}"
     );
     let is_name = |value: &Value| value.as_str().is_some_and(|name| !name.is_empty());
-    assert!(super::elements(&schema["enum"]).iter().all(is_name), "{schema}");
+    assert!(schema["enum"].as_array().into_iter().flatten().all(is_name), "{schema}");
     match schema["type"].as_str().unwrap() {
         "array" => assert_portable(&schema["items"], depth),
         "object" => {
@@ -108,6 +109,20 @@ fn every_optional_field_can_be_absent() {
         assert_eq!(marker.is_some(), is_nullable, "{name}");
         assert_eq!(repaired(&json!({ name: marker }).to_string()).as_deref(), Some("{}"), "{name}");
         assert_eq!(repaired(&json!({ name: null }).to_string()).is_none(), is_nullable, "{name}");
+    }
+}
+
+#[test]
+fn a_decimal_is_described_and_keeps_its_digits() {
+    let price =
+        json!({ "type": "string", "x-berth-decimal": 2, "pattern": decimal::pattern(2), "examples": ["12.50"] });
+    let command = object(json!({ "price": price, "name": { "type": "string" } }), &["price", "name"]);
+    let described = &portable::body(&command).unwrap().schema["properties"]["price"];
+    assert_eq!(*described, json!({ "type": "string", "description": decimal::description(2) }));
+    let repaired = |json| repair::body(&command, json).unwrap().json;
+    assert_eq!(repaired(r#"{"price":-19.90,"name":1.5}"#).as_deref(), Some(r#"{"price":"-19.90","name":1.5}"#));
+    for doubtful in [r#"{"price":0.125}"#, r#"{"price":1e2}"#, r#"{"price":90071992547409.93}"#] {
+        assert_eq!(repaired(doubtful), None, "{doubtful}");
     }
 }
 

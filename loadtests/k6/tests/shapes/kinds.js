@@ -15,6 +15,8 @@ const SHAPES = {
   formats: t.object(Object.fromEntries(texts.map((format) => [format, set({ type: "string", format }, 2)]))),
   empty: { type: "array", items: { type: "string" }, maxItems: 0 },
   pair: { type: "array", prefixItems: [{ type: "integer" }, { type: "string" }], items: false, minItems: 2 },
+  price: t.decimal(2),
+  due: t.nullable(t.time()),
   multiple: { type: "integer", minimum: 7, multipleOf: 5 },
   fraction: { type: "number", exclusiveMinimum: 0, exclusiveMaximum: 0.5 },
   negative: { type: "number", exclusiveMaximum: -2, multipleOf: 0.25 },

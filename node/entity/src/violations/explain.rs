@@ -6,8 +6,13 @@
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
+use jsonschema::ValidationError;
+use jsonschema::error::ValidationErrorKind;
 use jsonschema::json::cmp;
 use serde_json::Value;
+
+use berth_types::decimal;
+use berth_types::schema::{Schema, TextType};
 
 use super::Violation;
 use super::graph::{Graph, Id, Node, ROOT, Union};
@@ -75,8 +80,7 @@ impl Report {
     fn assertions(&mut self, walk: &mut Walk<'_>, node: &Node, value: &Value) -> Result<(), GaveUp> {
         if self.has_room() && !walk.passes(&node.assertions, value)? {
             for error in node.assertions.validator(walk.library).ok_or(GaveUp)?.iter_errors(value) {
-                // Masked, because the value is the client's and may be long.
-                self.add(error.masked_with("the value").to_string());
+                self.add(detail(&error, &node.assertions.keywords, value));
             }
         }
         Ok(())
@@ -142,6 +146,22 @@ impl Report {
 
     fn has_room(&self) -> bool {
         self.violations.len() < self.violations_max
+    }
+}
+
+/// The library's sentence, or for a time or a decimal one that says how to write it.
+fn detail(error: &ValidationError<'_>, keywords: &Value, value: &Value) -> String {
+    // Masked, because the value is the client's and may be long.
+    let plain = || error.masked_with("the value").to_string();
+    match (Schema::new(keywords).text_type(), error.kind()) {
+        (TextType::Decimal { scale }, ValidationErrorKind::Type { .. } | ValidationErrorKind::Pattern { .. }) => {
+            let cause = value.as_str().map_or(Err(decimal::Error::Syntax(scale)), |text| decimal::parse(text, scale));
+            cause.map_or_else(|cause| cause.to_string(), |_| plain())
+        }
+        (TextType::Time, ValidationErrorKind::Type { .. } | ValidationErrorKind::Format { .. }) => {
+            format!("{}; write a time with its offset, such as \"2030-01-31T12:00:00Z\"", plain())
+        }
+        _ => plain(),
     }
 }
 

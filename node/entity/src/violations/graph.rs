@@ -12,7 +12,9 @@ pub(super) const ROOT: Id = Id(0);
 /// The library's address for a schema that has no `$id`.
 const BASE_URI: &str = "json-schema:///";
 /// The keywords that have no subschemas.
-const ASSERTIONS: [&str; 19] = [
+const ASSERTIONS: [&str; 20] = [
+    // It only words the messages of the others.
+    berth_types::decimal::KEYWORD,
     "type",
     "const",
     "enum",

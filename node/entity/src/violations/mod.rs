@@ -24,6 +24,9 @@ use std::sync::OnceLock;
 use jsonschema::{Draft, Validator};
 use serde_json::{Value, json};
 
+use berth_types::decimal;
+use berth_types::schema::{Schema, TextType};
+
 use self::graph::{Graph, ROOT};
 use self::library::Library;
 use self::walk::Walk;
@@ -193,7 +196,9 @@ fn are_enforced(schema: &Value, place: Option<&mut Vec<Step>>, stops_at: &dyn Fn
             | "readOnly"
             | "writeOnly"
             | "$ref"
+            | decimal::KEYWORD
             | crate::family::REF => true,
+            "pattern" => is_decimal(schema) && refuses(text(1)),
             "minimum" => is_natural(schema, says, 0) || refuses(below(says)),
             "maximum" => is_natural(schema, says, 1) || refuses(above(says)),
             "minLength" => refuses(says.as_u64().and_then(|length| length.checked_sub(1)).and_then(text)),
@@ -266,6 +271,11 @@ pub(super) fn integer_limits(format: &str) -> Option<[Value; 2]> {
 fn is_natural(schema: &Value, limit: &Value, side: usize) -> bool {
     let limits = schema.get("format").and_then(Value::as_str).and_then(integer_limits);
     limits.is_some_and(|limits| limits[side] == *limit)
+}
+
+/// True if the schema has the pattern of a decimal.
+fn is_decimal(schema: &Value) -> bool {
+    matches!(Schema::new(schema).text_type(), TextType::Decimal { scale } if schema["pattern"] == decimal::pattern(scale))
 }
 
 fn below(limit: &Value) -> Option<Value> {

@@ -88,3 +88,9 @@ const expecting = usePages(berth, "org.issue", { order: "title" }, {
 void expecting.rows[0].key.length;
 watchPages(berth, "cart", {}, ({ rows }) => rows[0].key, { optimistic: (rows, { command, body }) => (command === "add-item" && body.sku ? [] : rows) });
 connect({ url: "", token: () => undefined, user: () => null, ordered: "family" });
+
+// The sum of a decimal is text, and all others stay numbers.
+berth.watchTotals("cart", { sum: ["tip", "totalCents"] }, ({ groups: [group] }) => {
+  group?.sum?.tip satisfies string | null | undefined;
+  group?.sum?.totalCents satisfies number | bigint | null | undefined;
+});

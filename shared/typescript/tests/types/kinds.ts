@@ -5,6 +5,7 @@ export interface Kinds {
     state: {
       status: "open" | "paid";
       totalCents: number | bigint;
+      tip: string;
       address?: { city: string } | null;
       tags: string[];
       lines: { sku: string }[];
@@ -14,6 +15,7 @@ export interface Kinds {
     reply: null;
     rejections: "empty-cart" | "full";
     strictFields: true;
+    decimals: "tip";
     commands: { "add-item": { sku: string }; checkout: { [key: string]: never } };
     events: {};
   };

@@ -5,6 +5,9 @@ use std::time::Duration;
 
 use serde_json::{Map, Value, json};
 
+use berth_types::decimal::{self, UNITS_MAX};
+use berth_types::schema::{Schema, TextType};
+
 use super::random::Random;
 use crate::Timestamp;
 use crate::family::REF;
@@ -102,7 +105,10 @@ impl Values<'_> {
         if let Some(value) = schema.get("const").or_else(|| self.random.pick(list(schema, "enum"))) {
             return value.clone();
         }
-        if let Some(example) = self.random.pick(list(schema, "examples")).filter(|_| self.random.chance(50)) {
+        let scale = if let TextType::Decimal { scale } = Schema::new(schema).text_type() { Some(scale) } else { None };
+        // Every decimal has an example, which says little.
+        let percent = if scale.is_some() { 10 } else { 50 };
+        if let Some(example) = self.random.pick(list(schema, "examples")).filter(|_| self.random.chance(percent)) {
             return example.clone();
         }
         if let Some(combined) = self.combined(schema, place) {
@@ -115,7 +121,10 @@ impl Values<'_> {
         match self.type_of(schema, place) {
             "object" => self.object(schema, place),
             "array" => self.array(schema, place),
-            "string" => self.known(place, Value::is_string).unwrap_or_else(|| self.text(schema, place).into()),
+            "string" => match scale {
+                Some(scale) => self.decimal(scale, place).into(),
+                None => self.known(place, Value::is_string).unwrap_or_else(|| self.text(schema, place).into()),
+            },
             "integer" => self.integer(schema, place),
             "number" => self.number(schema, place),
             "boolean" => self.random.chance(50).into(),
@@ -128,7 +137,7 @@ impl Values<'_> {
         let keyword = ["$ref", "allOf", "oneOf", "anyOf"].into_iter().find(|keyword| schema.get(keyword).is_some())?;
         let mut combined = schema.as_object()?.clone();
         let parts = match combined.remove(keyword)? {
-            Value::String(target) => vec![self.root.pointer(target.strip_prefix('#')?)?.clone()],
+            Value::String(target) => vec![Schema::new(self.root).resolve(&target)?.json().clone()],
             Value::Array(parts) if keyword == "allOf" => parts,
             Value::Array(forms) => {
                 let is_end = |form: &&Value| place.depth > DEPTH_USUAL && !form.to_string().contains("\"$ref\"");
@@ -160,8 +169,7 @@ impl Values<'_> {
     fn object(&mut self, schema: &Value, place: Place<'_>) -> Value {
         let (mut members, depth) = (Map::new(), place.depth + 1);
         for (name, member) in schema["properties"].as_object().into_iter().flatten() {
-            let is_required = list(schema, "required").iter().any(|required| required == name);
-            if is_required || (depth <= DEPTH_USUAL && self.random.chance(60)) {
+            if Schema::new(schema).requires(name) || (depth <= DEPTH_USUAL && self.random.chance(60)) {
                 members.insert(name.clone(), self.value(member, Place { name, depth, ..place }));
             }
         }
@@ -288,6 +296,18 @@ impl Values<'_> {
         let usual = least.max(0.0) + self.random.one_of([0.0, 0.1, 0.2, 0.5, 1.0, 2.0, 100.0, -1.0]);
         let number = if self.is_extreme() { self.random.one_of([least, most]) } else { usual };
         number.min(most).max(least).into()
+    }
+
+    /// Sometimes a known amount or its neighbour, so that a payment meets a balance.
+    fn decimal(&mut self, scale: u8, place: Place<'_>) -> String {
+        let known = self.known(place, Value::is_string).and_then(|known| decimal::parse(known.as_str()?, scale).ok());
+        let one = 10_i64.pow(scale.into());
+        let units = match known {
+            _ if self.is_extreme() => self.random.one_of([-UNITS_MAX, UNITS_MAX, UNITS_MAX, 0]),
+            Some(known) => known + self.random.one_of([0, 0, 0, 0, 1, -1]),
+            None => self.random.one_of([one, one, 2 * one, 5 * one, one / 10, one / 5, 10 * one - 1, 1, 0, -one]),
+        };
+        decimal::format(units.clamp(-UNITS_MAX, UNITS_MAX).into(), scale)
     }
 
     fn is_extreme(&mut self) -> bool {

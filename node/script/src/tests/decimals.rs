@@ -1,0 +1,113 @@
+//! `t.time`, `t.decimal`, and the arithmetic of `decimal`.
+
+use berth_node_entity::Decimal;
+use berth_node_entity::testing::parts::generate_body;
+use berth_types::decimal;
+
+use super::*;
+
+const BILL: &str = "commands: { go: t.object({ n: t.decimal(2), at: t.optional(t.nullable(t.time())) }) }, \
+                    state: t.object({ n: t.decimal(2) }), initial: { n: '0' }";
+
+fn source(decide: &str, more: &str) -> String {
+    kind_with(decide, more).replacen("import { ", "import { decimal, ", 1)
+}
+
+fn reply_of(expression: &str) -> Result<Value, String> {
+    let source = source(&format!("() => ({{ reply: {expression} }})"), "");
+    go(&mut session(PATIENT, &source), json!({})).map(|mut seen| seen["reply"].take())
+}
+
+#[test]
+fn arithmetic_is_exact() {
+    let (expressions, expected): (Vec<&str>, Vec<Value>) = [
+        ("decimal.add('0.10', '0.20')", json!("0.30")),
+        ("decimal.add('9007199254740993.01', 1, '-0.5')", json!("9007199254740993.51")),
+        ("decimal.add()", json!("0")),
+        ("decimal.subtract('0.1', '0.15')", json!("-0.05")),
+        ("decimal.subtract('-0.50', '-0.5')", json!("0.00")),
+        ("decimal.multiply('19.99', 3)", json!("59.97")),
+        ("decimal.multiply('1.00', '0.075')", json!("0.07500")),
+        (
+            "['0.075', '-0.075', '0.0749', '-0.001', 2].map((it) => decimal.round(it, 2))",
+            json!(["0.08", "-0.08", "0.07", "0.00", "2.00"]),
+        ),
+        ("[['9.5', '10'], ['1.5', '1.50'], ['0.01', 0]].map(([a, b]) => decimal.compare(a, b))", json!([-1, 0, 1])),
+    ]
+    .into_iter()
+    .unzip();
+    assert_eq!(reply_of(&format!("[{}]", expressions.join(", "))), Ok(expected.into()));
+}
+
+#[test]
+fn inexact_operands_are_refused() {
+    for (expression, cause) in [
+        ("decimal.multiply('1.00', 0.19)", "0.19 is no decimal"),
+        ("decimal.add('1,50')", "\"1,50\" is no decimal"),
+        ("decimal.round('1')", "digits after the point"),
+        ("t.decimal(18)", "from 0 to 17"),
+    ] {
+        let error = reply_of(expression).unwrap_err();
+        assert!(error.contains(cause), "{expression}: {error}");
+    }
+}
+
+#[test]
+fn both_languages_have_one_schema() {
+    let expected = |scale| json!({ "type": "string", decimal::KEYWORD: scale, "pattern": decimal::pattern(scale), "examples": [decimal::example(scale)] });
+    assert_eq!(reply_of("[0, 2, 16, 17].map((scale) => t.decimal(scale))"), Ok(json!([0, 2, 16, 17].map(expected))));
+}
+
+#[test]
+fn refusals_say_how_to_write_the_value() {
+    let mut session = session(PATIENT, &source("(state, { n }) => set(decimal.add(state.n, n))", BILL));
+    go(&mut session, json!({ "n": "0.1", "at": "2030-01-01T11:00:00+02:00" })).unwrap();
+    assert_eq!(go(&mut session, json!({ "n": "0.20", "at": null })).unwrap()["state"]["n"], "0.30");
+    for (body, detail) in [
+        (json!({ "n": 0.1 }), "a decimal is text such as \"12.50\""),
+        (json!({ "n": "1e3" }), "a decimal is text such as \"12.50\""),
+        (json!({ "n": "0.125" }), "at most 2 digits after the point"),
+        (json!({ "n": "12345678901234567" }), "at most 16 digits before the point"),
+        (json!({ "n": "1", "at": "2030-01-01T11:00" }), "write a time with its offset"),
+    ] {
+        let seen = go(&mut session, body).unwrap();
+        assert!(seen["refusals"][0]["violations"][0]["detail"].as_str().unwrap().contains(detail), "{seen}");
+    }
+    let error = go(&mut session, json!({ "n": Decimal::<2>::MAX })).unwrap_err();
+    assert!(error.contains("at '/n': the decimal may have at most 16 digits"), "{error}");
+}
+
+#[test]
+fn random_bodies_have_valid_amounts() {
+    let kinds = load(&crate::host(PATIENT), modules(&source("() => ({})", BILL))).unwrap();
+    let kind = kinds.get("a").unwrap();
+    let described: Value = serde_json::from_slice(kind.description()).unwrap();
+    let bodies: Vec<Value> = (0..64).map(|seed| generate_body(&described["commands"]["go"], seed)).collect();
+    assert!(bodies.iter().all(|body| kind.decode("go", body.to_string().as_bytes()).is_ok()), "{bodies:?}");
+    assert!(
+        ["0.10", "1.00", "-1.00"].iter().all(|amount| bodies.iter().any(|body| body["n"] == *amount)),
+        "{bodies:?}"
+    );
+}
+
+#[test]
+fn another_scale_needs_a_migration() {
+    let host = crate::host(PATIENT);
+    let compute = |field: &str, previous: Option<&Manifest>| {
+        let more = format!("state: t.object({{ n: {field} }}), initial: {{ n: '0' }}");
+        Manifest::compute(&host, &modules(&source("() => ({})", &more)), &Registry::new(), previous, &[])
+    };
+    for earlier in ["t.string()", "t.decimal(3)"] {
+        let refusal = compute("t.decimal(2)", Some(&compute(earlier, None).unwrap())).unwrap_err().to_string();
+        assert!(refusal.contains("state.n has another `x-berth-decimal`"), "{refusal}");
+    }
+}
+
+#[test]
+fn the_new_types_wait_for_the_upgrade() {
+    let typed = |field| kind_with("() => ({})", &format!("reply: {field}"));
+    for source in [typed("t.time()"), typed("t.decimal(2)"), source("() => ({ reply: decimal.add() })", "")] {
+        let refusal = load_earlier(&crate::host(PATIENT), modules(&source)).unwrap_err().to_string();
+        assert!(refusal.contains("needs release 0.4.0"), "{refusal}");
+    }
+}
