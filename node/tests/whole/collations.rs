@@ -217,11 +217,13 @@ async fn an_old_index_and_its_cursors_last_through_the_update() {
     let (after, through) = (format!("&cursor={old_cursor}"), format!("&through={old_cursor}"));
 
     cluster.kinds = Registry::built_in().add(SlotAfter).unwrap();
-    for place in 0..2 {
+    // If each node answered in the best order that it has, `a` would come first too early.
+    let (fast, slow) = (owners[0], 1 - owners[0]);
+    for place in [fast, slow] {
         cluster.stop(place).await;
         let config = &mut cluster.machines[place].config;
         config.peer.versions = Versions::default();
-        if place == 1 {
+        if place == slow {
             (config.store.forced_backfill_entities, config.store.forced_backfill_pause) =
                 (Some(1), Some(Duration::from_secs(30)));
         }
@@ -230,17 +232,17 @@ async fn an_old_index_and_its_cursors_last_through_the_update() {
         assert_eq!(ids(&page(&cluster, "").await), AS_TEXTS);
     }
 
-    // The first node has both orders, and the second only the old one, for longer than a node waits after the version has risen.
+    // One node has both orders, and the other only the old one, for longer than a node waits after the version has risen.
     let mut next = live(&cluster, "entities/slot?where=at:ge:2030-01-02").await;
     assert_eq!(next().await, "");
     cluster.pass(65).await;
-    assert_eq!(metric(&cluster, 0, "cluster_version"), u64::from(ClusterVersion::COLLATIONS.0));
-    assert_eq!([0, 1].map(|place| metric(&cluster, place, "building_replicas")), [0, 1]);
+    assert_eq!(metric(&cluster, fast, "cluster_version"), u64::from(ClusterVersion::COLLATIONS.0));
+    assert_eq!([fast, slow].map(|place| metric(&cluster, place, "building_replicas")), [0, 1]);
     assert_eq!(ids(&page(&cluster, "").await), AS_TEXTS);
     assert_eq!(ids(&page(&cluster, &after).await), "e f g h a");
 
     let end = cluster.seams.clock.now() + Duration::from_secs(600);
-    while metric(&cluster, 0, "derived_rows_removed") == 0 {
+    while metric(&cluster, fast, "derived_rows_removed") == 0 {
         assert!(cluster.seams.clock.now() < end, "the old rows are removed");
         cluster.pass(5).await;
         let found = ids(&page(&cluster, "").await);
@@ -250,7 +252,6 @@ async fn an_old_index_and_its_cursors_last_through_the_update() {
     assert_eq!(ids(&page(&cluster, &after).await), "e f g h");
     let first = page(&cluster, &through).await;
     assert_eq!((ids(&first).as_str(), &first["next"]), ("a b c d", &json!(old_cursor)));
-    let moved = ('a'..='h').zip(owners).find(|(_, owner)| *owner == 0).unwrap().0.to_string();
-    put(&cluster, &format!("slot/{moved}"), &json!({ "at": "2030-01-01T23:00:00-02:00" })).await;
-    assert_eq!(next().await, moved);
+    put(&cluster, "slot/a", &json!({ "at": "2030-01-01T23:00:00-02:00" })).await;
+    assert_eq!(next().await, "a");
 }

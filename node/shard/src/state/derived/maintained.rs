@@ -231,7 +231,7 @@ impl Maintained {
             return;
         }
         let Some(indexes) = self.kinds.get(key.kind()).and_then(|status| status.indexes.as_ref()) else { return };
-        let carries = indexes.declared.iter().any(|index| !index.definition.with.is_empty());
+        let carries = indexes.declared.iter().any(|index| !index.layout.stored().with.is_empty());
         let state = entities.peek(key).and_then(|resident| resident.state.as_ref());
         // The time is wrong on purpose, because each change has another one.
         let rows = if carries { indexes.declared.rows(key.id(), 0, 0, state) } else { Vec::new() };
@@ -420,7 +420,7 @@ impl IndexStatus {
     fn same_carried(&self, before: &[u64], rows: &[(usize, Row)]) -> Vec<u64> {
         let digests = before.iter().zip(recent::carried(rows, self.each.len()));
         let indexes = self.declared.iter().zip(digests);
-        let same = indexes.filter(|(index, (old, new))| index.definition.with.is_empty() || *old == new);
+        let same = indexes.filter(|(index, (old, new))| index.layout.stored().with.is_empty() || *old == new);
         same.map(|(index, _)| index.hash).collect()
     }
 
