@@ -51,10 +51,16 @@ impl Cluster {
 
     /// Starts nodes that have a round trip of `delay` between them, and does not wait for them.
     pub(crate) async fn launch(size: usize, delay: Duration, configure: impl Fn(&mut Config)) -> Self {
+        let mut cluster = Self::stopped(size, delay, configure);
+        cluster.nodes.launch().await;
+        cluster
+    }
+
+    /// The same, before any node has run.
+    pub(crate) fn stopped(size: usize, delay: Duration, configure: impl Fn(&mut Config)) -> Self {
         let mut nodes =
             TestCluster::nodes(size).shards(SHARDS).kinds(Registry::all_examples()).configure(configure).build();
         nodes.machines.iter_mut().for_each(|machine| machine.seams = delayed(machine.seams.clone(), delay));
-        nodes.launch().await;
         Self { gateway_clock: SteppedClock::new(&nodes.seams), nodes }
     }
 

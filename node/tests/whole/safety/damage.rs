@@ -24,7 +24,10 @@ async fn filled(size: usize) -> Cluster {
 }
 
 async fn filled_with(size: usize, configure: impl Fn(&mut Config)) -> Cluster {
-    let cluster = Cluster::start(size, configure).await;
+    fill(Cluster::start(size, configure).await).await
+}
+
+async fn fill(cluster: Cluster) -> Cluster {
     for id in (0..DOCUMENTS).map(|number| number.to_string()) {
         let body = format!(r#"{{"value":"document {id}.{}"}}"#, "x".repeat(60_000));
         let put = Call::new("document", &id, "put", &body, &id);
@@ -183,16 +186,22 @@ fn leave_free(disk: &SimulatedDisk, bytes: u64) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_repair_never_fills_the_disk() {
-    let mut cluster = with_stopped_node(3).await;
+async fn a_nearly_full_disk_heals_from_other_nodes() {
+    let mut cluster = Cluster::stopped(3, Duration::ZERO, |config| config.store.reserve = ByteSize(256 << 10));
+    // As on a real disk, a segment must hold a batch. Otherwise the journal enlarges its free segments instead of filling them.
+    cluster.machines[0].disk = SimulatedDisk::with_segments(512 << 10);
+    cluster.launch().await;
+    cluster.ready().await;
+    let mut cluster = fill(cluster).await;
+    cluster.stop(0).await;
     damage_store(&cluster, 0, 1).await;
     let disk = cluster.machines[0].disk.clone();
     leave_free(&disk, 2 << 20);
     cluster.run(0).await.unwrap();
-    cluster.pass(20).await;
-    assert!(!disk.has_run_full() && kept::files(&disk).unwrap().is_empty());
-    disk.set_capacity(None);
+    cluster.pass(3).await;
     until_repaired(&cluster).await;
+    cluster.pass(70).await;
+    assert!(!disk.has_run_full());
     cluster.stop(1).await;
     assert_served(&cluster, &[0, 1, 2]).await;
 }
