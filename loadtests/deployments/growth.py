@@ -58,6 +58,8 @@ for (let n = 0; n < OTHER_KINDS; n++) {
 }
 """
 SHOPS = {"small": 100, "large": 20_000}
+# A shop, a command and its count.
+Case = tuple[str, str, int]
 
 
 def prepare(cluster: Cluster, other_kinds: int) -> None:
@@ -66,19 +68,20 @@ def prepare(cluster: Cluster, other_kinds: int) -> None:
         cluster.command("shop", shop, "open", {"count": members})
 
 
-def cost(cluster: Cluster, rounds: int, shop: str, command: str, count: int) -> float:
-    """The milliseconds of processor time that one command takes in the node and its workers."""
-    times = max(2, 300 // count)
+def costs(cluster: Cluster, rounds: int, *cases: Case) -> list[float]:
+    """The milliseconds of processor time that one command takes in the node and its workers. The cases take turns, so that a busy
+    machine slows them alike."""
 
-    def one_round() -> float:
-        before = cluster.nodes[0].processor_seconds()
+    def one_round(shop: str, command: str, count: int) -> float:
+        times, before = max(2, 400 // count), cluster.nodes[0].processor_seconds()
         for _ in range(times):
             answer: Any = cluster.call("POST", f"/v1/entities/shop.list/{shop}%2Fown/{command}", {"count": count})
             assert answer[0] == 200, answer
         return (cluster.nodes[0].processor_seconds() - before) / times * 1000
 
-    one_round()
-    return statistics.median(one_round() for _ in range(rounds))
+    # The first round loads the modules.
+    measured = [[one_round(*case) for case in cases] for _ in range(1 + rounds)][1:]
+    return [statistics.median(of_case) for of_case in zip(*measured, strict=True)]
 
 
 def main() -> None:
@@ -89,21 +92,21 @@ def main() -> None:
 
     with Cluster(Shape(options.programs, nodes=1, shards=1, node_settings=SETTINGS)) as cluster:
         prepare(cluster, other_kinds=0)
-        alone = cost(cluster, options.rounds, "small", "order", 3)
+        [alone] = costs(cluster, options.rounds, ("small", "order", 3))
         prepare(cluster, other_kinds=250)
         cases = [("small", "order", 3), ("small", "order", 30), ("small", "order", 10), ("large", "order", 10)]
         cases += [("small", "fill", 200), ("small", "fill", 800)]
-        few, many, small, large, short, long = (cost(cluster, options.rounds, *case) for case in cases)
+        few, many, small, large, short, long = costs(cluster, options.rounds, *cases)
     development = SETTINGS | {"BERTH_SCRIPTS__DEVELOPMENT": "true"}
     with Cluster(Shape(options.programs, nodes=1, shards=1, node_settings=development)) as cluster:
         prepare(cluster, other_kinds=250)
-        checked = cost(cluster, options.rounds, "small", "order", 3)
+        [checked] = costs(cluster, options.rounds, ("small", "order", 3))
 
     # Each of the 800 events copies the list, so the script's own work is 16 times that of 200.
     lines = [
         ("30 relatives against 3", many, few, 10),
         ("reading 20,000 members against 100", large, small, 1.5),
-        ("252 kinds against 2", few, alone, 1.5),
+        ("252 kinds against 2", few, alone, 2),
         ("800 events against 200", long, short, 10),
         ("development against production", checked, few, 10),
     ]

@@ -72,7 +72,10 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     add_programs_option(parser)
     options = parser.parse_args()
-    with Cluster(Shape(options.programs, node_settings=SETTINGS | {"BERTH_SCRIPTS__EXAMPLES": '["counter"]'})) as cluster:
+    # On a busy machine, 500 ms of processor time can outlast an attempt. The gateway's retry would then turn the 500 into a 504.
+    patient = {"BERTH_ATTEMPT_TIMEOUT": "10s"}
+    settings = SETTINGS | {"BERTH_SCRIPTS__EXAMPLES": '["counter"]'}
+    with Cluster(Shape(options.programs, node_settings=settings, gateway_settings=patient)) as cluster:
         upload(cluster, {"broken.js": SOURCE})
 
         def terms() -> list[float]:

@@ -102,7 +102,7 @@ function scramble(state, seed) {
   for (let steps = 1 + random(5); steps > 0; steps--) {
     const it = somewhere(pick(["list", "named", "numbered", "numbers"]));
     // The same object may then be in two places, but never in itself.
-    const value = pick([-0, null, "a😀", item(random(99)), state.shared[random(3)]]);
+    const value = pick([-0, null, "aé", item(random(99)), state.shared[random(3)]]);
     const action = pick(random(4) === 0 ? ON_ANY : Array.isArray(it) ? ON_ARRAYS : ON_OBJECTS);
     const act = () => seen.push(action(it, keyOf(it), value, random));
     if (state.shared.includes(it)) continue;

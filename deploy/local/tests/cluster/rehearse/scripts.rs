@@ -41,7 +41,7 @@ export default kind({
 const MORE: &str = "/* more */";
 /// Stands in for a library's schema of a text with a refinement.
 const SHORT: &str = r#"note: { "~standard": { vendor: "small", jsonSchema: { input: () => ({ type: "string" }), output: () => ({ type: "string" }) },
-  validate: (value) => (value.length < 3 ? { value } : { issues: [{ message: `${value} is long` }] }) } }"#;
+  validate: (value) => (value?.length < 3 ? { value } : { issues: [{ message: `${value} is long` }] }) } }"#;
 const DUE: &str = r#"due: () => ({ at: 7_000_000_000_000, command: "remind" }),"#;
 
 struct Project(TempDir);
