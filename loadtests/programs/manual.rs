@@ -406,7 +406,7 @@ pub fn a_refused_withdrawal_deposits_nothing() {
 // shared/manual/reference/kinds.md
 #[rustfmt::skip]
 mod reference_kinds {
-use berth_node::entity::Registry; fn kinds(_: u64) -> Registry { Registry::new() }
+use berth_node::entity::{Registry, registry}; fn kinds(_: u64) -> Result<Registry, registry::Error> { Ok(Registry::new()) }
 
 #[derive(serde::Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -415,7 +415,7 @@ struct Settings {
 }
 
 fn run() -> std::process::ExitCode {
-    berth_local::main_with_settings(|settings: Settings| kinds(settings.voucher_cents))
+    berth_local::main_with_settings(|settings: Settings| kinds(settings.voucher_cents)) // Your function builds the registry.
 }
 }
 
