@@ -27,6 +27,11 @@ export class Claim {
     return Boolean(this.tenure?.aborted || this.tenure?.isAway);
   }
 
+  /** True once the calls that may still be sent are certainly another user's. An opaque token may only have been rotated. */
+  get isSuperseded() {
+    return Boolean(this.grant?.tenure.aborted && !this.grant.isOpaque);
+  }
+
   /**
    * Learns who makes the call, and returns the token for an attempt that starts at once.
    * @param {Credentials} credentials

@@ -135,7 +135,7 @@ export class Delivery {
       const concluded = this.#conclude(error);
       if (!(concluded instanceof UnknownOutcomeError)) {
         if (signal.aborted || concluded instanceof NotSentError) this.#turn?.withdraw();
-      } else if (!isFinalRefusal(error)) doubt = concluded;
+      } else if (!isFinalRefusal(error) && !this.#claim.isSuperseded) doubt = concluded;
       throw concluded;
     } finally {
       release?.();
