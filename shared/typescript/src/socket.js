@@ -284,9 +284,12 @@ export class Socket {
    * @param {any} message
    */
   #gathers(message) {
-    const updates = message.frame ?? message.updates ?? (message.update && [message]);
-    if (this.#gathering === undefined || !Array.isArray(updates)) return false;
+    if (this.#gathering === undefined) return false;
     const { awaited, messages, timer } = this.#gathering;
+    // An answer must not overtake its `stored`, whose updates would then belong to no request.
+    const follows = messages.some(({ id, stored }) => stored !== undefined && id === message.id);
+    const updates = message.frame ?? message.updates ?? (message.update && [message]) ?? (follows && []);
+    if (!Array.isArray(updates)) return false;
     messages.push(message);
     const arrivals = updates.filter((update) => awaited.delete(update?.id));
     if (awaited.size === 0) this.#endGathering();
