@@ -1,10 +1,13 @@
 #!/usr/bin/env python3
 """Measures what comparing replicas and taking erased data off the disks cost in write rate and p99, as ratios in one run.
 
-Fills the stores of three nodes, and then writes to counters as fast as they answer: first without background work, then with an erasure
+Fills the stores of three nodes, and then writes to counters as fast as they answer: first without erasures, then with an erasure
 every second until each node has copied its store, and then during a comparison as well. A node rests a hundred times as long as it has
 copied, which no short run can wait for. So the last line weights the measured phases: it takes the nodes to copy at different times, and
-the comparison never to rest. Takes under five minutes. Needs Linux, an idle machine, and seven times the store's size on the disk.
+the comparison never to rest. Ratios are to the erasures between copies, because an erasure has a cost without any background work: it
+makes the store write the changes that it holds for that shard.
+
+Takes under five minutes. Needs Linux, an idle machine, and seven times the store's size on the disk.
 """
 
 import argparse
@@ -22,7 +25,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 from harness import Client, Cluster, Shape, add_programs_option, metric, until
 from measure.load import Command, add
 
-PLAIN, ERASING, COPYING, COMPARING = "no background work", "erasures, between copies", "erasures, during a copy", "erasures and comparison"
+PLAIN, ERASING, COPYING, COMPARING = "no erasures", "erasures, between copies", "erasures, during a copy", "erasures and comparison"
 COMPARISON = "/v1/cluster/comparison"
 COUNTERS = 10_000
 DOCUMENT_BYTES = 30_000
@@ -121,10 +124,10 @@ def report(phases: dict[str, Phase]) -> None:
         sys.exit(f"no write was answered in the phases {missing}")
     rows = {f"{name} ({phases[name].seconds:.1f} s)": rate_and_p99((phases[name], 1)) for name in names}
     rows["weighted; the target is within 5 %"] = rate_and_p99((phases[COPYING], COPYING_SHARE), (phases[COMPARING], 1 - COPYING_SHARE))
-    plain_rate, plain_p99 = rate_and_p99((phases[PLAIN], 1))
+    base_rate, base_p99 = rate_and_p99((phases[ERASING], 1))
     print(f"{'phase':40}{'writes/s':>10}{'ratio':>8}{'p99, ms':>10}{'ratio':>8}")
     for name, (rate, p99) in rows.items():
-        print(f"{name:40}{rate:10.0f}{rate / plain_rate:8.3f}{p99 * 1000:10.1f}{p99 / plain_p99:8.3f}")
+        print(f"{name:40}{rate:10.0f}{rate / base_rate:8.3f}{p99 * 1000:10.1f}{p99 / base_p99:8.3f}")
 
 
 def main() -> None:
