@@ -7,6 +7,7 @@ references and from zod.
 """
 
 import argparse
+import contextlib
 import json
 import os
 import shutil
@@ -94,9 +95,14 @@ def main() -> None:
     programs = parser.parse_args().programs
     berth = os.path.join(programs, "berth")
 
-    shape = Shape(programs, nodes=1, shards=1, gateway_settings={"BERTH_MCP__KINDS": json.dumps(LIBRARIES + ways.WAYS), **ways.SETTINGS})
     run(HERE, "npx", "--no", "tsc")
-    with tempfile.TemporaryDirectory() as place, Local(shape, "berth", "--scripts") as cluster:
+    with contextlib.ExitStack() as stack:
+        place = stack.enter_context(tempfile.TemporaryDirectory())
+        config = Path(place, "berth.toml")
+        config.touch(0o600)
+        config.write_text(ways.CONFIG)
+        cluster = stack.enter_context(Local(Shape(programs, nodes=1, shards=1), "berth", "--scripts", "--config", str(config)))
+        cluster.headers = ways.SERVER
         project = Path(shutil.copytree(HERE, Path(place, "project"), ignore=shutil.ignore_patterns("node_modules", "tsconfig.json")))
         (project / "node_modules").symlink_to(HERE / "node_modules")
         deploy = [berth, "deploy", "kinds", "--url", "http://{}:{}".format(*cluster.gateway.admin)]

@@ -4,6 +4,7 @@ import hashlib
 import json
 import re
 import subprocess
+from pathlib import Path
 from typing import Any
 from urllib.parse import quote
 
@@ -11,8 +12,10 @@ from harness import Local, until
 
 WAYS = ["inline", "referring", "from-zod"]
 USERS = ["ann", "bob", "eve"]
-KEYS = [f'{{ name = "{name}", roles = ["use"], hash = "sha256:{hashlib.sha256(name.encode()).hexdigest()}" }}' for name in USERS]
-SETTINGS = {"BERTH_AUTH__KEYS": f"[{', '.join(KEYS)}]", "BERTH_AUTH__ANONYMOUS_ROLES": '["read", "write"]'}
+ROLES = {"server": "write"} | dict.fromkeys(USERS, "use")
+KEYS = [f'{{name="{name}", roles=["{role}"], hash="sha256:{hashlib.sha256(name.encode()).hexdigest()}"}}' for name, role in ROLES.items()]
+CONFIG = f"[gateway.auth]\nkeys = [{', '.join(KEYS)}]\n"
+SERVER = {"authorization": "Bearer server"}
 # The new field of the users in all three schemas.
 ADDITIONS = {
     "pin: t.integer() }": "pin: t.integer(), visits: t.integer({ default: 7 }) }",
@@ -38,10 +41,12 @@ def state(price: str, at: str) -> dict[str, Any]:
 def found(cluster: Local, kind: str, condition: str, headers: dict[str, str] | None = None) -> list[str]:
     def attempt() -> Any:
         status, page = cluster.call("GET", f"/v1/entities/{kind}?where={quote(condition)}", None, headers)
-        assert status == 200, page
+        assert status != 503, page
         return page
 
-    return sorted(row["id"] for row in until(f"{kind} answers {condition}", attempt)["entities"])
+    page = until(f"{kind} answers {condition}", attempt)
+    assert "entities" in page, page
+    return sorted(row["id"] for row in page["entities"])
 
 
 def check(cluster: Local, berth: str) -> None:
@@ -49,8 +54,10 @@ def check(cluster: Local, berth: str) -> None:
     listed = cluster.call("POST", "/mcp", request, {"accept": "application/json, text/event-stream"})[1]
     tools = {tool["name"]: json.dumps(tool["inputSchema"]) for tool in listed["result"]["tools"]}
     document = cluster.get("/openapi.json")["components"]["schemas"]
-    url = "http://{}:{}".format(*cluster.gateway.public)
-    types = subprocess.run([berth, "types", "--url", url], check=True, capture_output=True, text=True).stdout
+    key = Path(cluster.place, "server.key")
+    key.touch(0o600)
+    key.write_text("server")
+    types = subprocess.check_output([berth, "types", "--url", cluster.url, "--token-file", key], text=True)
     assert re.findall("decimals: (.*);", types) == ['"lines[].price"'] * len(WAYS), types
     for kind in WAYS:
         for entity, line in LINES.items():

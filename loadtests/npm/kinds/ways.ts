@@ -49,7 +49,7 @@ for (const [name, schema] of Object.entries({ inline, referring, "from-zod": fro
     events: { put: state },
     decide: { put: (_, data) => ({ events: [{ type: "put", data }] }), look: (stored) => ({ reply: stored }) },
     evolve: { put: (_, data) => data },
-    indexes: [{ on: ["lines.price"] }, { on: ["lines[].at"] }, { on: ["members"] }, { on: ["lines.buyer.name"] }],
+    indexes: [{ on: ["owner.name"], with: ["lines.price", "lines[].at"] }, { on: ["members"] }, { on: ["lines.buyer.name"] }],
     access: [allow.read({ in: "members[]" }), allow.read({ in: "lines[].buyer.name" })],
     shownState: ["owner.name", "lines[].sku"],
     shownEvents: [],

@@ -5,6 +5,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use berth_node::entity::testing::parts::generate_body;
+use berth_shared::schema::{REFERENCE, Schema};
 use regex_syntax::hir::{Class, Hir, HirKind};
 use serde_json::{Value, json};
 
@@ -28,7 +29,7 @@ pub(super) type Ids = BTreeMap<String, String>;
 pub(super) fn candidates(schema: &Value, ids: &Ids) -> Vec<Value> {
     let (fits, mut found) = (validator(schema), Vec::new());
     for is_varied in [false, true] {
-        let mut narrowed = schema.clone();
+        let mut narrowed = Schema::new(schema).inlined().into_owned();
         narrow(&mut narrowed, "", ids, is_varied);
         let mut bodies: Vec<Value> = (0..ATTEMPTS).map(|seed| generate_body(&narrowed, seed)).collect();
         bodies.sort_by_cached_key(|body| (Reverse(filled_members(body)), body.to_string().len()));
@@ -99,7 +100,7 @@ fn narrow(schema: &mut Value, member: &str, ids: &Ids, is_varied: bool) {
 
 /// The texts to try for a member, the most natural first.
 fn texts(schema: &Value, member: &str, ids: &Ids) -> Vec<String> {
-    if let Some(id) = schema["x-berth-ref"].as_str().and_then(|kind| ids.get(kind)) {
+    if let Some(id) = schema[REFERENCE].as_str().and_then(|kind| ids.get(kind)) {
         return vec![id.clone()];
     }
     let examples = schema["examples"].as_array().into_iter().flatten().filter_map(Value::as_str);

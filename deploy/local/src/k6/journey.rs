@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 
 use berth_node::entity::{EntityKey, Registry, catalog};
 use berth_shared::key::parent_kind;
+use berth_shared::schema::{Forms, REFERENCE};
 use serde_json::{Value, json};
 
 use super::bodies::{self, ID, Ids};
@@ -108,9 +109,11 @@ impl Journey {
     /// True if the kind's first command names an entity that the journey has yet to create, as an issue names its project.
     fn lacks_named_entity(&self, kind: &Kind) -> bool {
         let first = kind.command_order.first().and_then(|name| kind.commands.get(name));
-        first.and_then(|schema| schema["properties"].as_object()).into_iter().flatten().any(|(member, schema)| {
+        let Some(body) = first.map(Forms::new) else { return false };
+        body.fields().into_iter().any(|member| {
+            let refers_to = |other: &str| body.member(member).iter().any(|form| form.json()[REFERENCE] == other);
             let mut missing = self.ids.keys().filter(|other| **other != kind.name && !self.has(other));
-            missing.any(|other| bodies::names_kind(member, other) || schema["x-berth-ref"] == **other)
+            missing.any(|other| bodies::names_kind(member, other) || refers_to(other))
         })
     }
 

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use berth_node::entity::testing::start;
+use berth_shared::field_path::FieldPath;
 use berth_shared::key::{parent_kind, root_kind};
 use serde_json::Value;
 
@@ -92,7 +93,8 @@ impl Script<'_> {
     fn queries(&mut self, kinds: &[&Kind]) {
         let (journey, before) = (self.journey, self.lines.len());
         for kind in kinds.iter().filter(|kind| journey.has(&kind.name)) {
-            let usable = kind.indexes.iter().filter(|index| index.on.iter().all(|field| !field.contains("[]")));
+            let usable =
+                kind.indexes.iter().filter(|index| index.on.iter().all(|field| !FieldPath::parse(field).is_array()));
             let first_fields = usable.filter_map(|index| index.on.first().map(String::as_str));
             let Some(field) = first_fields.min_by_key(|field| !["@tenant", "@parent"].contains(field)) else {
                 continue;

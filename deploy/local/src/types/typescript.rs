@@ -409,7 +409,7 @@ mod tests {
             json!({ "type": "object", "properties": fields, "required": ["total"], "$defs": { "price": price } });
         let source = written(state.clone(), json!(true), false);
         assert!(source.contains("2 digits after the point. */ total: string;"), "{source}");
-        assert!(source.contains(r#"decimals: "total" | "lines[].price" |"#), "{source}");
+        assert!(source.contains(r#"decimals: "total" | "next.total" | "lines[].price" |"#), "{source}");
         assert!(!written(json!(true), json!(true), false).contains("decimals"));
 
         let kind = json!({ "kind": "a", "state": state, "reply": true, "commands": {}, "events": {} });

@@ -134,8 +134,8 @@ fn refuses_empty<'a>(schema: &'a Value, root: &'a Value, known: &mut BTreeMap<&'
     if let Some(reference) = reference.filter(|reference| !known.contains_key(reference)) {
         // This ends a circle.
         known.insert(reference, false);
-        let target = reference.strip_prefix('#').and_then(|pointer| root.pointer(pointer));
-        let refuses = target.is_some_and(|target| refuses_empty(target, root, known));
+        let target = berth_shared::schema::Schema::new(root).resolve(reference);
+        let refuses = target.is_some_and(|target| refuses_empty(target.json(), root, known));
         known.insert(reference, refuses);
     }
     let target_refuses = reference.is_some_and(|reference| known[reference]);

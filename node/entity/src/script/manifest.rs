@@ -8,6 +8,8 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
+use berth_types::schema::Schema;
+
 use super::evolution::{self, Inherited, Lineage};
 use super::{
     Change, Code, Deployment, Failure, Host, Modules, Place, RUNTIME, Terms, changes, interned, libraries, older_nodes,
@@ -320,7 +322,7 @@ impl Manifest {
 
 /// True if nodes of release 0.3.0 would refuse a field in the kind's indexes, rules or shown fields.
 fn needs_common_reader(registry: &Registry, name: &str, definition: &Definition) -> bool {
-    let state = berth_types::schema::Schema::new(&definition.state);
+    let state = Schema::new(&definition.state);
     let is_respelled = |field: &String| state.field(field).is_ok_and(|found| found.path.as_str() != field);
     definition.indexes.iter().flat_map(|index| index.on.iter().chain(&index.with)).any(is_respelled)
         || registry.get(name).and_then(|kind| kind.access()).is_some_and(|access| access.needs_common_reader())
@@ -347,10 +349,10 @@ impl Definition {
         for (owner, object) in
             self.commands.iter().map(|(name, body)| (name.as_str(), body)).chain([("state", &self.state)])
         {
-            let is_required =
-                |name: &str| object["required"].as_array().is_some_and(|all| all.iter().any(|it| it == name));
-            let fields = object["properties"].as_object().into_iter().flatten();
-            let unfilled = fields.filter(|(name, field)| field.get("default").is_some() && !is_required(name));
+            let object = &*Schema::new(object).inlined();
+            let fields = Schema::new(object).properties().map(|(name, field)| (name, field.json()));
+            let unfilled =
+                fields.filter(|(name, field)| field.get("default").is_some() && !Schema::new(object).requires(name));
             let unfilled = unfilled.filter(|(_, field)| !libraries::is_marked(object) && !libraries::is_marked(field));
             found.extend(unfilled.map(|(name, _)| format!("{owner}.{name}")));
         }
