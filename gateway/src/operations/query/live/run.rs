@@ -51,7 +51,10 @@ impl<N: Nodes, R: Shareable> Run<'_, N, R> {
                     let admitted = (0..).zip(others).filter(|(place, _)| !refused.contains(place));
                     return Ok((answer, admitted.map(|(_, (seat, _))| *seat).chain([*seat]).collect()));
                 }
-                Err(problem) if problem.code() == ProblemCode::Shared(Code::NeedsUpdate) => break,
+                // The next member would get the same.
+                Err(problem) if matches!(problem.code(), ProblemCode::Shared(Code::NeedsUpdate | Code::TooBroad)) => {
+                    break;
+                }
                 Err(problem) if is_temporary(&problem) => return Err(problem),
                 Err(_) => {}
             }
