@@ -19,6 +19,16 @@ const note = (state, token, more = {}) => change({ notes: [...state.notes, token
 const without = (record, key) => Object.fromEntries(Object.entries(record).filter(([name]) => name !== key));
 const post = ({ id, run }, body) => run({ kind: "org.ledger", id: `${id.split("/")[0]}/1`, command: "post", body });
 
+const holdersOf = ({ query }, token) => query("org.order.item", "slot", { where: { slot: token } }).map((row) => row.id);
+
+/** Notes the token in the item that has it as its slot. An attempt before that posts to the ledger, and must be undone. */
+function noteInHolder(context, token) {
+  for (const id of holdersOf(context, token)) {
+    const attempt = (command) => context.tryRun({ kind: "org.order.item", id, command, body: { token } });
+    if (attempt("regret").rejected === "regretted") attempt("note");
+  }
+}
+
 /** Parks the present message until the test moves the clock. */
 function failBefore(time, now) {
   if (now < time) throw new Error("it is too early");
@@ -107,7 +117,10 @@ function due({ timers }) {
 define("org", { state: { members: texts }, initial: { members: [] }, access: rightsOf({ in: "members" }) });
 
 define("org.ledger", {
-  decide: { post: (ledger, { token, lockedBefore }, { now }) => (now < lockedBefore ? reject("locked") : note(ledger, token)) },
+  decide: {
+    post: (ledger, { token, lockedBefore }, { now }) => (now < lockedBefore ? reject("locked") : note(ledger, token)),
+    find: (_, { token }, context) => ({ reply: holdersOf(context, token) }),
+  },
 });
 
 if (release.has_orders) {
@@ -147,9 +160,14 @@ if (release.has_orders) {
       ...payer.decide,
       schedule: ({ timers }, { token, ...timer }) => change({ timers: { ...timers, [token]: timer } }),
       ring(order, { token }, context) {
-        const { lockedBefore } = order.timers[token];
+        const { lockedBefore, queries } = order.timers[token];
+        if (queries) noteInHolder(context, token);
         if (lockedBefore) post(context, { token, lockedBefore });
         return note(order, token, { timers: without(order.timers, token) });
+      },
+      search(order, { token }, context) {
+        noteInHolder(context, token);
+        return note(order, token);
       },
       claimed(order, { outcome }, { now }) {
         failBefore(order.grantAt, now);
@@ -167,8 +185,19 @@ if (release.has_orders) {
 
   define("org.order.item", {
     ...payer,
+    state: { ...payer.state, slot: t.string(), size: t.integer() },
+    initial: { ...payer.initial, slot: "", size: 0 },
+    // A rollback builds the index anew.
+    indexes: [{ name: "slot", on: ["@tenant", "slot"], ...extended({ with: ["size"] }) }],
     commands: { ...payer.commands, label: t.object({ address }) },
-    decide: { ...payer.decide, label: () => ({}) },
+    decide: {
+      ...payer.decide,
+      label: () => ({}),
+      regret(_, { token }, context) {
+        post(context, { token });
+        return reject("regretted");
+      },
+    },
     access: rightsOf(MEMBER),
   });
 }

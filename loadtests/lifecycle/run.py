@@ -9,7 +9,7 @@ the healing. Passes if these invariants come to hold:
   Value      Charges equal postings, and written fields survive, except for reported losses.
   Ownership  Each child and unique value has a living owner, and exactly the documented guards refuse a removal.
   Secrecy    Erased data appears nowhere, and users read only what the serving rules grant.
-  Copies     Streams, groups and mirrors equal the source, or were told of a loss. A mirror always balances.
+  Copies     Indexes, streams, groups and mirrors equal the source, or were told of a loss. A mirror always balances.
 """
 
 import argparse

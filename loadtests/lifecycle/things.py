@@ -10,19 +10,19 @@ from lifecycle.world import USERS, Entity
 
 
 class PostponedMessage(Thing):
-    row, held_as = "parked and postponed messages to it", "postponed"
+    row, held_as, command = "parked and postponed messages to it", "postponed", "note"
 
     def can_be_armed(self) -> bool:
         return self.family.lives[self.owner] == "exists"
 
     def message(self) -> dict[str, Any]:
-        return self.target.message("note", {"token": self.token}, at=self.world.due_millis())
+        return self.target.message(self.command, {"token": self.token}, at=self.world.due_millis())
 
     def arm(self) -> None:
         self.world.command(*self.clerk, "send", {"messages": [self.message() | {"answer": "answered", "unchecked": True}]})
 
     def is_pending(self) -> bool:
-        return self.agenda_has(self.clerk, self.held_as, "note")
+        return self.agenda_has(self.clerk, self.held_as, self.command)
 
     def faults(self, snapshot: Snapshot) -> Iterator[str]:
         yield from super().faults(snapshot)
@@ -110,6 +110,54 @@ class Child(Thing):
         yield from super().faults(snapshot)
         if not self.has_lost("history") and self.token not in snapshot.text:
             yield "Value: its history is gone"
+
+
+class Slot(Thing):
+    """An indexed value of an item. After each event, a decision's query finds it exactly if the item is left."""
+
+    row = "children"
+
+    def arm(self) -> None:
+        self.target = self.item
+        self.world.command(*self.item, "set", {"slot": self.token, "notes": [self.token]})
+
+    def holders(self) -> list[str]:
+        return self.world.command(*self.family.ledger, "find", {"token": self.token})["reply"]
+
+    def is_pending(self) -> bool:
+        return self.holders() == [self.item.id]
+
+    def probe(self) -> None:
+        if self.world.release.has_orders and self.family.lives[self.family.org] == "exists":
+            found = self.holders()
+            assert found == ([] if self.is_cancelled else [self.item.id]), f"Copies: a decision's query finds {found}"
+
+
+class Querying(Thing):
+    """Work that finds an item with `query`. It tries a command of the item that is rejected halfway, and then one that is accepted."""
+
+    def can_be_armed(self) -> bool:
+        return self.family.takes_commands
+
+    def arm(self) -> None:
+        self.world.command(*self.item, "set", {"slot": self.token})
+        super().arm()
+
+    def faults(self, snapshot: Snapshot) -> Iterator[str]:
+        yield from super().faults(snapshot)
+        if (effects := snapshot.effects(self.item, self.token)) != self.expected_effects():
+            yield f"Work: it has reached its item {effects} times, and not {self.expected_effects()}"
+        if snapshot.effects(self.family.ledger, self.token):
+            yield "Value: a rejected attempt has left a posting"
+
+
+class QueryingMessage(Querying, PostponedMessage):
+    command = "search"
+
+
+class QueryingTimer(Querying, Timer):
+    def options(self) -> dict[str, Any]:
+        return {"queries": True}
 
 
 class Content(Thing):
@@ -292,5 +340,6 @@ class ParkedResult(CallOfChild):
 
 # Things that never prevent a removal, those that may, and those that users read.
 YIELDING: list[type[Thing]] = [PostponedMessage, ParkedMessage, SentMessage, Timer, DistantTimer, RejectedTimer, Claim, Child, NewerFields]
+YIELDING += [Slot, QueryingMessage, QueryingTimer]
 OBJECTING: list[type[Thing]] = [Call, RefusedRepetition, GuardedCall, CallOfChild, ParkedResult, Funds]
 READ: list[type[Thing]] = [Content, Stream]
