@@ -102,6 +102,51 @@ async fn scripts_and_rust_kinds_race_for_credits_without_a_gap() {
     cluster.until("the feed has one erasure for each ticket, and nothing else", erasures).await;
 }
 
+/// A script kind below `team`, whose seats must have different numbers. `more` may add members.
+fn seats(more: &str) -> String {
+    format!(
+        r#"import {{ kind, reject, t }} from "berth";
+        const number = t.object({{ n: t.integer() }});
+        const set = (data) => ({{ events: [{{ type: "set", data }}] }});
+        const isTaken = (n, query) => query("team.seat", "number", {{ where: {{ n }}, limit: 1 }}).length > 0;
+        kind({{ name: "team.seat", state: number, initial: {{ n: 0 }}, commands: {{ take: number, set: number }},
+            events: {{ set: number }}, evolve: {{ set: (_, data) => data }},
+            indexes: [{{ name: "number", on: ["@tenant", "n"] }}],
+            decide: {{ set: (_, body) => set(body), take: (_, body, {{ query }}) => (isTaken(body.n, query) ? reject("taken") : set(body)) }},
+            {more} }});"#
+    )
+}
+
+#[tokio::test(start_paused = true)]
+async fn queries_of_scripts_see_only_migrated_entities() {
+    // Otherwise a trial would refuse the migration that fails.
+    let cluster = start(|config| config.scripts.development = true).await;
+    deploy(&cluster, seats("")).await;
+    let take = async |id: &str, n: u32| post(&cluster, &format!("team.seat/{id}/take"), json!({ "n": n })).await;
+    for team in ["team/t", "team/u"] {
+        act(&cluster, team, json!([])).await;
+    }
+    let racers = join_all((0..64).map(async |racer| take(&format!("t/racer-{racer}"), 1).await)).await;
+    let losers = racers.iter().filter(|answer| answer.json()["reason"] == "taken").count();
+    assert_eq!((racers.iter().filter(|answer| answer.status == 200).count(), losers), (1, 63));
+    for n in 2..200 {
+        assert_eq!(take(&format!("t/{n}"), n).await.status, 200);
+    }
+    assert_eq!(take("u/a", 777).await.status, 200);
+
+    let migrate = "stateVersion: 1, migrate({ n }) { if (n === 777) throw new Error('no'); return { n: n + 1000 }; }";
+    deploy(&cluster, seats(migrate)).await;
+    // The gateway repeats the command until the family is migrated.
+    assert_eq!(take("t/new", 1099).await.json()["reason"], "taken");
+    assert_eq!(take("t/new", 99).await.status, 200);
+    let refused = take("u/b", 1777).await;
+    assert!(refused.status == 503 && refused.text().contains("cannot be migrated"), "{}", refused.text());
+    assert_eq!(post(&cluster, "team.seat/u/c/set", json!({ "n": 5 })).await.status, 200);
+
+    deploy(&cluster, seats("stateVersion: 1, migrate: ({ n }) => ({ n: n + 1000 })")).await;
+    assert_eq!(take("u/b", 1777).await.json()["reason"], "taken");
+}
+
 async fn restored(archive: &Path, time: Timestamp) -> TestCluster {
     let configure = |config: &mut Config| {
         config.archive.restore_from = Some(archive.display().to_string());

@@ -301,6 +301,11 @@ impl simulation::World for Planted {
     }
 }
 
+fn passes_with(bug: Bug, test: fn()) -> bool {
+    let _entered = simulation::enter(Rc::new(Planted(bug)));
+    std::panic::catch_unwind(test).is_ok()
+}
+
 #[test]
 #[cfg_attr(not(debug_assertions), ignore = "only debug builds have planted bugs")]
 fn each_test_of_a_guard_fails_without_it() {
@@ -313,12 +318,8 @@ fn each_test_of_a_guard_fails_without_it() {
         (Bug::QueryAfterUnknownBatch, a_query_waits_until_an_unknown_batch_is_settled),
         (Bug::QueryIncompleteIndex, a_waiting_family_gets_its_rows_before_all_others),
     ];
-    let passes = |bug, test: fn()| {
-        let _entered = simulation::enter(Rc::new(Planted(bug)));
-        std::panic::catch_unwind(test).is_ok()
-    };
     for (place, (bug, test)) in tests.into_iter().enumerate() {
-        assert!(passes(Bug::RingAtOnce, test), "test {place} fails with a bug that cannot affect it");
-        assert!(!passes(bug, test), "test {place} misses {bug:?}");
+        assert!(passes_with(Bug::RingAtOnce, test), "test {place} fails with a bug that cannot affect it");
+        assert!(!passes_with(bug, test), "test {place} misses {bug:?}");
     }
 }

@@ -93,6 +93,9 @@ impl Shard {
         // The replica may not have given up its superseded indexes yet, and their rows must stay whole until then.
         let maintained = derived.kinds.get(family.kind).and_then(|status| status.indexes.as_ref());
         let declared = maintained.map_or(declared, |indexes| &indexes.declared);
+        // Superseded indexes are maintained a little longer than they are defined.
+        let maintained = derived.kinds.get(family.kind).and_then(|status| status.indexes.as_ref());
+        let declared = maintained.map_or(declared, |indexes| &indexes.declared);
         let named = declared.iter().filter(|index| index.name.is_some() && !index.is_superseded);
         let hashes: Vec<u64> = named.map(|index| index.hash).collect();
         let is_unmaintained = |hash: &u64| derived.index_status(family.kind, *hash).is_none();

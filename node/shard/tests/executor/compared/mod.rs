@@ -123,7 +123,31 @@ async fn queries_and_tried_runs_agree_with_the_executor() {
         plan.without(&format!("{kind}/fill")).unwrap();
         plan.without(&format!("{kind}/tag")).unwrap();
     }
-    compare(plan, None, 12).await;
+    plan.read_seed().unwrap();
+    let list_after = |first: Value| Step::Command {
+        to: EntityKey::new("ward", "a").unwrap(),
+        caller: Caller::trusted(""),
+        name: "act".to_owned(),
+        body: json!({ "first": first, "more": [{ "list": { "descending": false } }] }),
+        copies: Vec::new(),
+    };
+    let book = |stay: &str, slot: &str| json!({ "run": [stay, [{ "book": slot }]] });
+    let share = |stay: &str| json!({ "run": [stay, [{ "set": "c" }]] });
+    // Generated steps alone would leave most queries with nothing to find.
+    let beginning = [
+        json!({ "run": ["first-room", [book("first-stay", "a"), book("second-stay", "b")]] }),
+        json!({ "try-run": ["first-room", [book("first-stay", "c"), book("second-stay", "c")]] }),
+        json!({ "run": ["second-room", [book("other-stay", "c")]] }),
+        json!({ "run": ["first-room", [share("first-stay"), share("second-stay")]] }),
+        json!({ "run": ["second-room", [{ "end": "delete" }]] }),
+    ];
+    let beginning = beginning.map(list_after);
+    for sequence in 0..12 {
+        let (beginning, mut steps) = (&beginning[..3 + sequence % 3], Vec::new());
+        let compared = compare_sequence(&plan, None, (sequence, beginning), &mut steps).await;
+        compared.unwrap_or_else(|difference| panic!("{difference}\nin sequence {sequence}: {steps:#?}"));
+        assert_eq!(steps[..beginning.len()], *beginning);
+    }
 }
 
 #[tokio::test(start_paused = true)]
