@@ -15,6 +15,7 @@ use serde_json::{Value as Json, json};
 
 use super::row::{self, Parts, Row};
 use super::{Clause, Collation, Condition, Definition, FieldError, Filter, Operator, TypedField, Value, time};
+use crate::decimal;
 use crate::ids::Version;
 
 /// In a position, the member with the encoding of a text that the index has cut.
@@ -164,15 +165,23 @@ impl Layout {
             Json::Array(_) => None,
             plain => Some(Value::from_json(plain)),
         };
+        let all: Vec<Json> = serde_json::from_str(position).unwrap_or_default();
+        let parts = all.split_last().filter(|(_, values)| values.len() == self.stored.on.len());
         let key = || {
-            let all: Vec<Json> = serde_json::from_str(position).ok()?;
-            let (id, values) = all.split_last().filter(|(_, values)| values.len() == self.stored.on.len())?;
+            let (id, values) = parts?;
             let values = values.iter().map(value).collect::<Option<Vec<_>>>()?;
             let values: Vec<_> = values.iter().map(Value::as_bytes).collect();
             Some(self.collate_key(&Row::new(&values, &[], id.as_str()?, 0).key))
         };
-        key()
-            .ok_or_else(|| "after must be the position of a row that a query of the same index has returned".to_owned())
+        let key = key().ok_or("after must be the position of a row that a query of the same index has returned")?;
+        // Such a value would sort before or after all rows, so the query would repeat or skip them.
+        match self.fields.iter().zip(parts.iter().flat_map(|it| it.1)).find(|(field, json)| !may_hold(field, json)) {
+            Some((field, _)) => Err(format!(
+                "after is a position from before the field {:?} got another type or scale; begin again without it",
+                field.name()
+            )),
+            None => Ok(key),
+        }
     }
 
     /// Translates a key with the values as states have them, such as one of the [superseded](Self::superseded) layout.
@@ -212,6 +221,19 @@ impl Layout {
     }
 }
 
+/// False if this value of a position cannot be one of the field.
+fn may_hold(field: &TypedField, json: &Json) -> bool {
+    match (json, field.collation()) {
+        (Json::Null, _) => true,
+        (Json::Bool(_), _) => field.types.boolean,
+        (Json::Number(_), _) => field.types.number,
+        (Json::String(text), Some(Collation::Decimal { scale })) => {
+            matches!(decimal::parse(text, scale), Ok(_) | Err(decimal::Error::Syntax(_)))
+        }
+        _ => field.types.text,
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -220,6 +242,7 @@ mod tests {
         let time = json!({ "type": "string", "format": "date-time" });
         let schema = json!({ "type": "object", "properties": {
             "room": { "type": "string" },
+            "cents": { "type": "integer" },
             "start": time,
             "end": time,
             "breaks": { "type": "array", "items": time },
@@ -330,6 +353,19 @@ mod tests {
         }
         for other in ["", "[]", r#"["a","b","c"]"#, r#"["a",1]"#, r#"[{"cut":[1]},"a"]"#] {
             assert!(timed.key_at(other).unwrap_err().contains("the same index"), "{other}");
+        }
+    }
+
+    #[test]
+    fn a_position_ends_with_the_type_of_its_field() {
+        let (price, cents) = (layout(&["price"], &[]), layout(&["cents"], &[]));
+        let (of_price, of_cents) = (r#"["12.55","a/b"]"#, r#"[1255,"a/b"]"#);
+        assert!(price.key_at(of_price).is_ok() && cents.key_at(of_cents).is_ok());
+        assert!(price.key_at(r#"[null,"a/b"]"#).is_ok());
+        for (converted, position) in [(layout_with(1, &["price"], &[]), of_price), (cents, of_price), (price, of_cents)]
+        {
+            let error = converted.key_at(position).unwrap_err();
+            assert!(error.contains("another type or scale") && !error.contains("55"), "{error}");
         }
     }
 
