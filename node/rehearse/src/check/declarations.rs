@@ -1,5 +1,7 @@
 //! Compares what two releases declare about a kind. It needs no data.
 
+use berth_shared::protocol::query::{Definition, Layout, TypedField};
+
 use super::{Plan, exposure};
 use crate::Arguments;
 use crate::findings::{Check, Finding, Findings, Level};
@@ -67,7 +69,11 @@ fn notes(before: &Outline, after: &Outline, is_script: bool) -> Vec<String> {
     {
         notes.push(format!("the field {field:?} is no longer unique"));
     }
-    let is_rebuilt = |index: &&_| before.state_version != after.state_version || !before.indexes.contains(index);
+    let is_rebuilt = |index: &&Definition| {
+        before.state_version != after.state_version
+            || !before.indexes.contains(index)
+            || stored_fields(before, index) != stored_fields(after, index)
+    };
     for index in after.indexes.iter().filter(is_rebuilt) {
         notes.push(format!("the index {index} is built in the background, and cannot be queried until then"));
     }
@@ -80,6 +86,12 @@ fn notes(before: &Outline, after: &Outline, is_script: bool) -> Vec<String> {
     notes
 }
 
+/// They change when a text becomes a time, which needs no new state version.
+fn stored_fields(outline: &Outline, index: &Definition) -> Option<Definition> {
+    let layout = Layout::new(index, &|field| TypedField::new(&outline.description["state"], field));
+    layout.ok().map(|layout| layout.stored().clone())
+}
+
 fn shorter_retention(before: &Outline, after: &Outline) -> Option<String> {
     let is_shorter = |old: Option<u64>, new: &u64| old.is_none_or(|old| *new < old);
     let by_age = after.keeps_seconds.filter(|new| is_shorter(before.keeps_seconds, new)).map(|seconds| match seconds {
@@ -89,4 +101,27 @@ fn shorter_retention(before: &Outline, after: &Outline) -> Option<String> {
     let by_number = after.keeps_events.filter(|new| is_shorter(before.keeps_events, new));
     let removed = by_age.or(by_number.map(|events| format!("all but the last {events} events")))?;
     Some(format!("the new retention removes {removed}, for good"))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    #[test]
+    fn a_text_that_becomes_a_time_rebuilds_its_index() {
+        let index = Definition::new(&["@tenant", "start"], &[]);
+        let outline = |start: Value| Outline {
+            description: json!({ "state": { "type": "object", "properties": { "start": start } } }),
+            indexes: vec![index.clone()],
+            named_indexes: [("start".to_owned(), index.clone())].into(),
+            ..Outline::default()
+        };
+        let text = outline(json!({ "type": "string" }));
+        let time = outline(json!({ "type": "string", "format": "date-time" }));
+        assert_eq!(notes(&time, &time, true), [""; 0]);
+        let notes = notes(&text, &time, true).join("\n");
+        assert!(notes.contains("built in the background") && notes.contains("wait until it is built"), "{notes}");
+    }
 }
