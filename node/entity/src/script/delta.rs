@@ -11,6 +11,7 @@
 //! | any | a zstd frame of the new state, with size and checksum. Its reference prefix ends with the event's JSON. Layout 2 has a [splice](super::splice) instead. |
 //! | 1 | zero. No JSON ends like this, so the events of other kinds need no search. |
 
+use std::cell::Cell;
 use std::ops::Range;
 
 use bytes::Bytes;
@@ -25,6 +26,15 @@ const LAYOUT_OF_SPLICE: u8 = 2;
 const COMPRESSION_LEVEL: i32 = 3;
 /// The bytes around the frame.
 const FRAMING_BYTES: usize = 8;
+/// A kept context can take a reference only as a dictionary. Above this size, preparing that costs more than a new context.
+const DICTIONARY_BYTES_MAX: usize = 4096;
+
+thread_local! {
+    // A new context asks the processor for its features. In a virtual machine, that takes several times as long as a small frame.
+    // A context that has failed is not put back.
+    static COMPRESSOR: Cell<Option<CCtx<'static>>> = const { Cell::new(None) };
+    static DECOMPRESSOR: Cell<Option<DCtx<'static>>> = const { Cell::new(None) };
+}
 
 /// Reasons why a delta cannot be written or applied.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -119,11 +129,22 @@ pub(super) fn apply_all<'d>(
 
 /// A zstd frame of `content`, with size and checksum, that needs `reference` to be read.
 pub(super) fn compress(reference: &[u8], content: &[u8]) -> Result<Vec<u8>, Error> {
+    if reference.len().max(content.len()) > DICTIONARY_BYTES_MAX || looks_trained(reference) {
+        let mut context = CCtx::create();
+        context.ref_prefix(reference).map_err(damaged)?;
+        return compress_with(&mut context, content);
+    }
+    let mut context = COMPRESSOR.take().unwrap_or_else(CCtx::create);
+    context.load_dictionary(reference).map_err(damaged)?;
+    let frame = compress_with(&mut context, content)?;
+    COMPRESSOR.set(Some(context));
+    Ok(frame)
+}
+
+fn compress_with(context: &mut CCtx<'_>, content: &[u8]) -> Result<Vec<u8>, Error> {
     let mut frame = Vec::with_capacity(zstd_safe::compress_bound(content.len()));
-    let mut context = CCtx::create();
     context.set_parameter(CParameter::CompressionLevel(COMPRESSION_LEVEL)).map_err(damaged)?;
     context.set_parameter(CParameter::ChecksumFlag(true)).map_err(damaged)?;
-    context.ref_prefix(reference).map_err(damaged)?;
     context.compress2(&mut frame, content).map_err(damaged)?;
     Ok(frame)
 }
@@ -132,10 +153,21 @@ pub(super) fn decompress(reference: &[u8], frame: &[u8], bytes_max: usize) -> Re
     let size = zstd_safe::get_frame_content_size(frame).ok().flatten();
     let size = size.filter(|size| *size <= bytes_max as u64).ok_or(Error::Damaged("it has no valid size"))?;
     let mut content = Vec::with_capacity(size as usize);
-    let mut context = DCtx::create();
-    context.ref_prefix(reference).map_err(damaged)?;
-    context.decompress(&mut content, frame).map_err(damaged)?;
+    if looks_trained(reference) {
+        let mut context = DCtx::create();
+        context.ref_prefix(reference).map_err(damaged)?;
+        context.decompress(&mut content, frame).map_err(damaged)?;
+    } else {
+        let mut context = DECOMPRESSOR.take().unwrap_or_else(DCtx::create);
+        context.decompress_using_dict(&mut content, frame, reference).map_err(damaged)?;
+        DECOMPRESSOR.set(Some(context));
+    }
     Ok(content)
+}
+
+/// True if zstd would parse these bytes as a trained dictionary. It uses any other dictionary like a prefix.
+fn looks_trained(reference: &[u8]) -> bool {
+    reference.starts_with(&zstd_safe::MAGIC_DICTIONARY.to_le_bytes())
 }
 
 fn damaged(code: zstd_safe::ErrorCode) -> Error {

@@ -36,6 +36,24 @@ fn a_delta_fits_only_its_own_state() {
 }
 
 #[test]
+fn a_frame_depends_on_no_earlier_one_and_is_read_with_a_prefix() {
+    let like_a_dictionary = [&zstd::zstd_safe::MAGIC_DICTIONARY.to_le_bytes(), BEFORE].concat();
+    let references = [BEFORE, b"", b"{}", &like_a_dictionary, &BEFORE.repeat(100), EVENT];
+    let frames = references.map(|reference| delta::compress(reference, AFTER).unwrap());
+    for (reference, frame) in references.into_iter().zip(frames).rev() {
+        assert_eq!(delta::compress(reference, AFTER).unwrap(), frame);
+        assert!(delta::decompress(reference, &frame[..frame.len() - 1], AFTER.len()).is_err());
+        assert_eq!(delta::decompress(reference, &frame, AFTER.len()).unwrap(), AFTER);
+
+        // As release 0.3.0 reads it.
+        let (mut context, mut content) = (zstd::zstd_safe::DCtx::create(), Vec::with_capacity(AFTER.len()));
+        context.ref_prefix(reference).unwrap();
+        context.decompress(&mut content, &frame).unwrap();
+        assert_eq!(content, AFTER);
+    }
+}
+
+#[test]
 fn a_small_change_of_a_large_state_is_small() {
     let line = |number: u64| format!("{:032x}", crate::ambient::random_value(1, number));
     for count in [300, 3_000, 29_000] {
