@@ -25,6 +25,8 @@ use crate::executor::queried::{Overlay, Place};
 
 /// A batch for the engine is closed once its states and bodies exceed this.
 const BATCH_BYTES_MAX: usize = 128 * 1024;
+/// No further command of a job starts after this time by the clock, however little [work](Job::work) it has done.
+const JOB_TIME_MAX: Duration = Duration::from_millis(50);
 /// A command with relatives is logged if its decision takes this long by the clock.
 const SLOW_GROUP: Duration = Duration::from_secs(1);
 
@@ -37,6 +39,11 @@ pub(super) struct Job {
     pace: Pace,
     /// Set once a decision has called `run` or `read`. That ends a batch, so the commands after it go to the engine one by one.
     has_paused: bool,
+    /// The processor time of the scripts so far. Commands in Rust and those that query count with their time by the clock.
+    ///
+    /// The results of a job share a log entry. If the clock counted for all, then a busy node would write an entry for nearly every
+    /// command, and so become even busier.
+    work: Duration,
     /// The time of all decisions.
     time_micros: u64,
     clock: Arc<dyn Clock>,
@@ -91,7 +98,17 @@ impl Job {
     ) -> Self {
         let results = Vec::with_capacity(commands.len());
         let (commands, changed) = (commands.into(), HashMap::new());
-        Self { commands, changed, relatives, pace, has_paused: false, time_micros, clock, results }
+        Self {
+            commands,
+            changed,
+            relatives,
+            pace,
+            has_paused: false,
+            work: Duration::ZERO,
+            time_micros,
+            clock,
+            results,
+        }
     }
 
     /// Blocks. Returns the results of the first commands, at least one.
@@ -109,7 +126,7 @@ impl Job {
             for ((request, ran), version) in requests.into_iter().zip(outputs).zip(versions) {
                 self.prepare_next(Some((request, ran, version)));
             }
-            if is_cut_short || self.clock.now().since(began) >= BATCH_TIME_MAX {
+            if is_cut_short || self.work >= BATCH_TIME_MAX || self.clock.now().since(began) >= JOB_TIME_MAX {
                 break;
             }
         }
@@ -176,6 +193,8 @@ impl Job {
         let (mut prepared, spent) =
             Host::measure(self.pace, || prepare(&mut view, &mut command, decided, kin, self.time_micros));
         let took = self.clock.now().since(began);
+        let has_queried = prepared.own.as_ref().is_some_and(|own| own.has_queried);
+        self.work += earlier + if command.kind.script().is_some() && !has_queried { spent } else { took };
         if took >= SLOW_GROUP && !prepared.seen.is_empty() {
             let (kind, relatives) = (command.key.kind(), prepared.seen.len());
             tracing::warn!(kind, relatives, ?took, "a command with relatives was slow, and may miss its deadline");
