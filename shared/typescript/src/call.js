@@ -27,6 +27,7 @@ import { HELD } from "./socket.js";
  * @property {Record<string, string>} [headers]
  * @property {string} [body]
  * @property {string} [idempotencyKey] Only calls that change something have one.
+ * @property {() => boolean} [replaceKey] Gives the call another key, or returns false. Used once, if a 403 is stored under its key.
  * @property {string} [entity] The entity that the call changes.
  * @property {string} [family] The family that it changes, also by a creation.
  * @property {string} [consistency]

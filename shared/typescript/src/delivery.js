@@ -6,7 +6,7 @@ import { CLAIM, Claim } from "./claim.js";
 import { NotSentError, RefusedError, UnavailableError, UnknownOutcomeError, UserChangedError, boolean, positive } from "./errors.js";
 import { Thrown } from "./http.js";
 import { OF_HOOK } from "./outbox.js";
-import { Failure } from "./retry.js";
+import { Failure, isForbiddenForGood } from "./retry.js";
 import { HELD } from "./socket.js";
 import { Replaced } from "./turn.js";
 
@@ -111,6 +111,7 @@ export class Delivery {
       this.#tenure = begun.catch(() => {}).then(() => this.#claim.tenure);
       if (call.idempotencyKey !== undefined) release = outbox.admit(call, this.#isOfHook);
       const turn = (this.#turn = call.family && this.#isOrdered ? outbox.enter(call, this.#isRepetition) : undefined);
+      if (turn) turn.isTentative = call.replaceKey !== undefined;
       if (turn) onAbort(signal, () => signal.reason === DONE || turn.abandon());
       if (turn) void begun.then((grant) => grant.standsIn && outbox.setApart(turn), () => {});
       call.progress?.({ isRepetition: this.#isRepetition });
@@ -174,6 +175,9 @@ export class Delivery {
       if (outcome !== HELD && !(outcome instanceof Failure)) return { ...outcome, hasSkippedWait: sent !== call };
       if (outcome === HELD) {
         if (performance.now() >= this.#deadline) throw turn?.refusal ?? new UnavailableError("no gateway took the request in time");
+      } else if (this.#replacesKey(outcome)) {
+        sent = call;
+        turn?.return();
       } else if (turn && this.#waits && sent === call && outcome.refusesWait && performance.now() < this.#deadline) {
         // Later commands must not wait until other waits have ended.
         [sent, this.#retry.isUnknown] = [withoutWait(call), this.#retry.isUnknown || outcome.leavesUnknown];
@@ -184,6 +188,20 @@ export class Delivery {
         if (!turn || turn.hasLeft) await sleep(pause, signal);
       }
     }
+  }
+
+  /**
+   * Returns true if the command has taken another key, with which it keeps its place. The user may have got the right since a 403
+   * was stored, but the old key would be refused until it expires.
+   * @param {Failure} failure
+   */
+  #replacesKey(failure) {
+    const call = this.#call;
+    if (!call.replaceKey || !isForbiddenForGood(failure.toError()) || performance.now() >= this.#deadline || !call.replaceKey()) return false;
+    [call.replaceKey, this.#retry.isUnknown, this.#doubtedAt] = [undefined, false, undefined];
+    this.#isRepetition = this.#traffic.doubtful.has(call.idempotencyKey);
+    if (this.#turn) this.#turn.isTentative = false;
+    return true;
   }
 
   get #hasTurn() {
@@ -294,7 +312,6 @@ export class Delivery {
    */
   async #probe(turn) {
     const [call, { signal }] = [this.#call, this.#scope];
-    const plain = { ...withoutWait(call), settle: undefined };
     const limits = { signal, attemptMs: this.#attemptMs, remainingMs: Infinity, credential: () => this.#renew() };
     const conditions = JSON.stringify([call.path[1], call.query]);
     for (let pause = 0; !signal.aborted; ) {
@@ -307,7 +324,7 @@ export class Delivery {
       if (!turn.isBlocking || signal.aborted) continue;
       // This may be the copy that is applied, whatever the first one is answered.
       this.#retry.isUnknown = true;
-      const outcome = await this.#transport.attempt(plain, limits).catch(() => HELD);
+      const outcome = await this.#transport.attempt({ ...withoutWait(call), settle: undefined }, limits).catch(() => HELD);
       if (outcome instanceof Failure ? outcome.problem?.code === "rejected" : outcome !== HELD) {
         this.#traffic.probed = conditions;
         return turn.leave();

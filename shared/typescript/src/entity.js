@@ -6,7 +6,7 @@ import { CLAIM, Claim } from "./claim.js";
 import { RefusedError, UnknownOutcomeError, UserChangedError, boolean, checkName, checkOptions } from "./errors.js";
 import { randomHex, stringifyJson } from "./json.js";
 import { Expected } from "./optimistic.js";
-import { familyOf } from "./outbox.js";
+import { NEXT_KEY, familyOf } from "./outbox.js";
 import { conditions, timeText } from "./query.js";
 import { CREDENTIALS } from "./session.js";
 import { FOLLOW_OPTIONS } from "./status.js";
@@ -19,7 +19,8 @@ import { eventsOf, historyOf, tagOf, versionOf } from "./version.js";
 /** @typedef {import("./watch.js").Watches} Watches */
 /** @typedef {import("./index.js").EntityMethods} EntityMethods */
 /** @typedef {import("./index.js").WriteOptions} WriteOptions */
-/** @typedef {import("./index.js").CommandOptions & { [PROGRESS]?: import("./call.js").Progress }} CommandOptions */
+/** @typedef {{ [PROGRESS]?: import("./call.js").Progress, [NEXT_KEY]?: () => string | undefined }} HookOptions */
+/** @typedef {import("./index.js").CommandOptions & HookOptions} CommandOptions */
 /** @typedef {import("./index.js").Result} Result */
 /** @typedef {import("./index.js").Version} Version */
 
@@ -51,6 +52,7 @@ export function entityOf(transport, watches, kind, id) {
     },
     async delete(given = {}) {
       const options = claimed(given);
+      transport.outbox.refuseTemporary(id);
       const { settling, ...written } = await remove(transport, { path, ...place }, options);
       await watches.awaitFrame({ kind, id, ...written }, settling, options.signal);
       if (!options[CLAIM].hasLapsed) watches.show({ kind, id, ...versionOf(written), exists: false });
@@ -110,7 +112,8 @@ function replaceable(command, { latest: tag, [CLAIM]: claim, signal }, run) {
  */
 async function write(transport, watches, { kind, id, prefix = "", command, body }, target, options) {
   const { outbox } = transport;
-  const shown = { kind, id: id ?? `${prefix}${randomHex()}`, isCreation: id === undefined, command, body: body ?? {} };
+  outbox.refuseTemporary(id ?? prefix);
+  const shown = { kind, id: id ?? outbox.temporaryId(prefix), isCreation: id === undefined, command, body: body ?? {} };
   const expected = new Expected(shown, options[CLAIM]);
   /** @type {import("./call.js").Progress} */
   const progress = (news) => {
@@ -199,15 +202,24 @@ async function showWrite(transport, watches, { kind, id, state, ...written }, op
  * @returns {Promise<{ result: Result, settling?: Promise<void> }>}
  */
 async function send(transport, target, body, options) {
-  const { idempotencyKey, headers } = writing(options);
   const request = { query: [...(target.query ?? []), ...conditions(options.until, "until")], body: stringifyJson(body ?? {}) };
+  /** @type {Call & { idempotencyKey: string }} */
+  const call = { method: "POST", ...target, ...request, ...writing(options), member: "version" };
+  const replaceKey = () => {
+    const idempotencyKey = options[NEXT_KEY]?.();
+    if (idempotencyKey !== undefined) Object.assign(call, writing({ ...options, idempotencyKey }));
+    return idempotencyKey !== undefined;
+  };
+  if (options[NEXT_KEY]) call.replaceKey = replaceKey;
   let answer;
   try {
-    answer = await transport.call({ method: "POST", ...target, ...request, headers, idempotencyKey, member: "version" }, options);
+    answer = await transport.call(call, options);
   } catch (error) {
     if (!(error instanceof RefusedError && error.code === "rejected")) throw error;
-    return { result: { ok: false, rejected: error.problem.reason ?? "rejected", detail: error.problem.detail, idempotencyKey } };
+    const { reason, detail } = error.problem;
+    return { result: { ok: false, rejected: reason ?? "rejected", detail, idempotencyKey: call.idempotencyKey } };
   }
+  const { idempotencyKey } = call;
   const { id, version, reply, state } = answer.body;
   const extra = { ...(target.entity ? {} : { id }), ...pendingOf(answer), ...historyOf(answer.headers) };
   const path = () => (target.entity ? target.path.slice(0, -1) : entityPath(target.path[1], id));

@@ -354,7 +354,7 @@ export interface Pages<Kind extends KindShape = AnyKind> {
 /** A command or a creation of this client whose effect a list does not have yet. `command` tells the type of `body`. */
 export type WaitingCommand<Kind extends KindShape = AnyKind> = {
   kind: string;
-  /** Until a creation has its answer, this is its `prefix` with a random ending. */
+  /** Until a creation has its answer, this is its `prefix` with a random ending. A write to that id throws a `TypeError`. */
   id: string;
   isCreation: boolean;
 } & { [Name in keyof Kind["commands"] & string]: { command: Name; body: Kind["commands"][Name] } }[keyof Kind["commands"] & string];

@@ -2,6 +2,7 @@
 // tells optimistic lists of them. This module does no I/O: turn.js has the rules of a queue, and delivery.js sends.
 
 import { NotSentError } from "./errors.js";
+import { randomHex } from "./json.js";
 import { IN_BROWSER } from "./lifecycle.js";
 import { Line, Turn } from "./turn.js";
 
@@ -10,6 +11,8 @@ import { Line, Turn } from "./turn.js";
 
 /** The key under which the options of a command say that it is a hook's. Without a limit of its own, that waits through outages. */
 export const OF_HOOK = Symbol("of a hook");
+/** The key under which they may hold a function that returns the idempotency key to use if a 403 is stored under the present one. */
+export const NEXT_KEY = Symbol("next key");
 const COMMANDS_MAX = 1000;
 const BYTES_MAX = 8 * 1024 * 1024;
 /** The shortest time for which a cluster may keep idempotency keys. */
@@ -31,6 +34,8 @@ export class Outbox {
   #divided = new Map();
   /** @type {Map<(command: Expected) => void, string>} The optimistic lists, with their kinds. */
   #lists = new Map();
+  /** @type {string | undefined} The first half of the digits of all its temporary ids. */
+  #mark;
 
   /** @param {import("./index.js").Options["ordered"]} ordered */
   constructor(ordered = true) {
@@ -51,6 +56,25 @@ export class Outbox {
   /** Notes a watch or a hook. */
   notePage() {
     this.#servesPage = true;
+  }
+
+  /**
+   * Returns the id under which optimistic lists show a creation until it has its answer.
+   * @param {string} prefix
+   */
+  temporaryId(prefix) {
+    this.#mark ??= randomHex().slice(16);
+    return `${prefix}${this.#mark}${randomHex().slice(16)}`;
+  }
+
+  /**
+   * Throws if the target of a write is, or lies under, a temporary id. No entity will ever have that.
+   * @param {string} target An id, or the prefix of a creation.
+   */
+  refuseTemporary(target) {
+    if (this.#mark === undefined || !String(target).includes(this.#mark)) return;
+    const remedy = "use the id that its creation returns, which the row has once its version is above 0";
+    throw new TypeError(`"${target}" has the temporary id of an optimistic row; ${remedy}`);
   }
 
   /**

@@ -1,5 +1,6 @@
 // A live list that grows page by page. Each page is a live query with a fixed end, where the next one begins. So a change makes no
-// gap, and pushes no row out. A query without states first looks up where that end is.
+// gap, and pushes no row out. A query without states first looks up where that end is. The gateway does not tell whether rows
+// follow a fixed end, so one more query watches the first row beyond the list.
 
 import { onAbort } from "./abort.js";
 import { LISTS, defer } from "./batch.js";
@@ -25,7 +26,8 @@ import { WATCHES } from "./watch.js";
  */
 /**
  * @typedef {object} Change Parts that replace others once they all have a result. Until then, the old ones are shown.
- * @property {"end" | "more" | "middle" | "split"} purpose With "end" and "middle", its one part only looks for a cursor.
+ * @property {"end" | "more" | "extend" | "middle" | "split"} purpose With "end" and "middle", its one part only looks for a cursor.
+ * "more" adds a page, and "extend" moves the end of the last one.
  * @property {Part[]} old
  * @property {Part[]} parts
  */
@@ -66,6 +68,8 @@ class List {
   #parts = [];
   /** @type {Change | undefined} */
   #change;
+  /** @type {Part | undefined} The first row after the last page, while that has a fixed end. */
+  #beyond;
   /** The number of pages that the caller has asked for, and of those that it has got. */
   #wanted = 1;
   #loaded = 0;
@@ -113,7 +117,19 @@ class List {
   }
 
   get #hasMore() {
-    return Boolean(this.#parts.at(-1)?.result?.next);
+    return Boolean(this.#parts.at(-1)?.result?.next) && !this.#isEmptyBeyond;
+  }
+
+  get #isEmptyBeyond() {
+    const { range, result } = this.#beyond ?? {};
+    return result?.entities.length === 0 && !result.next && range?.cursor === this.#parts.at(-1)?.range.through;
+  }
+
+  /** The number of rows that it lacks for one page, although more match. Without room for splits, only an empty list lacks any. */
+  get #shortfall() {
+    const count = this.#parts.reduce((sum, { result }) => sum + (result?.entities.length ?? 0), 0);
+    const hasRoom = count === 0 || this.#parts.length < this.#loaded + SPLITS_MAX;
+    return this.#hasMore && !this.#hasOnePage && hasRoom ? Math.max(this.#size - count, 0) : 0;
   }
 
   /** @param {NonNullable<Options["optimistic"]>} apply */
@@ -131,6 +147,7 @@ class List {
     const tenure = this.#source.transport.credentials.last?.tenure;
     this.#cancel();
     this.#parts.splice(0).forEach((part) => part.stop());
+    this.#beyond = void this.#beyond?.stop();
     this.#former = tenure && this.#lengths.get(tenure);
     [this.#wanted, this.#loaded, this.#isLoading] = [this.#formerPages, 0, true];
     this.#plan();
@@ -157,7 +174,7 @@ class List {
     const part = { range, stop: () => {} };
     const receive = (/** @type {Result} */ result) => {
       [part.result, this.#hasWorked] = [result, true];
-      this.#hasNews ||= this.#parts.includes(part);
+      this.#hasNews ||= this.#parts.includes(part) || (part === this.#beyond && this.#isEmptyBeyond);
       defer(LISTS, this.#update);
     };
     /** @type {import("./status.js").Report} */
@@ -210,16 +227,20 @@ class List {
     if (this.#watcher.signal.aborted) return;
     if (this.#change?.parts.every(({ result }) => result)) this.#complete(this.#change);
     if (this.#change === undefined) this.#plan();
+    if (this.#change === undefined) this.#watchBeyond();
     // A part that has been replaced takes its outage with it.
     this.#report();
     this.#isLoading &&= this.#loaded < this.#wanted || (this.#former !== undefined && this.#change !== undefined);
     if (!this.#isLoading) this.#former = undefined;
     if (!this.#hasNews) return;
-    const confirmed = !this.#isLoading && this.#parts.every((part) => this.#isWhole(part)) ? this.#shown() : undefined;
+    // A list that has lost all its rows at once keeps showing them until the next ones are there.
+    const isReady = !this.#isLoading && this.#shortfall < this.#size && this.#parts.every((part) => this.#isWhole(part));
+    const confirmed = isReady ? this.#shown() : undefined;
     const tenure = this.#source.transport.credentials.last?.tenure;
     if (confirmed && tenure) this.#lengths.set(tenure, confirmed);
     if (confirmed) [this.#hasNews, this.#reloads] = [false, 0];
-    const mayGoBack = this.#change?.purpose === "split" && this.#change.old.some(({ entry }) => !entry?.isFramed);
+    const { purpose = "", old = [] } = this.#change ?? {};
+    const mayGoBack = ["split", "extend"].includes(purpose) && old.some(({ entry }) => !entry?.isFramed);
     const list = this.#optimistic ? this.#optimistic.add(confirmed, this.#parts.flatMap(({ entry }) => entry ?? []), mayGoBack) : confirmed;
     if (list) this.#watcher.emit(list);
   };
@@ -231,7 +252,7 @@ class List {
     }
     if (this.#loaded > 0 && !this.#hasMore) this.#wanted = this.#loaded;
     if (this.#former && !this.#hasOnePage && this.#wanted === this.#loaded && this.#fallsShort()) this.#wanted += 1;
-    if (this.#wanted === this.#loaded) return;
+    if (this.#wanted === this.#loaded) return this.#extend();
     const last = this.#parts.at(-1);
     if (!this.#hasOnePage && this.#former?.hasMore === false && this.#loaded + 1 === this.#wanted) {
       // A list that has reached the end of its query does so again.
@@ -244,6 +265,20 @@ class List {
       const detail = `a live list of more than ${LIMIT_MAX} rows needs a gateway of 0.3.0 or later`;
       this.#watcher.end(new RefusedError({ status: 400, code: "invalid-request", detail }));
     }
+  }
+
+  /** Moves the end of the last page if the list is short, or if no row follows. Adding a page each time would use up the queries. */
+  #extend() {
+    const [last, limit] = [this.#parts[this.#parts.length - 1], this.#shortfall];
+    if (this.#isEmptyBeyond) this.#begin("extend", [last], [this.#between(last.range.cursor, undefined)]);
+    else if (limit > 0) this.#begin("end", [last], [{ cursor: last.range.through, limit, states: false }]);
+  }
+
+  #watchBeyond() {
+    const cursor = this.#parts.at(-1)?.range.through;
+    if (cursor === this.#beyond?.range.cursor) return;
+    this.#beyond?.stop();
+    this.#beyond = cursor === undefined ? undefined : this.#open({ cursor, limit: 1, states: false });
   }
 
   /**
@@ -261,7 +296,7 @@ class List {
     if (purpose === "end" || purpose === "middle") {
       const [{ range, result, stop }] = parts;
       const found = result?.next ?? range.through;
-      if (purpose === "end") this.#begin("more", [], [this.#between(range.cursor, found)]);
+      if (purpose === "end") this.#begin(old.length > 0 ? "extend" : "more", old, [this.#between((old[0]?.range ?? range).cursor, found)]);
       // The page may have shrunk meanwhile. Its own result then follows.
       else if (found !== range.through) this.#begin("split", old, [this.#between(range.cursor, found), this.#between(found, range.through)]);
       return stop();
@@ -285,6 +320,8 @@ class List {
    * @param {Error} error
    */
   #fail(part, error) {
+    // The list can do without that query, which may be too broad although the pages are not.
+    if (part === this.#beyond) return;
     const hasCursor = part.range.cursor !== undefined || part.range.through !== undefined;
     const isOutdated = hasCursor && error instanceof RefusedError && error.code === "invalid-request";
     if (!isOutdated || (this.#reloads += 1) > RELOADS_MAX) return this.#watcher.end(error);

@@ -251,8 +251,9 @@ test("the next user cannot retry the previous one's run", async (context) => {
   await settle(() => void now().run({ by: 1 }));
   await answer(accepted(1, "of Ann"));
   user = "bob";
-  await settle(() => void now().retry());
-  assert.deepEqual([now().error?.name, sent.length], ["UserChangedError", 1]);
+  let outcome;
+  await settle(() => void now().retry().then((given) => (outcome = given)));
+  assert.deepEqual([outcome.error.name, now().error, sent.length], ["UserChangedError", undefined, 1]);
   await settle(() => void now().run({ by: 1 }));
   await answer(accepted(2, "of Bob"));
   assert.equal(now().outcome.state, "of Bob");

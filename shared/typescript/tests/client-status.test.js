@@ -220,7 +220,7 @@ test("a page that is replaced takes its outage with it", ofHttp, async (context)
     const stream = await until(`query ${query}`, () => streams.findLast(({ queries }) => queries.some(({ name }) => name === query)));
     await turn(stream.send({ query, ...message }));
   };
-  const page = (next) => ({ result: { entities: [], next } });
+  const page = (next) => ({ result: { entities: [{ id: next, version: 1 }], next } });
   for (const query of ["1", "2"]) await tell(query, page("c"));
   list.loadMore();
   for (const message of [{ stale: true }, page("d")]) await tell("3", message);

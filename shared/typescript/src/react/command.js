@@ -3,7 +3,7 @@
 import { CLAIM, Claim } from "../claim.js";
 import { BerthError, UserChangedError } from "../errors.js";
 import { randomHex, stringifyJson } from "../json.js";
-import { isForbiddenForGood } from "../retry.js";
+import { NEXT_KEY } from "../outbox.js";
 
 /** @typedef {import("../react.js").Outcome} Outcome */
 /** @typedef {import("../react.js").FailedRun} FailedRun */
@@ -198,22 +198,18 @@ export class CommandStore {
     this.#runs.running.add((this.#latest = run));
     this.#running.add(run);
     this.#show({ outcome: undefined });
-    /** @type {() => Promise<Outcome>} */
-    const send = () => this.#send(run.body, run.options, isRetry).catch((error) => ({ ok: false, error }));
-    let outcome = await send();
-    // The user may have got the right since, but this key would be refused until it expires.
-    if (isRetry && run.isKeyMade && !run.isOutdated && isForbiddenForGood(outcome.error)) {
-      run.options = { ...run.options, idempotencyKey: nextKey(run.options.idempotencyKey) };
-      outcome = await send();
-    }
+    const takeNextKey = () => (run.isOutdated ? undefined : (run.options.idempotencyKey = nextKey(run.options.idempotencyKey)));
+    const options = { ...run.options, ...(isRetry && run.isKeyMade && { [NEXT_KEY]: takeNextKey }) };
+    /** @type {Outcome} */
+    const outcome = await this.#send(run.body, options, isRetry).catch((error) => ({ ok: false, error }));
     this.#runs.running.delete(run);
     this.#running.delete(run);
-    // The next user may learn that the change has stopped a run, but nothing that a gateway has answered, and no body.
     const isStopped = [outcome.error, outcome.error?.cause].some((error) => error instanceof UserChangedError);
-    const isOwn = !isStopped && !run.options[CLAIM].hasLapsed;
+    const { hasLapsed } = run.options[CLAIM];
     const isDropped = run.isOutdated || (run.options.signal?.aborted && (this.#latest !== run || this.#subscribers.size === 0));
-    if (!outcome.ok && !isDropped && (isOwn || run.options[CLAIM].hasLapsed)) this.#keep(run, outcome);
-    this.#show(this.#latest === run && (isStopped || isOwn) ? { outcome } : undefined);
+    if (!outcome.ok && !isDropped && (!isStopped || hasLapsed)) this.#keep(run, outcome);
+    // The next user must not even learn that there was a run.
+    this.#show(this.#latest === run && !hasLapsed ? { outcome } : undefined);
     return outcome;
   }
 
@@ -241,7 +237,7 @@ export class CommandStore {
     const isSame = all.length === before.failed.length && all.every(({ shown }, index) => shown === before.failed[index]);
     const present = all.flatMap(({ shown, isPast }) => (isPast ? [] : [shown]));
     const shown = {
-      pending: [...this.#running].some(({ options }) => !options[CLAIM].tenure?.isAway),
+      pending: [...this.#running].some(({ options: { [CLAIM]: claim } }) => !claim.tenure?.isAway && !claim.grant?.tenure.aborted),
       outcome,
       failed: isSame ? before.failed : all.map((each) => each.shown),
       error: outcome?.error ?? present.findLast((each) => each.error)?.error,
