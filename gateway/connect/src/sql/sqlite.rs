@@ -3,7 +3,7 @@
 
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use rusqlite::types::ValueRef;
@@ -19,6 +19,10 @@ use super::{dead_letters, outbox, sink};
 use crate::driver::{Context, DeadLetters, Invalid, Sink, Source};
 
 const BUSY_MAX: Duration = Duration::from_secs(10);
+/// How often a sink empties the write-ahead log, which has earlier versions of pages, and so the rows that were deleted.
+const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5);
+/// A checkpoint blocks writers while it waits for readers, so it soon gives up until the next interval.
+const CHECKPOINT_BUSY_MAX: Duration = Duration::from_millis(100);
 
 const DIALECT: Dialect = Dialect {
     key: "sqlite",
@@ -62,6 +66,7 @@ pub(crate) struct DeadLetterSettings {
 
 pub(crate) async fn sqlite_sink(settings: SinkSettings, context: &Context) -> Result<Box<dyn Sink>, Invalid> {
     let database = Sqlite::boxed(settings.sqlite, settings.table.is_some())?;
+    tokio::spawn(keep_log_empty(database.path.clone(), Arc::downgrade(&database.connection)));
     sink::build(database, settings.sql, settings.table, context)
 }
 
@@ -80,8 +85,11 @@ struct Sqlite {
     path: PathBuf,
     /// False where the role needs a table of the user, which a new file would lack.
     may_create: bool,
-    connection: Arc<Mutex<Option<(Connection, FileId)>>>,
+    connection: Arc<Slot>,
 }
+
+/// The open connection, if any, and its file.
+type Slot = Mutex<Option<(Connection, FileId)>>;
 
 /// The device and inode that a path leads to, if any.
 type FileId = Option<(u64, u64)>;
@@ -90,7 +98,7 @@ type FileId = Option<(u64, u64)>;
 struct OwnedStep(String, Vec<String>);
 
 impl Sqlite {
-    fn boxed(path: PathBuf, may_create: bool) -> Result<Box<dyn Database>, Invalid> {
+    fn boxed(path: PathBuf, may_create: bool) -> Result<Box<Self>, Invalid> {
         // SQLite gives some relative names a special meaning, such as `:memory:`.
         let path = std::path::absolute(path).map_err(|error| Invalid::new("sqlite", error))?;
         Ok(Box::new(Self { path, may_create, connection: Arc::default() }))
@@ -192,8 +200,35 @@ fn open(path: &Path, may_create: bool) -> rusqlite::Result<Connection> {
     if is_new {
         connection.pragma_update(None, "journal_mode", "wal")?;
     }
-    connection.execute_batch("pragma synchronous = full; pragma foreign_keys = on")?;
+    connection.execute_batch("pragma synchronous = full; pragma foreign_keys = on; pragma secure_delete = on")?;
     Ok(connection)
+}
+
+/// Runs until the database is dropped. It needs no further write, because an erasure may be the last one for a long time.
+async fn keep_log_empty(path: PathBuf, slot: Weak<Slot>) {
+    loop {
+        tokio::time::sleep(CHECKPOINT_INTERVAL).await;
+        let Some(slot) = slot.upgrade() else { return };
+        let (slot, path) = (slot.lock_owned().await, path.clone());
+        let checkpoint = tokio::task::spawn_blocking(move || {
+            let open = slot.as_ref().filter(|(_, file)| file_id(&path) == *file);
+            open.map_or(Ok(()), |(connection, _)| empty_log(connection)).map_err(|error| failure(&path, &error))
+        });
+        if let Ok(Err(error)) = checkpoint.await {
+            tracing::warn!(%error, "cannot empty SQLite's write-ahead log, so deleted rows stay readable");
+        }
+    }
+}
+
+/// A reader that is in the way is no error. A rollback journal needs no care, because each commit removes it.
+fn empty_log(connection: &Connection) -> rusqlite::Result<()> {
+    let log = connection.path().and_then(|path| std::fs::metadata(format!("{path}-wal")).ok());
+    if log.is_none_or(|log| log.len() == 0) {
+        return Ok(());
+    }
+    connection.busy_timeout(CHECKPOINT_BUSY_MAX)?;
+    let result = connection.query_row("pragma wal_checkpoint(truncate)", [], |_| Ok(()));
+    connection.busy_timeout(BUSY_MAX).and(result)
 }
 
 fn apply(

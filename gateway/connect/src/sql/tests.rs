@@ -121,6 +121,41 @@ async fn a_replaced_file_takes_no_write() {
     assert!(matches!(&result, Err(Error::Fatal(cause)) if cause.contains("was removed or replaced")), "{result:?}");
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_deleted_row_leaves_all_files() {
+    for mode in ["wal", "delete"] {
+        let fixture = Fixture::new(&format!("pragma journal_mode = {mode}; create table people (id, name)"));
+        let statements = [
+            "delete from people where id = $1->>0",
+            "insert into people select $1->>0, $1->>1 where $1->>1 is not null",
+        ];
+        let sink = fixture.sink(json!(statements)).await;
+        let mut writer = sink.open("0").await.unwrap().writer;
+        let is_readable = |name: &str| {
+            let mut files = std::fs::read_dir(fixture.folder.path()).unwrap();
+            files.any(|file| String::from_utf8_lossy(&std::fs::read(file.unwrap().path()).unwrap()).contains(name))
+        };
+        // The long name takes overflow pages.
+        let long = json!([3, "Zebulon".repeat(2000)]).to_string();
+        fixture.write(&mut *writer, &[r#"[1, "Zebulon"]"#, r#"[2, "Anna"]"#, &long], Some("one")).await.unwrap();
+        assert!(is_readable("Zebulon"), "{mode}");
+
+        // A reader of the earlier rows delays the checkpoint, but not the flow.
+        let reader = fixture.connection();
+        if mode == "wal" {
+            reader.execute_batch("begin; create temp table copied as select count(*) from people").unwrap();
+        }
+        fixture.write(&mut *writer, &["[1]", "[3]"], Some("two")).await.unwrap();
+        tokio::time::sleep(std::time::Duration::from_secs(6)).await;
+        assert_eq!(is_readable("Zebulon"), mode == "wal");
+        if mode == "wal" {
+            reader.execute_batch("commit").unwrap();
+        }
+        tokio::time::sleep(std::time::Duration::from_secs(6)).await;
+        assert_eq!(["Zebulon", "Anna"].map(is_readable), [false, true], "{mode}");
+    }
+}
+
 #[tokio::test]
 async fn an_idle_writer_notices_a_restore() {
     let fixture = Fixture::new(NUMBERS);
