@@ -162,7 +162,7 @@ impl Case {
             return Err(Decision::NeedsTrial { commands: of_commands.err().unwrap_or_default(), trial });
         }
         let mut changes = of_commands.map_err(Decision::NeedsUses)?;
-        changes.extend(questions.iter().filter_map(|(kind, question)| question.answer(kind, uses)));
+        changes.extend(questions.iter().filter_map(|(kind, question)| question.answer(kind, kinds, uses)));
         if !counts.is_empty() && terms.lacks_trials {
             let text = "the code is not tried on stored entities, because the cluster is not wholly updated".to_owned();
             changes.push(Change { kind: None, text, is_warning: true, accept: None });

@@ -73,8 +73,8 @@ impl Question {
         [Tally::Fine, Tally::Harmed, Tally::StillFailing].map(|tally| self.count(kind, tally))
     }
 
-    /// A count that `uses` lacks is zero.
-    pub(super) fn answer(self, kind: &str, uses: &BTreeMap<String, Uses>) -> Option<Change> {
+    /// `after` has the proposed kinds. A count that `uses` lacks is zero.
+    pub(super) fn answer(self, kind: &str, after: &Registry, uses: &BTreeMap<String, Uses>) -> Option<Change> {
         let [fine, harmed, still_failing] = self.counts(kind).map(|name| uses.get(&name).cloned().unwrap_or_default());
         let (count, tried) = (harmed.count, fine.count + harmed.count);
         let overdue = |entity| {
@@ -84,7 +84,10 @@ impl Question {
         };
         let retires = "with its first child kind, the id of a deleted entity cannot be used again until it is erased";
         Some(match (self, &harmed.example) {
-            (Self::Migration, _) => return of_migration(kind, fine.count, harmed, still_failing),
+            (Self::Migration, _) => {
+                let is_queried = after.indexes(kind).is_some_and(|all| all.iter().any(|index| index.name.is_some()));
+                return of_migration(kind, is_queried, fine.count, harmed, still_failing);
+            }
             (Self::FirstTimers, Some(entity)) => Change::to_accept(kind, "timers", overdue(entity)),
             (Self::FirstTimers, None) if harmed.is_partial => {
                 let text = format!("only {tried} entities could be tried in time, so `due` may make others overdue");
@@ -107,7 +110,8 @@ impl Question {
     }
 }
 
-fn of_migration(kind: &str, migrated: u64, mut failed: Uses, still_failing: Uses) -> Option<Change> {
+/// If decisions can query the kind, one failing entity stops commands of its whole family, so any failure needs consent.
+fn of_migration(kind: &str, is_queried: bool, migrated: u64, mut failed: Uses, still_failing: Uses) -> Option<Change> {
     let is_broken = migrated == 0 && failed.count > 0;
     failed.add(still_failing);
     let (count, tried) = (failed.count, failed.count + migrated);
@@ -115,11 +119,16 @@ fn of_migration(kind: &str, migrated: u64, mut failed: Uses, still_failing: Uses
         let text = format!("the migration could be tried on only {tried} stored states in time; a rehearsal tries all");
         return failed.is_partial.then(|| Change::warning(kind, text));
     };
+    let families = if is_queried {
+        " The kind has a named index, so all commands that query it in their families would get 503 too."
+    } else {
+        ""
+    };
     let text = format!(
-        "the migration fails for {count} of {tried} tried entities, which would refuse commands until it is repaired. For example, \
-         {example}"
+        "the migration fails for {count} of {tried} tried entities, which would refuse commands until it is repaired.{families} \
+         For example, {example}"
     );
-    Some(if is_broken { Change::to_accept(kind, "migrate", text) } else { Change::warning(kind, text) })
+    Some(if is_broken || is_queried { Change::to_accept(kind, "migrate", text) } else { Change::warning(kind, text) })
 }
 
 #[cfg(test)]
@@ -130,7 +139,7 @@ mod tests {
     fn unfinished_trials_are_never_silent() {
         let consent = |question: Question| {
             let uses = question.counts("a").map(|name| (name, Uses { is_partial: true, ..Uses::default() }));
-            question.answer("a", &uses.into()).unwrap().accept.unwrap_or_default()
+            question.answer("a", &Registry::built_in(), &uses.into()).unwrap().accept.unwrap_or_default()
         };
         let questions = [Question::Migration, Question::FirstTimers, Question::Retiring];
         assert_eq!(questions.map(consent), ["", "a/timers", "a/retire"]);

@@ -54,6 +54,40 @@ async fn a_broken_migration_leaves_old_code_serving() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_named_index_makes_partial_migrations_need_consent() {
+    let shop = Shop::start(|_| {}).await;
+    let release = |more: &str| {
+        let lines = format!(
+            r#"import {{ kind, t }} from "berth";
+            const line = t.object({{ n: t.integer() }});
+            kind({{ name: "order.line", state: line, initial: {{ n: 0 }}, commands: {{ put: line }}, events: {{ put: line }},
+                decide: {{ put: (_, data) => ({{ events: [{{ type: "put", data }}] }}) }}, evolve: {{ put: (_, data) => data }},
+                {more} }});"#
+        );
+        let mut release = order("", "");
+        release["modules"]["lines.js"] = json!(lines);
+        release
+    };
+    let index = "indexes: [{ name: 'n', on: ['@tenant', 'n'] }]";
+    let failing = |from: u32| format!("stateVersion: 1, migrate: (old) => (old.n < {from} ? old : old.no.such)");
+    shop.deploy(release(index)).await;
+    shop.put("a", json!({ "n": 1 })).await;
+    for n in [1, 5] {
+        let path = format!("/v1/entities/order.line/a/{n}/put");
+        assert_eq!(shop.0.ask("POST", &path, &[], &json!({ "n": n }).to_string()).await.status, 200);
+    }
+    let partial = release(&format!("{index}, {}", failing(2)));
+    for text in ["fails for 1 of 2 tried", "in their families would get 503", "--accept order.line/migrate"] {
+        shop.refuses(partial.clone(), text).await;
+    }
+    let unnamed = release(&format!("indexes: [{{ on: ['@tenant', 'n'] }}], {}", failing(2)));
+    let warned = shop.deploy(with(unnamed, "dryRun", json!(true))).await;
+    assert!(warned.contains("fails for 1 of 2 tried") && !warned.contains("order.line/migrate"), "{warned}");
+    shop.deploy(with(partial, "accept", json!(["order.line/migrate"]))).await;
+    assert!(!shop.deploy(release(&format!("{index}, {}", failing(9)))).await.contains("fails"));
+}
+
+#[tokio::test(start_paused = true)]
 async fn overdue_timers_return_with_their_code() {
     let shop = Shop::start(|_| {}).await;
     shop.deploy(order("", "")).await;
