@@ -49,7 +49,7 @@ pub(crate) enum Does {
     Serve(Arc<Replicated>),
     /// Likewise, but never answers.
     ServeAndHang(Arc<Replicated>),
-    /// Answers with what the function returns. A long poll of the feed is answered at the end of its wait.
+    /// Answers with what the function returns. A long poll of the feed or of a family is answered at the end of its wait.
     Say(Saying),
     /// Serves the reads and long polls of these entities, and answers everything else successfully.
     Keep(Arc<Entities>),
@@ -364,7 +364,11 @@ impl Handler for Script {
 impl Script {
     fn say(&self, saying: &Saying, incoming: Incoming) {
         let request = peer::decode(&incoming.payload).unwrap();
-        let wait_millis = if let Request::Feed(read) = &request { read.wait_millis } else { 0 };
+        let wait_millis = match &request {
+            Request::Feed(read) => read.wait_millis,
+            Request::Family { wait_millis, .. } => *wait_millis,
+            _ => 0,
+        };
         let answer = saying.0(&request);
         if wait_millis == 0 {
             return incoming.reply.send(answer);

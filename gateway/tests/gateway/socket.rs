@@ -1,6 +1,7 @@
 //! `GET /v1/socket`: the upgrade, credentials, limits, back-pressure and the drain. Tests with real nodes are in `deploy/local`.
 
 mod commands;
+mod frames;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -21,6 +21,7 @@ use crate::api::answer::{self, put_number};
 use crate::api::watch;
 use crate::nodes::Nodes;
 use crate::operations::Operations;
+use crate::operations::problem::Problem;
 use crate::operations::query::{Content, Frame, Framed, Framer, Report};
 
 /// Once a frame has this size, its other watches leave. Many watches may have the same large state.
@@ -89,26 +90,28 @@ impl<N: Nodes> Frames<N> {
         true
     }
 
-    /// Takes or sends one frame. Yields the watches that have left, and need a stream of their own.
+    /// Takes or sends one frame. Yields the watches that have left, and need a stream of their own. A watch that is stale
+    /// comes with the cause, and before the frame that lacks it is sent.
     pub(super) fn poll(
         &mut self,
         context: &mut Context<'_>,
         flights: &Flights,
         patches: &mut Patches,
         wire: &mut Wire,
-    ) -> Poll<Vec<Id>> {
-        let leaving = if let Poll::Ready(Some((root, frame))) = self.reads.poll_next_unpin(context) {
+    ) -> Poll<Vec<(Id, Option<Problem>)>> {
+        let leaving: Vec<_> = if let Poll::Ready(Some((root, mut frame))) = self.reads.poll_next_unpin(context) {
             let watches = self.families.get(&root).map(|family| &family.watches);
-            let leaving = frame.leaving.iter().filter_map(|number| watches?.get(number).copied()).collect();
+            let leaving =
+                frame.leaving.drain(..).filter_map(|(number, cause)| Some((*watches?.get(&number)?, cause))).collect();
             self.ready.push((root, frame, flights.latest()));
             leaving
         } else {
             let free = self.ready.iter().position(|(root, _, latest)| !flights.hold_frame(*latest, root));
             let Some(place) = free.filter(|_| wire.has_room()) else { return Poll::Pending };
             let (root, frame, _) = self.ready.remove(place);
-            self.send(root, &frame, patches, wire)
+            self.send(root, &frame, patches, wire).into_iter().map(|id| (id, None)).collect()
         };
-        leaving.iter().for_each(|id| self.remove(*id));
+        leaving.iter().for_each(|(id, _)| self.remove(*id));
         Poll::Ready(leaving)
     }
 

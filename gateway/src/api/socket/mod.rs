@@ -6,7 +6,7 @@
 //!   keeps the commands of each entity or family in order with `queues`.
 //! - A watch becomes one of the `subscriptions`, which are read only while the client keeps up. `flights` says which of their
 //!   messages must wait for the answer to a command. If the client has chosen `frames`, those carry most watches instead, and
-//!   `patches` may shorten the results of both.
+//!   `patches` may shorten the results of both. A watch that has left the frames `returns` to them.
 //! - One of the `joins` is a subscription too, and also takes the client's presence and broadcasts.
 
 mod caller;
@@ -21,6 +21,7 @@ mod pace;
 mod patches;
 mod queues;
 mod requests;
+mod returns;
 mod session;
 mod subscriptions;
 mod ticket;

@@ -195,8 +195,12 @@ impl<'a, N: Nodes> Session<'a, N> {
         let patches = &mut self.subscriptions.patches;
         if let Poll::Ready(leaving) = self.frames.poll(context, self.requests.flights(), patches, self.wire) {
             has_worked = true;
-            let (watches, mut carriers) = self.watches();
-            leaving.into_iter().for_each(|id| watches.go_on_alone(id, &mut carriers));
+            for (id, cause) in leaving {
+                let (watches, mut carriers) = self.watches();
+                if let Some(stale) = watches.go_on_alone(id, cause, &mut carriers) {
+                    self.wire.send(stale);
+                }
+            }
         }
         has_worked |= self.poll_requests(context).is_ready();
         if self.tick.poll_unpin(context).is_ready() {

@@ -3,20 +3,18 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use berth_shared::auth::Principal;
 use berth_shared::problem::Code;
-use berth_shared::seam::Clock;
 use bytes::Bytes;
-use futures_util::stream::BoxStream;
 use futures_util::{StreamExt, stream};
 use http::HeaderMap;
 
 use super::caller::Caller;
 use super::frames::Frames;
 use super::message::{self, Headers, Id, Watch};
+use super::returns::{Returns, Updates};
 use super::subscriptions::{Subject, Subscriptions};
 use crate::api::{Api, watch};
 use crate::nodes::Nodes;
@@ -31,8 +29,6 @@ const WATCHES_MAX: usize = 1024;
 const BYTES_MAX: usize = 1024 * 1024;
 /// Pause before an entity beyond a limit is tried again.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
-/// Time for which a watch that has left the frames stays out of them, unless it becomes stale.
-const ALONE_TIME: Duration = Duration::from_mins(1);
 
 /// What the client has asked for, so that its watches can begin again.
 #[derive(Debug, Default)]
@@ -46,8 +42,7 @@ pub(super) struct Watches {
 struct Watched {
     watch: Watch,
     headers: HeaderMap,
-    /// Set by its stream, if that ends so that the watch can return to the frames.
-    returns: Arc<AtomicBool>,
+    returns: Returns,
 }
 
 /// The other parts of a socket that watches use.
@@ -58,8 +53,15 @@ pub(super) struct Carriers<'a, N> {
     pub(super) frames: &'a mut Frames<N>,
 }
 
-/// Updates, each with whether it has a state or a result.
-type Updates = BoxStream<'static, (bool, Bytes)>;
+/// How a watch begins.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Start {
+    /// In the frames, if it can.
+    Framed,
+    Alone,
+    /// Alone, and its client was told that it is stale.
+    Stale,
+}
 
 impl Watches {
     pub(super) fn contains(&self, id: Id) -> bool {
@@ -84,10 +86,11 @@ impl Watches {
             let detail = "a socket has at most 1,024 watches, with 1 MiB of paths, ids and headers";
             return Err(refuse(Problem::new(Code::Overloaded, detail)));
         }
-        self.by_id
-            .entry(id)
-            .or_insert(Watched { watch, headers: kept, returns: Arc::default() })
-            .begin(id, true, carriers);
+        self.by_id.entry(id).or_insert(Watched { watch, headers: kept, returns: Returns::default() }).begin(
+            id,
+            Start::Framed,
+            carriers,
+        );
         self.bytes = bytes;
         Ok(())
     }
@@ -98,25 +101,30 @@ impl Watches {
 
     /// Begins all watches again, each with its first message.
     pub(super) fn restart<N: Nodes>(&mut self, carriers: &mut Carriers<'_, N>) {
-        self.by_id.iter_mut().for_each(|(id, watched)| watched.begin(*id, true, carriers));
+        self.by_id.iter_mut().for_each(|(id, watched)| watched.begin(*id, Start::Framed, carriers));
     }
 
-    /// Gives a stream to a watch that has left the frames.
-    pub(super) fn go_on_alone<N: Nodes>(&mut self, id: Id, carriers: &mut Carriers<'_, N>) {
-        if let Some(watched) = self.by_id.get_mut(&id) {
-            watched.begin(id, false, carriers);
-        }
+    /// Gives a stream to a watch that has left the frames. If a `cause` has made its query stale, returns the message that says so.
+    pub(super) fn go_on_alone<N: Nodes>(
+        &mut self,
+        id: Id,
+        cause: Option<Problem>,
+        carriers: &mut Carriers<'_, N>,
+    ) -> Option<Bytes> {
+        self.by_id.get_mut(&id)?.begin(id, if cause.is_some() { Start::Stale } else { Start::Alone }, carriers);
+        let (report, trace_id) = (Report::Stale(cause?), carriers.api.operations.seams.random.next_u128());
+        Some(message::with_member(id, "update", &watch::query_message(&id.to_string(), report, trace_id)))
     }
 
     /// Returns a watch whose stream has ended to the frames, if it has ended for that. Returns whether it has.
     pub(super) fn resume<N: Nodes>(&mut self, id: Id, carriers: &mut Carriers<'_, N>) -> bool {
-        let watched = self.by_id.get_mut(&id).filter(|watched| watched.returns.swap(false, Ordering::Relaxed));
-        watched.map(|watched| watched.begin(id, true, carriers)).is_some()
+        let watched = self.by_id.get_mut(&id).filter(|watched| watched.returns.take_due());
+        watched.map(|watched| watched.begin(id, Start::Framed, carriers)).is_some()
     }
 }
 
 impl Watched {
-    fn begin<N: Nodes>(&mut self, id: Id, may_be_framed: bool, carriers: &mut Carriers<'_, N>) {
+    fn begin<N: Nodes>(&mut self, id: Id, start: Start, carriers: &mut Carriers<'_, N>) {
         let Carriers { api, caller, subscriptions, frames } = carriers;
         subscriptions.remove(id);
         frames.remove(id);
@@ -140,10 +148,11 @@ impl Watched {
             Err(problem) => return subscriptions.insert(id, Subject::Other, refused(problem)),
         };
         let family = frames.is_used.then(|| framed.family()).flatten();
-        if let Some(root) = family.clone().filter(|_| may_be_framed)
-            && frames.add(id, (root, framed.clone(), time), principal, operations).is_some()
-        {
-            return;
+        if let Some(root) = family.clone().filter(|_| start == Start::Framed) {
+            self.returns.note_attempt(operations.seams.clock.now());
+            if frames.add(id, (root, framed.clone(), time), principal, operations).is_some() {
+                return;
+            }
         }
         let (subject, mut updates) = match (framed, &self.watch) {
             (Framed::Entity(target), _) => {
@@ -163,8 +172,7 @@ impl Watched {
             }
         };
         if family.is_some() {
-            self.returns = Arc::default();
-            updates = until_return(updates, self.returns.clone(), operations.seams.clock.clone());
+            updates = self.returns.until_due(updates, start == Start::Stale, &operations.seams);
         }
         subscriptions.insert(
             id,
@@ -172,21 +180,6 @@ impl Watched {
             updates.map(move |(_, update)| message::with_member(id, "update", &update)).boxed(),
         );
     }
-}
-
-/// Ends before the first content that comes after staleness or after [`ALONE_TIME`], and sets `returns`. A frame then has it.
-fn until_return(updates: Updates, returns: Arc<AtomicBool>, clock: Arc<dyn Clock>) -> Updates {
-    let mut returns_at = clock.now() + ALONE_TIME;
-    let goes_on = move |(has_content, _): &(bool, Bytes)| {
-        let now = clock.now();
-        if !has_content {
-            returns_at = now;
-        }
-        let is_over = *has_content && now >= returns_at;
-        returns.store(is_over, Ordering::Relaxed);
-        std::future::ready(!is_over)
-    };
-    updates.take_while(goes_on).boxed()
 }
 
 fn size(watch: &Watch, headers: &HeaderMap) -> usize {

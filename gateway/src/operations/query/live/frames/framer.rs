@@ -22,6 +22,7 @@ use super::{Content, Framed};
 use crate::admission::callers::WatchHold;
 use crate::nodes::Nodes;
 use crate::operations::Operations;
+use crate::operations::problem::Problem;
 use crate::operations::streams::QueryPermit;
 use crate::operations::watch::Snapshot;
 
@@ -47,8 +48,8 @@ pub(crate) struct Frame {
     pub(crate) ticket: u64,
     /// The watches that show something else than before.
     pub(crate) contents: Vec<(u64, Arc<Kept>)>,
-    /// The watches that must go on without frames. The socket removes them.
-    pub(crate) leaving: Vec<u64>,
+    /// The watches that must go on without frames. The socket removes them. A query that is stale for now has the cause.
+    pub(crate) leaving: Vec<(u64, Option<Problem>)>,
 }
 
 #[derive(Default)]
@@ -190,9 +191,10 @@ impl<N: Nodes> Framer<N> {
         }
         let mut frame = Frame { ticket, ..Frame::default() };
         for ((number, watch), outcome) in watches.iter().zip(outcomes) {
-            match watch.content(outcome) {
-                Some(kept) => frame.contents.extend(watch.show(&kept).then_some((*number, kept))),
-                None => frame.leaving.push(*number),
+            match (watch.content(outcome), outcome) {
+                (Some(kept), _) => frame.contents.extend(watch.show(&kept).then_some((*number, kept))),
+                (None, Outcome::NotReady(cause)) => frame.leaving.push((*number, Some(cause.clone()))),
+                (None, _) => frame.leaving.push((*number, None)),
             }
         }
         Some(frame)
@@ -233,7 +235,8 @@ impl<N: Nodes> Framer<N> {
 
     fn give_up(&self) -> Frame {
         let state = self.state.lock();
-        Frame { ticket: state.wanted, contents: Vec::new(), leaving: state.watches.keys().copied().collect() }
+        let leaving = state.watches.keys().map(|number| (*number, None)).collect();
+        Frame { ticket: state.wanted, contents: Vec::new(), leaving }
     }
 }
 

@@ -14,6 +14,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use super::super::kind::Interest;
 use super::super::roster::Admitted;
 use super::Content;
+use crate::operations::problem::Problem;
 
 /// A read that misses more news than this counts as touched.
 const MISSED_MAX: usize = 256;
@@ -42,6 +43,8 @@ pub(super) enum Outcome {
     Read(Arc<Kept>, Option<Admitted>),
     /// The view is lost, or its owner has not answered.
     Retry,
+    /// The query's index is being built, or its entities are being migrated.
+    NotReady(Problem),
     /// The topic must be watched without frames.
     Unfit,
 }

@@ -209,12 +209,15 @@ impl<N: Nodes> Read<N> {
             Viewer::Members => run.for_members(&self.members).await.map(|(answer, admitted)| (answer, Some(admitted))),
             _ => run.for_one(&self.principal).await.map(|answer| (answer, None)),
         };
-        match result.map_err(|problem| problem.code()) {
+        match result {
             Ok((answer, admitted)) => {
                 Outcome::Read(Arc::new(Kept { content: content(answer.content), _room: None }), admitted)
             }
-            Err(ProblemCode::Shared(Code::Unavailable | Code::Overloaded)) => Outcome::Retry,
-            Err(_) => Outcome::Unfit,
+            Err(problem) => match problem.code() {
+                ProblemCode::Shared(Code::Unavailable | Code::Overloaded) => Outcome::Retry,
+                ProblemCode::Shared(Code::Building) => Outcome::NotReady(problem),
+                _ => Outcome::Unfit,
+            },
         }
     }
 
