@@ -31,7 +31,9 @@ use crate::state::history::Past;
 const INTERVAL_MIN: Duration = Duration::from_millis(25);
 /// Time for which a view is held after its last use.
 const IDLE_MAX: Duration = Duration::from_secs(2);
-/// No view is held for longer. A poll names none that is half as old.
+/// A poll names no older view, because an index may have become complete without a change of the family.
+const NAMED_AGE_MAX: Duration = Duration::from_secs(1);
+/// No view is held for longer.
 const AGE_MAX: Duration = Duration::from_secs(10);
 /// Limit on the views of a shard.
 const VIEWS_MAX: usize = 128;
@@ -169,7 +171,7 @@ impl Reader {
         let _turn = views.taking.lock().await;
         let (incarnation, now, mut pause) = (self.shard.seen().incarnation, seams.clock.now(), Duration::ZERO);
         if let Some(Held { position, taken_at, used_at, .. }) = views.held.lock().back_mut() {
-            if position.incarnation == incarnation && position.index >= index && now.since(*taken_at) < AGE_MAX / 2 {
+            if position.incarnation == incarnation && position.index >= index && now.since(*taken_at) < NAMED_AGE_MAX {
                 *used_at = now;
                 return Ok(*position);
             }

@@ -43,3 +43,4 @@ mod terms;
 mod timers;
 mod under_way;
 mod unknown;
+mod views;
