@@ -44,6 +44,8 @@ enum Refusal {
     NoText,
     WrongType,
     NoBound,
+    /// The operand is only a part of a time, and would silently equal none.
+    NoInstant,
     Decimal(decimal::Error),
     /// The operand is a typing mistake, and would silently match nothing or everything.
     NotListed,
@@ -111,11 +113,16 @@ impl TypedField {
     pub fn parse_condition(&self, operator: Operator, operand: &str) -> Result<Condition, String> {
         let json = serde_json::from_str(operand).ok().filter(|json| self.takes(operator, json));
         let json = json.unwrap_or_else(|| operand.into());
-        self.checked(operator, &json).map_err(|refusal| self.explain(refusal, operator, Some(&json)))
+        let checked = match json.as_str() {
+            Some(text) if self.is_unlisted(operator, text) => Err(Refusal::NotListed),
+            _ => self.checked(operator, &json),
+        };
+        checked.map_err(|refusal| self.explain(refusal, operator, Some(&json)))
     }
 
     /// Checks an operand against the field's type. The result is not [collated](Collation::condition) yet. The error is a sentence
-    /// for the kind's author. It does not quote the operand, because nodes may log it.
+    /// for the kind's author. It does not quote the operand, because nodes may log it. A text that the schema does not list may
+    /// come from a client, so it is no error, and equals nothing.
     pub fn condition(&self, operator: Operator, operand: &Json) -> Result<Condition, String> {
         self.checked(operator, operand).map_err(|refusal| self.explain(refusal, operator, None))
     }
@@ -131,6 +138,13 @@ impl TypedField {
 
     pub fn is_decimal(&self) -> bool {
         matches!(self.collation(), Some(Collation::Decimal { .. }))
+    }
+
+    /// True if the condition asks for a plain text that the field never holds.
+    fn is_unlisted(&self, operator: Operator, text: &str) -> bool {
+        matches!(operator, Operator::Eq | Operator::Ne | Operator::In)
+            && self.text == Some(TextType::Plain)
+            && self.choices.as_ref().is_some_and(|texts| !texts.is_empty() && !texts.contains(text))
     }
 
     fn takes(&self, operator: Operator, operand: &Json) -> bool {
@@ -169,16 +183,14 @@ impl TypedField {
                 (Some(time), None) => Ok(time.to_number()),
                 (None, Some(_)) if is_bound && time::is_beginning(text) => Ok(Value::text(text)),
                 (None, Some(_)) if is_bound => Err(Refusal::NoBound),
+                (None, Some(_)) if time::looks_like_one(text) => Err(Refusal::NoInstant),
                 // Only commands are checked for their formats, so a state may have other text here, such as an empty one.
                 (None, Some(TextType::Time)) => Ok(Value::text(text)),
                 (None, _) => Err(Refusal::WrongType),
             };
         }
-        let is_unlisted = |texts: &BTreeSet<String>| !is_bound && !texts.is_empty() && !texts.contains(text);
-        match self.collation() {
-            Some(Collation::Decimal { scale }) => _ = decimal::parse(text, scale).map_err(Refusal::Decimal)?,
-            _ if self.choices.as_ref().is_some_and(is_unlisted) => return Err(Refusal::NotListed),
-            _ => {}
+        if let Some(Collation::Decimal { scale }) = self.collation() {
+            decimal::parse(text, scale).map_err(Refusal::Decimal)?;
         }
         Ok(Value::text(text))
     }
@@ -192,6 +204,11 @@ impl TypedField {
             Refusal::NoText => format!("{} needs a field with text, and {field:?} holds {holds}", operator.as_str()),
             Refusal::WrongType => wrong_type,
             Refusal::NoBound => format!("{wrong_type}; a bound may also be the beginning of a time, such as 2026-01"),
+            Refusal::NoInstant => {
+                format!(
+                    "{wrong_type}; give a whole time with its offset, or find a period with ge and lt, or with prefix"
+                )
+            }
             Refusal::Decimal(error) => format!("{value} does not fit the field {field:?}: {error}"),
             Refusal::NotListed => {
                 let texts: Vec<_> = self.choices.iter().flatten().map(|text| format!("{text:?}")).collect();
@@ -221,7 +238,9 @@ impl TypedField {
 /// Restores the `+` of an offset, which becomes a blank unless a URL has it percent-encoded.
 fn with_plus(text: &str) -> String {
     match text.rsplit_once(' ') {
-        Some((time, offset)) if time.contains(':') => format!("{time}+{offset}"),
+        Some((time, offset)) if time.contains(':') && offset.starts_with(|c: char| c.is_ascii_digit()) => {
+            format!("{time}+{offset}")
+        }
         _ => text.to_owned(),
     }
 }
@@ -267,6 +286,8 @@ mod tests {
             ("number", "18446744073709551615", Value::integer(u64::MAX)),
             ("price", "9999999999999999.99", Value::text("9999999999999999.99")),
             ("at", "", Value::text("")),
+            ("at", "never", Value::text("never")),
+            ("at", "0", Value::text("0")),
             ("at", "2091-01-31T14:00:00 02:00", Value::text("2091-01-31T14:00:00+02:00")),
             ("stamp", "\"2091-01-31 14:00:00+02:00\"", Value::text("2091-01-31T12:00:00.000000Z")),
         ] {
@@ -277,7 +298,7 @@ mod tests {
 
     #[test]
     fn a_wrong_operand_is_refused_with_its_cause() {
-        use Operator::{Eq, Gt, Prefix};
+        use Operator::{Eq, Gt, In, Ne, Prefix};
         for (name, operator, operand, cause) in [
             ("number", Gt, "ten", "the value \"ten\" has the wrong type: the field \"number\" holds a number"),
             ("number", Gt, "\"1\"", "wrong type"),
@@ -290,6 +311,10 @@ mod tests {
             ("@updated", Gt, "7", "RFC 3339"),
             ("at", Gt, "tomorrow", "the beginning of a time"),
             ("at", Gt, "2040-13", "the beginning of a time"),
+            ("at", Eq, "2030-01-01", "a whole time with its offset"),
+            ("at", Ne, "2030-01-01T10:00:00", "a whole time with its offset"),
+            ("at", In, "2030-01-01 10:00", "a whole time with its offset"),
+            ("at", Eq, "2030", "a whole time with its offset"),
             ("stamp", Gt, "1700000000", "the beginning of a time"),
             ("stamp", Eq, "2040-06", "RFC 3339"),
             ("price", Gt, "0.105", "at most 2 digits after the point"),
@@ -302,10 +327,17 @@ mod tests {
 
     #[test]
     fn refusals_for_decisions_quote_no_operand() {
-        for name in ["number", "status", "stamp", "price"] {
+        for name in ["number", "stamp", "price"] {
             let error = field(name).condition(Operator::Eq, &json!("secret")).unwrap_err();
             assert!(error.contains(name) && !error.contains("secret"), "{error}");
         }
+    }
+
+    #[test]
+    fn an_unlisted_text_of_a_decision_equals_nothing() {
+        let (status, state) = (field("status"), json!({ "status": "open" }));
+        let is_met = |operator| status.is_met_in(&state, &status.condition(operator, &json!("lost")).unwrap());
+        assert_eq!([Operator::Eq, Operator::In, Operator::Ne].map(is_met), [false, false, true]);
     }
 
     #[test]

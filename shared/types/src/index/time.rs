@@ -8,8 +8,10 @@ use super::Value;
 const DAY_MINUTES: i32 = 24 * 60;
 /// The length of `2026-01-31`.
 const DATE_BYTES: usize = 10;
+const YEAR_BYTES: usize = 4;
 
-/// A time as in RFC 3339. Its seconds may be missing, as JavaScript and zod allow.
+/// A time as in RFC 3339. Its seconds may be missing, as JavaScript and zod allow. Its offset may follow a blank, and lack the colon
+/// or the minutes, as valibot allows.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Time<'a> {
     /// As it was written.
@@ -33,11 +35,10 @@ impl<'a> Time<'a> {
                 (fraction, rest) = digits.split_at(digits.find(|c: char| !c.is_ascii_digit()).filter(|end| *end > 0)?);
             }
         }
-        let offset = |text| clock(text).filter(|(_, rest)| rest.is_empty()).map(|(minutes, _)| minutes);
-        let offset = match rest.split_at_checked(1)? {
+        let offset = match rest.strip_prefix(' ').unwrap_or(rest).split_at_checked(1)? {
             ("Z" | "z", "") => 0,
-            ("+", east) => offset(east)?,
-            ("-", west) => -offset(west)?,
+            ("+", east) => parse_offset(east)?,
+            ("-", west) => -parse_offset(west)?,
             _ => return None,
         };
         Some(Self {
@@ -81,6 +82,11 @@ pub(super) fn is_beginning(text: &str) -> bool {
     })
 }
 
+/// True if the text begins like a time: with a date, or with a year and a part of the rest.
+pub(super) fn looks_like_one(text: &str) -> bool {
+    text.get(..DATE_BYTES).and_then(parse_date).is_some() || (text.len() >= YEAR_BYTES && is_beginning(text))
+}
+
 /// Texts in UTC that enclose all times, and all other texts, whose own spelling has this prefix. `None` unless it names a year.
 pub(super) fn around_prefix(prefix: &str) -> Option<(String, String)> {
     let date = |length: usize, rest: &str| parse_date(&format!("{}{rest}", prefix.get(..length)?));
@@ -92,12 +98,36 @@ pub(super) fn around_prefix(prefix: &str) -> Option<(String, String)> {
 }
 
 /// Turns a result of [`Time::to_text`] into RFC 3339 with at least three digits after the point, as JavaScript writes it. `None` for
-/// any other text.
+/// any other text. RFC 3339 has only the years 0 to 9999, so a time that lies outside them in UTC gets an offset.
 pub(super) fn shown(text: &str) -> Option<String> {
     let (start, finer) = text.split_once('Z')?;
-    let whole = format!("{start}{finer}Z");
-    let time = Time::parse(&whole)?;
-    Some(time.to_text(time.fraction.len().next_multiple_of(3).max(3)))
+    let (date, rest) = start.split_once('T')?;
+    let (hours, rest) = two_digits(rest, 47)?;
+    let (minutes, seconds) = two_digits(rest.strip_prefix(':')?, 59)?;
+    let (hours, minutes) = (i32::from(hours), i32::from(minutes));
+    let (date, hours, offset_hours) = match date {
+        "-000001-12-31" => ("0000-01-01", hours - 24, 24 - hours),
+        "9999-12-31" if hours > 23 => (date, hours, 23 - hours),
+        _ => (date, hours, 0),
+    };
+    let offset = (offset_hours * 60).clamp(1 - DAY_MINUTES, DAY_MINUTES - 1);
+    let written = |minutes: i32| format!("{:02}:{:02}", minutes / 60, minutes % 60);
+    let local = format!("{date}T{}{seconds}{finer}Z", written(hours * 60 + minutes + offset));
+    let time = Time::parse(&local)?;
+    let local = time.to_text(time.fraction.len().next_multiple_of(3).max(3));
+    Some(match offset {
+        0 => local,
+        1.. => local.replace('Z', &format!("+{}", written(offset))),
+        _ => local.replace('Z', &format!("-{}", written(-offset))),
+    })
+}
+
+/// Reads `02:30`, `0230` or `02` as minutes.
+fn parse_offset(text: &str) -> Option<i32> {
+    let (hours, rest) = two_digits(text, 23)?;
+    let rest = if rest.is_empty() { "00" } else { rest.strip_prefix(':').unwrap_or(rest) };
+    let (minutes, "") = two_digits(rest, 59)? else { return None };
+    Some(i32::from(hours) * 60 + i32::from(minutes))
 }
 
 fn parse_date(text: &str) -> Option<Date> {
@@ -142,6 +172,8 @@ mod tests {
             "2091-01-31T14:30:00.0+02:30",
             "2091-01-30T23:00:00-13:00",
             "2091-02-01T01:00:00+13:00",
+            "2091-01-31T14:00:00+02",
+            "2091-01-31 14:30:00 +0230",
         ] {
             assert_eq!(text(time).as_deref(), Some("2091-01-31T12:00:00.000000000Z"), "{time}");
         }
@@ -175,7 +207,8 @@ mod tests {
             "2091-01-31T24:00:00Z",
             "2091-01-31T12:00:00.Z",
             "2091-01-31T12:00:00Z ",
-            "2091-01-31T12:00:00+02",
+            "2091-01-31T12:00:00+02:",
+            "2091-01-31T12:00:00+020",
         ] {
             assert_eq!(text(time), None, "{time}");
         }
@@ -199,6 +232,19 @@ mod tests {
             assert_eq!(shown(&stored), Some(format!("2030-01-01T10:00:00{expected}Z")));
         }
         assert_eq!(shown("Zero"), None);
+    }
+
+    #[test]
+    fn a_time_beyond_the_years_is_shown_with_an_offset() {
+        for time in [
+            "9999-12-31T23:59:59.000-08:00",
+            "9999-12-31T23:59:59.000-23:59",
+            "9999-12-31T23:59:59.000Z",
+            "0000-01-01T00:30:00.000+02:00",
+            "0000-01-01T00:00:00.000+23:59",
+        ] {
+            assert_eq!(shown(&text(time).unwrap()).as_deref(), Some(time));
+        }
     }
 
     proptest! {
