@@ -78,6 +78,9 @@ def check(cluster: Local, berth: str) -> None:
         assert "An exact decimal" in tools[f"{kind}_put"] and "date-time" in tools[f"{kind}_put"], tools
         assert "x-berth-decimal" in json.dumps([schema for name, schema in document.items() if name.startswith(f"{kind}.")]), kind
 
+    cluster.command("slot", "noon", "put", {"at": "2030-01-01T12:00+02:00"})
+    assert found(cluster, "slot", "at:eq:2030-01-01T10:00Z") == ["noon"]
+
 
 def check_defaults(cluster: Local) -> None:
     """Call it after deploying the ADDITIONS."""

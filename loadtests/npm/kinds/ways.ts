@@ -28,10 +28,8 @@ const referring = {
 
 // With an id, zod writes a reference.
 const zodUser = z.strictObject({ name: z.string(), pin: z.int() }).meta({ id: "user" });
-const price = z
-  .string()
-  .regex(/^-?\d{1,16}(\.\d{1,2})?$/)
-  .meta({ "x-berth-decimal": 2 });
+// zod takes any text here, so only Berth refuses a wrong price.
+const price = z.string().meta({ "x-berth-decimal": 2 });
 const fromZod = z.strictObject({
   owner: zodUser,
   members: z.array(z.string()),
@@ -55,3 +53,16 @@ for (const [name, schema] of Object.entries({ inline, referring, "from-zod": fro
     shownEvents: [],
   });
 }
+
+// zod gives no format to a time without seconds.
+const slot = z.object({ at: z.iso.datetime({ offset: true, precision: -1 }).nullable() });
+kind({
+  name: "slot",
+  state: slot,
+  initial: { at: null },
+  commands: { put: slot },
+  events: { put: slot },
+  decide: { put: (_, data) => ({ events: [{ type: "put", data }] }) },
+  evolve: { put: (_, data) => data },
+  indexes: [{ on: ["at"] }],
+});

@@ -10,10 +10,11 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 
+use berth_types::decimal;
 use berth_types::field_path::FieldPath;
 use berth_types::ids::Version;
 use berth_types::index::{self, Scalar};
-use berth_types::schema::Schema;
+use berth_types::schema::{Schema, TextType};
 
 use super::erased::{self, Kind, State};
 use super::extract::{Fields, Paths};
@@ -33,6 +34,8 @@ pub struct UniqueFields {
     kind: Arc<dyn Kind>,
     /// The field of declaration `n` has the slot `2n`, and the field that it is claimed from has `2n + 1`.
     paths: Paths,
+    /// For each declaration, the scale of its field if that is a decimal.
+    scales: Vec<Option<u8>>,
 }
 
 /// A decision that has written events. A state is `None` where the entity does not exist.
@@ -95,7 +98,11 @@ impl UniqueFields {
                 seen.push(field);
             }
         }
-        let fields = Self { kind: kind.clone(), paths };
+        let scale = |unique: &Unique| match Schema::new(kind.state_schema()).field(unique.field).ok()?.text_type()? {
+            TextType::Decimal { scale } => Some(scale),
+            _ => None,
+        };
+        let fields = Self { kind: kind.clone(), paths, scales: kind.unique().iter().map(scale).collect() };
         let initial = fields.values(kind.name(), Some(&kind.initial())).unwrap_or_default();
         if let Some((unique, _)) = kind.unique().iter().zip(initial).find(|(_, values)| values.iter().count() > 0) {
             let cause = "the initial state has a value in one of the two fields; make both an Option".to_owned();
@@ -183,14 +190,22 @@ impl UniqueFields {
         let mut fields = Fields::new(empty + 1);
         fields.set(empty, &Scalar::Text("".into()));
         self.kind.extract(state, &self.paths, &mut fields)?;
-        let hash = |unique: &Unique, slot| {
-            let encoded = fields.get(slot);
+        let hash = |unique: &Unique, slot: usize| {
+            let shortest = self.scales[slot / 2].and_then(|scale| shortest_decimal(fields.get(slot), scale));
+            let encoded = shortest.as_ref().map_or_else(|| fields.get(slot), index::Value::as_bytes);
             (encoded != fields.get(null) && encoded != fields.get(empty))
                 .then(|| ValueHash::new(scope, unique.field, encoded))
         };
         let values = |(place, unique)| Values { held: hash(unique, 2 * place), wanted: hash(unique, 2 * place + 1) };
         Ok(declared.iter().enumerate().map(values).collect())
     }
+}
+
+/// The one spelling by which a decimal is claimed, such as `12.5`. It is the same at every scale, so claims outlast a change of that.
+fn shortest_decimal(encoded: &[u8], scale: u8) -> Option<index::Value> {
+    let units = decimal::parse(&index::Value::from_bytes(encoded)?.whole_text()?, scale).ok()?;
+    let text = decimal::format(units.into(), scale);
+    Some(index::Value::text(if scale == 0 { &text } else { text.trim_end_matches('0').trim_end_matches('.') }))
 }
 
 /// Names the entities among which a value is unique: those of the kind, and for a child only those of its family.

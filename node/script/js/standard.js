@@ -22,12 +22,19 @@ const UNFIT = "x-berth-unfit";
 const UNFIT_TYPES = /^(?:to_)?(date|bigint|map|set|symbol|function|promise|file|blob|instance|nan)$/;
 /** @type {(type: string | undefined) => object | undefined} */
 const unfit = (type = "") => (UNFIT_TYPES.test(type) ? { [UNFIT]: type.replace("to_", "") } : undefined);
+/** A keyword for the format of a library's time. Libraries omit the format of some times, and give `date-time` to local ones. */
+const TIME = "x-berth-time";
+/** The format of a time that may lack its offset. node/entity/src/script/field_types.rs looks for it. */
+const LOCAL_TIME = "date-time-local";
+/** @type {(isLocal: boolean) => object} */
+const asTime = (isLocal) => ({ [TIME]: isLocal ? LOCAL_TIME : "date-time" });
+const LOCAL_TIMES_OF_VALIBOT = ["iso_date_time", "iso_date_time_second"];
 /** Each library then leaves out what JSON Schema cannot say, such as a refinement, instead of throwing. */
 const LENIENT = {
   zod: {
     unrepresentable: "any",
     override: ({ zodSchema: { _zod: zod }, jsonSchema }) =>
-      Object.assign(jsonSchema, unfit(zod.bag?.Class ? "instance" : zod.def.type)),
+      Object.assign(jsonSchema, unfit(zod.bag?.Class ? "instance" : zod.def.type), timeOfZod(zod.def)),
   },
   valibot: {
     errorMode: "ignore",
@@ -35,7 +42,10 @@ const LENIENT = {
       type === "loose_object"
         ? { ...jsonSchema, additionalProperties: {} }
         : unfit(type) && { ...jsonSchema, ...unfit(type) },
-    overrideAction: ({ valibotAction: { type }, jsonSchema }) => unfit(type) && { ...jsonSchema, ...unfit(type) },
+    overrideAction: ({ valibotAction: { type }, jsonSchema }) =>
+      LOCAL_TIMES_OF_VALIBOT.includes(type)
+        ? { ...jsonSchema, ...asTime(true) }
+        : unfit(type) && { ...jsonSchema, ...unfit(type) },
   },
   arktype: {
     fallback: {
@@ -43,6 +53,26 @@ const LENIENT = {
     },
   },
 };
+
+/** @type {(def: any) => object | undefined} */
+function timeOfZod(def) {
+  const checks = [def, ...(def.checks ?? []).map((/** @type {any} */ { _zod: zod }) => zod.def)];
+  const times = checks.filter(({ format }) => format === "datetime");
+  return times.length === 0 ? undefined : asTime(times.every(({ local }) => local));
+}
+
+/** @type {(pattern?: string) => boolean} True if it takes a time without an offset, as ArkType's does. */
+function takesLocalTime(pattern) {
+  if (pattern === undefined) return false;
+  try {
+    const expression = new RegExp(pattern);
+    // A pattern that takes a 13th month is not meant for times.
+    return expression.test("2030-12-31T12:00:00") && !expression.test("2030-13-31T12:00:00");
+  } catch {
+    // It needs a flag, which JSON Schema has lost.
+    return false;
+  }
+}
 
 /** @type {(value: unknown) => boolean} */
 const isObject = (value) => typeof value === "object" && value !== null && !Array.isArray(value);
@@ -206,7 +236,12 @@ function adapted(schema, inputs, form, mayClose) {
     const inners = inputs.map((input) => steps.reduce((at, step) => at?.[step], input));
     return adapted(inner, inners, form, steps[0] !== "allOf");
   });
-  copy[UNFIT] = undefined;
+  if (native.isUniform && form === "output") {
+    const isLocal = (copy.format ?? "date-time") === "date-time" && takesLocalTime(copy.pattern);
+    const time = copy[TIME] ?? (isLocal && LOCAL_TIME);
+    if (time) copy.format = time;
+  }
+  copy[UNFIT] = copy[TIME] = undefined;
   // Each side of an intersection would refuse the fields of the other.
   if (native.isUniform && !mayClose && copy.additionalProperties === false) delete copy.additionalProperties;
   const [one, other] = inputs.map((input) => input?.default);

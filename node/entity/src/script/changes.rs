@@ -6,7 +6,7 @@ use serde_json::{Map, Value};
 
 use super::manifest::Kept;
 use super::newer::{self, Field};
-use super::{Definition, Manifest, Migrate, Modules, Origins, Terms, widening};
+use super::{Definition, Failure, Manifest, Migrate, Modules, Origins, Terms, field_types, widening};
 use crate::Registry;
 
 /// Limit on the names in one sentence.
@@ -104,7 +104,18 @@ impl Manifest {
 }
 
 /// All changes of a kind, except for the commands that go away.
-pub(super) fn between(kind: &str, before: Option<&Definition>, after: &Definition, terms: &Terms) -> Vec<Change> {
+pub(super) fn between(
+    kind: &str,
+    before: Option<&Definition>,
+    after: &Definition,
+    terms: &Terms,
+) -> Result<Vec<Change>, Failure> {
+    let refused = |cause| Failure::invalid(format!("the kind {kind} {cause}")).at(after.place.clone());
+    let of_fields = field_types::check(kind, before, after, terms).map_err(refused)?;
+    Ok([of_members(kind, before, after, terms), of_fields].concat())
+}
+
+fn of_members(kind: &str, before: Option<&Definition>, after: &Definition, terms: &Terms) -> Vec<Change> {
     let known = before.map(Definition::unfilled_defaults).unwrap_or_default();
     let unfilled = names(after.unfilled_defaults().difference(&known)).map(|fields| {
         Change::warning(kind, format!("an optional field does not get its default; use ?? for {fields}"))

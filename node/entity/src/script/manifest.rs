@@ -193,7 +193,7 @@ impl Manifest {
         }
         for (name, after) in &mut manifest.kinds {
             let before = previous.and_then(|previous| previous.kinds.get(name));
-            all.extend(changes::between(name, before, after, terms));
+            all.extend(changes::between(name, before, after, terms)?);
             let Some(before) = before else { continue };
             let followed = evolution::follow(name, before, after, &inherited.remove(name).unwrap_or_default(), terms);
             all.extend(

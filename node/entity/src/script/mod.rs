@@ -11,6 +11,7 @@ mod engine;
 mod evolution;
 mod excerpt;
 mod failure;
+mod field_types;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 mod guard;

@@ -9,6 +9,7 @@
 //! The types of a Rust kind are parsed first and reject nearly everything. The schema then explains the rejection; by itself it
 //! rejects only what it forbids and the types accept.
 
+mod decimals;
 mod explain;
 mod graph;
 mod library;
@@ -73,12 +74,14 @@ pub(super) struct BodySchema {
 impl BodySchema {
     /// `stops_at` returns where the types stop when they parse a body. Formats are not checked.
     pub(super) fn new(schema: &Value, stops_at: &dyn Fn(&Value) -> Option<String>) -> Result<Self, String> {
+        let schema = &decimals::with_patterns(schema)?;
         let compiled = Self::compile(schema, Library::new(schema))?;
         Ok(Self { is_stricter_than_types: !are_enforced(schema, Some(&mut Vec::new()), stops_at), ..compiled })
     }
 
     /// Also checks the formats that the library knows. [`unchecked_formats`] lists the others.
     pub(super) fn with_formats(schema: &Value) -> Result<Self, String> {
+        let schema = &decimals::with_patterns(schema)?;
         Self::compile(schema, Library::new(schema).with_formats())
     }
 
@@ -150,7 +153,7 @@ pub(crate) fn unchecked_formats(schema: &Value) -> Vec<String> {
 }
 
 /// True if an object anywhere in `value` has a member that passes `test`.
-fn has_member(value: &Value, test: &dyn Fn(&str, &Value) -> bool) -> bool {
+pub(crate) fn has_member(value: &Value, test: &dyn Fn(&str, &Value) -> bool) -> bool {
     match value {
         Value::Object(members) => members.iter().any(|(name, member)| test(name, member) || has_member(member, test)),
         Value::Array(items) => items.iter().any(|item| has_member(item, test)),

@@ -4,6 +4,7 @@ mod decimals;
 mod drafts;
 mod families;
 mod features;
+mod field_types;
 mod globals;
 mod libraries;
 mod limits;

@@ -11,6 +11,8 @@ use std::ptr;
 
 use serde_json::{Map, Value};
 
+use berth_types::decimal;
+
 use forms::{Form, Type};
 pub(super) use merging::merged;
 
@@ -24,7 +26,7 @@ const COMBINING: [&str; 4] = ["$ref", "allOf", "anyOf", "oneOf"];
 const OPAQUE: [(&[&str], Option<Type>); 9] = [
     (&["not"], None),
     (&["if", "then", "else"], None),
-    (&[berth_types::decimal::KEYWORD], Some(Type::String)),
+    (&[decimal::KEYWORD], Some(Type::String)),
     (&["pattern"], Some(Type::String)),
     (&["contains", "minContains", "maxContains"], Some(Type::Array)),
     (&["dependentRequired"], Some(Type::Object)),
@@ -251,6 +253,10 @@ fn allows(keywords: &Map<String, Value>, value: &Value) -> bool {
     if keywords.get("type").is_some_and(|names| !Type::of(value).is_among(names))
         || (is_plain && !(is_named("enum", list(keywords.get("enum"))) && is_named("const", only)))
     {
+        return false;
+    }
+    let scale = keywords.get(decimal::KEYWORD).and_then(Value::as_u64).and_then(|scale| u8::try_from(scale).ok());
+    if value.as_str().zip(scale).is_some_and(|(text, scale)| decimal::parse(text, scale).is_err()) {
         return false;
     }
     let needs_library = |keyword: &str| match keyword {
