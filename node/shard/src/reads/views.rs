@@ -180,6 +180,7 @@ impl Reader {
         if !pause.is_zero() {
             seams.spawner.sleep(pause).await;
         }
+        let migrated = self.migrated_kinds();
         let viewer = self.shard.viewer();
         let view = self.shard.blocking(move || viewer.view()).await?;
         let (position, now) = (position_of(&view), seams.clock.now());
@@ -192,8 +193,17 @@ impl Reader {
         } else if held.len() == VIEWS_MAX {
             held.pop_front();
         }
-        held.push_back(Held { view: HeldView::new(view), position, taken_at: now, used_at: now });
+        held.push_back(Held { view: HeldView::new(view, migrated), position, taken_at: now, used_at: now });
         Ok(position)
+    }
+
+    /// The deployed kinds with a state version above 0 whose entities are all migrated.
+    fn migrated_kinds(&self) -> Vec<(String, u32)> {
+        let kinds = self.shard.kinds();
+        let machine = self.shard.machine();
+        let done =
+            kinds.migrated().filter(|(kind, to)| *to > 0 && !machine.agenda.migration(kind, *to).blocks_queries());
+        done.map(|(kind, to)| (kind.to_owned(), to)).collect()
     }
 }
 

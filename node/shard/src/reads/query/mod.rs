@@ -136,9 +136,12 @@ impl Query {
                 let _ = Box::pin(reader.lineage(ancestor)).await;
             }
             let freshness = fresh_at.map_or(Freshness::NotAsked, Freshness::from);
-            // Before any view is taken, so that the view has all that the pass has done.
+            // Before a new view is taken, so that it has all that the pass has done. A held view may be older than that.
             let pass = self.plan.migrated_to.map(|to| reader.shard.machine().agenda.migration(&self.plan.kind, to));
-            let migrating = pass.filter(MigrationMark::blocks_queries).map(|pass| pass.migrated);
+            let is_view_early = |pass: &MigrationMark| {
+                self.plan.view.as_ref().is_some_and(|view| view.precedes_migration(&self.plan.kind, pass.state_version))
+            };
+            let migrating = pass.filter(|pass| pass.blocks_queries() || is_view_early(pass)).map(|pass| pass.migrated);
             Some(Source { reader: reader.clone(), part: *part, warrant: warrant?, freshness, migrating })
                 .filter(Source::is_same_part)
         });

@@ -33,7 +33,11 @@ pub struct Viewer {
 
 /// A view that several reads use, each on a thread of its own.
 #[derive(Clone, Debug)]
-pub struct HeldView(Arc<Mutex<View>>);
+pub struct HeldView {
+    view: Arc<Mutex<View>>,
+    /// The kinds whose migration had ended before the view was taken, each with its state version.
+    migrated: Arc<[(String, u32)]>,
+}
 
 /// A shard with its derived rows at one moment. It keeps pages of the store's file alive, so drop it soon.
 #[derive(Debug)]
@@ -70,12 +74,17 @@ impl Shard {
 }
 
 impl HeldView {
-    pub(crate) fn new(view: View) -> Self {
-        Self(Arc::new(Mutex::new(view)))
+    pub(crate) fn new(view: View, migrated: Vec<(String, u32)>) -> Self {
+        Self { view: Arc::new(Mutex::new(view)), migrated: migrated.into() }
+    }
+
+    /// True if the view may have entities of the kind in an earlier state version, which its indexes lack.
+    pub(crate) fn precedes_migration(&self, kind: &str, to: u32) -> bool {
+        to > 0 && !self.migrated.iter().any(|(name, version)| name == kind && *version == to)
     }
 
     pub(crate) fn view(&self) -> View {
-        let view = self.0.lock();
+        let view = self.view.lock();
         View { shard: view.shard.share(), is_separated: view.is_separated }
     }
 }
