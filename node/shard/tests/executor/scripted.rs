@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use berth_node_entity::Registry;
+use berth_node_entity::script::Host;
 use berth_node_shard::Shard;
 use berth_node_shard::derived::{Definitions, Settings};
 use berth_node_shard::executor::command::{Ahead, Answer, Command};
@@ -231,7 +232,6 @@ pub(crate) struct Stage {
     pub(crate) batches: Batches,
     version: Committed,
     pub(crate) pause: Pause,
-    registry: Arc<Registry>,
     last_index: AtomicU64,
     last_request: AtomicU64,
 }
@@ -242,6 +242,8 @@ pub(crate) struct Options {
     pub(crate) resident_bytes_max: usize,
     pub(crate) keys_bytes_max: usize,
     pub(crate) registry: Registry,
+    /// Runs the scripts of deployed kinds.
+    pub(crate) host: Option<Arc<Host>>,
     pub(crate) shard: ShardId,
     /// The number of shards with which the cluster was founded.
     pub(crate) founded: u16,
@@ -261,6 +263,7 @@ impl Default for Options {
             resident_bytes_max: 256 << 20,
             keys_bytes_max: usize::MAX,
             registry,
+            host: None,
             shard,
             founded: 1,
             store: None,
@@ -297,7 +300,7 @@ impl Stage {
         let shard = Shard::open_with(
             options.shard,
             options.founded,
-            Arc::new(Program::new(registry, definitions)),
+            Arc::new(Program::new(registry, definitions).with_scripts(options.host, Vec::new())),
             store.clone(),
             residency.clone(),
             Seams { spawner: options.spawner, ..seams.clone() },
@@ -312,7 +315,6 @@ impl Stage {
         residency: Arc<Residency>,
         seams: Seams,
     ) -> Self {
-        let registry = shard.registry();
         let group = ScriptedGroup::new();
         let metrics = Metrics::new(&[]).unwrap();
         let batches = Batches::new(&metrics);
@@ -334,7 +336,6 @@ impl Stage {
             batches,
             version,
             pause,
-            registry,
             last_index,
             last_request,
         }
@@ -404,7 +405,8 @@ impl Stage {
 
     pub(crate) fn command(&self, ask: &Ask<'_>, answer: Answer) -> Command {
         let number = self.last_request.fetch_add(1, Ordering::Relaxed);
-        let kind = self.registry.get(ask.kind).unwrap();
+        let registry = self.shard.registry();
+        let kind = registry.get(ask.kind).unwrap();
         let key = EntityKey::new(ask.kind, ask.id).unwrap();
         let own_key = format!("made-{number}");
         let idempotency_key = ask.key.unwrap_or(&own_key);
@@ -527,7 +529,7 @@ impl Stage {
         let key = EntityKey::new(kind, id).unwrap();
         let mut loaded = self.shard.load(vec![key.clone()]).await.unwrap();
         let resident = loaded.remove(&key).unwrap();
-        let state = self.registry.get(kind).unwrap().state_json(&resident.state.unwrap()).unwrap();
+        let state = self.shard.registry().get(kind).unwrap().state_json(&resident.state.unwrap()).unwrap();
         (resident.version > 0).then(|| (resident.version, String::from_utf8(state.to_vec()).unwrap()))
     }
 

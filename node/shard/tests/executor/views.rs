@@ -1,13 +1,23 @@
 //! The views that an owner holds for gateways: what they show, and when they are lost.
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use berth_node_entity::script::{
+    Activity, Code, Deployment, Engine, Failure, Function, Host, Invocation, Modules, Options as EngineOptions, Pace,
+    Ran,
+};
+use berth_node_shard::messaging::relay::OutboxRelay;
+use berth_node_shard::reads::query::{Error, Plan, Query};
 use berth_shared::ids::ShardId;
 use berth_shared::key::EntityKey;
-use berth_shared::protocol::message::ReadPosition;
+use berth_shared::protocol::message::{Consistency, ReadPosition};
+use berth_shared::protocol::query::{Definition, Page, Paging, Selection};
 use berth_shared::protocol::views::ViewId;
+use serde_json::json;
 
-use crate::scripted::{Ask, Stage};
+use crate::scripted::{Ask, Options, Stage};
+use crate::timers::{Nowhere, pass};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -71,4 +81,101 @@ async fn views_of_other_shards_and_incarnations_are_lost() {
     let position = ReadPosition { incarnation: view.position.incarnation + 1, ..view.position };
     assert!(is_held(&stage, view));
     assert!(!is_held(&stage, ViewId { shard: ShardId(1), ..view }) && !is_held(&stage, ViewId { position, ..view }));
+}
+
+/// Stands in for the scripts of the kind `box`: its command paints a box red, and its migration paints it blue.
+#[derive(Debug)]
+struct Painter;
+
+impl Engine for Painter {
+    fn options(&self) -> EngineOptions {
+        EngineOptions::default()
+    }
+
+    fn describe(&self, _: &Code) -> Result<String, Failure> {
+        unreachable!("the test writes the manifest")
+    }
+
+    fn load(&self, _: &Code) -> Result<(), Failure> {
+        Ok(())
+    }
+
+    fn invoke(&self, _: &Code, invocations: &[Invocation<'_>], _: Pace) -> Vec<Ran> {
+        let output = |invocation: &Invocation<'_>| match invocation.function {
+            Function::Decide => [r#"{"types":["painted"]}"#, "{}", r#"{"colour":"red"}"#].join("\n"),
+            Function::Migrate => r#"{"colour":"blue"}"#.to_owned(),
+            other => unreachable!("the kind has no function {other:?}"),
+        };
+        invocations.iter().map(|invocation| Ran::new(Ok(output(invocation)), Duration::ZERO)).collect()
+    }
+
+    fn activity(&self) -> Activity {
+        Activity::default()
+    }
+}
+
+/// Deploys the kind `box`, and completes its index, which has no values for boxes of an earlier state version.
+async fn deploy_boxes(stage: &Stage, state_version: u32) {
+    let kind = json!({
+        "stateVersion": state_version,
+        "migrate": "function",
+        "state": { "type": "object", "properties": { "colour": { "type": "string" } } },
+        "initial": {},
+        "commands": { "paint": { "type": "object" } },
+        "events": { "painted": { "type": "object" } },
+        "reply": {},
+        "indexes": [{ "on": ["colour"] }],
+    });
+    let manifest = serde_json::from_value(json!({ "kinds": { "box": kind } })).unwrap();
+    let (number, internal) = (u64::from(state_version) + 1, stage.internal());
+    let row = Deployment { number, time_micros: number, modules: Modules::new(), manifest }.encode();
+    let (is_deployed, ()) = tokio::join!(internal.deploy(row, stage.shard.deployment_id()), stage.apply_all());
+    assert!(is_deployed);
+    while stage.shard.backfill(64).await.unwrap() {}
+    assert!(!stage.shard.is_building());
+}
+
+async fn view_of_boxes(stage: &Stage) -> ViewId {
+    let root = EntityKey::new("box", "a").unwrap();
+    stage.reader.poll_family(&root, None, Duration::ZERO).await.unwrap().view.unwrap()
+}
+
+async fn boxes_in(stage: &Stage, view: ViewId) -> Result<Page, Error> {
+    let selection = Selection {
+        parts: Vec::new(),
+        kind: "box".to_owned(),
+        index: Definition::new(&["colour"], &[]),
+        conditions: Vec::new(),
+        prefix: String::new(),
+        traceparent: String::new(),
+    };
+    let mut plan = Plan::new(&stage.shard.registry(), &selection).unwrap();
+    plan.view = Some(stage.reader.held_view(view).unwrap());
+    let shards = vec![(stage.reader.clone(), stage.shard.part().id(), Consistency::Linearizable)];
+    let query = Query { plan, shards, patience: SECOND, until: stage.seams.clock.now() + SECOND };
+    query.page(Paging { limit: 10, ..Paging::default() }).await
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_view_taken_during_a_migration_answers_no_query() {
+    let stage = Stage::leading_with(Options { host: Some(Host::new(Arc::new(Painter))), ..Options::default() }).await;
+    deploy_boxes(&stage, 0).await;
+    for id in ["a", "b"] {
+        assert_eq!(stage.run(Ask::new("box", id, "paint", "{}")).await.version(), 1);
+    }
+    // Nothing is migrated until the shard has a relay.
+    deploy_boxes(&stage, 1).await;
+    let early = view_of_boxes(&stage).await;
+    assert_eq!(stage.shard.migrations().len(), 1);
+
+    let relay = OutboxRelay { shard: stage.shard.clone(), internal: stage.internal(), transport: Arc::new(Nowhere) };
+    stage.seams.spawner.spawn(relay.run(stage.group.clone()));
+    pass(&stage, SECOND / 4).await;
+    assert_eq!(stage.shard.migrations(), []);
+
+    let refused = boxes_in(&stage, early).await;
+    assert!(matches!(refused, Err(Error::Migrating { shard: 0, migrated: 2 })), "{refused:?}");
+    let page = boxes_in(&stage, view_of_boxes(&stage).await).await.unwrap();
+    let ids: Vec<_> = page.entities.iter().map(|entity| entity.id.as_str()).collect();
+    assert_eq!((ids, page.coverage.unreadable), (vec!["a", "b"], 0));
 }
