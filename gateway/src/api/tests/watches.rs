@@ -53,7 +53,7 @@ async fn the_previous_release_gets_no_new_request() {
     *api.operations.forward.nodes().version.lock() = ClusterVersion::FAMILIES;
     let framer = Framer::new(&api.operations, &target().key).unwrap();
     framer.add(7, Framed::Entity(target()), &user("key:ann"), Duration::ZERO).unwrap();
-    assert_eq!(framer.next().await.leaving, [7]);
+    assert!(matches!(framer.next().await.leaving[..], [(7, _)]));
 
     let watch = |name| api.operations.watches.watch(vec![target()], &user(name), &Arc::default()).unwrap();
     let (mut ann, mut eve) = (watch("key:ann"), watch("key:eve"));
