@@ -38,7 +38,8 @@ pub(super) fn wards_meet_faults(seed: u64) -> Plan {
     let random = SeededRandom::new(seed);
     let below = |end: u64| random.next_u64() % end;
     let mut plan = Plan { heal_at: millis(knob("lasts", 3000)), actions: Vec::new(), ..wards_lose_batches(seed) };
-    plan.ending.settling = millis(500);
+    // The only client must begin a request in the quiet phase, however long its last request and its pause have taken.
+    (plan.ending.settling, plan.ending.quiet) = (millis(500), millis(300));
     plan.at(0, Action::Mishaps(Mishaps { dropped_percent: 10 + below(40), unknown_percent: below(15) }));
     let stops_at = 200 + below(1000);
     plan.at(stops_at, Action::AssignRoles);
