@@ -5,6 +5,7 @@
 
 mod count;
 mod inquiry;
+mod interface;
 mod members;
 mod polls;
 mod pushes;
@@ -36,115 +37,11 @@ use tokio::sync::{Notify, mpsc};
 use crate::metrics::Metrics;
 use crate::router::Table;
 use inquiry::Inquiry;
+pub(crate) use interface::{CallError, Histories, Nodes};
 use members::Members;
 use polls::Polls;
 use replicas::Replicas;
 use successor::Succession;
-
-/// Access to the nodes. Tests replace it with a script.
-pub(crate) trait Nodes: Send + Sync + 'static {
-    /// The shard map, as far as it is known.
-    fn table(&self) -> Arc<Table>;
-
-    /// Learns an owner that a node has named.
-    fn learn(&self, owner: ShardOwner);
-
-    /// Completes once `reached` accepts the known owner of `key`. It is checked at every change.
-    fn until(
-        &self,
-        key: &EntityKey,
-        reached: impl Fn(Option<&ShardOwner>) -> bool + Send + Sync,
-    ) -> impl Future<Output = ()> + Send;
-
-    /// Reports that an owner is unknown or could not be reached where the map has it, so that a change may have been missed.
-    /// Returns at once; the inquiry that follows updates the map.
-    fn report_stale_map(&self);
-
-    /// The address of some node. Every `turn` selects another one, if there are more.
-    fn anyone(&self, turn: u32) -> Option<String>;
-
-    /// The addresses of all connected nodes.
-    fn connected(&self) -> Vec<String>;
-
-    /// The address of a connected node with a readable replica of `shard`. Every attempt of a request, from 0, and every `start`
-    /// select another one, if there are more.
-    fn replica(&self, shard: ShardId, start: u64, attempt: u32) -> Option<String>;
-
-    /// The cluster, once a node has named it.
-    fn cluster(&self) -> Option<ClusterId>;
-
-    /// True if a node has named this kind as replicated.
-    fn is_replicated(&self, _kind: &str) -> bool {
-        false
-    }
-
-    /// False until a node has named its replicated kinds, if only as none.
-    fn knows_replicated_kinds(&self) -> bool {
-        false
-    }
-
-    /// What the nodes have said about tags that name a history.
-    fn histories(&self) -> Histories {
-        Histories::Unknown
-    }
-
-    /// The shortest time for which a node has said that it keeps clients' idempotency keys.
-    fn key_lifetime(&self) -> Option<Duration> {
-        None
-    }
-
-    /// True until the first shard map. Nodes say what they know of tags before they send that.
-    fn awaits_map(&self) -> bool {
-        false
-    }
-
-    /// Counts how often another cluster has replaced the gateway's. What was sent before a change is unknown after it.
-    fn replacements(&self) -> u64;
-
-    /// The newest version that both this gateway and the node at `address` support, if they are connected. A node must not be
-    /// sent requests of a later version.
-    fn version(&self, address: &str) -> Option<ClusterVersion>;
-
-    /// Calls the node at `address`, until `deadline` or until `given_up` completes.
-    fn call(
-        &self,
-        address: &str,
-        payload: Bytes,
-        deadline: BootInstant,
-        given_up: impl Future<Output = ()> + Send,
-    ) -> impl Future<Output = Result<Bytes, CallError>> + Send;
-
-    /// Likewise for long polls, which do not delay the requests that are answered at once.
-    fn poll(
-        &self,
-        address: &str,
-        payload: Bytes,
-        deadline: BootInstant,
-        given_up: impl Future<Output = ()> + Send,
-    ) -> impl Future<Output = Result<Bytes, CallError>> + Send;
-}
-
-/// How far a cluster supports [tags](berth_shared::protocol::tags) that name a history.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Histories {
-    /// No node judges tags.
-    #[default]
-    Unknown,
-    /// Some nodes do, but older programs may still get the tags of clients.
-    Judged,
-    Named,
-}
-
-/// Failure of a call.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum CallError {
-    /// Too many requests are in flight to this node. Certainly not executed.
-    Busy,
-    /// Certainly not executed.
-    NotExecuted,
-    /// Sent, and the outcome is unknown.
-    MaybeExecuted,
-}
 
 /// The implementation of [`Nodes`] over the network.
 #[derive(Debug)]
