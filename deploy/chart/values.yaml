@@ -513,11 +513,12 @@ grpcRoute:
   hostnames: []
 
 # Lets only nodes and gateways of this release reach the peer port. Needs a network plugin that enforces policies; others ignore it. The
-# public port stays open to all, and so do the admin ports unless `adminFrom` says otherwise: a default install works with it.
+# public port stays open to all, and so do the admin ports unless you set `adminFrom`.
 networkPolicy:
   enabled: true
-  # Who may reach the admin ports besides `helm test`, `berth recover` and the Job of kinds.file, as in `from` of a NetworkPolicy, such as
-  # [{namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: monitoring}}}]. Empty: everybody.
+  # The pods that may reach the admin ports, in the form of a NetworkPolicy's `from`, such as
+  # [{namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: monitoring}}}]. If it is empty, all may. `helm test`,
+  # `berth recover` and the Job of kinds.file always may.
   adminFrom: []
   # Who else may reach the nodes: the pods of the releases in cluster.extraSeeds, such as [{ipBlock: {cidr: 10.2.0.0/16}}].
   peersFrom: []
