@@ -214,6 +214,33 @@ async fn a_default_that_was_rolled_back_can_be_corrected() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_migration_gets_only_unchanged_defaults_after_a_rollback() {
+    for migrate in ["(old) => old", "'replay'"] {
+        let shop = Shop::start(|_| {}).await;
+        let lines =
+            |fields: &str, more: &str| order(&format!("lines: t.optional(t.array(t.object({{ {fields} }})))"), more);
+        let (tax, more) = ("tax: t.integer({ default: 19 })", format!("stateVersion: 1, migrate: {migrate}"));
+        shop.deploy(lines("", "")).await;
+        shop.put("a", json!({ "lines": [{}] })).await;
+        shop.deploy(lines(tax, "")).await;
+        shop.put("b", json!({ "lines": [{ "tax": 5 }] })).await;
+        shop.deploy(lines("", "")).await;
+
+        for other in ["tax: t.integer({ default: 7 })", "tax: t.integer()"] {
+            let changes = shop.deploy(with(lines(other, &more), "dryRun", json!(true))).await;
+            for text in ["gets no default for state.profile.lines[].tax", "fails for 1 of 2"] {
+                assert!(changes.contains(text), "{text}: {changes}");
+            }
+        }
+        let changes = shop.deploy(lines(tax, &more)).await;
+        assert!(!changes.contains("fails") && !changes.contains("no default"), "{changes}");
+        for (id, tax) in [("a", 19), ("b", 5)] {
+            assert_eq!(shop.put(id, json!({})).await["lines"], json!([{ "tax": tax }]), "{migrate}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn replies_hide_newer_fields_from_end_users() {
     let shop = Shop::start(|_| {}).await;
     let members = "access: [allow.read('anyone'), allow.run(['put'], 'anyone')],

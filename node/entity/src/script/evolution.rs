@@ -128,6 +128,7 @@ pub(super) fn follow(
     if has_entities {
         changes.extend(remember_sources(kind, before, after));
         changes.extend(changed_defaults(before, after).into_iter().map(|text| Change::warning(kind, text)));
+        changes.extend(lost_defaults(before, after).map(|text| Change::warning(kind, text)));
     }
     if after.state != before.state && after.state_version == before.state_version && !after.lineage.may_misfit {
         let narrowed =
@@ -164,7 +165,7 @@ fn carry_over(
     }
     if new > old {
         let mut defaults = before.lineage.defaults.clone();
-        defaults.insert(old, before.defaults(old));
+        defaults.insert(old, defaults_for_migration(before, after));
         defaults.retain(|_, fields| !fields.is_empty());
         return Ok(Lineage { defaults, ..Lineage::default() });
     }
@@ -198,6 +199,30 @@ fn carry_over(
         )),
         None => Ok(lineage),
     }
+}
+
+/// The defaults with which states of the serving version go into a migration: those that the serving code gets, and those of
+/// fields that a rollback took away and that `after` declares as they were. Any other default of such a field may be the very
+/// mistake that was rolled back.
+fn defaults_for_migration(before: &Definition, after: &Definition) -> Vec<Filled> {
+    let declared = Filled::all_in(&after.state);
+    let returns = |field: &Filled| field.schema_in(&before.state).is_none() && declared.contains(field);
+    let all = before.lineage.defaults.get(&before.state_version).into_iter().flatten();
+    all.filter(|field| field.is_required_by(&before.state) || returns(field)).cloned().collect()
+}
+
+/// A warning about the defaults that a new migration would have got before a rollback, or before their fields became optional.
+fn lost_defaults(before: &Definition, after: &Definition) -> Option<String> {
+    let version = before.state_version;
+    let (all, kept) = (before.lineage.defaults.get(&version)?, after.defaults(version));
+    let lost: Vec<_> = all.iter().filter(|field| !kept.contains(field)).map(Filled::path).collect();
+    (after.state_version > version && !lost.is_empty()).then(|| {
+        format!(
+            "the migration gets no default for {}, which the serving code does not require. If the migration expects one, first \
+             deploy the release that has it",
+            lost.join(", ")
+        )
+    })
 }
 
 /// The lineage after a change of the schema within one state version. A field keeps its first default, except in development, so
