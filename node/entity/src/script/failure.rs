@@ -73,10 +73,20 @@ impl Failure {
         Self { stack: shorten(stack, STACK_BYTES_MAX), ..self }
     }
 
+    /// True if code that keeps the rules of release 0.3.0 has used a later member of its context. `js/runtime.js` has the text.
+    pub fn needs_newer_rules(&self) -> bool {
+        self.cause == Cause::Invalid
+            && self.message.starts_with("context.")
+            && self.message.contains(" needs the rules of release 0.4.0;")
+    }
+
     /// Describes the failure without quoting any data, for the log.
     pub fn without_data(&self) -> String {
         let cause = match self.cause {
             Cause::Thrown => "it threw an exception; the console shows the message",
+            Cause::Invalid if self.needs_newer_rules() => {
+                "it needs the context of release 0.4.0; finish the upgrade, and then deploy again"
+            }
             Cause::Invalid => "its result breaks a rule; the console shows which",
             Cause::Time => "it ran longer than scripts.time_max",
             Cause::Memory => "it ran out of memory",

@@ -4,6 +4,7 @@
 use berth_node_entity::erased;
 use berth_node_entity::family::Life;
 use berth_shared::ids::{Term, Version};
+use berth_shared::key::EntityKey;
 use berth_shared::planted::{self, Bug};
 use berth_shared::problem::Code;
 use berth_shared::protocol::access::WOULD_CREATE;
@@ -58,6 +59,8 @@ pub(super) enum Undecided {
     /// Likewise, for the seconds after a script has passed a limit, until a relative's migration is repaired, or until a sweep
     /// has ended. Waiting for that would use up the request's time.
     Penalized(&'static str),
+    /// Likewise, until this relative has its index rows again.
+    Unindexed(EntityKey),
     Refused(Code, &'static str),
     /// This is loaded, and the command is decided again before any other.
     Missing(Missing),

@@ -11,7 +11,7 @@ pub(super) enum Fact {
     LastState(EntityKey, Version, LastState),
     /// The entities with pending calls that the command would remove.
     Waiting(Vec<EntityKey>),
-    /// The migration of this entity has failed, so its guard cannot answer.
+    /// The migration of this entity has failed. It is deleted without one, unless it has a guard, which cannot answer.
     Unmigrated(EntityKey),
     /// The command is decided in a job, although it runs no script.
     NeedsJob,

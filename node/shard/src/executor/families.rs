@@ -16,6 +16,7 @@ use berth_shared::entity_permits::root_of;
 use berth_shared::key::{EntityKey, root_kind};
 use berth_shared::planted::{self, Bug};
 use berth_shared::problem::Code;
+use berth_shared::protocol::query::ELEMENTS_MAX;
 
 use super::batching::{KIND_FAILED, Undecided};
 use super::command::{Answer, Command};
@@ -47,9 +48,6 @@ const TOO_MANY_WAITING: &str = "too many of the entities that this would remove 
 
 const BUILDING: &str =
     "the command queries its family, whose entities are being migrated or indexed, and nothing was written; try again";
-
-const UNINDEXED: &str = "the command queries its family, in which an entity cannot be migrated, read or indexed, and nothing was \
-                         written; the owner's log names it. Repair its kind, or erase that entity";
 
 const CROWDED: &str = "a query of the command meets too many descendants of a deleted entity, which are being removed, and nothing \
                        was written; try again";
@@ -119,6 +117,16 @@ impl Families {
             self.heavy.remove(&root_of(key));
         }
     }
+}
+
+/// Explains why a query has no answer. `entity` is `None` for an end user, who may have no right to know its id.
+pub(super) fn unindexed_detail(entity: Option<&EntityKey>) -> String {
+    let entity = entity.map_or("an entity that the owner's log names", EntityKey::as_str);
+    format!(
+        "the command queries an index that omits {entity}, and nothing was written. If that entity has an indexed value of the \
+         wrong type, or an indexed array with over {ELEMENTS_MAX} distinct elements or too many bytes, correct that with a command \
+         that does not query. If it cannot be migrated or read, repair its kind. Erasing the entity helps in every case"
+    )
 }
 
 /// Gives a job the entities besides those of its commands. They may change meanwhile, so the executor checks those that were used.
@@ -262,7 +270,7 @@ impl Executor {
                 let kind = self.families.registry.get(key.kind()).map_or("", |kind| kind.name());
                 let family = FamilyRows { root: root_of(&command.key), kind };
                 let has_failed = self.shard.state.wanted_families.lock().has_failed(&family, self.seams.clock.now());
-                if has_failed { Undecided::Penalized(UNINDEXED) } else { self.want_rows(family) }
+                if has_failed { Undecided::Unindexed(key) } else { self.want_rows(family) }
             }
             Stop::Crowded => Undecided::Delayed(CROWDED),
             Stop::Unreadable => Undecided::Failed(Code::Unavailable, UNREADABLE),

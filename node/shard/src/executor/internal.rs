@@ -12,7 +12,9 @@ use bytes::Bytes;
 
 use super::admission::refuse_expired;
 use super::batching::Undecided;
+use super::families::unindexed_detail;
 use super::{Draft, Executor, Loaded};
+use crate::executor::command::Command;
 use crate::executor::in_flight::Recorded;
 use crate::executor::internal_command::InternalCommand;
 use crate::executor::queued::{AgendaCommand, Queued};
@@ -132,14 +134,17 @@ impl Executor {
                 };
                 record
             }
-            Undecided::Penalized(detail) => {
-                let Some(record) = self.set_aside(&queued, FAILED_TIMER_MICROS) else {
-                    // The relay would take a refusal with a position for a decision.
-                    let seen = queued.internal().is_none().then(|| self.shard.seen());
-                    return queued.into_answer().refuse_at(Code::Unavailable, detail, seen);
-                };
-                record
-            }
+            Undecided::Penalized(detail) => match self.set_aside(&queued, FAILED_TIMER_MICROS) {
+                Some(record) => record,
+                None => return self.refuse_finally(queued, detail),
+            },
+            Undecided::Unindexed(key) => match self.set_aside(&queued, FAILED_TIMER_MICROS) {
+                Some(record) => record,
+                None => {
+                    let is_end_user = queued.command().is_some_and(Command::needs_rule);
+                    return self.refuse_finally(queued, &unindexed_detail((!is_end_user).then_some(&key)));
+                }
+            },
             Undecided::Refused(code, detail) => return queued.into_answer().refuse(code, detail),
             Undecided::Missing(missing) => return self.load_first(queued, missing),
             Undecided::Lacks(fact) => {
@@ -161,6 +166,13 @@ impl Executor {
         draft.records.push(Record { agenda: Some(Box::new(Agenda { received, rows })), ..record });
         draft.after.push(None);
         draft.decided.push(Recorded::System(queued));
+    }
+
+    /// Refuses a command so that its gateway does not try again.
+    fn refuse_finally(&self, queued: Queued, detail: &str) {
+        // The relay would take a refusal with a position for a decision.
+        let seen = queued.internal().is_none().then(|| self.shard.seen());
+        queued.into_answer().refuse_at(Code::Unavailable, detail, seen);
     }
 
     /// Checks that the command's row still exists (rule M3), because an operator or the relay of an earlier term may have read

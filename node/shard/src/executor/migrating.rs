@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use tokio::sync::mpsc;
 
+use berth_node_entity::access::Audience;
 use berth_node_entity::erased::{self, Kind, State};
 use berth_node_entity::script::{Attempt, Host, Migrate, Pace, ScriptKind};
 use berth_node_storage::record::{EventBody, Fingerprint, KeyOrigin, RequestKey, Scope};
@@ -111,13 +112,12 @@ impl Command {
         needs_state && view.exists() && self.kind.script().is_some_and(is_outdated)
     }
 
-    /// The fate of the command if its migration has this one. A deletion is left to its guard, unless rules need the state.
+    /// The fate of the command if its migration has this one. A deletion goes on, unless a rule needs the state.
     fn without_migration(&self, fate: Undecided) -> Undecided {
-        let is_guarded = matches!(self.action, Action::Delete) && self.kind.script().is_some_and(ScriptKind::has_guard);
+        let audience = self.client.as_ref().and_then(|client| client.audience.as_ref());
+        let can_go_on = matches!(self.action, Action::Delete) && !audience.is_some_and(Audience::names_own_field);
         match fate {
-            Undecided::Failed(Code::Internal, _) if is_guarded && !self.needs_rule() => {
-                Undecided::Lacks(Fact::Unmigrated(self.key.clone()))
-            }
+            Undecided::Failed(Code::Internal, _) if can_go_on => Undecided::Lacks(Fact::Unmigrated(self.key.clone())),
             fate => fate,
         }
     }

@@ -29,6 +29,8 @@ use crate::executor::queued::Queued;
 const WAIT_MAX: Duration = Duration::from_secs(2);
 const TOO_SLOW: &str =
     "the entity's script is slow, and more than two seconds of such work are waiting; try again later";
+const NEEDS_NEWER_RULES: &str = "the entity's code uses query, tryRun, parent or root of its context, but was deployed under the \
+                                 rules of release 0.3.0, and nothing was written; finish the upgrade, and then deploy again";
 
 /// A job that is running, and its results.
 pub(super) type Running = BoxFuture<'static, (Pace, Vec<Prepared>)>;
@@ -259,8 +261,9 @@ impl Executor {
         let error = if host.options().is_development { failure.to_string() } else { failure.without_data() };
         let trace_id = command.answer.trace_id();
         tracing::error!(kind = attempt.kind, action = attempt.action, %error, trace_id, "a script failed");
+        let detail = if failure.needs_newer_rules() { NEEDS_NEWER_RULES } else { KIND_FAILED };
         host.note(attempt, failure, time_micros);
-        Undecided::Failed(Code::Internal, KIND_FAILED)
+        Undecided::Failed(Code::Internal, detail)
     }
 }
 

@@ -15,9 +15,9 @@ use crate::reads::grounds::Migrations;
 use crate::state::kinds::Kinds;
 
 /// Entities per step.
-const ENTITIES_AT_ONCE: usize = 128;
+pub(super) const ENTITIES_AT_ONCE: usize = 128;
 /// Each step is followed by a pause of its own duration, and at most this long.
-const STEP_PAUSE_MAX: Duration = Duration::from_millis(100);
+pub(super) const STEP_PAUSE_MAX: Duration = Duration::from_millis(100);
 
 impl OutboxRelay {
     pub(super) async fn adopt_deployments(&self) {
@@ -86,7 +86,7 @@ impl OutboxRelay {
         let mut mark = self.shard.machine().agenda.migration(kind, state_version);
         loop {
             mark = mark.under(deployment);
-            let Some(after) = mark.after.clone() else { return };
+            let Some(after) = mark.after.clone() else { return self.recount_failures(kind, mark).await };
             let began = self.seams().clock.now();
             let (keys, more_after) = match self.shard.list_after(kind, after, ENTITIES_AT_ONCE).await {
                 Ok(listed) => listed,

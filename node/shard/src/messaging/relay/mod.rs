@@ -10,6 +10,7 @@ mod erasing;
 mod indexing;
 mod outbox;
 mod receivers;
+mod recounting;
 mod renewing;
 mod retrying;
 mod sharing;
