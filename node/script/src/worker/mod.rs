@@ -1,4 +1,8 @@
-//! A worker as its node sees it: this program, started again with a socket as its standard input. `serving` is the other end.
+//! A worker as its node sees it: this program, started again with two sockets. `serving` is the other end.
+//!
+//! Each direction has its own socket, because Linux wakes a thread that waits to read a socket whenever the other end reads from it.
+//! A worker reads requests from its standard output, and writes replies to its standard input. So nothing that a library prints can
+//! get between the replies.
 //!
 //! A worker has no state that must survive. It gets no settings, secrets or open files, but it is no sandbox: it runs as the
 //! node's user.
@@ -48,7 +52,8 @@ const SILENCES_MAX: u32 = 20;
 #[derive(Debug)]
 pub(crate) struct Worker {
     child: Child,
-    socket: BufReader<Socket>,
+    requests: Socket,
+    replies: BufReader<Socket>,
     buffer: Vec<u8>,
     kept: Kept,
     time_max: Duration,
@@ -92,11 +97,11 @@ type ProgramHost<'a> = &'a mut dyn FnMut(&str) -> Result<String, String>;
 impl Worker {
     pub(crate) fn start(options: Options, books: Arc<Books>) -> Result<Self, Failure> {
         let failed = |cause: &dyn fmt::Display| Failure::new(Cause::Busy, format!("cannot start a worker: {cause}"));
-        let (child, socket) = spawn().map_err(|error| failed(&error))?;
+        let (child, requests, replies) = spawn().map_err(|error| failed(&error))?;
         books.workers.fetch_add(1, Ordering::Relaxed);
-        let (socket, time_max) = (BufReader::with_capacity(32 * 1024, Socket(socket)), options.time_max);
-        let (buffer, kept) = Default::default();
-        let mut worker = Self { child, socket, buffer, kept, time_max, booked: Duration::ZERO, is_usable: true, books };
+        let (replies, time_max) = (BufReader::with_capacity(32 * 1024, replies), options.time_max);
+        let (buffer, kept, booked) = Default::default();
+        let mut worker = Self { child, requests, replies, buffer, kept, time_max, booked, is_usable: true, books };
         worker.ask(&Request::Begin(options), None, &[], &mut Vec::new()).map_err(|death| failed(&death))?;
         Ok(worker)
     }
@@ -188,7 +193,7 @@ impl Worker {
         self.send(request)?;
         let earlier = results.len();
         loop {
-            match wire::receive(&mut self.socket, &mut self.buffer)? {
+            match wire::receive(&mut self.replies, &mut self.buffer)? {
                 Reply::Ran(ran) => results.push(ran),
                 Reply::Log(line) => self.books.log.lock().write(line, invocations.get(results.len() - earlier)),
                 Reply::Alive(total) => self.book(total),
@@ -205,7 +210,7 @@ impl Worker {
     fn send(&mut self, request: &Request<'_>) -> io::Result<()> {
         wire::empty(&mut self.buffer);
         wire::encode(request, &mut self.buffer)?;
-        self.socket.get_mut().write_all(&self.buffer)
+        self.requests.write_all(&self.buffer)
     }
 
     fn book(&mut self, total: Duration) {
@@ -216,7 +221,7 @@ impl Worker {
 
     fn death(&mut self, error: io::Error) -> Death {
         self.is_usable = false;
-        // A process closes its socket only after its status is settled, so this changes none.
+        // A process closes its sockets only after its status is settled, so this changes none.
         let _ = self.child.kill();
         let death = Death { status: self.child.wait().ok(), error };
         tracing::warn!(status = death.status.map(tracing::field::display), "a worker for scripts has ended");
@@ -234,10 +239,12 @@ impl Drop for Worker {
     }
 }
 
-fn spawn() -> io::Result<(Child, UnixStream)> {
-    let (ours, theirs) = UnixStream::pair()?;
-    ours.set_read_timeout(Some(SILENCE))?;
-    ours.set_write_timeout(Some(SILENCE))?;
+/// Returns the worker, the socket for its requests, and that of its replies.
+fn spawn() -> io::Result<(Child, Socket, Socket)> {
+    let (requests, their_requests) = UnixStream::pair()?;
+    let (replies, their_replies) = UnixStream::pair()?;
+    requests.set_write_timeout(Some(SILENCE))?;
+    replies.set_read_timeout(Some(SILENCE))?;
     // This link still leads to our executable after an update has replaced its file.
     let program = Some(PathBuf::from("/proc/self/exe")).filter(|link| link.exists());
     let child = Command::new(program.map_or_else(std::env::current_exe, Ok)?)
@@ -247,13 +254,13 @@ fn spawn() -> io::Result<(Child, UnixStream)> {
         .env(VARIABLE, "1")
         // The C library then gives QuickJS the same dates on every machine.
         .env("TZ", "UTC0")
-        .stdin(OwnedFd::from(theirs))
-        .stdout(Stdio::null())
+        .stdin(OwnedFd::from(their_replies))
+        .stdout(OwnedFd::from(their_requests))
         .stderr(Stdio::null())
         // Ctrl-C goes only to the node, which finishes its commands.
         .process_group(0)
         .spawn()?;
-    Ok((child, ours))
+    Ok((child, Socket(requests), Socket(replies)))
 }
 
 impl Socket {

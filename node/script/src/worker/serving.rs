@@ -1,4 +1,4 @@
-//! The inside of a worker: it answers requests until its socket is closed.
+//! The inside of a worker: it answers requests until their socket is closed.
 //!
 //! A process becomes a worker before its `main` runs. That function belongs to the user or to a test harness, and may read
 //! secrets, open ports or refuse our arguments.
@@ -43,12 +43,13 @@ fn serve() -> io::Result<()> {
         // If memory runs out, the kernel should end a worker and not the node. Only Linux has these pages.
         let _ = std::fs::write(format!("/proc/self/{page}"), value);
     }
-    let socket = UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
-    let watchdog = Arc::new(Watchdog::new(socket.try_clone()?));
+    let requests = UnixStream::from(io::stdout().as_fd().try_clone_to_owned()?);
+    let replies = UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
+    let watchdog = Arc::new(Watchdog::new(replies));
     let own = watchdog.clone();
     let answer = move || {
         // The node learns of an error or a panic from the closed socket.
-        let _ = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| answer_all(&socket, &own)));
+        let _ = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| answer_all(requests, &own)));
         std::process::exit(0)
     };
     #[expect(clippy::disallowed_methods, reason = "a worker runs in no simulation")]
@@ -66,8 +67,8 @@ fn close_inherited_files() {
     }
 }
 
-fn answer_all(socket: &UnixStream, watchdog: &Arc<Watchdog>) -> io::Result<()> {
-    let (node, mut buffer) = (Arc::new(Node::new(socket.try_clone()?, watchdog.clone())), Vec::new());
+fn answer_all(requests: UnixStream, watchdog: &Arc<Watchdog>) -> io::Result<()> {
+    let (node, mut buffer) = (Arc::new(Node::new(requests, watchdog.clone())), Vec::new());
     let Request::Begin(options) = node.receive(&mut buffer)? else { return Ok(()) };
     let mut runner = Runner::new(options, node.clone());
     watchdog.finish(Reply::Done)?;

@@ -1,4 +1,4 @@
-//! The second thread of a worker, and the sending end of its socket. QuickJS can interrupt a script only between its own
+//! The second thread of a worker, and the socket for its replies. QuickJS can interrupt a script only between its own
 //! functions, and one of those may run for minutes. The watchdog then reports the failure and ends the process. It also ends a
 //! busy worker whose node is gone.
 
