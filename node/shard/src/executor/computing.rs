@@ -26,7 +26,7 @@ use crate::executor::queried::{Overlay, Place};
 /// A batch for the engine is closed once its states and bodies exceed this.
 const BATCH_BYTES_MAX: usize = 128 * 1024;
 /// No further command of a job starts after this time by the clock, however little [work](Job::work) it has done.
-const JOB_TIME_MAX: Duration = Duration::from_millis(50);
+const JOB_TIME_MAX: Duration = Duration::from_millis(100);
 /// A command with relatives is logged if its decision takes this long by the clock.
 const SLOW_GROUP: Duration = Duration::from_secs(1);
 

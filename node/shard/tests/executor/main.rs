@@ -17,6 +17,7 @@ mod deleting;
 mod deliveries;
 mod families;
 mod feed;
+mod jobs;
 mod large_groups;
 mod lifecycle;
 mod lifecycle_scenarios;

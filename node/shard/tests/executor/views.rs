@@ -85,7 +85,7 @@ async fn views_of_other_shards_and_incarnations_are_lost() {
 
 /// Stands in for the scripts of the kind `box`: its command paints a box red, and its migration paints it blue.
 #[derive(Debug)]
-struct Painter;
+pub(crate) struct Painter;
 
 impl Engine for Painter {
     fn options(&self) -> EngineOptions {
@@ -115,7 +115,7 @@ impl Engine for Painter {
 }
 
 /// Deploys the kind `box`, and completes its index, which has no values for boxes of an earlier state version.
-async fn deploy_boxes(stage: &Stage, state_version: u32) {
+pub(crate) async fn deploy_boxes(stage: &Stage, state_version: u32) {
     let kind = json!({
         "stateVersion": state_version,
         "migrate": "function",

@@ -1,0 +1,76 @@
+//! The length of a job, which decides how many commands of scripts share a log entry.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use berth_node_entity::script::{
+    Activity, Code, Engine, Failure, Host, Invocation, Options as EngineOptions, Pace, Ran,
+};
+use futures_util::FutureExt;
+
+use crate::scripted::{Ask, Options, Stage};
+use crate::views::{Painter, deploy_boxes};
+
+/// A [`Painter`] whose scripts each use this processor time, and move the paused clock.
+#[derive(Debug)]
+struct Timed {
+    processor_time: Duration,
+    clock_time: Duration,
+}
+
+impl Engine for Timed {
+    fn options(&self) -> EngineOptions {
+        Painter.options()
+    }
+
+    fn describe(&self, code: &Code) -> Result<String, Failure> {
+        Painter.describe(code)
+    }
+
+    fn load(&self, code: &Code) -> Result<(), Failure> {
+        Painter.load(code)
+    }
+
+    fn invoke(&self, code: &Code, invocations: &[Invocation<'_>], pace: Pace) -> Vec<Ran> {
+        // The clock moves at the first poll. The rest of this future only yields.
+        tokio::time::advance(self.clock_time).now_or_never();
+        let first = Painter.invoke(code, &invocations[..1], pace).remove(0);
+        vec![Ran::new(first.output, self.processor_time)]
+    }
+
+    fn activity(&self) -> Activity {
+        Painter.activity()
+    }
+}
+
+/// Sends ten commands to one entity together, and returns the number of records in each log entry.
+async fn entries_of_ten_commands(processor_ms: u64, clock_ms: u64) -> Vec<usize> {
+    let engine =
+        Timed { processor_time: Duration::from_millis(processor_ms), clock_time: Duration::from_millis(clock_ms) };
+    let stage = Stage::leading_with(Options { host: Some(Host::new(Arc::new(engine))), ..Options::default() }).await;
+    deploy_boxes(&stage, 0).await;
+    let _pending = stage.send_all((0..10).map(|_| Ask::new("box", "a", "paint", "{}"))).await;
+    let mut entries = Vec::new();
+    while stage.group.held() > 0 {
+        let held = stage.take();
+        entries.push(held.records());
+        stage.apply_held_in(held.term, held).await;
+        stage.settle().await;
+    }
+    entries
+}
+
+#[tokio::test(start_paused = true)]
+async fn quick_scripts_share_an_entry_on_a_busy_node() {
+    assert_eq!(entries_of_ten_commands(1, 9).await, [10]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_job_ends_after_10_ms_of_processor_time() {
+    assert_eq!(entries_of_ten_commands(3, 3).await, [4, 4, 2]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_job_ends_after_100_ms_by_the_clock() {
+    assert_eq!(entries_of_ten_commands(0, 30).await, [4, 4, 2]);
+}
