@@ -13,6 +13,7 @@ use berth_types::index::{
 
 use super::erased::{Kind, State};
 use super::extract::{Fields, Paths};
+use super::misfits::{Checks, Misfit};
 
 pub use berth_types::index::Definition;
 pub use berth_types::index::row::Row;
@@ -57,6 +58,8 @@ pub struct Declared {
     array: Option<usize>,
     /// The places of the array fields in `with`.
     lists: Vec<usize>,
+    /// A superseded index has none, because its rows are those of earlier releases.
+    checks: Checks,
 }
 
 /// An index that is refused.
@@ -109,27 +112,31 @@ impl Indexes {
             return Err(Cause::TooMany);
         }
         let (array, lists) = find_arrays(&layout)?;
-        let slots = layout.fields().iter().map(|field| self.slot(field)).collect();
+        let slots: Vec<_> = layout.fields().iter().map(|field| self.slot(field)).collect();
         // A new default changes the rows of entities without an event, so it makes another index.
         let defaults = self.kind.script().map(|script| script.defaults_in(&definition)).unwrap_or_default();
         let source = [self.kind.name(), &defaults].concat();
         let (has_array, state_version) = (array.is_some() || !lists.is_empty(), self.kind.state_version());
-        let hash_of = |layout: &Layout| match has_array {
-            false => layout.stored().rows_hash(&source, state_version),
-            true => layout.stored().array_rows_hash(&source, state_version),
+        let hash_of = |layout: &Layout, source: &str| match has_array {
+            false => layout.stored().rows_hash(source, state_version),
+            true => layout.stored().array_rows_hash(source, state_version),
         };
+        let has_other_types = |field: &TypedField| self.kind.script().is_some_and(|it| it.has_other_types(field));
+        let checks = Checks::new(layout.fields(), &slots, &has_other_types);
         let declared = Declared {
             definition,
             name: None,
-            hash: hash_of(&layout),
+            hash: hash_of(&layout, &format!("{source}{}", Checks::describe(layout.fields(), &has_other_types))),
             layout,
             is_superseded: false,
             slots,
             array,
             lists,
+            checks,
         };
         if let Some(layout) = declared.layout.superseded() {
-            self.superseded.push(Declared { hash: hash_of(&layout), layout, is_superseded: true, ..declared.clone() });
+            let (hash, checks) = (hash_of(&layout, &source), Checks::default());
+            self.superseded.push(Declared { hash, layout, is_superseded: true, checks, ..declared.clone() });
         }
         self.declared.push(declared);
         Ok(self.declared.len() - 1)
@@ -175,7 +182,7 @@ impl Indexes {
     /// Returns an entity's rows, each with the place of its index in [`Self::iter`]. `updated_micros` is the time of its last event.
     ///
     /// An index never refuses a command: without a state, or if its serialization fails or panics, the rows mark the entity as
-    /// unreadable. An array that is too large does so only in its own indexes.
+    /// unreadable. An array that is too large does so only in its own indexes, and so does a value of the wrong type.
     pub fn rows(&self, id: &str, version: Version, updated_micros: u64, state: Option<&State>) -> Vec<(usize, Row)> {
         let mut fields = Fields::new(self.fields.len());
         // A script's entity keeps its old shape until it is migrated.
@@ -196,12 +203,20 @@ impl Indexes {
         }
         let mut rows = Vec::with_capacity(self.declared.len());
         for (place, declared) in self.declared.iter().enumerate() {
-            if declared.array.is_none() && declared.lists.is_empty() {
+            let misfit = declared.checks.find(&fields);
+            let is_unreadable = if misfit == Some(Misfit::LeftOut) {
+                true
+            } else if declared.array.is_none() && declared.lists.is_empty() {
                 rows.push((place, declared.layout.row(&declared.values(&fields), id, version)));
-            } else {
-                let own =
-                    declared.array_rows(&fields, id, version).unwrap_or_else(|| vec![Row::unreadable(id, version)]);
+                misfit.is_some()
+            } else if let Some(own) = declared.array_rows(&fields, id, version) {
                 rows.extend(own.into_iter().map(|row| (place, row)));
+                misfit.is_some()
+            } else {
+                true
+            };
+            if is_unreadable {
+                rows.push((place, Row::unreadable(id, version)));
             }
         }
         rows
@@ -233,7 +248,8 @@ fn find_arrays(layout: &Layout) -> Result<(Option<usize>, Vec<usize>), Cause> {
 }
 
 impl Declared {
-    /// The field of `on` that leads into an array, if there is one. An entity then has any number of rows, and otherwise exactly one.
+    /// The field of `on` that leads into an array, if there is one. An entity then has any number of rows, and otherwise one with
+    /// its values, one that marks it as unreadable, or both.
     pub fn array_field(&self) -> Option<&str> {
         self.array.map(|place| self.definition.on[place].as_str())
     }

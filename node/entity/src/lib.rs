@@ -34,6 +34,7 @@ pub mod indexes;
 mod json;
 pub mod kinds;
 mod message;
+mod misfits;
 mod numbers;
 pub mod registry;
 mod replicated;

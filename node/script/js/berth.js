@@ -91,7 +91,12 @@ export const t = {
   number: ofType("number"),
   boolean: ofType("boolean"),
   null: ofType("null"),
-  time: sinceRelease4("t.time", (options) => ({ type: "string", format: "date-time", ...options })),
+  time: sinceRelease4("t.time", (options) => ({
+    type: "string",
+    format: "date-time",
+    "x-berth-instant": true,
+    ...options,
+  })),
   decimal: sinceRelease4("t.decimal", (scale, options) => ({ ...decimalSchema(scale), ...options })),
   ref(name, options) {
     if (typeof name !== "string") throw new TypeError('t.ref takes the name of a kind, as in t.ref("org.member")');

@@ -198,7 +198,9 @@ impl Driver<'_> {
             return End::Halt(Halt::Unindexed(key));
         }
         let kind = key.kind();
-        let cause = format!("an indexed array has more than {ELEMENTS_MAX} distinct elements, or too many bytes");
+        let cause = format!(
+            "an indexed array has more than {ELEMENTS_MAX} distinct elements, or too many bytes, or an indexed value has the wrong type"
+        );
         mistake(asker, format!("after a run of this command, the index {index} cannot hold a {kind}, because {cause}"))
     }
 

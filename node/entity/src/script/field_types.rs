@@ -36,6 +36,15 @@ pub(super) fn check(
         if let Some((Meaning::Time, cause)) = flaw.filter(|_| queried.contains(&field) && !terms.is_rollback) {
             return Err(format!("has a named index that would compare the time {field} as text, because {cause}"));
         }
+        let keeps_states =
+            |before: &&Definition| before.state_version == after.state_version && terms.may_have_entities(kind);
+        if now == Some(Meaning::Time) && before.filter(keeps_states).is_some_and(|before| is_plain_text(before, &field))
+        {
+            warnings.push(format!(
+                "the indexed field {field} becomes a time, so queries count entities with other text there as unreadable; convert \
+                 such text with a migration"
+            ));
+        }
         let lost = earlier.filter(|_| now.is_none()).map(|earlier| format!("is no longer {}, and ", earlier.name()));
         if lost.is_some() || flaw.is_some() {
             let cause = flaw.map(|(_, cause)| format!(", because {cause}")).unwrap_or_default();
@@ -85,6 +94,10 @@ fn indexed_fields(definition: &Definition, only_named: bool) -> BTreeSet<String>
 fn meaning(definition: &Definition, field: &str) -> Option<Meaning> {
     let field = Schema::new(&definition.state).field(field).ok()?;
     Meaning::of(field.text_type()?).filter(|meaning| *meaning == Meaning::Time || !field.types.number)
+}
+
+fn is_plain_text(definition: &Definition, field: &str) -> bool {
+    Schema::new(&definition.state).field(field).is_ok_and(|field| field.text_type() == Some(TextType::Plain))
 }
 
 /// For a field without a [`meaning`]: the one that some of its values have, and why it does not count.

@@ -12,6 +12,7 @@ use serde_json::Value;
 
 use berth_types::event::EventBody;
 use berth_types::field_path::FieldPath;
+use berth_types::index::TypedField;
 
 use super::defaults::{self, Filled};
 use super::outline::{LARGE_BYTES, Outline};
@@ -137,6 +138,13 @@ impl ScriptKind {
         let added = self.defaults.get(&self.definition.state_version).into_iter().flatten();
         let used = added.filter(|added| index.fields().any(|field| added.covers(&FieldPath::parse(field))));
         used.map(|added| format!(" {}={}", added.path(), added.value)).collect::<Vec<_>>().concat()
+    }
+
+    /// True if a deployment that was rolled back may have stored a type in this field that it lacks now.
+    pub(crate) fn has_other_types(&self, field: &TypedField) -> bool {
+        let (now, wider) = (field.types, &self.definition.lineage.wider);
+        let mut earlier = wider.iter().filter_map(|schema| Some(TypedField::new(schema, field.name()).ok()?.types));
+        earlier.any(|was| (was.boolean && !now.boolean) || (was.number && !now.number) || (was.text && !now.text))
     }
 
     /// Identifies the modules of the deployment.

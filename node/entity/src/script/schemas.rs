@@ -11,7 +11,7 @@ use super::widening::{has_reference, members};
 use super::{Code, Definition, MIGRATED, Migrate, defaults, doubles, interned, libraries};
 use crate::json;
 use crate::signals::Signals;
-use crate::violations::{BodySchema, Violation};
+use crate::violations::{BodySchema, TIME_KEYWORD, Violation, has_member};
 use crate::{STORED_DEPTH_MAX, describe, event, family};
 
 /// 2⁵³ − 1. Beyond it, JavaScript rounds integers.
@@ -23,7 +23,7 @@ pub(super) struct Schemas {
     pub(super) requests: BTreeMap<&'static str, Schema>,
     pub(super) events: BTreeMap<&'static str, Schema>,
     pub(super) state: Schema,
-    /// Those for states with values of a deployment that was rolled back.
+    /// Those for states with values of a deployment that was rolled back, or with a wrong time that a replay has stored.
     wider: Vec<Schema>,
     /// Unions and recursive schemas are not merged field by field. A state that mixes the fields of several deployments there fits
     /// none of `wider`.
@@ -67,12 +67,21 @@ impl Schemas {
         for (name, request) in &mut requests {
             request.source = definition.commands.get(*name).and_then(source);
         }
+        let mut state = compile("state", &definition.state, false)?;
+        let wider = definition.lineage.wider.iter().map(|it| compile("state", it, false));
+        let mut wider = wider.collect::<Result<Vec<_>, _>>()?;
+        if has_member(&definition.state, &|name, _| name == TIME_KEYWORD) {
+            let compiled = BodySchema::with_times(&libraries::loosened(&definition.state));
+            let strict =
+                Schema { compiled: compiled.map_err(describe::Error::Script)?, source: source(&definition.state) };
+            wider.push(std::mem::replace(&mut state, strict));
+        }
         let schemas = Self {
             requests,
             commands: compile_all("command", &definition.commands, code.is_strict())?,
             events: compile_all("event", &definition.events, false)?,
-            state: compile("state", &definition.state, false)?,
-            wider: definition.lineage.wider.iter().map(|it| compile("state", it, false)).collect::<Result<_, _>>()?,
+            state,
+            wider,
             has_unmerged_parts: definition.lineage.wider.iter().any(|it| has_union(it) || has_reference(it)),
             reply: compile("reply", &definition.reply, false)?,
         };

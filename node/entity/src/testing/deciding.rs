@@ -65,7 +65,7 @@ impl Runner {
             }
             Err(Halt::Failed(error) | Halt::Unmigrated(error)) => return Err(error.into()),
             Err(Halt::Unindexed(key)) => {
-                let cause = "its state cannot be read, or an indexed array is too large";
+                let cause = "its state cannot be read, or an indexed array is too large, or an indexed value has the wrong type";
                 return Err(Error::Family(format!(
                     "a query cannot be answered, because its index omits {key}: {cause}"
                 )));

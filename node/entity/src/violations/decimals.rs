@@ -13,16 +13,7 @@ pub(super) fn with_patterns(schema: &Value) -> Result<Value, String> {
 }
 
 fn add_patterns(schema: &mut Value) -> Result<(), String> {
-    for (keyword, says) in schema.as_object_mut().into_iter().flatten() {
-        match (keyword.as_str(), says) {
-            ("const" | "enum" | "default" | "examples", _) => {}
-            ("properties" | "patternProperties" | "dependentSchemas" | "$defs" | "definitions", Value::Object(all)) => {
-                all.values_mut().try_for_each(add_patterns)?;
-            }
-            (_, Value::Array(all)) => all.iter_mut().try_for_each(add_patterns)?,
-            (_, one) => add_patterns(one)?,
-        }
-    }
+    inner(schema).try_for_each(add_patterns)?;
     if schema.get(KEYWORD).is_none() {
         return Ok(());
     }
@@ -40,4 +31,16 @@ fn add_patterns(schema: &mut Value) -> Result<(), String> {
         }
     }
     Ok(())
+}
+
+/// The values directly inside a schema that may be schemas themselves.
+pub(super) fn inner(schema: &mut Value) -> impl Iterator<Item = &mut Value> {
+    schema.as_object_mut().into_iter().flatten().flat_map(|(keyword, says)| match (keyword.as_str(), says) {
+        ("const" | "enum" | "default" | "examples", _) => Vec::new(),
+        ("properties" | "patternProperties" | "dependentSchemas" | "$defs" | "definitions", Value::Object(all)) => {
+            all.values_mut().collect()
+        }
+        (_, Value::Array(all)) => all.iter_mut().collect(),
+        (_, one) => vec![one],
+    })
 }

@@ -156,7 +156,18 @@ fn detail(error: &ValidationError<'_>, keywords: &Value, value: &Value) -> Strin
     match (Schema::new(keywords).text_type(), error.kind()) {
         (TextType::Decimal { scale }, ValidationErrorKind::Type { .. } | ValidationErrorKind::Pattern { .. }) => {
             let cause = value.as_str().map_or(Err(decimal::Error::Syntax(scale)), |text| decimal::parse(text, scale));
-            cause.map_or_else(|cause| cause.to_string(), |_| plain())
+            let is_padded = |text: &str| {
+                let short = text.trim_end_matches('0');
+                decimal::parse(short.strip_suffix('.').unwrap_or(short), scale).is_ok()
+            };
+            match cause {
+                Ok(_) => plain(),
+                Err(decimal::Error::TooFine(_)) if value.as_str().is_some_and(is_padded) => format!(
+                    "the decimal may have at most {scale} digits after the point, because it is stored as it is spelled; remove \
+                     the extra zeros"
+                ),
+                Err(cause) => cause.to_string(),
+            }
         }
         (TextType::Time, ValidationErrorKind::Type { .. } | ValidationErrorKind::Format { .. }) => {
             format!("{}; write a time with its offset, such as \"2030-01-31T12:00:00Z\"", plain())

@@ -63,7 +63,7 @@ fn is_email(text: &str) -> bool {
 }
 
 /// Only the forms that `Date.parse` reads: upper case, no leap second, and at most nanoseconds.
-fn is_date_time(text: &str) -> bool {
+pub(crate) fn is_date_time(text: &str) -> bool {
     static SYNTAX: Syntax = LazyLock::new(|| syntax("date-time"));
     let digits = text.split_once('.').map_or(0, |(_, rest)| rest.bytes().take_while(u8::is_ascii_digit).count());
     !text.contains(['t', 'z']) && text.get(17..19) != Some("60") && digits <= 9 && has_syntax(&SYNTAX, text)

@@ -16,6 +16,7 @@ mod library;
 mod repetition;
 #[cfg(test)]
 mod tests;
+mod times;
 mod unique_items;
 mod walk;
 
@@ -32,6 +33,9 @@ use self::graph::{Graph, ROOT};
 use self::library::Library;
 use self::walk::Walk;
 use super::json::{push_segment, shorten};
+
+pub(crate) use self::library::is_date_time;
+pub(crate) use self::times::KEYWORD as TIME_KEYWORD;
 
 /// Limit on violations reported per body.
 pub const VIOLATIONS_MAX: usize = 16;
@@ -83,6 +87,13 @@ impl BodySchema {
     pub(super) fn with_formats(schema: &Value) -> Result<Self, String> {
         let schema = &decimals::with_patterns(schema)?;
         Self::compile(schema, Library::new(schema).with_formats())
+    }
+
+    /// Of the formats, it checks only that of `t.time()`.
+    pub(super) fn with_times(schema: &Value) -> Result<Self, String> {
+        let mut schema = schema.clone();
+        times::remove_other_formats(&mut schema);
+        Self::with_formats(&schema)
     }
 
     /// Like [`Self::violations`], for a body that is parsed already and is probably valid.

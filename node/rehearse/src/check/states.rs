@@ -103,7 +103,12 @@ impl Checks {
             let text = format!("the index {name:?} omits the entity, so the commands of its family cannot query it");
             let finding = if state.is_some() {
                 let accept = format!("{}/indexes/{name}", key.kind());
-                to_review(Check::Index, &format!("an array is too large, and {text}"), &accept, &self.arguments)
+                to_review(
+                    Check::Index,
+                    &format!("an array is too large or a value has the wrong type, and {text}"),
+                    &accept,
+                    &self.arguments,
+                )
             } else {
                 Finding::new(Level::Note, Check::Index, text)
             };

@@ -66,7 +66,8 @@ fn refusals_say_how_to_write_the_value() {
     for (body, detail) in [
         (json!({ "n": 0.1 }), "a decimal is text such as \"12.50\""),
         (json!({ "n": "1e3" }), "a decimal is text such as \"12.50\""),
-        (json!({ "n": "0.125" }), "at most 2 digits after the point"),
+        (json!({ "n": "0.125" }), "at most 2 digits after the point; round it first"),
+        (json!({ "n": "30.000" }), "remove the extra zeros"),
         (json!({ "n": "12345678901234567" }), "at most 16 digits before the point"),
         (json!({ "n": "1", "at": "2030-01-01T11:00" }), "write a time with its offset"),
     ] {

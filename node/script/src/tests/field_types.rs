@@ -134,3 +134,35 @@ fn a_unique_decimal_is_claimed_by_its_value() {
     let told = warnings(&["t.decimal(2)", "t.string()"], &format!("{unique}, {}", deciding("1"))).unwrap();
     assert!(told.contains("others can take its stored values"), "{told}");
 }
+
+const TIMED: &str = "state: t.object({ n: t.nullable(t.time()), mail: t.string({ format: 'email' }) }), \
+    initial: { n: null, mail: '' }, evolve: { set: (state, set) => ({ ...state, ...set }) }";
+
+#[test]
+fn a_wrong_time_is_never_stored() {
+    let mut session = session(PATIENT, &source("(_, { n }) => set(n)", TIMED));
+    assert_eq!(go(&mut session, json!({ "n": "2027-03-01T10:00:00+02:00" })).unwrap()["version"], 1);
+    for text in ["2027-03-01", "2027-02-30T10:00:00Z", ""] {
+        let error = go(&mut session, json!({ "n": text })).unwrap_err();
+        assert!(error.contains("at '/n'") && error.contains("write a time with its offset"), "{error}");
+    }
+    let refusal = warnings(&["t.literal('never')", "t.time()"], "").unwrap_err();
+    assert!(refusal.contains("no longer allows \"never\""), "{refusal}");
+}
+
+#[test]
+fn a_replayed_wrong_time_leaves_its_entity_usable() {
+    let files = modules(&source("(_, { n }) => set(n)", &format!("{TIMED}, stateVersion: 1, migrate: 'replay'")));
+    let kinds = load(&crate::host(PATIENT), files).unwrap();
+    let kind = kinds.get("a").unwrap().clone();
+    let script = kind.script().unwrap();
+    let event = berth_types::event::EventBody { event_type: "set".into(), data: r#"{"n":"31.01.2027"}"#.into() };
+    let replayed = script.migrated(&kind.initial(), script.replay(&kind.initial(), &[event]).unwrap()).unwrap().state;
+    let state: Value = serde_json::from_slice(&kind.state_json(&replayed).unwrap()).unwrap();
+
+    let mut session = Session::new(kinds, "a", "x").unwrap();
+    session.step(json!({ "step": "given-state", "state": state })).unwrap();
+    assert_eq!(go(&mut session, json!({ "n": "31.01.2027" })).unwrap()["state"], state);
+    go(&mut session, json!({ "n": null })).unwrap();
+    go(&mut session, json!({ "n": "31.01.2027" })).unwrap_err();
+}

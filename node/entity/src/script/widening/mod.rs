@@ -13,6 +13,7 @@ use serde_json::{Map, Value};
 
 use berth_types::decimal;
 
+use crate::violations::{TIME_KEYWORD, is_date_time};
 use forms::{Form, Type};
 pub(super) use merging::merged;
 
@@ -23,10 +24,11 @@ const STEPS_MAX: usize = 1_000_000;
 /// Keywords that combine schemas.
 const COMBINING: [&str; 4] = ["$ref", "allOf", "anyOf", "oneOf"];
 /// Keywords that are compared only for equality, in groups that have a meaning together, with the type that they limit.
-const OPAQUE: [(&[&str], Option<Type>); 9] = [
+const OPAQUE: [(&[&str], Option<Type>); 10] = [
     (&["not"], None),
     (&["if", "then", "else"], None),
     (&[decimal::KEYWORD], Some(Type::String)),
+    (&[TIME_KEYWORD], Some(Type::String)),
     (&["pattern"], Some(Type::String)),
     (&["contains", "minContains", "maxContains"], Some(Type::Array)),
     (&["dependentRequired"], Some(Type::Object)),
@@ -134,7 +136,10 @@ impl<'a> Comparison<'a> {
 
     /// Checks all keywords that combine no schemas.
     fn fits_own(&mut self, form: &Form<'a>, new: &'a Map<String, Value>, path: &str) -> Verdict {
-        let changed = |keyword: &str| Err(format!("{path} has another `{keyword}`"));
+        let changed = |keyword: &str| match keyword {
+            TIME_KEYWORD => Err(format!("{path} is a t.time() now, but may have held other text")),
+            _ => Err(format!("{path} has another `{keyword}`")),
+        };
         if let Some(keyword) = CONTEXTUAL.iter().find(|keyword| new.contains_key(**keyword)) {
             return Err(format!("{path} has `{keyword}`, and is changed"));
         }
@@ -257,6 +262,9 @@ fn allows(keywords: &Map<String, Value>, value: &Value) -> bool {
     }
     let scale = keywords.get(decimal::KEYWORD).and_then(Value::as_u64).and_then(|scale| u8::try_from(scale).ok());
     if value.as_str().zip(scale).is_some_and(|(text, scale)| decimal::parse(text, scale).is_err()) {
+        return false;
+    }
+    if keywords.contains_key(TIME_KEYWORD) && value.as_str().is_some_and(|text| !is_date_time(text)) {
         return false;
     }
     let needs_library = |keyword: &str| match keyword {

@@ -294,8 +294,8 @@ fn warn_of_unreadable(shard: &Shard, plan: &Plan, id: &str) {
             kind = plan.kind,
             id,
             index = %plan.index,
-            "queries leave out this entity, because its state cannot be read or the indexed array is too large; such an \
-             array may have {ELEMENTS_MAX} distinct elements"
+            "queries leave out this entity, or may miss it, because its state cannot be read, an indexed value lacks the type \
+             of its field, or the indexed array is too large; such an array may have {ELEMENTS_MAX} distinct elements"
         );
     }
 }
