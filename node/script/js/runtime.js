@@ -25,7 +25,7 @@ import {
   write,
   writeDecision,
 } from "berth/shared";
-import { checkVariables, isFresh, isSpoiled, noteVariables } from "berth/variables";
+import { checkVariables, freezeLasting, isFresh, isSpoiled, noteVariables, spoil } from "berth/variables";
 // oxlint-disable-next-line import/no-unassigned-import -- It adds globals.
 import "berth/web";
 
@@ -240,9 +240,11 @@ function finishLoading() {
 
 Object.defineProperties(globalThis, {
   __describe: { value: describe },
+  __freezeLasting: { value: freezeLasting },
   __invoke: { value: invoke },
   __isFresh: { value: isFresh },
   __seal: { value: finishLoading },
+  __spoil: { value: spoil },
   __tidy: { value: () => !hasRefused() && !isSpoiled() && tidyGlobals() },
 });
 noteGlobals();

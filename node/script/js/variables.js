@@ -3,13 +3,21 @@
 // Comparing all variables after each command would make it depend on the size of the project, so only development does that.
 // Production compares the kind's `initial`, and those objects of the variables that turn up in a result, as they do after a shallow
 // copy. The variables of packages are left alone, because they hold caches. src/variables.rs finds the names.
+//
+// Two changes may be harmless: an empty table is filled once, or a list gets another order. src/witness.rs judges those.
 
+import { separateDefaults } from "berth/defaults";
 import { LARGE_BYTES } from "berth/drafts";
 import { Mistake, native, parse, placeOf, setWatcher, warn, writePlain } from "berth/shared";
 
 /**
  * @typedef {{ name: string, read: () => unknown, value?: unknown, parts: object[] }} Variable `parts` are the objects in it.
- * @typedef {{ name: string, members: unknown[] }} Original An object as the modules have left it, and the variable that has it.
+ *
+ * @typedef {object} Original An object as the modules have left it.
+ * @property {string} name The variable that has it.
+ * @property {unknown[]} members
+ * @property {boolean} isTable True if it is empty, and is the variable's own value.
+ * @property {unknown[]} [filling] The members that such a table had when it was first written.
  */
 
 /** Limit on the members that are remembered. Those nearest to a variable come first. */
@@ -25,10 +33,17 @@ const originals = new Map();
 const initials = new Map();
 /** @type {string | null} The variable of a changed object that the running call has put into a result. */
 let leaked = null;
-let [hasLeaked, hasChanged] = [false, false];
+let [hasLeaked, hasChanged, hasWrittenTable] = [false, false, false];
+/** The number of calls that have ended. */
+let calls = 0;
+/** @type {WeakMap<object, number> | null} The first call that has written each object. Only a witness notes that. */
+let firstCalls = null;
+/** @type {Set<object>} The objects that several calls have written. */
+const lasting = new Set();
 
 /** True if the runtime must be replaced. */
 export const isSpoiled = () => hasLeaked;
+export const spoil = () => void (hasLeaked = true);
 /** True while no call has changed a variable. Only development knows that. */
 export const isFresh = () => !hasChanged;
 
@@ -40,7 +55,7 @@ export function declare(readers) {
 /** @type {(kinds: Map<string, any>) => void} Remembers the variables as the modules have left them. */
 export function noteVariables(kinds) {
   variables = variables.filter((variable) => succeeds(() => ((variable.value = variable.read()), true)));
-  /** @type {[any, { name: string, parts: object[] }][]} */
+  /** @type {[any, { name: string, value?: unknown, parts: object[] }][]} */
   const waiting = variables.map((variable) => [variable.value, variable]);
   for (const kind of kinds.values()) {
     initials.set(kind, writePlain(kind.initial, 0, null));
@@ -52,17 +67,38 @@ export function noteVariables(kinds) {
     if (!succeeds(() => sizeOf(value) <= room && isData(value) && kinds.get(value.name) !== value)) continue;
     room -= sizeOf(value);
     const members = membersOf(value);
-    originals.set(value, { name: owner.name, members });
+    originals.set(value, { name: owner.name, members, isTable: members.length === 0 && owner.value === value });
     owner.parts.push(value);
     for (const member of members) if (typeof member === "object") waiting.push([member, owner]);
   }
   setWatcher(watch);
+  separateDefaults(
+    kinds.values(),
+    waiting.map(([value]) => value).filter((value) => typeof value === "object" && value !== null),
+  );
+}
+
+/**
+ * Freezes the objects that several calls have written, such as those of a cache, so that a call throws if it assigns to one. Arrays
+ * are spared, because sorting assigns to them. True if there were any. They are noted from the first call of this function on.
+ * @type {() => boolean}
+ */
+export function freezeLasting() {
+  firstCalls ??= new WeakMap();
+  const objects = [...lasting].filter((object) => succeeds(() => isPlain(object) && !Object.isFrozen(object)));
+  lasting.clear();
+  for (const object of objects) Object.freeze(object);
+  return objects.length > 0;
 }
 
 /** @type {(kind: any, isDecision: boolean, input: string) => void} Ends a call. Only a decision fails, so that any history replays. */
 export function checkVariables(kind, isDecision, input) {
   const [name, isInitial] = [leaked, hasChangedInitial(kind, isDecision, input)];
+  // No witness looks at the other functions.
+  hasLeaked ||= hasWrittenTable && !isDecision;
   leaked = null;
+  hasWrittenTable = false;
+  calls++;
   if (isInitial || name !== null) {
     hasLeaked = true;
     if (!isDecision) return;
@@ -93,18 +129,27 @@ function warnOfChanges(culpritOf) {
   }
 }
 
-/** @type {(object: object) => void} Sees each array and object of a result. A list that was only sorted has nothing of an entity. */
+/** @type {(object: object) => void} Sees each array and object of a result. */
 function watch(object) {
   const original = originals.get(object);
-  if (original === undefined || isOriginal(object)) return;
-  if (!Array.isArray(object) || !hasSameItems(object, original.members)) leaked ??= original.name;
+  if (original !== undefined && isOriginal(object)) return;
+  if (firstCalls !== null) {
+    if (!firstCalls.has(object)) firstCalls.set(object, calls);
+    else if (firstCalls.get(object) !== calls) lasting.add(object);
+  }
+  if (original === undefined) return;
+  const members = membersOf(object);
+  const allowed = original.isTable ? (original.filling ??= members) : original.members;
+  hasWrittenTable ||= original.isTable;
+  if (Array.isArray(object) ? hasSameItems(members, allowed) : isSame(members, allowed)) native.doubt();
+  else leaked ??= original.name;
 }
 
 /** @type {(object: object) => boolean} */
-function isOriginal(object) {
-  const [before, now] = [/** @type {Original} */ (originals.get(object)).members, membersOf(object)];
-  return before.length === now.length && before.every((member, place) => is(member, now[place]));
-}
+const isOriginal = (object) => isSame(/** @type {Original} */ (originals.get(object)).members, membersOf(object));
+
+/** @type {(one: unknown[], other: unknown[]) => boolean} */
+const isSame = (one, other) => one.length === other.length && one.every((member, place) => is(member, other[place]));
 
 /** @type {(one: unknown[], other: unknown[]) => boolean} */
 function hasSameItems(one, other) {

@@ -26,7 +26,7 @@ pub(crate) struct Calls {
     pub(crate) sources: Sources,
     pub(crate) shared: Shared,
     pub(crate) outside: Arc<dyn Outside>,
-    /// Set in development.
+    /// Set in the runtime that serves commands.
     pub(crate) witness: Option<Arc<Mutex<Witness>>>,
 }
 
@@ -113,11 +113,15 @@ impl Calls {
         if output.is_ok() && (asking.end == Some(End::Diverged) || asking.is_catching_up()) {
             output = Err(Failure::invalid(OTHER));
         }
+        let is_doubtful = self.shared.lock().is_doubtful;
         if let (Some(witness), Ok(decided)) = (&self.witness, &output)
             && invocation.function == script::Function::Decide
             && asking.end.is_none()
-            && let Err(failure) = witness.lock().confirm(invocation, &asking.exchanges, decided)
+            && let Err(failure) = witness.lock().confirm(invocation, &asking.exchanges, decided, is_doubtful)
         {
+            if is_doubtful {
+                spoil(ctx);
+            }
             output = Err(failure);
         }
         Ran::new(output, processor_time)
@@ -218,6 +222,13 @@ pub(crate) fn has_room(ctx: &Ctx<'_>) -> bool {
     let buffers = ctx.globals().get::<_, Constructor<'_>>("ArrayBuffer");
     let probe = buffers.and_then(|buffers| buffers.construct::<_, Value<'_>>((MEMORY_BYTES_MAX / 2,)));
     probe.map_err(|_| drop(ctx.catch())).is_ok()
+}
+
+/// Makes [`tidy`] false from now on, so that the runtime is replaced.
+fn spoil(ctx: &Ctx<'_>) {
+    if ctx.globals().get::<_, Function<'_>>("__spoil").and_then(|spoil| spoil.call::<_, ()>(())).is_err() {
+        drop(ctx.catch());
+    }
 }
 
 /// Removes the globals that a call has added. False if it has left something behind that the next call might notice.

@@ -140,6 +140,11 @@ impl Machine {
         self.context.with(ask).unwrap_or(false)
     }
 
+    /// Freezes the objects that the results of several calls have had, counted from the first use of this. True if there were any.
+    pub(crate) fn freeze_lasting(&self, time_max: Duration) -> bool {
+        self.within(time_max, |ctx| ctx.globals().get::<_, Function<'_>>("__freezeLasting")?.call(())).unwrap_or(false)
+    }
+
     /// True if a script has left work for later, which never comes.
     pub(crate) fn has_jobs(&self) -> bool {
         self.context.runtime().is_job_pending()

@@ -18,6 +18,7 @@ const BUILT_IN: &[(&str, &str)] = &[
     ("berth/console", include_str!("../js/console.js")),
     ("berth/dates", include_str!("../js/dates.js")),
     ("berth/decimal", include_str!("../js/decimal.js")),
+    ("berth/defaults", include_str!("../js/defaults.js")),
     ("berth/definition", include_str!("../js/definition.js")),
     ("berth/drafts", include_str!("../js/drafts.js")),
     ("berth/encoding", include_str!("../js/encoding.js")),

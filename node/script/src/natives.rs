@@ -62,6 +62,8 @@ pub(crate) struct Running {
     pub(crate) draws: u64,
     /// Set while code runs that has run before.
     pub(crate) is_muted: bool,
+    /// Set if it has written an object of a module whose change may be harmless.
+    pub(crate) is_doubtful: bool,
     pub(crate) asking: Asking,
     pub(crate) states: States,
 }
@@ -160,6 +162,8 @@ pub(crate) fn install<'js>(ctx: &Ctx<'js>, shared: &Shared, setting: Setting) ->
     native.set("state", Function::new(ctx.clone(), move |ctx: Ctx<'js>, json: String| own.state(&ctx, &json))?)?;
     let own = shared.clone();
     native.set("needsCopies", Function::new(ctx.clone(), move |ctx: Ctx<'_>| needs_copies(&ctx, &own))?)?;
+    let own = shared.clone();
+    native.set("doubt", Function::new(ctx.clone(), move || own.lock().is_doubtful = true)?)?;
     native.set("evaluate", Function::new(ctx.clone(), crate::modules::evaluate)?)?;
     crate::json::install(ctx, &native)?;
     crate::web::install(ctx, &native)?;

@@ -26,8 +26,7 @@ pub(crate) struct Runner {
 struct Known {
     code: Code,
     machine: Option<Machine>,
-    /// Set in development.
-    witness: Option<Arc<Mutex<Witness>>>,
+    witness: Arc<Mutex<Witness>>,
 }
 
 impl Runner {
@@ -45,8 +44,7 @@ impl Runner {
         if self.known.len() == DEPLOYMENTS_MAX {
             self.known.pop_front();
         }
-        let witness = || Arc::new(Mutex::new(Witness::new(code.clone(), self.options.time_max, self.outside.clone())));
-        let witness = self.options.is_development.then(witness);
+        let witness = Arc::new(Mutex::new(Witness::new(code.clone(), self.options, self.outside.clone())));
         self.known.push_back(Known { code, machine: None, witness });
     }
 
@@ -87,7 +85,7 @@ impl Runner {
         if let Some(machine) = known.machine.take() {
             return Ok(machine);
         }
-        let machine = Machine::new(&known.code, purpose, self.outside.clone(), known.witness.clone())?;
+        let machine = Machine::new(&known.code, purpose, self.outside.clone(), Some(known.witness.clone()))?;
         machine.load_quietly(&known.code, self.options.time_max)?;
         Ok(machine)
     }

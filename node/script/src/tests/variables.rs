@@ -119,8 +119,9 @@ fn shared_constants_and_caches_stay_usable() {
 
 #[test]
 fn development_names_a_changed_variable_at_once() {
-    // Repeating a command changes nothing here, and the first ones agree with each other.
-    let source = kind_with("(_, { n }) => set([...seen.add(n)])", "") + "const seen = new Set();";
+    // Repeating a command changes nothing here, a decoy is rejected, and the first ones agree with each other.
+    let decide = "(_, { n }) => (['ann', 'bob'].includes(n) ? set([...seen.add(n)]) : reject('unknown'))";
+    let source = kind_with(decide, "") + "const seen = new Set();";
     let host = crate::host(Options { workers: 1, ..DEVELOPMENT });
     let mut session = Session::new(load(&host, modules(&source)).unwrap(), "a", "x").unwrap();
     for _ in 0..3 {
@@ -134,7 +135,7 @@ fn development_names_a_changed_variable_at_once() {
 #[test]
 fn the_variables_of_packages_are_left_alone() {
     let package = "var table = [];\n";
-    let own = kind_with("(_, { n }) => set(Object.assign(n ? blank : table, [1]))", "") + "var blank = [];";
+    let own = kind_with("(_, { n }) => set(Object.assign(n ? blank : table, [1]))", "") + "var blank = [0];";
     let mut origins = Origins::default();
     origins.mark(0, Origin { file: "tables/index.js", position: None });
     origins.mark(package.len() as u32, Origin { file: "a.ts", position: Some((1, 1)) });
@@ -142,4 +143,94 @@ fn the_variables_of_packages_are_left_alone() {
     let mut session = Session::new(kinds, "a", "x").unwrap();
     assert_eq!(go(&mut session, json!({})).unwrap()["state"]["n"], json!([1]));
     assert!(go(&mut session, json!({ "n": 1 })).unwrap_err().contains("the constant blank"));
+}
+
+#[test]
+fn a_changed_cache_fails_the_first_command_in_development() {
+    let memoized = "const list = ((cache) => (tier) => (cache[tier] ??= { tier, prices: { EUR: 10 } }))({});";
+    for (code, message) in [
+        // Only a decoy finds these: the repetition assigns nothing, or no result has the cached object.
+        ("it.prices[n] ??= 5; return set(it)", "another result"),
+        ("it.prices[id] ??= 5; return set(it)", "another result"),
+        ("it.prices[n] = 5; return set(structuredClone(it))", "another result"),
+        // Only freezing finds these: the decoy is rejected, or overwritten.
+        ("if (n !== 'USD') throw reject('unknown'); it.prices[n] = 5; return set(it)", "a cached result"),
+        ("it.prices.owner = n; return set(it)", "a cached result"),
+    ] {
+        let decide = format!(
+            "(_, {{ n }}, {{ id }}) => {{ if (!n) throw reject('none'); const it = {{ ...list('usual') }}; {code}; }}"
+        );
+        let mut session = session(Options { workers: 1, ..DEVELOPMENT }, &(kind_with(&decide, "") + memoized));
+        go(&mut session, json!({})).unwrap();
+        let error = go(&mut session, json!({ "n": "USD" })).unwrap_err();
+        assert!(error.contains(message), "{code}: {error}");
+    }
+    let harmless = kind_with("(_, { n }) => set([list(n), list('usual').prices])", "") + memoized;
+    let mut session = session(DEVELOPMENT, &harmless);
+    for tier in ["gold", "gold", "tin", "gold"] {
+        assert_eq!(go(&mut session, json!({ "n": tier })).unwrap()["state"]["n"][0]["tier"], tier);
+    }
+}
+
+#[test]
+fn an_order_that_depends_on_other_commands_is_not_stored() {
+    let source = kind_with("(_, { n }) => (n ? { reply: turns.reverse().length } : set(turns))", "");
+    let reversing = kind_with("() => set(turns.reverse())", "");
+    let session = |source: String| session(Options { workers: 1, ..PATIENT }, &(source + "const turns = [1, 2, 3];"));
+    let mut own = session(reversing);
+    for _ in 0..2 {
+        assert!(go(&mut own, json!({})).unwrap_err().contains("a variable of its module"));
+    }
+    let mut other = session(source);
+    go(&mut other, json!({ "n": 1 })).unwrap();
+    assert!(go(&mut other, json!({})).unwrap_err().contains("a variable of its module"));
+    assert_eq!(go(&mut other, json!({})).unwrap()["state"]["n"], json!([1, 2, 3]));
+}
+
+#[test]
+fn a_table_may_be_filled_once_with_nothing_of_an_entity() {
+    let source = |code| kind_with(&format!("(_, {{ n }}) => {{ {code}; return set(table); }}"), "");
+    for options in [PATIENT, DEVELOPMENT].map(|options| Options { workers: 1, ..options }) {
+        for (empty, code, filled) in [
+            ("[]", "if (table.length === 0) table.push([1], [2])", json!([[1], [2]])),
+            ("{}", "table.rate ??= { of: 2 }", json!({ "rate": { "of": 2 } })),
+        ] {
+            let mut session = session(options, &format!("{}const table = {empty};", source(code)));
+            for name in ["ann", "bob", "cy"] {
+                assert_eq!(go(&mut session, json!({ "n": name })).unwrap()["state"]["n"], filled);
+            }
+        }
+        for code in ["table[n] = 1", "table.first ??= n", "table.last = n"] {
+            let mut session = session(options, &(source(code) + "const table = {};"));
+            assert!(go(&mut session, json!({ "n": "ann" })).is_err(), "{code}");
+        }
+        let mut session = session(
+            options,
+            &(source("if (n.length === 3) table[n.length] ??= 1; else table.more = 1") + "const table = {};"),
+        );
+        go(&mut session, json!({ "n": "ann" })).unwrap();
+        assert!(go(&mut session, json!({ "n": "cy" })).unwrap_err().contains("the constant table"));
+    }
+}
+
+#[test]
+fn each_command_gets_its_own_copy_of_a_default() {
+    // These have zod's layout, and loadtests/npm runs zod itself.
+    let schemas = "const zod = (def) => Object.defineProperty({ '~standard': {} }, '_zod', { value: { def } }); \
+        const made = () => ({ list: [] }); \
+        const filled = ((it) => zod({ type: 'default', get defaultValue() { return { ...it }; } }))(made()); \
+        const caught = ((it) => zod({ type: 'catch', catchValue: () => it }))(made()); \
+        const all = zod({ type: 'object', shape: { a: zod({ type: 'array', element: zod({ ...filled._zod.def }) }) } });";
+    for value in [
+        "filled._zod.def.defaultValue",
+        "caught._zod.def.catchValue()",
+        "all._zod.def.shape.a._zod.def.element._zod.def.defaultValue",
+    ] {
+        let source =
+            kind_with(&format!("(_, {{ n }}) => {{ const it = {value}; it.list.push(n); return set(it); }}"), "");
+        let mut session = session(Options { workers: 1, ..PATIENT }, &(source + schemas));
+        for name in ["ann", "bob"] {
+            assert_eq!(go(&mut session, json!({ "n": name })).unwrap()["state"]["n"]["list"], json!([name]), "{value}");
+        }
+    }
 }

@@ -27,6 +27,7 @@ macro_rules! of_workers {
 const SHARED: &[(&str, &str)] = &of_workers!(
     "advice",
     "decimal",
+    "defaults",
     "definition",
     "drafts",
     "family",
@@ -42,7 +43,7 @@ const SHARED: &[(&str, &str)] = &of_workers!(
     "variables"
 );
 /// The other modules that it needs. It has its own console, locales and globals of browsers.
-const OWN: [(&str, &str); 6] = [
+const OWN: &[(&str, &str)] = &[
     (
         "berth/globals",
         concat!(
@@ -52,6 +53,7 @@ const OWN: [(&str, &str); 6] = [
     ),
     ("berth", include_str!("../../../../../node/script/js/berth.js")),
     ("berth/vitest", include_str!("host.js")),
+    ("berth/locales", include_str!("locales.js")),
     ("berth/console", ""),
     ("berth/locale", ""),
     ("berth/web", ""),
@@ -114,7 +116,7 @@ pub(super) fn serve(
     files: Vec<&str>,
     mut answer: impl FnMut(&str) -> Result<String, String>,
 ) -> anyhow::Result<()> {
-    let modules = SHARED.iter().chain(&OWN).chain(of_tests).copied().collect();
+    let modules = SHARED.iter().chain(OWN).chain(of_tests).copied().collect();
     let mut reply = Reply::Greeting { modules, files };
     while let Some(message) = exchange(&reply)? {
         let Message::Request(request) = message else { bail!("Vitest has answered although nothing was asked") };
@@ -205,7 +207,7 @@ mod tests {
 
     #[test]
     fn node_gets_every_module_that_another_names() {
-        let all = || SHARED.iter().chain(&OWN);
+        let all = || SHARED.iter().chain(OWN);
         for (name, source) in all() {
             let code = source.lines().filter(|line| !line.trim_start().starts_with(['/', '*']));
             for named in code.flat_map(|line| line.split('"')).filter(|text| text.starts_with("berth/")) {

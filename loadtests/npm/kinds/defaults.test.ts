@@ -1,0 +1,8 @@
+import { scenario, test } from "berth/test";
+import { defaults } from "./defaults.ts";
+
+test("each command gets its own copy of zod's defaults", () => {
+  for (const name of ["ann", "bob"]) {
+    scenario(defaults).when("add", { name, caught: null as never }).thenReply([1, 1, 1, 1, 1]);
+  }
+});
