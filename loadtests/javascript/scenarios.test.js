@@ -72,6 +72,28 @@ export default kind({
   decide: { open: (_, data) => ({ events: [{ type: "open", data }] }), join: (_, data) => ({ events: [{ type: "join", data }] }) },
   evolve: { open(_, data) { const team = { ...empty }; team.members.push(data); return team; }, join: (team, data) => void team.members.push(data) },
 });`,
+  "host.ts": `import { kind, reject, t } from "berth";
+import * as z from "zod";
+const [none, dates] = [t.object({}), new Intl.DateTimeFormat()];
+const block = z.object({ prices: z.record(z.string(), z.int()) }).default({ prices: {} });
+export default kind({
+  name: "host", state: t.null(), initial: null, events: { logged: none },
+  commands: { waver: none, log: none, format: none, price: z.object({ currency: z.string(), block }) },
+  decide: {
+    waver: () => (reject("unused"), {}),
+    log: () => ({ events: [{ type: "logged" }] }),
+    format: (_, __, { now }) => ({
+      reply: [["Z", "Ö"].sort((a, b) => a.localeCompare(b)), (1234.5).toLocaleString(), dates.format() === dates.format(now), dates.format(0)],
+    }),
+    price: (_, { currency, block }) => ((block.prices[currency] = 1), { reply: block.prices }),
+  },
+  evolve: { logged: () => (console.log("evolving"), null) },
+});`,
+  "host.test.ts": `import { scenario, test } from "berth/test";
+import host from "./host.ts";
+test("passes: a warning and a line of the log", () => void scenario(host).when("waver").thenAccepted().when("log").thenAccepted());
+test("passes: the defaults of formats", () => void scenario(host).when("format").thenReply([["Ö", "Z"], "1,234.5", true, "1/1/1970"]));
+test("passes: a changed default", () => void scenario(host).when("price", { currency: "EUR" }).when("price", { currency: "USD" }).thenReply({ USD: 1 }));`,
   "shop.test.ts": `import { explore, scenario, test } from "berth/test";
 import team from "./team.ts";
 import clock from "./clock.ts";
@@ -105,7 +127,8 @@ it("stops in a relative, above the decision that runs it", () => {
 };
 
 const project = mkdtempSync(join(tmpdir(), "berth-scenarios-"));
-const env = { ...process.env, PATH: programs + delimiter + process.env.PATH, TZ: "Asia/Tokyo", NO_COLOR: "1" };
+const foreign = { TZ: "Asia/Tokyo", LC_ALL: "sv_SE.UTF-8" };
+const env = { ...process.env, ...foreign, PATH: programs + delimiter + process.env.PATH, NO_COLOR: "1" };
 const run = (program, ...words) => spawnSync(program, words, { cwd: project, env, encoding: "utf8" });
 const read = (file) => JSON.parse(readFileSync(join(project, file), "utf8"));
 const vitest = (...words) => run("npx", "--no", "--", "vitest", "run", ...words);
@@ -122,7 +145,7 @@ test("the same files get the verdicts of berth test, and have coverage", () => {
   const { stdout, stderr } = vitest(".test.ts", "--reporter=json", "--outputFile=report.json", ...coverage);
   const results = read("report.json").testResults.flatMap((file) => file.assertionResults);
   const own = run("berth", "test", "kinds").stdout;
-  assert.equal(results.length, 15, stdout + stderr + JSON.stringify(read("report.json")));
+  assert.equal(results.length, 18, stdout + stderr + JSON.stringify(read("report.json")));
   for (const { title, status, failureMessages } of results) {
     const mustFail = title.startsWith("fails");
     assert.equal(status, mustFail ? "failed" : "passed", `${title}: ${failureMessages}`);

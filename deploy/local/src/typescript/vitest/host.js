@@ -1,12 +1,15 @@
 // The module "berth/vitest": runs the functions of kinds in Node.js, with the built-in modules of a worker. It provides what Rust
 // provides there. mod.rs is the other side.
 
+import { pinLocale } from "berth/locales";
+
 /** The built-in modules replace these members. Their replacements are in place only while a function of a kind runs. */
 const REPLACED = [
   [globalThis, "Date"],
   [Date, "now"],
   [Date.prototype, "constructor"],
   [Math, "random"],
+  [globalThis, "console"],
 ];
 /** These work in Node.js as they are. */
 const KEPT = [
@@ -19,7 +22,7 @@ const { parse, stringify } = JSON;
 
 /** @type {(line: string) => string} */
 let exchange;
-/** @type {{ seed: string, draws: number }[]} The running invocations, the innermost last. */
+/** @type {{ seed: string, draws: number, outer: any[] }[]} The running invocations, the innermost last, and what each has replaced. */
 const running = [];
 /** @type {unknown} The last exception of a kind during the present step. */
 let thrown;
@@ -51,7 +54,7 @@ function ask(message) {
 /** @type {(call: { kind: string, number: number, state: string, input: string, seed: string }) => object} */
 function invoke({ kind, number, state, input, seed }) {
   const outer = assign(REPLACED, replacements);
-  running.push({ seed, draws: 0 });
+  running.push({ seed, draws: 0, outer });
   try {
     return { Ok: Reflect.get(globalThis, "__invoke")(kind, number, state, input) };
   } catch (error) {
@@ -63,6 +66,25 @@ function invoke({ kind, number, state, input, seed }) {
     globals.forgetRefusal();
   }
 }
+
+/** @type {(name: string, values: unknown[]) => void} Vitest's console reads the clock, so it gets back the one of the tests. */
+function print(name, values) {
+  if (globals.isRepetition()) return;
+  const inner = assign(REPLACED, running[0]?.outer ?? valuesOf(REPLACED));
+  try {
+    Reflect.get(console, name)(...values);
+  } finally {
+    assign(REPLACED, inner);
+  }
+}
+
+/** The console of a kind's functions. */
+const printer = new Proxy(console, {
+  get(target, name) {
+    const member = Reflect.get(target, name);
+    return typeof member === "function" ? (/** @type {unknown[]} */ ...values) => print(String(name), values) : member;
+  },
+});
 
 /** @type {(error: any) => object} */
 function failureOf(error) {
@@ -92,6 +114,7 @@ const native = {
   evaluate: (/** @type {string} */ name) => lazy[name],
   state: (/** @type {string} */ json) => json,
   checkTime() {},
+  doubt() {},
   // "berth/globals" cannot tell its own frames here, so it may pass one of those in place of its caller's.
   placeIn: (/** @type {string} */ stack) => stringify(placeIn(stack) ?? placeIn(String(new Error().stack))),
   advise: (/** @type {string} */ text) => console.warn(text),
@@ -127,6 +150,7 @@ const { noteVariables } = await import("berth/variables");
 const { noteRejection } = await import("berth/advice");
 const [plain, kept] = [valuesOf(REPLACED), valuesOf(KEPT)];
 await import("berth/runtime");
+globalThis.console = printer;
 const replacements = assign(REPLACED, plain);
 assign(KEPT, kept);
 const globals = await import("berth/globals");
@@ -142,6 +166,7 @@ const tests = await import("berth/test");
 export async function ready(vitest, send, files) {
   exchange = send;
   process.env.TZ = "UTC";
+  pinLocale();
   for (const file of files) await vitest.vi.importActual(file);
   // The project's module "berth" has noted them here; see ../stand-ins.js.
   const project = Reflect.get(globalThis, Symbol.for("berth")) ?? { kinds: [] };
