@@ -24,6 +24,25 @@ function service(name, make) {
   return Object.defineProperty(Service, "name", { value: name });
 }
 
+/**
+ * A decimal text stays one, so that it keeps all its digits. So does the text of an object, such as a number of big.js.
+ * @type {(value: any) => number | bigint | string}
+ */
+function numberOf(value) {
+  if (!native.isUniform) return typeof value === "bigint" ? value : Number(value);
+  const plain = Object(value) === value ? primitiveOf(value) : value;
+  if (typeof plain === "bigint") return plain;
+  const number = Number(plain);
+  if (typeof plain !== "string" || number === 0 || !Number.isFinite(number)) return number;
+  return /^\s*0[box]/i.test(plain) ? BigInt(plain) : plain.trim();
+}
+
+/** @type {(object: any) => unknown} */
+function primitiveOf(object) {
+  const value = object[Symbol.toPrimitive] ? object[Symbol.toPrimitive]("number") : object.valueOf();
+  return Object(value) === value ? object.toString() : value;
+}
+
 export const Intl = {
   DateTimeFormat: service("DateTimeFormat", (locales, options) =>
     formatter("Intl.DateTimeFormat", locales, options, "any"),
@@ -32,8 +51,7 @@ export const Intl = {
     const known = Object.fromEntries(
       Object.entries(options).filter(([name]) => OF_NUMBERS.test(name) || isOfMoney(name)),
     );
-    const format = (/** @type {any} */ value) =>
-      formatNumber(typeof value === "bigint" ? value : Number(value), locales, known, "Intl.NumberFormat");
+    const format = (/** @type {any} */ value) => formatNumber(numberOf(value), locales, known, "Intl.NumberFormat");
     format(0);
     return { format };
   }),

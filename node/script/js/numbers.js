@@ -86,7 +86,9 @@ const LOCALES = {
   "zh-CN": { ...POINT, symbols: "AUD=AU$ CNY=¥ JPY=JP¥ PHP USD=US$ XXX" },
 };
 
-/** @type {(number: number | bigint, locales: unknown, options: any, method: string) => string} */
+/** @typedef {number | bigint | string} Numeric A text is that of a finite decimal, which may have an exponent. */
+
+/** @type {(number: Numeric, locales: unknown, options: any, method: string) => string} */
 export function format(number, locales, options, method) {
   const [conventions, given] = [conventionsOf(method, first(locales)), checked(method, options, OPTIONS)];
   const { pattern, symbol, power, usual } = styleOf(method, given, conventions);
@@ -109,7 +111,7 @@ export function format(number, locales, options, method) {
   };
   if (Number.isNaN(number)) return filled("NaN", true);
   if (number === Infinity || number === -Infinity) return filled("∞", false);
-  const digits = String(scaled(number < 0 ? -number : number, most + power)).padStart(most + width, "0");
+  const digits = String(scaled(number, most + power)).padStart(most + width, "0");
   const whole = digits.slice(0, digits.length - most);
   const fraction = digits.slice(whole.length).replace(/0+$/, "").padEnd(least, "0");
   const isGrouped = useGrouping ?? !(conventions.sparesThousands && whole.length === 4);
@@ -147,22 +149,22 @@ function styleOf(method, { style = "decimal", currency, currencyDisplay = "symbo
   return { pattern: conventions.money, symbol, power: 0, usual: [digits, digits] };
 }
 
-/** @type {(number: number | bigint, isZero: boolean, display: string) => string} `isZero` is about the rounded number. */
+/** @type {(number: Numeric, isZero: boolean, display: string) => string} `isZero` is about the rounded number. */
 function signOf(number, isZero, display) {
   if (display === "never" || (isZero && (display === "exceptZero" || display === "negative"))) return "";
-  if (number < 0 || Object.is(number, -0)) return "-";
+  if (Number(number) < 0 || Object.is(number, -0)) return "-";
   return display === "always" || display === "exceptZero" ? "+" : "";
 }
 
 /**
- * Multiplies by 10 ** places and rounds. As in browsers, that applies to the decimal form: 1.0005 becomes 1.001.
- * @type {(number: number | bigint, places: number) => bigint}
+ * Drops the sign, multiplies by 10 ** places and rounds. As in browsers, that applies to the decimal form: 1.0005 becomes 1.001.
+ * @type {(number: Numeric, places: number) => bigint}
  */
 function scaled(number, places) {
-  if (typeof number === "bigint") return number * 10n ** BigInt(places);
-  const [mantissa, exponent] = number.toExponential().split("e");
-  const digits = mantissa.replace(".", "");
-  const shift = Number(exponent) - (digits.length - 1) + places;
+  const [mantissa, exponent = "0"] = `${number}`.replace(/^[+-]/, "").split(/e/i);
+  const [whole, fraction = ""] = mantissa.split(".");
+  const digits = whole + fraction;
+  const shift = Number(exponent) - fraction.length + places;
   const unit = 10n ** BigInt(Math.abs(shift));
   return shift >= 0 ? BigInt(digits) * unit : (BigInt(digits) + unit / 2n) / unit;
 }

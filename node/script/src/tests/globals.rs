@@ -14,6 +14,18 @@ fn globals_work_as_in_node() {
 }
 
 #[test]
+fn decimal_texts_are_formatted_with_all_their_digits() {
+    let program = "['9007199254740993.25', ' -.12499999999999999999 ', '+1234567890123456789E-2', '-0', '1e999', '0x20000000000001', 'a', \
+        { valueOf: () => '1.00499999999999999999' }].map(Intl.NumberFormat('en', { maximumFractionDigits: 2 }).format).join(' ')";
+    let source = kind_with(EVALUATE, "");
+    let exact = "9,007,199,254,740,993.25 -0.12 12,345,678,901,234,567.89 -0 ∞ 9,007,199,254,740,993 NaN 1";
+    assert_eq!(evaluate(&mut session(PATIENT, &source), program).unwrap(), exact);
+    let mut earlier = Session::new(load_earlier(&crate::host(PATIENT), modules(&source)).unwrap(), "a", "x").unwrap();
+    let earlier = evaluate(&mut earlier, program).unwrap();
+    assert!(earlier.as_str().unwrap().starts_with("9,007,199,254,740,994 -0.13 "), "{earlier}");
+}
+
+#[test]
 fn globals_are_frozen_whenever_they_are_loaded() {
     let source = kind_with(EVALUATE, "") + "new URL('a:'); globalThis.atob = () => 'own';";
     let mut session = session(PATIENT, &source);
