@@ -34,11 +34,8 @@ function failBefore(time, now) {
   if (now < time) throw new Error("it is too early");
 }
 
-/** A copy with only the fields that `known` has, as an `evolve` makes it that names each field. */
-function rebuild(known, value) {
-  if (!known || typeof known !== "object" || Object.keys(known).length === 0) return value;
-  return Object.fromEntries(Object.keys(known).map((name) => [name, rebuild(known[name], value[name])]));
-}
+/** A state with only the fields that `known` has, as an `evolve` makes it that names each field. */
+const rebuild = (known, state) => Object.fromEntries(Object.keys(known).map((name) => [name, state[name]]));
 
 /** Defines a kind with the commands that all share. `notes` has the token of each piece of work that has taken effect. */
 function define(name, { state = {}, initial: own = {}, commands = {}, decide: further = {}, events = {}, evolve = {}, ...rest }) {

@@ -14,17 +14,17 @@ const KINDS: &str = r#"import { kind, t } from "berth";
     const emit = (type, data) => ({ events: [{ type, data }] });
     kind({ name: "cart", initial: { pad: "", lines: [], saved: {} }, reply: t.nullable(line),
         state: t.object({ pad: t.string(), lines: t.array(line), saved: t.record(line), /*cart*/ }),
-        commands: { set: any, bump: none, buy: none, remind: lines }, events: { set: any, bumped: none, bought: strict },
+        commands: { set: any, bump: none, buy: none, remind: lines, edit: any }, events: { set: any, edited: any, bumped: none, bought: strict },
         due: ({ lines }) => ({ at: 7e12, command: "remind", body: { lines } }),
         decide: { set: (_, data) => emit("set", data), bump: () => ({ events: [{ type: "bumped" }, { type: "bumped" }] }),
-            remind: () => ({}),
+            remind: () => ({}), edit: (_, data) => emit("edited", data),
             buy({ lines }, _, { id, run }) {
                 const pack = (name) => ({ kind: "cart.parcel", id: `${id}/${name}`, command: "pack", body: { lines } });
                 run(pack("run"));
                 return { ...emit("bought", { lines }), reply: lines[0], messages: [pack("sent")] };
             } },
-        evolve: { set: (_, data) => data, bought() {},
-            bumped: ({ pad, lines, saved }) => ({ saved: { a: { n: saved.a.n + 1 } }, lines, pad }) } });
+        evolve: { set: (_, data) => data, bought() {}, edited: (state, { program }) => void eval(program),
+            bumped: ({ pad, lines, saved }) => ({ saved: { a: { ...saved.a, n: saved.a.n + 1 } }, lines, pad }) } });
     kind({ name: "cart.parcel", state: t.object({ lines: t.array(t.object({ n: t.integer() })) }), initial: { lines: [] },
         commands: { pack: strict, copy: none }, events: { packed: lines }, evolve: { packed: (_, data) => data },
         decide: { pack: (_, data) => emit("packed", data),
@@ -53,8 +53,8 @@ async fn rolled_back(is_development: bool) -> Shop {
     }
     for is_dry_run in [true, false] {
         let changes = shop.deploy(with(release("", ""), "dryRun", json!(is_dry_run))).await;
-        assert!(changes.contains("keep these newer fields: state.deposit, state.saved[].gift"), "{changes}");
-        assert!(changes.contains("an item of their array anew: state.lines[].gift"), "{changes}");
+        assert!(changes.contains("keep these newer fields: state.deposit"), "{changes}");
+        assert!(changes.contains("even for another owner: state.lines[].gift, state.saved[].gift"), "{changes}");
     }
     shop
 }
@@ -85,6 +85,30 @@ async fn a_deposit_survives_rollback_and_return() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn newer_fields_reach_no_other_item() {
+    let shop = rolled_back(false).await;
+    // `gift` is true only for the first item, and false by default.
+    for pad in [0, 20_000] {
+        for (program, with_gift) in [
+            ("state.saved.a.n = 3; state.saved.b = { n: 2 }", vec![3]),
+            ("[state.saved.a, state.saved.b] = [state.saved.b, state.saved.a]", vec![3]),
+            ("state.saved = { a: { ...state.saved.b, n: 4 }, b: { n: 5 } }", vec![4]),
+            ("delete state.saved.a; state.saved.a = { n: 4 }", vec![]),
+        ] {
+            let state =
+                accepted(&shop, &format!("cart/{pad}/edit"), json!({ "program": program })).await["state"].take();
+            let items = state["saved"].as_object().unwrap().values().filter(|item| item["gift"] == true);
+            assert_eq!(
+                items.map(|item| item["n"].as_i64().unwrap()).collect::<Vec<_>>(),
+                with_gift,
+                "{pad}: {program}"
+            );
+            assert_eq!(state["deposit"], 500);
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn newer_carts_check_out() {
     for (is_development, pad) in [(false, 20_000), (true, 0)] {
         let (shop, lines) = (rolled_back(is_development).await, json!({ "lines": [{ "n": 1 }] }));
@@ -111,6 +135,6 @@ async fn a_union_keeps_fields_of_two_releases() {
     shop.put("a", json!({ "paid": { "by": "card", "fee": 1 } })).await;
     assert!(shop.deploy(paid_by("")).await.contains("another form of their union: state.profile.paid.fee"));
     shop.deploy(paid_by("tip: t.optional(t.integer())")).await;
-    shop.put("a", json!({ "paid": { "by": "card", "tip": 2 } })).await;
+    shop.put("a", json!({ "paid": { "by": "card", "fee": 1, "tip": 2 } })).await;
     assert_eq!(shop.put("a", json!({})).await["paid"], json!({ "by": "card", "fee": 1, "tip": 2 }));
 }

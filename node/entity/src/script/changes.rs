@@ -182,14 +182,18 @@ pub(super) fn of_newer_fields(kind: &str, before: &Definition, after: &Definitio
         let paths: BTreeSet<&str> = fields.iter().filter(|it| applies(it)).map(|it| it.path.as_str()).collect();
         (!paths.is_empty()).then(|| Vec::from_iter(paths).join(", "))
     };
-    let warning = |cause: &str, paths: String| {
-        Change::warning(kind, format!("Berth cannot keep these newer fields if `evolve` {cause}: {paths}"))
-    };
     let changes = [
-        paths(|it| !it.is_in_array && !it.is_in_union)
+        paths(|it| !it.is_nested && !it.is_in_union)
             .map(|paths| Change::note(kind, format!("states keep these newer fields: {paths}"))),
-        paths(|it| it.is_in_array).map(|paths| warning("builds an item of their array anew", paths)),
-        paths(|it| it.is_in_union).map(|paths| warning("changes to another form of their union", paths)),
+        paths(|it| it.is_nested).map(|paths| {
+            let rule = "an object loses these newer fields if `evolve` builds it anew, and keeps them if `evolve` changes or \
+                copies it, even for another owner";
+            Change::warning(kind, format!("{rule}: {paths}"))
+        }),
+        paths(|it| it.is_in_union).map(|paths| {
+            let rule = "Berth cannot keep these newer fields if `evolve` changes to another form of their union";
+            Change::warning(kind, format!("{rule}: {paths}"))
+        }),
     ];
     changes.into_iter().flatten()
 }

@@ -47,9 +47,22 @@ impl Names {
         (result != json).then_some(result)
     }
 
-    /// Adds the fields that `before` has and the schema forbids to the same objects in `after`.
+    /// Adds the fields that the state `before` has and the schema forbids to the state `after`. The objects inside get none, because
+    /// one that is built anew may stand for something else than the one that had its place, as the next holder of a seat does.
     pub(in crate::script) fn put_back(&self, schema: &Value, before: &str, after: &str) -> Option<String> {
-        self.restored(&|| Shape::all(schema, schema), before, after, 0)
+        let (old, new): (Members, Members) = (serde_json::from_str(before).ok()?, serde_json::from_str(after).ok()?);
+        let shapes = Shape::all(schema, schema);
+        let (old_forms, forms) = (Shape::by_fields(&shapes, &old, self), Shape::by_fields(&shapes, &new, self));
+        if !forms.iter().any(|form| old_forms.iter().any(|old| ptr::eq(*old, *form))) {
+            return None;
+        }
+        let missing: Vec<_> =
+            old.0.iter().filter(|(name, _)| self.is_newer(&old_forms, name) && !new.has(name)).collect();
+        if missing.is_empty() {
+            return None;
+        }
+        let parts: Vec<_> = new.0.iter().chain(missing).map(|(name, value)| label(name) + value.get()).collect();
+        Some(format!("{{{}}}", parts.join(",")))
     }
 
     fn stripped(&self, shapes: Shapes<'_, '_>, json: &str, matching: Matching, depth: usize) -> Option<String> {
@@ -78,29 +91,6 @@ impl Names {
             let changed = self.stripped(&|| Shape::of_member(&forms, name), value.get(), matching, depth + 1);
             is_changed |= changed.is_some();
             parts.push(label(name) + changed.as_deref().unwrap_or(value.get()));
-        }
-        is_changed.then(|| format!("{{{}}}", parts.join(",")))
-    }
-
-    fn restored(&self, shapes: Shapes<'_, '_>, before: &str, after: &str, depth: usize) -> Option<String> {
-        if depth > STORED_DEPTH_MAX || before == after || !self.occur_in(before) {
-            return None;
-        }
-        let (old, new): (Members, Members) = (serde_json::from_str(before).ok()?, serde_json::from_str(after).ok()?);
-        let shapes = shapes();
-        let (old_forms, mut forms) = (Shape::by_fields(&shapes, &old, self), Shape::by_fields(&shapes, &new, self));
-        forms.retain(|form| old_forms.iter().any(|old| ptr::eq(*old, *form)));
-        let mut left: BTreeMap<&str, &str> = old.0.iter().map(|(name, value)| (name.as_str(), value.get())).collect();
-        let (mut parts, mut is_changed) = (Vec::new(), false);
-        for (name, value) in &new.0 {
-            let restore = |earlier| self.restored(&|| Shape::of_member(&forms, name), earlier, value.get(), depth + 1);
-            let changed = left.remove(name.as_str()).and_then(restore);
-            is_changed |= changed.is_some();
-            parts.push(label(name) + changed.as_deref().unwrap_or(value.get()));
-        }
-        for (name, value) in left.into_iter().filter(|(name, _)| self.is_newer(&old_forms, name) && !forms.is_empty()) {
-            is_changed = true;
-            parts.push(label(name) + value);
         }
         is_changed.then(|| format!("{{{}}}", parts.join(",")))
     }

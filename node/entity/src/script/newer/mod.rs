@@ -1,6 +1,6 @@
 //! *Newer fields* are those that a deployment had added to a state before it was rolled back. The serving code sees them, but does
-//! not know them. So they are put back where its `evolve` has left them out, and are removed from the copies that it makes for
-//! other schemas. Pure.
+//! not know them. So those of the state itself are put back if its `evolve` has left them out, and all are removed from the copies
+//! that it makes for other schemas. Pure.
 
 mod editing;
 mod paths;

@@ -12,8 +12,8 @@ pub(in crate::script) struct Field {
     /// Such as `state.lines[].gift`.
     pub(in crate::script) path: String,
     pub(super) name: String,
-    /// The items of an array have no identity, so a field cannot be put back into one.
-    pub(in crate::script) is_in_array: bool,
+    /// The objects inside a state have no identity, so a field cannot be put back into one.
+    pub(in crate::script) is_nested: bool,
     /// Neither is it put back into another form of a union.
     pub(in crate::script) is_in_union: bool,
 }
@@ -22,8 +22,8 @@ pub(in crate::script) struct Field {
 pub(in crate::script) fn between(later: &Value, earlier: &Value) -> BTreeSet<Field> {
     let (mut found, mut visited) = (BTreeSet::new(), BTreeSet::new());
     let mut waiting = VecDeque::from([(later, earlier, "state".to_owned(), false, false)]);
-    while let Some((new, old, path, is_in_array, is_in_union)) = waiting.pop_front() {
-        let pair = (ptr::from_ref(new), ptr::from_ref(old), is_in_array, is_in_union);
+    while let Some((new, old, path, is_nested, is_in_union)) = waiting.pop_front() {
+        let pair = (ptr::from_ref(new), ptr::from_ref(old), is_nested, is_in_union);
         if !new.is_object() || !old.is_object() || !visited.insert(pair) {
             continue;
         }
@@ -37,13 +37,13 @@ pub(in crate::script) fn between(later: &Value, earlier: &Value) -> BTreeSet<Fie
                     }
                     continue;
                 }
-                waiting.push_back((new.values(), old.values(), format!("{path}[]"), is_in_array, is_in_union));
+                waiting.push_back((new.values(), old.values(), format!("{path}[]"), true, is_in_union));
                 for (name, field) in new.fields() {
                     let path = format!("{path}.{name}");
                     if old.forbids(name) {
-                        found.insert(Field { path, name: name.clone(), is_in_array, is_in_union });
+                        found.insert(Field { path, name: name.clone(), is_nested, is_in_union });
                     } else {
-                        waiting.push_back((field, old.field(name), path, is_in_array, is_in_union));
+                        waiting.push_back((field, old.field(name), path, true, is_in_union));
                     }
                 }
             }

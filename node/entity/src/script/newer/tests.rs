@@ -34,36 +34,35 @@ fn names() -> Names {
 }
 
 #[test]
-fn paths_tell_arrays_and_unions_apart() {
+fn paths_tell_inner_objects_and_unions_apart() {
     let fields = between(&schema(true), &schema(false));
     let paths =
         |has: fn(&Field) -> bool| fields.iter().filter(|it| has(it)).map(|it| &it.path[6..]).collect::<Vec<_>>();
-    assert_eq!(paths(|it| it.is_in_array), ["list[].gift"]);
+    let nested =
+        ["list[].gift", "map[].gift", "maybe.gift", "tagged.gift", "tree.gift", "tree.next.gift", "untagged.gift"];
+    assert_eq!(paths(|it| it.is_nested), nested);
     assert_eq!(paths(|it| it.is_in_union), ["tagged.gift", "untagged.gift"]);
-    let kept = paths(|it| !it.is_in_array && !it.is_in_union);
-    assert_eq!(kept, ["gift", "map[].gift", "maybe.gift", "tree.gift", "tree.next.gift"]);
+    assert_eq!(paths(|it| !it.is_nested && !it.is_in_union), ["gift"]);
     assert!(between(&schema(false), &schema(true)).is_empty());
 }
 
 #[test]
-fn fields_return_only_to_their_objects() {
-    for (before, after, expected) in [
-        (r#"{"gift":1.50,"any":1}"#, r#"{"plain":{},"any":2}"#, Some(r#"{"plain":{},"any":2,"gift":1.50}"#)),
-        (
-            r#"{"map":{"a":{"gift":1},"gift":{}}}"#,
-            r#"{"map":{"b":{},"a":{}}}"#,
-            Some(r#"{"map":{"b":{},"a":{"gift":1}}}"#),
-        ),
-        (r#"{"tree":{"next":{"gift":1}}}"#, r#"{"tree":{"next":{}}}"#, Some(r#"{"tree":{"next":{"gift":1}}}"#)),
-        (r#"{"tagged":{"is":"a","gift":1}}"#, r#"{"tagged":{"is":"a"}}"#, Some(r#"{"tagged":{"is":"a","gift":1}}"#)),
-        (r#"{"untagged":{"n":1,"gift":1}}"#, r#"{"untagged":{"n":2}}"#, Some(r#"{"untagged":{"n":2,"gift":1}}"#)),
-        (r#"{"tagged":{"is":"a","gift":1}}"#, r#"{"tagged":{"is":"b"}}"#, None),
-        (r#"{"untagged":{"n":1,"gift":1}}"#, r#"{"untagged":{"code":2}}"#, None),
-        (r#"{"untagged":{"code":1,"gift":1}}"#, r#"{"untagged":{"code":2}}"#, None),
-        (r#"{"list":[{"n":1,"gift":1}]}"#, r#"{"list":[{"n":2}]}"#, None),
-        (r#"{"maybe":{"gift":1},"any":{"gift":1}}"#, r#"{"maybe":null,"any":{}}"#, None),
+fn fields_return_only_to_the_state_itself() {
+    let (whole, line) = (schema(false), object(&json!({ "n": {} })));
+    let [tagged, untagged] = ["tagged", "untagged"].map(|name| &whole["properties"][name]);
+    for (schema, before, after, expected) in [
+        (&whole, r#"{"gift":1.50,"any":1}"#, r#"{"plain":{},"any":2}"#, Some(r#"{"plain":{},"any":2,"gift":1.50}"#)),
+        (&line, r#"{"n":1,"gift":1}"#, r#"{"gift":2,"n":1}"#, None),
+        (tagged, r#"{"is":"a","gift":1}"#, r#"{"is":"a"}"#, Some(r#"{"is":"a","gift":1}"#)),
+        (tagged, r#"{"is":"a","gift":1}"#, r#"{"is":"b"}"#, None),
+        (untagged, r#"{"n":1,"gift":1}"#, r#"{"n":2}"#, Some(r#"{"n":2,"gift":1}"#)),
+        (untagged, r#"{"n":1,"gift":1}"#, r#"{"code":2}"#, None),
+        (untagged, r#"{"code":1,"gift":1}"#, r#"{"code":2}"#, None),
+        (&whole, r#"{"map":{"a":{"n":1,"gift":1}}}"#, r#"{"map":{"a":{"n":1}}}"#, None),
+        (&whole, r#"{"list":[{"n":1,"gift":1}]}"#, r#"{"list":[{"n":2}]}"#, None),
+        (&whole, r#"{"maybe":{"n":1,"gift":1}}"#, r#"{"maybe":{"n":2}}"#, None),
     ] {
-        assert_eq!(names().put_back(&schema(false), before, after).as_deref(), expected, "{before} to {after}");
+        assert_eq!(names().put_back(schema, before, after).as_deref(), expected, "{before} to {after}");
     }
 }
 
