@@ -8,13 +8,18 @@
 import { DEPTH_MAX, checksKeys, native, parse, stringify, watcher, wellFormed, write, writePlain } from "berth/shared";
 
 /**
+ * @typedef {[from: number, start: number, end: number, isList: boolean, value: unknown]} Found The value is missing if it gets a draft.
+ *
  * @typedef {object} Text
  * @property {number} bytes
  * @property {boolean} isArray
- * @property {(start: number, end: number, key: string | number) => [number, number, number, boolean, unknown] | undefined} find
+ * @property {(start: number, end: number, key: string | number) => Found | undefined} find
  * @property {(start: number, end: number) => [number, string]} last The number of members, and the JSON of the last name.
  * @property {(start: number, end: number) => any[]} open
  * @property {(patch: string) => Text | string} patched
+ * @property {Text} [origin] The text from which a series of patches has made this one.
+ * @property {(oldStart: number, oldEnd: number, start: number, end: number) => [string, Found][][]} changes The members that only a
+ *   part of `origin` has, and those that only a part of this text has.
  * @property {ArrayBuffer} [weight]
  * @property {Map<string, Batch>} [inherited] By path, the batches with which its arrays begin. They are of the text before it.
  *
@@ -86,7 +91,7 @@ export function writeState(state, value, what, culprit) {
       const patching = { text, batches: new Map() };
       const patch = wellFormed(patchOf(patching, value, 0, ""));
       text.inherited = undefined;
-      return [patch, new Large(() => inheriting(text.patched(patch), patching.batches))];
+      return [patch, new Large(() => following(text, patch, patching.batches))];
     } catch (thrown) {
       // `write` says what is wrong, and where.
       if (thrown !== UNFIT) throw thrown;
@@ -96,22 +101,37 @@ export function writeState(state, value, what, culprit) {
   return [json, stateOf(json)];
 }
 
-/** @type {(text: Text | string, batches: Map<string, Batch>) => Text | string} */
-function inheriting(text, batches) {
-  if (typeof text !== "string") text.inherited = batches;
-  return text;
+/** @type {(before: Text, patch: string, inherited: Map<string, Batch>) => Text | string} */
+function following(before, patch, inherited) {
+  const text = before.patched(patch);
+  return typeof text === "string" ? text : Object.assign(text, { inherited, origin: before.origin ?? before });
 }
 
 /**
- * The keys of the members that may differ from those at this path of `state`. Undefined if all may.
- * @type {(value: any, state: State, path: string) => string[] | undefined}
+ * Compares two unchanged drafts, of which one is from the state before a command's events, and the other from that after them. Returns
+ * the members that only `value` has, each with the member of the same key that only `other` has, if there is one. Undefined unless
+ * both are large, and of one type.
+ * @type {(value: any, other: any) => [key: string, value: any, other: any][] | undefined}
  */
-export function touchedKeys(value, state, path) {
-  const draft = drafts.get(value);
-  if (draft === undefined || draft.isOpen || typeof state === "string") return undefined;
-  touch(draft);
-  return draft.text === state.text && draft.path === path ? [...(draft.entries?.keys() ?? [])] : undefined;
+export function differences(value, other) {
+  const [one, two] = [drafts.get(value), drafts.get(other)];
+  if (one === undefined || two === undefined || isArray(value) !== isArray(other)) return undefined;
+  if (one.end - one.start < LARGE_BYTES || two.end - two.start < LARGE_BYTES) return undefined;
+  touch(one);
+  touch(two);
+  const [old, now] = one.text.origin === two.text ? [two, one] : [one, two];
+  if (now.text.origin !== old.text) return undefined;
+  const [removed, added] = now.text.changes(old.start, old.end, now.start, now.end);
+  const others = new Map(one === now ? removed : added);
+  return (one === now ? added : removed).map(([key, found]) => {
+    const counterpart = others.get(key);
+    return [key, memberOf(one, key, found), counterpart && memberOf(two, key, counterpart)];
+  });
 }
+
+/** @type {(draft: Draft, key: string, found: Found) => any} */
+const memberOf = ({ text, path, target }, key, found) =>
+  found[4] === undefined ? draftOf(text, found[1], found[2], found[3], pathOf(path, isArray(target), key)) : found[4];
 
 /** @type {(value: any) => any} A second draft of the same text, or undefined if the value is no draft or may have changed. */
 export function cloneOfUntouched(value) {
@@ -131,7 +151,7 @@ function draftOf(text, start, end, isList, path) {
 }
 
 /** @type {(path: string, isList: boolean, key: string | number) => string} All items of an array have the same path. */
-export const pathOf = (path, isList, key) => path + (isList ? "*" : stringify(key));
+const pathOf = (path, isList, key) => path + (isList ? "*" : stringify(key));
 
 /** @type {(draft: Draft) => void} Gives a draft of a batch its place in the text. */
 function touch(draft) {
@@ -288,8 +308,7 @@ function entryOf(draft, key) {
   if (draft.searches++ >= searchesMax) return void open(draft);
   const found = text.find(start, end, isList ? +key : stringify(key));
   if (found === undefined) return undefined;
-  const value =
-    found[4] === undefined ? draftOf(text, found[1], found[2], found[3], pathOf(path, isList, key)) : found[4];
+  const value = memberOf(draft, key, found);
   const entry = { from: found[0], start: found[1], end: found[2], value };
   if (typeof value === "object") note(draft, key, entry, value);
   return entry;

@@ -66,11 +66,12 @@ export function checkResults(kind, decider, { events = [], reply = null }, { bef
   for (const { type, data = {} } of events) refuse(issuesOf(kind.events[type], data), `the event ${type}`, decider);
   const last = events.at(-1)?.type;
   if (last === undefined || !isRefined(kind.state)) return;
-  // Only the drafts of a single event know all that was touched.
-  const issues = events.length === 1 ? issuesOf(kind.state, evolved, before) : issuesOf(kind.state, copyOf(after));
-  if (issues.length === 0) return;
+  // A large state is compared with the one before it, so that only its changes are checked.
+  const [older, newer] = typeof before === "string" ? [undefined, evolved] : [copyOf(before), copyOf(after)];
+  const all = issuesOf(kind.state, newer, older);
+  if (all.length === 0) return;
   // A stored state may break a refinement that is newer than it. It stays usable, but must not break more.
-  const [old, all] = [before, after].map((state) => issuesOf(kind.state, copyOf(state)));
+  const old = older === undefined ? issuesOf(kind.state, copyOf(before)) : issuesOf(kind.state, older, newer);
   const isNew = (/** @type {string[]} */ [pointer]) => !old.some(([known]) => known === pointer);
   if (all.length > old.length) refuse([...all.filter(isNew), ...all], `the state after ${last}`, kind.evolve[last]);
 }

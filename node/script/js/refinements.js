@@ -2,9 +2,9 @@
 // refinements, patterns, formats, `multipleOf` and the least length of a text. node/entity/src/script/libraries.rs is the other side.
 //
 // Those values have a schema's output type, but a library checks its input type. So this walks the schemas of zod itself, and leaves
-// out what a transformation takes. It visits only the parts that have such a check, and of a large state only those that were touched.
+// out what a transformation takes. It visits only the parts that have such a check, and of a large state only those that have changed.
 
-import { pathOf, touchedKeys } from "berth/drafts";
+import { differences } from "berth/drafts";
 import { Mistake, isStandard, stringify } from "berth/shared";
 
 /**
@@ -21,8 +21,6 @@ import { Mistake, isStandard, stringify } from "berth/shared";
  * @property {Record<string, any>} [members] By name or index.
  * @property {any} [rest] That of all other members.
  * @property {any} [keys]
- *
- * @typedef {{ issues: Issue[], before?: import("berth/drafts").State }} Walk `before` is the state from which the value was made.
  */
 
 /** The checks of zod that JSON Schema has exactly, or that refuse nothing. */
@@ -42,38 +40,52 @@ const zodOf = ({ _zod: zod }) => zod;
 /** @type {(schema: any) => boolean} True if there is anything to check. */
 export const isRefined = (schema) => traitsOf(schema).isRefined;
 
-/** @type {(schema: any, value: unknown, before?: import("berth/drafts").State) => Issue[]} */
-export function issuesOf(schema, value, before) {
-  /** @type {Walk} */
-  const walk = { issues: [], before };
-  visit(walk, schema, value, "", "");
-  return walk.issues;
+/**
+ * `other` is the same state at the other end of a command. The parts that both have may then be left out, and if so, they also are
+ * when the two change places. So the difference between the two numbers of issues is always that of the whole states.
+ * @type {(schema: any, value: unknown, other?: unknown) => Issue[]}
+ */
+export function issuesOf(schema, value, other) {
+  /** @type {Issue[]} */
+  const issues = [];
+  visit(issues, schema, value, "", other);
+  return issues;
 }
 
-/** @type {(walk: Walk, schema: any, value: any, pointer: string, path: string) => void} */
-function visit(walk, schema, value, pointer, path) {
+/** @type {(issues: Issue[], schema: any, value: any, pointer: string, other?: any) => void} */
+function visit(issues, schema, value, pointer, other) {
   if (value === undefined || !isRefined(schema)) return;
-  const touched = walk.before === undefined ? undefined : touchedKeys(value, walk.before, path);
-  if (touched?.length === 0) return;
-  const { own, same = [], forms, formOf, allowsNull, members = {}, rest, keys } = partsOf(schema);
-  if (value !== null || !allowsNull) for (const inner of same) visit(walk, inner, value, pointer, path);
+  const parts = partsOf(schema);
+  const { own, same = [], forms, formOf, allowsNull } = parts;
+  if (value !== null || !allowsNull) for (const inner of same) visit(issues, inner, value, pointer, other);
   const form = formOf?.(value);
-  // An untouched part may have had another form before, so it gets a path that no draft has.
-  if (form !== undefined) visit(walk, form, value, pointer, `${path}|`);
-  else if (forms !== undefined) note(walk, issuesOfUnion(schema, forms, value), pointer);
-  if (typeof value === "object" && value !== null) {
-    const isList = Array.isArray(value);
-    const hasAll = isRefined(rest) || isRefined(keys);
-    for (const key of touched ?? Object.keys(hasAll ? value : members)) {
-      const inner = Object.hasOwn(members, key) ? members[key] : rest;
-      if (!(isRefined(inner) || isRefined(keys)) || !Object.hasOwn(value, key)) continue;
-      visit(walk, keys, key, below(pointer, key), "|");
-      // The items of a tuple differ, although they have one path.
-      const isTuple = isList && Object.hasOwn(members, 0);
-      visit(walk, inner, value[key], below(pointer, key), isTuple ? "|" : pathOf(path, isList, key));
-    }
+  if (form !== undefined) visit(issues, form, value, pointer, formOf?.(other) === form ? other : undefined);
+  else if (forms !== undefined) note(issues, issuesOfUnion(schema, forms, value), pointer);
+  if (typeof value === "object" && value !== null && (parts.members ?? parts.rest ?? parts.keys) !== undefined) {
+    visitMembers(issues, parts, value, pointer, other);
   }
-  if (own !== undefined) note(walk, own(value), pointer);
+  if (own !== undefined) note(issues, own(value), pointer);
+}
+
+/** @type {(issues: Issue[], parts: Parts, value: any, pointer: string, other: any) => void} */
+function visitMembers(issues, { members = {}, rest, keys }, value, pointer, other) {
+  // An item that moves within a tuple gets another schema, so only items with the same index are compared.
+  const isTuple = Array.isArray(value) && Object.hasOwn(members, 0);
+  const changed = other === undefined || isTuple ? undefined : differences(value, other);
+  const schemaOf = (/** @type {string} */ key) => (Object.hasOwn(members, key) ? members[key] : rest);
+  if (changed !== undefined) {
+    for (const [key, member, counterpart] of changed) {
+      visit(issues, keys, key, below(pointer, key));
+      visit(issues, schemaOf(key), member, below(pointer, key), counterpart);
+    }
+    return;
+  }
+  for (const key of Object.keys(isRefined(rest) || isRefined(keys) ? value : members)) {
+    const inner = schemaOf(key);
+    if (!(isRefined(inner) || isRefined(keys)) || !Object.hasOwn(value, key)) continue;
+    visit(issues, keys, key, below(pointer, key));
+    visit(issues, inner, value[key], below(pointer, key), isTuple && Array.isArray(other) ? other[+key] : undefined);
+  }
 }
 
 /** @type {(schema: any, forms: any[], value: unknown) => Iterable<Found>} Only a library can tell which form a value has. */
@@ -84,10 +96,10 @@ function issuesOfUnion(schema, forms, value) {
   return all.reduce((fewest, own) => (own.length < fewest.length ? own : fewest));
 }
 
-/** @type {(walk: Walk, found: Iterable<Found>, pointer: string) => void} */
-function note(walk, found, pointer) {
+/** @type {(issues: Issue[], found: Iterable<Found>, pointer: string) => void} */
+function note(issues, found, pointer) {
   for (const { path = [], message } of found) {
-    walk.issues.push([[...path].reduce((at, step) => below(at, step?.key ?? step), pointer), `${message}`]);
+    issues.push([[...path].reduce((at, step) => below(at, step?.key ?? step), pointer), `${message}`]);
   }
 }
 

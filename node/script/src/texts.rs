@@ -20,6 +20,11 @@ pub(crate) fn state<'js>(ctx: &Ctx<'js>, json: &str) -> Result<Value<'js>> {
 }
 
 pub(crate) fn text<'js>(ctx: &Ctx<'js>, outline: Arc<Outline>) -> Result<Value<'js>> {
+    text_from(ctx, outline.clone(), outline)
+}
+
+/// `origin` is the state from which a series of patches has made this one.
+fn text_from<'js>(ctx: &Ctx<'js>, origin: Arc<Outline>, outline: Arc<Outline>) -> Result<Value<'js>> {
     let text = Object::new(ctx.clone())?;
     text.set("bytes", outline.json().len())?;
     text.set("isArray", outline.json().starts_with(b"["))?;
@@ -50,12 +55,23 @@ pub(crate) fn text<'js>(ctx: &Ctx<'js>, outline: Arc<Outline>) -> Result<Value<'
     };
     text.set("open", Function::new(ctx.clone(), open)?)?;
 
+    let (first, own) = (origin.clone(), outline.clone());
+    let changes = move |ctx: Ctx<'js>, old_start: usize, old_end: usize, start: usize, end: usize| -> Result<_> {
+        let (old, new) = (members(&ctx, &first, old_start, old_end)?, members(&ctx, &own, start, end)?);
+        let [removed, added] = old.differences(&new);
+        Ok(List((listed(&ctx, &old, &removed)?, listed(&ctx, &new, &added)?)))
+    };
+    text.set("changes", Function::new(ctx.clone(), changes)?)?;
+
     let patched = move |ctx: Ctx<'js>, line: String| {
         let pieces = patch::pieces(outline.json(), &line).ok_or_else(|| misplaced(&ctx))?;
         if pieces.iter().map(|piece| piece.len()).sum::<usize>() > MEMORY_BYTES_MAX {
             return Err(rquickjs::Error::Allocation);
         }
-        state(&ctx, std::str::from_utf8(&pieces.concat())?)
+        match outline.patched(pieces.concat().into(), &line) {
+            Some(after) => text_from(&ctx, origin.clone(), Arc::new(after)),
+            None => std::str::from_utf8(&pieces.concat())?.into_js(&ctx),
+        }
     };
     text.set("patched", Function::new(ctx.clone(), patched)?)?;
     Ok(text.into_value())
@@ -75,6 +91,15 @@ fn described<'js>(ctx: &Ctx<'js>, member: &Member<'_>, is_in_large: bool) -> Res
     let (json, place) = (member.value(), member.place());
     let value = (!is_in_large || !gets_draft(json)).then(|| ctx.json_parse(json)).transpose()?;
     List((member.start, place.start, place.end, json.starts_with(b"["), value)).into_js(ctx)
+}
+
+/// The key and the description of each of these members. Only the large ones get drafts.
+fn listed<'js>(ctx: &Ctx<'js>, members: &Members<'_>, indexes: &[usize]) -> Result<Vec<Value<'js>>> {
+    let entry = |(index, member): (&usize, Member<'_>)| {
+        let key = if members.is_array() { index.to_string().into_js(ctx)? } else { ctx.json_parse(member.name())? };
+        List((key, described(ctx, &member, member.value().len() >= LARGE_BYTES)?)).into_js(ctx)
+    };
+    indexes.iter().filter_map(|index| Some((index, members.get(*index)?))).map(entry).collect()
 }
 
 fn gets_draft(json: &[u8]) -> bool {

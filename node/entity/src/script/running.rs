@@ -179,7 +179,9 @@ impl ScriptKind {
 
     /// The decision that replaces the state `before` by `after`, which is the result of a replay. It runs no script.
     pub fn migrated(&self, before: &State, after: State) -> Result<Accepted, Error> {
-        let after = self.checked_state("evolve", &String::from_utf8_lossy(&self.stored(&after)?.json), None)?;
+        // The history cannot be changed, so a wrong time in its result counts as stored already.
+        let after = self.stored(&after)?;
+        let after = self.checked_state("evolve", &String::from_utf8_lossy(&after.json), Some(after))?;
         self.replaced(self.stored(before)?, after)
     }
 
@@ -317,7 +319,7 @@ impl ScriptKind {
             let evolve = format!("evolve.{name}");
             let json = Bytes::from(self.patched(&evolve, &base, line, STATE_BYTES_MAX)?);
             let previous = last.as_ref().unwrap_or(before);
-            let after = if base_fits && self.changes_fit(&base, &json, &mut outline) {
+            let after = if base_fits && self.changes_fit(&base, &json, line, &mut outline) {
                 self.with_newer(json.clone(), previous, newer)?
             } else if newer.is_empty() {
                 self.checked_state(&evolve, &String::from_utf8_lossy(&json), Some(previous))?

@@ -36,17 +36,16 @@ impl ScriptKind {
         Some(State::new(Stored::new(json, version)))
     }
 
-    /// True if a large state fits the schema, judged by what has changed. False means that all of it must be checked. `outline`
-    /// is that of `before` if it is known, and becomes that of `after`.
-    pub(super) fn changes_fit(&self, before: &Bytes, after: &Bytes, outline: &mut Option<Outline>) -> bool {
+    /// True if a large state fits the schema, judged by what has changed. False means that all of it must be checked. `line` is
+    /// the engine's patch. `outline` is that of `before` if it is known, and becomes that of `after`.
+    pub(super) fn changes_fit(&self, before: &Bytes, after: &Bytes, line: &str, outline: &mut Option<Outline>) -> bool {
         let known = outline.take();
         if after.len() < LARGE_BYTES {
             return false;
         }
-        *outline = Outline::new(after.clone());
-        let Some((before, after)) = known.or_else(|| Outline::new(before.clone())).zip(outline.as_ref()) else {
-            return false;
-        };
+        let Some(before) = known.or_else(|| Outline::new(before.clone())) else { return false };
+        *outline = before.patched(after.clone(), line);
+        let Some(after) = outline else { return false };
         let excerpt = String::from_utf8(excerpt::of(&self.definition.state, &before, after));
         excerpt.is_ok_and(|excerpt| schemas::check(&self.schemas.state, &excerpt).is_ok())
     }
@@ -54,8 +53,9 @@ impl ScriptKind {
     /// `before` is the state from which it was made. If that has values of a deployment that was rolled back, so may this one.
     pub(super) fn checked_state(&self, function: &str, json: &str, before: Option<&Stored>) -> Result<Stored, Error> {
         check_size(self.name, "the state", json.len(), STATE_BYTES_MAX)?;
-        let has_leftovers =
-            |before: &Stored| schemas::check(&self.schemas.state, &String::from_utf8_lossy(&before.json)).is_err();
+        let has_leftovers = |before: &Stored| {
+            !self.prepared(before).is_ok_and(|before| schemas::check(&self.schemas.state, &before).is_ok())
+        };
         if let Err(cause) = schemas::check(&self.schemas.state, json)
             && !(self.fits_with_leftovers(json) && before.is_some_and(has_leftovers))
         {

@@ -56,7 +56,7 @@ fn a_refused_message_rejects_its_sender() {
 fn a_stored_state_that_breaks_a_refinement_stays_usable() {
     let more = "state: t.object({ n: t.array(t.object({ word: word(), text: t.string() })), spare: t.array(t.any()) }), \
         initial: { n: [], spare: [] }, commands: { go: t.any() }, evolve: { set: (state, { n }) => void eval(n) }";
-    // The second state is large, so only its touched parts are checked.
+    // The second state is large, so only its changed parts are checked.
     for count in [2, 300] {
         let mut session = session(PATIENT, &source("(_, { n }) => set(n)", more));
         let items = |word: &str, count| vec![json!({ "word": word, "text": "a text of some length" }); count];
@@ -73,6 +73,77 @@ fn a_stored_state_that_breaks_a_refinement_stays_usable() {
             assert_eq!(go(&mut session, json!({ "n": program })).is_ok(), is_accepted, "{count}: {program}");
         }
     }
+}
+
+/// Two lists of items, whose words count their checks in `calls`. Each event runs a program. The union imitates that of zod.
+fn counting_session(state: &str, items: &Value) -> Session {
+    let more = format!(
+        "state: {state}, initial: {{ is: 'a', list: [], map: {{}} }}, commands: {{ go: t.any() }}, \
+         evolve: {{ set: (state, {{ n }}) => void eval(n) }}"
+    );
+    let decide = "(_, { n }) => ({ events: n.map((program) => set(program).events[0]), reply: calls })";
+    let schemas = r#"
+function lists() {
+  const item = t.object({ word: library(() => ({ type: "string" }), (it) => (calls++, it === "no" ? new Error("no") : it)), text: t.string() });
+  return t.object({ is: t.string(), list: t.array(item), map: t.record(item) });
+}
+function tagged() {
+  const form = Object.assign(library(() => ({}), (it) => it), { _zod: { def: { type: "lazy" }, innerType: lists(), propValues: { is: new Set("a") } } });
+  return Object.assign(library(() => ({}), (it) => it), { _zod: { def: { type: "union", discriminator: "is", options: [form] } } });
+}"#;
+    let mut session = session(PATIENT, &(source(decide, &more) + schemas));
+    let map: serde_json::Map<_, _> = (0..).map(|at| format!("k{at}")).zip(items.as_array().unwrap().clone()).collect();
+    session.step(json!({ "step": "given-state", "state": { "is": "a", "list": items, "map": map } })).unwrap();
+    session
+}
+
+/// The first item breaks the refinement.
+fn items(count: usize) -> Value {
+    (0..count)
+        .map(|at| json!({ "word": if at == 0 { "no" } else { "yes" }, "text": format!("the text number {at}") }))
+        .collect()
+}
+
+#[test]
+fn only_the_changes_of_all_events_are_checked() {
+    let events = ["state.map.x = { word: 'a', text: '' }", "state.list.splice(5, 1)", "state.map.k0.text = ''"];
+    for state in ["lists()", "tagged()"] {
+        let mut session = counting_session(state, &items(300));
+        let mut checks = |events: &[&str]| go(&mut session, json!({ "n": events })).unwrap()["reply"].as_u64().unwrap();
+        let before = checks(&events);
+        // The two new items, and since one of them is broken, the two old ones.
+        assert_eq!(checks(&[]) - before, 4, "{state}");
+    }
+}
+
+#[test]
+fn refinements_judge_large_states_as_small_ones() {
+    const PROGRAMS: [&str; 12] = [
+        "state.list[0].word = 'yes'",
+        "state.list[1].word = 'no'",
+        "state.list.push(state.list[0])",
+        "state.list.reverse()",
+        "state.list.push(state.list.shift())",
+        "state.list = state.list.filter((it) => it.word !== 'no')",
+        "state.list = [...state.list, { word: 'yes', text: '' }]",
+        "state.map.k0.text += '!'",
+        "state.map.k0.word = 'yes'",
+        "state.map.copy = state.map.k0",
+        "delete state.map.copy",
+        "state.map = { ...state.map, k1: { word: 'no', text: '' } }",
+    ];
+    let mut verdicts = Vec::new();
+    for (seed, state) in ["lists()", "tagged()"].into_iter().enumerate() {
+        let [mut small, mut large] = [20, 150].map(|count| counting_session(state, &items(count)));
+        for command in 0..20 {
+            let draw = |event| berth_node_entity::ambient::random_value(seed as u128 * 100 + command, event) as usize;
+            let events: Vec<_> = (0..=command as u64 % 3).map(|event| PROGRAMS[draw(event) % PROGRAMS.len()]).collect();
+            let [expected, found] = [&mut small, &mut large].map(|it| go(it, json!({ "n": events })).is_ok());
+            assert_eq!(found, expected, "{state}, command {command}: {events:?}");
+            verdicts.push(found);
+        }
+    }
+    assert!(verdicts.contains(&true) && verdicts.contains(&false));
 }
 
 #[test]
