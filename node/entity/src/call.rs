@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::Timestamp;
+use crate::message::Written;
 
 pub(crate) use check::{bytes_of, check_calls};
 #[doc(hidden)]
@@ -89,6 +90,7 @@ pub struct Call {
     #[doc(hidden)]
     pub response_headers: Vec<String>,
     has_empty_segment: bool,
+    pub(crate) fields_json: Written,
     /// The reason why the body cannot be written as JSON.
     body_error: Option<String>,
 }
@@ -295,6 +297,7 @@ impl Call {
             is_at_most_once: false,
             response_headers: Vec::new(),
             has_empty_segment: false,
+            fields_json: Written::default(),
             body_error: None,
         }
     }
@@ -302,6 +305,20 @@ impl Call {
     pub(crate) fn with_form<N: AsRef<str>, V: AsRef<str>>(mut self, fields: impl IntoIterator<Item = (N, V)>) -> Self {
         fields.into_iter().for_each(|(name, value)| push_pair(&mut self.body, name.as_ref(), value.as_ref()));
         self.header("content-type", "application/x-www-form-urlencoded")
+    }
+
+    /// The fields for the answering command as they are stored; `null` without such a command.
+    #[doc(hidden)]
+    pub fn fields_json(&self) -> String {
+        self.fields_json.or(self.answer.as_ref().map_or(&Value::Null, |(_, fields)| fields))
+    }
+
+    /// The body of an answering command, from the JSON of its parts. `None` unless `fields` is an object.
+    #[doc(hidden)]
+    pub fn answer_json(fields: &str, result: &str) -> Option<String> {
+        let members = fields.strip_prefix('{')?.strip_suffix('}')?.trim();
+        let comma = if members.is_empty() { "" } else { "," };
+        Some(format!(r#"{{{members}{comma}"{RESULT}":{result}}}"#))
     }
 
     pub(crate) fn with_query(mut self, name: &str, value: &str) -> Self {

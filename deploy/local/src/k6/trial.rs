@@ -1,7 +1,7 @@
 //! Tries the steps of a journey on the kinds' code, in the world of random tests. It needs no cluster, and makes no HTTP call.
 
 use anyhow::Error;
-use berth_node::entity::testing::parts::{Caller, Plan, Step, Stop, Subject};
+use berth_node::entity::testing::parts::{Caller, KeyOrder, Plan, Step, Stop, Subject};
 use berth_node::entity::testing::start;
 use berth_node::entity::{EntityKey, Registry};
 use berth_shared::caller::Roles;
@@ -50,8 +50,14 @@ impl Trial {
         if is_user {
             caller.roles = Roles::named(["use"]);
         }
-        let mut step =
-            Step::Command { to: to.clone(), caller, name: name.to_owned(), body: body.clone(), copies: Vec::new() };
+        let mut step = Step::Command {
+            to: to.clone(),
+            caller,
+            name: name.to_owned(),
+            body: body.clone(),
+            order: KeyOrder::default(),
+            copies: Vec::new(),
+        };
         let flaw = match self.world.take(&mut step).map(|done| done.rejections.into_iter().next()) {
             Ok(Some(code)) if code == "forbidden" && is_user => return Ok(Verdict::Forbidden),
             Ok(Some(code)) => return Ok(Verdict::Unfit(format!("was rejected with {code}"))),

@@ -17,6 +17,9 @@ export function explore(kinds) {
 /** The id of a test's entity, with one segment for each name of the kind. */
 export const testId = (kind) => kind.name.replace(/[^.]+/g, "test").replaceAll(".", "/");
 
+/** The body of a call's result as text, which keeps the order of its keys. */
+export const bodyOf = (result) => JSON.stringify(result?.response?.body ?? result?.unknown?.lastBody);
+
 export function world() {
   return new World([], []);
 }
@@ -57,11 +60,11 @@ class Explore {
   }
 
   given(entity, command, body = {}) {
-    return this.#set({ given: [entity, command, body] });
+    return this.#set({ given: [entity, command, JSON.stringify(body)] });
   }
 
   example(command, body) {
-    return this.#set({ example: [command, body] });
+    return this.#set({ example: [command, JSON.stringify(body)] });
   }
 
   exempt(command) {
@@ -81,7 +84,7 @@ class Explore {
   }
 
   response(command, status, body = null) {
-    return this.#set({ response: [command, status, body] });
+    return this.#set({ response: [command, status, JSON.stringify(body)] });
   }
 
   sequences(count) {
@@ -145,7 +148,7 @@ class World {
   }
 
   when(entity, command, body = {}) {
-    return this.#run({ step: "command", entity, caller: this.#caller, command, body });
+    return this.#run({ step: "command", entity, caller: this.#caller, command, body: JSON.stringify(body) });
   }
 
   whenDeleted(entity) {
@@ -173,7 +176,7 @@ class World {
   }
 
   whenCallEnds(entity, command, result) {
-    return this.#run({ step: "call-ends", entity, command, result, skipped: this.#skipped });
+    return this.#run({ step: "call-ends", entity, command, result, body: bodyOf(result), skipped: this.#skipped });
   }
 
   skipping(count) {
@@ -226,7 +229,8 @@ class Entities {
   #accepted;
 
   constructor({ states, accepted }) {
-    [this.#states, this.#accepted] = [states, accepted];
+    this.#states = states.map(([kind, id, state]) => [kind, id, JSON.parse(state)]);
+    this.#accepted = accepted;
   }
 
   all(kind) {
@@ -240,7 +244,8 @@ class Entities {
 
   accepted(kind, command) {
     const name = nameOf(kind);
-    return this.#accepted.filter(([of, , sent]) => of === name && sent === command).map(([, id, , body]) => [id, body]);
+    const matching = this.#accepted.filter(([of, , sent]) => of === name && sent === command);
+    return matching.map(([, id, , body]) => [id, JSON.parse(body)]);
   }
 }
 

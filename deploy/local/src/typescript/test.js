@@ -1,7 +1,7 @@
 // The module "berth/test". `berth test` runs the steps of scenarios behind `__host`, and this module checks their results.
 // Its interface is documented in template/kinds/berth.d.ts.
 
-import { finishWorlds, forgetWorlds, testId } from "berth/explore";
+import { bodyOf, finishWorlds, forgetWorlds, testId } from "berth/explore";
 
 export { explore, world } from "berth/explore";
 export const start = Date.UTC(2026, 0, 1);
@@ -116,11 +116,13 @@ class Scenario {
   }
 
   whenAnswered(command, outcome, detail) {
-    return this.#run(`after the answer ${command} ${show(outcome)}`, { step: "answer", command, outcome, detail });
+    const step = { step: "answer", command, outcome, json: JSON.stringify(outcome?.accepted), detail };
+    return this.#run(`after the answer ${command} ${show(outcome)}`, step);
   }
 
   whenCallEnds(command, result) {
-    return this.#run(`after the result ${command} ${show(result)}`, { step: "call-ends", command, result });
+    const step = { step: "call-ends", command, result, json: bodyOf(result) };
+    return this.#run(`after the result ${command} ${show(result)}`, step);
   }
 
   whenTimePasses(ms) {
@@ -229,7 +231,7 @@ class Scenario {
   }
 
   get state() {
-    return this.thenAccepted().#last.state;
+    return JSON.parse(this.thenAccepted().#last.stateJson);
   }
 
   get now() {

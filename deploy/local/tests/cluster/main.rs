@@ -11,6 +11,7 @@ mod feed_client;
 mod fixture;
 mod groups;
 mod grpc;
+mod key_order;
 mod library;
 mod listen;
 mod live;

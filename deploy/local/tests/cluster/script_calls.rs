@@ -22,7 +22,7 @@ const closed = t.union([
   t.object({ unknown: t.object({ lastStatus: t.nullable(t.integer()) }) }),
 ]);
 const calls = [
-  { body: { z: 1, a: 12345678901234567890n }, responseHeaders: ["Location"] },
+  { body: { z: 1, a: 12345678901234567890n }, responseHeaders: ["Location"], fields: { tag: { z: 1, a: 2 } } },
   { form: { url: ["a", "b"], item: { tags: ["c"] } }, responseHeaders: ["location"], answer: "closed" },
   { method: "DELETE", body: "<a/>", headers: { "Content-Type": "text/xml" }, atMostOnce: true },
   { body: {}, atMostOnce: true, answer: "closed" },
@@ -33,10 +33,10 @@ const calls = [
   { body: { a: 1 }, headers: { "content-type": "text/xml" } },
   { form: { a: 1 }, headers: { "content-type": "application/json" } },
 ];
-const ended = (_, { result }) => ({ events: [{ type: "ended", data: JSON.stringify(result) }] });
+const ended = (_, { tag, result }) => ({ events: [{ type: "ended", data: (JSON.stringify(tag) ?? "") + JSON.stringify(result) }] });
 export default kind({
   name: "caller", state: t.string(), initial: "", endpoints: ["api"], internal: ["ended", "closed"],
-  commands: { send: t.object({ place: t.integer() }), ended: t.object({ result: t.callResult() }), closed: t.object({ result: closed }) },
+  commands: { send: t.object({ place: t.integer() }), ended: t.object({ tag: t.optional(t.any()), result: t.callResult() }), closed: t.object({ result: closed }) },
   events: { ended: t.string() },
   decide: {
     send: (_, { place }) => ({ events: [{ type: "ended", data: "" }], calls: [{ endpoint: "api", answer: "ended", ...calls[place] }] }),
@@ -48,12 +48,12 @@ export default kind({
 "#;
 
 const CREATED: &str = r#"{"response":{"status":201,"body":{"z":"1234567890123456789","a":7},"tooLarge":false}}"#;
-/// For each call that is sent: the end of its request, the status of the response, and the result.
+/// For each call that is sent: the end of its request, the status of the response, and the result after its tag.
 const CASES: [(&str, u16, &str); 8] = [
     (
         r#"{"z":1,"a":12345678901234567890}"#,
         201,
-        r#"{"response":{"status":201,"body":{"z":"1234567890123456789","a":7},"tooLarge":false,"headers":{"location":"/17"}}}"#,
+        r#"{"z":1,"a":2}{"response":{"status":201,"body":{"z":"1234567890123456789","a":7},"tooLarge":false,"headers":{"location":"/17"}}}"#,
     ),
     ("url=a&url=b&item%5Btags%5D%5B0%5D=c", 201, CREATED),
     ("\r\n\r\n<a/>", 503, r#"{"unknown":{"lastStatus":503,"lastBody":{"z":"1234567890123456789","a":7}}}"#),

@@ -115,7 +115,7 @@ pub(super) struct Called {
     within: Option<Millis>,
     until: Option<Millis>,
     answer: Option<String>,
-    fields: Option<Value>,
+    fields: Option<Box<RawValue>>,
     #[serde(default)]
     at_most_once: bool,
     #[serde(default)]
@@ -144,10 +144,6 @@ fn empty_body() -> Box<RawValue> {
     RawValue::from_string("{}".to_owned()).unwrap_or_default()
 }
 
-fn no_members() -> Value {
-    Value::Object(serde_json::Map::new())
-}
-
 impl Millis {
     /// Rounded up to whole milliseconds, so that `now` is never before the time that a script has asked for.
     #[expect(clippy::cast_sign_loss, reason = "a time before 1970 is as much in the past as zero")]
@@ -173,8 +169,8 @@ impl Head<'_> {
         }
         for called in &mut self.calls {
             if let Some((answer, fields)) = called.answer.as_ref().zip(called.fields.as_mut())
-                && let Some(json) = strip((own, answer), &fields.to_string())
-                && let Ok(stripped) = serde_json::from_str(&json)
+                && let Some(json) = strip((own, answer), fields.get())
+                && let Ok(stripped) = RawValue::from_string(json)
             {
                 *fields = stripped;
             }
@@ -280,9 +276,16 @@ impl Called {
         }
         call = self.response_headers.iter().fold(call, |call, name| call.response_header(name));
         (call.key, call.is_at_most_once) = (self.key, self.at_most_once);
-        call.answer = self.answer.map(|command| (command, self.fields.unwrap_or_else(no_members)));
-        Ok(call)
+        let Some(command) = self.answer else { return Ok(call) };
+        with_answer(call, command, &self.fields.unwrap_or_else(empty_body), code)
     }
+}
+
+/// Deployments of release 0.3.0 keep getting their fields sorted.
+fn with_answer(mut call: Call, command: String, fields: &RawValue, code: &Code) -> Result<Call, &'static str> {
+    call.answer = Some((command, serde_json::from_str(fields.get()).map_err(|_| "a call has invalid `fields`")?));
+    call.fields_json = Written::new(code.is_uniform().then(|| fields.get()));
+    Ok(call)
 }
 
 /// The call's content type, in lower case and without parameters.

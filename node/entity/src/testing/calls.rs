@@ -3,8 +3,10 @@
 use berth_types::event::{EventBody, is_tombstone};
 
 use super::Scenario;
+use super::key_order::KeyOrder;
 use super::runner::{Effects, Error, Runner};
 use crate::erased::Rejected;
+use crate::message::Written;
 use crate::{Call, CallResult, Entity, Message, Outcome, Timestamp, call};
 
 impl<E: Entity> Scenario<E> {
@@ -20,7 +22,7 @@ impl<E: Entity> Scenario<E> {
                 let pending = commands().flatten().cloned().collect();
                 return Err(Error::NotCalled { command: command.to_owned(), pending });
             };
-            runner.end_call(place, &result, effects)
+            runner.end_call(place, &result, &KeyOrder::default(), effects)
         })
     }
 
@@ -53,14 +55,28 @@ impl Runner {
         self.calls.iter().map(|(deadline, _)| *deadline).zip(0..).min()
     }
 
-    pub(super) fn end_call(&mut self, place: usize, result: &CallResult, effects: &mut Effects) -> Result<(), Error> {
+    pub(super) fn end_call(
+        &mut self,
+        place: usize,
+        result: &CallResult,
+        order: &KeyOrder,
+        effects: &mut Effects,
+    ) -> Result<(), Error> {
         let (_, call) = self.calls.remove(place);
-        self.answer_call(call, result, effects)
+        self.answer_call(call, result, order, effects)
     }
 
-    pub(super) fn answer_call(&mut self, call: Call, result: &CallResult, effects: &mut Effects) -> Result<(), Error> {
+    pub(super) fn answer_call(
+        &mut self,
+        call: Call,
+        result: &CallResult,
+        order: &KeyOrder,
+        effects: &mut Effects,
+    ) -> Result<(), Error> {
+        let json = self.kind.script().and_then(|_| Call::answer_json(&call.fields_json(), &order.write_result(result)));
         let Some((command, fields)) = call.answer else { return Ok(()) };
         let message = Message::new(self.key.kind(), self.key.id(), command, result.added_to(&fields));
+        let message = Message { body_json: Written::new(json.as_deref()), ..message };
         if !self.run_result(&message, effects)? {
             self.parked_results.push(message);
         }

@@ -4,6 +4,7 @@ use berth_types::event::{EventBody, is_tombstone};
 use berth_types::ids::Version;
 use serde_json::{Value, json};
 
+use super::key_order::KeyOrder;
 use super::runner::{Effects, Error, Runner, decode};
 use super::{Scenario, or_panic};
 use crate::erased::State;
@@ -39,7 +40,7 @@ impl<E: Entity> Scenario<E> {
     #[track_caller]
     pub fn when_rejected(self, command: &str, code: &str, detail: &str) -> Self {
         self.run(format!("after the answer {command} with the rejection {code}"), |runner, effects| {
-            runner.answer(command, &Outcome::Rejected(code.to_owned()), detail, effects)
+            runner.answer(command, &Outcome::Rejected(code.to_owned()), &KeyOrder::default(), detail, effects)
         })
     }
 

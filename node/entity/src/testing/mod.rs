@@ -25,6 +25,7 @@ mod assertions;
 mod calls;
 mod deciding;
 mod explore;
+mod key_order;
 mod lifecycle;
 mod regions;
 mod relatives;
@@ -46,6 +47,7 @@ use berth_types::event::EventBody;
 use serde_json::Value;
 
 use crate::{Entity, EntityKey, Happened, Message, Outcome, Registry, Timestamp, event};
+use key_order::KeyOrder;
 use runner::{Effects, Runner};
 use users::Caller;
 
@@ -169,7 +171,7 @@ impl<E: Entity> Scenario<E> {
     #[track_caller]
     pub fn when_answered(self, command: &str, outcome: Outcome) -> Self {
         self.run(format!("after the answer {command} {outcome:?}"), |runner, effects| {
-            runner.answer(command, &outcome, "", effects)
+            runner.answer(command, &outcome, &KeyOrder::default(), "", effects)
         })
     }
 

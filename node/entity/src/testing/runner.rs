@@ -13,6 +13,7 @@ use berth_types::ids::Version;
 use bytes::Bytes;
 use serde_json::{Value, json};
 
+use super::key_order::KeyOrder;
 use super::lifecycle::ValueClaims;
 use super::users::Caller;
 use super::watch::Watch;
@@ -65,7 +66,7 @@ pub(super) struct Runner {
     /// Undelivered messages from the entity to itself, by time of delivery, and then in the order in which they were sent.
     own: BTreeMap<Timestamp, VecDeque<(Message, Option<Answer>)>>,
     /// Receivers, answer commands and tags of unanswered messages to other entities, oldest first.
-    pub(super) unanswered: Vec<(EntityKey, String, Value)>,
+    pub(super) unanswered: Vec<(EntityKey, String, Option<String>)>,
     /// Pending calls with their deadlines, oldest first.
     pub(super) calls: Vec<(Timestamp, Call)>,
     /// Set in random tests and worlds.
@@ -237,6 +238,7 @@ impl Runner {
         &mut self,
         command: &str,
         outcome: &Outcome,
+        order: &KeyOrder,
         detail: &str,
         effects: &mut Effects,
     ) -> Result<(), Error> {
@@ -250,8 +252,8 @@ impl Runner {
             return Err(Error::NotAsked { command: command.to_owned(), outstanding });
         };
         let (from, _, tag) = self.unanswered.remove(position);
-        self.answer = Some(Box::new(Answer::new(tag, detail.to_owned())));
-        self.receive(&from, &answer_message(&self.key, command, outcome), effects).map(drop)
+        self.answer = Some(Box::new(Answer::of_json(tag.as_deref(), detail.to_owned())));
+        self.receive(&from, &answer_message(&self.key, command, outcome, order), effects).map(drop)
     }
 
     /// Moves the clock, and runs the entity's own messages and its timer in the order of their times.
@@ -270,7 +272,7 @@ impl Runner {
                 _ if message_at == Some(next) => self.deliver_own(effects)?,
                 // On a node, the result comes a little after the deadline.
                 Some((_, place)) if self.timer != Some(next) => {
-                    self.end_call(place, &CallResult::unknown(), effects)?;
+                    self.end_call(place, &CallResult::unknown(), &KeyOrder::default(), effects)?;
                 }
                 _ => self.ring(effects)?,
             }
@@ -301,7 +303,7 @@ impl Runner {
         let place = self.own.get(&self.now).map_or(0, VecDeque::len);
         let outcome = self.receive(&self.key.clone(), &message, effects)?;
         if let Some(answer) = &message.answer {
-            let answer = answer_message(&self.key, answer, &outcome);
+            let answer = answer_message(&self.key, answer, &outcome, &effects.reply_order());
             let details = Answer::of_json(message.tag_json().as_deref(), effects.detail_of(&outcome));
             self.own.entry(self.now).or_default().insert(place, (answer, Some(details)));
         }
@@ -355,7 +357,7 @@ impl Runner {
                 let at = message.at.map_or(self.now, |at| at.max(self.now));
                 self.own.entry(at).or_default().push_back((message.clone(), None));
             } else if let (Some(answer), Ok(to)) = (&message.answer, EntityKey::new(&message.kind, &message.id)) {
-                self.unanswered.push((to, answer.clone(), message.tag.clone().unwrap_or_default()));
+                self.unanswered.push((to, answer.clone(), message.tag_json()));
             }
             effects.messages.push(message);
         }
@@ -388,6 +390,10 @@ impl Effects {
     pub(super) fn reject(&mut self, code: &'static str, detail: String) -> Outcome {
         self.refusals.push_back(Refusal::Rejected { code, detail });
         Outcome::Rejected(code.to_owned())
+    }
+
+    pub(super) fn reply_order(&self) -> KeyOrder {
+        KeyOrder::of(self.reply.as_deref().and_then(|reply| std::str::from_utf8(reply).ok()))
     }
 
     /// The text that the answer with the last command's outcome brings.

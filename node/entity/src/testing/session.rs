@@ -8,6 +8,7 @@ use berth_types::event::EventBody;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
+use super::key_order::KeyOrder;
 use super::runner::{Effects, Refusal, Runner};
 use super::users::Caller;
 use crate::erased::State;
@@ -23,14 +24,15 @@ pub struct Session {
     caller: Caller,
 }
 
-/// A member `json` repeats the value before it as text, which keeps the order of its keys.
+/// A member `json` repeats the value before it as text, which keeps the order of its keys. Of an outcome or a result, it has the
+/// reply or the body.
 #[derive(Deserialize)]
 #[serde(tag = "step", rename_all = "kebab-case", rename_all_fields = "camelCase", deny_unknown_fields)]
 enum Step {
     Command { command: String, body: Option<Value>, json: Option<String> },
     Message { from: String, command: String, body: Option<Value>, json: Option<String> },
-    Answer { command: String, outcome: Outcome, detail: Option<String> },
-    CallEnds { command: String, result: CallResult },
+    Answer { command: String, outcome: Outcome, json: Option<String>, detail: Option<String> },
+    CallEnds { command: String, result: CallResult, json: Option<String> },
     TimePasses { ms: u64 },
     Delete,
     Erase,
@@ -88,13 +90,20 @@ impl Session {
                 let message = Message { body_json: Written::new(json.as_deref()), ..message };
                 runner.receive(&EntityKey::new(kind, id)?, &message, effects)?;
             }
-            Step::Answer { command, outcome, detail } => {
-                runner.answer(&command, &outcome, &detail.unwrap_or_default(), effects)?;
+            Step::Answer { command, outcome, json, detail } => {
+                runner.answer(
+                    &command,
+                    &outcome,
+                    &KeyOrder::of(json.as_deref()),
+                    &detail.unwrap_or_default(),
+                    effects,
+                )?;
             }
-            Step::CallEnds { command, result } => {
+            Step::CallEnds { command, result, json } => {
                 let answers = |(_, call): &(_, Call)| call.answer.as_ref().is_some_and(|(name, _)| *name == command);
                 let place = runner.calls.iter().position(answers);
-                runner.end_call(place.ok_or(format!("no call waits for the answer {command}"))?, &result, effects)?;
+                let place = place.ok_or(format!("no call waits for the answer {command}"))?;
+                runner.end_call(place, &result, &KeyOrder::of(json.as_deref()), effects)?;
             }
             Step::TimePasses { ms } => runner.advance(Duration::from_millis(ms), effects)?,
             Step::Delete => runner.delete_for(&self.caller, effects)?,
@@ -180,6 +189,7 @@ impl Session {
             "claimed": effects.claimed,
             "released": effects.released,
             "state": parsed(&state),
+            "stateJson": String::from_utf8_lossy(&state),
             "version": runner.version,
             "exists": runner.exists,
             "now": millis(runner.now),

@@ -5,6 +5,7 @@ use std::time::Duration;
 use berth_types::event::EventBody;
 use serde_json::Value;
 
+pub use super::key_order::KeyOrder;
 use super::runner::{Effects, Error, Refusal, Runner};
 pub use super::users::Caller;
 use crate::{CallResult, EntityKey, Message, Outcome, erased};
@@ -13,7 +14,7 @@ use crate::{CallResult, EntityKey, Message, Outcome, erased};
 #[derive(Clone, Debug, PartialEq)]
 pub enum Step {
     /// A client's command.
-    Command { to: EntityKey, caller: Caller, name: String, body: Value, copies: Vec<Copied> },
+    Command { to: EntityKey, caller: Caller, name: String, body: Value, order: KeyOrder, copies: Vec<Copied> },
     /// A client's deletion.
     Delete { to: EntityKey, caller: Caller },
     /// An operator's erasure.
@@ -23,7 +24,7 @@ pub enum Step {
     /// The clock advances. In a scenario, that runs whatever falls due.
     Wait(Duration),
     /// The oldest call with this answering command ends, apart from the `skipped` ones.
-    EndCall { of: EntityKey, answer: String, result: CallResult, skipped: usize },
+    EndCall { of: EntityKey, answer: String, result: CallResult, order: KeyOrder, skipped: usize },
     /// In a world, the oldest such message that can arrive does so, apart from the `skipped` ones.
     Deliver { from: EntityKey, to: EntityKey, command: String, skipped: usize },
     /// In a world, messages arrive in the order of their sending until none is left.
@@ -88,14 +89,16 @@ impl Runner {
     pub(super) fn take(&mut self, step: &Step) -> Result<Done, Stop> {
         let mut effects = Effects::default();
         let ran = match step {
-            Step::Command { caller, name, body, .. } => self.request(name, body, caller, &mut effects),
+            Step::Command { caller, name, body, order, .. } => {
+                self.request(name, &order.write(body), caller, &mut effects)
+            }
             Step::Delete { caller, .. } => self.delete_for(caller, &mut effects),
             Step::Erase(_) => self.remove(EventBody::erasure(), &mut effects),
             Step::Start(key) => self.start_listed(key.id(), &mut effects),
             Step::Wait(duration) => self.advance(*duration, &mut effects),
-            Step::EndCall { answer, result, skipped, .. } => {
+            Step::EndCall { answer, result, order, skipped, .. } => {
                 let place = self.call_place(answer, *skipped)?;
-                self.end_call(place, result, &mut effects)
+                self.end_call(place, result, order, &mut effects)
             }
             Step::Receive { from, name, body } => {
                 let decoded = self.kind.decode(name, body.to_string().as_bytes());
@@ -103,7 +106,7 @@ impl Runner {
                 let message = Message::new(self.key.kind(), self.key.id(), name, body.clone());
                 self.receive(from, &message, &mut effects).map(drop)
             }
-            Step::Answer { command, outcome } => self.answer(command, outcome, "", &mut effects),
+            Step::Answer { command, outcome } => self.answer(command, outcome, &KeyOrder::default(), "", &mut effects),
             Step::Deliver { .. } | Step::DeliverAll | Step::Ring(_) => {
                 return Err(Stop::Impossible("only a world takes this step".to_owned()));
             }

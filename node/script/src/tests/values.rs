@@ -128,6 +128,21 @@ fn locales_work_as_in_node_or_throw() {
 }
 
 #[test]
+fn only_earlier_deployments_sort_the_fields_of_calls() {
+    let more = "endpoints: ['api'], internal: ['ended'], commands: { go: t.any(), ended: t.any() }, decide: { \
+        go: () => ({ ...set(0), calls: [{ endpoint: 'api', answer: 'ended', fields: { z: 1, a: 2 } }] }), \
+        ended: (_, body) => set(Object.keys(body).join()) }";
+    let (host, files) = (crate::host(PATIENT), modules(&kind_with("null", more)));
+    let orders = [load, load_earlier].map(|load| {
+        let mut session = Session::new(load(&host, files.clone()).unwrap(), "a", "x").unwrap();
+        go(&mut session, json!({})).unwrap();
+        session.step(json!({ "step": "call-ends", "command": "ended", "result": "unsent" })).unwrap()["state"]["n"]
+            .take()
+    });
+    assert_eq!(orders, ["z,a,result", "a,z,result"]);
+}
+
+#[test]
 fn keys_keep_their_order() {
     let source = kind_with(
         "(state, { n }, { id }) => n.z ? set([state.n, n].map(Object.keys).join()) : \

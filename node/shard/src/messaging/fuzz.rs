@@ -33,7 +33,7 @@ pub fn call_rows(data: &[u8]) {
     assert!(agenda.calls.backlogs().is_empty());
     if let Some((envelope, Some(request))) = Request::read(row) {
         let result = Ending::response(Received::new(200, [].into(), Content::Json(request.body.clone())), false);
-        assert_eq!(request.answer(&envelope, &result).is_some(), request.fields.is_object());
+        assert_eq!(request.answer(&envelope, &result).is_some(), request.fields.get().starts_with('{'));
         let path = request.target.split('?').next().unwrap_or_default();
         assert!(check_target(&request.target).is_err() || !path.split('/').any(|segment| segment == ".."));
     }

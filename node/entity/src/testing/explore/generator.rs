@@ -13,7 +13,7 @@ use super::random::Random;
 use super::subject::{Inner, Subject};
 use super::values::{Leaf, Values, leaves};
 use crate::testing::runner::Runner;
-use crate::testing::step::{Caller, Done, Step};
+use crate::testing::step::{Caller, Done, KeyOrder, Step};
 use crate::testing::world::network::Network;
 use crate::{CallResult, EntityKey, Outcome, Timestamp, name_of};
 
@@ -76,7 +76,7 @@ impl<'a> Generator<'a> {
             twin: random.one_of([0, 20, 50]),
         };
         let callers = &plan.callers[..plan.callers.len().min(2 + random.below(plan.callers.len()))];
-        let seen = plan.commands.iter().flat_map(|sent| &sent.examples).flat_map(leaves).collect();
+        let seen = plan.commands.iter().flat_map(|sent| &sent.examples).flat_map(|(body, _)| leaves(body)).collect();
         let (used, is_creation) = Default::default();
         Self { plan, random, commands, callers, seen, used, is_creation, last: None, temper }
     }
@@ -201,15 +201,18 @@ impl<'a> Generator<'a> {
             }
         }
         let (of, answer, skipped) = *self.random.pick(&calls)?;
-        let result = match self.random.below(8) {
-            0 => CallResult::Unsent,
-            1 => CallResult::unknown(),
-            other => self.given(&self.plan.results, answer).unwrap_or_else(|| match other {
+        let choice = self.random.below(8);
+        let given = if choice > 1 { self.given(&self.plan.results, answer) } else { None };
+        let (result, order) = given.unwrap_or_else(|| {
+            let result = match choice {
+                0 => CallResult::Unsent,
+                1 => CallResult::unknown(),
                 2 => CallResult::response(400, Value::Null),
                 _ => CallResult::response(200, json!({})),
-            }),
-        };
-        Some(Step::EndCall { of: of.clone(), answer: answer.to_owned(), result, skipped })
+            };
+            (result, KeyOrder::default())
+        });
+        Some(Step::EndCall { of: of.clone(), answer: answer.to_owned(), result, order, skipped })
     }
 
     /// One of the values that the test has given for this answering command.
@@ -255,8 +258,8 @@ impl<'a> Generator<'a> {
         let (name, caller) = (sent.name.clone(), self.caller(&to));
         let own = subject.state(&to).map(|state| leaves(&state)).unwrap_or_default();
         let example = self.random.pick(&sent.examples);
-        if let Some(body) = example.filter(|_| self.random.chance(50)) {
-            return Some(Step::Command { to, caller, name, body: body.clone(), copies: Vec::new() });
+        if let Some((body, order)) = example.filter(|_| self.random.chance(50)).cloned() {
+            return Some(Step::Command { to, caller, name, body, order, copies: Vec::new() });
         }
         // A single entity would otherwise know only its own id.
         let others = [("", "a"), ("", "b")].into_iter().filter(|_| self.plan.alone.is_some());
@@ -275,11 +278,13 @@ impl<'a> Generator<'a> {
         };
         let is_valid = |body: &Value| self.plan.check_body(&sent.kind, &sent.name, body).is_ok();
         let valid = std::iter::repeat_with(|| values.body()).take(ATTEMPTS_MAX).find(is_valid);
-        let body = valid.or_else(|| example.cloned()).unwrap_or_else(|| values.body());
+        let generated = |body| (body, KeyOrder::default());
+        let (body, order) =
+            valid.map(generated).or_else(|| example.cloned()).unwrap_or_else(|| generated(values.body()));
         if self.random.chance(25) {
             self.remember(own);
         }
-        Some(Step::Command { to, caller, name, body, copies: Vec::new() })
+        Some(Step::Command { to, caller, name, body, order, copies: Vec::new() })
     }
 
     /// Often the user whose name is the entity's id.

@@ -23,6 +23,7 @@ use std::marker::PhantomData;
 use serde::Serialize;
 use serde_json::Value;
 
+use super::key_order::KeyOrder;
 use super::watch::Invariant;
 use super::{Entities, Scenario, World, or_panic, start};
 use crate::erased::State;
@@ -39,7 +40,7 @@ pub mod parts {
     pub use super::scripted::{Exploration, Judge};
     pub use super::subject::Subject;
     pub use super::values::generate_body;
-    pub use crate::testing::step::{Caller, Done, Step, Stop};
+    pub use crate::testing::step::{Caller, Done, KeyOrder, Step, Stop};
 }
 
 /// A random test. It generates commands from the schemas of kinds, lets time pass, answers messages, ends calls and deletes
@@ -164,7 +165,7 @@ impl Explore<World> {
     /// these has run.
     #[track_caller]
     pub fn given(self, entity: &str, command: &str, body: Value) -> Self {
-        self.with(|plan| plan.add_given(entity, command, body))
+        self.with(|plan| plan.add_given(entity, command, body, KeyOrder::default()))
     }
 
     /// Returns a world that has run the given commands, and checks the invariants. A failure is printed as its steps.
@@ -181,7 +182,7 @@ impl<S> Explore<S> {
     /// Adds a body for a command, such as one that must match a pattern. Generated bodies reuse its values.
     #[track_caller]
     pub fn example(self, command: &str, body: Value) -> Self {
-        self.with(|plan| plan.example(command, &body))
+        self.with(|plan| plan.example(command, &body, &KeyOrder::default()))
     }
 
     /// Lets the test pass although this command is never accepted, or is rejected with `invalid-message`. It is still sent.
@@ -219,7 +220,7 @@ impl<S> Explore<S> {
     /// end as [`Unsent`](CallResult::Unsent) or [`Unknown`](CallResult::Unknown).
     #[track_caller]
     pub fn response(self, command: &str, status: u16, body: Value) -> Self {
-        self.with(|plan| plan.add_result(command, CallResult::response(status, body)))
+        self.with(|plan| plan.add_result(command, CallResult::response(status, body), KeyOrder::default()))
     }
 
     /// Sets the number of sequences: by default 256 for one entity, and 512 for several kinds.

@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use crate::erased::State;
 use crate::system::unique::UniqueValue;
-use crate::testing::step::{Caller, Step};
+use crate::testing::step::{Caller, KeyOrder, Step};
 use crate::testing::watch::Invariant;
 use crate::testing::world::network::Rules;
 use crate::testing::world::parse_key;
@@ -34,7 +34,7 @@ pub struct Plan {
     pub(super) messages: Vec<Step>,
     /// The outcomes of messages and the results of calls, with their answering commands.
     pub(super) outcomes: Vec<(String, Outcome)>,
-    pub(super) results: Vec<(String, CallResult)>,
+    pub(super) results: Vec<(String, (CallResult, KeyOrder))>,
     pub deletes: bool,
     pub seed: u64,
     pub sequences: usize,
@@ -47,7 +47,7 @@ pub(super) struct Sent {
     pub(super) kind: String,
     pub(super) name: String,
     pub(super) schema: Value,
-    pub(super) examples: Vec<Value>,
+    pub(super) examples: Vec<(Value, KeyOrder)>,
     /// True if it need not be accepted.
     pub(super) is_exempt: bool,
 }
@@ -84,12 +84,12 @@ impl Plan {
         Ok(plan)
     }
 
-    pub fn example(&mut self, command: &str, body: &Value) -> Result<(), String> {
+    pub fn example(&mut self, command: &str, body: &Value, order: &KeyOrder) -> Result<(), String> {
         for place in self.places(command)? {
             let Sent { kind, name, .. } = &self.commands[place];
             self.check_body(kind, name, body)
                 .map_err(|cause| format!("the example of {command} is refused: {cause}"))?;
-            self.commands[place].examples.push(body.clone());
+            self.commands[place].examples.push((body.clone(), order.clone()));
         }
         Ok(())
     }
@@ -125,9 +125,9 @@ impl Plan {
         self.callers[1..].last_mut().ok_or("a claim needs a user; name that first")?.add_claim(name, value)
     }
 
-    pub fn add_given(&mut self, entity: &str, command: &str, body: Value) -> Result<(), String> {
+    pub fn add_given(&mut self, entity: &str, command: &str, body: Value, order: KeyOrder) -> Result<(), String> {
         let (to, caller) = (parse_key(entity)?, Caller::trusted(""));
-        self.given.push(Step::Command { to, caller, name: command.to_owned(), body, copies: Vec::new() });
+        self.given.push(Step::Command { to, caller, name: command.to_owned(), body, order, copies: Vec::new() });
         Ok(())
     }
 
@@ -144,9 +144,9 @@ impl Plan {
         Ok(())
     }
 
-    pub fn add_result(&mut self, command: &str, result: CallResult) -> Result<(), String> {
+    pub fn add_result(&mut self, command: &str, result: CallResult, order: KeyOrder) -> Result<(), String> {
         self.check_answer(command)?;
-        self.results.push((command.to_owned(), result));
+        self.results.push((command.to_owned(), (result, order)));
         Ok(())
     }
 

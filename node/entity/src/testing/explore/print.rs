@@ -67,7 +67,7 @@ pub(in crate::testing) fn world_step(step: &Step) -> String {
         Step::Erase(key) => format!(".when_erased({:?})", key.as_str()),
         Step::Start(key) => format!(".when_started({:?})", key.as_str()),
         Step::Wait(time) => format!(".when_clock_moves({})", duration(*time)),
-        Step::EndCall { of, answer, result, skipped } => {
+        Step::EndCall { of, answer, result, skipped, .. } => {
             format!("{}.when_call_ends({:?}, {answer:?}, {})", skipping(skipped), of.as_str(), call_result(result))
         }
         Step::Deliver { from, to, command, skipped } => {

@@ -11,7 +11,7 @@ use super::plan::Plan;
 use super::search::Finding;
 use super::shrink::Run;
 use super::subject::{Inner, Subject};
-use crate::testing::step::{Caller, Step};
+use crate::testing::step::{Caller, KeyOrder, Step};
 use crate::testing::watch::Invariant;
 use crate::testing::world::parse_key;
 use crate::testing::{Entities, start};
@@ -31,6 +31,7 @@ pub struct Exploration {
     world: Option<Subject>,
 }
 
+/// Bodies are text here and in a [`Request`], which keeps the order of their keys.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 enum Setting {
@@ -39,13 +40,13 @@ enum Setting {
     Invariant(String, usize),
     InvariantAtRest(String, usize),
     Ids(String, Vec<String>),
-    Given(String, String, Value),
-    Example(String, Value),
+    Given(String, String, Body),
+    Example(String, Body),
     Exempt(String),
     Without(String),
     WithoutDeletions,
     User(String, Map<String, Value>),
-    Response(String, u16, Value),
+    Response(String, u16, Body),
     Sequences(usize),
     Steps(usize),
     Seed(u64),
@@ -54,14 +55,14 @@ enum Setting {
 #[derive(Deserialize)]
 #[serde(tag = "step", rename_all = "kebab-case", deny_unknown_fields)]
 enum Request {
-    Command { entity: String, caller: User, command: String, body: Value },
+    Command { entity: String, caller: User, command: String, body: Body },
     Delete { entity: String, caller: User },
     Erase { entity: String },
     Start { entity: String },
     MessageArrives { from: String, to: String, command: String, skipped: usize },
     AllMessagesArrive,
     TimerRings { entity: String },
-    CallEnds { entity: String, command: String, result: CallResult, skipped: usize },
+    CallEnds { entity: String, command: String, result: CallResult, body: Option<String>, skipped: usize },
     ClockMoves { ms: f64 },
 }
 
@@ -70,6 +71,18 @@ enum Request {
 enum User {
     Named { name: String, claims: Map<String, Value> },
     Trusted { principal: String },
+}
+
+#[derive(Deserialize)]
+#[serde(try_from = "String")]
+struct Body(Value, KeyOrder);
+
+impl TryFrom<String> for Body {
+    type Error = serde_json::Error;
+
+    fn try_from(json: String) -> Result<Self, Self::Error> {
+        Ok(Self(serde_json::from_str(&json)?, KeyOrder::of(Some(&json))))
+    }
 }
 
 impl Exploration {
@@ -121,8 +134,8 @@ impl Setting {
             Self::Invariant(name, number) => plan.rules.invariants.push(invariant(&name, number)),
             Self::InvariantAtRest(name, number) => plan.rules.invariants_at_rest.push(invariant(&name, number)),
             Self::Ids(kind, ids) => plan.set_ids(&kind, ids)?,
-            Self::Given(entity, command, body) => plan.add_given(&entity, &command, body)?,
-            Self::Example(command, body) => plan.example(&command, &body)?,
+            Self::Given(entity, command, Body(body, order)) => plan.add_given(&entity, &command, body, order)?,
+            Self::Example(command, Body(body, order)) => plan.example(&command, &body, &order)?,
             Self::Exempt(command) => plan.exempt(&command)?,
             Self::Without(command) => plan.without(&command)?,
             Self::WithoutDeletions => plan.deletes = false,
@@ -130,7 +143,9 @@ impl Setting {
                 plan.add_user(&name)?;
                 claims.into_iter().try_for_each(|(name, value)| plan.add_claim(&name, value))?;
             }
-            Self::Response(command, status, body) => plan.add_result(&command, CallResult::response(status, body))?,
+            Self::Response(command, status, Body(body, order)) => {
+                plan.add_result(&command, CallResult::response(status, body), order)?;
+            }
             Self::Sequences(count) => plan.sequences = count,
             Self::Steps(count) => plan.steps = count,
             Self::Seed(seed) => plan.seed = seed,
@@ -142,9 +157,9 @@ impl Setting {
 impl Request {
     fn into_step(self) -> Result<Step, String> {
         Ok(match self {
-            Self::Command { entity, caller, command, body } => {
+            Self::Command { entity, caller, command, body: Body(body, order) } => {
                 let (to, caller) = (parse_key(&entity)?, caller.into_caller()?);
-                Step::Command { to, caller, name: command, body, copies: Vec::new() }
+                Step::Command { to, caller, name: command, body, order, copies: Vec::new() }
             }
             Self::Delete { entity, caller } => Step::Delete { to: parse_key(&entity)?, caller: caller.into_caller()? },
             Self::Erase { entity } => Step::Erase(parse_key(&entity)?),
@@ -154,8 +169,9 @@ impl Request {
             }
             Self::AllMessagesArrive => Step::DeliverAll,
             Self::TimerRings { entity } => Step::Ring(parse_key(&entity)?),
-            Self::CallEnds { entity, command, result, skipped } => {
-                Step::EndCall { of: parse_key(&entity)?, answer: command, result, skipped }
+            Self::CallEnds { entity, command, result, body, skipped } => {
+                let order = KeyOrder::of(body.as_deref());
+                Step::EndCall { of: parse_key(&entity)?, answer: command, result, order, skipped }
             }
             Self::ClockMoves { ms } => {
                 // Rounded, because a printed fraction of a millisecond must give its exact microseconds again.
@@ -180,12 +196,13 @@ impl User {
     }
 }
 
-/// `{"states": [[kind, id, state]], "accepted": [[kind, id, command, body]]}`
+/// `{"states": [[kind, id, state]], "accepted": [[kind, id, command, body]]}`, with states and bodies as text.
 fn entities_json(entities: &Entities) -> Value {
     let state = |(key, runner): (&crate::EntityKey, &crate::testing::runner::Runner)| {
-        Some(json!([key.kind(), key.id(), runner.state_value()?]))
+        let state = runner.exists.then(|| runner.state_json().ok()).flatten()?;
+        Some(json!([key.kind(), key.id(), String::from_utf8_lossy(&state)]))
     };
-    let accepted = entities.accepted.iter().map(|(to, command, body)| json!([to.kind(), to.id(), command, body]));
+    let accepted = entities.accepted.iter().map(|(to, command, _, body)| json!([to.kind(), to.id(), command, body]));
     let states: Value = entities.runners.iter().filter_map(state).collect();
     json!({ "states": states, "accepted": accepted.collect::<Value>() })
 }
@@ -214,13 +231,16 @@ fn instructions(run: &Run) -> String {
 fn step_line(step: &Step) -> String {
     let skipping = |count: &usize| if *count > 0 { method("skipping", [json!(count)]) } else { String::new() };
     match step {
-        Step::Command { to, name, body, .. } => method("when", [json!(to.as_str()), json!(name), body.clone()]),
+        Step::Command { to, name, body, order, .. } => {
+            format!(".when({}, {}, {})", json!(to.as_str()), json!(name), order.write(body))
+        }
         Step::Delete { to, .. } => method("whenDeleted", [json!(to.as_str())]),
         Step::Erase(key) => method("whenErased", [json!(key.as_str())]),
         Step::Start(key) => method("whenStarted", [json!(key.as_str())]),
         Step::Wait(time) => format!(".whenClockMoves({})", time.as_micros() as f64 / 1e3),
-        Step::EndCall { of, answer, result, skipped } => {
-            skipping(skipped) + &method("whenCallEnds", [json!(of.as_str()), json!(answer), json!(result)])
+        Step::EndCall { of, answer, result, order, skipped } => {
+            let (of, answer, result) = (json!(of.as_str()), json!(answer), order.write_result(result));
+            format!("{}.whenCallEnds({of}, {answer}, {result})", skipping(skipped))
         }
         Step::Deliver { from, to, command, skipped } => {
             skipping(skipped) + &method("whenMessageArrives", [from.as_str(), to.as_str(), command].map(Value::from))

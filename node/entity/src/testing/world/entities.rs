@@ -14,8 +14,8 @@ use crate::{Entity, EntityKey};
 #[derive(Default)]
 pub struct Entities {
     pub(in crate::testing) runners: BTreeMap<EntityKey, Runner>,
-    /// The receiver, name and body of each accepted command of a client, oldest first.
-    pub(in crate::testing) accepted: Vec<(EntityKey, String, Value)>,
+    /// The receiver, name, body and written body of each accepted command of a client, oldest first.
+    pub(in crate::testing) accepted: Vec<(EntityKey, String, Value, String)>,
 }
 
 impl Entities {
@@ -40,8 +40,8 @@ impl Entities {
     /// The receiver's id and the body of each such command that a client has had accepted, oldest first. Messages are not
     /// listed, so this tells what has entered the system from outside.
     pub fn accepted(&self, kind: &str, command: &str) -> impl Iterator<Item = (&str, &Value)> {
-        let matching = self.accepted.iter().filter(move |(to, name, _)| to.kind() == kind && name == command);
-        matching.map(|(to, _, body)| (to.id(), body))
+        let matching = self.accepted.iter().filter(move |(to, name, ..)| to.kind() == kind && name == command);
+        matching.map(|(to, _, body, _)| (to.id(), body))
     }
 
     /// Lists the states, each on a new line.

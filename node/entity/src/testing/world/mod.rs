@@ -9,7 +9,7 @@ use std::time::Duration;
 use serde::Serialize;
 use serde_json::Value;
 
-use super::step::{Caller, Step};
+use super::step::{Caller, KeyOrder, Step};
 use super::{or_panic, start};
 use crate::{CallResult, EntityKey, Registry, Timestamp};
 use network::{Network, Rules};
@@ -86,7 +86,14 @@ impl World {
     #[track_caller]
     pub fn when(self, entity: &str, command: &str, body: Value) -> Self {
         let (to, caller) = (key(entity), self.caller.clone());
-        self.run(&Step::Command { to, caller, name: command.to_owned(), body, copies: Vec::new() })
+        self.run(&Step::Command {
+            to,
+            caller,
+            name: command.to_owned(),
+            body,
+            order: KeyOrder::default(),
+            copies: Vec::new(),
+        })
     }
 
     /// Deletes an entity, as a client would.
@@ -133,7 +140,13 @@ impl World {
     /// a response, the clock moves to the call's deadline.
     #[track_caller]
     pub fn when_call_ends(self, entity: &str, command: &str, result: CallResult) -> Self {
-        let step = Step::EndCall { of: key(entity), answer: command.to_owned(), result, skipped: self.skipped };
+        let step = Step::EndCall {
+            of: key(entity),
+            answer: command.to_owned(),
+            result,
+            order: KeyOrder::default(),
+            skipped: self.skipped,
+        };
         self.run(&step)
     }
 

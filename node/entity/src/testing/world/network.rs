@@ -8,8 +8,9 @@ use berth_types::event::EventBody;
 use serde_json::json;
 
 use super::Entities;
+use crate::message::Written;
 use crate::testing::runner::{Effects, Error, Runner};
-use crate::testing::step::{Done, Fault, Step, Stop};
+use crate::testing::step::{Done, Fault, KeyOrder, Step, Stop};
 use crate::testing::watch::{Invariant, Watch};
 use crate::{Answer, CallResult, EntityKey, Message, Outcome, Registry, Timestamp};
 
@@ -105,11 +106,12 @@ impl Network {
 
     fn run(&mut self, step: &Step) -> Result<Done, Stop> {
         match step {
-            Step::Command { to, caller, name, body, .. } => {
-                let ((), effects) = self.decide(to, |runner, effects| runner.request(name, body, caller, effects))?;
+            Step::Command { to, caller, name, body, order, .. } => {
+                let json = order.write(body);
+                let ((), effects) = self.decide(to, |runner, effects| runner.request(name, &json, caller, effects))?;
                 let done = Done::of(&effects)?;
                 if done.rejections.is_empty() {
-                    self.entities.accepted.push((to.clone(), name.clone(), body.clone()));
+                    self.entities.accepted.push((to.clone(), name.clone(), body.clone(), json));
                     self.is_unchecked = [true; 2];
                 }
                 return self.conclude(to, effects).map(|()| done);
@@ -129,7 +131,7 @@ impl Network {
                 self.now = self.now + *duration;
                 Ok(())
             }
-            Step::EndCall { of, answer, result, skipped } => self.end_call(of, answer, result, *skipped),
+            Step::EndCall { of, answer, result, order, skipped } => self.end_call(of, answer, result, order, *skipped),
             Step::Deliver { .. } => {
                 let found = self.deliveries().into_iter().find(|(_, possible)| possible == step);
                 self.deliver(found.ok_or_else(|| self.undeliverable())?.0)
@@ -188,14 +190,21 @@ impl Network {
         self.conclude(key, effects)
     }
 
-    fn end_call(&mut self, key: &EntityKey, answer: &str, result: &CallResult, skipped: usize) -> Result<(), Stop> {
+    fn end_call(
+        &mut self,
+        key: &EntityKey,
+        answer: &str,
+        result: &CallResult,
+        order: &KeyOrder,
+        skipped: usize,
+    ) -> Result<(), Stop> {
         let runner = self.runner(key)?;
         let place = runner.call_place(answer, skipped)?;
         let (deadline, call) = runner.calls.remove(place);
         if !matches!(result, CallResult::Response { .. }) {
             self.now = self.now.max(deadline);
         }
-        let ((), effects) = self.decide(key, |runner, effects| runner.answer_call(call, result, effects))?;
+        let ((), effects) = self.decide(key, |runner, effects| runner.answer_call(call, result, order, effects))?;
         self.conclude(key, effects)
     }
 
@@ -227,7 +236,7 @@ impl Network {
         };
         if let Some(answer) = &message.answer {
             let details = Some(Answer::of_json(message.tag_json().as_deref(), effects.detail_of(&outcome)));
-            let message = answer_message(&from, answer, &outcome);
+            let message = answer_message(&from, answer, &outcome, &effects.reply_order());
             self.letters.push_back(Letter {
                 from: to.clone(),
                 to: from,
@@ -336,9 +345,16 @@ impl Network {
     }
 }
 
-/// The message that brings an outcome to the entity that has asked for it.
-pub(in crate::testing) fn answer_message(to: &EntityKey, command: &str, outcome: &Outcome) -> Message {
-    Message::new(to.kind(), to.id(), command, json!({ "outcome": outcome })).if_exists()
+/// The message that brings an outcome to the entity that has asked for it. `order` is that of the reply.
+pub(in crate::testing) fn answer_message(
+    to: &EntityKey,
+    command: &str,
+    outcome: &Outcome,
+    order: &KeyOrder,
+) -> Message {
+    let body = json!({ "outcome": outcome });
+    let body_json = Written::new(Some(&order.of_answer().write(&body)));
+    Message { body_json, ..Message::new(to.kind(), to.id(), command, body).if_exists() }
 }
 
 fn impossible<T>(text: String) -> Result<T, Stop> {

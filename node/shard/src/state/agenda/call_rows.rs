@@ -11,8 +11,7 @@
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
-use serde_json::value::to_raw_value;
+use serde_json::value::{RawValue, to_raw_value};
 
 use berth_node_entity::{Call, Timestamp};
 use berth_node_storage::record::{AgendaChange, BREAK_LANE, CALL_LANE, MessageNumber, agenda_entity, digest};
@@ -31,7 +30,7 @@ const PURGE_PLACE: u32 = 1 << 30;
 const MARK: u8 = 255;
 
 /// A call as it is stored.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Request {
     pub method: String,
@@ -42,7 +41,7 @@ pub struct Request {
     /// The idempotency key.
     pub key: String,
     /// The members of the answering command besides the result; `null` without such a command.
-    pub fields: Value,
+    pub fields: Box<RawValue>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub at_most_once: bool,
     /// The names of the response's headers that the result gets.
@@ -99,14 +98,14 @@ impl Sending<'_> {
         present_micros: u64,
         keys_yield: bool,
     ) -> Option<AgendaChange> {
-        let (command, fields) = call.answer.clone().unwrap_or_default();
+        let command = call.answer.as_ref().map(|(command, _)| command.clone()).unwrap_or_default();
         let request = Request {
             method: call.method.clone(),
             target: call.target(),
             headers: call.headers.clone(),
             body: call.body.clone(),
             key: call.key.clone().unwrap_or_else(|| self.idempotency_key(call, place)),
-            fields,
+            fields: RawValue::from_string(call.fields_json()).ok()?,
             at_most_once: call.is_at_most_once,
             response_headers: call.response_headers.clone(),
             key_yields: keys_yield && call.key.is_none() && call.headers.iter().any(|(name, _)| name != "content-type"),
@@ -145,13 +144,8 @@ impl Request {
 
     /// Turns the envelope of this call into the message that runs its answering command, if it has one.
     pub fn answer(&self, envelope: &Envelope, result: &impl Serialize) -> Option<Envelope> {
-        #[derive(Serialize)]
-        struct Body<'a, R> {
-            #[serde(flatten)]
-            fields: &'a serde_json::Map<String, Value>,
-            result: R,
-        }
-        let body = to_raw_value(&Body { fields: self.fields.as_object()?, result }).ok()?;
+        let json = Call::answer_json(self.fields.get(), &serde_json::to_string(result).ok()?)?;
+        let body = RawValue::from_string(json).ok()?;
         Some(Envelope { body, ..envelope.clone() })
     }
 }
@@ -275,7 +269,7 @@ mod tests {
         let answer = request.unwrap().answer(&envelope, &CallResult::Unsent).unwrap();
         assert_eq!(answer.body.get(), r#"{"cents":5,"result":"unsent"}"#);
         assert!(is_of_call(KEY) && is_of_call(&park(&answer, number_of(KEY).unwrap()).key));
-        assert_eq!(Request::read(&envelope.erased()).unwrap().1, None);
+        assert!(Request::read(&envelope.erased()).unwrap().1.is_none());
         let (entity, erased) = (entity_of(KEY).unwrap(), b"\x08order/17\0\0e\0\0\0\0\0\0\0\x09");
         assert_eq!(&Removal::Erased.row(&entity, 9).key[..], erased);
         assert_eq!((Removal::read(erased), is_of_call(erased)), (Some((Removal::Erased, 9)), false));

@@ -74,7 +74,7 @@ impl Driver {
             Step::Start(key) => self.start(key).await,
             Step::Wait(time) if self.alone.is_some() => self.pass(self.now() + time.as_micros() as u64).await,
             Step::Wait(time) => self.reach(self.now() + time.as_micros() as u64).await,
-            Step::EndCall { of, answer, result, skipped } => {
+            Step::EndCall { of, answer, result, skipped, .. } => {
                 let places = (0..self.calls.len()).filter(|place| self.call(*place) == (of.clone(), answer.clone()));
                 let place = places.into_iter().nth(*skipped).expect("the executor has made the call");
                 if self.alone.is_none() && !matches!(result, CallResult::Response { .. }) {

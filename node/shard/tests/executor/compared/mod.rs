@@ -5,7 +5,7 @@ mod driver;
 mod probe;
 
 use berth_node_entity::kinds::{Reminder, Transfer};
-use berth_node_entity::testing::parts::{Caller, Generator, Plan, Step, Stop, Subject};
+use berth_node_entity::testing::parts::{Caller, Generator, KeyOrder, Plan, Step, Stop, Subject};
 use berth_node_entity::{EntityKey, Registry, Timestamp};
 use serde_json::{Value, json};
 
@@ -129,6 +129,7 @@ async fn queries_and_tried_runs_agree_with_the_executor() {
         caller: Caller::trusted(""),
         name: "act".to_owned(),
         body: json!({ "first": first, "more": [{ "list": { "descending": false } }] }),
+        order: KeyOrder::default(),
         copies: Vec::new(),
     };
     let book = |stay: &str, slot: &str| json!({ "run": [stay, [{ "book": slot }]] });
@@ -157,6 +158,7 @@ async fn a_refusal_causes_no_second_claim() {
         caller: Caller::trusted(""),
         name: "act".to_owned(),
         body: json!({ "first": first, "more": more }),
+        order: KeyOrder::default(),
         copies: Vec::new(),
     };
     for failure in ["InvalidMessage", "InvalidCall"] {
