@@ -141,7 +141,7 @@ function watch(object) {
   const members = membersOf(object);
   const allowed = original.isTable ? (original.filling ??= members) : original.members;
   hasWrittenTable ||= original.isTable;
-  if (Array.isArray(object) ? hasSameItems(members, allowed) : isSame(members, allowed)) native.doubt();
+  if (Array.isArray(object) ? hasSameItems(members, allowed) : isSame(members, allowed)) native.doubt(original.isTable);
   else leaked ??= original.name;
 }
 

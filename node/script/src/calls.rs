@@ -113,13 +113,13 @@ impl Calls {
         if output.is_ok() && (asking.end == Some(End::Diverged) || asking.is_catching_up()) {
             output = Err(Failure::invalid(OTHER));
         }
-        let is_doubtful = self.shared.lock().is_doubtful;
+        let doubt = self.shared.lock().doubt;
         if let (Some(witness), Ok(decided)) = (&self.witness, &output)
             && invocation.function == script::Function::Decide
             && asking.end.is_none()
-            && let Err(failure) = witness.lock().confirm(invocation, &asking.exchanges, decided, is_doubtful)
+            && let Err(failure) = witness.lock().confirm(invocation, &asking.exchanges, decided, doubt)
         {
-            if is_doubtful {
+            if doubt.is_some() {
                 spoil(ctx);
             }
             output = Err(failure);

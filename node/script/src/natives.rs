@@ -19,6 +19,7 @@ use crate::failures::place_in;
 use crate::log::{Line, Sort};
 use crate::machine::Purpose;
 use crate::modules::Sources;
+use crate::witness::Doubt;
 
 /// Runs an invocation on top of a decision that waits, after these exchanges. Also says whether the runtime is still usable.
 pub(crate) type Nested<'a> = &'a dyn Fn(Invocation<'_>, Vec<Exchange>) -> (Ran, bool);
@@ -62,8 +63,7 @@ pub(crate) struct Running {
     pub(crate) draws: u64,
     /// Set while code runs that has run before.
     pub(crate) is_muted: bool,
-    /// Set if it has written an object of a module whose change may be harmless.
-    pub(crate) is_doubtful: bool,
+    pub(crate) doubt: Option<Doubt>,
     pub(crate) asking: Asking,
     pub(crate) states: States,
 }
@@ -163,7 +163,11 @@ pub(crate) fn install<'js>(ctx: &Ctx<'js>, shared: &Shared, setting: Setting) ->
     let own = shared.clone();
     native.set("needsCopies", Function::new(ctx.clone(), move |ctx: Ctx<'_>| needs_copies(&ctx, &own))?)?;
     let own = shared.clone();
-    native.set("doubt", Function::new(ctx.clone(), move || own.lock().is_doubtful = true)?)?;
+    let doubt = move |is_filled: bool| {
+        let mut running = own.lock();
+        running.doubt = running.doubt.max(Some(if is_filled { Doubt::Filled } else { Doubt::Reordered }));
+    };
+    native.set("doubt", Function::new(ctx.clone(), doubt)?)?;
     native.set("evaluate", Function::new(ctx.clone(), crate::modules::evaluate)?)?;
     crate::json::install(ctx, &native)?;
     crate::web::install(ctx, &native)?;

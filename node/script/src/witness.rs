@@ -1,6 +1,6 @@
 //! Repeats a decision twice in a second runtime. Another result exposes a variable of a module: the first repetition lacks what other
 //! commands have left behind, and the second one sees what this command leaves. Development has each decision confirmed. Production
-//! has only one for each command, and only if `js/variables.js` doubts its result.
+//! has only those whose results `js/variables.js` [doubts](Doubt).
 //!
 //! A command may also leave something that its own repetition merely overwrites, as with `cached.prices[currency] = amount`. Two more
 //! runs look for that. A *decoy* goes first, with another entity and another body, and must not change the result. And if the
@@ -32,6 +32,15 @@ const ID_BYTES_MIN: usize = 10;
 /// The places of the body and the entity's id in the input of a decision.
 const VARIED: [usize; 2] = [0, 3];
 
+/// A change that may be harmless, in an object of a module that a result has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Doubt {
+    /// A list has another order, but no entity's data. Production confirms only the first such decision of a command.
+    Reordered,
+    /// An empty variable has been filled, perhaps with another entity's data. So each such decision is confirmed.
+    Filled,
+}
+
 pub(crate) struct Witness {
     code: Code,
     options: Options,
@@ -47,7 +56,7 @@ struct Case {
     command: String,
     /// A rejection runs too little of a command to stand for it.
     is_accepted: bool,
-    is_doubtful: bool,
+    doubt: Option<Doubt>,
 }
 
 impl Witness {
@@ -61,15 +70,15 @@ impl Witness {
         decision: Invocation<'_>,
         exchanges: &[Exchange],
         output: &str,
-        is_doubtful: bool,
+        doubt: Option<Doubt>,
     ) -> Result<(), Failure> {
         let Options { is_development, time_max, .. } = self.options;
-        if !is_development && !is_doubtful {
+        if !is_development && doubt.is_none() {
             return Ok(());
         }
         let (kind, command) = (decision.kind.to_owned(), author(&decision).action);
-        let case = Case { kind, command, is_accepted: output.starts_with(r#"{"types":"#), is_doubtful };
-        if !is_development && self.confirmed.contains(&case) {
+        let case = Case { kind, command, is_accepted: output.starts_with(r#"{"types":"#), doubt };
+        if !is_development && doubt == Some(Doubt::Reordered) && self.confirmed.contains(&case) {
             return Ok(());
         }
         let is_known = self.confirmed.remove(&case);

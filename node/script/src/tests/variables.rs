@@ -214,6 +214,20 @@ fn a_table_may_be_filled_once_with_nothing_of_an_entity() {
 }
 
 #[test]
+fn a_table_that_was_filled_from_a_context_reaches_no_other_entity() {
+    // No decoy varies the first letter of an id.
+    let decide = "(_, { n }, { id }) => { if (n && table.length === 0) table.push(id[0]); return set(table); }";
+    for options in [PATIENT, DEVELOPMENT].map(|options| Options { workers: 1, ..options }) {
+        let host = crate::host(options);
+        let kinds = load(&host, modules(&(kind_with(decide, "") + "const table = [];"))).unwrap();
+        let [mut first, mut second] = ["acme", "zeta"].map(|id| Session::new(kinds.clone(), "a", id).unwrap());
+        assert_eq!(go(&mut first, json!({ "n": true })).unwrap()["state"]["n"], json!(["a"]));
+        assert!(go(&mut second, json!({ "n": false })).unwrap_err().contains("a variable of its module"));
+        assert_eq!(go(&mut second, json!({ "n": false })).unwrap()["state"]["n"], json!([]));
+    }
+}
+
+#[test]
 fn each_command_gets_its_own_copy_of_a_default() {
     // These have zod's layout, and loadtests/npm runs zod itself.
     let schemas = "const zod = (def) => Object.defineProperty({ '~standard': {} }, '_zod', { value: { def } }); \
