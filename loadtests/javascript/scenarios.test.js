@@ -72,14 +72,15 @@ export default kind({
   decide: { open: (_, data) => ({ events: [{ type: "open", data }] }), join: (_, data) => ({ events: [{ type: "join", data }] }) },
   evolve: { open(_, data) { const team = { ...empty }; team.members.push(data); return team; }, join: (team, data) => void team.members.push(data) },
 });`,
-  "host.ts": `import { kind, reject, t } from "berth";
+  "host.ts": `import { decimal, kind, reject, t } from "berth";
 import * as z from "zod";
 const [none, dates] = [t.object({}), new Intl.DateTimeFormat()];
 const block = z.object({ prices: z.record(z.string(), z.int()) }).default({ prices: {} });
 export default kind({
   name: "host", state: t.null(), initial: null, events: { logged: none },
-  commands: { waver: none, log: none, format: none, price: z.object({ currency: z.string(), block }) },
+  commands: { pay: t.object({ at: t.time(), fee: t.decimal(2) }), waver: none, log: none, format: none, price: z.object({ currency: z.string(), block }) },
   decide: {
+    pay: (_, { fee }) => ({ reply: decimal.add(fee, "0.20") }),
     waver: () => (reject("unused"), {}),
     log: () => ({ events: [{ type: "logged" }] }),
     format: (_, __, { now }) => ({
@@ -93,6 +94,7 @@ export default kind({
 import host from "./host.ts";
 test("passes: a warning and a line of the log", () => void scenario(host).when("waver").thenAccepted().when("log").thenAccepted());
 test("passes: the defaults of formats", () => void scenario(host).when("format").thenReply([["Ö", "Z"], "1,234.5", true, "1/1/1970"]));
+test("passes: times and money", () => void scenario(host).when("pay", { at: "2040-06-01T09:00:00Z", fee: "0.10" }).thenReply("0.30").when("pay", { at: "May", fee: "1" }).thenInvalid("/at"));
 test("passes: a changed default", () => void scenario(host).when("price", { currency: "EUR" }).when("price", { currency: "USD" }).thenReply({ USD: 1 }));`,
   "shop.test.ts": `import { explore, scenario, test } from "berth/test";
 import team from "./team.ts";
@@ -145,7 +147,7 @@ test("the same files get the verdicts of berth test, and have coverage", () => {
   const { stdout, stderr } = vitest(".test.ts", "--reporter=json", "--outputFile=report.json", ...coverage);
   const results = read("report.json").testResults.flatMap((file) => file.assertionResults);
   const own = run("berth", "test", "kinds").stdout;
-  assert.equal(results.length, 18, stdout + stderr + JSON.stringify(read("report.json")));
+  assert.equal(results.length, 19, stdout + stderr + JSON.stringify(read("report.json")));
   for (const { title, status, failureMessages } of results) {
     const mustFail = title.startsWith("fails");
     assert.equal(status, mustFail ? "failed" : "passed", `${title}: ${failureMessages}`);

@@ -1,6 +1,8 @@
-// A kind that changes the defaults which zod gives it.
+// A kind that changes the defaults which zod and valibot give it.
 
+import { toStandardJsonSchema } from "@valibot/to-json-schema";
 import { kind, t } from "berth";
+import * as v from "valibot";
 import * as z from "zod";
 import * as mini from "zod/mini";
 
@@ -20,6 +22,7 @@ export const defaults = kind({
       early: z.any().prefault({ names: [] }),
       late: z.lazy(() => z.object({ list: list.default({ names: [] }) })).prefault({}),
     }),
+    note: toStandardJsonSchema(v.object({ name: v.string(), list: v.optional(v.any(), { names: [] }) })),
   },
   events: {},
   decide: {
@@ -27,6 +30,7 @@ export const defaults = kind({
       const lists = [plain, caught, early, late.list, parsed.parse({}).list];
       return { reply: lists.map(({ names }) => names.push(name)) };
     },
+    note: (_, { name, list: { names } }) => ({ reply: names.push(name) }),
   },
   evolve: {},
 });

@@ -86,12 +86,14 @@ fn has_type(value: &[u8], types: Types) -> bool {
     }
 }
 
-/// Programs of release 0.3.0 also store an empty text for "none", and times without an offset, which sort among those in UTC.
+/// Programs of release 0.3.0 also store an empty text for "none", and times without an offset, which sort among those in UTC if they
+/// have the same separator.
 fn sorts_as_time(text: &mut str) -> bool {
+    let has_separator = text.contains('T');
     // The collation changes only times, and writes them in upper case. So it changes every time in lower case.
     text.make_ascii_lowercase();
     let is_time = |value: Value| Collation::Instant.apply(value.as_bytes()) != value;
-    text.is_empty() || is_time(Value::text(text)) || is_time(Value::text(&format!("{text}z")))
+    text.is_empty() || is_time(Value::text(text)) || (has_separator && is_time(Value::text(&format!("{text}z"))))
 }
 
 #[cfg(test)]
@@ -110,7 +112,7 @@ mod tests {
         for value in ["2027-03-01T10:00:00.000000000Z", "2027-03-01T10:00+02:00", "2027-03-01T10:00:00", ""] {
             assert_eq!(judge(Collation::Instant, &value.into()), None, "{value}");
         }
-        for value in ["31.01.2027", "2027-03-01", "2027-02-30T10:00:00Z", "NEVER"] {
+        for value in ["31.01.2027", "2027-03-01", "2027-03-01 10:00", "2027-02-30T10:00:00Z", "NEVER"] {
             assert_eq!(judge(Collation::Instant, &value.into()), Some(Misfit::Kept), "{value}");
         }
     }

@@ -1,6 +1,6 @@
 // The module "berth/defaults": makes zod hand out a new copy of a default each time. zod copies only the outermost level of a value
 // for `default` and `prefault`, and nothing of one for `catch`. So a function that changed its own argument would change the schema,
-// which all entities share.
+// which all entities share. Other libraries hide their schemas, so "berth/standard" copies their whole results.
 
 /** Limits on the objects that are searched, because a recursive schema may make new parts without end. */
 const VISITS_MAX = { ofKinds: 200_000, ofVariables: 5000 };
@@ -65,7 +65,7 @@ function separated({ _zod: zod }) {
 }
 
 /** @type {(value: any, copies: Map<object, any>) => any} Unlike `structuredClone`, it keeps functions and instances of classes. */
-function copied(value, copies) {
+export function copied(value, copies) {
   if (typeof value !== "object" || value === null) return value;
   if (copies.has(value)) return copies.get(value);
   const prototype = getPrototypeOf(value);

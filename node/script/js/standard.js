@@ -1,6 +1,7 @@
 // The module "berth/standard": schemas of libraries such as zod, valibot and ArkType, through their common member `~standard`. The
 // manifest gets their JSON Schema, and the library itself judges bodies. node/entity/src/script/libraries.rs is the other side.
 
+import { copied } from "berth/defaults";
 import { pretend } from "berth/globals";
 import { Mistake, hasLibrary, isStandard, native, parse, stringify, write } from "berth/shared";
 
@@ -289,7 +290,9 @@ function judged(schema, value, pointer, issues) {
     for (const { path = [], message } of result.issues ?? []) {
       issues.push([[...path].reduce((at, step) => below(at, step?.key ?? step), pointer), `${message}`]);
     }
-    return result.issues ? value : result.value;
+    if (result.issues) return value;
+    // The result may have a default of the schema, which all entities share. Those of zod are copies already.
+    return native.isUniform && schema["~standard"].vendor !== "zod" ? copied(result.value, new Map()) : result.value;
   }
   if (!hasLibrary(schema)) return value;
   if (schema.anyOf !== undefined) return judgedByAny(schema.anyOf, value, pointer, issues);

@@ -68,6 +68,9 @@ mod tests {
         for name in imports.flat_map(|names| names.split(',')).map(str::trim).filter(|name| !name.is_empty()) {
             assert!(defined.contains(&name), "stand-ins.js lacks {name}");
         }
+        for member in SOURCE.split("native.").skip(1).filter_map(|rest| rest.split(['(', ')']).next()) {
+            assert!(STAND_INS.contains(&format!("\n  {member}")), "stand-ins.js lacks native.{member}");
+        }
         let [_, (_, code)] = files();
         assert!(code.contains("module.exports = { kind, reject, ") && !code.contains(" from \""), "{code}");
         for names in SOURCE.split("\nexport {").skip(1).filter_map(|rest| Some(rest.split_once('}')?.0)) {

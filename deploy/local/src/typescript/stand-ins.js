@@ -17,6 +17,7 @@ export class Rejection {
 project.isRejection = (value) => value instanceof Rejection;
 
 export const native = {
+  isUniform: true,
   placeOfKind: () => null,
   nextTime(schedule, now) {
     if (project.engine !== undefined) return project.engine.nextTime(schedule, now);

@@ -125,7 +125,7 @@ pub(super) fn unindexed_detail(entity: Option<&EntityKey>) -> String {
     format!(
         "the command queries an index that omits {entity}, and nothing was written. If that entity has an indexed value of the \
          wrong type, or an indexed array with over {ELEMENTS_MAX} distinct elements or too many bytes, correct that with a command \
-         that does not query. If it cannot be migrated or read, repair its kind. Erasing the entity helps in every case"
+         that does not query. If it cannot be migrated or read, repair its kind. Erasing the entity also helps, but destroys its data"
     )
 }
 
