@@ -62,6 +62,8 @@ jobs:
         with:
           persist-credentials: false
       - run: rustup toolchain install
+      # It installs the Clang that gives QuickJS a profile.
+      - uses: mamba-org/setup-micromamba@v2
       - name: Train and build the archive, and pack an image of the same programs
         run: |
           mkdir out
@@ -80,8 +82,6 @@ jobs:
         run: |
           for what in wheel npm; do deploy/image/build "$what" --programs "berth-$VERSION-linux-$ARCHITECTURE" --out out; done
           deploy/image/try_packages.py out
-      - uses: mamba-org/setup-micromamba@v2
-        if: matrix.architecture == 'x86_64'
       - name: Write an SBOM of each program
         if: matrix.architecture == 'x86_64'
         run: |

@@ -29,6 +29,8 @@ RUST_SYMBOL = re.compile(r"\b_ZN[\w$.]+17h[0-9a-f]{16}E|\b_R[A-Z]\w+")
 MATCH_MIN = 0.9
 # The first bytes of a merged profile.
 MAGIC = b"\xfflprofi\x81"
+# A worker for scripts runs within a constructor, before the one that sets up the profile. So the linker must put that one first.
+INSTRUMENTING = ["-Cprofile-generate", "-Clink-arg=-Wl,-init,__llvm_profile_initialize"]
 
 
 def output(*words: str | Path) -> str:
@@ -49,6 +51,13 @@ def llvm_of(*words: str | Path) -> str:
     return version[1]
 
 
+def install(folder: Path, package: str) -> None:
+    """Tries to install a package of conda-forge."""
+    if shutil.which("micromamba"):
+        channel = ["--override-channels", "--channel", "conda-forge"]
+        subprocess.run(["micromamba", "create", "--quiet", "--yes", "--prefix", folder, *channel, package], check=False)
+
+
 def find_profdata() -> Path:
     """Finds or installs the llvm-profdata that reads the profiles of this Rust."""
     llvm = llvm_of("rustc", "-vV")
@@ -64,14 +73,33 @@ def find_profdata() -> Path:
         if shutil.which("rustup"):
             subprocess.run(["rustup", "component", "add", "llvm-tools"], check=False)
             yield of_rustup
-        if shutil.which("micromamba"):
-            channel = ["--override-channels", "--channel", "conda-forge"]
-            subprocess.run(["micromamba", "create", "--quiet", "--yes", "--prefix", conda, *channel, f"llvm-tools={llvm}"], check=False)
-            yield conda / "bin/llvm-profdata"
+        install(conda, f"llvm-tools={llvm}")
+        yield conda / "bin/llvm-profdata"
 
     if found := next((path for path in candidates() if path.is_file()), None):
         return found
     raise Error(f"neither rustup nor micromamba could install llvm-tools: name the llvm-profdata of LLVM {llvm} in LLVM_PROFDATA")
+
+
+def find_clang() -> Path | None:
+    """Finds or installs the Clang of Rust's LLVM. No other C compiler can share a profile with Rust."""
+    name = f"clang-{llvm_of('rustc', '-vV')}"
+    if found := shutil.which(name):
+        return Path(found)
+    conda = TARGET / "conda" / name
+    clang = conda / "bin" / name
+    if not clang.is_file():
+        install(conda, name)
+    if clang.is_file():
+        return clang
+    print(f"pgo: {name} is not installed, and micromamba could not install it, so QuickJS gets no profile", file=sys.stderr)
+    return None
+
+
+def c_variables(clang: Path | None, option: str) -> dict[str, str]:
+    """The variables with which Cargo compiles the C libraries with this option for profiles."""
+    # By default, a profile names a static function by the whole path of its file, which differs between the two builds.
+    return {"CC": str(clang), "CFLAGS": f"{option} -mllvm -static-func-full-module-prefix=false"} if clang else {}
 
 
 def check_is_profile(path: Path) -> None:

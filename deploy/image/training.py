@@ -3,6 +3,7 @@
 import asyncio
 import base64
 import collections
+import contextlib
 import hashlib
 import json
 import random
@@ -17,7 +18,8 @@ from typing import Any, NamedTuple
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "loadtests"))
 from chaos import wire
-from harness import Cluster, Shape, Stuck, ask, until
+from harness import Cluster, Node, Shape, Stuck, ask, until
+from harness.cluster import worker_statuses
 
 MIX = Path(__file__).with_name("training.toml")
 IDS = 200
@@ -183,6 +185,14 @@ class Load:
         print(f"trained with {self.sent.total()} requests, of which {sum(map(len, self.failures.values()))} failed", flush=True)
 
 
+def release_workers(node: Node) -> None:
+    """Lets the workers of a node write their profile, at the price of its own. A node that stops kills its workers, but those of a
+    killed node end by themselves."""
+    workers = set(node.workers())
+    node.kill()
+    until(f"the workers of {node.name} have ended", lambda: workers.isdisjoint(pid for pid, _ in worker_statuses()))
+
+
 def train(node: Path, gateway: Path, mix: Path, seconds: float, folder: Path) -> list[Path]:
     """Returns the raw profiles, which are in `folder`."""
     requests, node_settings, modules = read_mix(mix)
@@ -195,8 +205,10 @@ def train(node: Path, gateway: Path, mix: Path, seconds: float, folder: Path) ->
     raw = {process: folder.absolute() / f"{process.name}.profraw" for process in cluster.processes}
     for process, path in raw.items():
         process.settings["LLVM_PROFILE_FILE"] = str(path)
+    killed = cluster.nodes[0] if modules else None
     try:
-        with cluster:
+        # Workers inherit no variables, so they write to the working directory.
+        with contextlib.chdir(folder), cluster:
             if modules:
                 deploy(cluster, modules)
             load = Load(cluster, api_key, tokens)
@@ -205,13 +217,18 @@ def train(node: Path, gateway: Path, mix: Path, seconds: float, folder: Path) ->
             # A profile is written when `main` returns. Unlike SIGTERM, SIGINT does not make a node wait for a successor.
             for process in reversed(cluster.processes):
                 process.check_alive()
-                if status := process.stop(signal.SIGINT):
+                if process is killed:
+                    release_workers(killed)
+                elif status := process.stop(signal.SIGINT):
                     raise Error(f"{process.name} ended with status {status}:\n{process.log_tail()}")
     except (Stuck, RuntimeError) as error:
         raise Error(f"the cluster failed: {error}") from error
     written = {process: path for process, path in raw.items() if path.is_file() and path.stat().st_size}
-    if not all(process in written for process in cluster.nodes):
+    if not all(process in written for process in cluster.nodes if process is not killed):
         raise Error(f"{node} wrote no profile: build it with -Cprofile-generate in RUSTFLAGS")
     if not all(process in written for process in cluster.gateways):
         print(f"{gateway} is not instrumented, so the profile is only for the node", flush=True)
-    return list(written.values())
+    of_workers = list(folder.glob("default_*.profraw"))
+    if modules and not of_workers:
+        print(f"the workers for scripts wrote no profile: link {node} with -Wl,-init,__llvm_profile_initialize", flush=True)
+    return [*written.values(), *of_workers]
