@@ -15,7 +15,8 @@ use tokio::sync::watch;
 
 const SEEN: ReadPosition = ReadPosition { incarnation: 1, index: 1 };
 
-/// Counters by id, each with its version and its state, which is `None` once it is deleted.
+/// Counters by id, each with its version and its state, which is `None` once it is deleted. Version 0 stands for a child that
+/// is deleted with its parent, and has no tombstone yet.
 #[derive(Debug)]
 pub(crate) struct Entities {
     spawner: Spawner,
@@ -38,13 +39,13 @@ impl Entities {
 
     pub(crate) async fn serve(self: Arc<Self>, incoming: Incoming) {
         let answer = match peer::decode(&incoming.payload).unwrap() {
-            Request::Read { kind: "counter", id, .. } => {
+            Request::Read { kind: "counter" | "org.counter", id, .. } => {
                 self.reads.fetch_add(1, Ordering::Relaxed);
                 let time = *self.read_time.lock();
                 self.spawner.sleep(time).await;
                 self.state(id)
             }
-            Request::Events { kind: "counter", id, after, wait_millis, .. } => {
+            Request::Events { kind: "counter" | "org.counter", id, after, wait_millis, .. } => {
                 if wait_millis > 0 {
                     self.polls_waiting.fetch_add(1, Ordering::Relaxed);
                     let (mut all, given_up) = (self.all.subscribe(), incoming.reply.given_up());
@@ -73,7 +74,7 @@ impl Entities {
     /// A page of at most one event.
     fn event(&self, id: &str, after: u64) -> Bytes {
         let all = self.all.borrow();
-        let Some((last, state)) = all.get(id) else { return refusal(Code::NotFound) };
+        let Some((last @ 1.., state)) = all.get(id) else { return refusal(Code::NotFound) };
         let version = after + 1;
         let event_type = if version == *last && state.is_none() { TOMBSTONE } else { "added" };
         let event =

@@ -120,6 +120,18 @@ async fn a_deleted_entity_comes_with_its_version() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_deleted_child_is_absent_until_its_tombstone() {
+    let seams = Seams::simulated(1);
+    let (entities, _node, _gateway) = start(&seams, Config::default()).await;
+    entities.set("a/1", 0, None);
+    let mut watcher = Watcher::open(&seams, r#"{"entities":[{"kind":"org.counter","id":"a/1"}]}"#).await;
+    assert_eq!(watcher.read(SECOND).await, [json!({ "kind": "org.counter", "id": "a/1", "version": 0 })]);
+    entities.set("a/1", 4, None);
+    let deleted = json!({ "kind": "org.counter", "id": "a/1", "version": 4, "deleted": true });
+    assert_eq!(watcher.read(SECOND).await, [deleted]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_known_version_is_not_sent_again_unless_a_recovery_changes_it() {
     let seams = Seams::simulated(1);
     let (entities, _node, _gateway) = start(&seams, Config::default()).await;

@@ -58,7 +58,7 @@ impl Service {
                     (present, judged)
                 }),
             };
-            let (Present { version, state, ancestors }, judged) = match read {
+            let (Present { version, state, ancestors, .. }, judged) = match read {
                 Err(error) | Ok((_, Some((_, Grounds { gap: Some(error), .. })))) => {
                     return answering.current(reply, Err(error));
                 }

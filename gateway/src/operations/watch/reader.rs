@@ -76,7 +76,10 @@ impl<N: Nodes> Reader<N> {
             Code::NotFound => Some(Snapshot::Absent),
             Code::Deleted => {
                 let history = refusal.seen.and_then(|seen| history_at(self.forward.nodes(), seen));
-                self.find_tombstone(key, near).await.map(|version| Snapshot::Deleted(Tag { version, history }))
+                Some(match self.find_tombstone(key, near).await? {
+                    0 => Snapshot::Absent,
+                    version => Snapshot::Deleted(Tag { version, history }),
+                })
             }
             code if code.is_retryable() => None,
             code => Some(Snapshot::Refused(code, refusal.detail.to_owned())),
@@ -154,14 +157,19 @@ impl<N: Nodes> Reader<N> {
     }
 
     /// Finds the version of a deleted entity, which nodes do not send with their refusal. It searches for the end of the history,
-    /// by doubling and then halving. `None` if a read fails, or the entity is not deleted any more.
+    /// by doubling and then halving. `None` if a read fails, or the entity is not deleted any more. 0 for a child that is deleted
+    /// with an ancestor, and has no tombstone of its own yet.
     async fn find_tombstone(&self, key: &EntityKey, near: Version) -> Option<Version> {
         // The version is above `low`, and at most `high`.
         let (mut low, mut high): (Version, Option<Version>) = (0, None);
         let mut after = near.saturating_sub(1);
         for _ in 0..2 * Version::BITS {
             let reply = self.first_event(key, after, Duration::ZERO).await?;
-            let Response::Events { events, next, .. } = reply.response() else { return None };
+            let (events, next) = match reply.response() {
+                Response::Events { events, next, .. } => (events, next),
+                Response::Refused(refusal) if refusal.code == Code::NotFound && key.has_parent() => return Some(0),
+                _ => return None,
+            };
             match (events.last(), next) {
                 (Some(event), None) => return (event.event_type == TOMBSTONE).then_some(event.version),
                 (Some(event), Some(_)) => low = event.version,
@@ -180,6 +188,7 @@ impl<N: Nodes> Reader<N> {
         let page = Page {
             after,
             limit: 1,
+            // Nodes recognize a watch by this limit, and refuse its poll once an ancestor is deleted.
             bytes_max: 1,
             consistency: Consistency::Linearizable,
             wait,

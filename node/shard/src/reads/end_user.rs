@@ -65,8 +65,10 @@ struct Pending {
 /// An entity as a replica has it now.
 #[derive(Debug)]
 pub struct Present {
-    /// 0 if the entity has no events, or is hidden by a deleted ancestor.
+    /// 0 if the entity has no events, or is an [orphan](super::family).
     pub version: Version,
+    /// The version of the last event, which an orphan has too.
+    pub(super) stored_version: Version,
     /// The whole state, or why there is none.
     pub state: Result<EntityState, Error>,
     pub ancestors: Ancestors,
@@ -340,7 +342,7 @@ impl EndUser {
             return Ok((Sight::Content, version_min));
         }
         let present = reader.present(key, consistency, Duration::ZERO).await?;
-        if present.version < version_min {
+        if present.stored_version < version_min {
             return Err(Error::Behind);
         }
         let may_read = match key.has_parent() {
@@ -352,7 +354,7 @@ impl EndUser {
             Err(Error::Deleted | Error::NotFound) => Sight::Tombstone,
             _ => Sight::Content,
         };
-        Ok((sight, present.version))
+        Ok((sight, present.stored_version))
     }
 
     /// Applies the rules to an entity without a parent. Fails if that depends on a state which has yet to be migrated.
@@ -389,12 +391,16 @@ impl Reader {
         match lineage {
             Ok(lineage) => Ok(Present {
                 version: lineage.version(),
+                stored_version: lineage.stored_version(),
                 state: lineage.state(self, key),
                 ancestors: lineage.ancestors,
             }),
-            Err(Error::NotFound) => {
-                Ok(Present { version: 0, state: Err(Error::NotFound), ancestors: Ancestors::default() })
-            }
+            Err(Error::NotFound) => Ok(Present {
+                version: 0,
+                stored_version: 0,
+                state: Err(Error::NotFound),
+                ancestors: Ancestors::default(),
+            }),
             Err(error) => Err(error),
         }
     }

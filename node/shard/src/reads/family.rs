@@ -1,13 +1,13 @@
 //! The ancestors of an entity that is read by its id: whether they still exist, and their states for the access rules.
 //!
-//! A descendant of a deleted ancestor is absent until the sweep gives it a tombstone of its own. Below an erased ancestor, no
-//! history shows anything but an erasure.
+//! A descendant of a deleted ancestor is an *orphan* until the sweep gives it a tombstone of its own. It reads as it will afterwards,
+//! except that its history lacks that tombstone: it has no state, and below an erased ancestor, no event but an erasure.
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use berth_node_entity::access;
-use berth_node_storage::store::StoredEvent;
+use berth_node_storage::store::{EventsPage, StoredEvent};
 use berth_shared::ids::Version;
 use berth_shared::key::EntityKey;
 
@@ -34,11 +34,11 @@ pub struct Ancestors(Vec<(EntityKey, Resident)>);
 pub(super) type Digests = BTreeMap<(EntityKey, String), ((u32, Version), u64)>;
 
 /// What may be read of a history.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Readable {
-    All,
-    Erasure,
-    Nothing,
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Readable {
+    /// True if an ancestor is erased, so that only erasures may be shown.
+    pub(super) is_erased: bool,
+    is_orphan: bool,
 }
 
 impl Reader {
@@ -73,34 +73,36 @@ impl Reader {
     /// Says what the ancestors leave of a history. Call it after the read, and before the warrant is confirmed.
     pub(super) async fn readable(&self, key: &EntityKey) -> Result<Readable, Error> {
         if !key.has_parent() {
-            return Ok(Readable::All);
+            return Ok(Readable::default());
         }
         let lineage = Box::pin(self.lineage(key)).await?;
-        if lineage.is_hidden() {
-            return Ok(Readable::Nothing);
-        }
+        let is_orphan = lineage.is_orphan();
         for (key, ancestor) in lineage.ancestors.0.iter().filter(|(_, ancestor)| ancestor.deleted) {
             let last = self.shard.events(key, ancestor.version.saturating_sub(1), 1).await?;
             if last.is_none_or(|page| page.events.iter().any(StoredEvent::is_erasure)) {
-                return Ok(Readable::Erasure);
+                return Ok(Readable { is_erased: true, is_orphan });
             }
         }
-        Ok(Readable::All)
+        Ok(Readable { is_erased: false, is_orphan })
     }
 }
 
 impl Lineage {
-    /// 0 if the entity has no events, or is hidden by a deleted ancestor.
+    /// The version of the state or of the tombstone. 0 if the entity has neither, as an orphan.
     pub(super) fn version(&self) -> Version {
-        if self.is_hidden() { 0 } else { self.own.version }
+        if self.is_orphan() { 0 } else { self.own.version }
+    }
+
+    pub(super) fn stored_version(&self) -> Version {
+        self.own.version
     }
 
     pub(super) fn state(&self, reader: &Reader, key: &EntityKey) -> Result<EntityState, Error> {
-        if self.is_hidden() { Err(Error::NotFound) } else { reader.state_of(key, self.own.clone()) }
+        if self.is_orphan() { Err(Error::Deleted) } else { reader.state_of(key, self.own.clone()) }
     }
 
-    fn is_hidden(&self) -> bool {
-        !self.own.deleted && self.ancestors.existing().count() < self.ancestors.0.len()
+    fn is_orphan(&self) -> bool {
+        self.own.version > 0 && !self.own.deleted && self.ancestors.existing().count() < self.ancestors.0.len()
     }
 }
 
@@ -146,11 +148,18 @@ impl Ancestors {
 }
 
 impl Readable {
-    pub(super) fn allows(self, events: &[StoredEvent]) -> bool {
-        match self {
-            Self::All => true,
-            Self::Erasure => events.iter().all(StoredEvent::is_erasure),
-            Self::Nothing => false,
+    /// The part of a page that may be shown. A [probe](super::polling::Poll::is_probe) gets `None` if an ancestor has changed what
+    /// the entity shows, because no event tells it so.
+    pub(super) fn part_of(self, mut page: EventsPage, is_probe: bool) -> Option<EventsPage> {
+        let is_cut = self.is_erased && !page.events.iter().all(StoredEvent::is_erasure);
+        if is_probe {
+            return (!self.is_orphan && !is_cut).then_some(page);
         }
+        if self.is_erased {
+            // An erasure is the first event of a history, so no later page has one.
+            page.events.retain(StoredEvent::is_erasure);
+            page.next = None;
+        }
+        Some(page)
     }
 }

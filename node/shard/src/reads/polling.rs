@@ -40,6 +40,14 @@ pub struct Polled {
     pub fresh_at: Option<BootInstant>,
 }
 
+impl Poll {
+    /// True for the poll by which a watch learns that a state has changed. Gateways of all releases ask for one byte then, and
+    /// clients cannot choose that limit.
+    pub(super) fn is_probe(&self) -> bool {
+        self.bytes_max == 1
+    }
+}
+
 impl Reader {
     /// Reads the state at this replica, once it has applied `at_least`. Waits for that no longer than `patience`.
     pub async fn read_here(
@@ -111,7 +119,8 @@ impl Reader {
         let seen = self.shard.seen();
         self.confirm_key(warrant, key).await?;
         let (page, readable) = (page?, readable?);
-        Ok(Polled { page: page.filter(|page| readable.allows(&page.events)).ok_or(Error::NotFound)?, seen, fresh_at })
+        let page = page.and_then(|page| readable.part_of(page, poll.is_probe())).ok_or(Error::NotFound)?;
+        Ok(Polled { page, seen, fresh_at })
     }
 
     pub(crate) async fn warrant(&self, consistency: Consistency, patience: Duration) -> Result<Warrant, Error> {

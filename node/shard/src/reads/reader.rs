@@ -20,7 +20,6 @@ use berth_shared::seam::BootInstant;
 
 use crate::Shard;
 use crate::group::Group;
-use crate::reads::family::Readable;
 use crate::reads::polling::Poll;
 use crate::state::entities::{JSON_BYTES_MIN, Resident};
 use crate::state::history::{PAGE_BYTES_MAX, Past};
@@ -155,7 +154,7 @@ impl Reader {
         let readable = self.readable(key).await;
         let seen = self.shard.seen();
         self.confirm_key(warrant, key).await?;
-        if readable? != Readable::All {
+        if readable?.is_erased {
             return Err(Error::NotFound);
         }
         match past? {

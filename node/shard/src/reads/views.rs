@@ -226,14 +226,16 @@ fn position_of(view: &View) -> ReadPosition {
 
 /// Blocks.
 fn present(view: &View, states: &mut States<'_>, key: &EntityKey) -> Result<Present, Error> {
-    let (version, state) = match (states.read(key)?, view.store().version(key)?) {
+    let stored = view.store().version(key)?;
+    let stored_version = stored.map_or(0, |(version, _)| version);
+    let (version, state) = match (states.read(key)?, stored) {
         (Past::State { version, json, state_version }, _) => {
             (version, Ok(EntityState { version, state: json, state_version, seen: position_of(view) }))
         }
         (Past::Late, _) => return Err(Error::Late),
         (Past::Deleted, Some((version, true))) => (version, Err(Error::Deleted)),
         (Past::Deleted, _) => (0, Err(Error::NotFound)),
-        (_, stored) => (stored.map_or(0, |(version, _)| version), Err(Error::Unreadable)),
+        _ => (stored_version, Err(Error::Unreadable)),
     };
-    Ok(Present { version, state, ancestors: Ancestors::default() })
+    Ok(Present { version, stored_version, state, ancestors: Ancestors::default() })
 }

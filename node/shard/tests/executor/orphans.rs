@@ -3,11 +3,15 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
-use berth_node_entity::{Context, Decision, Entity, Index, Registry};
+use berth_node_entity::{Allow, Context, Decision, Entity, Index, Registry, Who};
+use berth_node_shard::group::Staleness;
+use berth_node_shard::reads::end_user::EndUser;
 use berth_node_shard::reads::listing::{self, ListFilter};
+use berth_node_shard::reads::polling::{Poll, Polled};
 use berth_node_shard::reads::query::{Plan, Query};
-use berth_node_shard::reads::reader::Error;
+use berth_node_shard::reads::reader::{EntityState, Error};
 use berth_node_storage::store::Span;
+use berth_shared::caller::Claims;
 use berth_shared::key::EntityKey;
 use berth_shared::protocol::message::{Consistency, Moment};
 use berth_shared::protocol::query::{Aggregates, Condition, Definition, Operator, Paging, Selection, Value};
@@ -22,7 +26,9 @@ const TIME: Duration = Duration::from_secs(1);
 struct Part<const DEPTH: usize>;
 
 #[derive(Clone, Default, Serialize, Deserialize, JsonSchema)]
-struct State {}
+struct State {
+    owner: String,
+}
 
 #[derive(Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
@@ -41,6 +47,15 @@ impl<const DEPTH: usize> Entity for Part<DEPTH> {
     const KIND: &'static str = ["tree", "tree.branch", LEAF][DEPTH];
     const INDEXES: &'static [Index] = &[Index::on(&["@tenant"])];
     const ERASING: &'static [&'static str] = &["burn"];
+    const ACCESS: &'static [Allow] = match DEPTH {
+        2 => &[
+            Allow::read(Who::In("@tree.owner")),
+            Allow::read(Who::In("@tree.branch.owner")),
+            Allow::read(Who::In("owner")),
+        ],
+        _ => &[Allow::read(Who::In("owner"))],
+    };
+    const SHOWN_EVENTS: &'static [&'static str] = &["grown"];
     type State = State;
     type Command = Command;
     type Event = Event;
@@ -54,7 +69,9 @@ impl<const DEPTH: usize> Entity for Part<DEPTH> {
         })
     }
 
-    fn evolve(_: &mut State, _: &Event) {}
+    fn evolve(state: &mut State, _: &Event) {
+        ["tree", "branch", "leaf"][DEPTH].clone_into(&mut state.owner);
+    }
 }
 
 async fn forest(resident_bytes_max: usize) -> Stage {
@@ -90,28 +107,50 @@ async fn leaves(stage: &Stage, tree: Option<&str>) -> Vec<String> {
     listed
 }
 
-/// Whether a leaf's state, first state and history are found.
-async fn reads(stage: &Stage, id: &str) -> [bool; 3] {
-    let (key, level) = (EntityKey::new(LEAF, id).unwrap(), Consistency::Linearizable);
-    let past = stage.reader.past(&key, Moment::Version(1), level, stage.seams.clock.now() + TIME).await;
-    let results = [stage.reader.read(&key).await.err(), past.err(), stage.reader.events(&key, 0, 9, level).await.err()];
-    results.map(|error| match error {
-        None => true,
-        Some(Error::NotFound | Error::Deleted) => false,
-        Some(error) => panic!("{error}"),
-    })
+fn leaf(id: &str) -> EntityKey {
+    EntityKey::new(LEAF, id).unwrap()
+}
+
+fn poll(after: u64, wait: Duration) -> Poll {
+    Poll { after, limit: 9, bytes_max: 1 << 20, consistency: Consistency::Linearizable, wait, patience: TIME }
+}
+
+/// Describes a leaf's state, its first state and its history, as a server or an end user reads them.
+async fn reads(stage: &Stage, user: Option<&str>, id: &str) -> [String; 3] {
+    let (reader, key, level) = (&stage.reader, leaf(id), Consistency::Linearizable);
+    let (first, until, poll) = (Moment::Version(1), stage.seams.clock.now() + TIME, poll(0, Duration::ZERO));
+    let access = stage.shard.registry().get(LEAF).unwrap().access().unwrap().clone();
+    let (state, past, polled) = match user.map(|name| EndUser::new(access, name, Claims::default())) {
+        None => (reader.read(&key).await, reader.past(&key, first, level, until).await, reader.poll(&key, &poll).await),
+        Some(mut user) => (
+            user.clone().read_child(reader, &key, level, TIME).await,
+            user.clone().past(reader, &key, (first, level), until).await,
+            user.poll(reader, &key, &poll).await.map(|polled| user.shown_events(polled)),
+        ),
+    };
+    let version = |read: EntityState| read.version.to_string();
+    [state.map(version), past.map(version), polled.map(types)].map(|read| read.unwrap_or_else(|it| format!("{it:?}")))
+}
+
+fn types(polled: Polled) -> String {
+    assert_eq!(polled.page.next, None);
+    let types = polled.page.events.iter().map(|event| String::from_utf8_lossy(&event.event_type));
+    types.collect::<Vec<_>>().join(" ")
 }
 
 #[tokio::test(start_paused = true)]
 async fn descendants_vanish_with_their_ancestor() {
     for resident_bytes_max in [256 << 20, 1] {
         let stage = forest(resident_bytes_max).await;
-        assert_eq!((leaves(&stage, None).await.len(), reads(&stage, "a/1/1").await), (3, [true; 3]));
+        assert_eq!(leaves(&stage, None).await.len(), 3);
         stage.run(Ask::delete("tree.branch", "a/1")).await;
         assert_eq!(leaves(&stage, Some("a")).await, ["a/2/1"]);
-        assert_eq!((reads(&stage, "a/1/1").await, reads(&stage, "a/2/1").await), ([false; 3], [true; 3]));
+        assert_eq!(reads(&stage, None, "a/1/1").await, ["Deleted", "1", "grown"]);
+        assert_eq!(reads(&stage, None, "a/2/1").await, ["1", "1", "grown"]);
         stage.run(Ask::delete("tree", "a")).await;
-        assert_eq!((leaves(&stage, Some("a")).await.len(), reads(&stage, "a/2/1").await), (0, [false; 3]));
+        assert_eq!(reads(&stage, None, "a/2/1").await, ["Deleted", "1", "grown"]);
+        assert_eq!(reads(&stage, None, "a/2/2").await, ["NotFound"; 3]);
+        assert!(leaves(&stage, Some("a")).await.is_empty());
         assert_eq!(leaves(&stage, None).await, ["b/1/1"]);
     }
 }
@@ -124,5 +163,55 @@ async fn an_erasure_hides_the_histories_of_deleted_descendants() {
     }
     stage.run(Ask::delete("tree", "a")).await;
     assert_eq!(stage.run(Ask::new("tree", "b", "burn", "{}")).await.version(), 2);
-    assert_eq!((reads(&stage, "a/1/1").await, reads(&stage, "b/1/1").await), ([false, true, true], [false; 3]));
+    assert_eq!(reads(&stage, None, "a/1/1").await, ["Deleted", "1", "grown berth-deleted"]);
+    assert_eq!(reads(&stage, None, "b/1/1").await, ["Deleted", "NotFound", ""]);
+}
+
+/// The leaf `a/2/1` has its own tombstone, as after the sweep.
+#[tokio::test(start_paused = true)]
+async fn orphans_grant_no_more_than_deleted_entities() {
+    let stage = forest(256 << 20).await;
+    stage.group.say_staleness(Some(Staleness { at: None }));
+    for user in ["tree", "branch", "leaf"] {
+        assert_eq!(reads(&stage, Some(user), "a/1/1").await, ["1", "1", "grown"], "{user}");
+    }
+    for (kind, id) in [(LEAF, "a/2/1"), ("tree.branch", "a/1"), ("tree.branch", "a/2")] {
+        stage.run(Ask::delete(kind, id)).await;
+    }
+    assert_eq!(reads(&stage, Some("tree"), "a/1/1").await, ["Deleted", "Deleted", "berth-hidden"]);
+    assert_eq!(reads(&stage, Some("tree"), "a/2/1").await, ["Deleted", "Deleted", "berth-hidden berth-deleted"]);
+    for user in ["branch", "leaf", "stranger"] {
+        for id in ["a/1/1", "a/2/1"] {
+            assert_eq!(reads(&stage, Some(user), id).await, ["NotFound"; 3], "{user} {id}");
+        }
+    }
+    stage.run(Ask::new("tree.branch", "b/1", "burn", "{}")).await;
+    assert_eq!(reads(&stage, Some("tree"), "b/1/1").await, ["Deleted", "Deleted", ""]);
+    assert_eq!(reads(&stage, Some("branch"), "b/1/1").await, ["NotFound"; 3]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn streams_of_orphans_await_their_tombstone() {
+    let stage = forest(256 << 20).await;
+    stage.run(Ask::new("tree", "b", "burn", "{}")).await;
+    assert_eq!(reads(&stage, None, "b/1/1").await, ["Deleted", "NotFound", ""]);
+    let erase = async {
+        stage.seams.spawner.sleep(TIME).await;
+        stage.run(Ask::new(LEAF, "b/1/1", "?erase", "")).await
+    };
+    let (key, poll) = (leaf("b/1/1"), poll(1, 20 * TIME));
+    let (polled, _) = tokio::join!(biased; stage.reader.poll(&key, &poll), erase);
+    assert_eq!(types(polled.unwrap()), "berth-deleted");
+}
+
+#[tokio::test(start_paused = true)]
+async fn watches_learn_of_an_ancestors_deletion_at_once() {
+    let stage = forest(256 << 20).await;
+    let (key, probe) = (leaf("a/1/1"), Poll { limit: 1, bytes_max: 1, ..poll(1, 20 * TIME) });
+    let began = stage.seams.clock.now();
+    let (polled, _) = tokio::join!(biased; stage.reader.poll(&key, &probe), stage.run(Ask::delete("tree", "a")));
+    assert!(matches!(polled, Err(Error::NotFound)) && stage.seams.clock.now() < began + TIME, "{polled:?}");
+    // The watch now has no version, and must not be woken by the old events.
+    let polled = stage.reader.poll(&key, &Poll { after: 0, ..probe }).await;
+    assert!(matches!(polled, Err(Error::NotFound)) && stage.seams.clock.now() >= began + probe.wait, "{polled:?}");
 }
