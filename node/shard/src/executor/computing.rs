@@ -27,6 +27,9 @@ use crate::executor::queried::{Overlay, Place};
 const BATCH_BYTES_MAX: usize = 128 * 1024;
 /// No further command of a job starts after this time by the clock, however little [work](Job::work) it has done.
 const JOB_TIME_MAX: Duration = Duration::from_millis(100);
+/// A job with this many results ends after [`BATCH_TIME_MAX`] by the clock. A longer one would save little on its log entry. It would
+/// also take all callers of a busy family, and then no script would run while its entry is replicated.
+const RESULTS_ENOUGH: usize = 16;
 /// A command with relatives is logged if its decision takes this long by the clock.
 const SLOW_GROUP: Duration = Duration::from_secs(1);
 
@@ -126,7 +129,8 @@ impl Job {
             for ((request, ran), version) in requests.into_iter().zip(outputs).zip(versions) {
                 self.prepare_next(Some((request, ran, version)));
             }
-            if is_cut_short || self.work >= BATCH_TIME_MAX || self.clock.now().since(began) >= JOB_TIME_MAX {
+            let time_max = if self.results.len() < RESULTS_ENOUGH { JOB_TIME_MAX } else { BATCH_TIME_MAX };
+            if is_cut_short || self.work >= BATCH_TIME_MAX || self.clock.now().since(began) >= time_max {
                 break;
             }
         }

@@ -43,13 +43,13 @@ impl Engine for Timed {
     }
 }
 
-/// Sends ten commands to one entity together, and returns the number of records in each log entry.
-async fn entries_of_ten_commands(processor_ms: u64, clock_ms: u64) -> Vec<usize> {
+/// Sends `count` commands to one entity together, and returns the number of records in each log entry.
+async fn entries(count: usize, processor_ms: u64, clock_ms: u64) -> Vec<usize> {
     let engine =
         Timed { processor_time: Duration::from_millis(processor_ms), clock_time: Duration::from_millis(clock_ms) };
     let stage = Stage::leading_with(Options { host: Some(Host::new(Arc::new(engine))), ..Options::default() }).await;
     deploy_boxes(&stage, 0).await;
-    let _pending = stage.send_all((0..10).map(|_| Ask::new("box", "a", "paint", "{}"))).await;
+    let _pending = stage.send_all((0..count).map(|_| Ask::new("box", "a", "paint", "{}"))).await;
     let mut entries = Vec::new();
     while stage.group.held() > 0 {
         let held = stage.take();
@@ -62,15 +62,21 @@ async fn entries_of_ten_commands(processor_ms: u64, clock_ms: u64) -> Vec<usize>
 
 #[tokio::test(start_paused = true)]
 async fn quick_scripts_share_an_entry_on_a_busy_node() {
-    assert_eq!(entries_of_ten_commands(1, 9).await, [10]);
+    assert_eq!(entries(10, 1, 9).await, [10]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_job_ends_after_10_ms_of_processor_time() {
-    assert_eq!(entries_of_ten_commands(3, 3).await, [4, 4, 2]);
+    assert_eq!(entries(10, 3, 3).await, [4, 4, 2]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_job_ends_after_100_ms_by_the_clock() {
-    assert_eq!(entries_of_ten_commands(0, 30).await, [4, 4, 2]);
+    assert_eq!(entries(10, 0, 30).await, [4, 4, 2]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_job_with_16_results_ends_after_10_ms_by_the_clock() {
+    assert_eq!(entries(40, 0, 1).await, [16, 16, 8]);
+    assert_eq!(entries(40, 0, 0).await, [40]);
 }
