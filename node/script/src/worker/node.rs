@@ -64,7 +64,8 @@ impl Node {
                 self.watchdog.finish(Reply::Last)?;
                 return Err(io::ErrorKind::Interrupted.into());
             }
-            self.watchdog.finish(Reply::Done)?;
+            // Reading the clock is a system call, and the outermost decision reports the time anyway.
+            self.watchdog.send(&Reply::Done(Duration::ZERO))?;
         }
     }
 }
