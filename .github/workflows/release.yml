@@ -68,6 +68,7 @@ jobs:
         run: |
           mkdir out
           deploy/image/build archive --profile dist --pgo --out "out/berth-$VERSION-linux-$ARCHITECTURE.tar.gz"
+          deploy/image/pgo.py check --scripts target/pgo/berth.profdata "target/$(rustc --print host-tuple)/dist/berth-node"
           tar --extract --file out/berth-*.tar.gz
           deploy/image/build image --programs "berth-$VERSION-linux-$ARCHITECTURE" --name "berth:$VERSION-$ARCHITECTURE" \
             --out "out/image-$ARCHITECTURE.tar"

@@ -27,6 +27,8 @@ TRAINING_SECONDS = 30
 RUST_SYMBOL = re.compile(r"\b_ZN[\w$.]+17h[0-9a-f]{16}E|\b_R[A-Z]\w+")
 # The share of a program's functions that its profile must know. It is not 1, so that a profile outlasts small changes of the code.
 MATCH_MIN = 0.9
+# The C function of QuickJS that runs bytecode.
+INTERPRETER = "JS_CallInternal"
 # The first bytes of a merged profile.
 MAGIC = b"\xfflprofi\x81"
 # A worker for scripts runs within a constructor, before the one that sets up the profile. So the linker must put that one first.
@@ -148,6 +150,13 @@ def check(profdata: Path, profile: Path, programs: list[Path]) -> None:
             raise Error(f"{profile} is of another build than {program}: train again, with the same code, compiler and options of Cargo")
 
 
+def check_has_scripts(profdata: Path, profile: Path) -> None:
+    """Without Clang, or if the workers have written no profile, a build succeeds but runs scripts more slowly."""
+    shown = output(profdata, "show", "--counts", f"--function={INTERPRETER}", profile)
+    if not re.search(r"Block counts: \[[^]]*[1-9]", shown):
+        raise Error(f"{profile} has no run of QuickJS: train again with Clang installed, and with requests to scripts")
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     steps = parser.add_subparsers(dest="step", required=True)
@@ -160,10 +169,13 @@ def main() -> None:
     step = steps.add_parser("check")
     step.add_argument("profile", type=Path)
     step.add_argument("programs", type=Path, nargs="+")
+    step.add_argument("--scripts", action="store_true", help="also fail unless the profile covers the engine for scripts")
     options = parser.parse_args()
     try:
         if options.step == "check":
             check(find_profdata(), options.profile, options.programs)
+            if options.scripts:
+                check_has_scripts(find_profdata(), options.profile)
         elif options.seconds > 0:
             train(find_profdata(), options.node, options.gateway, options.out, options.requests, options.seconds)
         else:
