@@ -43,7 +43,7 @@ type Page[S any] struct {
 	Entities []Match[S]
 	// Next is the cursor of the next page, and empty on the last one.
 	Next string
-	// Unreadable is not 0 if entities may be missing, because their states cannot be read.
+	// Unreadable is not 0 if entities may be missing, because their states or indexed values cannot be read.
 	Unreadable uint64
 }
 
@@ -75,7 +75,7 @@ func Matches[S any](ctx context.Context, client *Client, kind string, query Quer
 				return err
 			}
 			if page.Unreadable > 0 {
-				client.config.Logger.Warn("berth: a query may lack entities whose states cannot be read", "kind", kind)
+				client.config.Logger.Warn("berth: a query may lack entities whose states or indexed values cannot be read", "kind", kind)
 			}
 			for _, match := range page.Entities {
 				if !yield(match) {

@@ -138,7 +138,7 @@ def query(session: Session, kind: str, options: QueryOptions) -> Emitter[Match[A
     while True:
         found = yield from read(session, query_call(kind, options), page_of)
         if found.unreadable:
-            LOG.warning("a query of %s may lack entities whose states cannot be read", kind)
+            LOG.warning("a query of %s may lack entities whose states or indexed values cannot be read", kind)
         for match in found.entities:
             yield Emit(match)
         if found.next is None:

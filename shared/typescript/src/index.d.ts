@@ -581,7 +581,7 @@ export interface Page<Kind extends KindShape = AnyKind> {
   included?: Included<Kind>[];
   /** The `cursor` of the next page, or null on the last one. */
   next: string | null;
-  /** Present if entities may be left out, because their states cannot be read or their indexed arrays are too large. */
+  /** Present if entities may be left out, because their states or indexed values cannot be read. */
   unreadable?: number;
 }
 
