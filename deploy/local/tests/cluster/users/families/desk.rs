@@ -228,7 +228,7 @@ async fn a_timer_that_a_relative_rejects_rings_again() {
 async fn the_right_to_erase_outlasts_a_deletion() {
     let cluster = started().await;
     let (alice, bob, server) = (Caller(&cluster, "alice"), Caller(&cluster, "bob"), Caller(&cluster, "server"));
-    // A child's history is absent until the sweep has reached it.
+    // Below an erased ancestor, a child's history is empty until the sweep has reached it.
     let is_erased = async |entity: &str| {
         server.send(&format!("GET {entity}/events"), &[], "").await.json()["events"][0]["data"]["erased"] == true
     };
