@@ -50,7 +50,9 @@ export function application(journey, commands) {
     },
     journey({ prefix, mayChangeCode = false }) {
       const [client, number] = [exec.vu.idInTest, begun++];
-      const token = TOKENS.length ? TOKENS[(client + number) % TOKENS.length] : '';
+      // No two virtual users have the same turn, so more tokens mean less load on the limits of each end user.
+      const turn = number * exec.instance.vusInitialized + client;
+      const token = TOKENS.length ? TOKENS[turn % TOKENS.length] : '';
       begin({ prefix, commands, probedShare, token, mayChangeCode });
       return journey(`${prefix}${client.toString(36)}-${number.toString(36)}`);
     },

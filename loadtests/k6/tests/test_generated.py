@@ -192,6 +192,16 @@ class Edited(Case):
             self.assertEqual(re.findall(r"end: every acknowledged version exists +(\d+)", report), right)
             self.assertIn(f"not checked at the end: the last write to {unchecked} entities", report)
 
+    def test_journeys_spread_over_all_tokens(self):
+        users = [f"user{number}" for number in range(16)]
+        (self.folder / "tokens").write_text("\n".join(users))
+        self.berth("k6", "load", "--kinds", TRACKER)
+        self.rewrite('entity("org", id).send("found", { name: id })')
+        with Tracker(options.programs, self.folder, users, nodes=1, **SLOW_SCRIPTS) as cluster:
+            cluster.deploy()
+            self.k6(cluster.url, "load", flags=["--vus=2", "--iterations=8"], TOKENS=str(self.folder / "tokens"))
+            self.assertEqual(len({org["state"]["admins"][0] for org in cluster.entities("org")}), 8)
+
     def test_locked_out_end_users_fail_the_test(self):
         with self.private() as (cluster, users):
             self.rewrite('entity("club", id).send("found", {}, { asService: true }); entity("club", id).send("leave")')
