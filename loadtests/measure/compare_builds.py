@@ -18,12 +18,20 @@ from statistics import median
 from typing import NamedTuple
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
+from deployments import tally
 from harness import Cluster, Shape
 from measure.load import add
 
 COUNTERS = 1000
-# The method, the end of the path, and the number of counters.
-LOADS = {"reads": ("GET", "", COUNTERS), "writes": ("POST", "/add", COUNTERS), "hot": ("POST", "/add", 1)}
+# The method, the path with a place for an entity's number, and the number of entities.
+LOADS = {
+    "reads": ("GET", "counter/c%d", COUNTERS),
+    "writes": ("POST", "counter/c%d/add", COUNTERS),
+    "hot": ("POST", "counter/c%d/add", 1),
+    "family": ("POST", "org.issue/acme/%d/number", COUNTERS),
+}
+FAMILY_KINDS = Path(__file__).resolve().parents[1] / "bench/src/families/kinds.js"
+WITH_SCRIPTS = tally.SETTINGS | {"BERTH_SCRIPTS__EXAMPLES": "counter"}
 SCRIPT = """
 local requests, threads = {}, 0
 function setup(thread) threads = threads + 1; thread:set("seed", threads) end
@@ -31,7 +39,7 @@ function init(args)
   math.randomseed(seed)
   local body = args[1] == "POST" and '{"by":1}' or nil
   for number = 1, tonumber(args[3]) do
-    requests[number] = wrk.format(args[1], "/v1/entities/counter/c" .. number .. args[2], {["Content-Type"] = "application/json"}, body)
+    requests[number] = wrk.format(args[1], "/v1/entities/" .. args[2]:format(number), {["Content-Type"] = "application/json"}, body)
   end
 end
 function request() return requests[math.random(#requests)] end
@@ -63,6 +71,13 @@ def measure(cluster: Cluster, load: str, connections: int, seconds: int) -> Meas
     return Measured(requests * 1e6 / micros, (used() - before) / requests)
 
 
+def create_family(cluster: Cluster) -> None:
+    tally.upload(cluster, {"kinds.js": FAMILY_KINDS.read_text()})
+    cluster.command("org", "acme", "add", {"by": 10**9})
+    # This starts the workers, and creates most issues.
+    measure(cluster, "family", 64, 3)
+
+
 def spread(ratios: list[float]) -> str:
     return f"{median(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f})"
 
@@ -89,7 +104,8 @@ def compare(clusters: list[Cluster], options: argparse.Namespace) -> None:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("builds", nargs="+", type=os.path.abspath, metavar="FOLDER", help="with berth-node and berth-gateway")
-    parser.add_argument("--loads", nargs="+", choices=list(LOADS), default=list(LOADS), help="hot writes to one counter (default: all)")
+    text = "hot writes to one counter; family changes three entities of one tenant, in a script (default: all but family)"
+    parser.add_argument("--loads", nargs="+", choices=list(LOADS), default=["reads", "writes", "hot"], help=text)
     parser.add_argument("--connections", nargs="+", type=int, default=[1, 64], help="(default: 1 64)")
     parser.add_argument("--rounds", type=int, default=7, help="(default: %(default)s)")
     parser.add_argument("--seconds", type=int, default=1, help="of each turn (default: %(default)s)")
@@ -102,9 +118,12 @@ def main() -> None:
     if not shutil.which("wrk"):
         sys.exit("wrk is not installed: it is the Debian package wrk")
     with ExitStack() as stack:
-        clusters = [stack.enter_context(Cluster(Shape(build))) for build in options.builds]
+        settings = WITH_SCRIPTS if "family" in options.loads else {}
+        clusters = [stack.enter_context(Cluster(Shape(build, node_settings=settings))) for build in options.builds]
         for cluster in clusters:
             add(cluster, ((f"c{number}", f"key-{number}") for number in range(1, COUNTERS + 1)), 8)
+            if "family" in options.loads:
+                create_family(cluster)
         compare(clusters, options)
 
 
