@@ -137,8 +137,11 @@ class Release:
         self.kubectl("delete", "jobs", "--selector", self.selector)
         self.kubectl("delete", "pods", "--grace-period=1", "--selector", self.selector)
         self.uninstall()
-        # The last three remain of a release that was applied without Helm.
-        self.kubectl("delete", "pvc,secret,configmap,service,networkpolicy,poddisruptionbudget", "--selector", self.selector)
+        self.kubectl("delete", "pvc,secret,configmap", "--selector", self.selector)
+        # These remain of a release that was applied without Helm, and would make the next install fail.
+        self.kubectl("delete", "service,ingress,networkpolicy,poddisruptionbudget", "--selector", self.selector)
+        # Not every cluster knows this kind.
+        attempt("kubectl", "--namespace", self.options.namespace, "delete", "httproute", "--selector", self.selector)
 
     def test(self) -> tuple[bool, str]:
         """Whether `helm test` passes, and the output of `berth status` in its pod."""

@@ -40,6 +40,10 @@ class Shop:
         kubectl, name = self.release.kubectl, self.provider
         kubectl("delete", "service", name, "--ignore-not-found")
         options = [f"--image={self.release.options.shop_image}", f"--labels={self.release.selector},trial={name}", "--port=9000"]
+        # An image that is built like Berth's has no temporary folder.
+        container = {"name": name, "volumeMounts": [{"name": "tmp", "mountPath": "/tmp"}]}
+        pod = {"spec": {"enableServiceLinks": False, "containers": [container], "volumes": [{"name": "tmp", "emptyDir": {}}]}}
+        options += ["--override-type=strategic", f"--overrides={json.dumps(pod)}"]
         # With SHOP_ROLE=provider it would listen only on loopback.
         kubectl("run", name, *options, "--expose", f"--env=BERTH_APP__PROVIDER_LISTEN={LISTEN}", "--", "--ephemeral")
         wait_for("the provider", lambda: attempt("kubectl", "get", "--raw", self.path("id/keys")).returncode == 0)
