@@ -46,6 +46,7 @@ These install their own:
 | grpc-routes | the same through the HTTPRoute, and gRPC through the GRPCRoute. Needs grpcurl and --gateway |
 | upgrade | `helm upgrade` from --old-chart and --old-image under load: no request fails |
 | upgrade-volumes | the same with volumes, which then outlive an uninstall |
+| upgrade-tracker | "Roll out a release" under the tracker's test: no request fails, the cluster version rises, and new kinds deploy |
 | old-volumes | volumes that an uninstall of --old-chart has left are served |
 | shop | customers of the example shop order while all pods are replaced: each order is paid once. Needs --shop-image |
 | rehearse | the Job stops a faulty release of the shop, and lets a correct one pass. Also needs --next-shop-image and --archive-url |
@@ -55,7 +56,8 @@ These install their own:
 | sync-twice | a second sync without existingSecret is refused, and the first credentials keep working |
 
 The steps for kinds need git, --berth and --archive-url. wrong-issuer needs --own-address. production needs all of these,
---storage, --https-address and the Prometheus operator. The steps for security need openssl.
+--storage, --https-address and the Prometheus operator. The steps for security need openssl. upgrade-tracker needs --berth, --old-berth
+and --archive-url, and finds the earlier tracker beside --old-chart, as in a clone.
 
 These install their own too, and need the metrics server, Prometheus and its adapter, as in shared/manual/operate/autoscaling.md:
 
@@ -77,7 +79,7 @@ import sys
 import time
 from pathlib import Path
 
-from trials import autoscaling, daily, grpc, kinds, load, losses, mistakes, production, security, shop
+from trials import autoscaling, daily, grpc, kinds, load, losses, mistakes, production, security, shop, tracker
 from trials.release import Failure, Release
 
 STEPS = {
@@ -86,7 +88,7 @@ STEPS = {
         (daily.install, load.smoke, load.rollout, load.sockets, losses.kill, load.scale, losses.reinstall, daily.neighbours),
         (losses.before_restart, losses.after_restart),
         (daily.notes, daily.too_few_nodes, daily.fixed_values, daily.status_after_rollout),
-        (load.rollout_volumes, load.upgrade, load.upgrade_volumes, losses.restore, losses.replaced),
+        (load.rollout_volumes, load.upgrade, load.upgrade_volumes, tracker.upgrade_tracker, losses.restore, losses.replaced),
         (losses.kept_volumes, losses.old_volumes, losses.lost_quorum, grpc.grpc_ingress, grpc.grpc_routes),
         (mistakes.node_away, mistakes.wrong_flow, mistakes.wrong_install, shop.shop, shop.rehearse),
         (load.shrink_volumes, security.switch_on_mtls, security.rotate_secret, security.wrong_issuer, production.production),
@@ -119,6 +121,7 @@ def main() -> int:
     parser.add_argument("--gateway-url", metavar="URL", help="where that Gateway is reached (default: --url)")
     parser.add_argument("--old-chart", type=Path, metavar="FOLDER", help="the chart of an earlier release")
     parser.add_argument("--old-image", metavar="NAME:TAG", help="the image of that release")
+    parser.add_argument("--old-berth", metavar="PROGRAM", help="the program berth of that release")
     parser.add_argument("--shop-image", metavar="NAME:TAG", help="an image whose ENTRYPOINT is the example `shop`")
     parser.add_argument("--next-shop-image", metavar="NAME:TAG", help="the same with the example `releases`")
     parser.add_argument("--busy-rate", type=int, default=75, metavar="RATE", help="journeys per second that make the nodes grow")

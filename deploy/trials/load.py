@@ -26,7 +26,12 @@ def seconds_of(duration: str) -> int:
 
 @contextlib.contextmanager
 def load(
-    release: Release, rate: int | None = None, duration: str | None = None, script: Path = SCRIPT, credential: str | None = None
+    release: Release,
+    rate: int | None = None,
+    duration: str | None = None,
+    script: Path = SCRIPT,
+    credential: str | None = None,
+    more_settings: dict[str, str] | None = None,
 ) -> Iterator[None]:
     """Runs the load around the block. Unlike rollout.js itself, it also fails if a request succeeded only when it was sent again."""
     options = release.options
@@ -35,6 +40,7 @@ def load(
         address = f"127.0.0.1:{free.getsockname()[1]}"
     key = credential or release.key()
     settings = {"BASE_URL": release.url, "API_KEY": key, "RATE": str(rate or options.rate), "DURATION": f"{seconds}s"}
+    settings |= more_settings or {}
     command = [*options.k6.split(), "run", "--quiet", "--address", address, *(f"--env={name}={value}" for name, value in settings.items())]
 
     def has_begun() -> bool:
@@ -56,7 +62,7 @@ def load(
         finally:
             k6.kill()
     brief = report[report.find("Latency") : report.find("Checks")] + report[report.find("Outcomes") :].strip()
-    print(report if k6.returncode or script == SOCKETS else brief)
+    print(report if k6.returncode or script != SCRIPT else brief)
     require(k6.returncode == 0, f"{script.name} has failed")
     if script == SOCKETS:
         # A command that crosses the close of its socket is sent again by design.
