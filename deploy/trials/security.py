@@ -59,7 +59,7 @@ def rotate_secret(release: Release) -> None:
 def wrong_issuer(release: Release) -> None:
     release.remove()
     with identity_provider(release) as (issuer, trust):
-        values = [trust, f"auth.jwt.issuer={issuer.url},auth.jwt.audience={AUDIENCE},auth.jwt.default_roles={{write}}"]
+        values = [trust, f"auth.jwt.issuer={issuer.url},auth.jwt.audience={AUDIENCE}"]
         release.install(*values)
         release.wait_until_served()
         working = ready(release, "gateways")
@@ -68,7 +68,8 @@ def wrong_issuer(release: Release) -> None:
             logs = ("kubectl", "--namespace", release.options.namespace, "logs")
             return any(text in attempt(*logs, pod).stdout for pod in release.pods("gateways") if pod not in working)
 
-        with load(release, credential=issuer.token("ann")):
+        # With only default roles, the caller would be an end user, whose limits are below this load.
+        with load(release, credential=issuer.token("server", berth="write")):
             # Only the first one answers. To a gateway, the second looks like an outage.
             for url in (f"{issuer.url}/typo", f"https://typo.{release.options.namespace}.svc.cluster.local/keys"):
                 upgrade_at_once(release, [*values, f"auth.jwt.jwks_url={url}"])
