@@ -5,7 +5,8 @@
 
 It uses kubectl and helm as they are configured (KUBECONFIG), and DELETES the release `--release` with its volumes and Secrets. `--url` is
 where the gateways are reached from here, through the ingress controller. Arguments after `--` go to every `helm install` and
-`helm upgrade`. The steps assume three copies and three nodes, and those with volumes need a storage class.
+`helm upgrade`. The steps assume three copies and three nodes, and those with volumes need a storage class. For --archive-url, create
+a Secret with its credentials, and name it after `--` in archive.credentialsSecret.
 
 These steps use the release that `install` has made:
 
@@ -67,7 +68,7 @@ These install their own too, and need the metrics server, Prometheus and its ada
 | autoscale-enable | switching the autoscaler on or off, upgrading, and a missing metric remove no pod |
 | autoscale-blocked | a drain is blocked: no other node is removed until it has ended |
 
-`all` stands for every step but the two around a restart. It takes over an hour.
+`all` stands for every step but the two around a restart. It takes about two hours.
 
 Under load, a request that had to be sent again counts as failed. The load is loadtests/k6/rollout.js, which takes its other settings,
 such as P95_MS, from the environment. Run one trial at a time, on a machine with idle processors: nodes that wait for a processor lose
