@@ -3,7 +3,6 @@
 
 use berth_node_entity::Entity;
 use berth_node_entity::erased::{self, State};
-use berth_node_entity::script::ScriptKind;
 use berth_node_entity::system::unique::UniqueValue;
 use berth_node_entity::uniqueness::{Handling, Notice, Transition};
 use berth_node_storage::record::{Outcome, Status, is_tombstone};
@@ -59,9 +58,6 @@ impl Executor {
             Action::Run(_) | Action::Follow => view.deleted && verdict.erases(),
             _ => false,
         };
-        if let Some(host) = command.kind.script().and_then(ScriptKind::host).filter(|_| verdict.erases()) {
-            host.forget(command.key.as_str());
-        }
         if has_reacted {
             return Ok(());
         }

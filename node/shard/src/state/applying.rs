@@ -82,6 +82,7 @@ impl Shard {
             }
         };
         self.work.count_records(batch.records().len());
+        self.forget_erased(batch);
         if have_filters_grown {
             self.state.residency.fit_filters();
         }
@@ -100,6 +101,15 @@ impl Shard {
             Box::pin(self.snapshot_heads(unsnapshotted)).await?;
         }
         Ok(applied)
+    }
+
+    /// Drops the output and the failures of the scripts of erased entities. Any replica may have some, from its time as the owner.
+    fn forget_erased(&self, batch: &Batch) {
+        for record in batch.records().iter().filter(|record| record.erases()) {
+            if let Some(host) = self.registry().get(record.key.kind()).and_then(|kind| kind.script()?.host()) {
+                host.forget(record.key.as_str());
+            }
+        }
     }
 
     async fn read_missing(&self, missing: Missing, lookup: Lookup, read: &mut Read) -> Result<(), store::Error> {

@@ -17,6 +17,7 @@ mod deleting;
 mod deliveries;
 mod families;
 mod feed;
+mod incidents;
 mod jobs;
 mod large_groups;
 mod lifecycle;
