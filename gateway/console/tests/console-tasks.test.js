@@ -424,12 +424,13 @@ function withFailingNodes() {
   it("nodes show their load, and shifted shards say why", async ({ page, visit }) => {
     const [first, second] = cluster.nodes;
     // A real shift takes minutes of load, so the answer is changed on its way.
-    await page.route("**/v1/cluster", async (route) => {
-      const view = await (await route.fetch()).json();
+    await page.route("**/console/api/overview", async (route) => {
+      const overview = await (await route.fetch()).json();
+      const view = overview.cluster;
       const [from, to] = [first, second].map(({ address }) => view.members.find((it) => it.address === address).id);
       const nodes = view.members.map(({ id }) => ({ id, percentOfMean: id === from ? 160 : 70, hot: id === from }));
       const shifts = [{ shard: 1, from, to, copied: false, percentOfMean: 205, since: inHours(-1) }];
-      await route.fulfill({ json: { ...view, balance: { paused: null, nodes, shifts } } });
+      await route.fulfill({ json: { ...overview, cluster: { ...view, balance: { paused: null, nodes, shifts } } } });
     });
     await visit(["cluster"]);
     const reason = `${first.address} had 2.05 times the mean load, so ${second.address} became the owner`;

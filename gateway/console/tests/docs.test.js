@@ -100,5 +100,5 @@ test("/docs prefills only valid bodies", async (context) => {
     const response = await page.request.post(new URL(path.replace("{id}", "a"), page.url()).href, { data });
     if (!response.ok()) refused.push([data, await response.text()]);
   }
-  assert.deepEqual([commands.length, refused, problems], [16, [], []]);
+  assert.deepEqual([commands.length, refused, problems], [18, [], []]);
 });
