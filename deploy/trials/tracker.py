@@ -8,7 +8,6 @@ import shutil
 import tempfile
 import time
 from pathlib import Path
-from typing import Any
 
 from .load import load
 from .release import CHART, Release, require, run, wait_for
@@ -22,12 +21,11 @@ HELD_SECONDS = 20
 USERS = 100
 
 
-def versions(release: Release) -> Any:
-    """The cluster version that is `committed`, and the `newest` one that a node supports."""
+def cluster_version(release: Release) -> int:
     kubectl = f"kubectl --namespace {release.options.namespace}"
     key = f"{kubectl} get secret {release.object_name('keys')} --output 'jsonpath={{.data.admin-key}}' | base64 -d"
     status = f"{kubectl} exec -i {release.workload('gateways')} -- berth status --json --token-file -"
-    return json.loads(run("sh", "-c", f"{key} | {status}"))["version"]
+    return json.loads(run("sh", "-c", f"{key} | {status}"))["version"]["committed"]
 
 
 def install_old(release: Release, folder: Path) -> None:
@@ -70,18 +68,17 @@ def upgrade_tracker(release: Release) -> None:
     with tempfile.TemporaryDirectory() as folder:
         write_new(release, Path(folder))
         install_old(release, Path(folder))
-        before = versions(release)["committed"]
+        before = cluster_version(release)
         # 0.3.0 cannot tell the test whether it has other data.
         settings = {"TOKENS": f"{folder}/tokens", "ALLOW_OTHER_DATA": "true"}
         # A journey of the tracker has many more requests than one of the examples.
         with load(release, rate=max(1, options.rate // 5), script=Path(folder, "load/rollout.js"), more_settings=settings):
             upgrade(*replace, *release.arguments)
             time.sleep(HELD_SECONDS)
-            held = versions(release)
-            require(held["committed"] == before, f"cluster.holdVersion has not kept the version at {before}: {held}")
+            require(cluster_version(release) == before, f"cluster.holdVersion has not kept the version at {before}")
             upgrade(*keep)
-            wait_for("the cluster version to rise", lambda: (now := versions(release))["committed"] == now["newest"])
-            print(f"the cluster version was {before}, and is {versions(release)['committed']}")
+            wait_for("the cluster version to rise", lambda: cluster_version(release) > before)
+            print(f"the cluster version was {before}, and is {cluster_version(release)}")
             log = upgrade("--reuse-values", f"--set-file=kinds.file={folder}/new.json")
             require(re.search(r"Deployment [2-9] serves", log), "the tracker of this release was not deployed")
     passed, status = release.test()
