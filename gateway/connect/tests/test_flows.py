@@ -144,7 +144,8 @@ class Flows(unittest.TestCase):
 
     def test_no_record_ends_the_process(self):
         flow = Flow()
-        step = '.data.value | if . == "memory" then null | .[1e9] = 1 elif . == "stack" then "[" * 4000000 | fromjson else tonumber end'
+        step = '.data.value | if . == "memory" then [range(200) | "x" * 4000000] '
+        step += 'elif . == "stack" then "[" * 4000000 | fromjson else tonumber end'
         with flow.connector(step, kinds=("document",), more=f'dead_letters = {{ folder = "{flow.letters}" }}') as connector:
             for value in ("[" * 20_000, "stack", "memory", "1"):
                 flow.put("a", value)

@@ -206,7 +206,7 @@ class ThreeRegions(unittest.TestCase):
             (f"{both} --kind counter", {}, 'the source has no replicated kind "counter".*crdt-counter, crdt-map'),
             (f"{both} --kind crdt-set", {"BERTH_TO_TOKEN": us.tokens["replicate:crdt-counter"]}, "the target has no replicated kind"),
             (f"{both} --kind crdt-set --status", {}, "no connector has replicated"),
-            (f"--from http://{HOST}:{eu.admin_port} --to {us.url}", {}, "the source has no /v1/replicas.*update"),
+            (f"--from http://{HOST}:{eu.gateway.admin[1]} --to {us.url}", {}, "the source has no /v1/replicas.*update"),
             (f"--from http://me:{eu.tokens['write']}@{HOST}:{eu.port} --to {us.url}", {}, "--from must be an address"),
             (f"{both} --to-token-file missing", {}, "the token for --to: the file missing cannot be read"),
             (f"{both} --to-ca-file missing", {}, "--to is not encrypted"),
