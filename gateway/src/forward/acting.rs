@@ -5,8 +5,8 @@ use berth_shared::auth::{Principal, Role, Target};
 use berth_shared::cluster_version::ClusterVersion;
 use berth_shared::key::EntityKey;
 use berth_shared::problem::Code;
-use berth_shared::protocol::access::{ASKS_FIRST, Caller};
-use berth_shared::protocol::message::Request;
+use berth_shared::protocol::access::{ASKS_FIRST, Caller, WOULD_CREATE};
+use berth_shared::protocol::message::{Refusal, Request};
 use berth_shared::protocol::peer;
 use bytes::Bytes;
 
@@ -29,6 +29,11 @@ pub(crate) enum Creation {
     AskFirst,
     /// Decides it, and refuses it if it would write an event.
     Refuse,
+}
+
+/// True if an owner has refused a command because of its [`Creation`]. It does so after it has looked up the command's key.
+pub(super) fn would_create(refusal: &Refusal<'_>) -> bool {
+    refusal.code == Code::NotFound && refusal.detail == WOULD_CREATE
 }
 
 impl<'a> Acting<'a> {

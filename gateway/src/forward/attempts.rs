@@ -13,6 +13,7 @@ use berth_shared::protocol::shard_map::ShardOwner;
 use berth_shared::seam::BootInstant;
 use bytes::Bytes;
 
+use super::acting::would_create;
 use super::latency::{self, AttemptTraits};
 use super::target::{Target, Time, at_owner_too, busy, is_at_replica};
 use super::verdict::{Attempt, AttemptHistory, Operation, Verdict};
@@ -27,22 +28,43 @@ const PAUSE_FIRST: Duration = Duration::from_millis(10);
 /// Maximum pause between two attempts.
 const PAUSE_MAX: Duration = Duration::from_millis(160);
 
+/// What a command that is sent again must know of earlier attempts that may still run (rule G2).
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Unsettled {
+    attempts: u32,
+    /// Identifies the cluster that got them.
+    replacements: u64,
+}
+
 impl<N: Nodes> Forward<N> {
     /// Makes attempts until `verdict` ends the request or its time is over. `fits` accepts the responses that match the request.
-    pub(super) async fn attempt(
+    pub(super) fn attempt(
         &self,
         operation: Operation,
+        acting: Acting<'_>,
+        target: Target<'_>,
+        time: Time,
+        encode: impl FnMut(ShardId, u32) -> Option<Bytes>,
+        fits: impl Fn(&Response<'_>) -> bool,
+    ) -> impl Future<Output = Result<Reply, Code>> {
+        self.attempt_after((None, operation), acting, target, time, encode, fits)
+    }
+
+    /// Like [`Self::attempt`], but continues the `earlier` attempts.
+    pub(super) async fn attempt_after(
+        &self,
+        (earlier, operation): (Option<Unsettled>, Operation),
         acting: Acting<'_>,
         target: Target<'_>,
         time: Time,
         mut encode: impl FnMut(ShardId, u32) -> Option<Bytes>,
         fits: impl Fn(&Response<'_>) -> bool,
     ) -> Result<Reply, Code> {
-        let mut history = AttemptHistory::new(operation);
-        let mut attempts = 0;
+        let mut history = AttemptHistory::new(operation, earlier.is_some());
+        let mut attempts = earlier.map_or(0, |earlier| earlier.attempts);
         let mut pauses = 0;
         let mut permit = None;
-        let mut replacements = self.nodes.replacements();
+        let mut replacements = earlier.map_or_else(|| self.nodes.replacements(), |earlier| earlier.replacements);
         // The owner's refusal of the last attempt of a command. It names the cause, such as an entity that cannot be read.
         let mut unavailable = None;
         while time.deadline.since(self.now()) >= ATTEMPT_TIME_MIN {
@@ -75,10 +97,14 @@ impl<N: Nodes> Forward<N> {
             permit = permit.filter(|_| attempt == Attempt::MaybeExecuted || history.is_unsettled());
             let is_explained = matches!(attempt, Attempt::Refused { code: Code::Unavailable, .. })
                 && matches!(operation, Operation::Command | Operation::SequencedCommand | Operation::Creation);
-            unavailable =
-                result.as_ref().ok().filter(|_| is_explained).map(|frame| Reply { shard, frame: frame.clone() });
+            let unsettled = history.is_unsettled().then_some(Unsettled { attempts, replacements });
+            unavailable = result.as_ref().ok().filter(|_| is_explained).map(|frame| Reply {
+                shard,
+                frame: frame.clone(),
+                unsettled,
+            });
             match (verdict, result) {
-                (Verdict::Deliver, Ok(frame)) => return Ok(Reply { shard, frame }),
+                (Verdict::Deliver, Ok(frame)) => return Ok(Reply { shard, frame, unsettled }),
                 (Verdict::GiveUp(code), _) => return Err(code),
                 (Verdict::RetryAtOnce, _) => {}
                 // Without a response there is nothing to deliver.
@@ -227,7 +253,8 @@ impl<N: Nodes> Forward<N> {
     fn classify(&self, response: Option<Response<'_>>, fits: &impl Fn(&Response<'_>) -> bool) -> Attempt {
         match response {
             Some(Response::Refused(refusal)) => {
-                Attempt::Refused { code: refusal.code, decided: refusal.seen.is_some() || refusal.replayed }
+                let decided = refusal.seen.is_some() || refusal.replayed || would_create(&refusal);
+                Attempt::Refused { code: refusal.code, decided }
             }
             Some(Response::WrongOwner { owner }) => {
                 if let Some(owner) = owner {

@@ -18,7 +18,7 @@ use http::HeaderValue;
 use super::acting::Creation;
 use super::target::{Target, Time};
 use super::verdict::Operation;
-use super::{Acting, Forward, Reply, idempotency_key};
+use super::{Acting, Forward, Reply, Unsettled, idempotency_key};
 use crate::nodes::Nodes;
 
 /// Buffer capacity for a request, besides its body.
@@ -79,6 +79,7 @@ impl<N: Nodes> Forward<N> {
         command: &Command<'_>,
         idempotency_key: &HeaderValue,
         creation: Creation,
+        earlier: Option<Unsettled>,
     ) -> Result<Reply, Code> {
         // Visible ASCII: the key was either checked or made here.
         let idempotency_key =
@@ -135,6 +136,6 @@ impl<N: Nodes> Forward<N> {
             None if command.precondition == Precondition::New => Operation::Creation,
             None => Operation::Command,
         };
-        self.attempt(operation, acting, Target::Owner(command.key), time, encode, fits).await
+        self.attempt_after((earlier, operation), acting, Target::Owner(command.key), time, encode, fits).await
     }
 }

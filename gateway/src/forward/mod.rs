@@ -36,6 +36,7 @@ use crate::admission::turnstile::Turnstile;
 use crate::metrics::Metrics;
 use crate::nodes::Nodes;
 pub(crate) use acting::{Acting, Creation};
+pub(crate) use attempts::Unsettled;
 use attempts::{call_result, pause};
 pub(crate) use command::{Action, Command};
 pub(crate) use reads::Page;
@@ -72,9 +73,20 @@ pub(crate) struct Forward<N> {
 pub(crate) struct Reply {
     pub(crate) shard: ShardId,
     frame: Bytes,
+    unsettled: Option<Unsettled>,
 }
 
 impl Reply {
+    /// True if the owner has refused a command because of its [`Creation`]. That is no outcome: the command is to be sent again.
+    pub(crate) fn would_create(&self) -> bool {
+        matches!(self.response(), Response::Refused(refusal) if acting::would_create(&refusal))
+    }
+
+    /// Set if an earlier attempt may have reached an executor. Only after [`Self::would_create`] may that attempt still run.
+    pub(crate) fn unsettled(&self) -> Option<Unsettled> {
+        self.unsettled
+    }
+
     /// The response, whose text and JSON borrow from this reply.
     pub(crate) fn response(&self) -> Response<'_> {
         // It was decoded before it was delivered. This placeholder fits no request.

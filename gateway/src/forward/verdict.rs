@@ -80,8 +80,8 @@ pub(crate) struct AttemptHistory {
 const REDIRECTED_AT_ONCE_MAX: u32 = 2;
 
 impl AttemptHistory {
-    pub(crate) fn new(operation: Operation) -> Self {
-        Self { operation, unsettled: false, waited: false, crowded_out: false, redirected: 0 }
+    pub(crate) fn new(operation: Operation, unsettled: bool) -> Self {
+        Self { operation, unsettled, waited: false, crowded_out: false, redirected: 0 }
     }
 
     /// Decides what follows from an attempt. `moved`: the key's known owner is another node or shard than the one that was asked.
@@ -204,7 +204,7 @@ mod tests {
 
     /// The verdict on the last of `attempts`, each with whether the owner had moved, and the code if time ran out then.
     fn judge_moves(operation: Operation, attempts: &[(Attempt, bool)]) -> (Verdict, Code) {
-        let mut history = AttemptHistory::new(operation);
+        let mut history = AttemptHistory::new(operation, false);
         let mut verdict = None;
         for (attempt, moved) in attempts {
             verdict = Some(history.judge(*attempt, *moved));
@@ -356,7 +356,7 @@ mod tests {
         fn nothing_promises_that_an_unsettled_command_was_not_applied(
             attempts in prop::collection::vec((any_attempt(), any::<bool>()), 1..8),
         ) {
-            let mut history = AttemptHistory::new(Command);
+            let mut history = AttemptHistory::new(Command, false);
             let mut unsettled = false;
             for (attempt, moved) in attempts {
                 unsettled |= matches!(attempt, MaybeExecuted | Attempt::Refused { code: Code::UnknownOutcome, .. });
@@ -388,7 +388,7 @@ mod tests {
         ) {
             for last in [Answered, decided(Code::Rejected), decided(Code::VersionMismatch), refused(Code::KeyReused)] {
                 for operation in [Command, Read] {
-                    let mut history = AttemptHistory::new(operation);
+                    let mut history = AttemptHistory::new(operation, false);
                     for (attempt, moved) in &attempts {
                         history.judge(*attempt, *moved);
                     }
@@ -400,7 +400,7 @@ mod tests {
         /// However often the map changes, only a few attempts are made without a pause.
         #[test]
         fn attempts_without_a_pause_are_few(attempts in prop::collection::vec((any_attempt(), any::<bool>()), 1..50)) {
-            let mut history = AttemptHistory::new(Command);
+            let mut history = AttemptHistory::new(Command, false);
             let mut at_once = 0;
             for (attempt, moved) in attempts {
                 at_once = if history.judge(attempt, moved) == RetryAtOnce { at_once + 1 } else { 0 };

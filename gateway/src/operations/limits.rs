@@ -5,7 +5,6 @@ use std::num::NonZeroU64;
 use berth_shared::auth::Principal;
 use berth_shared::key::EntityKey;
 use berth_shared::problem::Code;
-use berth_shared::protocol::access::WOULD_CREATE;
 use berth_shared::protocol::message::{KeyOrigin, Response};
 use berth_shared::seam::BootInstant;
 use http::HeaderValue;
@@ -14,7 +13,7 @@ use super::Operations;
 use super::problem::Problem;
 use crate::admission::LimitReached;
 use crate::admission::callers::{Exceeded, Spent};
-use crate::forward::{Action, Command, Creation, Reply, idempotency_key};
+use crate::forward::{Action, Command, Creation, Reply, Unsettled, idempotency_key};
 use crate::nodes::Nodes;
 
 impl<N: Nodes> Operations<N> {
@@ -40,33 +39,40 @@ impl<N: Nodes> Operations<N> {
         let is_limited = self.callers.limits(command.principal).creations_per_minute > 0;
         let asks = is_limited && matches!(command.action, Action::Run(_));
         let deadline = self.seams.clock.now() + command.time;
-        let result = self.forward.execute(&command, key, if asks { Creation::AskFirst } else { Creation::Allow }).await;
-        if !(asks && result.as_ref().is_ok_and(would_create)) {
-            return Ok(result);
-        }
+        let creation = if asks { Creation::AskFirst } else { Creation::Allow };
+        let earlier = match self.forward.execute(&command, key, creation, None).await {
+            Ok(reply) if asks && reply.would_create() => reply.unsettled(),
+            result => return Ok(result),
+        };
         // Boxed, or the future of every command would have room for a second one.
-        Box::pin(self.forward_creation(command, key, deadline)).await
+        Box::pin(self.forward_creation(command, key, deadline, earlier)).await
     }
 
     /// Forwards a command to an entity without events. Its caller is charged first, and gets that back if it creates nothing.
+    ///
+    /// An `earlier` attempt creates nothing, but may still run after another caller has created the entity. So rule G2 applies to it.
     async fn forward_creation(
         &self,
         mut command: Command<'_>,
         key: &HeaderValue,
         deadline: BootInstant,
+        mut earlier: Option<Unsettled>,
     ) -> Result<Result<Reply, Code>, Problem> {
         let (clock, principal) = (&self.seams.clock, command.principal);
         if self.callers.spend(principal, Spent::Creation, clock.now()).is_err() {
             // A command that creates nothing still works, and a stranger must not learn that the entity is absent.
             command.time = deadline.since(clock.now());
-            let result = self.forward.execute(&command, key, Creation::Refuse).await;
-            if !result.as_ref().is_ok_and(would_create) {
-                return Ok(result);
+            earlier = match self.forward.execute(&command, key, Creation::Refuse, earlier).await {
+                Ok(reply) if reply.would_create() => reply.unsettled(),
+                result => return Ok(result),
+            };
+            match self.charge(principal, Spent::Creation) {
+                Err(_) if earlier.is_some() => return Ok(Err(Code::UnknownOutcome)),
+                charged => charged?,
             }
-            self.charge(principal, Spent::Creation)?;
         }
         command.time = deadline.since(clock.now());
-        let result = self.forward.execute(&command, key, Creation::Allow).await;
+        let result = self.forward.execute(&command, key, Creation::Allow, earlier).await;
         if !may_have_created(&result) {
             self.callers.refund_creation(principal, clock.now());
         }
@@ -86,11 +92,6 @@ impl<N: Nodes> Operations<N> {
 fn hash(entity: &EntityKey, key: &HeaderValue) -> Option<NonZeroU64> {
     let hash = blake3::Hasher::new().update(key.as_bytes()).update(&[0]).update(entity.as_str().as_bytes()).finalize();
     NonZeroU64::new(u64::from_le_bytes(*hash.as_bytes().first_chunk()?))
-}
-
-/// The forwarder delivers this refusal only if no earlier attempt may still run (rule G2).
-fn would_create(reply: &Reply) -> bool {
-    matches!(reply.response(), Response::Refused(refusal) if refusal.code == Code::NotFound && refusal.detail == WOULD_CREATE)
 }
 
 fn may_have_created(result: &Result<Reply, Code>) -> bool {

@@ -4,6 +4,7 @@ mod auth;
 mod certificates;
 mod closed;
 mod console;
+mod creations;
 mod edge;
 mod encryption;
 mod entities;
