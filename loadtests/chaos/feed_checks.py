@@ -14,6 +14,8 @@ Event = dict[str, Any]
 Histories = dict[Entity, list[Event]]
 
 FEED_ON = {"BERTH_FEED__KINDS": '["*"]'}
+# Members that an entity's history lacks. Events have `history` after a recovery or a restore.
+FEED_ONLY = ("kind", "id", "history")
 SIGNS = {"deposited": 1, "withdrawn": -1}
 
 
@@ -21,7 +23,7 @@ def check_feed(delivered: Iterable[Event], histories: Histories) -> list[Violati
     """Each entity's events must have arrived exactly once, in order, and as its history has them. One violation per entity."""
     by_entity: Histories = defaultdict(list)
     for event in delivered:
-        by_entity[event["kind"], event["id"]].append({name: value for name, value in event.items() if name not in ("kind", "id")})
+        by_entity[event["kind"], event["id"]].append({name: value for name, value in event.items() if name not in FEED_ONLY})
     found = (check_entity("/".join(entity), by_entity[entity], histories.get(entity, [])) for entity in sorted({*by_entity, *histories}))
     return [violation for violation in found if violation is not None]
 

@@ -54,6 +54,9 @@ class Feed(unittest.TestCase):
         for change in ({"data": {"amountCents": 1}}, {"type": "closed"}, {"time": "2026-01-01T00:00:09Z"}, {"principal": "key:x"}):
             self.assertEqual(found([FEED[0], FEED[1] | change, *FEED[2:]]), ["feed-altered"], change)
 
+    def test_events_may_name_a_recovered_history(self):
+        self.assertEqual(found([FEED[0], FEED[1] | {"history": "0e7b9dbb"}, *FEED[2:]]), [])
+
     def test_events_without_a_history_are_found(self):
         for change in ({"version": 4}, {"id": "c"}, {"kind": "cart"}, {"id": "never-opened"}):
             self.assertEqual(found([*FEED, FEED[0] | change]), ["feed-foreign"], change)
