@@ -87,9 +87,8 @@ impl Log {
         self.kept.iter().filter(|line| line.time_micros > time_micros).cloned().collect()
     }
 
-    /// A line without an id may be about any entity of its kind.
     pub(crate) fn forget(&mut self, kind: &str, id: &str) {
-        self.kept.retain(|line| line.kind != kind || line.id.as_ref().is_some_and(|own| own != id));
+        self.kept.retain(|line| !line.may_quote(kind, id));
     }
 
     /// Counts a line, and returns its number in the present second.
@@ -132,5 +131,29 @@ mod tests {
         log.forget("seat", "a");
         let left: Vec<_> = log.after(0).into_iter().map(|line| (line.id, line.action)).collect();
         assert_eq!(left, [(Some("b".to_owned()), "buy".to_owned())]);
+    }
+
+    #[test]
+    fn lines_leave_with_an_ancestor() {
+        let mut log = Log::default();
+        for (kind, id) in [
+            ("hall.seat", "a/1"),
+            ("hall.seat.hold", "a/1/2"),
+            ("hall.seat", "ab/1"),
+            ("hall", "a/1"),
+            ("halls.seat", "a/1"),
+        ] {
+            let input = format!(r#"[{{}},"hold",0,"{id}",0]"#);
+            let invocation = Invocation { kind, function: Function::Decide, state: "", input: &input, seed: 0 };
+            log.write(Line { sort: Sort::Advice, text: String::new() }, Some(&invocation));
+        }
+        let left = |log: &Log| {
+            log.after(0).iter().map(|line| format!("{}/{}", line.kind, line.id.as_ref().unwrap())).collect::<Vec<_>>()
+        };
+        // A root whose id has a slash has no descendants.
+        log.forget("hall", "a/1");
+        assert_eq!(left(&log), ["hall.seat/a/1", "hall.seat.hold/a/1/2", "hall.seat/ab/1", "halls.seat/a/1"]);
+        log.forget("hall", "a");
+        assert_eq!(left(&log), ["hall.seat/ab/1", "halls.seat/a/1"]);
     }
 }

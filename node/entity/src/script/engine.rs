@@ -3,6 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
+use berth_types::key::{EntityKey, is_ancestor_kind};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -38,7 +39,7 @@ pub trait Engine: fmt::Debug + Send + Sync {
         Vec::new()
     }
 
-    /// Forgets the lines that may quote this entity's data.
+    /// Forgets the lines that [may quote](Output::may_quote) the data of this entity or of its descendants.
     fn forget(&self, _kind: &str, _id: &str) {}
 }
 
@@ -71,6 +72,22 @@ pub struct Output {
     /// The command's name, or that of the function.
     pub action: String,
     pub text: String,
+}
+
+impl Output {
+    /// True if the line may be about this entity or a descendant. One without an id may be about any entity of its kind.
+    pub fn may_quote(&self, kind: &str, id: &str) -> bool {
+        match &self.id {
+            Some(own) => is_erased_with((&self.kind, own), (kind, id)),
+            None => self.kind == kind || is_ancestor_kind(kind, &self.kind),
+        }
+    }
+}
+
+/// True if `entity` is `erased`, or a descendant of it. Each is a kind and an id.
+pub(super) fn is_erased_with(entity: (&str, &str), erased: (&str, &str)) -> bool {
+    let ancestor = || EntityKey::new(entity.0, entity.1).ok()?.ancestor(erased.0);
+    entity == erased || (is_ancestor_kind(erased.0, entity.0) && ancestor().is_some_and(|key| key.id() == erased.1))
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::engine::is_erased_with;
 use super::penalties::Penalties;
 use super::usage::{BusyEntity, CommandTotals, Usage};
 use super::{Activity, Cause, Code, Engine, Failure, Invocation, Options, Output, Pace, Ran};
@@ -131,11 +132,13 @@ impl Host {
         lock(&self.penalties).has(attempt, time_micros)
     }
 
-    /// Forgets an erased entity, because its failures and its output may quote its data.
+    /// Forgets an erased entity and its descendants, because their failures and their output may quote their data. That includes
+    /// children whose creation was refused, which get no erasure of their own.
     pub fn forget(&self, entity: &str) {
-        lock(&self.incidents).retain(|incident| incident.entity != entity);
-        lock(&self.usage).forget(entity);
         let (kind, id) = entity.split_once('/').unwrap_or_default();
+        lock(&self.incidents)
+            .retain(|incident| !is_erased_with(incident.entity.split_once('/').unwrap_or_default(), (kind, id)));
+        lock(&self.usage).forget(entity);
         self.engine.forget(kind, id);
     }
 

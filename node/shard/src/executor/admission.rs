@@ -1,6 +1,7 @@
 //! Admission of commands to a decision: answers retries of known keys, and refuses what cannot be decided.
 
 use berth_node_storage::record::{Fingerprint, KeyOrigin, Outcome, Status};
+use berth_node_storage::store::without_reply;
 use berth_shared::cluster_version::ClusterVersion;
 use berth_shared::ids::{Term, Version};
 use berth_shared::problem::Code;
@@ -114,12 +115,23 @@ impl Executor {
             return command.answer.send(Response::WrongOwner { owner: None });
         }
         let seen = self.shard.seen();
-        if !command.wants_state || outcome.status != Status::Accepted {
+        let needs_state = command.wants_state && outcome.status == Status::Accepted;
+        let may_be_erased = self.shard.may_have_erased_ancestor(&command.key);
+        if !needs_state && !may_be_erased {
             return command.answer.outcome(&outcome, version, None, true, seen);
         }
-        // Outcomes are stored without the state. It is folded again, which may take a while.
         let shard = self.shard.clone();
         self.seams.spawner.spawn(async move {
+            // The sweep blanks a descendant's replies only later, and never reaches a child whose creation was refused.
+            let is_erased = if may_be_erased { shard.has_erased_ancestor(&command.key).await } else { Ok(false) };
+            match is_erased {
+                _ if shard.has_lost(&command.key) => return command.answer.send(Response::WrongOwner { owner: None }),
+                Ok(true) => return command.answer.outcome(&without_reply(&outcome), version, None, true, seen),
+                Ok(false) if !needs_state => return command.answer.outcome(&outcome, version, None, true, seen),
+                Ok(false) => {}
+                Err(error) => return tracing::error!(%error, "cannot read the store"),
+            }
+            // Outcomes are stored without the state. It is folded again, which may take a while.
             let state = match command.kind.erasing().is_empty() || !shard.is_erasure(&command.key, version).await {
                 true => shard.state_and_version_at(&command.key, version, Some(command.deadline)).await,
                 false => Ok(None),

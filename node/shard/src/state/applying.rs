@@ -106,7 +106,10 @@ impl Shard {
     /// Drops the output and the failures of the scripts of erased entities. Any replica may have some, from its time as the owner.
     fn forget_erased(&self, batch: &Batch) {
         for record in batch.records().iter().filter(|record| record.erases()) {
-            if let Some(host) = self.registry().get(record.key.kind()).and_then(|kind| kind.script()?.host()) {
+            let registry = self.registry();
+            // A parent in Rust may have children in TypeScript.
+            let mut kinds = registry.get(record.key.kind()).into_iter().chain(registry.descendant_kinds(&record.key));
+            if let Some(host) = kinds.find_map(|kind| kind.script()?.host()) {
                 host.forget(record.key.as_str());
             }
         }

@@ -28,6 +28,22 @@ impl Shard {
         page.is_some_and(|page| page.events.first().is_some_and(|event| event.version == version && event.is_erasure()))
     }
 
+    /// True unless memory shows that no ancestor of the entity is deleted.
+    pub(crate) fn may_have_erased_ancestor(&self, key: &EntityKey) -> bool {
+        key.ancestors().any(|ancestor| self.resident(&ancestor).is_none_or(|resident| resident.deleted))
+    }
+
+    /// True if an ancestor's history is only its erasure.
+    pub(crate) async fn has_erased_ancestor(&self, key: &EntityKey) -> Result<bool, store::Error> {
+        for ancestor in key.ancestors() {
+            let page = self.events_within(&ancestor, 0, 1, 0).await?;
+            if page.is_some_and(|page| page.next.is_none() && page.events.iter().any(StoredEvent::is_erasure)) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
     /// An erasure removes all events before it, so it is the first one.
     pub(crate) async fn last_erasure(&self, key: &EntityKey) -> Result<Option<Erasure>, store::Error> {
         let first = self.events_within(key, 0, 1, 0).await?.and_then(|page| page.events.into_iter().next());

@@ -18,7 +18,7 @@ use berth_shared::protocol::query::{Aggregates, Condition, Definition, Operator,
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::scripted::{Ask, Options, Stage};
+use crate::scripted::{Answered, Ask, Options, Stage};
 
 const LEAF: &str = "tree.branch.leaf";
 const TIME: Duration = Duration::from_secs(1);
@@ -59,13 +59,13 @@ impl<const DEPTH: usize> Entity for Part<DEPTH> {
     type State = State;
     type Command = Command;
     type Event = Event;
-    type Reply = ();
+    type Reply = u64;
     type Rejection = Infallible;
 
-    fn decide(&self, _: &State, command: &Command, _: &Context<'_>) -> Result<Decision<Event>, Infallible> {
+    fn decide(&self, _: &State, command: &Command, _: &Context<'_>) -> Result<Decision<Event, u64>, Infallible> {
         Ok(match command {
-            Command::Grow => Decision::event(Event::Grown),
-            Command::Burn => Decision::no_change().erase(),
+            Command::Grow => Decision::event(Event::Grown).reply(7),
+            Command::Burn => Decision::no_change().reply(0).erase(),
         })
     }
 
@@ -165,6 +165,24 @@ async fn an_erasure_hides_the_histories_of_deleted_descendants() {
     assert_eq!(stage.run(Ask::new("tree", "b", "burn", "{}")).await.version(), 2);
     assert_eq!(reads(&stage, None, "a/1/1").await, ["Deleted", "1", "grown berth-deleted"]);
     assert_eq!(reads(&stage, None, "b/1/1").await, ["Deleted", "NotFound", ""]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_erasure_hides_the_stored_replies_of_descendants() {
+    for resident_bytes_max in [256 << 20, 1] {
+        let stage = forest(resident_bytes_max).await;
+        let grow = async |id| stage.run(Ask::new(LEAF, id, "grow", "{}").key(id)).await;
+        let first = grow("a/1/1").await;
+        assert!(matches!(&first, Answered::Executed { reply, state, .. } if reply == "7" && state.contains("leaf")));
+        assert_eq!([grow("a/2/1").await, grow("b/1/1").await], [first.clone(), first.clone()]);
+        stage.run(Ask::delete("tree.branch", "a/2")).await;
+        assert_eq!(grow("a/2/1").await, first.clone().replay(), "a deletion keeps replies");
+
+        stage.run(Ask::new("tree", "a", "burn", "{}")).await;
+        let blank = Answered::Executed { version: 2, reply: "null".to_owned(), state: String::new(), replayed: true };
+        assert_eq!([grow("a/1/1").await, grow("a/2/1").await], [blank.clone(), blank]);
+        assert_eq!(grow("b/1/1").await, first.replay());
+    }
 }
 
 /// The leaf `a/2/1` has its own tombstone, as after the sweep.
