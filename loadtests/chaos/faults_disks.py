@@ -14,6 +14,8 @@ ENDS = "The node ends with one clear line, is started again and catches up; othe
 RECOVERS = "The node is started again on what is there, and catches up: a kill leaves nothing that it must refuse."
 REPAIRS = "The node keeps its id and repairs its files by itself; the others rebuild the replicas that it has lost."
 FAULT_SECONDS_MAX = 15
+# A busy node holds its changes in memory for up to a minute, and does not write its store meanwhile.
+STORE_FAULT_SECONDS_MAX = 60 + FAULT_SECONDS_MAX
 REPAIR_SECONDS_MAX = 60
 
 
@@ -87,7 +89,7 @@ async def break_disk(scene, action, calls, files, error=errno.EIO, passes=60):
     node.doom()
     scene.begin()
     rule = node.control.add(action, calls, files, error, passes=scene.chance.randrange(passes))
-    has_ended = await scene.until_ended(node, FAULT_SECONDS_MAX)
+    has_ended = await scene.until_ended(node, STORE_FAULT_SECONDS_MAX if files == shim.STORE else FAULT_SECONDS_MAX)
     hits = node.control.remove(rule)
     scene.acted(hits, "calls hit")
     if hits and not has_ended:
