@@ -11,7 +11,7 @@ use super::internal::OUT_OF_ORDER;
 use super::{Executor, Loaded};
 use crate::SYSTEM_SHARD;
 use crate::executor::command::{Answer, Command};
-use crate::state::window::refused_age;
+use crate::state::window::{earliest_decision_micros, refused_age};
 
 /// Limit on attempts that wait for one running request.
 pub(super) const JOINED_MAX: usize = 64;
@@ -44,13 +44,14 @@ impl Executor {
             return None;
         }
         if let Some(row) = command.scopes().find_map(|scope| loaded.on_disk.get(&scope)) {
-            self.replay(term, command, row.fingerprint, row.outcome.clone(), row.version);
+            let decided_micros = earliest_decision_micros(request.origin, row.expires_micros);
+            self.replay(term, command, row.fingerprint, (row.outcome.clone(), Some(decided_micros)), row.version);
             return None;
         }
         let known = command.scopes().find_map(|scope| self.shard.machine().window.get(&scope));
         if let Some(id) = known {
             match loaded.outcomes.iter().find(|row| (row.lane, row.row) == (id.lane, id.row)) {
-                Some(row) => self.replay(term, command, row.fingerprint, row.outcome.clone(), row.version),
+                Some(row) => self.replay(term, command, row.fingerprint, (row.outcome.clone(), None), row.version),
                 // Left unanswered, because the request was executed. The store has every outcome in the window, unless it is
                 // damaged.
                 None if loaded.rows.contains(&id) => {
@@ -98,7 +99,14 @@ impl Executor {
         Some(command)
     }
 
-    fn replay(&self, term: Term, command: Command, fingerprint: Fingerprint, outcome: Outcome, version: Version) {
+    fn replay(
+        &self,
+        term: Term,
+        command: Command,
+        fingerprint: Fingerprint,
+        (outcome, decided_micros): (Outcome, Option<u64>),
+        version: Version,
+    ) {
         if !command.is_request(fingerprint) {
             let fate = match outcome.status {
                 Status::Accepted => "was applied, so a new key would have a second effect",
@@ -106,24 +114,35 @@ impl Executor {
             };
             return refuse_reused(command, fate);
         }
-        self.answer_again(term, command, outcome, version);
+        self.answer_again(term, command, outcome, version, decided_micros);
     }
 
-    /// Answers with the stored outcome of an earlier request.
-    pub(super) fn answer_again(&self, term: Term, command: Command, outcome: Outcome, version: Version) {
+    /// Answers with the stored outcome of an earlier request, which was not decided before `decided_micros`.
+    ///
+    /// Below an erased ancestor, the outcome loses its reply. The sweep blanks the stored one only later, and never reaches a child
+    /// without events. Such a child's reply must therefore stay hidden after the ancestor's id is used again.
+    pub(super) fn answer_again(
+        &self,
+        term: Term,
+        command: Command,
+        outcome: Outcome,
+        version: Version,
+        decided_micros: Option<u64>,
+    ) {
         if !self.group.holds_lease(term) {
             return command.answer.send(Response::WrongOwner { owner: None });
         }
         let seen = self.shard.seen();
         let needs_state = command.wants_state && outcome.status == Status::Accepted;
-        let may_be_erased = self.shard.may_have_erased_ancestor(&command.key);
+        let since_micros = decided_micros.filter(|_| version == 0 && command.key.has_parent());
+        let may_be_erased = since_micros.is_some() || self.shard.may_have_erased_ancestor(&command.key);
         if !needs_state && !may_be_erased {
             return command.answer.outcome(&outcome, version, None, true, seen);
         }
         let shard = self.shard.clone();
         self.seams.spawner.spawn(async move {
-            // The sweep blanks a descendant's replies only later, and never reaches a child whose creation was refused.
-            let is_erased = if may_be_erased { shard.has_erased_ancestor(&command.key).await } else { Ok(false) };
+            let is_erased =
+                if may_be_erased { shard.has_erased_ancestor(&command.key, since_micros).await } else { Ok(false) };
             match is_erased {
                 _ if shard.has_lost(&command.key) => return command.answer.send(Response::WrongOwner { owner: None }),
                 Ok(true) => return command.answer.outcome(&without_reply(&outcome), version, None, true, seen),

@@ -46,7 +46,7 @@ impl Executor {
             Some(row) if sequence.number > row.number => return Some(command),
             Some(SequenceRow { number, version, status, reason }) if sequence.number == number => {
                 let reply = if status == Status::Accepted { "null" } else { REFUSED_BEFORE };
-                self.answer_again(term, command, Outcome { status, reply: reply.into(), reason }, version);
+                self.answer_again(term, command, Outcome { status, reply: reply.into(), reason }, version, None);
             }
             Some(row) => self.refuse_passed(term, command, row.number),
             None => {

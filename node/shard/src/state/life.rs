@@ -33,11 +33,16 @@ impl Shard {
         key.ancestors().any(|ancestor| self.resident(&ancestor).is_none_or(|resident| resident.deleted))
     }
 
-    /// True if an ancestor's history is only its erasure.
-    pub(crate) async fn has_erased_ancestor(&self, key: &EntityKey) -> Result<bool, store::Error> {
+    /// True if an ancestor is erased now. With `since_micros`, true if one was erased since then, even if its id is used again.
+    pub(crate) async fn has_erased_ancestor(
+        &self,
+        key: &EntityKey,
+        since_micros: Option<u64>,
+    ) -> Result<bool, store::Error> {
         for ancestor in key.ancestors() {
-            let page = self.events_within(&ancestor, 0, 1, 0).await?;
-            if page.is_some_and(|page| page.next.is_none() && page.events.iter().any(StoredEvent::is_erasure)) {
+            let Some(page) = self.events_within(&ancestor, 0, 1, 0).await? else { continue };
+            let Some(erasure) = page.events.first().filter(|first| first.is_erasure()) else { continue };
+            if since_micros.map_or(page.next.is_none(), |since| since <= erasure.time_micros) {
                 return Ok(true);
             }
         }

@@ -67,6 +67,15 @@ pub fn expires_micros(origin: KeyOrigin, time_micros: u64) -> u64 {
     }
 }
 
+/// The earliest shard time at which an outcome with this expiry was decided, if the lifetime of keys has not been lowered since.
+/// That also holds for an expiry in key time, which is never ahead of the shard's time.
+pub fn earliest_decision_micros(origin: KeyOrigin, expires: u64) -> u64 {
+    expires.saturating_sub(match origin {
+        KeyOrigin::Gateway { .. } => GATEWAY_KEY_MICROS + CLOCK_SKEW_MICROS_MAX,
+        _ => expires_micros(origin, 0),
+    })
+}
+
 /// Returns why a gateway's key cannot be used at `now_micros`.
 pub fn refused_age(origin: KeyOrigin, now_micros: u64) -> Option<&'static str> {
     let KeyOrigin::Gateway { created_micros } = origin else { return None };

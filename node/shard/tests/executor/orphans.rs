@@ -1,4 +1,4 @@
-//! Reads of entities whose ancestor is deleted. No sweep runs here, so they still have their states and index rows.
+//! Reads of entities whose ancestor is deleted. Until a sweep runs, they still have their states and index rows.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -19,6 +19,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::scripted::{Answered, Ask, Options, Stage};
+use crate::timers::pass;
+use crate::under_way::start_relay;
 
 const LEAF: &str = "tree.branch.leaf";
 const TIME: Duration = Duration::from_secs(1);
@@ -35,6 +37,7 @@ struct State {
 enum Command {
     Grow,
     Burn,
+    Look,
 }
 
 #[derive(Serialize, Deserialize, JsonSchema)]
@@ -65,6 +68,7 @@ impl<const DEPTH: usize> Entity for Part<DEPTH> {
     fn decide(&self, _: &State, command: &Command, _: &Context<'_>) -> Result<Decision<Event, u64>, Infallible> {
         Ok(match command {
             Command::Grow => Decision::event(Event::Grown).reply(7),
+            Command::Look => Decision::no_change().reply(8),
             Command::Burn => Decision::no_change().reply(0).erase(),
         })
     }
@@ -183,6 +187,23 @@ async fn an_erasure_hides_the_stored_replies_of_descendants() {
         assert_eq!([grow("a/1/1").await, grow("a/2/1").await], [blank.clone(), blank]);
         assert_eq!(grow("b/1/1").await, first.replay());
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn replies_of_children_without_events_stay_hidden_when_ids_are_used_again() {
+    let stage = forest(256 << 20).await;
+    let look = async |key| stage.run(Ask::new("tree.branch", "a/3", "look", "{}").key(key)).await;
+    let first = look("before").await;
+    assert!(matches!(&first, Answered::Executed { version: 0, reply, .. } if reply == "8"), "{first:?}");
+    stage.run(Ask::new("tree", "a", "burn", "{}")).await;
+    let blank = Answered::Executed { version: 0, reply: "null".to_owned(), state: String::new(), replayed: true };
+    assert_eq!(look("before").await, blank);
+
+    start_relay(&stage);
+    pass(&stage, 5 * TIME).await;
+    assert_eq!(stage.run(Ask::new("tree", "a", "grow", "{}")).await.version(), 3);
+    assert_eq!([look("before").await, look("after").await], [blank, first]);
+    assert!(matches!(look("after").await, Answered::Executed { reply, replayed: true, .. } if reply == "8"));
 }
 
 /// The leaf `a/2/1` has its own tombstone, as after the sweep.

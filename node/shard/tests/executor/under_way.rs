@@ -148,7 +148,7 @@ async fn clinic() -> Stage {
     clinic_with(Options::default().executor).await
 }
 
-fn start_relay(stage: &Stage) {
+pub(crate) fn start_relay(stage: &Stage) {
     let relay = OutboxRelay { shard: stage.shard.clone(), internal: stage.internal(), transport: Arc::new(Nowhere) };
     stage.seams.spawner.spawn(relay.run(stage.group.clone()));
 }
