@@ -9,9 +9,9 @@
 use redb::{Database, Durability, ReadableTable};
 
 use super::Error;
-use super::chunk::FileRow;
 use super::file::{self, Bytes, Written};
 use super::layout::{self, EntityHead};
+use super::snapshots::chunk::FileRow;
 use super::tables::Table;
 
 /// Rows that one transaction reads.

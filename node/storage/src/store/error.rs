@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use berth_shared::ids::ShardId;
 
-use super::chunk::SnapshotError;
 use super::layer::SequenceError;
 use super::layout::RowError;
+use super::snapshots::chunk::SnapshotError;
 
 /// Error of a store operation. Cheap to clone.
 #[derive(Clone, Debug, thiserror::Error)]

@@ -13,16 +13,17 @@ use berth_shared::ids::{ShardId, Version};
 use berth_shared::key::EntityKey;
 use berth_shared::planted::{self, Bug};
 
+use super::background::removal::{self, Mark};
+use super::background::touched;
 use super::gate::{Gate, GateSwitch};
 use super::key_insertion;
 use super::layer::{Formats, Layer, PendingEntity, SequenceError, ShardLayer};
 use super::layout::{self, EntityHead, RowError};
 use super::model::{Lane, OutcomeRow, ShardHead, Snapshot, StoredEvent};
 use super::place::Place;
-use super::removal::{self, Mark};
 use super::sums::{Summed, Sums};
 use super::tables::Table;
-use super::{Config, Error, deleted, earlier, origin, rescue, sums, touched};
+use super::{Config, Error, deleted, earlier, origin, rescue, sums};
 use crate::disk::{Disk, FileSize};
 
 /// An open file.

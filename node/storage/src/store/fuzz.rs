@@ -4,9 +4,10 @@ use bytes::Bytes;
 
 use berth_shared::ids::ShardId;
 
-use super::chunk::Received;
-use super::sweep::Mark;
-use super::{Redaction, Table, place, removal};
+use super::background::removal;
+use super::background::sweep::Mark;
+use super::snapshots::chunk::Received;
+use super::{Redaction, Table, place};
 
 const HEADER_BYTES: usize = 18;
 

@@ -8,11 +8,11 @@ use redb::{Database, Durability, ReadTransaction, ReadableTable};
 use berth_shared::ids::ShardId;
 
 use super::Error;
-use super::chunk::FileRow;
 use super::file::{self, Written};
 use super::layout;
 use super::model::ShardHead;
 use super::place::Place;
+use super::snapshots::chunk::FileRow;
 use super::tables::Table;
 
 /// Rows and bytes cleared in one transaction; a single row may be larger.

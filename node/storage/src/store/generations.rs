@@ -8,9 +8,9 @@ use berth_shared::ids::ShardId;
 use tokio::sync::oneshot;
 
 use super::Error;
-use super::chunk::SnapshotError;
 use super::layer::Layer;
 use super::model::{Prefix, ShardHead};
+use super::snapshots::chunk::SnapshotError;
 
 /// Invariant: a generation that may have rows in the file is named by a head, or is in exactly one of `staged`,
 /// `installing` and `garbage`, or in both `staged` and `installing`.

@@ -7,12 +7,12 @@ use std::ops::Range;
 
 use redb::{ReadOnlyTable, ReadTransaction};
 
-use super::chunk::FileRow;
 use super::file::Bytes;
 use super::keys::FILTER;
 use super::layout::{self, GENERATION_BYTES};
 use super::model::{Lane, Prefix};
 use super::place;
+use super::snapshots::chunk::FileRow;
 use super::tables::Table;
 use super::{Error, Shared};
 use crate::record::SENT_LANE;

@@ -11,12 +11,12 @@ use bytes::Bytes;
 use redb::ReadableTable;
 
 use super::Error;
+use super::background::touched;
 use super::file::{self, Written};
 use super::keys::SegmentId;
 use super::layout;
 use super::place::Place;
 use super::tables::Table;
-use super::touched;
 
 /// Fewer rows are not worth a cursor, which rebuilds the pages at both ends.
 const RUN_ROWS_MIN: usize = 16;

@@ -30,7 +30,7 @@ use berth_shared::key::EntityKey;
 
 use super::layout::{self, RowError};
 use super::model::{Lane, RowChange};
-use super::redaction::without_reply;
+use super::snapshots::redaction::without_reply;
 use super::tables::Table;
 use crate::record::{Fingerprint, Outcome, Scope, Status};
 

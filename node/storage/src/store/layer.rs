@@ -13,10 +13,10 @@ use berth_shared::key::EntityKey;
 use berth_shared::part::Part;
 use bytes::Bytes;
 
+use super::background::removal::{Mark, Marks};
 use super::keys::{self, SegmentId};
 use super::model::{Changes, EntityChange, Lane, OutcomeRow, RowBounds, RowChange, ShardHead, Snapshot, StoredEvent};
 use super::place::{self, Place};
-use super::removal::{Mark, Marks};
 use super::tables::Table;
 use crate::record::AgendaChange;
 
@@ -64,7 +64,7 @@ pub(super) struct Layer {
 /// The formats that the cluster version allows in the file.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Formats {
-    /// True if erasures and trims may leave [marks](super::removal).
+    /// True if erasures and trims may leave [marks](super::background::removal).
     pub(super) may_mark: bool,
     /// True if the heads of [deleted](super::deleted) entities have a table of their own.
     pub(super) has_deleted: bool,

@@ -76,7 +76,7 @@
 //! | `derived` | … | rows of the feed and the indexes, see [`berth_node_shard::derived`] |
 //! | `deleted` | … | from cluster version 19 on, the rows of `entities` whose entity is deleted, with the same checksum; see [`deleted`] |
 //! | `earlier` | … | from cluster version 19 on, some earlier snapshots of entities, see [`earlier`] |
-//! | `removals` | … | from cluster version 14 on, erased replies and old events that are still in the file, see [`removal`] |
+//! | `removals` | … | from cluster version 14 on, erased replies and old events that are still in the file, see [`background::removal`] |
 //!
 //! Events of one entity that are written in the same batch share rows of up to 64 KiB, so that a hot entity costs few rows.
 //! Event rows are immutable. The snapshot is not part of its entity's row, so that a head that changes with every batch does
@@ -125,13 +125,13 @@
 //! rows, which are copied ([`inheritance`]). One commit writes all heads. A snapshot has only the rows that its shard holds, so a
 //! replica that installs one shares nothing any more.
 //!
-//! When a head leaves a shared prefix or drops some of its keys, a [`sweep`] removes the rows that no other head holds. A prefix
+//! When a head leaves a shared prefix or drops some of its keys, a [`background::sweep`] removes the rows that no other head holds. A prefix
 //! that no head names is garbage. New generations have higher numbers than all prefixes of their shard that are still named.
 //!
 //! # Free space
 //!
-//! The engine reuses the pages of deleted rows, but its file hardly ever gets shorter. So [`vacuum`] copies the content of a
-//! mostly free file to a new one, and does so after [`erasures`] too. [`usage`] tells how much of the file is in use, and [`room`] paces the removal of rows.
+//! The engine reuses the pages of deleted rows, but its file hardly ever gets shorter. So [`background::vacuum`] copies the content of a
+//! mostly free file to a new one, and does so after [`background::erasures`] too. [`background::usage`] tells how much of the file is in use, and [`background::room`] paces the removal of rows.
 //!
 //! # Deletion
 //!
@@ -144,7 +144,7 @@
 //!
 //! Reading a corrupted row returns an error. But a damaged inner page can hide rows, and the others would read as a state
 //! that never was. So every page has a checksum in a file beside this one ([`sums`]), with which it is compared whenever it is
-//! read from the disk. A start therefore reads little, however large the file is; [`scrub`] reads the rest later.
+//! read from the disk. A start therefore reads little, however large the file is; [`background::scrub`] reads the rest later.
 //! Without valid checksums, as after an earlier
 //! release has written the file, every page in use is verified first. Of 400 random flips of single bits, half of which hit
 //! used parts of the file, none went unnoticed. One case escapes: a flipped bit in the header that selects the older of the
@@ -154,17 +154,13 @@
 //! A wrong checksum or a failed read marks the file as suspect, and ends the process. The next start verifies all of it, and refuses
 //! it if the damage is still there. [`rescue`] then copies its readable shards to a new file.
 
-mod chunk;
-mod cleaning;
+mod background;
 mod config;
-mod copy;
 mod deleted;
 mod derived;
 mod earlier;
-mod erasures;
 mod error;
 mod file;
-mod flush;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 mod gate;
@@ -172,40 +168,28 @@ mod generation;
 mod generations;
 mod inheritance;
 mod key_insertion;
-mod key_removal;
 pub mod keys;
 pub mod lanes;
 mod layer;
 mod layout;
 mod list;
-mod measure;
 mod model;
 mod origin;
 mod overlay;
-mod parts;
 mod place;
 mod plain;
 mod queue;
 mod read;
-mod redaction;
-mod removal;
 mod rescue;
-mod room;
-mod scrub;
 mod shared;
-mod snapshot;
+mod snapshots;
 mod split;
 mod stack;
-mod staging;
 mod statistics;
 mod sums;
-mod sweep;
 mod tables;
 #[cfg(any(test, feature = "testing"))]
 pub mod tamper;
-mod touched;
-mod usage;
-mod vacuum;
 mod view;
 
 use std::sync::Arc;
@@ -221,28 +205,28 @@ use crate::disk::Disk;
 use gate::Abandon;
 use shared::Shared;
 
-pub use chunk::SnapshotError;
+pub(crate) use background::erasures::Backlog;
+pub use background::erasures::{ErasureStatus, FILE as ERASURES_FILE};
+pub use background::measure::{Measured, Measuring};
+pub use background::room::Purpose;
+pub use background::scrub::ScrubPosition;
 pub use config::{Config, FatalHandler, Holding, JournalFlushed};
-pub(crate) use erasures::Backlog;
-pub use erasures::{ErasureStatus, FILE as ERASURES_FILE};
 pub use error::Error;
 pub use layer::SequenceError;
 pub use layout::{EntityHead, RowError};
 pub use list::{Span, Stretch};
-pub use measure::{Measured, Measuring};
 pub use model::{
     Changes, Checkpointed, EntityChange, EventsPage, HashMark, HashMarks, Lane, Membership, OutcomeIndexRow,
     OutcomeRow, Prefix, RowBounds, RowChange, ShardHead, Snapshot, StoredEntity, StoredEvent,
 };
-pub use parts::{Parts, SnapshotItem};
 pub use plain::{Rows, Scan};
-pub use redaction::{Redaction, without_reply};
 pub use rescue::{rescue, rescue_again};
-pub use room::Purpose;
-pub use scrub::ScrubPosition;
-pub use snapshot::SnapshotReader;
+pub use snapshots::chunk::SnapshotError;
+pub use snapshots::parts::{Parts, SnapshotItem};
+pub use snapshots::redaction::{Redaction, without_reply};
+pub use snapshots::snapshot::SnapshotReader;
+pub use snapshots::staging::{Installed, SnapshotRoom, Staging};
 pub use split::Divided;
-pub use staging::{Installed, SnapshotRoom, Staging};
 pub use statistics::Statistics;
 pub use sums::name_of as name_of_sums;
 pub use tables::Table;
@@ -278,8 +262,8 @@ impl Store {
         let open = move || Shared::open(&*disk, journal_flushed, config, seams);
         let shared = Arc::new(spawner.blocking(open).await?);
         let (ended_sender, ended) = watch::channel(false);
-        let flusher = spawner.spawn_direct(flush::run(shared.clone(), ended_sender)).abort_handle();
-        let vacuum = spawner.spawn(vacuum::run(shared.clone())).abort_handle();
+        let flusher = spawner.spawn_direct(background::flush::run(shared.clone(), ended_sender)).abort_handle();
+        let vacuum = spawner.spawn(background::vacuum::run(shared.clone())).abort_handle();
         let abandon = Arc::new(Abandon { shared: shared.clone(), tasks: [flusher, vacuum] });
         Ok(Self { shared, ended, _abandon: abandon })
     }

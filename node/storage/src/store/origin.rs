@@ -3,7 +3,7 @@
 //! The table `origin` has a row with the key `cluster`, and the id in 16 bytes, little-endian. It belongs to no shard, so each new file
 //! gets it when it is opened. Release 0.3.0 and earlier ignore the table, and their files lack it.
 //!
-//! The row `erasures` has the stamp of the [record of erasures](super::erasures) at the last checkpoint, in 8 bytes, little-endian.
+//! The row `erasures` has the stamp of the [record of erasures](super::background::erasures) at the last checkpoint, in 8 bytes, little-endian.
 
 use redb::{ReadTransaction, ReadableTable, TableDefinition, WriteTransaction};
 

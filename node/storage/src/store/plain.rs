@@ -8,14 +8,15 @@ use redb::ReadTransaction;
 
 use berth_shared::ids::ShardId;
 
+use super::background::removal::Mark;
+use super::background::sweep;
 use super::keys::{self, KeyRow};
 use super::layout::{self, GENERATION_BYTES};
 use super::place::{self, Place};
 use super::read::View;
-use super::removal::Mark;
 use super::stack::Stack;
 use super::tables::Table;
-use super::{Error, Store, sweep};
+use super::{Error, Store};
 
 /// Selects rows of a plain table, in the order of their keys.
 #[derive(Clone, Copy, Debug)]

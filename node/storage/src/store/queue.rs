@@ -17,9 +17,9 @@ use berth_shared::part::Part;
 use berth_shared::seam::BootInstant;
 use tokio::sync::oneshot;
 
+use super::background::key_removal::ExpiredKeys;
 use super::deleted::Mixed;
 use super::generations::Generations;
-use super::key_removal::ExpiredKeys;
 use super::layer::{Formats, Layer, SequenceError, Weight};
 use super::model::{Changes, Checkpointed, Lane, Prefix, ShardHead};
 use super::place::Place;
@@ -73,7 +73,7 @@ pub(super) struct Queue {
     key_steps_due: usize,
     /// True if rows were cleared since the last write.
     has_cleared: bool,
-    /// True if the file may have [marks](super::removal).
+    /// True if the file may have [marks](super::background::removal).
     has_marks: bool,
     /// Set if the disk had no room for the last step that rewrites pages. The next one waits until then.
     cleaning_resumes: Option<BootInstant>,

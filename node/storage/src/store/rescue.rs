@@ -13,6 +13,7 @@ use redb::{Builder, Database, Durability, ReadTransaction, ReadableDatabase, Wri
 use berth_shared::ids::{LogId, ShardId};
 use berth_shared::planted::{self, Bug};
 
+use super::background::vacuum;
 use super::file::{self, File};
 use super::gate::GateSwitch;
 use super::generation::Heads;
@@ -20,7 +21,7 @@ use super::overlay::Overlay;
 use super::place::Place;
 use super::sums::Summed;
 use super::tables::Table;
-use super::{Config, Error, layout, name_of_sums, origin, vacuum};
+use super::{Config, Error, layout, name_of_sums, origin};
 use crate::disk::Disk;
 use crate::kept;
 

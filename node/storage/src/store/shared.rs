@@ -10,16 +10,17 @@ use tokio::sync::Notify;
 
 use berth_shared::seam::Seams;
 
-use super::erasures::{Erasures, Record};
+use super::background::erasures::{Erasures, Record};
+use super::background::key_removal::{self, ExpiredKeys};
+use super::background::{copy, removal, sweep, usage};
 use super::file::{self, File, Reading};
 use super::gate::GateSwitch;
 use super::generations::Generations;
-use super::key_removal::{self, ExpiredKeys};
 use super::place::Place;
 use super::queue::Queue;
 use super::stack::Stacks;
 use super::statistics::Counters;
-use super::{Config, Error, JournalFlushed, Lane, copy, generation, origin, removal, split, sweep, usage};
+use super::{Config, Error, JournalFlushed, Lane, generation, origin, split};
 use crate::disk::{Disk, FileSize};
 
 pub(super) struct Shared {

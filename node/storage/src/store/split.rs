@@ -10,12 +10,12 @@ use berth_shared::ids::ShardId;
 use berth_shared::part::Part;
 use berth_shared::seam::BootInstant;
 
+use super::background::room::Purpose;
 use super::inheritance::{self, Copied};
 use super::layer::{self, Layer, SequenceError};
 use super::model::{Changes, Prefix, ShardHead};
 use super::place::Place;
-use super::room::Purpose;
-use super::staging::Reservation;
+use super::snapshots::staging::Reservation;
 use super::{Error, Shared, Store};
 
 /// A preparation that was not renewed for this long is discarded.

@@ -5,11 +5,11 @@ use redb::Durability;
 use berth_shared::ids::ShardId;
 use berth_shared::key::EntityKey;
 
+use super::background::removal::Mark;
 use super::file::{self, File};
 use super::gate::GateSwitch;
 use super::layout::{self, GENERATION_BYTES};
 use super::place::Place;
-use super::removal::Mark;
 use super::tables::Table;
 use super::{Config, Error, StoredEvent};
 use crate::disk::Disk;

@@ -1,10 +1,10 @@
-//! The queue's part in removing rows: it notes what is left to do, and paces that by the room on the disk; see [`crate::store::room`]. Pure.
+//! The queue's part in removing rows: it notes what is left to do, and paces that by the room on the disk; see [`crate::store::background::room`]. Pure.
 
 use berth_shared::ids::ShardId;
 use berth_shared::seam::BootInstant;
 
+use super::super::background::key_removal::{ClearedKeys, ExpiredKeys};
 use super::super::deleted::Mixed;
-use super::super::key_removal::{ClearedKeys, ExpiredKeys};
 use super::super::model::Lane;
 use super::{Queue, Step};
 

@@ -8,12 +8,12 @@ use berth_shared::seam::BootInstant;
 use tokio::sync::oneshot;
 
 use super::super::Error;
-use super::super::chunk::SnapshotError;
 use super::super::generation::Cleared;
 use super::super::generations::InstallRequest;
 use super::super::layer::{Layer, SequenceError};
 use super::super::model::{Lane, Prefix, ShardHead};
 use super::super::place::Place;
+use super::super::snapshots::chunk::SnapshotError;
 use super::{Queue, Step};
 
 type Answer = oneshot::Receiver<Result<(), Error>>;

@@ -18,13 +18,13 @@ use std::sync::atomic::Ordering;
 
 use redb::{Durability, ReadableTableMetadata, WriteTransaction};
 
-use super::file::{self, File, Reading};
-use super::sums::Sums;
-use super::tables::Table;
 use super::touched::{self, Touched};
 use super::vacuum::name_of_next;
-use super::{Error, Shared, generation, name_of_sums};
 use crate::disk::Disk;
+use crate::store::file::{self, File, Reading};
+use crate::store::sums::Sums;
+use crate::store::tables::Table;
+use crate::store::{Error, Shared, generation, name_of_sums};
 
 /// Bounds of the bytes by which a slice gains on the writes; a single row may be larger. Slices double from the one to the other, so
 /// that even the small files of a simulation change while they are copied.
@@ -40,7 +40,7 @@ type Position = (Table, Vec<u8>);
 
 /// The copy that is being made, if any.
 #[derive(Debug, Default)]
-pub(super) struct Slot(Option<Copy>);
+pub(in crate::store) struct Slot(Option<Copy>);
 
 #[derive(Debug)]
 struct Copy {
@@ -55,13 +55,13 @@ struct Copy {
     unsynced_bytes: usize,
 }
 
-pub(super) fn given_up() -> Error {
+pub(in crate::store) fn given_up() -> Error {
     Error::Stopped("the copy was given up".into())
 }
 
 impl Shared {
     /// The free space that the disk lacks for so many bytes of a copy.
-    pub(super) fn lacking_bytes(&self, bytes: u64) -> Result<u64, Error> {
+    pub(in crate::store) fn lacking_bytes(&self, bytes: u64) -> Result<u64, Error> {
         let space = self.disk()?.space().map_err(|error| Error::Disk(Arc::new(error)))?;
         Ok((bytes + self.kept_bytes(space)).saturating_sub(space.free))
     }
@@ -76,7 +76,7 @@ impl Shared {
         Err(Error::Disk(Arc::new(io::Error::new(io::ErrorKind::StorageFull, message))))
     }
 
-    pub(super) fn begin_copy(&self) -> Result<(), Error> {
+    pub(in crate::store) fn begin_copy(&self) -> Result<(), Error> {
         let disk = self.disk()?;
         let name = name_of_next(&self.config.file_name);
         self.remove_copy()?;
@@ -87,12 +87,12 @@ impl Shared {
         Ok(())
     }
 
-    pub(super) fn disk(&self) -> Result<Arc<dyn Disk>, Error> {
+    pub(in crate::store) fn disk(&self) -> Result<Arc<dyn Disk>, Error> {
         self.with_file(|file| Ok(file.disk.clone()))
     }
 
     /// Removes what a copy has left, of this process or an earlier one.
-    pub(super) fn remove_copy(&self) -> Result<(), Error> {
+    pub(in crate::store) fn remove_copy(&self) -> Result<(), Error> {
         let name = name_of_next(&self.config.file_name);
         let disk = self.disk()?;
         let removed = disk.remove(&name).and_then(|()| disk.remove(&name_of_sums(&name)));
@@ -100,7 +100,10 @@ impl Shared {
     }
 
     /// Changes the file by `work`, and the copy likewise.
-    pub(super) fn change<T>(&self, work: impl FnOnce(&redb::Database) -> Result<T, Error>) -> Result<T, Error> {
+    pub(in crate::store) fn change<T>(
+        &self,
+        work: impl FnOnce(&redb::Database) -> Result<T, Error>,
+    ) -> Result<T, Error> {
         let mut slot = self.copy.lock();
         // First, so that the file itself gets the room that is left.
         if let Some(Err(error)) = slot.0.as_ref().map(|copy| self.check_room(copy, 0)) {
@@ -116,7 +119,7 @@ impl Shared {
     }
 
     /// Copies the next rows. Returns true once all are there.
-    pub(super) fn copy_slice(&self) -> Result<bool, Error> {
+    pub(in crate::store) fn copy_slice(&self) -> Result<bool, Error> {
         let mut slot = self.copy.lock();
         let copy = slot.0.as_mut().ok_or_else(given_up)?;
         let Some(from) = &copy.next else { return Ok(true) };
@@ -135,7 +138,7 @@ impl Shared {
 
     /// Makes everything written so far durable, together with `heads`, the new heads of their shards. If a copy is whole, it
     /// takes the place of the file.
-    pub(super) fn sync(&self, heads: &generation::Heads) -> Result<(), Error> {
+    pub(in crate::store) fn sync(&self, heads: &generation::Heads) -> Result<(), Error> {
         self.retired.lock().retain(File::is_read);
         self.save_erasures()?;
         let stamp = self.erasures.lock().stamp;
@@ -171,7 +174,7 @@ impl Shared {
 }
 
 impl Slot {
-    pub(super) fn is_empty(&self) -> bool {
+    pub(in crate::store) fn is_empty(&self) -> bool {
         self.0.is_none()
     }
 
@@ -180,7 +183,7 @@ impl Slot {
         self.give_up(shared);
     }
 
-    pub(super) fn give_up(&mut self, shared: &Shared) {
+    pub(in crate::store) fn give_up(&mut self, shared: &Shared) {
         if self.0.take().is_some()
             && let Err(error) = shared.remove_copy()
         {

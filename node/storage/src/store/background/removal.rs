@@ -19,12 +19,12 @@ use redb::{Database, Durability, ReadTransaction, ReadableTable, WriteTransactio
 
 use berth_shared::ids::Version;
 
-use super::file::{self, Bytes, Written};
-use super::keys::{self, KeyRow, SegmentId};
-use super::layout::{self, GENERATION_BYTES, RowError};
-use super::model::Prefix;
-use super::tables::Table;
-use super::{Error, earlier};
+use crate::store::file::{self, Bytes, Written};
+use crate::store::keys::{self, KeyRow, SegmentId};
+use crate::store::layout::{self, GENERATION_BYTES, RowError};
+use crate::store::model::Prefix;
+use crate::store::tables::Table;
+use crate::store::{Error, earlier};
 
 /// The cost of changing rows at a new place, besides their own bytes: a leaf and the branch above it.
 const PLACE_BYTES: usize = 8192;
@@ -35,31 +35,36 @@ type Opened<'t> = redb::Table<'t, Bytes, Bytes>;
 
 /// The rows of one entity that are still to be removed. The default has none.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Mark {
-    pub(super) replies_before: Version,
-    pub(super) events_before: Version,
-    pub(super) from: Vec<u8>,
+pub(in crate::store) struct Mark {
+    pub(in crate::store) replies_before: Version,
+    pub(in crate::store) events_before: Version,
+    pub(in crate::store) from: Vec<u8>,
 }
 
 /// Marks in memory, each with the whole key of its entity.
-pub(super) type Marks = Vec<(Vec<u8>, Mark)>;
+pub(in crate::store) type Marks = Vec<(Vec<u8>, Mark)>;
 
 impl Mark {
     /// The mark of the entity with this whole key.
-    pub(super) fn read(marks: &impl ReadableTable<Bytes, Bytes>, entity_key: &[u8]) -> Result<Self, Error> {
+    pub(in crate::store) fn read(marks: &impl ReadableTable<Bytes, Bytes>, entity_key: &[u8]) -> Result<Self, Error> {
         let Some(row) = marks.get(entity_key)? else { return Ok(Self::default()) };
         let mark = layout::decode_plain(Table::Removal, entity_key, row.value()).and_then(Self::decode);
         mark.map_err(|error| Error::damaged(Table::Removal.name(), entity_key, error))
     }
 
     /// The mark of the entity that a whole key of the table `keys` names.
-    pub(super) fn of_key(marks: &impl ReadableTable<Bytes, Bytes>, key: &[u8]) -> Result<Self, Error> {
+    pub(in crate::store) fn of_key(marks: &impl ReadableTable<Bytes, Bytes>, key: &[u8]) -> Result<Self, Error> {
         let (prefix, own) = key.split_at(GENERATION_BYTES);
         keys::name_of(own).map_or(Ok(Self::default()), |name| Self::read(marks, &[prefix, name].concat()))
     }
 
     /// Stores the mark, or removes it if nothing is left to do.
-    pub(super) fn write(&self, marks: &mut Opened<'_>, written: &mut Written, entity_key: &[u8]) -> Result<(), Error> {
+    pub(in crate::store) fn write(
+        &self,
+        marks: &mut Opened<'_>,
+        written: &mut Written,
+        entity_key: &[u8],
+    ) -> Result<(), Error> {
         if (self.replies_before, self.events_before) == (0, 0) {
             return file::remove(marks, written, entity_key);
         }
@@ -67,7 +72,7 @@ impl Mark {
     }
 
     /// Returns a stored row of the table `keys` without its reply; `None` if it stays as it is.
-    pub(super) fn blanked(&self, key: &[u8], row: &[u8]) -> Result<Option<Vec<u8>>, Error> {
+    pub(in crate::store) fn blanked(&self, key: &[u8], row: &[u8]) -> Result<Option<Vec<u8>>, Error> {
         if self.replies_before == 0 {
             return Ok(None);
         }
@@ -80,11 +85,11 @@ impl Mark {
         blank().map_err(|error| Error::damaged(Table::Key.name(), key, error))
     }
 
-    pub(super) fn encode(&self) -> Vec<u8> {
+    pub(in crate::store) fn encode(&self) -> Vec<u8> {
         [&self.replies_before.to_le_bytes()[..], &self.events_before.to_le_bytes(), &self.from].concat()
     }
 
-    pub(super) fn decode(row: &[u8]) -> Result<Self, RowError> {
+    pub(in crate::store) fn decode(row: &[u8]) -> Result<Self, RowError> {
         let invalid = RowError::Field("the mark of a removal");
         let (replies, rest) = row.split_first_chunk().ok_or(invalid)?;
         let (events, from) = rest.split_first_chunk().ok_or(invalid)?;
@@ -94,7 +99,7 @@ impl Mark {
 }
 
 /// The prefix of the first mark in the file.
-pub(super) fn first_prefix(transaction: &ReadTransaction) -> Result<Option<Prefix>, Error> {
+pub(in crate::store) fn first_prefix(transaction: &ReadTransaction) -> Result<Option<Prefix>, Error> {
     let marks = transaction.open_table(Table::Removal.definition()).map_err(redb::Error::from)?;
     let Some((key, _)) = marks.first()? else { return Ok(None) };
     let prefix = layout::generation_of_key(key.value());
@@ -103,7 +108,7 @@ pub(super) fn first_prefix(transaction: &ReadTransaction) -> Result<Option<Prefi
 }
 
 /// Works off marks under `prefix`, in one transaction without an fsync that changes about `bytes_max`.
-pub(super) fn step(database: &Database, prefix: Prefix, bytes_max: usize) -> Result<Written, Error> {
+pub(in crate::store) fn step(database: &Database, prefix: Prefix, bytes_max: usize) -> Result<Written, Error> {
     let transaction = file::begin_write(database, Durability::None)?;
     let mut step = Step { bytes_left: bytes_max, written: Written::default() };
     {
@@ -125,7 +130,11 @@ pub(super) fn step(database: &Database, prefix: Prefix, bytes_max: usize) -> Res
 }
 
 /// Like [`step`], for marks in memory that concern only replies. Returns the marks that are left.
-pub(super) fn blank_ahead(database: &Database, marks: Marks, bytes_max: usize) -> Result<(Marks, Written), Error> {
+pub(in crate::store) fn blank_ahead(
+    database: &Database,
+    marks: Marks,
+    bytes_max: usize,
+) -> Result<(Marks, Written), Error> {
     let transaction = file::begin_write(database, Durability::None)?;
     let mut written = Written::default();
     let left = blank(&transaction, &mut written, marks, bytes_max)?;
@@ -134,7 +143,7 @@ pub(super) fn blank_ahead(database: &Database, marks: Marks, bytes_max: usize) -
 }
 
 /// Blanks replies in `transaction` until about `bytes_max` are changed. Returns the marks that are left.
-pub(super) fn blank(
+pub(in crate::store) fn blank(
     transaction: &WriteTransaction,
     written: &mut Written,
     mut marks: Marks,

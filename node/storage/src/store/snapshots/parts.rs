@@ -6,11 +6,11 @@ use berth_shared::ids::ShardId;
 use berth_shared::key::EntityKey;
 
 use super::chunk::{FileRow, Received, SnapshotError, own_part};
-use super::keys::{KeyName, KeyRow};
-use super::layout::{self, EntityHead, GENERATION_BYTES, RowError};
-use super::model::{EntityChange, OutcomeRow, ShardHead, Snapshot};
-use super::tables::Table;
 use crate::record::AgendaChange;
+use crate::store::keys::{KeyName, KeyRow};
+use crate::store::layout::{self, EntityHead, GENERATION_BYTES, RowError};
+use crate::store::model::{EntityChange, OutcomeRow, ShardHead, Snapshot};
+use crate::store::tables::Table;
 
 /// A part of a shard's content.
 #[derive(Clone, Debug)]
@@ -91,7 +91,7 @@ impl Parts {
     }
 }
 
-pub(super) fn entity_key(key: &[u8]) -> Result<EntityKey, RowError> {
+pub(in crate::store) fn entity_key(key: &[u8]) -> Result<EntityKey, RowError> {
     layout::decode_name(key.get(GENERATION_BYTES..).unwrap_or_default())
 }
 

@@ -11,14 +11,14 @@ use berth_shared::ids::ShardId;
 use berth_shared::seam::Spawner;
 
 use super::chunk::{CHUNK_BYTES_MAX, ChunkBuilder, Content};
-use super::derived::{self, IndexOwners};
-use super::file::{self, Reading};
-use super::layout::{self, GENERATION_BYTES};
-use super::model::ShardHead;
-use super::place::{self, Place, Ranges};
-use super::removal::Mark;
-use super::tables::Table;
-use super::{Error, Store, earlier};
+use crate::store::background::removal::Mark;
+use crate::store::derived::{self, IndexOwners};
+use crate::store::file::{self, Reading};
+use crate::store::layout::{self, GENERATION_BYTES};
+use crate::store::model::ShardHead;
+use crate::store::place::{self, Place, Ranges};
+use crate::store::tables::Table;
+use crate::store::{Error, Store, earlier};
 
 /// A chunk ends once this many bytes of removed rows, or of other shards' rows, were passed over, even if it is empty.
 const FOREIGN_BYTES_MAX: usize = 8 << 20;
@@ -63,7 +63,7 @@ impl Store {
     }
 
     /// Returns when everything written to `shard` is in the file, durable or not.
-    pub(super) async fn bring_to_file(&self, shard: ShardId) -> Result<(), Error> {
+    pub(in crate::store) async fn bring_to_file(&self, shard: ShardId) -> Result<(), Error> {
         let wanted = {
             let mut queue = self.shared.queue.lock();
             queue.check_open()?;
@@ -300,7 +300,7 @@ impl Walk {
 #[cfg(test)]
 impl SnapshotReader {
     /// The same snapshot in smaller chunks, so that a small shard has many.
-    pub(super) fn in_chunks_of(mut self, bytes_max: usize) -> Self {
+    pub(in crate::store) fn in_chunks_of(mut self, bytes_max: usize) -> Self {
         if let Some(source) = Arc::get_mut(&mut self.source) {
             source.chunk_bytes_max = bytes_max;
         }

@@ -4,14 +4,14 @@ use std::ops::Range;
 
 use redb::{Database, Durability, ReadTransaction, ReadableTable};
 
-use super::Error;
-use super::file::{self, Bytes};
-use super::keys::{Segment, SegmentId};
-use super::layout::{self, GENERATION_BYTES, RowError};
-use super::model::{Lane, Prefix};
-use super::place::Place;
-use super::tables::Table;
 use super::touched;
+use crate::store::Error;
+use crate::store::file::{self, Bytes};
+use crate::store::keys::{Segment, SegmentId};
+use crate::store::layout::{self, GENERATION_BYTES, RowError};
+use crate::store::model::{Lane, Prefix};
+use crate::store::place::Place;
+use crate::store::tables::Table;
 
 /// Rows that are removed in one transaction.
 const ROWS_MAX: usize = 4096;
@@ -20,23 +20,23 @@ const FOREIGN_ROWS_MAX: usize = 16_384;
 
 /// The keys in one lane of a shard whose segment was removed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct ExpiredKeys {
-    pub(super) place: Place,
-    pub(super) lane: Lane,
+pub(in crate::store) struct ExpiredKeys {
+    pub(in crate::store) place: Place,
+    pub(in crate::store) lane: Lane,
     /// None is before this key, which is without its prefix.
-    pub(super) from: Vec<u8>,
+    pub(in crate::store) from: Vec<u8>,
 }
 
 /// Progress of one step of clearing keys.
 #[derive(Debug, Default)]
-pub(super) struct ClearedKeys {
-    pub(super) bytes: u64,
+pub(in crate::store) struct ClearedKeys {
+    pub(in crate::store) bytes: u64,
     /// The next step's [`ExpiredKeys::from`]; `None` if no key is left.
-    pub(super) next: Option<Vec<u8>>,
+    pub(in crate::store) next: Option<Vec<u8>>,
 }
 
 impl ExpiredKeys {
-    pub(super) fn all(place: Place, lane: Lane) -> Self {
+    pub(in crate::store) fn all(place: Place, lane: Lane) -> Self {
         Self { place, lane, from: Vec::new() }
     }
 
@@ -53,7 +53,7 @@ impl ExpiredKeys {
 }
 
 /// False if the file has no such keys.
-pub(super) fn may_have_expired(transaction: &ReadTransaction, keys: &ExpiredKeys) -> Result<bool, Error> {
+pub(in crate::store) fn may_have_expired(transaction: &ReadTransaction, keys: &ExpiredKeys) -> Result<bool, Error> {
     let open = |table: Table| transaction.open_table(table.definition()).map_err(redb::Error::from);
     let Range { start, end } = keys.range(&open(Table::Segment)?)?;
     Ok(open(Table::Key)?.range::<&[u8]>(start.as_slice()..end.as_slice())?.next().transpose()?.is_some())
@@ -61,7 +61,11 @@ pub(super) fn may_have_expired(transaction: &ReadTransaction, keys: &ExpiredKeys
 
 /// Deletes some of these keys, in one transaction without an fsync that reads about `bytes_max`. Those of other shards expire
 /// by the segments of those shards.
-pub(super) fn clear_expired(database: &Database, keys: &ExpiredKeys, bytes_max: usize) -> Result<ClearedKeys, Error> {
+pub(in crate::store) fn clear_expired(
+    database: &Database,
+    keys: &ExpiredKeys,
+    bytes_max: usize,
+) -> Result<ClearedKeys, Error> {
     let transaction = file::begin_write(database, Durability::None)?;
     let (mut removed, mut next) = (0, None);
     {

@@ -1,4 +1,4 @@
-//! Codec for the chunks of a snapshot, as laid out in the documentation of the parent module, and the check that their rows
+//! Codec for the chunks of a snapshot, as laid out in the documentation of [`crate::store`], and the check that their rows
 //! are a complete shard. Pure: it knows neither the storage engine nor the transport.
 
 use std::collections::BTreeSet;
@@ -7,13 +7,13 @@ use bytes::{Buf, Bytes};
 
 use berth_shared::ids::{LogId, ShardId, Version};
 
-use super::layout::{self, GENERATION_BYTES, RowError};
-use super::model::{Lane, OutcomeIndexRow, OutcomeRow, ShardHead};
-use super::tables::Table;
 use crate::record::AgendaChange;
+use crate::store::layout::{self, GENERATION_BYTES, RowError};
+use crate::store::model::{Lane, OutcomeIndexRow, OutcomeRow, ShardHead};
+use crate::store::tables::Table;
 
 /// Size limit of a chunk, unless a single row is larger.
-pub(super) const CHUNK_BYTES_MAX: usize = 1 << 20;
+pub(in crate::store) const CHUNK_BYTES_MAX: usize = 1 << 20;
 
 const CHUNK_VERSION: u8 = 1;
 /// Version and checksum.
@@ -54,13 +54,13 @@ pub enum SnapshotError {
 }
 
 /// Collects rows until a chunk is full.
-pub(super) struct ChunkBuilder {
+pub(in crate::store) struct ChunkBuilder {
     bytes: Vec<u8>,
     bytes_max: usize,
 }
 
 impl ChunkBuilder {
-    pub(super) fn new(snapshot: u64, number: u32, bytes_max: usize) -> Self {
+    pub(in crate::store) fn new(snapshot: u64, number: u32, bytes_max: usize) -> Self {
         let mut bytes = Vec::with_capacity(bytes_max);
         bytes.push(CHUNK_VERSION);
         bytes.extend_from_slice(&[0; 4]);
@@ -71,7 +71,7 @@ impl ChunkBuilder {
     }
 
     /// Adds a row as stored in the file. Returns false if it must go into the next chunk.
-    pub(super) fn add(&mut self, kind: Table, key: &[u8], row: &[u8]) -> Result<bool, RowError> {
+    pub(in crate::store) fn add(&mut self, kind: Table, key: &[u8], row: &[u8]) -> Result<bool, RowError> {
         let (version, fields) = layout::open(kind, key, row)?;
         let key = own_part(kind, key);
         let bytes = ROW_HEADER_BYTES + key.len() + fields.len();
@@ -89,7 +89,7 @@ impl ChunkBuilder {
         Ok(true)
     }
 
-    pub(super) fn finish(mut self, is_last: bool) -> Bytes {
+    pub(in crate::store) fn finish(mut self, is_last: bool) -> Bytes {
         self.bytes[HEADER_BYTES - 1] = u8::from(is_last);
         let sum = checksum(&self.bytes);
         self.bytes[1..PREFIX_BYTES].copy_from_slice(&sum.to_le_bytes());
@@ -99,7 +99,7 @@ impl ChunkBuilder {
 
 /// Part of a snapshot received so far. Cheap to clone.
 #[derive(Clone, Debug)]
-pub(super) struct Received {
+pub(in crate::store) struct Received {
     generation: u32,
     /// Id of the snapshot, once its first chunk has arrived.
     snapshot: Option<u64>,
@@ -110,47 +110,47 @@ pub(super) struct Received {
 }
 
 /// A valid chunk, and the state after it.
-pub(super) struct Taken {
-    pub(super) received: Received,
-    pub(super) rows: Vec<FileRow>,
-    pub(super) outcomes: Vec<OutcomeIndexRow>,
+pub(in crate::store) struct Taken {
+    pub(in crate::store) received: Received,
+    pub(in crate::store) rows: Vec<FileRow>,
+    pub(in crate::store) outcomes: Vec<OutcomeIndexRow>,
     /// Rows of the shard's agenda, which are among the rows too.
-    pub(super) agenda: Vec<AgendaChange>,
+    pub(in crate::store) agenda: Vec<AgendaChange>,
     /// Kinds and state versions of the snapshots among the rows.
-    pub(super) states: BTreeSet<(String, u32)>,
+    pub(in crate::store) states: BTreeSet<(String, u32)>,
 }
 
 /// A row ready for the file.
 #[derive(Debug)]
-pub(super) struct FileRow {
-    pub(super) kind: Table,
-    pub(super) key: Vec<u8>,
+pub(in crate::store) struct FileRow {
+    pub(in crate::store) kind: Table,
+    pub(in crate::store) key: Vec<u8>,
     /// Empty if the row is to be removed. Any other has at least its checksum.
-    pub(super) row: Vec<u8>,
+    pub(in crate::store) row: Vec<u8>,
 }
 
 impl FileRow {
-    pub(super) fn removal(kind: Table, key: Vec<u8>) -> Self {
+    pub(in crate::store) fn removal(kind: Table, key: Vec<u8>) -> Self {
         Self { kind, key, row: Vec::new() }
     }
 }
 
 impl Received {
-    pub(super) fn new(shard: ShardId, generation: u32) -> Self {
+    pub(in crate::store) fn new(shard: ShardId, generation: u32) -> Self {
         Self { generation, snapshot: None, next: 0, is_whole: false, content: Content::new(shard) }
     }
 
     /// Head of the snapshot's shard, with the sender's generation. It is in the first chunk.
-    pub(super) fn head(&self) -> Option<&ShardHead> {
+    pub(in crate::store) fn head(&self) -> Option<&ShardHead> {
         self.content.head.as_ref()
     }
 
-    pub(super) fn is_whole(&self) -> bool {
+    pub(in crate::store) fn is_whole(&self) -> bool {
         self.is_whole
     }
 
     /// Parses the next chunk. A refused one has no effect.
-    pub(super) fn take(&self, chunk: &Bytes) -> Result<Taken, SnapshotError> {
+    pub(in crate::store) fn take(&self, chunk: &Bytes) -> Result<Taken, SnapshotError> {
         let header = Header::read(chunk)?;
         if self.is_whole {
             return Err(SnapshotError::AfterLast);
@@ -236,7 +236,7 @@ impl Header {
 /// Checks that each row of a snapshot can follow the rows before. Sender and receiver both use this, so that a shard with
 /// missing rows is neither sent nor installed. Cheap to clone.
 #[derive(Clone, Debug)]
-pub(super) struct Content {
+pub(in crate::store) struct Content {
     shard: ShardId,
     head: Option<ShardHead>,
     /// The last entity so far.
@@ -259,12 +259,17 @@ struct Entity {
 }
 
 impl Content {
-    pub(super) fn new(shard: ShardId) -> Self {
+    pub(in crate::store) fn new(shard: ShardId) -> Self {
         Self { shard, head: None, entity: None, outcome: None, plain: None }
     }
 
     /// Checks a row as stored in the file. Returns its content if it is an outcome.
-    pub(super) fn next(&mut self, kind: Table, key: &[u8], row: &[u8]) -> Result<Option<OutcomeRow>, SnapshotError> {
+    pub(in crate::store) fn next(
+        &mut self,
+        kind: Table,
+        key: &[u8],
+        row: &[u8],
+    ) -> Result<Option<OutcomeRow>, SnapshotError> {
         let damaged = |error| SnapshotError::Row { table: kind.name(), error };
         if self.head.is_some() == (kind == Table::Shard) {
             return Err(SnapshotError::Place("a shard's head"));
@@ -353,7 +358,7 @@ impl Content {
     }
 
     /// Checks that the last entity has its snapshot and all its events, and that there is a head.
-    pub(super) fn check_whole(&self) -> Result<(), SnapshotError> {
+    pub(in crate::store) fn check_whole(&self) -> Result<(), SnapshotError> {
         if self.head.is_none() {
             return Err(SnapshotError::Place("a shard's head"));
         }
@@ -366,7 +371,7 @@ impl Content {
 }
 
 /// Returns the chunk with each row as `change` returns it, and without those for which that is `None`.
-pub(super) fn rewrite(
+pub(in crate::store) fn rewrite(
     shard: ShardId,
     chunk: &Bytes,
     change: impl Fn(&FileRow) -> Result<Option<Vec<u8>>, SnapshotError>,
@@ -387,7 +392,7 @@ pub(super) fn rewrite(
 }
 
 /// The row as a change of an empty agenda.
-pub(super) fn agenda_change(row: &FileRow) -> Result<AgendaChange, SnapshotError> {
+pub(in crate::store) fn agenda_change(row: &FileRow) -> Result<AgendaChange, SnapshotError> {
     let content = layout::decode_plain(Table::Agenda, &row.key, &row.row);
     let content = content.map_err(|error| SnapshotError::Row { table: row.kind.name(), error })?;
     let key = Bytes::copy_from_slice(own_part(row.kind, &row.key));
@@ -395,7 +400,7 @@ pub(super) fn agenda_change(row: &FileRow) -> Result<AgendaChange, SnapshotError
 }
 
 /// A key without the generation, which every node numbers for itself.
-pub(super) fn own_part(kind: Table, key: &[u8]) -> &[u8] {
+pub(in crate::store) fn own_part(kind: Table, key: &[u8]) -> &[u8] {
     match kind {
         Table::Shard => key,
         _ => key.get(GENERATION_BYTES..).unwrap_or_default(),
@@ -416,13 +421,13 @@ mod tests {
     use berth_shared::key::EntityKey;
     use proptest::prelude::*;
 
-    use super::super::layout::EntityHead;
-    use super::super::model::{Snapshot, StoredEvent};
     use super::*;
     use crate::record::{Fingerprint, Outcome, Scope, Status};
+    use crate::store::layout::EntityHead;
+    use crate::store::model::{Snapshot, StoredEvent};
 
     /// Stored once by layout version 1 and never regenerated: a newer node must read the chunks of an older one.
-    const SAMPLE_V1: &str = include_str!("samples/chunk-v1.hex");
+    const SAMPLE_V1: &str = include_str!("../samples/chunk-v1.hex");
 
     const SHARD: ShardId = ShardId(0x0102);
     const GENERATION: u32 = 3;

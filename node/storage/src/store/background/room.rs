@@ -6,8 +6,8 @@
 use std::io;
 use std::sync::Arc;
 
-use super::{Error, Shared, Store};
 use crate::disk::Space;
+use crate::store::{Error, Shared, Store};
 
 /// Bounds of the bytes of rows that one step of a removal reads or changes.
 const STEP_BYTES_MIN: u64 = 4096;
@@ -28,9 +28,9 @@ pub enum Purpose {
 
 /// The room for the next step of a removal.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Allowance {
-    pub(super) step_bytes: usize,
-    pub(super) free_bytes: u64,
+pub(in crate::store) struct Allowance {
+    pub(in crate::store) step_bytes: usize,
+    pub(in crate::store) free_bytes: u64,
 }
 
 impl Store {
@@ -41,7 +41,7 @@ impl Store {
 }
 
 impl Shared {
-    pub(super) fn check_room_for(&self, purpose: Purpose) -> Result<(), Error> {
+    pub(in crate::store) fn check_room_for(&self, purpose: Purpose) -> Result<(), Error> {
         let (space, reserve) = (self.space(), self.config.reserve_bytes);
         let has_room = match purpose {
             Purpose::Growth => space.with_reusable(self.reusable_bytes()).free >= space.reserve(reserve),
@@ -55,20 +55,20 @@ impl Shared {
     }
 
     /// The bytes that snapshots may take, in the file's free pages or beyond them.
-    pub(super) fn spare_bytes(&self) -> u64 {
+    pub(in crate::store) fn spare_bytes(&self) -> u64 {
         let space = self.space();
         space.with_reusable(self.reusable_bytes()).free.saturating_sub(self.kept_bytes(space))
     }
 
     /// Snapshots and copies of the file leave half as much again as the reserve, so that they never make the node refuse commands,
     /// and room for the changes that are on their way into the file.
-    pub(super) fn kept_bytes(&self, space: Space) -> u64 {
+    pub(in crate::store) fn kept_bytes(&self, space: Space) -> u64 {
         let reserve = space.reserve(self.config.reserve_bytes);
         reserve + reserve / 2 + 2 * self.queue.lock().pending_bytes(&self.config)
     }
 
     /// `None` if removals must wait: nothing fits, or a long read would let them use up the reserve.
-    pub(super) fn allowance(&self) -> Option<Allowance> {
+    pub(in crate::store) fn allowance(&self) -> Option<Allowance> {
         let space = self.space();
         let is_read = Arc::strong_count(&self.long_reads) > 1;
         let needed = if is_read { space.reserve(self.config.reserve_bytes) / 2 } else { 0 };
@@ -77,7 +77,7 @@ impl Shared {
     }
 
     /// Tells the queue how many changes it may hold, and returns the free bytes. Holding ends well before the reserve is reached.
-    pub(super) fn look_at_disk(&self) -> u64 {
+    pub(in crate::store) fn look_at_disk(&self) -> u64 {
         let space = self.space();
         let spare_bytes = space.free.saturating_sub(2 * space.reserve(self.config.reserve_bytes));
         self.queue.lock().note_spare_bytes(spare_bytes, self.seams.clock.now());
@@ -85,7 +85,7 @@ impl Shared {
     }
 
     /// A file system that does not tell its space holds nothing up.
-    pub(super) fn space(&self) -> Space {
+    pub(in crate::store) fn space(&self) -> Space {
         let space = self.disk().ok().and_then(|disk| disk.space().ok());
         space.unwrap_or(Space { free: u64::MAX, total: u64::MAX })
     }

@@ -15,9 +15,10 @@ use berth_shared::ids::ShardId;
 use berth_shared::seam::BootInstant;
 
 use super::copy::given_up;
-use super::file::File;
+use super::removal;
 use super::usage::Usage;
-use super::{Config, Error, Shared, generation, removal};
+use crate::store::file::File;
+use crate::store::{Config, Error, Shared, generation};
 
 /// Doublings of the pause after failed copies: from a minute to about four hours.
 const BACKOFF_DOUBLINGS_MAX: u32 = 8;
@@ -45,12 +46,12 @@ struct Copied {
 }
 
 /// Name of the new file until it takes the place of `name`.
-pub(super) fn name_of_next(name: &str) -> String {
+pub(in crate::store) fn name_of_next(name: &str) -> String {
     format!("next.{name}")
 }
 
 /// Looks every now and then whether a copy is due, and makes it.
-pub(super) async fn run(shared: Arc<Shared>) {
+pub(in crate::store) async fn run(shared: Arc<Shared>) {
     let (spawner, interval) = (shared.seams.spawner, shared.config.vacuum_interval);
     let (mut last, mut next_count, mut failures) = (None, BootInstant(0), 0);
     loop {
@@ -213,7 +214,7 @@ async fn checkpoint(shared: &Shared) -> Result<(), Error> {
     answer.await.unwrap_or_else(|_| Err(shared.stopped())).map(drop)
 }
 
-pub(super) fn family_of(shard: ShardId, heads: &generation::Heads) -> Family {
+pub(in crate::store) fn family_of(shard: ShardId, heads: &generation::Heads) -> Family {
     let links = || heads.iter().filter_map(|(shard, head)| Some([*shard, head.shared?.shard]));
     let mut family = Family::from([shard]);
     while let Some(link) = links().find(|[one, other]| family.contains(one) != family.contains(other)) {

@@ -5,15 +5,15 @@
 
 use std::cell::RefCell;
 
-use super::tables::Table;
+use crate::store::tables::Table;
 
 /// A row that was written or removed.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Touched {
-    pub(super) table: Table,
-    pub(super) key: Vec<u8>,
+pub(in crate::store) struct Touched {
+    pub(in crate::store) table: Table,
+    pub(in crate::store) key: Vec<u8>,
     /// `None` if it was removed.
-    pub(super) row_bytes: Option<usize>,
+    pub(in crate::store) row_bytes: Option<usize>,
 }
 
 thread_local! {
@@ -22,13 +22,13 @@ thread_local! {
 }
 
 /// Runs `work`, and also returns the rows that it has touched.
-pub(super) fn during<T>(work: impl FnOnce() -> T) -> (T, Vec<Touched>) {
+pub(in crate::store) fn during<T>(work: impl FnOnce() -> T) -> (T, Vec<Touched>) {
     TOUCHED.set(Some(Vec::new()));
     let done = work();
     (done, TOUCHED.take().unwrap_or_default())
 }
 
-pub(super) fn note(table_name: &str, key: &[u8], row_bytes: Option<usize>) {
+pub(in crate::store) fn note(table_name: &str, key: &[u8], row_bytes: Option<usize>) {
     TOUCHED.with_borrow_mut(|touched| {
         if let Some(touched) = touched {
             let table = Table::ALL.iter().copied().find(|table| table.name() == table_name);

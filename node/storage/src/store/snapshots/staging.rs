@@ -10,12 +10,12 @@ use bytes::Bytes;
 use berth_shared::ids::{LogId, ShardId};
 
 use super::chunk::{FileRow, Received, SnapshotError, Taken};
-use super::model::{OutcomeIndexRow, Prefix, ShardHead};
-use super::place::Place;
-use super::plain::{Rows, Scan};
-use super::tables::Table;
-use super::{Error, Shared, Store, deleted, generation};
 use crate::record::{AgendaChange, MEMORY_LANE_MAX};
+use crate::store::model::{OutcomeIndexRow, Prefix, ShardHead};
+use crate::store::place::Place;
+use crate::store::plain::{Rows, Scan};
+use crate::store::tables::Table;
+use crate::store::{Error, Shared, Store, deleted, generation};
 
 /// Bytes on the disk per byte of a chunk, at most: its keys get prefixes, and pages may be half empty.
 const DISK_BYTES_PER_BYTE: u64 = 3;
@@ -54,7 +54,7 @@ pub struct SnapshotRoom {
 }
 
 /// Protects a generation from being cleared or reused.
-pub(super) struct Reservation {
+pub(in crate::store) struct Reservation {
     shared: Arc<Shared>,
     shard: ShardId,
     generation: u32,
@@ -209,7 +209,7 @@ impl Installed {
 
 impl Shared {
     /// Writes rows of a staged generation, without an fsync. Blocks.
-    pub(super) fn stage_rows(&self, rows: Vec<FileRow>) -> Result<(), Error> {
+    pub(in crate::store) fn stage_rows(&self, rows: Vec<FileRow>) -> Result<(), Error> {
         let stage = || self.change(|database| generation::stage(database, &rows));
         let written = self.write_beside(stage)?;
         self.counters.count_growth(written.bytes, written.removed);
@@ -222,11 +222,11 @@ impl Shared {
 
 impl Reservation {
     /// Takes over a generation that the queue has staged.
-    pub(super) fn new(shared: Arc<Shared>, Prefix { shard, generation }: Prefix) -> Self {
+    pub(in crate::store) fn new(shared: Arc<Shared>, Prefix { shard, generation }: Prefix) -> Self {
         Self { shared, shard, generation }
     }
 
-    pub(super) fn prefix(&self) -> Prefix {
+    pub(in crate::store) fn prefix(&self) -> Prefix {
         Prefix { shard: self.shard, generation: self.generation }
     }
 }

@@ -6,12 +6,12 @@ use berth_shared::ids::ShardId;
 use berth_shared::key::EntityKey;
 
 use super::chunk::{self, FileRow, SnapshotError};
-use super::keys::{self, KeyName};
-use super::layout::{self, EntityHead, RowError};
-use super::model::StoredEvent;
 use super::parts::entity_key;
-use super::tables::Table;
 use crate::record::{AgendaChange, EventBody, Outcome, Status};
+use crate::store::keys::{self, KeyName};
+use crate::store::layout::{self, EntityHead, RowError};
+use crate::store::model::StoredEvent;
+use crate::store::tables::Table;
 
 /// The data to take out of a snapshot.
 #[expect(missing_debug_implementations, reason = "it holds closures")]

@@ -8,10 +8,10 @@ use berth_shared::entity_permits::root_of;
 use berth_shared::ids::ShardId;
 use berth_shared::key::{EntityKey, hash_of};
 
-use super::layout::{self, GENERATION_BYTES};
-use super::place::{Place, next_key, split_name};
-use super::tables::Table;
-use super::{Error, Store};
+use crate::store::layout::{self, GENERATION_BYTES};
+use crate::store::place::{Place, next_key, split_name};
+use crate::store::tables::Table;
+use crate::store::{Error, Store};
 
 /// Limit on the families that a measurement counts. At the limit it forgets the smaller half.
 const FAMILIES_MAX: usize = 4096;

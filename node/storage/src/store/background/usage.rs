@@ -6,14 +6,14 @@ use std::sync::atomic::Ordering;
 
 use redb::ReadableTableMetadata;
 
-use super::tables::Table;
-use super::{Error, Shared, Store};
+use crate::store::tables::Table;
+use crate::store::{Error, Shared, Store};
 
 /// The result of a count.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Usage {
+pub(in crate::store) struct Usage {
     /// Bytes of all pages that the tables use.
-    pub(super) page_bytes: u64,
+    pub(in crate::store) page_bytes: u64,
     /// Bytes of the keys and rows in them.
     row_bytes: u64,
     /// The store's growth counter at the time of the count.
@@ -43,7 +43,7 @@ impl Store {
         Ok((!self.shared.queue.lock().has_stray_rows()).then_some(bytes))
     }
 
-    /// Updates the basis of [`Statistics::reusable_bytes`](super::Statistics), unless the content has changed by no more than
+    /// Updates the basis of [`Statistics::reusable_bytes`](crate::store::Statistics), unless the content has changed by no more than
     /// `tolerance_bytes` since the last count. It reads the whole file.
     pub async fn count_pages(&self, tolerance_bytes: u64) -> Result<(), Error> {
         let (shared, last) = (self.shared.clone(), *self.shared.usage.lock());
@@ -57,7 +57,7 @@ impl Store {
 impl Shared {
     /// Estimates the free pages that have their space on the disk already; 0 before the first count. Pages in use are copied when they
     /// change, so some free ones are always needed for that, and are no room for new rows.
-    pub(super) fn reusable_bytes(&self) -> u64 {
+    pub(in crate::store) fn reusable_bytes(&self) -> u64 {
         let Some(usage) = *self.usage.lock() else { return 0 };
         // Added rows count twice, because their pages may be half empty.
         let used = usage.page_bytes_now(self) + u64::try_from(usage.grown(self)).unwrap_or(0);
@@ -65,7 +65,7 @@ impl Shared {
     }
 
     /// Updates the file's size in the last count. The caller keeps the file from being replaced.
-    pub(super) fn measure_allocation(&self) {
+    pub(in crate::store) fn measure_allocation(&self) {
         let bytes = self.allocated_bytes();
         if let Some(usage) = &mut *self.usage.lock() {
             usage.allocated_bytes = bytes;
@@ -81,7 +81,7 @@ impl Shared {
 
 impl Usage {
     /// Counts the pages, and leaves the result in `shared`.
-    pub(super) fn count(shared: &Shared) -> Result<Self, Error> {
+    pub(in crate::store) fn count(shared: &Shared) -> Result<Self, Error> {
         let working_bytes_max =
             shared.space().reserve(shared.config.reserve_bytes).min(shared.config.checkpoint_bytes as u64);
         let growth = shared.counters.growth.load(Ordering::Relaxed);
@@ -110,7 +110,7 @@ impl Usage {
 
     /// Estimates what a count would find now. Removed rows are taken to free their share of the pages, and added ones to need
     /// only their own bytes.
-    pub(super) fn page_bytes_now(&self, shared: &Shared) -> u64 {
+    pub(in crate::store) fn page_bytes_now(&self, shared: &Shared) -> u64 {
         let grown = self.grown(shared);
         match u64::try_from(grown) {
             Ok(grown) => self.page_bytes + grown,

@@ -8,7 +8,7 @@
 //! before that, the journal repeats the erasure. Only the oldest time is kept, so further erasures write nothing. Without a valid file,
 //! any of the others may have erased data.
 //!
-//! Each version of the file has a higher *stamp*, which checkpoints [note in the store](super::origin). A file with a lower one than the
+//! Each version of the file has a higher *stamp*, which checkpoints [note in the store](crate::store::origin). A file with a lower one than the
 //! store's is an older copy, and counts as missing.
 
 use std::io;
@@ -19,9 +19,9 @@ use serde::{Deserialize, Serialize};
 
 use berth_shared::cluster_version::ClusterVersion;
 
-use super::{Changes, Error, Shared, Store, StoredEvent};
 use crate::disk::Disk;
 use crate::record::AgendaChange;
+use crate::store::{Changes, Error, Shared, Store, StoredEvent};
 use crate::{checked_json, kept};
 
 pub const FILE: &str = "erasures.json";
@@ -40,15 +40,15 @@ pub struct ErasureStatus {
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Erasures {
-    pub(super) store: Backlog,
+pub(in crate::store) struct Erasures {
+    pub(in crate::store) store: Backlog,
     journal: Backlog,
     /// For damaged and foreign files together.
     kept_micros: Option<u64>,
     has_damaged_files: bool,
     has_foreign_files: bool,
     /// The stamp of the last record that was written, or should have been; 0 if there is none.
-    pub(super) stamp: u64,
+    pub(in crate::store) stamp: u64,
 }
 
 /// The erasures that some files still have. They leave in *rounds*, each of which covers those from before its beginning. Times are in
@@ -65,7 +65,7 @@ pub(crate) struct Backlog {
 
 /// The content of [`FILE`]: the oldest erasure in each sort of file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Record {
+pub(in crate::store) struct Record {
     store_micros: Option<u64>,
     journal_micros: Option<u64>,
     kept_micros: Option<u64>,
@@ -109,7 +109,7 @@ impl Store {
 }
 
 impl Shared {
-    pub(super) fn note_erasures(&self, changes: &Changes) {
+    pub(in crate::store) fn note_erasures(&self, changes: &Changes) {
         let mut beginnings = changes.entities.iter().filter_map(|change| change.beginning.as_ref());
         if beginnings.any(StoredEvent::is_erasure) || changes.agenda.iter().any(AgendaChange::ends_erasure) {
             self.note_in_all_files();
@@ -117,14 +117,14 @@ impl Shared {
     }
 
     /// Notes that so many bytes of rows were removed because no replica here holds them any more.
-    pub(super) fn note_dropped_rows(&self, bytes: usize) {
+    pub(in crate::store) fn note_dropped_rows(&self, bytes: usize) {
         if bytes > 0 {
             self.note_in_all_files();
         }
     }
 
     /// Notes that a replica is deleted or replaced. Its log may have entries even if the store has no row of it.
-    pub(super) fn note_dropped_log(&self) {
+    pub(in crate::store) fn note_dropped_log(&self) {
         if self.config.tracks_erasures {
             let now = self.seams.clock.wall_micros();
             self.erasures.lock().journal.later_micros.get_or_insert(now);
@@ -141,7 +141,7 @@ impl Shared {
     }
 
     /// `stamp_min` is the stamp in the store. Blocks.
-    pub(super) fn load_erasures(&self, disk: &dyn Disk, stamp_min: u64) {
+    pub(in crate::store) fn load_erasures(&self, disk: &dyn Disk, stamp_min: u64) {
         if !self.config.tracks_erasures {
             return;
         }
@@ -168,7 +168,7 @@ impl Shared {
 
     /// Writes the file if it is out of date, or else removes it; the next call then tries again. An error means that the file may hide
     /// an erasure, which therefore must not become durable. Blocks.
-    pub(super) fn save_erasures(&self) -> Result<(), Error> {
+    pub(in crate::store) fn save_erasures(&self) -> Result<(), Error> {
         if !self.config.tracks_erasures || self.gate.is_shut() {
             return Ok(());
         }

@@ -13,10 +13,11 @@ use tokio::sync::watch;
 use berth_shared::ids::ShardId;
 use berth_shared::planted::{self, Bug};
 
-use super::layer::Layer;
-use super::model::{Checkpointed, Prefix, ShardHead};
-use super::queue::{CheckpointTask, Queue, Step, Taken};
-use super::{Error, Shared, Store, cleaning, file, sweep};
+use super::{cleaning, sweep};
+use crate::store::layer::Layer;
+use crate::store::model::{Checkpointed, Prefix, ShardHead};
+use crate::store::queue::{CheckpointTask, Queue, Step, Taken};
+use crate::store::{Error, Shared, Store, file};
 
 /// Bytes of pages that a byte of a layer may change, if its rows are small and scattered.
 const PAGE_BYTES_PER_BYTE: u64 = 8;
@@ -37,7 +38,10 @@ impl Store {
     }
 
     /// Waits for a checkpoint of the prompt changes, including those that `release` adds to them.
-    pub(super) async fn checkpoint_after(&self, release: impl FnOnce(&mut Queue)) -> Result<Checkpointed, Error> {
+    pub(in crate::store) async fn checkpoint_after(
+        &self,
+        release: impl FnOnce(&mut Queue),
+    ) -> Result<Checkpointed, Error> {
         let answer = {
             let mut queue = self.shared.queue.lock();
             release(&mut queue);
@@ -49,7 +53,7 @@ impl Store {
 }
 
 /// Runs until the store is closed, dropped or has failed. A panic is a failure.
-pub(super) async fn run(shared: Arc<Shared>, ended: watch::Sender<bool>) {
+pub(in crate::store) async fn run(shared: Arc<Shared>, ended: watch::Sender<bool>) {
     match AssertUnwindSafe(steps(&shared)).catch_unwind().await {
         Ok(Ok(())) => {}
         // The journal has reported its failure already. The file stays as it is: see `Abandon`.

@@ -13,14 +13,14 @@ use redb::{Database, Durability, ReadTransaction, ReadableTable, WriteTransactio
 
 use berth_shared::part::Part;
 
-use super::Error;
-use super::derived::{self, IndexOwners};
-use super::file::{self, Bytes, Written};
-use super::generation::Cleared;
-use super::layout::{self, GENERATION_BYTES, RowError};
-use super::model::Prefix;
-use super::place;
-use super::tables::Table;
+use crate::store::Error;
+use crate::store::derived::{self, IndexOwners};
+use crate::store::file::{self, Bytes, Written};
+use crate::store::generation::Cleared;
+use crate::store::layout::{self, GENERATION_BYTES, RowError};
+use crate::store::model::Prefix;
+use crate::store::place;
+use crate::store::tables::Table;
 
 const MARK_KEY: [u8; 1] = [254];
 
@@ -29,19 +29,19 @@ const READ_ROWS_MAX: usize = 2048;
 
 /// The state of a sweep.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Mark {
+pub(in crate::store) struct Mark {
     /// False after a first split whose halves all stay. Only the rows that described the parent are left over then.
-    pub(super) has_entities: bool,
-    pub(super) table: Table,
-    pub(super) key: Vec<u8>,
+    pub(in crate::store) has_entities: bool,
+    pub(in crate::store) table: Table,
+    pub(in crate::store) key: Vec<u8>,
 }
 
 impl Mark {
-    pub(super) fn encode(&self) -> Vec<u8> {
+    pub(in crate::store) fn encode(&self) -> Vec<u8> {
         [&[u8::from(self.has_entities), self.table as u8][..], &self.key].concat()
     }
 
-    pub(super) fn decode(row: &[u8]) -> Result<Self, RowError> {
+    pub(in crate::store) fn decode(row: &[u8]) -> Result<Self, RowError> {
         let invalid = RowError::Field("the mark of a sweep");
         let [has_entities @ (0 | 1), table, key @ ..] = row else { return Err(invalid) };
         let table = Table::of_number(*table).filter(|table| *table != Table::Shard).ok_or(invalid)?;
@@ -50,26 +50,31 @@ impl Mark {
 }
 
 /// `key` is without its prefix.
-pub(super) fn is_mark(table: Table, key: &[u8]) -> bool {
+pub(in crate::store) fn is_mark(table: Table, key: &[u8]) -> bool {
     table == Table::Segment && key == MARK_KEY
 }
 
 /// Begins a sweep, or restarts the one that is under way, in one transaction without an fsync.
-pub(super) fn begin(database: &Database, prefix: Prefix, has_entities: bool) -> Result<(), Error> {
+pub(in crate::store) fn begin(database: &Database, prefix: Prefix, has_entities: bool) -> Result<(), Error> {
     let transaction = file::begin_write(database, Durability::None)?;
     write_mark(&transaction, prefix, Some(&Mark { has_entities, table: Table::Entity, key: Vec::new() }))?;
     Ok(transaction.commit().map_err(redb::Error::from)?)
 }
 
 /// True if a sweep of this prefix has begun and is not finished.
-pub(super) fn is_due(transaction: &ReadTransaction, prefix: Prefix) -> Result<bool, Error> {
+pub(in crate::store) fn is_due(transaction: &ReadTransaction, prefix: Prefix) -> Result<bool, Error> {
     let table = transaction.open_table(Table::Segment.definition()).map_err(redb::Error::from)?;
     Ok(read_mark(&table, prefix)?.is_some())
 }
 
 /// Continues a sweep in one transaction without an fsync that reads about `bytes_max`. `held` are the parts of all shards that
 /// name the prefix.
-pub(super) fn step(database: &Database, prefix: Prefix, held: &[Part], bytes_max: usize) -> Result<Cleared, Error> {
+pub(in crate::store) fn step(
+    database: &Database,
+    prefix: Prefix,
+    held: &[Part],
+    bytes_max: usize,
+) -> Result<Cleared, Error> {
     let transaction = file::begin_write(database, Durability::None)?;
     let open = |table: Table| transaction.open_table(table.definition()).map_err(redb::Error::from);
     let Some(mark) = read_mark(&open(Table::Segment)?, prefix)? else { return Ok(Cleared { bytes: 0, is_all: true }) };

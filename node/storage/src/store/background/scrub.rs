@@ -5,9 +5,9 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::file::File;
-use super::tables::Table;
-use super::{Error, Store, layout};
+use crate::store::file::File;
+use crate::store::tables::Table;
+use crate::store::{Error, Store, layout};
 
 /// Bytes of the file in one slice. Linux caches pieces of up to this size, and drops only whole ones.
 const FILE_SLICE_BYTES: u64 = 2 << 20;

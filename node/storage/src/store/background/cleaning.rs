@@ -8,12 +8,13 @@ use std::time::Duration;
 use berth_shared::ids::ShardId;
 use berth_shared::part::Part;
 
-use super::deleted::{self, Mixed};
 use super::key_removal::{ClearedKeys, ExpiredKeys};
-use super::layer::Layer;
-use super::model::Prefix;
-use super::place::Place;
-use super::{Error, Shared, generation, key_removal, removal, sweep};
+use super::{key_removal, removal, sweep};
+use crate::store::deleted::{self, Mixed};
+use crate::store::layer::Layer;
+use crate::store::model::Prefix;
+use crate::store::place::Place;
+use crate::store::{Error, Shared, generation};
 
 /// Pause after the disk had no room for a step.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -21,7 +22,7 @@ const PAUSE: Duration = Duration::from_secs(1);
 const PAGE_BYTES_PER_BYTE: u64 = 2;
 
 /// Clears some rows that are no shard's content. They are adjacent, so their pages are freed rather than rewritten.
-pub(super) async fn clear(shared: &Arc<Shared>, shard: ShardId, generation: u32) -> Result<(), Error> {
+pub(in crate::store) async fn clear(shared: &Arc<Shared>, shard: ShardId, generation: u32) -> Result<(), Error> {
     let blocking = shared.clone();
     let work = move || blocking.change(|database| generation::clear(database, shard, generation));
     let cleared = shared.seams.spawner.blocking(work).await?;
@@ -35,7 +36,7 @@ pub(super) async fn clear(shared: &Arc<Shared>, shard: ShardId, generation: u32)
 }
 
 /// Clears some expired idempotency keys.
-pub(super) async fn clear_keys(shared: &Arc<Shared>, keys: ExpiredKeys) -> Result<(), Error> {
+pub(in crate::store) async fn clear_keys(shared: &Arc<Shared>, keys: ExpiredKeys) -> Result<(), Error> {
     let wanted = keys.clone();
     let work = move |shared: &Shared, bytes_max| {
         if !key_removal::may_have_expired(&*shared.begin_read()?, &wanted)? {
@@ -53,7 +54,7 @@ pub(super) async fn clear_keys(shared: &Arc<Shared>, keys: ExpiredKeys) -> Resul
 }
 
 /// Removes some rows under a shared prefix that are in none of the `held` parts.
-pub(super) async fn sweep(shared: &Arc<Shared>, prefix: Prefix, held: Vec<Part>) -> Result<(), Error> {
+pub(in crate::store) async fn sweep(shared: &Arc<Shared>, prefix: Prefix, held: Vec<Part>) -> Result<(), Error> {
     let work = move |shared: &Shared, bytes_max| {
         let step = |database: &_| sweep::step(database, prefix, &held, bytes_max);
         shared.change(step)
@@ -71,7 +72,7 @@ pub(super) async fn sweep(shared: &Arc<Shared>, prefix: Prefix, held: Vec<Part>)
 }
 
 /// Moves some heads of deleted entities to their own table.
-pub(super) async fn move_deleted(shared: &Arc<Shared>, mixed: Mixed) -> Result<(), Error> {
+pub(in crate::store) async fn move_deleted(shared: &Arc<Shared>, mixed: Mixed) -> Result<(), Error> {
     let of_kind = mixed.of_kind.clone();
     let work = move |shared: &Shared, bytes_max| {
         let step = |database: &_| deleted::move_apart(database, &mixed, bytes_max);
@@ -85,7 +86,7 @@ pub(super) async fn move_deleted(shared: &Arc<Shared>, mixed: Mixed) -> Result<(
 }
 
 /// Works off some marks of erasures and trims.
-pub(super) async fn remove(shared: &Arc<Shared>) -> Result<(), Error> {
+pub(in crate::store) async fn remove(shared: &Arc<Shared>) -> Result<(), Error> {
     let work = |shared: &Shared, bytes_max| {
         let Some(prefix) = removal::first_prefix(&*shared.begin_read()?)? else { return Ok(None) };
         shared.change(|database| removal::step(database, prefix, bytes_max)).map(Some)
@@ -105,7 +106,7 @@ pub(super) async fn remove(shared: &Arc<Shared>) -> Result<(), Error> {
 
 /// Blanks the replies in the file that `layer` erases, for a layer that may leave no marks. The steps become durable before the
 /// layer does, which is safe because its entries are committed.
-pub(super) async fn blank_ahead(shared: &Arc<Shared>, layer: &Layer) -> Result<(), Error> {
+pub(in crate::store) async fn blank_ahead(shared: &Arc<Shared>, layer: &Layer) -> Result<(), Error> {
     let erasing = layer.shards.iter().filter(|(_, changes)| !changes.erased.is_empty());
     for (shard, changes) in erasing.collect::<BTreeMap<_, _>>() {
         let place = Place::of(*shard, &changes.head);
