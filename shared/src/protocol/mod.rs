@@ -16,3 +16,26 @@ pub mod shard_map;
 pub mod shard_set;
 pub mod tags;
 pub mod views;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Released gateways and connectors recognize these refusals by their text, so a rewording would break a rolling
+    /// upgrade. A new refusal gets a code or a field instead.
+    #[test]
+    fn sentences_that_peers_compare_never_change() {
+        assert_eq!(access::WOULD_CREATE, "the command would create the entity");
+        assert_eq!(views::VIEW_LOST, "the node does not hold that view of the family");
+        assert_eq!(
+            query::NO_READER_BELOW,
+            "no access rule lets this caller read all entities of the kind below that ancestor, or the ancestor does \
+             not exist"
+        );
+        assert_eq!(
+            replicas::NOT_YET,
+            "replicated kinds need cluster version 13; try again once all nodes and gateways are updated. Nothing was \
+             applied"
+        );
+    }
+}
