@@ -9,7 +9,7 @@ use berth_shared::ids::ShardId;
 use berth_shared::part::{Part, SHARDS_MAX};
 
 use crate::executor::Mailbox;
-use crate::executor::mailbox::InternalMailbox;
+use crate::executor::agenda::mailbox::InternalMailbox;
 use crate::executor::pause::Pause;
 use crate::group::Group;
 use crate::reads::reader::Reader;

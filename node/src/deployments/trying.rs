@@ -17,7 +17,7 @@ use crate::entity::erased::{self, Kind, State};
 use crate::entity::script::{Deployment, Host, Pace, ScriptKind};
 use crate::health::messages::owned;
 use crate::shard::Shard;
-use crate::shard::executor::migration_step::{SLICE_BYTES, SLICE_EVENTS, Step, replayable};
+use crate::shard::executor::scripts::migration_step::{SLICE_BYTES, SLICE_EVENTS, Step, replayable};
 use crate::store;
 
 /// The entities that a node looks at for one question, unless that needs all of them.

@@ -31,7 +31,7 @@ class Repository:
         return Repository({f"/{path}" for file in files for path in (file, *Path(file).parents[:-1])}, set(names))
 
     def lacks_file(self, name: str, is_for_users: bool) -> bool:
-        """A path may leave out leading folders and `src`, as `shard/executor/turns.rs` does."""
+        """A path may leave out leading folders and `src`, as `shard/executor/scripts/turns.rs` does."""
         first, slash, _ = name.partition("/")
         if not (slash and f"/{first}" in self.paths) and (is_for_users or not name.endswith((*SOURCE_SUFFIXES, "/"))):
             return False

@@ -7,7 +7,7 @@ use berth_shared::ids::{Term, Version};
 use berth_shared::problem::Code;
 use berth_shared::protocol::message::Response;
 
-use super::internal::OUT_OF_ORDER;
+use super::agenda::internal::OUT_OF_ORDER;
 use super::{Executor, Loaded};
 use crate::SYSTEM_SHARD;
 use crate::executor::command::{Answer, Command};
@@ -58,7 +58,7 @@ impl Executor {
                     tracing::error!(?id, "the store has no outcome for an executed command");
                 }
                 // Stored since the outcomes were read; it is read with the next batch.
-                None => self.again.push_back(command.into()),
+                None => self.queue.defer(command),
             }
             return None;
         }

@@ -13,14 +13,14 @@ use berth_shared::telemetry::AUDIT;
 use bytes::Bytes;
 use smallvec::SmallVec;
 
-use super::computing::Computed;
+use super::agenda::lifecycle::report_start;
 use super::facts::Fact;
-use super::families::NOT_YET;
-use super::grouping::{Group, RECORD_BYTES};
-use super::kin::Stop;
-use super::lifecycle::report_start;
+use super::family::families::NOT_YET;
+use super::family::grouping::{RECORD_BYTES, RecordGroup};
+use super::family::kin::Stop;
+use super::family::queried::Place;
 use super::loading::Missing;
-use super::queried::Place;
+use super::scripts::computing::Computed;
 use super::{Draft, Executor, Loaded};
 use crate::executor::command::{Action, Command};
 use crate::executor::decide::{Verdict, View, decide};
@@ -38,7 +38,7 @@ pub(super) struct Decision {
     base_version: Version,
     time_micros: u64,
     agenda: Option<Box<Agenda>>,
-    group: Group,
+    group: RecordGroup,
     /// Set if a job has decided, and the family may query.
     place: Option<Place>,
     has_queried: bool,
@@ -91,7 +91,7 @@ impl Executor {
         let Some(command) = self.take_turn(command, loaded) else { return };
         let Some(mut command) = self.replay_before(batch, command, loaded, draft) else { return };
         let (migration, computed) =
-            command.ahead.0.take().map_or((None, None), |prepared| (prepared.migration, prepared.own));
+            command.ahead.prepared.take().map_or((None, None), |prepared| (prepared.migration, prepared.own));
         if let Some(mut erasure) = self.erasure_before(&command, loaded) {
             match self.decision(&mut erasure, None, loaded) {
                 Ok(decision) => self.record(term, batch, erasure, decision, draft),
@@ -110,9 +110,9 @@ impl Executor {
             }
             // At once, so that it shares a job with the other commands of this round.
             Err(Undecided::Lacks(Fact::NeedsJob)) => {
-                command.ahead.1.add(Fact::NeedsJob);
+                command.ahead.facts.add(Fact::NeedsJob);
                 if let Some(command) = self.take_turn(command, loaded) {
-                    self.again.push_front(command.into());
+                    self.queue.resume(command);
                 }
             }
             Err(undecided) => self.conclude(batch, command.into(), undecided, draft),
@@ -173,7 +173,7 @@ impl Executor {
             return Err(Undecided::Refused(Code::NotFound, WOULD_CREATE));
         }
         self.check_lifecycle_version(command, &verdict)?;
-        let mut group = Group::default();
+        let mut group = RecordGroup::default();
         if !relatives.is_empty() {
             group = self.group_of((&view, command, &mut verdict), relatives)?;
             time_micros = self.schedule(&mut group, command, time_micros, loaded)?;

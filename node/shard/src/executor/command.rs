@@ -19,10 +19,10 @@ use berth_shared::seam::BootInstant;
 use berth_shared::telemetry::Traceparent;
 use bytes::Bytes;
 
-use crate::executor::computing::Prepared;
+use crate::executor::agenda::internal_command::InternalCommand;
 use crate::executor::facts::Facts;
-use crate::executor::internal_command::InternalCommand;
-use crate::executor::migrating::Replayed;
+use crate::executor::scripts::computing::Prepared;
+use crate::executor::scripts::migrating::Replayed;
 use crate::state::agenda::{Envelope, Sweep};
 
 /// A decoded command. It is kept until it is answered, because it may have to be decided again.
@@ -52,10 +52,14 @@ pub struct Command {
     pub ahead: Ahead,
 }
 
-/// The results of a command's scripts, from the end of their job until the command is decided, and the facts that its earlier
-/// decisions have lacked.
+/// The work that was done for a command before its decision.
 #[derive(Default)]
-pub struct Ahead(pub(super) Option<Box<Prepared>>, pub(super) Facts);
+pub struct Ahead {
+    /// The results of its scripts, from the end of their job until the command is decided.
+    pub(super) prepared: Option<Box<Prepared>>,
+    /// The facts that its earlier decisions have lacked.
+    pub(super) facts: Facts,
+}
 
 /// The caller of a command, besides its name.
 #[derive(Clone, Debug)]
@@ -108,7 +112,7 @@ impl Command {
 
     /// A command whose scripts have run does not expire. A later attempt then finds its outcome by the key.
     pub(super) fn is_expired(&self, now: BootInstant) -> bool {
-        now > self.deadline && self.ahead.0.is_none()
+        now > self.deadline && self.ahead.prepared.is_none()
     }
 
     /// True if the kind's `decide` makes the decision.
@@ -131,7 +135,7 @@ impl Command {
     }
 
     pub(super) fn facts(&self) -> &Facts {
-        &self.ahead.1
+        &self.ahead.facts
     }
 
     pub(super) fn sweep(&self) -> Option<&Sweep> {
@@ -299,7 +303,7 @@ impl fmt::Debug for Answer {
 
 impl fmt::Debug for Ahead {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Ahead").field(&self.0.is_some()).finish()
+        f.debug_tuple("Ahead").field(&self.prepared.is_some()).finish()
     }
 }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use berth_shared::cluster_version::{ClusterVersion, Committed};
 use berth_shared::ids::ClusterId;
 
-use crate::executor::chains::Chains;
+use crate::executor::agenda::chains::Chains;
 use crate::state::time::{SharedTrust, Trust};
 
 #[derive(Clone, Debug)]

@@ -17,7 +17,7 @@ use berth_shared::protocol::message::Precondition;
 use berth_shared::replicated::Origin;
 
 use crate::executor::command::{Action, Client, Command};
-use crate::executor::kin::Relative;
+use crate::executor::family::kin::Relative;
 use crate::executor::replicated;
 use crate::state::agenda::Envelope;
 

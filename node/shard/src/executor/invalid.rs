@@ -8,14 +8,14 @@ use berth_shared::problem::Code;
 use berth_shared::protocol::message::{Refusal, Response, Violation};
 
 use super::Executor;
-use super::kin::Stop;
+use super::family::kin::Stop;
 use crate::executor::command::{Action, Command};
 
 impl Executor {
     /// Answers an admitted command whose body is invalid, and stores nothing for it. Returns any other.
     pub(super) fn check_body(&self, term: Term, command: Command) -> Option<Command> {
         // A library such as zod judges the body only when the script runs.
-        let own = command.ahead.0.as_ref().and_then(|prepared| prepared.own.as_ref());
+        let own = command.ahead.prepared.as_ref().and_then(|prepared| prepared.own.as_ref());
         let scripted = own.filter(|_| command.internal.is_none()).and_then(|own| own.result.as_ref().err());
         let ((Action::Invalid { detail, violations }, _)
         | (_, Some(Stop::Failed(erased::Error::Invalid { detail, violations })))) = (&command.action, scripted)

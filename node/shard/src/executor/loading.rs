@@ -54,7 +54,7 @@ impl Executor {
 
     /// Puts a command back at the head of the queue, so that none overtakes it while its data is loaded.
     pub(super) fn load_first(&mut self, queued: Queued, missing: Missing) {
-        self.again.push_front(queued);
+        self.queue.resume(queued);
         self.missing = Some(missing);
     }
 
@@ -86,7 +86,7 @@ impl Executor {
         let mut senders: Vec<Bytes> = Vec::new();
         let lookup = {
             let machine = self.shard.machine();
-            let commands = self.again.iter().take(count).filter_map(Queued::command);
+            let commands = self.queue.upcoming(count).filter_map(Queued::command);
             let commands = commands.filter(|command| !machine.has_lost(&command.key));
             for command in commands.clone() {
                 rows.extend(command.scopes().find_map(|scope| machine.window.get(&scope)));
@@ -98,7 +98,7 @@ impl Executor {
                 }
                 if self.families.has(&command.key) {
                     let computed =
-                        command.ahead.0.iter().flat_map(|prepared| &prepared.seen).map(|seen| seen.key.clone());
+                        command.ahead.prepared.iter().flat_map(|prepared| &prepared.seen).map(|seen| seen.key.clone());
                     keys.extend(command.key.ancestors().chain(computed).filter(is_missing));
                 }
             }
@@ -106,10 +106,10 @@ impl Executor {
             let scopes = keyed.flat_map(|command| command.scopes().map(|scope| (&command.key, scope)));
             machine.window.segments.lookup(scopes, machine.head().shard_time_micros)
         };
-        let settled = self.again.iter().take(count).filter_map(|queued| queued.internal()?.settles().cloned());
+        let settled = self.queue.upcoming(count).filter_map(|queued| queued.internal()?.settles().cloned());
         // The keys of calls are in memory.
         let settled: Vec<Bytes> = settled.filter(|key| CallKey::read(key).is_none()).collect();
-        let erases = self.again.iter().take(count).filter_map(Queued::command).any(Command::may_erase);
+        let erases = self.queue.upcoming(count).filter_map(Queued::command).any(Command::may_erase);
         let has_due = erases && !self.shard.agenda(Rows::due(), 1).await?.is_empty();
         if keys.is_empty() && rows.is_empty() && lookup.names.is_empty() && settled.is_empty() && senders.is_empty() {
             let erased = self.load_erasures(count).await?;
@@ -128,7 +128,7 @@ impl Executor {
 
     async fn load_erasures(&mut self, count: usize) -> Result<HashMap<EntityKey, Erasure>, store::Error> {
         let mut receivers = BTreeSet::new();
-        for internal in self.again.iter().take(count).filter_map(Queued::internal) {
+        for internal in self.queue.upcoming(count).filter_map(Queued::internal) {
             receivers.extend(internal.retried_receiver().iter().flat_map(EntityKey::lineage));
             receivers.extend(self.erasable_with(internal));
             // Most entities have not changed since they asked, which saves the read.

@@ -1,55 +1,53 @@
 //! The executor of a shard: one task that decides its commands in order, ahead of what is durable, and proposes the decisions
 //! in batches. It answers a command only after the machine has applied everything that the answer rests on.
 //!
-//! It enforces these rules. W1: one task per shard proposes, in the order of decisions, fenced by its term. W2: any refusal,
-//! drop or change of leadership voids everything decided ahead. W3: it decides only in a term whose blank entry is applied. W4:
-//! an outcome without events waits for every record it was decided on, and for a confirmed leadership. S3: it
-//! decides nothing between the proposal of a split and its application, and afterwards refuses the entities that have left.
+//! A plain [`command`] passes through these stages:
+//!
+//! 1. It waits in the [`queue`], which determines the order of decisions.
+//! 2. [`loading`] reads its entity and its idempotency key from the store, unless they are in memory.
+//! 3. [`admission`] answers it if it is a retry, and refuses it if it has expired. [`invalid`] refuses a wrong body.
+//! 4. [`decide`] runs the kind's code on the newest state, which [`speculation`] has while changes are in flight.
+//! 5. [`batching`] adds its record to the batch, with a time from [`timing`].
+//! 6. [`proposing`] gives the batch to the Raft group, and the [`pipeline`] keeps track of it.
+//! 7. [`in_flight`] answers the command once the batch is applied.
+//! 8. [`settling`] releases what has waited for the batch, or queues its commands again if it has failed.
+//!
+//! The folders have what only some commands need: relatives in [`family`], kinds in TypeScript in [`scripts`],
+//! messages, timers and calls in [`agenda`], and numbered commands in [`sequences`].
+//!
+//! The executor enforces these rules:
+//!
+//! - W1: one task per shard proposes, in the order of decisions, fenced by its term.
+//! - W2: any refusal, drop or change of leadership voids everything decided ahead.
+//! - W3: it decides only in a term whose blank entry is applied.
+//! - W4: an outcome without events waits for every record it was decided on, and for a confirmed leadership.
+//! - S3: it decides nothing between the proposal of a split and its application, and afterwards refuses the entities
+//!   that have left.
 
 mod admission;
-pub mod attempts;
+pub mod agenda;
 mod batching;
-pub mod busy;
-mod calls;
-pub mod chains;
 pub mod command;
-mod computing;
 mod config;
 pub mod decide;
-mod effects;
 mod facts;
-mod families;
-mod grouping;
-mod guards;
+pub mod family;
 pub mod in_flight;
-mod internal;
-pub mod internal_command;
 mod invalid;
-mod kin;
-mod last_states;
-mod lifecycle;
 mod loading;
-pub mod mailbox;
-pub mod migrating;
-pub mod migration_step;
 pub mod pause;
+mod pipeline;
 mod proposing;
-mod queried;
+mod queue;
 pub mod queued;
-mod replay_turns;
 mod replicated;
-mod run_spans;
-mod scanning;
-mod scripts;
-mod senders;
+pub mod scripts;
 mod sequences;
 mod settling;
 pub mod speculation;
-mod supplying;
 mod timing;
-mod turns;
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -68,7 +66,7 @@ use berth_shared::seam::{Seams, direct};
 
 use crate::Shard;
 use crate::executor::command::Command;
-use crate::executor::in_flight::{Abandon, Decided, Finished, Recorded};
+use crate::executor::in_flight::Recorded;
 use crate::executor::pause::{Pause, Pausing};
 use crate::executor::queued::Queued;
 use crate::executor::speculation::{BatchNumber, Speculation};
@@ -77,13 +75,16 @@ use crate::metrics::Batches;
 use crate::state::machine::After;
 use crate::state::time::ShardTime;
 use admission::refuse_expired;
-use busy::Counting;
-use families::Families;
-use last_states::LastStates;
+use agenda::attempts::Attempts;
+use family::busy::Counting;
+use family::families::Families;
+use family::last_states::LastStates;
 use loading::{Loaded, Missing};
-use migrating::Replays;
-use senders::Senders;
-use turns::Turns;
+use pipeline::Pipeline;
+use queue::CommandQueue;
+use scripts::migrating::Replays;
+use scripts::turns::Turns;
+use sequences::senders::Senders;
 
 pub use config::Config;
 
@@ -95,8 +96,6 @@ const BATCH_BYTES_MAX: usize = 512 * 1024;
 const BATCH_STATE_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// Limit on the entities that are loaded one by one while a batch is filled. It lets the first command have all its relatives.
 const MISSING_MAX: usize = 2 * berth_node_entity::family::ENTITIES_MAX;
-/// Limit on outcomes that wait for batches in flight. At the limit no more commands are decided.
-const WAITING_MAX: usize = 4096;
 /// Time without commands after which an owner looks for expired keys.
 const IDLE_INTERVAL: Duration = Duration::from_secs(60);
 /// Interval at which an owner that must not decide checks its lease and refuses expired commands.
@@ -105,15 +104,15 @@ const SWEEP_INTERVAL: Duration = Duration::from_millis(100);
 /// The executor's part of a [`Shard`], which background tasks use too.
 #[derive(Debug, Default)]
 pub(crate) struct Shared {
-    attempts: attempts::Attempts,
-    busiest: parking_lot::Mutex<Option<busy::Busiest>>,
+    attempts: Attempts,
+    busiest: parking_lot::Mutex<Option<family::busy::Busiest>>,
     overdue_micros: parking_lot::Mutex<Option<u64>>,
     failed_due: parking_lot::Mutex<Option<String>>,
 }
 
 impl Shard {
     /// The running attempts of the shard's calls.
-    pub fn attempts(&self) -> &attempts::Attempts {
+    pub fn attempts(&self) -> &Attempts {
         &self.executor.attempts
     }
 
@@ -153,12 +152,12 @@ pub struct Executor {
     pausing: Pausing,
     /// The term in which a split is proposed and not applied yet.
     split_proposed: watch::Receiver<Option<Term>>,
-    /// Bounded by the batches in flight.
-    finished: mpsc::UnboundedReceiver<Finished>,
-    finished_sender: mpsc::UnboundedSender<Finished>,
     term: Option<Term>,
     /// The shard's origin in this term, once a replicated kind has needed it.
     origin: Option<Origin>,
+    /// The commands to decide before the mailboxes are read again.
+    queue: CommandQueue,
+    pipeline: Pipeline,
     speculation: Speculation,
     senders: Senders,
     replays: Replays,
@@ -166,28 +165,11 @@ pub struct Executor {
     turns: Turns,
     families: Families,
     counting: Counting,
-    /// The data that the first command of `again` has just missed.
+    /// The data that the first command of the queue has just missed.
     missing: Option<Missing>,
-    /// Set while decisions wait for the batches in flight to settle, as after a deployment, or one that was not applied in full.
-    settling: bool,
-    /// The last batch of this term whose result is unknown. Nothing is decided until a later one is in the log.
-    unknown: Option<BatchNumber>,
-    /// Commands to decide before the mailbox is read. Bounded by the commands in flight, those that joined them, those that
-    /// waited, and one mailbox.
-    again: VecDeque<Queued>,
-    /// Outcomes without events that rest on a batch in flight, in the order of decisions.
-    waiting: VecDeque<Waiting>,
-    /// The unsent answers of each batch in flight, abandoned when leadership changes.
-    in_flight: VecDeque<(BatchNumber, Abandon)>,
-    last_batch: BatchNumber,
     time: ShardTime,
     /// Kinds that messages or timers were for, that this program lacks, and that the log has named.
     unknown_kinds: BTreeSet<String>,
-}
-
-struct Waiting {
-    rests_on: BatchNumber,
-    decided: Decided,
 }
 
 /// The batch that is being filled.
@@ -213,7 +195,6 @@ impl Executor {
         let (mailbox_sender, mailbox) = mpsc::channel(config.mailbox_max);
         let (internal_sender, internal) = mpsc::channel(config.mailbox_max);
         let (pause, pausing) = pause::channel();
-        let (finished_sender, finished) = mpsc::unbounded_channel();
         let executor = Self {
             config,
             split_proposed: shard.state.holding.watch_proposed(),
@@ -225,10 +206,10 @@ impl Executor {
             mailbox,
             internal,
             pausing,
-            finished,
-            finished_sender,
             term: None,
             origin: None,
+            queue: CommandQueue::new(),
+            pipeline: Pipeline::new(),
             speculation: Speculation::default(),
             senders: Senders::default(),
             replays: Replays::new(internal_sender.downgrade()),
@@ -237,12 +218,6 @@ impl Executor {
             families: Families::default(),
             counting: Counting::new(seams.clock.now()),
             missing: None,
-            settling: false,
-            unknown: None,
-            again: VecDeque::new(),
-            waiting: VecDeque::new(),
-            in_flight: VecDeque::new(),
-            last_batch: BatchNumber::default(),
             time: ShardTime::new(seams.clock.now(), 0),
             unknown_kinds: BTreeSet::new(),
         };
@@ -255,16 +230,15 @@ impl Executor {
         let mut jobs = FuturesUnordered::new();
         self.leadership_changed();
         loop {
-            let has_settled = self.speculation.in_flight_len() == 0 && self.waiting.is_empty();
+            let has_settled = self.speculation.in_flight_len() == 0 && !self.pipeline.holds_outcomes();
             // In this order, because a split is proposed during a pause, and may outlast it.
             let is_paused =
                 self.pausing.is_paused(has_settled) || *self.split_proposed.borrow_and_update() == self.term;
             let may_decide = self.term.is_none()
                 || (!is_paused
-                    && !self.settling
-                    && self.waiting.len() < WAITING_MAX
+                    && self.pipeline.accepts_decisions()
                     && self.speculation.in_flight_len() < self.config.batches_in_flight_max);
-            let decides_again = may_decide && !self.again.is_empty();
+            let decides_again = may_decide && !self.queue.is_empty();
             let idle_interval = self.idle_interval();
             // Biased, so that commands to be decided again never delay the news on which their decision must rest.
             tokio::select! {
@@ -273,10 +247,10 @@ impl Executor {
                     if changed.is_err() { return }
                     self.leadership_changed();
                 }
-                Some(finished) = self.finished.recv() => self.batch_finished(finished),
+                Some(finished) = self.pipeline.next_finished() => self.batch_finished(finished),
                 Some((pace, results)) = jobs.next(), if !jobs.is_empty() => {
                     let released = self.turns.finish(pace, results);
-                    self.look_again(released);
+                    self.queue.return_from_turns(released);
                 }
                 () = self.pausing.changed() => {}
                 _ = self.split_proposed.changed(), if !may_decide => {}
@@ -288,11 +262,11 @@ impl Executor {
                     if count == 0 { return }
                     // Decided in the next round, after the news that came before these commands: one of them may repeat a
                     // request that was answered meanwhile.
-                    self.again.extend(received.drain(..).map(Queued::Entity));
+                    self.queue.arrive(received.drain(..));
                     self.take_internal();
                 }
                 Some(command) = self.internal.recv(), if may_decide => {
-                    self.again.push_back(command);
+                    self.queue.arrive([command]);
                     self.take_internal();
                 }
                 () = spawner.sleep(SWEEP_INTERVAL), if !may_decide => self.sweep_queue(),
@@ -303,7 +277,7 @@ impl Executor {
 
     fn take_internal(&mut self) {
         let waiting = std::iter::from_fn(|| self.internal.try_recv().ok());
-        self.again.extend(waiting.take(BATCH_RECORDS_MAX / 2));
+        self.queue.arrive(waiting.take(BATCH_RECORDS_MAX / 2));
     }
 
     /// Refuses waiting commands while the owner must not decide. Without a lease it refuses all of them: waiting for a batch that
@@ -312,27 +286,23 @@ impl Executor {
     fn sweep_queue(&mut self) {
         self.take_internal();
         let leads = self.term.is_some_and(|term| self.group.holds_lease(term));
-        // However often this runs, it takes no more than one mailbox into `again`.
-        while (!leads || self.again.len() < self.config.mailbox_max)
+        // However often this runs, it takes no more than one mailbox into the queue.
+        while (!leads || self.queue.len() < self.config.mailbox_max)
             && let Ok(command) = self.mailbox.try_recv()
         {
-            self.again.push_back(command.into());
+            self.queue.arrive([command]);
         }
         if !leads {
             return self.refuse_undecided();
         }
         let now = self.seams.clock.now();
-        for command in std::mem::take(&mut self.again) {
-            if command.is_expired(now) {
-                refuse_expired(command.into_answer());
-            } else {
-                self.again.push_back(command);
-            }
+        for command in self.queue.take_expired(|command| command.is_expired(now)) {
+            refuse_expired(command.into_answer());
         }
     }
 
     fn refuse_undecided(&mut self) {
-        self.turns.take_all().into_iter().chain(self.again.drain(..)).for_each(refuse_as_not_owner);
+        self.turns.take_all().into_iter().chain(self.queue.take_all()).for_each(refuse_as_not_owner);
     }
 
     async fn decide_next(&mut self) {
@@ -344,7 +314,7 @@ impl Executor {
             self.speculation.queried.clear();
         }
         self.last_states.expire(|| self.seams.clock.now());
-        let count = self.again.len().min(BATCH_RECORDS_MAX);
+        let count = self.queue.len().min(BATCH_RECORDS_MAX);
         let mut loaded = match self.load(count).await {
             Ok(loaded) => loaded,
             Err(error) => return self.refuse_unread(count, &error),
@@ -356,20 +326,16 @@ impl Executor {
         }
         if !self.read_clock() {
             let detail = "the node waits for another node to confirm its clock";
-            return self
-                .again
-                .drain(..count)
-                .for_each(|command| command.into_answer().refuse(Code::Unavailable, detail));
+            return self.queue.take(count).for_each(|command| command.into_answer().refuse(Code::Unavailable, detail));
         }
-        if self.unknown.is_some() {
+        if self.pipeline.is_in_doubt() {
             let time_micros = self.next_time();
-            self.settling = true;
+            self.pipeline.begin_settling();
             return self.propose_time(term, time_micros).await;
         }
-        let batch = BatchNumber(self.last_batch.0 + 1);
+        let batch = self.pipeline.next_batch();
         let draft = self.fill((term, batch), count, &mut loaded).await;
         if !draft.records.is_empty() {
-            self.last_batch = batch;
             self.propose(term, batch, draft).await;
         } else if self.speculation.in_flight_len() == 0 && self.senders.has_waiting() {
             // They wait for a batch that was not applied in full, which only a later batch can settle.
@@ -385,9 +351,9 @@ impl Executor {
     async fn fill(&mut self, (term, batch): (Term, BatchNumber), mut count: usize, loaded: &mut Loaded) -> Draft {
         let (mut draft, mut loads) = (Draft::default(), 0);
         while count > 0
-            && !self.settling
+            && !self.pipeline.is_settling()
             && !draft.is_full()
-            && let Some(queued) = self.again.pop_front()
+            && let Some(queued) = self.queue.take_next()
         {
             count -= 1;
             if queued.has_left(&self.shard) {
@@ -412,7 +378,7 @@ impl Executor {
                 },
                 Missing::LastState(key, tombstone) => {
                     let fate = Box::pin(self.load_last_state(key, tombstone, loaded)).await;
-                    if let Some(queued) = self.again.pop_front() {
+                    if let Some(queued) = self.queue.take_next() {
                         self.conclude(batch, queued, fate, &mut draft);
                     }
                 }
@@ -425,7 +391,7 @@ impl Executor {
     /// Refuses the next `count` commands.
     fn refuse_unread(&mut self, count: usize, error: &store::Error) {
         tracing::error!(shard = %self.shard.id(), %error, "cannot read the store");
-        for command in self.again.drain(..count) {
+        for command in self.queue.take(count) {
             command.into_answer().refuse(Code::Unavailable, "the node cannot read its store");
         }
     }

@@ -10,18 +10,18 @@ use berth_shared::protocol::message::Response;
 use berth_shared::seam::simulation::{self, Mishap};
 use berth_shared::telemetry::{Role, Tracing};
 
-use super::grouping::Group;
-use super::in_flight::{Decided, InFlight, Recorded};
+use super::family::grouping::RecordGroup;
+use super::in_flight::{Decided, Recorded};
 use super::speculation::BatchNumber;
-use super::{Draft, Executor, Waiting};
+use super::{Draft, Executor};
 use crate::group::Proposed;
 
 impl Executor {
-    pub(super) fn answer_without_record(&mut self, term: Term, decided: Decided, group: &Group) {
-        let seen = group.keys().chain([&decided.command.key]);
+    pub(super) fn answer_without_record(&mut self, term: Term, decided: Decided, records: &RecordGroup) {
+        let seen = records.keys().chain([&decided.command.key]);
         let rests_on = seen.filter_map(|key| self.speculation.rests_on(key)).max();
         match rests_on.filter(|_| !planted::is(Bug::ReleaseRefusalEarly)) {
-            Some(rests_on) => self.waiting.push_back(Waiting { rests_on, decided }),
+            Some(rests_on) => self.pipeline.hold_outcome(rests_on, decided),
             None if self.group.holds_lease(term) && !self.shard.has_lost(&decided.command.key) => {
                 let seen = self.shard.seen();
                 decided.answer(seen);
@@ -49,9 +49,7 @@ impl Executor {
         let batch = Arc::new(batch);
         self.shard.machine().expect(batch.clone(), draft.after);
         self.speculation.proposed(number);
-        let sender = self.finished_sender.clone();
-        let in_flight = InFlight::new(number, draft.decided, sender);
-        self.in_flight.push_back((number, in_flight.abandon()));
+        let in_flight = self.pipeline.begin(number, draft.decided);
         let (commit_seconds, clock) = (self.batches.commit_seconds.clone(), self.seams.clock.clone());
         let proposed_at = clock.now();
         let done = move |result| {

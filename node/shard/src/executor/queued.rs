@@ -4,8 +4,8 @@ use berth_node_storage::record::{Received, RequestKey};
 use berth_shared::seam::BootInstant;
 
 use crate::Shard;
+use crate::executor::agenda::internal_command::InternalCommand;
 use crate::executor::command::{Answer, Command};
-use crate::executor::internal_command::InternalCommand;
 use crate::state::agenda::Envelope;
 
 /// Both sorts share one queue, because the messages of a delivery must stay in order whether they are run or stored.

@@ -24,7 +24,7 @@ impl Executor {
     /// Reads the shard's origin once per term, if one of the next `count` commands needs it.
     pub(super) async fn load_origin(&mut self, count: usize) -> Result<(), store::Error> {
         let is_replicated = |command: &Command| command.kind.is_replicated();
-        if self.origin.is_none() && self.again.iter().take(count).filter_map(Queued::command).any(is_replicated) {
+        if self.origin.is_none() && self.queue.upcoming(count).filter_map(Queued::command).any(is_replicated) {
             self.origin = Some(Origin(self.shard.origin(self.config.cluster).await?));
         }
         Ok(())

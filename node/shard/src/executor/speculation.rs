@@ -17,7 +17,7 @@ use berth_shared::planted::{self, Bug};
 
 use crate::executor::command::Command;
 use crate::executor::decide::View;
-use crate::executor::queried::Queried;
+use crate::executor::family::queried::Queried;
 use crate::state::agenda::{self, Agenda};
 
 /// Number of a batch, counted from 1 over the life of the executor.

@@ -10,7 +10,6 @@ use super::{BATCH_RECORDS_MAX, Draft, Executor, IDLE_INTERVAL};
 use crate::SYSTEM_SHARD;
 use crate::executor::command::Command;
 use crate::executor::queued::Queued;
-use crate::executor::speculation::BatchNumber;
 use crate::state::time::{JUMP_MICROS_MIN, Trust, followed, is_ahead};
 use berth_node_storage::record::{Fingerprint, KeyOrigin, Record, RequestKey, Scope, SystemRecord};
 
@@ -42,7 +41,7 @@ impl Executor {
             wall_micros = self.time.without_jump(now, wall_micros);
         }
         // A record is later than its cause in another shard.
-        let causes = self.again.iter().take(BATCH_RECORDS_MAX).filter_map(Queued::internal);
+        let causes = self.queue.upcoming(BATCH_RECORDS_MAX).filter_map(Queued::internal);
         let after_micros = causes.map(|cause| followed(cause.after_micros(), wall_micros)).max().unwrap_or(0);
         self.time.begin_batch(now, wall_micros, applied_micros, after_micros);
         true
@@ -104,8 +103,7 @@ impl Executor {
         let request =
             RequestKey { scope: Scope(number), fingerprint: Fingerprint(number), origin: KeyOrigin::Internal };
         let record = Record::of_system(SystemRecord::Time, request, time_micros);
-        self.last_batch = BatchNumber(self.last_batch.0 + 1);
         let draft = Draft { records: vec![record], after: vec![None], ..Draft::default() };
-        self.propose(term, self.last_batch, draft).await;
+        self.propose(term, self.pipeline.next_batch(), draft).await;
     }
 }

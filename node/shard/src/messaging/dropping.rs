@@ -3,7 +3,7 @@
 use futures_util::future::join_all;
 
 use crate::Shard;
-use crate::executor::mailbox::InternalMailbox;
+use crate::executor::agenda::mailbox::InternalMailbox;
 use crate::state::agenda::Rows;
 
 /// Rows that are read, and dropped, at once.

@@ -7,6 +7,6 @@ pub mod fuzz;
 pub mod receiving;
 pub mod relay;
 
-pub use crate::executor::{attempts, chains, internal_command as internal, mailbox};
+pub use crate::executor::agenda::{attempts, chains, internal_command as internal, mailbox};
 pub use crate::state::agenda::{self, pending};
 pub use crate::state::sent_rows;

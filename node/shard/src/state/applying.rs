@@ -69,7 +69,7 @@ impl Shard {
                         // A state that is still shared would be copied.
                         drop(read.states);
                         let (applied, changes) = machine.apply(log_id, batch, read.on_disk, tick);
-                        self.hand_over(changes)?;
+                        self.write_to_store(changes)?;
                         self.follow_deployment(&mut machine)?;
                         self.report(&machine);
                         break (applied, machine.window.segments.take_has_grown(), machine.take_unsnapshotted());
@@ -147,7 +147,7 @@ impl Shard {
                 machine.shed_state(key, tick);
             }
             self.report(&machine);
-            changes.map(|changes| self.hand_over(changes)).transpose()?;
+            changes.map(|changes| self.write_to_store(changes)).transpose()?;
         }
         self.state.residency.enforce();
         Ok(())
@@ -158,7 +158,7 @@ impl Shard {
         {
             let mut machine = self.machine();
             let changes = machine.apply_blank(log_id);
-            self.hand_over(changes)?;
+            self.write_to_store(changes)?;
         }
         self.state.waiting.applied(log_id.index, std::iter::empty());
         Ok(())
@@ -169,7 +169,7 @@ impl Shard {
         {
             let mut machine = self.machine();
             let changes = machine.apply_membership(log_id, membership);
-            self.hand_over(changes)?;
+            self.write_to_store(changes)?;
         }
         self.state.waiting.applied(log_id.index, std::iter::empty());
         Ok(())
@@ -182,7 +182,7 @@ impl Shard {
 
     /// Queues changes in the store. Called under the machine's lock, so that an entity can be passivated only once the store
     /// can return it.
-    pub(crate) fn hand_over(&self, changes: Changes) -> io::Result<()> {
+    pub(crate) fn write_to_store(&self, changes: Changes) -> io::Result<()> {
         self.store.write_now(changes).map_err(io::Error::other)
     }
 }

@@ -351,7 +351,7 @@ async fn what_a_limit_stops_is_counted() {
 
 #[tokio::test(start_paused = true)]
 async fn unknown_kinds_are_logged_once() {
-    let warnings = Warnings::of("executor::internal");
+    let warnings = Warnings::of("executor::agenda::internal");
     let stage = Stage::leading_with(running(Swelling)).await;
     stage.run(Ask::increment("a")).await;
     let stage = restarted(stage, running(Reminder)).await;

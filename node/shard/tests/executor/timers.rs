@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use berth_node_entity::{Context, Decision, Due, Entity, Message, Registry, Timestamp};
 use berth_node_shard::executor;
-use berth_node_shard::executor::mailbox::InternalMailbox;
+use berth_node_shard::executor::agenda::mailbox::InternalMailbox;
 use berth_node_shard::messaging::agenda::{self, Rows};
 use berth_node_shard::messaging::relay::{Arrived, MessageTransport, OutboxRelay, Receipt};
 use berth_node_storage::record::{AgendaChange, Delivery, MessageNumber};

@@ -363,7 +363,7 @@ async fn an_answer_reaches_only_the_life_that_has_asked() {
 
 #[tokio::test(start_paused = true)]
 async fn the_log_names_the_erasure_that_has_emptied_a_message() {
-    let (stage, log) = (clinic().await, Warnings::of_any_level("berth_node_shard::executor::mailbox"));
+    let (stage, log) = (clinic().await, Warnings::of_any_level("berth_node_shard::executor::agenda::mailbox"));
     deliver(&stage, "c", &["(erased)"]).await;
     let lines = log.take();
     assert!(lines.len() == 1 && lines[0].contains("its sender or receiver was erased"), "{lines:?}");
@@ -372,7 +372,7 @@ async fn the_log_names_the_erasure_that_has_emptied_a_message() {
 
 #[tokio::test(start_paused = true)]
 async fn an_unheard_rejection_is_logged() {
-    let (stage, log) = (clinic().await, Warnings::of_any_level("berth_node_shard::executor::effects"));
+    let (stage, log) = (clinic().await, Warnings::of_any_level("berth_node_shard::executor::agenda::effects"));
     deliver(&stage, "c/p/i", &["lock", "post", "close", "open"]).await;
     assert_eq!(log.take(), ["a message is rejected, and its sender has asked for no answer"]);
 }

@@ -20,7 +20,7 @@ use super::judging::Progress;
 use super::operating::submit;
 use super::relay::Run;
 use super::{Failure, Response, pace};
-use crate::executor::attempts::Running;
+use crate::executor::agenda::attempts::Running;
 use crate::state::agenda::{CallKey, Envelope, Request};
 
 /// The first and the longest pause between two attempts of a call.

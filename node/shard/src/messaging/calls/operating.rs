@@ -8,7 +8,7 @@ use berth_node_storage::record::CALL_LANE;
 
 use super::Endpoint;
 use crate::Shard;
-use crate::executor::mailbox::InternalMailbox;
+use crate::executor::agenda::mailbox::InternalMailbox;
 use crate::state::agenda::{CallKey, Envelope, Request, hold};
 
 /// Limit on the calls of a shard that are ended at once.

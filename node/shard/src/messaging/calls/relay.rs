@@ -18,7 +18,7 @@ use super::attempting::Attempting;
 use super::endpoints::Endpoints;
 use super::operating::end_each;
 use crate::Shard;
-use crate::executor::mailbox::InternalMailbox;
+use crate::executor::agenda::mailbox::InternalMailbox;
 use crate::group::Group;
 use crate::state::agenda::{CallChange, CallKey, Removal, Request, calls_of, entity_of};
 

@@ -8,7 +8,7 @@ use futures_util::future::join_all;
 
 use super::{CALLS_MAX, OutboxRelay, PAUSE_MIN};
 use crate::Shard;
-use crate::executor::mailbox::Done;
+use crate::executor::agenda::mailbox::Done;
 use crate::state::agenda::{Rows, read_due};
 
 /// Longest time without a look at the clock while a timer is set: the wall clock may be set.

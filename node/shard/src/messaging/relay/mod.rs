@@ -30,7 +30,7 @@ use futures_util::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 
 use crate::Shard;
-use crate::executor::mailbox::InternalMailbox;
+use crate::executor::agenda::mailbox::InternalMailbox;
 use crate::group::Group;
 use crate::state::agenda::{Agenda, Rows};
 

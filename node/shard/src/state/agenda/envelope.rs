@@ -47,7 +47,7 @@ pub struct Envelope {
     pub answers: bool,
     /// Its share of the chain's messages. Only nodes of release 0.1.0 act on it, and they require the field.
     pub left: u32,
-    /// The same for all messages that follow from one command or timer; see [`crate::executor::chains`].
+    /// The same for all messages that follow from one command or timer; see [`crate::executor::agenda::chains`].
     #[serde(default, deserialize_with = "number_or_none", skip_serializing_if = "Option::is_none")]
     pub chain: Option<u64>,
     /// How often nodes of release 0.1.0 have let the chain exceed `left`. At [`LOANS_MAX`] they park the message.

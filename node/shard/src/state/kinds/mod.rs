@@ -117,7 +117,7 @@ impl Shard {
         machine.entities.clear();
         machine.discard_expected();
         self.set_kinds(machine, kinds);
-        self.hand_over(machine.derived_changes())
+        self.write_to_store(machine.derived_changes())
     }
 
     pub(crate) fn set_kinds(&self, machine: &mut Machine, kinds: Arc<Kinds>) {

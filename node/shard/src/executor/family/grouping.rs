@@ -11,28 +11,28 @@ use berth_shared::problem::Code;
 use berth_shared::protocol::message::Precondition;
 use bytes::Bytes;
 
-use super::batching::{Undecided, metadata_of};
-use super::command::{Action, Ahead, Answer, Command};
-use super::computing::Timers;
-use super::decide::{Verdict, View};
-use super::in_flight::Recorded;
 use super::kin::{Relative, Seen};
-use super::speculation::BatchNumber;
-use super::{Draft, Executor, Loaded};
+use crate::executor::batching::{Undecided, metadata_of};
+use crate::executor::command::{Action, Ahead, Answer, Command};
+use crate::executor::decide::{Verdict, View};
+use crate::executor::in_flight::Recorded;
+use crate::executor::scripts::computing::Timers;
+use crate::executor::speculation::BatchNumber;
+use crate::executor::{Draft, Executor, Loaded};
 
 /// Limit on the records of one command, encoded. A frame between nodes has 4 MiB, and the batch may be nearly full already.
 const ENCODED_BYTES_MAX: usize = 3328 * 1024;
 /// Upper bounds on the fixed fields of an encoded record, and on its metadata without the principal.
-pub(super) const RECORD_BYTES: usize = 80;
+pub(in crate::executor) const RECORD_BYTES: usize = 80;
 const METADATA_BYTES: usize = 768;
 
 /// The records of a command besides that of its own entity. The entities that change come first, parents before their children and
 /// tombstones last, so that readers of the feed never see a child without its parent.
 #[derive(Default)]
-pub(super) struct Group {
+pub(in crate::executor) struct RecordGroup {
     parts: Vec<Part>,
     /// The number of parts that come before the command's own record.
-    pub(super) before_own: usize,
+    pub(in crate::executor) before_own: usize,
 }
 
 struct Part {
@@ -45,21 +45,21 @@ struct Part {
     agenda: Option<Box<Agenda>>,
 }
 
-impl Group {
-    pub(super) fn has_changes(&self) -> bool {
+impl RecordGroup {
+    pub(in crate::executor) fn has_changes(&self) -> bool {
         self.parts.iter().any(Part::changes)
     }
 
-    pub(super) fn first_changed(&self) -> Option<&EntityKey> {
+    pub(in crate::executor) fn first_changed(&self) -> Option<&EntityKey> {
         self.parts.iter().find(|part| part.changes()).map(|part| &part.command.key)
     }
 
-    pub(super) fn keys(&self) -> impl Iterator<Item = &EntityKey> {
+    pub(in crate::executor) fn keys(&self) -> impl Iterator<Item = &EntityKey> {
         self.parts.iter().map(|part| &part.command.key)
     }
 
     /// The number of messages and calls.
-    pub(super) fn sent(&self) -> usize {
+    pub(in crate::executor) fn sent(&self) -> usize {
         self.parts.iter().map(|part| part.verdict.messages.len() + part.verdict.calls.len()).sum()
     }
 
@@ -72,7 +72,7 @@ impl Group {
 
     /// Refuses the command if its records would not fit into a message to the other replicas, and returns true then. The limits of a
     /// decision do not ensure that, because they leave out reactions, ids and envelopes.
-    pub(super) fn refuse_if_too_large(
+    pub(in crate::executor) fn refuse_if_too_large(
         &mut self,
         (view, command, own): (&View, &Command, &mut Verdict),
         agenda: Option<&Agenda>,
@@ -91,7 +91,7 @@ impl Group {
     }
 
     /// Splits off the parts that follow the command's own record.
-    pub(super) fn after_own(&mut self) -> Self {
+    pub(in crate::executor) fn after_own(&mut self) -> Self {
         Self { parts: self.parts.split_off(self.before_own), before_own: 0 }
     }
 }
@@ -104,11 +104,11 @@ impl Part {
 
 impl Executor {
     /// Checks the changes of the relatives like those of any command. If one is refused, so is `own`, and nothing changes.
-    pub(super) fn group_of(
+    pub(in crate::executor) fn group_of(
         &mut self,
         (view, command, own): (&View, &Command, &mut Verdict),
         relatives: Vec<Relative>,
-    ) -> Result<Group, Undecided> {
+    ) -> Result<RecordGroup, Undecided> {
         let mut parts = Vec::with_capacity(relatives.len());
         for Relative { seen, change, timers } in relatives {
             let follower = follower(command, &seen);
@@ -133,7 +133,7 @@ impl Executor {
         }
         let own_rank = rank(&command.key, own);
         let before_own = parts.partition_point(|part| rank(&part.command.key, &part.verdict) < own_rank);
-        Ok(Group { parts, before_own })
+        Ok(RecordGroup { parts, before_own })
     }
 
     fn check_change(
@@ -156,9 +156,9 @@ impl Executor {
     }
 
     /// Gives each part its time, from `first_micros` on, and its changes of the agenda. Returns the time of the command's own record.
-    pub(super) fn schedule(
+    pub(in crate::executor) fn schedule(
         &mut self,
-        group: &mut Group,
+        group: &mut RecordGroup,
         command: &Command,
         first_micros: u64,
         loaded: &Loaded,
@@ -180,7 +180,13 @@ impl Executor {
     }
 
     /// Adds the records of `group` to the batch. Their events have the metadata of `command`.
-    pub(super) fn record_group(&mut self, batch: BatchNumber, command: &Command, group: Group, draft: &mut Draft) {
+    pub(in crate::executor) fn record_group(
+        &mut self,
+        batch: BatchNumber,
+        command: &Command,
+        group: RecordGroup,
+        draft: &mut Draft,
+    ) {
         let metadata = if group.has_changes() { metadata_of(command) } else { Bytes::new() };
         for Part { command: follower, view, verdict, time_micros, agenda, .. } in group.parts {
             let changed = !verdict.events.is_empty();

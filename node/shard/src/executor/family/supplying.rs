@@ -10,9 +10,9 @@ use berth_shared::ids::Version;
 use berth_shared::key::EntityKey;
 use berth_shared::planted::{self, Bug};
 
-use super::command::Command;
 use super::kin::{Kin, Stop};
 use super::scanning::Scanner;
+use crate::executor::command::Command;
 
 /// A decision is heavy beyond any of these.
 const LIGHT_RELATIVES_MAX: usize = 32;
@@ -22,23 +22,23 @@ const LIGHT_STATES_MAX: usize = 128;
 
 /// The work of one command's decision.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Effort {
-    pub(super) has_queried: bool,
-    pub(super) relatives: usize,
+pub(in crate::executor) struct Effort {
+    pub(in crate::executor) has_queried: bool,
+    pub(in crate::executor) relatives: usize,
     calls: usize,
     rows: usize,
     states: usize,
 }
 
-pub(super) struct Supplier<'a, 'k> {
-    pub(super) kin: &'a mut Kin<'k>,
-    pub(super) command: &'a Command,
+pub(in crate::executor) struct Supplier<'a, 'k> {
+    pub(in crate::executor) kin: &'a mut Kin<'k>,
+    pub(in crate::executor) command: &'a Command,
     /// The reason why the driver was stopped.
-    pub(super) stop: Option<Stop>,
+    pub(in crate::executor) stop: Option<Stop>,
 }
 
 impl Effort {
-    pub(super) fn is_heavy(&self) -> bool {
+    pub(in crate::executor) fn is_heavy(&self) -> bool {
         self.relatives > LIGHT_RELATIVES_MAX
             || self.calls > LIGHT_CALLS_MAX
             || self.rows > LIGHT_ROWS_MAX
@@ -46,7 +46,7 @@ impl Effort {
     }
 
     /// True if its queries have read about as many rows as they may.
-    pub(super) fn has_scanned_most(&self) -> bool {
+    pub(in crate::executor) fn has_scanned_most(&self) -> bool {
         self.rows > family::ROWS_SCANNED_MAX / 2
     }
 }

@@ -12,17 +12,22 @@ use berth_shared::key::EntityKey;
 use berth_shared::planted::{self, Bug};
 use berth_shared::problem::Code;
 
-use super::Executor;
-use super::batching::Undecided;
+use crate::executor::Executor;
+use crate::executor::agenda::internal_command::InternalCommand;
+use crate::executor::batching::Undecided;
 use crate::executor::command::Command;
 use crate::executor::decide::{Verdict, View};
-use crate::executor::internal_command::InternalCommand;
 use crate::state::agenda::{self, CallKey, Envelope, Removal, calls_of};
 
 impl Executor {
     /// Refuses a decision with an invalid call, and one by which an entity deletes itself although a result is to come. A caller that
     /// learns the outcome gets a rejection; otherwise a message is parked and a timer is put off.
-    pub(super) fn check_calls(&self, view: &View, command: &Command, verdict: &mut Verdict) -> Result<(), Undecided> {
+    pub(in crate::executor) fn check_calls(
+        &self,
+        view: &View,
+        command: &Command,
+        verdict: &mut Verdict,
+    ) -> Result<(), Undecided> {
         let deletes_itself = verdict.deleted && !verdict.events.is_empty() && command.is_run();
         if verdict.calls.is_empty() && !deletes_itself {
             return Ok(());
@@ -52,7 +57,11 @@ impl Executor {
     }
 
     /// Parks the result of a call that anything but its own entity has refused, because nobody could fetch it again.
-    pub(super) fn check_refused_result(&self, command: &Command, verdict: &Verdict) -> Result<(), Undecided> {
+    pub(in crate::executor) fn check_refused_result(
+        &self,
+        command: &Command,
+        verdict: &Verdict,
+    ) -> Result<(), Undecided> {
         let key = command.internal.as_ref().and_then(|internal| internal.settles());
         let Some(result) = command.envelope().filter(|_| key.is_some_and(|key| agenda::is_of_call(key))) else {
             return Ok(());
@@ -77,7 +86,7 @@ impl Executor {
 
     /// The marks that are committed together with these calls, whose rows are `rows`. Other calls get theirs from the relay, which
     /// may be too late before a hand-off or a failover. Under a hold there are none: the lost history may have sent the same call.
-    pub(super) fn first_marks(&self, calls: &[Call], rows: &[AgendaChange]) -> Vec<AgendaChange> {
+    pub(in crate::executor) fn first_marks(&self, calls: &[Call], rows: &[AgendaChange]) -> Vec<AgendaChange> {
         let is_paused = self.shard.attempts().is_paused(self.seams.clock.now());
         let machine = self.shard.machine();
         if machine.agenda.calls.is_held() || !self.config.version.allows(ClusterVersion::CALL_MARKS) {
@@ -88,7 +97,7 @@ impl Executor {
     }
 
     /// Refuses a mark from an earlier term, because another owner may have sent the call since.
-    pub(super) fn decide_mark(&self, key: &Bytes, is_marked: bool, term: Term) -> Undecided {
+    pub(in crate::executor) fn decide_mark(&self, key: &Bytes, is_marked: bool, term: Term) -> Undecided {
         let machine = self.shard.machine();
         let exists = self.speculation.has_row(key).unwrap_or_else(|| machine.agenda.calls.contains(key));
         match agenda::mark(key, is_marked.then_some(machine.head().incarnation)) {
@@ -98,7 +107,12 @@ impl Executor {
     }
 
     /// The rows that tell an entity's calls about its deletion or erasure, if it has any.
-    pub(super) fn removal_rows(&self, entity: &EntityKey, verdict: &Verdict, time_micros: u64) -> Vec<AgendaChange> {
+    pub(in crate::executor) fn removal_rows(
+        &self,
+        entity: &EntityKey,
+        verdict: &Verdict,
+        time_micros: u64,
+    ) -> Vec<AgendaChange> {
         if !verdict.deleted {
             return Vec::new();
         }
@@ -119,7 +133,7 @@ impl Executor {
     }
 
     /// Drops the result of a call whose entity was deleted, so that it never reaches a successor under that id.
-    pub(super) fn check_result(&self, internal: &InternalCommand) -> Result<(), Undecided> {
+    pub(in crate::executor) fn check_result(&self, internal: &InternalCommand) -> Result<(), Undecided> {
         let InternalCommand::Retry { envelope, key } = internal else { return Ok(()) };
         let Some(entity) = agenda::is_of_call(key).then(|| envelope.receiver()).flatten() else { return Ok(()) };
         let Some(removal) = Removal::since(internal.number().time_micros(), self.call_keys(&entity, 0).iter()) else {
@@ -137,7 +151,7 @@ impl Executor {
     }
 
     /// True if this decision waits for a call, or leaves one pending besides that which is being answered. An erasure cancels those,
-    /// once the [guard](super::guards) has agreed.
+    /// once the [guard](crate::executor::family::guards) has agreed.
     fn awaits_call(&self, command: &Command, verdict: &Verdict) -> bool {
         let (keys, answered) =
             (self.call_keys(&command.key, usize::MAX), command.internal.as_ref().and_then(|of| of.settles()));
@@ -149,7 +163,7 @@ impl Executor {
 
     /// The keys of an entity in the lane of calls, once everything in flight is applied: all removals, and of its applied calls the
     /// first `calls_max`.
-    pub(super) fn call_keys(&self, entity: &EntityKey, calls_max: usize) -> BTreeSet<Bytes> {
+    pub(in crate::executor) fn call_keys(&self, entity: &EntityKey, calls_max: usize) -> BTreeSet<Bytes> {
         let (prefix, machine) = (calls_of(entity), self.shard.machine());
         let kept = || machine.agenda.calls.under(&prefix).filter(|key| self.speculation.has_row(key) != Some(false));
         let is_removal = |key: &&Bytes| Removal::read(key).is_some();

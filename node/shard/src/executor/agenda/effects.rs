@@ -12,12 +12,12 @@ use berth_shared::problem::Code;
 use bytes::Bytes;
 use serde_json::value::RawValue;
 
-use super::batching::Undecided;
-use super::computing::Timers;
-use super::{Executor, Loaded};
+use crate::executor::agenda::internal_command::InternalCommand;
+use crate::executor::batching::Undecided;
 use crate::executor::command::{Action, Command};
 use crate::executor::decide::{Verdict, View};
-use crate::executor::internal_command::InternalCommand;
+use crate::executor::scripts::computing::Timers;
+use crate::executor::{Executor, Loaded};
 use crate::state::agenda::{self, Sending, Sweep, TimerMark};
 
 /// Least time between two calls of one entity's timer.
@@ -27,7 +27,7 @@ const NO_ROOM_MICROS: u64 = 5 * 1_000_000;
 
 impl Executor {
     /// Back-pressure holds up new work: clients and timers. Messages always go on, or two full shards would wait for each other.
-    pub(super) fn check_room(&self, command: &Command, rows: &[AgendaChange]) -> Result<(), Undecided> {
+    pub(in crate::executor) fn check_room(&self, command: &Command, rows: &[AgendaChange]) -> Result<(), Undecided> {
         if command.envelope().is_some() {
             return Ok(());
         }
@@ -51,7 +51,7 @@ impl Executor {
 
     /// Refuses a decision that sends a message whose body its receiver would refuse. A caller that learns the outcome gets a
     /// rejection. For any other it would go unnoticed, so a message is parked and a timer is put off.
-    pub(super) fn check_messages(
+    pub(in crate::executor) fn check_messages(
         &self,
         view: &View,
         command: &Command,
@@ -74,7 +74,7 @@ impl Executor {
     }
 
     /// Reports a timer or message that a limit has refused, because no client sees that.
-    pub(super) fn report_limit(&self, command: &Command, outcome: &Outcome) {
+    pub(in crate::executor) fn report_limit(&self, command: &Command, outcome: &Outcome) {
         if command.internal.is_none() || outcome.status != Status::TooLarge {
             return;
         }
@@ -94,7 +94,7 @@ impl Executor {
 
     /// Reports a rejected message of which neither its sender nor its receiver's code learns. Parking it would hold up later ones,
     /// and it could reach the next life of its id.
-    pub(super) fn report_unheard(&self, command: &Command, verdict: &Verdict) {
+    pub(in crate::executor) fn report_unheard(&self, command: &Command, verdict: &Verdict) {
         let Some(envelope) = command.envelope().filter(|_| !command.is_heard()) else { return };
         let is_unheard = match verdict.outcome.status {
             Status::Rejected => verdict.refuser.as_ref() != Some(&command.key),
@@ -128,7 +128,12 @@ impl Executor {
     }
 
     /// Gives a timer the command for which its entity is due now, or corrects its row.
-    pub(super) fn wake(&self, view: &View, command: &mut Command, time_micros: u64) -> Result<(), Undecided> {
+    pub(in crate::executor) fn wake(
+        &self,
+        view: &View,
+        command: &mut Command,
+        time_micros: u64,
+    ) -> Result<(), Undecided> {
         let due = if view.deleted { Ok(None) } else { command.kind.due(&view.state) };
         let due = due.map_err(|error| {
             let trace_id = command.answer.trace_id();
@@ -139,7 +144,7 @@ impl Executor {
     }
 
     /// The second half of [`Self::wake`], which runs none of the kind's code.
-    pub(super) fn ring(
+    pub(in crate::executor) fn ring(
         &self,
         due: Option<(Timestamp, erased::Command)>,
         command: &mut Command,
@@ -161,13 +166,13 @@ impl Executor {
     }
 
     /// Lets a timer ring again that may have been held up by a relative. Its own entity may never have another event.
-    pub(super) fn ring_again(&self, command: &Command) -> Undecided {
+    pub(in crate::executor) fn ring_again(&self, command: &Command) -> Undecided {
         let later = agenda::put_off(self.seams.clock.wall_micros(), WAITING_TIMER_MICROS, &command.key);
         Undecided::Rows(command.settled_with(Some(later)))
     }
 
-    /// Applies the [loop protection](crate::executor::chains) to a decision that sends this many messages.
-    pub(super) fn check_chain(&self, command: &Command, messages: usize) -> Result<(), Undecided> {
+    /// Applies the [loop protection](crate::executor::agenda::chains) to a decision that sends this many messages.
+    pub(in crate::executor) fn check_chain(&self, command: &Command, messages: usize) -> Result<(), Undecided> {
         let Some(envelope) = command.envelope() else { return Ok(()) };
         if self.config.chains.admit(envelope, messages as u32) {
             return Ok(());
@@ -188,7 +193,7 @@ impl Executor {
     }
 
     /// True if the command's tombstone must be followed by those of descendants. A sweep covers all depths, so it begins no other.
-    pub(super) fn begins_sweep(&self, command: &Command) -> bool {
+    pub(in crate::executor) fn begins_sweep(&self, command: &Command) -> bool {
         self.families.registry.descendant_kinds(&command.key).next().is_some()
             && command.sweep().is_none()
             && self.allows_families()
@@ -196,7 +201,7 @@ impl Executor {
 
     /// The changes of the agenda that belong to a decision. `computed` is set if a job has made it. `cause` is the command itself, or
     /// the one that has run it.
-    pub(super) fn effects_of(
+    pub(in crate::executor) fn effects_of(
         &self,
         (view, command, verdict): (&View, &Command, &Verdict),
         computed: Option<Timers>,
@@ -300,7 +305,7 @@ fn outcome_of(outcome: &Outcome) -> Result<&RawValue, &str> {
 
 impl Command {
     /// Keeps a message from being dated before its time. The wall clock may have stepped forward since the batch began.
-    pub(super) fn check_time(&self, time_micros: u64) -> Result<(), Undecided> {
+    pub(in crate::executor) fn check_time(&self, time_micros: u64) -> Result<(), Undecided> {
         let Some(envelope) = self.envelope() else { return Ok(()) };
         let later = envelope.at_micros.filter(|at| *at > time_micros && !planted::is(Bug::IgnoreMessageTime));
         match (later, self.received()) {
@@ -312,7 +317,7 @@ impl Command {
     }
 
     /// Removes the command's row, if it has one, and writes `next`.
-    pub(super) fn settled_with(&self, next: Option<AgendaChange>) -> Vec<AgendaChange> {
+    pub(in crate::executor) fn settled_with(&self, next: Option<AgendaChange>) -> Vec<AgendaChange> {
         match &self.internal {
             Some(internal) => internal.settled_with(next),
             None => next.into_iter().collect(),

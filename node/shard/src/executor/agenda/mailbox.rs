@@ -20,8 +20,8 @@ use bytes::Bytes;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::Shard;
+use crate::executor::agenda::internal_command::InternalCommand;
 use crate::executor::command::{Action, Ahead, Answer, Command};
-use crate::executor::internal_command::InternalCommand;
 use crate::executor::queued::{AgendaCommand, Queued};
 use crate::state::agenda::{self, Envelope, Sweep};
 

@@ -8,8 +8,8 @@ use berth_shared::entity_permits::root_of;
 use berth_shared::key::EntityKey;
 use berth_shared::seam::BootInstant;
 
-use super::Executor;
 use crate::Shard;
+use crate::executor::Executor;
 
 /// The time over which commands are counted. A result is shown for three times as long.
 const PERIOD: Duration = Duration::from_secs(10);
@@ -28,7 +28,7 @@ pub(crate) struct Busiest {
 }
 
 /// The commands of the present period.
-pub(super) struct Counting {
+pub(in crate::executor) struct Counting {
     began: BootInstant,
     all: u64,
     waited: u64,
@@ -36,7 +36,7 @@ pub(super) struct Counting {
 }
 
 impl Counting {
-    pub(super) fn new(began: BootInstant) -> Self {
+    pub(in crate::executor) fn new(began: BootInstant) -> Self {
         Self { began, all: 0, waited: 0, by_root: HashMap::new() }
     }
 
@@ -57,7 +57,7 @@ impl Counting {
 }
 
 impl Executor {
-    pub(super) fn count_for_family(&mut self, key: &EntityKey) {
+    pub(in crate::executor) fn count_for_family(&mut self, key: &EntityKey) {
         if self.families.is_empty() {
             return;
         }
@@ -70,7 +70,7 @@ impl Executor {
             *self.shard.executor.busiest.lock() =
                 recent.map(|(root, percent)| Busiest { root, percent, until: now + 3 * PERIOD });
         }
-        let queued = self.mailbox.len() + self.again.len() + self.turns.len();
+        let queued = self.mailbox.len() + self.queue.len() + self.turns.len();
         self.counting.add(self.families.has(key).then(|| root_of(key)), queued);
     }
 }

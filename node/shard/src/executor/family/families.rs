@@ -1,7 +1,7 @@
 //! The executor's knowledge of which kinds form families, and its access to the relatives of a command's entity.
 //!
 //! A family with only Rust kinds is decided on the executor's task. If it has a script kind, all its commands are computed in
-//! [jobs](super::computing), because any of them may run a script. A command in Rust moves to a job once it queries or asks for
+//! [jobs](crate::executor::scripts::computing), because any of them may run a script. A command in Rust moves to a job once it queries or asks for
 //! much, and the family's commands behind it follow.
 
 use std::sync::Arc;
@@ -18,21 +18,21 @@ use berth_shared::planted::{self, Bug};
 use berth_shared::problem::Code;
 use berth_shared::protocol::query::ELEMENTS_MAX;
 
-use super::batching::{KIND_FAILED, Undecided};
-use super::command::{Answer, Command};
-use super::decide::{Verdict, View};
-use super::facts::Fact;
 use super::kin::{Kin, Relative, Seen, Stop};
-use super::loading::Missing;
-use super::migrating::REPLAYING;
 use super::queried::Overlay;
 use super::scanning::Scanner;
-use super::{Executor, Loaded};
 use crate::Shard;
+use crate::executor::batching::{KIND_FAILED, Undecided};
+use crate::executor::command::{Answer, Command};
+use crate::executor::decide::{Verdict, View};
+use crate::executor::facts::Fact;
+use crate::executor::loading::Missing;
+use crate::executor::scripts::migrating::REPLAYING;
+use crate::executor::{Executor, Loaded};
 use crate::state::derived::wanted::FamilyRows;
 use crate::state::kinds::stored;
 
-pub(super) const NOT_YET: &str = "kinds with a parent, and commands that erase their entity, work once all nodes and gateways run \
+pub(in crate::executor) const NOT_YET: &str = "kinds with a parent, and commands that erase their entity, work once all nodes and gateways run \
                                   release 0.3.0 or later and the cluster version has risen; nothing was written";
 const UNREADABLE: &str = "the owner cannot read the history of a relative, and nothing was written; its log has the cause. Repair \
                           the kind, or erase that entity";
@@ -57,8 +57,8 @@ const HEAVY_MAX: usize = 4096;
 
 /// The families of one registry.
 #[derive(Default)]
-pub(super) struct Families {
-    pub(super) registry: Arc<Registry>,
+pub(in crate::executor) struct Families {
+    pub(in crate::executor) registry: Arc<Registry>,
     /// The kinds of the roots, each with whether its family has a script kind.
     roots: HashMap<&'static str, bool>,
     /// Those whose family has a named index.
@@ -69,7 +69,7 @@ pub(super) struct Families {
 
 impl Families {
     /// Returns true if the registry is another one.
-    pub(super) fn follow(&mut self, registry: Arc<Registry>) -> bool {
+    pub(in crate::executor) fn follow(&mut self, registry: Arc<Registry>) -> bool {
         if Arc::ptr_eq(&self.registry, &registry) {
             return false;
         }
@@ -85,29 +85,29 @@ impl Families {
         true
     }
 
-    pub(super) fn is_empty(&self) -> bool {
+    pub(in crate::executor) fn is_empty(&self) -> bool {
         self.roots.is_empty()
     }
 
-    pub(super) fn has(&self, key: &EntityKey) -> bool {
+    pub(in crate::executor) fn has(&self, key: &EntityKey) -> bool {
         !self.is_empty() && self.roots.contains_key(key.root().0)
     }
 
-    pub(super) fn needs_job(&self, command: &Command) -> bool {
+    pub(in crate::executor) fn needs_job(&self, command: &Command) -> bool {
         command.kind.script().is_some()
             || (!self.is_empty() && self.roots.get(command.key.root().0) == Some(&true))
             || command.facts().needs_job()
     }
 
-    pub(super) fn may_query(&self, key: &EntityKey) -> bool {
+    pub(in crate::executor) fn may_query(&self, key: &EntityKey) -> bool {
         !self.queried.is_empty() && self.queried.contains(key.root().0)
     }
 
-    pub(super) fn is_heavy(&self, key: &EntityKey) -> bool {
+    pub(in crate::executor) fn is_heavy(&self, key: &EntityKey) -> bool {
         !self.heavy.is_empty() && self.heavy.contains(&root_of(key))
     }
 
-    pub(super) fn note_effort(&mut self, key: &EntityKey, is_heavy: bool) {
+    pub(in crate::executor) fn note_effort(&mut self, key: &EntityKey, is_heavy: bool) {
         if self.heavy.len() == HEAVY_MAX {
             self.heavy.clear();
         }
@@ -120,7 +120,7 @@ impl Families {
 }
 
 /// Explains why a query has no answer. `entity` is `None` for an end user, who may have no right to know its id.
-pub(super) fn unindexed_detail(entity: Option<&EntityKey>) -> String {
+pub(in crate::executor) fn unindexed_detail(entity: Option<&EntityKey>) -> String {
     let entity = entity.map_or("an entity that the owner's log names", EntityKey::as_str);
     format!(
         "the command queries an index that omits {entity}, and nothing was written. If that entity has an indexed value of the \
@@ -130,8 +130,8 @@ pub(super) fn unindexed_detail(entity: Option<&EntityKey>) -> String {
 }
 
 /// Gives a job the entities besides those of its commands. They may change meanwhile, so the executor checks those that were used.
-pub(super) struct Relatives {
-    pub(super) registry: Arc<Registry>,
+pub(in crate::executor) struct Relatives {
+    pub(in crate::executor) registry: Arc<Registry>,
     shard: Arc<Shard>,
     /// The entities of the job's families that were ahead of the machine at its start.
     ahead: HashMap<EntityKey, View>,
@@ -140,23 +140,23 @@ pub(super) struct Relatives {
 }
 
 impl Relatives {
-    pub(super) fn scanner(&self, key: &EntityKey) -> Option<Scanner<'_>> {
+    pub(in crate::executor) fn scanner(&self, key: &EntityKey) -> Option<Scanner<'_>> {
         let overlay = if self.overlays.is_empty() { None } else { self.overlays.get(&root_of(key)) };
         Some(Scanner::new(&self.shard, overlay?))
     }
 
-    pub(super) fn overlay(&mut self, key: &EntityKey) -> Option<&mut Overlay> {
+    pub(in crate::executor) fn overlay(&mut self, key: &EntityKey) -> Option<&mut Overlay> {
         if self.overlays.is_empty() { None } else { self.overlays.get_mut(&root_of(key)) }
     }
 
     /// Blocks.
-    pub(super) fn has_descendants(&self, key: &EntityKey) -> Option<bool> {
+    pub(in crate::executor) fn has_descendants(&self, key: &EntityKey) -> Option<bool> {
         let found = stored::has_descendants(&self.shard.store, self.shard.id, &self.registry, key);
         found.inspect_err(|error| tracing::error!(%error, "cannot read the store")).ok()
     }
 
     /// Blocks.
-    pub(super) fn view(&self, key: &EntityKey, kind: &dyn Kind) -> Option<View> {
+    pub(in crate::executor) fn view(&self, key: &EntityKey, kind: &dyn Kind) -> Option<View> {
         if let Some(view) = self.ahead.get(key) {
             return Some(view.clone());
         }
@@ -168,7 +168,7 @@ impl Relatives {
 }
 
 impl Executor {
-    pub(super) fn relatives_for(&mut self, commands: &[(Command, View)]) -> Relatives {
+    pub(in crate::executor) fn relatives_for(&mut self, commands: &[(Command, View)]) -> Relatives {
         let keys = commands.iter().map(|(command, _)| &command.key).filter(|key| self.families.has(key));
         let roots: HashSet<_> = keys.map(EntityKey::root).collect();
         let mut ahead = HashMap::new();
@@ -199,7 +199,11 @@ impl Executor {
     }
 
     /// Adds the [witnesses](super::queried) of a decision that has queried. If they do not fit, it waits until they are applied.
-    pub(super) fn add_witnesses(&self, command: &Command, relatives: &mut Vec<Relative>) -> Result<(), Undecided> {
+    pub(in crate::executor) fn add_witnesses(
+        &self,
+        command: &Command,
+        relatives: &mut Vec<Relative>,
+    ) -> Result<(), Undecided> {
         for key in self.speculation.queried.witnesses(&command.key).iter().filter(|_| !planted::is(Bug::OmitWitness)) {
             let has_record = *key == command.key || relatives.iter().any(|relative| relative.seen.key == *key);
             let Some(view) = self.speculation.view(key).filter(|_| !has_record) else { continue };
@@ -211,7 +215,7 @@ impl Executor {
     }
 
     /// Decides a command of a family that has only Rust kinds.
-    pub(super) fn decide_with_kin(
+    pub(in crate::executor) fn decide_with_kin(
         &self,
         view: &View,
         command: &Command,
@@ -223,7 +227,12 @@ impl Executor {
     }
 
     /// Returns `None` if the entity is not in memory.
-    pub(super) fn view_of_relative(&self, key: &EntityKey, kind: &dyn Kind, loaded: &Loaded) -> Option<View> {
+    pub(in crate::executor) fn view_of_relative(
+        &self,
+        key: &EntityKey,
+        kind: &dyn Kind,
+        loaded: &Loaded,
+    ) -> Option<View> {
         if let Some(view) = self.speculation.view(key).filter(|_| !planted::is(Bug::OmitReadRecord)) {
             return Some(view.clone());
         }
@@ -236,14 +245,18 @@ impl Executor {
     }
 
     /// Refuses a decision that a node of an earlier release could not apply or deliver.
-    pub(super) fn check_family_version(&self, command: &Command, verdict: &Verdict) -> Result<(), Undecided> {
+    pub(in crate::executor) fn check_family_version(
+        &self,
+        command: &Command,
+        verdict: &Verdict,
+    ) -> Result<(), Undecided> {
         let is_new = !verdict.relatives.is_empty()
             || (verdict.deleted && command.is_run() && verdict.erases())
             || verdict.messages.iter().any(|message| message.kind.contains('.'));
         if is_new && !self.allows_families() { Err(Undecided::Failed(Code::NeedsUpdate, NOT_YET)) } else { Ok(()) }
     }
 
-    pub(super) fn allows_families(&self) -> bool {
+    pub(in crate::executor) fn allows_families(&self) -> bool {
         self.config.version.allows(ClusterVersion::FAMILIES)
     }
 
@@ -260,7 +273,7 @@ impl Executor {
     }
 
     /// The fate of a command that has no verdict.
-    pub(super) fn stopped(&mut self, command: &Command, stop: Stop) -> Undecided {
+    pub(in crate::executor) fn stopped(&mut self, command: &Command, stop: Stop) -> Undecided {
         match stop {
             Stop::Missing(key) => Undecided::Missing(Missing::Entity(key)),
             Stop::MissingLastState(key, tombstone) => Undecided::Missing(Missing::LastState(key, tombstone)),
@@ -278,7 +291,7 @@ impl Executor {
             Stop::Outdated(key) if self.has_failed_replay(&key) => Undecided::Penalized(UNMIGRATED),
             Stop::Outdated(key) | Stop::GuardOutdated(key) => {
                 if let Some(kind) = self.families.registry.get(key.kind()).cloned() {
-                    self.again.push_back(Command::migration(key, kind, command.deadline, Answer::new(|_| {})).into());
+                    self.queue.arrive([Command::migration(key, kind, command.deadline, Answer::new(|_| {}))]);
                 }
                 Undecided::Delayed(REPLAYING)
             }

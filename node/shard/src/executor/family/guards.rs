@@ -10,17 +10,17 @@ use berth_node_storage::record::{CALL_LANE, PARKED_LANE};
 use berth_shared::key::EntityKey;
 use berth_shared::planted::{self, Bug};
 
-use super::Executor;
-use super::batching::Undecided;
-use super::command::{Action, Command};
-use super::decide::{Verdict, View};
-use super::facts::Fact;
 use super::kin::{Kin, Stop};
-use super::migration_step::Step;
+use crate::executor::Executor;
+use crate::executor::batching::Undecided;
+use crate::executor::command::{Action, Command};
+use crate::executor::decide::{Verdict, View};
+use crate::executor::facts::Fact;
+use crate::executor::scripts::migration_step::Step;
 use crate::state::agenda::{self, Removal};
 
 /// The refusal of a guard.
-pub(super) struct Objection {
+pub(in crate::executor) struct Objection {
     rejected: Rejected,
     /// Set if a script has failed to answer.
     failure: Option<Box<erased::Error>>,
@@ -35,7 +35,7 @@ struct Change<'a> {
 }
 
 impl Objection {
-    pub(super) fn into_verdict(self, view: &View) -> Verdict {
+    pub(in crate::executor) fn into_verdict(self, view: &View) -> Verdict {
         Verdict { guard_failure: self.failure, ..Verdict::rejected(view, self.rejected) }
     }
 }
@@ -47,7 +47,7 @@ impl Change<'_> {
 }
 
 /// Asks the guard of the entity that a client deletes or erases. An entity of a removed kind needs no yes for that.
-pub(super) fn ask_own(view: &View, command: &Command) -> Result<Option<Objection>, Stop> {
+pub(in crate::executor) fn ask_own(view: &View, command: &Command) -> Result<Option<Objection>, Stop> {
     if !matches!(command.action, Action::Delete | Action::Erase) || command.is_forced() || lost_guard(&*command.kind) {
         return Ok(None);
     }
@@ -57,7 +57,7 @@ pub(super) fn ask_own(view: &View, command: &Command) -> Result<Option<Objection
 impl Kin<'_> {
     /// Asks the guards of the entities with pending calls that the verdict would remove, as far as the command's facts name them.
     /// [`Executor::check_waiting`] makes sure that they name all.
-    pub(super) fn ask_waiting(
+    pub(in crate::executor) fn ask_waiting(
         &mut self,
         view: &View,
         command: &Command,
@@ -89,7 +89,12 @@ impl Kin<'_> {
 
 impl Executor {
     /// Has a removal decided again if it has not asked an entity that waits for a call. The call may be newer than the command's job.
-    pub(super) fn check_waiting(&self, view: &View, command: &Command, verdict: &Verdict) -> Result<(), Undecided> {
+    pub(in crate::executor) fn check_waiting(
+        &self,
+        view: &View,
+        command: &Command,
+        verdict: &Verdict,
+    ) -> Result<(), Undecided> {
         let mut waiting = Vec::new();
         for removal in changes(view, command, verdict).filter(|change| change.removes() && !command.is_forced()) {
             if command.is_run() && removal.verdict.erases() && may_object(removal.kind) {

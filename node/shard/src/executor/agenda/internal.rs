@@ -10,15 +10,15 @@ use berth_shared::problem::Code;
 use berth_shared::views::deployment_view::DeploymentId;
 use bytes::Bytes;
 
-use super::admission::refuse_expired;
-use super::batching::Undecided;
-use super::families::unindexed_detail;
-use super::{Draft, Executor, Loaded};
+use crate::executor::admission::refuse_expired;
+use crate::executor::agenda::internal_command::InternalCommand;
+use crate::executor::batching::Undecided;
 use crate::executor::command::Command;
+use crate::executor::family::families::unindexed_detail;
 use crate::executor::in_flight::Recorded;
-use crate::executor::internal_command::InternalCommand;
 use crate::executor::queued::{AgendaCommand, Queued};
 use crate::executor::speculation::BatchNumber;
+use crate::executor::{Draft, Executor, Loaded};
 use crate::state::agenda::{self, Envelope, Sending};
 
 /// Interval at which a timer is retried that its entity cannot handle.
@@ -27,12 +27,12 @@ const FAILED_TIMER_MICROS: u64 = 60 * 1_000_000;
 const DELAYED_TIMER_MICROS: u64 = 5 * 1_000_000;
 /// Limit on the unknown kinds that the log names for one shard.
 const UNKNOWN_KINDS_MAX: usize = 64;
-pub(super) const OUT_OF_ORDER: &str = "the message does not follow the last one";
+pub(in crate::executor) const OUT_OF_ORDER: &str = "the message does not follow the last one";
 
 impl Executor {
     /// True if a message follows the last one decided from its part (rule M1). Others are refused, and are sent again if needed.
     /// If a descendant's message that overtakes it is still in flight, the machine drops its record.
-    pub(super) fn is_next_message(&self, Received { from, previous, number }: Received) -> bool {
+    pub(in crate::executor) fn is_next_message(&self, Received { from, previous, number }: Received) -> bool {
         let machine = self.shard.machine();
         let Some(from) = Part::of_id(machine.part().founded(), from) else { return false };
         let applied = machine.agenda.received();
@@ -41,7 +41,7 @@ impl Executor {
         (previous == last && !applied.is_overtaken(from, number)) || planted::is(Bug::ReceiveTwice)
     }
 
-    pub(super) fn decide_agenda(
+    pub(in crate::executor) fn decide_agenda(
         &mut self,
         batch: BatchNumber,
         command: AgendaCommand,
@@ -82,7 +82,7 @@ impl Executor {
         if current > replaces_max || current >= agenda::deployment_id(row) {
             return Undecided::Refused(Code::InProgress, "the shard has a later deployment");
         }
-        self.settling = true;
+        self.pipeline.begin_settling();
         Undecided::Rows(vec![agenda::deployment_row(row.clone())])
     }
 
@@ -108,7 +108,13 @@ impl Executor {
     }
 
     /// Deals with a command that got no decision of an entity.
-    pub(super) fn conclude(&mut self, batch: BatchNumber, mut queued: Queued, undecided: Undecided, draft: &mut Draft) {
+    pub(in crate::executor) fn conclude(
+        &mut self,
+        batch: BatchNumber,
+        mut queued: Queued,
+        undecided: Undecided,
+        draft: &mut Draft,
+    ) {
         let (rows, time_micros) = match undecided {
             Undecided::Rows(rows) => (rows, self.next_time()),
             Undecided::Discarded => {
@@ -149,14 +155,14 @@ impl Executor {
             Undecided::Missing(missing) => return self.load_first(queued, missing),
             Undecided::Lacks(fact) => {
                 if let Queued::Entity(command) = &mut queued {
-                    command.ahead.1.add(fact);
+                    command.ahead.facts.add(fact);
                 }
-                return self.again.push_front(queued);
+                return self.queue.resume(queued);
             }
-            Undecided::Later => return self.again.push_back(queued),
+            Undecided::Later => return self.queue.defer(queued),
             Undecided::Unsettled => {
-                self.settling = true;
-                return self.again.push_front(queued);
+                self.pipeline.begin_settling();
+                return self.queue.resume(queued);
             }
         };
         let received = queued.internal().and_then(InternalCommand::received);
@@ -177,7 +183,7 @@ impl Executor {
 
     /// Checks that the command's row still exists (rule M3), because an operator or the relay of an earlier term may have read
     /// the same row. The owner can tell, because only its own records are applied in its term; replicas need not read the row.
-    pub(super) fn check_row(&self, internal: &InternalCommand, loaded: &Loaded) -> Result<(), Undecided> {
+    pub(in crate::executor) fn check_row(&self, internal: &InternalCommand, loaded: &Loaded) -> Result<(), Undecided> {
         let erased =
             |key: EntityKey| self.speculation.erased_micros(&key).max(loaded.erased.get(&key).map(|it| it.time_micros));
         let Some(key) = internal.settles() else {
@@ -214,7 +220,7 @@ impl Executor {
     }
 
     /// The entities with whose erasure a message is dropped that arrives just now. Only one within a family has any.
-    pub(super) fn erasable_with(&self, internal: &InternalCommand) -> Vec<EntityKey> {
+    pub(in crate::executor) fn erasable_with(&self, internal: &InternalCommand) -> Vec<EntityKey> {
         if self.families.is_empty() {
             return Vec::new();
         }
@@ -224,7 +230,7 @@ impl Executor {
     }
 
     /// Keeps a message behind the parked ones between the same two entities. The results of calls have no order.
-    pub(super) fn check_order(&self, internal: &InternalCommand) -> Result<(), Undecided> {
+    pub(in crate::executor) fn check_order(&self, internal: &InternalCommand) -> Result<(), Undecided> {
         let is_result = internal.settles().is_some_and(|key| agenda::is_of_call(key));
         let Some(envelope) = internal.envelope().filter(|_| !is_result) else { return Ok(()) };
         let between = agenda::parked_between(&envelope.to, &envelope.from);
@@ -289,12 +295,12 @@ impl Executor {
     }
 
     /// True if a message may be parked or postponed in this shard. Only then does an erasure cost a row.
-    pub(super) fn may_hold_messages(&self, loaded: &Loaded) -> bool {
+    pub(in crate::executor) fn may_hold_messages(&self, loaded: &Loaded) -> bool {
         loaded.has_due || self.speculation.changes_rows() || self.shard.machine().agenda.parked() > 0
     }
 
     /// Lets later decisions see these rows, and counts them towards the size of the batch.
-    pub(super) fn note_rows(&mut self, batch: BatchNumber, rows: &[AgendaChange], draft: &mut Draft) {
+    pub(in crate::executor) fn note_rows(&mut self, batch: BatchNumber, rows: &[AgendaChange], draft: &mut Draft) {
         self.speculation.change_rows(batch, rows);
         draft.bytes +=
             rows.iter().map(|change| change.key.len() + change.row.as_ref().map_or(0, Bytes::len)).sum::<usize>();

@@ -23,14 +23,14 @@ use berth_shared::entity_permits::root_of;
 use berth_shared::key::EntityKey;
 use berth_shared::part::PartId;
 
-use super::BATCH_RECORDS_MAX;
 use super::computing::Prepared;
+use crate::executor::BATCH_RECORDS_MAX;
 use crate::executor::command::Command;
 use crate::executor::decide::View;
 use crate::executor::queued::Queued;
 
 #[derive(Default)]
-pub(super) struct Turns {
+pub(in crate::executor) struct Turns {
     /// In the order of their arrival.
     held: Vec<Held>,
     /// These four sum up `held`. Families are named by their roots.
@@ -46,11 +46,11 @@ pub(super) struct Turns {
 }
 
 /// What a command needs for its script to run.
-pub(super) struct Script {
+pub(in crate::executor) struct Script {
     /// The entity before all its commands here.
-    pub(super) view: View,
+    pub(in crate::executor) view: View,
     /// Its likely processor time, if that is slow.
-    pub(super) estimate: Option<Duration>,
+    pub(in crate::executor) estimate: Option<Duration>,
 }
 
 struct Held {
@@ -82,28 +82,28 @@ struct Stream {
 }
 
 impl Turns {
-    pub(super) fn len(&self) -> usize {
+    pub(in crate::executor) fn len(&self) -> usize {
         self.held.len()
     }
 
     /// True if there is no room for this command. Clients have `room` to themselves, so that the messages of one family do not keep
     /// out the clients of others. Messages and timers have at least as much.
-    pub(super) fn is_full_for(&self, queued: &Queued, room: usize) -> bool {
+    pub(in crate::executor) fn is_full_for(&self, queued: &Queued, room: usize) -> bool {
         if queued.internal().is_some() { self.len() >= 2 * room } else { self.clients >= room }
     }
 
     /// True if a command of the entity's family is here.
-    pub(super) fn has(&self, entity: &EntityKey) -> bool {
+    pub(in crate::executor) fn has(&self, entity: &EntityKey) -> bool {
         !self.families.is_empty() && self.families.contains_key(&*root(entity))
     }
 
     /// The last message of this part that is here.
-    pub(super) fn last_message(&self, from: PartId) -> Option<MessageNumber> {
+    pub(in crate::executor) fn last_message(&self, from: PartId) -> Option<MessageNumber> {
         self.streams.get(&from).map(|stream| stream.last)
     }
 
     /// The slow work that a new command of this entity's family would wait for, without the slowest command. `None` if it is a quick one.
-    pub(super) fn work_before(&self, key: &EntityKey, script: &Script) -> Option<Duration> {
+    pub(in crate::executor) fn work_before(&self, key: &EntityKey, script: &Script) -> Option<Duration> {
         let own = self.families.get(&*root(key)).map_or(0, |family| family.slow.len());
         if own == 0 && script.estimate.is_none() {
             return None;
@@ -114,7 +114,7 @@ impl Turns {
 
     /// If another attempt of the same request is here, the later of the two keeps that place and gets its result. The other is
     /// dropped, so its outcome is unknown to a gateway that no longer waits for it. Returns any other command.
-    pub(super) fn replace_attempt(&mut self, mut command: Command) -> Option<Command> {
+    pub(in crate::executor) fn replace_attempt(&mut self, mut command: Command) -> Option<Command> {
         if !self.scopes.contains(&command.request.scope) {
             return Some(command);
         }
@@ -130,12 +130,12 @@ impl Turns {
         None
     }
 
-    pub(super) fn hold(&mut self, queued: Queued, script: Option<Script>) {
+    pub(in crate::executor) fn hold(&mut self, queued: Queued, script: Option<Script>) {
         self.push(Held { queued, script, pace: Pace::Quick, round: 0, is_running: false });
     }
 
     /// The commands of the next job with this pace, as copies; none if such a job runs, or nothing waits for one.
-    pub(super) fn start(&mut self, pace: Pace) -> Vec<(Command, View)> {
+    pub(in crate::executor) fn start(&mut self, pace: Pace) -> Vec<(Command, View)> {
         if *self.is_running(pace) {
             return Vec::new();
         }
@@ -146,7 +146,7 @@ impl Turns {
     }
 
     /// Ends a job. Returns the commands that the executor must look at again, in their order.
-    pub(super) fn finish(&mut self, pace: Pace, results: Vec<Prepared>) -> Vec<Queued> {
+    pub(in crate::executor) fn finish(&mut self, pace: Pace, results: Vec<Prepared>) -> Vec<Queued> {
         *self.is_running(pace) = false;
         let mut running: Vec<_> = self.held.iter_mut().filter(|held| held.is_running && held.pace == pace).collect();
         running.sort_by_key(|held| held.round);
@@ -154,7 +154,8 @@ impl Turns {
         for held in running {
             (held.is_running, held.script) = (false, None);
             if let Queued::Entity(command) = &mut held.queued {
-                command.ahead.0 = results.next_if(|result| result.request_id == command.request_id).map(Box::new);
+                command.ahead.prepared =
+                    results.next_if(|result| result.request_id == command.request_id).map(Box::new);
                 self.families.entry_ref(&*root(&command.key)).and_modify(|family| family.must_return = true);
             }
         }
@@ -163,7 +164,7 @@ impl Turns {
     }
 
     /// Gives up all commands. Running jobs go on, and their results are dropped.
-    pub(super) fn take_all(&mut self) -> Vec<Queued> {
+    pub(in crate::executor) fn take_all(&mut self) -> Vec<Queued> {
         self.clear().into_iter().map(|held| held.queued).collect()
     }
 

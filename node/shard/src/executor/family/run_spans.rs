@@ -5,7 +5,7 @@ use berth_shared::problem::Code;
 use berth_shared::telemetry::{CommandSpan, RequestSpan, Traceparent, Tracing};
 
 /// Returns the observer for one attempt at a command. `command` is its span, if that is recorded.
-pub(super) fn observer(command: Option<Traceparent>) -> impl FnMut(RunStep<'_>) {
+pub(in crate::executor) fn observer(command: Option<Traceparent>) -> impl FnMut(RunStep<'_>) {
     let mut open: Vec<RequestSpan> = Vec::new();
     move |step| {
         let Some(parent) = open.last().map(|run| run.traceparent).or(command) else { return };

@@ -11,19 +11,19 @@ const LANES: usize = 10;
 
 /// Both locks are fair.
 #[derive(Debug, Default)]
-pub(super) struct ReplayTurns {
+pub(in crate::executor) struct ReplayTurns {
     lanes: [Mutex<()>; LANES],
     folding: Mutex<()>,
 }
 
 impl ReplayTurns {
     /// To be held for the whole replay of so many events.
-    pub(super) async fn begin(&self, events: Version) -> MutexGuard<'_, ()> {
+    pub(in crate::executor) async fn begin(&self, events: Version) -> MutexGuard<'_, ()> {
         self.lanes[(events.max(1).ilog(LENGTH_FACTOR) as usize).min(LANES - 1)].lock().await
     }
 
     /// To be held for one slice.
-    pub(super) async fn fold(&self) -> MutexGuard<'_, ()> {
+    pub(in crate::executor) async fn fold(&self) -> MutexGuard<'_, ()> {
         self.folding.lock().await
     }
 }

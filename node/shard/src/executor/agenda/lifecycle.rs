@@ -11,11 +11,11 @@ use berth_shared::ids::Version;
 use berth_shared::planted::{self, Bug};
 use berth_shared::problem::Code;
 
-use super::Executor;
-use super::batching::Undecided;
+use crate::executor::Executor;
+use crate::executor::agenda::internal_command::InternalCommand;
+use crate::executor::batching::Undecided;
 use crate::executor::command::{Action, Command};
 use crate::executor::decide::{Verdict, View};
-use crate::executor::internal_command::InternalCommand;
 
 const NOT_YET: &str = "the command deletes its own entity, tags a message or changes a unique value, which works once all nodes \
                        and gateways run a release that can";
@@ -23,7 +23,7 @@ const NOT_YET: &str = "the command deletes its own entity, tags a message or cha
 impl Executor {
     /// The verdict of a command that the entity's kind must not see: the start of an entity that has existed, and a notice
     /// about a unique value other than a valid answer.
-    pub(super) fn verdict_without_kind(
+    pub(in crate::executor) fn verdict_without_kind(
         &mut self,
         view: &View,
         command: &Command,
@@ -45,7 +45,7 @@ impl Executor {
     }
 
     /// Adds the messages that follow from a decision.
-    pub(super) fn add_reactions(
+    pub(in crate::executor) fn add_reactions(
         &self,
         view: &View,
         command: &Command,
@@ -89,7 +89,11 @@ impl Executor {
     }
 
     /// Refuses a decision that nodes of an earlier release would not carry on correctly.
-    pub(super) fn check_lifecycle_version(&self, command: &Command, verdict: &Verdict) -> Result<(), Undecided> {
+    pub(in crate::executor) fn check_lifecycle_version(
+        &self,
+        command: &Command,
+        verdict: &Verdict,
+    ) -> Result<(), Undecided> {
         let deletes_itself = matches!(command.action, Action::Run(_))
             && verdict.events.last().is_some_and(|last| is_tombstone(&last.event_type))
             && !command.kind.is_replicated();
@@ -103,7 +107,7 @@ impl Executor {
 }
 
 /// Logs a start that has not created its entity, because no client sees that.
-pub(super) fn report_start(view: &View, command: &Command, verdict: &Verdict) {
+pub(in crate::executor) fn report_start(view: &View, command: &Command, verdict: &Verdict) {
     if command.is_start() && view.version == 0 && verdict.events.is_empty() {
         let is_rejected = verdict.outcome.status != Status::Accepted;
         let cause =

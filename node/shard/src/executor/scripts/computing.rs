@@ -19,9 +19,9 @@ use berth_shared::seam::Clock;
 
 use crate::executor::command::{Action, Command};
 use crate::executor::decide::{Verdict, View, migrate, with_context};
-use crate::executor::families::Relatives;
-use crate::executor::kin::{Kin, Relative, Seen, Stop};
-use crate::executor::queried::{Overlay, Place};
+use crate::executor::family::families::Relatives;
+use crate::executor::family::kin::{Kin, Relative, Seen, Stop};
+use crate::executor::family::queried::{Overlay, Place};
 
 /// A batch for the engine is closed once its states and bodies exceed this.
 const BATCH_BYTES_MAX: usize = 128 * 1024;
@@ -33,7 +33,7 @@ const RESULTS_ENOUGH: usize = 16;
 /// A command with relatives is logged if its decision takes this long by the clock.
 const SLOW_GROUP: Duration = Duration::from_secs(1);
 
-pub(super) struct Job {
+pub(in crate::executor) struct Job {
     /// Copies of the commands, each with its entity as it is before all of them.
     commands: VecDeque<(Command, View)>,
     /// The entities that the commands so far would change.
@@ -54,45 +54,45 @@ pub(super) struct Job {
 }
 
 /// The results of the scripts of one command.
-pub(super) struct Prepared {
-    pub(super) request_id: RequestId,
+pub(in crate::executor) struct Prepared {
+    pub(in crate::executor) request_id: RequestId,
     /// The kind and the entity on which they rest.
     basis: (Arc<dyn Kind>, View),
     /// The relatives on which they rest.
-    pub(super) seen: Vec<Seen>,
+    pub(in crate::executor) seen: Vec<Seen>,
     /// Set if the entity must be migrated before the command.
-    pub(super) migration: Option<Computed>,
+    pub(in crate::executor) migration: Option<Computed>,
     /// `None` if the migration has failed.
-    pub(super) own: Option<Computed>,
-    pub(super) is_heavy: bool,
+    pub(in crate::executor) own: Option<Computed>,
+    pub(in crate::executor) is_heavy: bool,
 }
 
-pub(super) struct Computed {
+pub(in crate::executor) struct Computed {
     /// The time that the script has seen. Its record gets a later one.
-    pub(super) time_micros: u64,
-    pub(super) result: Result<Scripted, Stop>,
+    pub(in crate::executor) time_micros: u64,
+    pub(in crate::executor) result: Result<Scripted, Stop>,
     /// Set if the family may query.
-    pub(super) place: Option<Place>,
-    pub(super) has_queried: bool,
+    pub(in crate::executor) place: Option<Place>,
+    pub(in crate::executor) has_queried: bool,
 }
 
 /// All that the executor needs from a kind for one decision.
-pub(super) struct Scripted {
-    pub(super) verdict: Verdict,
+pub(in crate::executor) struct Scripted {
+    pub(in crate::executor) verdict: Verdict,
     /// For a timer: when its entity is due, and with which command.
-    pub(super) due: Option<(Timestamp, erased::Command)>,
-    pub(super) timers: Timers,
+    pub(in crate::executor) due: Option<(Timestamp, erased::Command)>,
+    pub(in crate::executor) timers: Timers,
 }
 
 /// The times of an entity's timer before and after a decision with events.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Timers {
-    pub(super) before: Option<Timestamp>,
-    pub(super) after: Option<Timestamp>,
+pub(in crate::executor) struct Timers {
+    pub(in crate::executor) before: Option<Timestamp>,
+    pub(in crate::executor) after: Option<Timestamp>,
 }
 
 impl Job {
-    pub(super) fn new(
+    pub(in crate::executor) fn new(
         commands: Vec<(Command, View)>,
         relatives: Relatives,
         pace: Pace,
@@ -115,7 +115,7 @@ impl Job {
     }
 
     /// Blocks. Returns the results of the first commands, at least one.
-    pub(super) fn run(mut self) -> Vec<Prepared> {
+    pub(in crate::executor) fn run(mut self) -> Vec<Prepared> {
         let began = self.clock.now();
         while !self.commands.is_empty() {
             let (requests, versions) = self.next_requests();
@@ -224,13 +224,13 @@ impl Job {
 
 impl Prepared {
     /// True if the scripts would see the same of their own entity now.
-    pub(super) fn rests_on(&self, kind: &Arc<dyn Kind>, view: &View) -> bool {
+    pub(in crate::executor) fn rests_on(&self, kind: &Arc<dyn Kind>, view: &View) -> bool {
         let (own_kind, own) = &self.basis;
         Arc::ptr_eq(own_kind, kind) && own.is_same(view, &**kind)
     }
 
     /// The place of the command's first decision, if it has queried.
-    pub(super) fn place_of_query(&self) -> Option<&Place> {
+    pub(in crate::executor) fn place_of_query(&self) -> Option<&Place> {
         let own = self.own.as_ref().filter(|own| own.has_queried)?;
         self.migration.as_ref().unwrap_or(own).place.as_ref()
     }
@@ -256,7 +256,7 @@ impl Prepared {
 
 impl View {
     /// The version alone does not tell, because decisions may have been voided.
-    pub(super) fn is_same(&self, other: &Self, kind: &dyn Kind) -> bool {
+    pub(in crate::executor) fn is_same(&self, other: &Self, kind: &dyn Kind) -> bool {
         let json = |view: &Self| view.json.clone().or_else(|| kind.state_json(&view.state).ok());
         let content = |view: &Self| (kind.version_of(&view.state), json(view));
         (self.version, self.life, self.is_readable) == (other.version, other.life, other.is_readable)

@@ -1,5 +1,13 @@
-//! The executor's part in script kinds. Scripts must not run on its task, so their commands wait for their [turns](super::turns),
-//! and are [computed](super::computing) on other threads. A result is used only if the entity is still the one on which it rests.
+//! The executor's part in script kinds. Scripts must not run on its task, so their commands wait for their [`turns`],
+//! and are [computed](self::computing) on other threads. A result is used only if the entity is still the one on which it rests.
+//!
+//! An entity with an older state version is first brought up to date by [`migrating`].
+
+pub(super) mod computing;
+pub mod migrating;
+pub mod migration_step;
+pub(super) mod replay_turns;
+pub(super) mod turns;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,14 +20,14 @@ use berth_shared::key::EntityKey;
 use berth_shared::problem::Code;
 use berth_shared::seam::Spawner;
 
+use self::computing::{Computed, Job, Prepared, Scripted, Timers};
+use self::turns::Script;
 use super::admission::refuse_expired;
+use super::agenda::internal::OUT_OF_ORDER;
 use super::batching::{KIND_FAILED, Undecided};
-use super::computing::{Computed, Job, Prepared, Scripted, Timers};
 use super::facts::Fact;
-use super::internal::OUT_OF_ORDER;
-use super::kin::Seen;
+use super::family::kin::Seen;
 use super::loading::Missing;
-use super::turns::Script;
 use super::{Executor, Loaded};
 use crate::executor::command::{Action, Ahead, Answer, Client, Command};
 use crate::executor::decide::{Verdict, View};
@@ -42,19 +50,17 @@ impl Executor {
         if self.shard.deployment_id().number == 0 && !self.shard.lags_deployment() {
             return;
         }
-        let (registry, spawner, mut place) = (self.shard.registry(), self.seams.spawner, 0);
-        while place < count.min(self.again.len()) {
-            let fits = match &mut self.again[place] {
-                Queued::Entity(command) => {
-                    registry.get(command.key.kind()).is_some_and(|kind| command.renew(kind, spawner))
-                }
-                Queued::Agenda(_) => true,
-            };
-            if fits {
-                place += 1;
-            } else if let Some(queued) = self.again.remove(place) {
-                queued.into_answer().refuse(Code::Unavailable, "the kind's code is being replaced; try again");
+
+        let (registry, spawner) = (self.shard.registry(), self.seams.spawner);
+        let renew = |queued: &mut Queued| match queued {
+            Queued::Entity(command) => {
+                registry.get(command.key.kind()).is_some_and(|kind| command.renew(kind, spawner))
             }
+            Queued::Agenda(_) => true,
+        };
+
+        for queued in self.queue.take_failing(count, renew) {
+            queued.into_answer().refuse(Code::Unavailable, "the kind's code is being replaced; try again");
         }
     }
 
@@ -65,9 +71,9 @@ impl Executor {
             if !self.turns.has(&command.key) {
                 return Some(command);
             }
-            command.ahead.1.add(Fact::NeedsJob);
+            command.ahead.facts.add(Fact::NeedsJob);
         }
-        if let Some(prepared) = &command.ahead.0 {
+        if let Some(prepared) = &command.ahead.prepared {
             self.families.note_effort(&command.key, prepared.is_heavy);
         }
         let (script, is_first) = (self.script_for(&command, loaded), !self.turns.has(&command.key));
@@ -79,12 +85,12 @@ impl Executor {
             self.load_first(command.into(), Missing::Entity(key));
             return None;
         }
-        let prepared = command.ahead.0.take();
+        let prepared = command.ahead.prepared.take();
         let Some(script) = script.filter(|_| !is_first || self.check_internal(&command, loaded).is_ok()) else {
             return Some(command);
         };
-        command.ahead.0 = prepared.filter(|prepared| is_first && prepared.rests_on(&command.kind, &script.view));
-        if command.ahead.0.is_some() {
+        command.ahead.prepared = prepared.filter(|prepared| is_first && prepared.rests_on(&command.kind, &script.view));
+        if command.ahead.prepared.is_some() {
             return Some(command);
         }
         let command = self.turns.replace_attempt(command)?;
@@ -100,15 +106,15 @@ impl Executor {
 
     /// Drops the command's results if a relative on which they rest has changed. Returns one that must be loaded to tell.
     fn check_relatives(&self, command: &mut Command, loaded: &Loaded) -> Option<EntityKey> {
-        let place = command.ahead.0.as_ref()?.place_of_query();
+        let place = command.ahead.prepared.as_ref()?.place_of_query();
         if place.is_some_and(|place| !self.speculation.queried.is_current(&command.key, place)) {
-            command.ahead.0 = None;
+            command.ahead.prepared = None;
         }
-        for Seen { key, kind, view } in &command.ahead.0.as_ref()?.seen {
+        for Seen { key, kind, view } in &command.ahead.prepared.as_ref()?.seen {
             let Some(now) = self.view_of_relative(key, &**kind, loaded) else { return Some(key.clone()) };
             let is_same_kind = self.families.registry.get(key.kind()).is_some_and(|now| Arc::ptr_eq(now, kind));
             if !is_same_kind || !view.is_same(&now, &**kind) {
-                command.ahead.0 = None;
+                command.ahead.prepared = None;
                 break;
             }
         }
@@ -124,10 +130,10 @@ impl Executor {
             return None;
         }
         if let Queued::Entity(command) = &mut queued {
-            command.ahead.0 = None;
+            command.ahead.prepared = None;
             // Otherwise each message of the part that queries would need a job of its own.
             if self.families.may_query(&command.key) && !self.families.needs_job(command) {
-                command.ahead.1.add(Fact::NeedsJob);
+                command.ahead.facts.add(Fact::NeedsJob);
             }
         }
         let script = queued.command().and_then(|command| self.script_for(command, loaded));
@@ -144,11 +150,6 @@ impl Executor {
             let job = Job::new(commands, relatives, pace, self.next_time(), self.seams.clock.clone());
             Some(Box::pin(self.seams.spawner.blocking(move || (pace, job.run()))) as Running)
         })
-    }
-
-    /// Puts commands back at the head of the queue.
-    pub(super) fn look_again(&mut self, commands: Vec<Queued>) {
-        commands.into_iter().rev().for_each(|command| self.again.push_front(command));
     }
 
     fn hold(&mut self, queued: Queued, script: Option<Script>) {
@@ -321,7 +322,7 @@ impl Command {
             answer: Answer::new(|_| {}).traced(self.answer.trace()),
             internal: self.internal.clone(),
             sequence: None,
-            ahead: Ahead(None, self.facts().clone()),
+            ahead: Ahead { prepared: None, facts: self.facts().clone() },
             ..*self
         }
     }

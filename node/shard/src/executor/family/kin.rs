@@ -15,59 +15,59 @@ use berth_shared::key::{EntityKey, NO_PARENT};
 use berth_shared::planted::{self, Bug};
 use berth_shared::protocol::message::Precondition;
 
-use super::command::{Action, Command};
-use super::computing::Timers;
-use super::decide::{self, Verdict, View};
 use super::guards;
-use super::migration_step::Step;
 use super::scanning::Scanner;
 use super::supplying::{Effort, Supplier};
+use crate::executor::command::{Action, Command};
+use crate::executor::decide::{self, Verdict, View};
+use crate::executor::scripts::computing::Timers;
+use crate::executor::scripts::migration_step::Step;
 use crate::state::agenda::Sweep;
 
 /// A decision that misses a relative after this many moves to a job, which does not start over for each.
 const RESTARTS_MAX: usize = 8;
 
 /// Returns an entity of this kind as the next decision must see it; `None` if it is not at hand.
-pub(super) type Source<'a> = &'a dyn Fn(&EntityKey, &dyn Kind) -> Option<View>;
+pub(in crate::executor) type Source<'a> = &'a dyn Fn(&EntityKey, &dyn Kind) -> Option<View>;
 
 /// Says whether an entity has stored descendants; `None` if the store cannot be read. Blocks.
 type Descendants<'a> = &'a dyn Fn(&EntityKey) -> Option<bool>;
 
 /// The relatives of one command's entity.
-pub(super) struct Kin<'a> {
+pub(in crate::executor) struct Kin<'a> {
     registry: &'a Registry,
     source: Source<'a>,
     has_descendants: Descendants<'a>,
     /// False on the executor's task.
     may_block: bool,
     /// At most [`family::ENTITIES_MAX`].
-    pub(super) seen: Vec<Seen>,
+    pub(in crate::executor) seen: Vec<Seen>,
     /// Set in a job, if the family may query.
-    pub(super) scanner: Option<Scanner<'a>>,
+    pub(in crate::executor) scanner: Option<Scanner<'a>>,
     /// The states that queries may have shown, with their kinds. Only the command of an end user keeps them.
-    pub(super) found: Vec<(&'static str, State)>,
-    pub(super) effort: Effort,
+    pub(in crate::executor) found: Vec<(&'static str, State)>,
+    pub(in crate::executor) effort: Effort,
 }
 
 #[derive(Clone, Debug)]
-pub(super) struct Seen {
-    pub(super) key: EntityKey,
-    pub(super) kind: Arc<dyn Kind>,
-    pub(super) view: View,
+pub(in crate::executor) struct Seen {
+    pub(in crate::executor) key: EntityKey,
+    pub(in crate::executor) kind: Arc<dyn Kind>,
+    pub(in crate::executor) view: View,
 }
 
 #[derive(Debug)]
-pub(super) struct Relative {
-    pub(super) seen: Seen,
+pub(in crate::executor) struct Relative {
+    pub(in crate::executor) seen: Seen,
     /// Set if the command changes it. It has events.
-    pub(super) change: Option<Verdict>,
+    pub(in crate::executor) change: Option<Verdict>,
     /// Set if a job has computed them.
-    pub(super) timers: Option<Timers>,
+    pub(in crate::executor) timers: Option<Timers>,
 }
 
 /// The reason why a command has no verdict.
 #[derive(Debug)]
-pub(super) enum Stop {
+pub(in crate::executor) enum Stop {
     /// This relative must be loaded first.
     Missing(EntityKey),
     /// The state of this deleted entity before the tombstone with this version must be loaded first.
@@ -100,18 +100,18 @@ pub(super) enum Stop {
 }
 
 impl<'a> Kin<'a> {
-    pub(super) fn new(registry: &'a Registry, source: Source<'a>, may_block: bool) -> Self {
+    pub(in crate::executor) fn new(registry: &'a Registry, source: Source<'a>, may_block: bool) -> Self {
         let (seen, scanner, found, effort) = Default::default();
         Self { registry, source, has_descendants: &|_| Some(false), may_block, seen, scanner, found, effort }
     }
 
     /// Only a job needs this, because only script kinds stay in a family once they are removed.
-    pub(super) fn with_descendants(self, has_descendants: Descendants<'a>) -> Self {
+    pub(in crate::executor) fn with_descendants(self, has_descendants: Descendants<'a>) -> Self {
         Self { has_descendants, ..self }
     }
 
     /// Decides a command. `first` is the result of its kind's `decide`, if that has run already.
-    pub(super) fn decide(
+    pub(in crate::executor) fn decide(
         &mut self,
         view: &View,
         command: &Command,
@@ -186,7 +186,7 @@ impl<'a> Kin<'a> {
     }
 
     /// The verdict that needs no `decide`, if there is one.
-    pub(super) fn refusal(&mut self, view: &View, command: &Command) -> Result<Option<Verdict>, Stop> {
+    pub(in crate::executor) fn refusal(&mut self, view: &View, command: &Command) -> Result<Option<Verdict>, Stop> {
         if let Some(sweep) = command.sweep() {
             return Ok(self.is_spared(view, sweep)?.then(|| Verdict::without_events(view, Outcome::done())));
         }
@@ -304,17 +304,17 @@ impl<'a> Kin<'a> {
     }
 
     /// Stops heavy work on the executor's task.
-    pub(super) fn check_effort(&self) -> Result<(), Stop> {
+    pub(in crate::executor) fn check_effort(&self) -> Result<(), Stop> {
         if !self.may_block && self.effort.is_heavy() { Err(Stop::NeedsJob) } else { Ok(()) }
     }
 
-    pub(super) fn look(&mut self, key: &EntityKey) -> Result<&Seen, Stop> {
+    pub(in crate::executor) fn look(&mut self, key: &EntityKey) -> Result<&Seen, Stop> {
         let seen = self.see(key)?;
         if seen.view.is_readable || seen.view.deleted { Ok(seen) } else { Err(Stop::Unreadable) }
     }
 
     /// Like [`Self::look`], but the entity may be unreadable.
-    pub(super) fn see(&mut self, key: &EntityKey) -> Result<&Seen, Stop> {
+    pub(in crate::executor) fn see(&mut self, key: &EntityKey) -> Result<&Seen, Stop> {
         let known = self.seen.iter().position(|seen| seen.key == *key);
         if known.is_none() {
             let kind = self.registry.get(key.kind()).ok_or(Stop::Unreadable)?.clone();
@@ -331,7 +331,7 @@ impl<'a> Kin<'a> {
 }
 
 impl View {
-    pub(super) fn member(&self, key: &EntityKey, command: &Command) -> Member {
+    pub(in crate::executor) fn member(&self, key: &EntityKey, command: &Command) -> Member {
         let last = command.facts().last_state(key, self.version);
         Member { version: self.version, life: self.life, state: self.state.clone(), last }
     }

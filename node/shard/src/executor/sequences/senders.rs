@@ -12,7 +12,7 @@ use crate::executor::speculation::BatchNumber;
 
 /// By the keys of their rows. Bounded by the records since the last batch that was applied.
 #[derive(Debug, Default)]
-pub(super) struct Senders(HashMap<Bytes, Sender>);
+pub(in crate::executor) struct Senders(HashMap<Bytes, Sender>);
 
 #[derive(Debug)]
 struct Sender {
@@ -24,29 +24,29 @@ struct Sender {
 
 impl Senders {
     /// Notes that `batch` writes the row with this key.
-    pub(super) fn record(&mut self, batch: BatchNumber, key: Bytes) {
+    pub(in crate::executor) fn record(&mut self, batch: BatchNumber, key: Bytes) {
         self.0.insert(key, Sender { batch, waiting: Vec::new() });
     }
 
     /// The commands that wait for this row, if a record for it is under way.
-    pub(super) fn waiting_for(&mut self, key: &[u8]) -> Option<&mut Vec<Command>> {
+    pub(in crate::executor) fn waiting_for(&mut self, key: &[u8]) -> Option<&mut Vec<Command>> {
         self.0.get_mut(key).map(|sender| &mut sender.waiting)
     }
 
-    pub(super) fn has_waiting(&self) -> bool {
+    pub(in crate::executor) fn has_waiting(&self) -> bool {
         self.0.values().any(|sender| !sender.waiting.is_empty())
     }
 
     /// Ends a batch, and returns the commands to decide again. A batch that was applied also settles all earlier ones, because the
     /// log is in order. Any other batch may still be applied, so its senders stay.
-    pub(super) fn finished(&mut self, batch: BatchNumber, is_applied: bool) -> Vec<Command> {
+    pub(in crate::executor) fn finished(&mut self, batch: BatchNumber, is_applied: bool) -> Vec<Command> {
         let waiting = self.take_waiting(batch);
         self.0.retain(|_, sender| !is_applied || sender.batch > batch);
         waiting
     }
 
     /// Removes the commands that wait for batches up to `last`.
-    pub(super) fn take_waiting(&mut self, last: BatchNumber) -> Vec<Command> {
+    pub(in crate::executor) fn take_waiting(&mut self, last: BatchNumber) -> Vec<Command> {
         let mut senders: Vec<_> =
             self.0.iter_mut().filter(|(_, sender)| sender.batch <= last && !sender.waiting.is_empty()).collect();
         // The order of a hash map would make simulations differ between runs.

@@ -1,6 +1,8 @@
 //! Checks and records the sequence numbers of commands (rule Q1). A command runs only if its number is higher than its sender's
 //! stored one, and every decision of the entity, a rejection too, stores the number.
 
+pub(super) mod senders;
+
 use berth_node_storage::record::{AgendaChange, Outcome, SequenceRow, Status};
 use berth_shared::ids::{Term, Version};
 use berth_shared::planted::{self, Bug};
@@ -38,7 +40,7 @@ impl Executor {
             Some(None) => return Some(command),
             // Its row is read with the next batch.
             None => {
-                self.again.push_back(command.into());
+                self.queue.defer(command);
                 return None;
             }
         };

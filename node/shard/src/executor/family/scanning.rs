@@ -18,7 +18,7 @@ use super::queried::Overlay;
 use crate::Shard;
 use crate::state::derived::View;
 
-pub(super) struct Scanner<'a> {
+pub(in crate::executor) struct Scanner<'a> {
     shard: &'a Shard,
     overlay: &'a Overlay,
     view: Option<View>,
@@ -27,16 +27,16 @@ pub(super) struct Scanner<'a> {
 }
 
 impl<'a> Scanner<'a> {
-    pub(super) fn new(shard: &'a Shard, overlay: &'a Overlay) -> Self {
+    pub(in crate::executor) fn new(shard: &'a Shard, overlay: &'a Overlay) -> Self {
         Self { shard, overlay, view: None, complete: Vec::new() }
     }
 
-    pub(super) fn ahead(&self, kind: &str) -> Vec<Arc<Changed>> {
+    pub(in crate::executor) fn ahead(&self, kind: &str) -> Vec<Arc<Changed>> {
         self.overlay.of_kind(kind)
     }
 
     /// Keys begin with an id of the family, so a range that is shared since a split has no foreign rows among them.
-    pub(super) fn rows(&mut self, scan: &Scan) -> Result<Vec<Row>, Stop> {
+    pub(in crate::executor) fn rows(&mut self, scan: &Scan) -> Result<Vec<Row>, Stop> {
         self.check_complete(scan)?;
         let direction = if scan.is_descending { Direction::Descending } else { Direction::Ascending };
         let (view, mut rows) = (self.view()?, Vec::new());
@@ -53,7 +53,7 @@ impl<'a> Scanner<'a> {
         Ok(rows)
     }
 
-    pub(super) fn exists(&mut self, key: &EntityKey) -> Result<bool, Stop> {
+    pub(in crate::executor) fn exists(&mut self, key: &EntityKey) -> Result<bool, Stop> {
         if let Some(changed) = self.overlay.get(key) {
             return Ok(changed.member.life == Life::Exists);
         }
@@ -61,7 +61,7 @@ impl<'a> Scanner<'a> {
     }
 
     /// The state of an entity with a stored row. It has another version only if the job's result is void anyway.
-    pub(super) fn state(&self, key: &EntityKey, version: Version) -> Result<State, Stop> {
+    pub(in crate::executor) fn state(&self, key: &EntityKey, version: Version) -> Result<State, Stop> {
         let resident = self.shard.glance(key).ok_or_else(|| Stop::Missing(key.clone()))?;
         resident.state.filter(|_| resident.version == version).ok_or(Stop::Unreadable)
     }

@@ -15,13 +15,13 @@ use berth_shared::key::EntityKey;
 use berth_shared::protocol::message::Moment;
 use berth_shared::seam::{BootInstant, Seams};
 
-use super::batching::Undecided;
-use super::facts::Fact;
-use super::migrating::replay;
-use super::migration_step::Step;
-use super::replay_turns::ReplayTurns;
-use super::{Executor, Loaded};
 use crate::Shard;
+use crate::executor::batching::Undecided;
+use crate::executor::facts::Fact;
+use crate::executor::scripts::migrating::replay;
+use crate::executor::scripts::migration_step::Step;
+use crate::executor::scripts::replay_turns::ReplayTurns;
+use crate::executor::{Executor, Loaded};
 use crate::state::history::Past;
 
 /// Limit on the loads of a shard that run or are kept.
@@ -38,7 +38,7 @@ const UNMIGRATED: &str = "the command may erase a deleted entity, whose last sta
                           repair the migrate of its kind, or send DELETE with erase=true";
 
 #[derive(Default)]
-pub(super) struct LastStates(BTreeMap<EntityKey, Load>);
+pub(in crate::executor) struct LastStates(BTreeMap<EntityKey, Load>);
 
 struct Load {
     /// The version of the tombstone, and the code of a script kind.
@@ -57,11 +57,11 @@ enum Found {
 }
 
 impl LastStates {
-    pub(super) fn forget(&mut self, key: &EntityKey) {
+    pub(in crate::executor) fn forget(&mut self, key: &EntityKey) {
         self.0.remove(key);
     }
 
-    pub(super) fn expire(&mut self, now: impl Fn() -> BootInstant) {
+    pub(in crate::executor) fn expire(&mut self, now: impl Fn() -> BootInstant) {
         self.0.retain(|_, load| load.result.borrow().as_ref().is_none_or(|(_, ended)| now() < *ended + KEPT_TIME));
     }
 
@@ -77,7 +77,7 @@ impl LastStates {
 
 impl Executor {
     /// Returns the fate of a command that has missed this last state.
-    pub(super) async fn load_last_state(
+    pub(in crate::executor) async fn load_last_state(
         &mut self,
         key: EntityKey,
         tombstone: Version,

@@ -17,17 +17,17 @@ use berth_shared::problem::Code;
 use berth_shared::protocol::message::Precondition;
 use berth_shared::seam::{BootInstant, Seams};
 
-use super::batching::{KIND_FAILED, Undecided};
 use super::computing::Computed;
-use super::facts::Fact;
 use super::migration_step::{SLICE_BYTES, SLICE_EVENTS, Step, replayable};
 use super::replay_turns::ReplayTurns;
-use super::{Draft, Executor, Loaded};
 use crate::Shard;
+use crate::executor::batching::{KIND_FAILED, Undecided};
 use crate::executor::command::{Action, Ahead, Answer, Command};
 use crate::executor::decide::View;
+use crate::executor::facts::Fact;
 use crate::executor::queued::Queued;
 use crate::executor::speculation::BatchNumber;
+use crate::executor::{Draft, Executor, Loaded};
 
 /// Limit on the entities of a shard whose replay waits, runs or has just failed.
 const REPLAYS_MAX: usize = 1024;
@@ -35,23 +35,23 @@ const REPLAYS_MAX: usize = 1024;
 const DECISION_TIME: Duration = Duration::from_secs(10);
 /// Time for which an entity's commands fail after its replay has, before it is tried again.
 const FAILURE_TIME: Duration = Duration::from_secs(10);
-pub(super) const REPLAYING: &str = "the entity's history is being folded with new code; try again";
+pub(in crate::executor) const REPLAYING: &str = "the entity's history is being folded with new code; try again";
 
 /// The state that a replay has computed.
 #[derive(Debug)]
 pub struct Replayed {
     version: Version,
     code: u128,
-    pub(super) state: State,
+    pub(in crate::executor) state: State,
     /// The executor starts no other replay of the entity while this exists.
     _claim: Arc<()>,
 }
 
 /// The replays of one shard.
-pub(super) struct Replays {
+pub(in crate::executor) struct Replays {
     /// The executor's own queue.
     queue: mpsc::WeakSender<Queued>,
-    pub(super) turns: Arc<ReplayTurns>,
+    pub(in crate::executor) turns: Arc<ReplayTurns>,
     claims: BTreeMap<EntityKey, Weak<()>>,
     failures: Arc<parking_lot::Mutex<BTreeMap<EntityKey, Failed>>>,
 }
@@ -64,7 +64,7 @@ struct Failed {
 }
 
 impl Replays {
-    pub(super) fn new(queue: mpsc::WeakSender<Queued>) -> Self {
+    pub(in crate::executor) fn new(queue: mpsc::WeakSender<Queued>) -> Self {
         Self { queue, turns: Arc::default(), claims: BTreeMap::new(), failures: Arc::default() }
     }
 }
@@ -102,7 +102,7 @@ impl Command {
     }
 
     /// True if the entity's state is of an earlier version, and the command cannot do without a current one.
-    pub(super) fn needs_migration(&self, view: &View) -> bool {
+    pub(in crate::executor) fn needs_migration(&self, view: &View) -> bool {
         let needs_state = match self.action {
             Action::Erase | Action::PassTime(_) => false,
             Action::Delete => !self.is_forced() && !self.facts().is_unmigrated(&self.key),
@@ -123,7 +123,7 @@ impl Command {
     }
 
     /// True if that migration is a replay, whose result the command does not bring.
-    pub(super) fn needs_replay(&self, view: &View) -> bool {
+    pub(in crate::executor) fn needs_replay(&self, view: &View) -> bool {
         let Some(script) = self.kind.script().filter(|script| script.definition().migrate == Migrate::Replay) else {
             return false;
         };
@@ -134,7 +134,7 @@ impl Command {
 
 impl Executor {
     /// Records the migration that was computed for `command`. If it fails, so does the command.
-    pub(super) fn migrate_before(
+    pub(in crate::executor) fn migrate_before(
         &mut self,
         (term, batch): (Term, BatchNumber),
         command: &Command,
@@ -152,7 +152,7 @@ impl Executor {
 
     /// Starts the replay that a command needs. A migration waits for it, and any other command is refused meanwhile. Returns a
     /// command that needs none.
-    pub(super) fn replay_before(
+    pub(in crate::executor) fn replay_before(
         &mut self,
         batch: BatchNumber,
         command: Command,
@@ -180,7 +180,7 @@ impl Executor {
     }
 
     /// True if the entity's replay has just failed with the present code.
-    pub(super) fn has_failed_replay(&self, key: &EntityKey) -> bool {
+    pub(in crate::executor) fn has_failed_replay(&self, key: &EntityKey) -> bool {
         let code = self.families.registry.get(key.kind()).and_then(|kind| kind.script()).map(ScriptKind::code_id);
         let failures = self.replays.failures.lock();
         failures.get(key).is_some_and(|failed| Some(failed.code) == code && self.seams.clock.now() < failed.until)
@@ -245,7 +245,7 @@ impl Executor {
 }
 
 /// The state after all events up to `version`, by the kind's `evolve`. `None` if they cannot be read now.
-pub(super) async fn replay(
+pub(in crate::executor) async fn replay(
     shard: &Shard,
     seams: &Seams,
     turns: &ReplayTurns,

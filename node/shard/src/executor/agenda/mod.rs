@@ -1,0 +1,17 @@
+//! Messages, timers and calls, which are rows of the shard's agenda.
+//!
+//! - They arrive through the [`mailbox`], each as an [`internal_command`]. [`internal`] checks their order, and parks
+//!   or puts off those that fail.
+//! - They leave as the [`effects`] of a decision. [`lifecycle`] adds reactions and claims of unique values, [`calls`]
+//!   checks the calls, and [`chains`] ends loops.
+//!
+//! [`attempts`] counts the calls that are running. The sending itself belongs to [`crate::messaging`].
+
+pub mod attempts;
+pub(super) mod calls;
+pub mod chains;
+pub(super) mod effects;
+pub(super) mod internal;
+pub mod internal_command;
+pub(super) mod lifecycle;
+pub mod mailbox;
