@@ -2,7 +2,7 @@
 //! contract shows up in a diff. To write the file anew:
 //!
 //! ```sh
-//! BERTH_WRITE_GOLDEN=1 cargo test -p berth-local --test cluster openapi
+//! BERTH_WRITE_GOLDEN=1 cargo test --workspace --test cluster openapi
 //! ```
 #![expect(clippy::disallowed_methods, reason = "the file is the test's own")]
 

@@ -1,5 +1,5 @@
 //! The library with as many nodes as a cluster admits. This takes minutes and several GiB, and prints the figures:
-//! `cargo test -p berth-node-cluster --lib membership::tests::large -- --ignored --nocapture`
+//! `cargo test --workspace --lib membership::tests::large -- --ignored --nocapture`
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
