@@ -12,6 +12,7 @@ use berth_shared::seam::random::SeededRandom;
 use super::model::{Model, check_shard};
 use super::plain_model::PlainModel;
 use super::*;
+use crate::store::background::sweep;
 
 /// The most shards that the one founding shard splits into.
 const COUNT_MAX: u16 = 8;
