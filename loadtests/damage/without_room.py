@@ -15,7 +15,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
-from damage.repairs import DOCUMENTS, Supervised, flip, overwrite
+from damage.supervised import DOCUMENTS, Supervised, flip, overwrite
 from harness import Shape, add_programs_option, ask
 
 DISK_MEGABYTES = 80

@@ -3,7 +3,6 @@
 import contextlib
 import hashlib
 import json
-import os
 import random
 import threading
 import time
@@ -16,7 +15,7 @@ from typing import Any, Protocol
 from cluster import Berth, shared_berth
 from connector import PROGRAM, Connector
 from kills import ENTITIES, KILLS, KIND, Server, compare, inflict_faults, output_equals_histories
-from support import PROGRAMS, Program, folder, unique
+from support import EARLIER, PROGRAMS, Program, folder, unique
 
 from harness import HOST, ask, free_port, until
 
@@ -278,9 +277,9 @@ class Cases(unittest.TestCase):
             self.repair(connector, "reset")
             self.await_written(channel, 1, 2, 3)
 
-    @unittest.skipUnless(os.environ.get("CONNECT_TEST_EARLIER"), "needs CONNECT_TEST_EARLIER, the folder of an earlier release's programs")
+    @unittest.skipUnless(EARLIER, "needs --earlier, the folder of an earlier release's programs")
     def test_flows_survive_an_upgrade_and_a_rollback(self) -> None:
-        incoming, outgoing, earlier = self.broker.create(), self.broker.create(), f"{os.environ['CONNECT_TEST_EARLIER']}/berth-connect"
+        incoming, outgoing, earlier = self.broker.create(), self.broker.create(), f"{EARLIER}/berth-connect"
         copier = self.copier_of(incoming)
         flows = f'from = [{self.broker.source(incoming)}]\n{TO_COMMANDS}\n[flows.{self.flow}-out]\n'
         self.flow += "-in"

@@ -1,8 +1,7 @@
 """A Berth cluster with the feed switched on."""
 
-import functools
 
-from support import PROGRAMS, at_end, folder
+from support import PROGRAMS, at_end, folder, once_per_file
 
 from harness import Cluster, Node, Shape
 
@@ -34,7 +33,7 @@ class Berth(Cluster):
         return [nodes[shard["owner"]] for shard in self.view("/v1/cluster/shards")["shards"] if shard["owner"]]
 
 
-@functools.cache
+@once_per_file
 def shared_berth() -> Berth:
     """A cluster of one node for all tests of a file. They keep apart by `unique` prefixes and flow names."""
     return Berth()

@@ -2,7 +2,6 @@
 
 import hashlib
 import json
-import os
 import secrets
 import shutil
 import subprocess
@@ -13,15 +12,13 @@ from typing import Any
 from cluster import Berth
 from connector import PROGRAM, run
 from replicate_link import Link
-from support import Program, folder
+from support import REGION_NODES, Program, folder
 
 from harness import HOST, ask, free_port, metric, until
 
 KINDS = ("crdt-counter", "crdt-map", "crdt-set")
 # The roles of each region's API keys. Requests without a key may write and erase, but not replicate.
 ROLES = ("replicate", "replicate:crdt-counter", "write")
-# run.py sets this.
-NODES = int(os.environ.get("CONNECT_TEST_NODES", "1"))
 
 
 class Region(Berth):
@@ -38,8 +35,8 @@ class Region(Berth):
             )
         )
         super().__init__(
-            nodes=NODES,
-            shards=2 * NODES,
+            nodes=REGION_NODES,
+            shards=2 * REGION_NODES,
             node_settings={"BERTH_FEED__KINDS": "", "BERTH_ARCHIVE__URL": str(self.archive), "BERTH_ARCHIVE__INTERVAL": "1s"},
             gateway_settings={"BERTH_AUTH__KEYS_FILE": str(self.keys), "BERTH_AUTH__ANONYMOUS_ROLES": "write,erase"},
             waits=False,

@@ -11,7 +11,7 @@ import subprocess
 from pathlib import Path
 from typing import Any
 
-from support import FULL, Program, folder, is_listening, need, unique
+from support import FULL, Program, folder, is_listening, need, once_per_file, unique
 
 from harness import HOST, TARGET, free_port, until
 
@@ -169,11 +169,11 @@ def nats_program() -> str:
     return str(place / "nats-server")
 
 
-@functools.cache
+@once_per_file
 def shared_postgres() -> Postgres:
     return Postgres()
 
 
-@functools.cache
+@once_per_file
 def shared_nats() -> Nats:
     return Nats()

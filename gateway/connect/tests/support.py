@@ -1,28 +1,51 @@
-"""What every connector test needs: the options of the run, folders, processes and Python packages. Each test file runs
-in a process of its own, which ends everything that was started through this module."""
+"""What every connector test needs: the options of the run, folders, processes and Python packages. Everything that
+was started through this module ends with its test file."""
 
 import contextlib
 import fcntl
+import functools
 import importlib
 import itertools
-import os
 import site
 import socket
 import subprocess
 import sys
 import sysconfig
 import unittest
+from collections.abc import Callable
 from pathlib import Path
+from typing import TypeVar
 
 from harness import HOST, TARGET, Process
 
-# run.py sets these.
-PROGRAMS = Path(os.environ.get("CONNECT_TEST_PROGRAMS", TARGET / "debug"))
-FULL = os.environ.get("CONNECT_TEST_FULL") == "1"
+Value = TypeVar("Value")
 
-full_only = unittest.skipUnless(FULL, "needs --full")
+# conftest.py sets these before any test file is imported.
+PROGRAMS = TARGET / "debug"
+EARLIER: str | None = None
+FULL = False
+REGION_NODES = 1
+PARTITION_SECONDS = 0
+
+# The folder of the test file that is running, and what to do at its end.
+place = Path()
 at_end = contextlib.ExitStack()
 _numbers = itertools.count(1)
+
+
+def full_only(test: Callable[..., None]) -> Callable[..., None]:
+    return unittest.skipUnless(FULL, "needs --full")(test)
+
+
+def once_per_file(start: Callable[[], Value]) -> Callable[[], Value]:
+    """Lets the tests of a file share what `start` returns."""
+
+    @functools.cache
+    def shared() -> Value:
+        at_end.callback(shared.cache_clear)
+        return start()
+
+    return shared
 
 
 def unique(name: str) -> str:
@@ -32,7 +55,7 @@ def unique(name: str) -> str:
 
 def folder(name: str) -> Path:
     """A new folder, which is kept if a test fails."""
-    path = Path(os.environ["CONNECT_TEST_FOLDER"], unique(name))
+    path = place / unique(name)
     path.mkdir()
     return path
 

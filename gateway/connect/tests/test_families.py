@@ -9,7 +9,7 @@ from pathlib import Path
 
 from cluster import Berth
 from connector import Connector, run
-from support import folder, unique
+from support import folder, once_per_file, unique
 
 from deployments.tally import SETTINGS, upload
 from harness import metric, until
@@ -27,7 +27,7 @@ TABLES = """
 PAYEES = 6
 
 
-@functools.cache
+@once_per_file
 def banks():
     berth = Berth(node_settings=SETTINGS)
     upload(berth, {"bank.js": Path(__file__).with_name("bank.js").read_text()})

@@ -1,14 +1,12 @@
 """What operators do to a flow's database: restores, dropped and emptied tables, and a second Berth cluster."""
 
-import functools
-import os
 import subprocess
 import unittest
 from pathlib import Path
 
 from cluster import Berth
 from connector import PROGRAM, Connector, run, settings_for
-from support import folder
+from support import EARLIER, folder, once_per_file
 from test_files import save
 from test_flows import STOPPED
 from test_postgres import EVENTS, OUTBOX, Case, OutboxCase
@@ -19,10 +17,9 @@ STATES = 'feed = "counter", view = "states"'
 SINK_LOSSES = "berth_connect_sink_losses_total"
 WATCHED = "select count(*) from berth_positions where partition = 'events#table'"
 # A folder with berth-connect of an earlier release.
-EARLIER = os.environ.get("CONNECT_TEST_EARLIER")
 
 
-@functools.cache
+@once_per_file
 def other_berth():
     return Berth(shards=1)
 
@@ -320,7 +317,7 @@ class Outboxes(Restores, OutboxCase):
             self.assertEqual((checked.returncode, "read by the flow a as outbox" in checked.stderr), (status, bool(status)), checked.stderr)
 
 
-@unittest.skipUnless(EARLIER, "needs CONNECT_TEST_EARLIER")
+@unittest.skipUnless(EARLIER, "needs --earlier")
 class Releases(Restores, OutboxCase):
     def test_flows_and_imports_continue_in_both_directions(self):
         self.prepare(f"{EVENTS}; {OUTBOX}; create table queue (like outbox including all)")

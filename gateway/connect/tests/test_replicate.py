@@ -6,14 +6,13 @@ The expected states follow from the acknowledged commands alone. Times are check
 import collections
 import contextlib
 import itertools
-import os
 import time
 import unittest
 
 from connector import PROGRAM, run
 from replicate_load import Addition, Watcher, add
 from replicate_regions import KINDS, Region, Replicate
-from support import FULL, Program, folder, full_only
+from support import FULL, PARTITION_SECONDS, Program, folder, full_only
 
 from chaos.servers import Certificates
 from harness import HOST, ask, free_port, until
@@ -21,7 +20,6 @@ from harness.client import entity_path
 
 ROUND_TRIP_SECONDS = 0.08
 ENTITIES, PER_SECOND, LOAD_SECONDS = (10_000, 1000, 30) if FULL else (60, 120, 0.5)
-PARTITION_SECONDS = float(os.environ.get("CONNECT_TEST_PARTITION_SECONDS", "20")) if FULL else 0
 IDLE_SECONDS = 20 if FULL else 0
 EQUAL_SECONDS_MAX = 30
 

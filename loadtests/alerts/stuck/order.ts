@@ -1,4 +1,4 @@
-// A kind for outages.py, whose work stays pending. Its call finds no provider, and its message is for a command that throws.
+// A kind for test_outages.py, whose work stays pending. Its call finds no provider, and its message is for a command that throws.
 
 import { kind, t } from "berth";
 

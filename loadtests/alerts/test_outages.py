@@ -1,8 +1,6 @@
-#!/usr/bin/env python3
 """Injects faults of each class in the catalogue of chaos faults. Each must raise its finding and its alert, and both must end
-afterwards. Needs promtool, curl, openssl, a C compiler, and root or user namespaces."""
+afterwards. Needs promtool, curl, openssl, a C compiler, and the namespaces that `loadtests/run alerts` makes."""
 
-import argparse
 import contextlib
 import hashlib
 import json
@@ -13,27 +11,24 @@ import shutil
 import signal
 import socket
 import subprocess
-import sys
 import tempfile
 import threading
 import time
-import traceback
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
-sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
+import pytest
 
 from alerts import protocols, rules
 from alerts.observer import Observer
 from alerts.storage import SECRET, FailingStorage
 from chaos import catalogue, disks, limits, shim
 from chaos.cluster import Cluster, Shape
-from chaos.network import Namespaces
+from chaos.network import IN_NAMESPACE, Namespaces
 from deploy.trials.issuer import AUDIENCE, Issuer
-from harness import HOST, add_programs_option, ask, metric, until
+from harness import HOST, ask, metric, until
 
 Scenario = Callable[[Cluster, Observer], None]
 
@@ -48,17 +43,37 @@ STUCK_KINDS = str(Path(__file__).with_name("stuck"))
 # The settings for those kinds. Nothing listens at that port in a node's namespace.
 STUCK = {"BERTH_SCRIPTS__ENABLED": "true", "BERTH_ENDPOINTS": '{provider = {url = "http://127.0.0.1:9"}}'}
 UNSERVED = {"BerthShardsWithoutOwner"}
-SCENARIOS: dict[str, tuple[str, Scenario, dict[str, str]]] = {}
+TESTED_CLASSES: set[str] = set()
 
 
-def scenario(fault_class: str, **node_settings: str) -> Callable[[Scenario], Scenario]:
-    """A scenario removes its fault before it returns, but may leave processes to be started."""
+@pytest.fixture(scope="module")
+def library(tmp_path_factory):
+    return shim.build(str(tmp_path_factory.mktemp("shim")))
 
-    def register(run: Scenario) -> Scenario:
-        SCENARIOS[run.__name__] = fault_class, run, node_settings
-        return run
 
-    return register
+def scenario(fault_class: str, **node_settings: str):
+    """Makes a test of a scenario, with a cluster that must be sound before and afterwards. A scenario removes its
+    fault before it returns, but may leave processes to be started."""
+    TESTED_CLASSES.add(fault_class)
+
+    def as_test(run: Scenario):
+        def test(programs, library):
+            with started(programs, library, node_settings) as cluster:
+                observer = Observer(cluster)
+                observer.expect_sound()
+
+                run(cluster, observer)
+
+                cluster.start()
+                observer.expect_sound()
+
+        return test
+
+    return as_test
+
+
+def test_every_fault_class_has_a_scenario():
+    assert {row.kind for row in catalogue.ROWS.values()} <= TESTED_CLASSES
 
 
 def commands(cluster: Cluster, protocol: str = "rest", seconds: float = 30) -> None:
@@ -86,7 +101,7 @@ def as_admin(cluster: Cluster, *words: str) -> None:
 
 
 @scenario("processes")
-def nodes_killed_in_turn(cluster: Cluster, observer: Observer) -> None:
+def test_nodes_killed_in_turn(cluster: Cluster, observer: Observer) -> None:
     cluster.nodes[0].kill()
     observer.expect({"node-silent"}, {"BerthWarningFinding:node-silent", "BerthNodesMissing", "BerthCopiesMissing"})
     assert observer.status("--check").returncode == 0
@@ -99,7 +114,7 @@ def nodes_killed_in_turn(cluster: Cluster, observer: Observer) -> None:
 
 
 @scenario("processes")
-def nobody_left_to_report(cluster: Cluster, observer: Observer) -> None:
+def test_nobody_left_to_report(cluster: Cluster, observer: Observer) -> None:
     cluster.gateway.kill()
     observer.expect(None, {"BerthGatewaysDown"})
     cluster.kill_all()
@@ -108,7 +123,7 @@ def nobody_left_to_report(cluster: Cluster, observer: Observer) -> None:
 
 
 @scenario("processes")
-def one_of_two_gateways_killed(cluster: Cluster, observer: Observer) -> None:
+def test_one_of_two_gateways_killed(cluster: Cluster, observer: Observer) -> None:
     cluster.gateways.append(cluster.new_gateway(2))
     cluster.start()
     cluster.gateways[1].kill()
@@ -116,7 +131,7 @@ def one_of_two_gateways_killed(cluster: Cluster, observer: Observer) -> None:
 
 
 @scenario("links")
-def node_cut_off_from_its_peers(cluster: Cluster, observer: Observer) -> None:
+def test_node_cut_off_from_its_peers(cluster: Cluster, observer: Observer) -> None:
     alone, *others = cluster.nodes
     for other in others:
         cluster.cut(alone, other)
@@ -126,21 +141,21 @@ def node_cut_off_from_its_peers(cluster: Cluster, observer: Observer) -> None:
 
 
 @scenario("links")
-def one_link_cut(cluster: Cluster, observer: Observer) -> None:
+def test_one_link_cut(cluster: Cluster, observer: Observer) -> None:
     cluster.cut(*cluster.nodes[:2])
     observer.expect({"replicas-behind"}, {"BerthWarningFinding:replicas-behind"})
     cluster.heal(*cluster.nodes[:2])
 
 
 @scenario("links")
-def gateway_cut_off_from_an_owner(cluster: Cluster, observer: Observer) -> None:
+def test_gateway_cut_off_from_an_owner(cluster: Cluster, observer: Observer) -> None:
     cluster.cut(cluster.gateway, cluster.nodes[0])
     observer.expect({"no-owner"}, UNSERVED)
     cluster.heal(cluster.gateway, cluster.nodes[0])
 
 
 @scenario("disks")
-def disk_hangs(cluster: Cluster, observer: Observer) -> None:
+def test_disk_hangs(cluster: Cluster, observer: Observer) -> None:
     cluster.nodes[0].doom()
     cluster.nodes[0].control.add(shim.HOLD, shim.WRITE | shim.SYNC)
     observer.expect({"disk-hangs"}, {"BerthDiskFault"}, lambda: commands(cluster))
@@ -149,7 +164,7 @@ def disk_hangs(cluster: Cluster, observer: Observer) -> None:
 
 
 @scenario("disks")
-def disks_fill_in_turn(cluster: Cluster, observer: Observer) -> None:
+def test_disks_fill_in_turn(cluster: Cluster, observer: Observer) -> None:
     first, *others = (node.data for node in cluster.nodes)
     disks.fill(first, leave=BELOW_RESERVE_BYTES)
     observer.expect({"disk-full"}, {"BerthWarningFinding:disk-full"})
@@ -162,7 +177,7 @@ def disks_fill_in_turn(cluster: Cluster, observer: Observer) -> None:
 
 
 @scenario("disks")
-def store_damaged(cluster: Cluster, observer: Observer) -> None:
+def test_store_damaged(cluster: Cluster, observer: Observer) -> None:
     cluster.nodes[0].stop(signal.SIGINT)
     disks.cut_tail(next(Path(cluster.nodes[0].data).glob("*.redb")), 0.9)
     cluster.start()
@@ -175,7 +190,7 @@ def store_damaged(cluster: Cluster, observer: Observer) -> None:
 
 
 @scenario("disks")
-def all_journals_damaged(cluster: Cluster, observer: Observer) -> None:
+def test_all_journals_damaged(cluster: Cluster, observer: Observer) -> None:
     """No node has a sound copy, until the operator puts copies of the disks back."""
     commands(cluster)
     for node in cluster.nodes:
@@ -198,7 +213,7 @@ def all_journals_damaged(cluster: Cluster, observer: Observer) -> None:
 
 
 @scenario("disks")
-def clients_give_up_on_slow_disks(cluster: Cluster, observer: Observer) -> None:
+def test_clients_give_up_on_slow_disks(cluster: Cluster, observer: Observer) -> None:
     for node in cluster.nodes:
         node.control.add(shim.DELAY, shim.WRITE | shim.SYNC, shim.JOURNAL, seconds=1.5)
     for protocol in protocols.PROTOCOLS:
@@ -217,7 +232,7 @@ def clients_give_up_on_slow_disks(cluster: Cluster, observer: Observer) -> None:
 
 
 @scenario("disks")
-def archive_out_of_reach(cluster: Cluster, observer: Observer) -> None:
+def test_archive_out_of_reach(cluster: Cluster, observer: Observer) -> None:
     archive, aside = Path(cluster.place, "archive"), Path(cluster.place, "aside")
     archive.mkdir()
     for node in cluster.nodes:
@@ -237,7 +252,7 @@ def archive_out_of_reach(cluster: Cluster, observer: Observer) -> None:
 
 
 @scenario("credentials")
-def storage_refuses(cluster: Cluster, observer: Observer) -> None:
+def test_storage_refuses(cluster: Cluster, observer: Observer) -> None:
     with FailingStorage(cluster.network.harness_host()) as storage:
         for node in cluster.nodes:
             node.kill()
@@ -260,13 +275,13 @@ def storage_refuses(cluster: Cluster, observer: Observer) -> None:
 
 
 @scenario("limits")
-def gateway_without_files(cluster: Cluster, observer: Observer) -> None:
+def test_gateway_without_files(cluster: Cluster, observer: Observer) -> None:
     with limits.limited(cluster.gateway.pid, resource.RLIMIT_NOFILE, 3):
         observer.expect(None, {"BerthGatewaysDown"})
 
 
 @scenario("limits")
-def gateway_without_connections(cluster: Cluster, observer: Observer) -> None:
+def test_gateway_without_connections(cluster: Cluster, observer: Observer) -> None:
     with contextlib.ExitStack() as connections:
         for _ in range(CONNECTIONS_MAX):
             connections.enter_context(socket.create_connection(cluster.address))
@@ -274,7 +289,7 @@ def gateway_without_connections(cluster: Cluster, observer: Observer) -> None:
 
 
 @scenario("limits")
-def callers_over_their_rate(cluster: Cluster, observer: Observer) -> None:
+def test_callers_over_their_rate(cluster: Cluster, observer: Observer) -> None:
     settings = cluster.gateway.settings
     cluster.gateway.settings = settings | {"BERTH_RATE_LIMIT__REQUESTS": "1"}
     cluster.restart(cluster.gateway)
@@ -284,14 +299,14 @@ def callers_over_their_rate(cluster: Cluster, observer: Observer) -> None:
 
 
 @scenario("clocks")
-def node_clock_ahead(cluster: Cluster, observer: Observer) -> None:
+def test_node_clock_ahead(cluster: Cluster, observer: Observer) -> None:
     cluster.nodes[0].control.jump(3600)
     observer.expect({"clock-wrong"}, {"BerthWarningFinding:clock-wrong"})
     cluster.nodes[0].control.clear()
 
 
 @scenario("clocks")
-def gateway_clock_behind(cluster: Cluster, observer: Observer) -> None:
+def test_gateway_clock_behind(cluster: Cluster, observer: Observer) -> None:
     """The nodes refuse the idempotency keys that the gateway makes. The clients use only gRPC."""
     cluster.gateway.control.jump(-3600)
     observer.expect({"requests-fail"}, {"BerthRequestsFail"}, lambda: commands(cluster, "grpc"))
@@ -299,7 +314,7 @@ def gateway_clock_behind(cluster: Cluster, observer: Observer) -> None:
 
 
 @scenario("members", BERTH_CLUSTER__LEAVE_ON_SIGTERM="true")
-def nodes_leave_in_turn(cluster: Cluster, observer: Observer) -> None:
+def test_nodes_leave_in_turn(cluster: Cluster, observer: Observer) -> None:
     first, second, _ = cluster.nodes
     first.stop()
     cluster.nodes.remove(first)
@@ -313,7 +328,7 @@ def nodes_leave_in_turn(cluster: Cluster, observer: Observer) -> None:
 
 
 @scenario("members", BERTH_CLUSTER__ID="shop")
-def all_disks_lost(cluster: Cluster, observer: Observer) -> None:
+def test_all_disks_lost(cluster: Cluster, observer: Observer) -> None:
     cluster.gateway.settings["BERTH_CLUSTER_ID"] = "shop"
     cluster.restart(cluster.gateway)
     for node in cluster.nodes:
@@ -326,7 +341,7 @@ def all_disks_lost(cluster: Cluster, observer: Observer) -> None:
 
 
 @scenario("members", BERTH_CLUSTER__ID="shop", **STUCK)
-def restored_with_a_pending_call(cluster: Cluster, observer: Observer) -> None:
+def test_restored_with_a_pending_call(cluster: Cluster, observer: Observer) -> None:
     cluster.kill_all()
     cluster.gateway.settings["BERTH_CLUSTER_ID"] = "shop"
     for node in cluster.nodes:
@@ -354,7 +369,7 @@ def restored_with_a_pending_call(cluster: Cluster, observer: Observer) -> None:
 
 
 @scenario("members", **STUCK)
-def message_parked(cluster: Cluster, observer: Observer) -> None:
+def test_message_parked(cluster: Cluster, observer: Observer) -> None:
     as_admin(cluster, "deploy", STUCK_KINDS)
     cluster.command("order", "other", "open", {})
     cluster.command("order", "a", "notify", {})
@@ -363,7 +378,7 @@ def message_parked(cluster: Cluster, observer: Observer) -> None:
 
 
 @scenario("members")
-def healthy_rollout(cluster: Cluster, _: Observer) -> None:
+def test_healthy_rollout(cluster: Cluster, _: Observer) -> None:
     """The scrapes are about a second apart, and count as 15 seconds apart."""
     cluster.gateways.append(cluster.new_gateway(2))
     cluster.start()
@@ -391,7 +406,7 @@ def healthy_rollout(cluster: Cluster, _: Observer) -> None:
 
 
 @scenario("overlaps")
-def kill_beside_a_cut_link(cluster: Cluster, observer: Observer) -> None:
+def test_kill_beside_a_cut_link(cluster: Cluster, observer: Observer) -> None:
     """Neither fault alone stops a shard, and a majority still answers the gateway."""
     cluster.nodes[2].kill()
     cluster.cut(*cluster.nodes[:2])
@@ -400,7 +415,7 @@ def kill_beside_a_cut_link(cluster: Cluster, observer: Observer) -> None:
 
 
 @scenario("credentials")
-def gateway_of_another_cluster(cluster: Cluster, observer: Observer) -> None:
+def test_gateway_of_another_cluster(cluster: Cluster, observer: Observer) -> None:
     cluster.gateway.kill()
     cluster.gateway.settings["BERTH_CLUSTER_ID"] = "another"
     cluster.gateway.start()
@@ -410,7 +425,7 @@ def gateway_of_another_cluster(cluster: Cluster, observer: Observer) -> None:
 
 
 @scenario("credentials")
-def issuer_never_reached(cluster: Cluster, observer: Observer) -> None:
+def test_issuer_never_reached(cluster: Cluster, observer: Observer) -> None:
     """Nothing listens at that port in the gateway's namespace."""
     gateway, settings = cluster.gateway, cluster.gateway.settings
     gateway.kill()
@@ -425,7 +440,7 @@ def issuer_never_reached(cluster: Cluster, observer: Observer) -> None:
 
 
 @scenario("credentials")
-def audience_mistyped(cluster: Cluster, observer: Observer) -> None:
+def test_audience_mistyped(cluster: Cluster, observer: Observer) -> None:
     gateway, settings, folder = cluster.gateway, cluster.gateway.settings, Path(cluster.place)
     with Issuer(folder, HOST) as issuer:
         (folder / "jwks.json").write_text(json.dumps(issuer.documents["/keys"]))
@@ -452,7 +467,7 @@ def audience_mistyped(cluster: Cluster, observer: Observer) -> None:
 
 
 @scenario("credentials")
-def certificate_runs_out(cluster: Cluster, observer: Observer) -> None:
+def test_certificate_runs_out(cluster: Cluster, observer: Observer) -> None:
     certificate, key = f"{cluster.place}/tls.crt", f"{cluster.place}/tls.key"
     words = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=shop -days 20".split()
     subprocess.run([*words, "-keyout", key, "-out", certificate], check=True, capture_output=True)
@@ -468,6 +483,9 @@ def certificate_runs_out(cluster: Cluster, observer: Observer) -> None:
 @contextlib.contextmanager
 def started(programs: str, library: str, node_settings: dict[str, str]) -> Iterator[Cluster]:
     """Three nodes and a gateway, each in a network namespace. Each node has a small disk in memory."""
+    if not os.environ.get(IN_NAMESPACE):
+        pytest.fail(f"this test adds links and mounts, so run it with `{IN_NAMESPACE}=1 unshare --map-root-user --net --mount pytest`")
+
     shape = Shape(programs, shards=3, shim=library, node_settings=NODES | node_settings, gateway_settings=GATEWAY)
     with contextlib.ExitStack() as stack:
         cluster = Cluster(shape, stack.enter_context(contextlib.closing(Namespaces())), stack.enter_context(tempfile.TemporaryDirectory()))
@@ -479,35 +497,3 @@ def started(programs: str, library: str, node_settings: dict[str, str]) -> Itera
         until("each node owns a shard", lambda: all(metric(node.admin, "berth_node_owned_shards") for node in cluster.nodes))
         commands(cluster)
         yield cluster
-
-
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("scenarios", nargs="*", metavar="SCENARIO", help=f"of {', '.join(SCENARIOS)} (default: all)")
-    add_programs_option(parser, "debug")
-    options = parser.parse_args()
-    if unknown := set(options.scenarios) - SCENARIOS.keys():
-        parser.error(f"there is no scenario {', '.join(unknown)}")
-    if untested := {row.kind for row in catalogue.ROWS.values()} - {fault_class for fault_class, *_ in SCENARIOS.values()}:
-        sys.exit(f"these classes of chaos faults have no scenario: {', '.join(untested)}")
-    Namespaces.enter()
-    failed = []
-    with tempfile.TemporaryDirectory() as folder:
-        for name in options.scenarios or SCENARIOS:
-            fault_class, run, settings = SCENARIOS[name]
-            print(f"{name} ({fault_class})", flush=True)
-            try:
-                with started(options.programs, shim.build(folder), settings) as cluster:
-                    observer = Observer(cluster)
-                    observer.expect_sound()
-                    run(cluster, observer)
-                    cluster.start()
-                    observer.expect_sound()
-            except (AssertionError, RuntimeError):
-                traceback.print_exc()
-                failed.append(name)
-    sys.exit(f"failed: {', '.join(failed)}" if failed else None)
-
-
-if __name__ == "__main__":
-    main()
