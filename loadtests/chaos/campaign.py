@@ -12,7 +12,6 @@ import json
 import os
 import platform
 import random
-import signal
 import subprocess
 import time
 import traceback
@@ -120,13 +119,6 @@ class Campaign(ElasticTrial):
         super().__init__(*arguments, **more)
         self.remembered = {}  # entity → (number of events, hash of them)
         self.segments = itertools.count(1)
-
-    async def killed(self, processes):
-        """Kills all processes with kill -9 at once."""
-        for process in processes:
-            process.signal(signal.SIGKILL)
-        for process in processes:
-            process.kill()
 
     async def come(self):
         """Starts one more node with an empty disk."""

@@ -1,16 +1,19 @@
-"""Kills every process of a cluster at once under load and restarts it (`kill9`): separate processes, a whole cluster in one
-process, or a model of the contract with planted flaws. With --entities it measures memory instead (memory.py)."""
+"""Kills every process of a cluster at once under load and restarts it (`all-kill`, `kill9`): separate processes, a whole cluster
+in one process, or a model of the contract with planted flaws. With --entities it measures memory instead (memory.py)."""
 
 import argparse
+import asyncio
 import os
 import shlex
 import sys
 import time
 
 from chaos import memory
+from chaos.catalogue import ROWS
+from chaos.histories import OK
 from chaos.network import Loopback
-from chaos.restarts import KILL_COLUMNS, kill_in_rounds
-from chaos.trial import Report, Trial
+from chaos.scene import Scene
+from chaos.trial import COUNTS, Report, Trial, conclude, counts, supervised
 from harness import ROOT
 
 LOCAL = (
@@ -19,6 +22,40 @@ LOCAL = (
 )
 MODEL = "{root}/loadtests/flawed.py --data {data} --gateway-port {port} --flaw "
 FLAWS = ("none", "lost-write", "double-effect", "forgets-keys", "unknown-twice", "gap", "stale-read", "server-error")
+KILL_COLUMNS = [("try", 3), ("load s", 6), ("start s", 7), *COUNTS, ("events", 7), ("violations", 10)]
+
+
+class Outage(Scene):
+    """Keeps the killed processes away until all requests of the load have ended."""
+
+    async def hold(self, least: float, most: float) -> None:
+        await self.load.stop()
+
+
+async def all_kill(options: argparse.Namespace, network: type[Loopback]) -> int:
+    """Kills nodes and gateways with kill -9 under load and restarts them, in one cluster throughout."""
+    report, trial = Report(options, KILL_COLUMNS), Trial(options, network(), "all-kill")
+    return await kill_in_rounds(report, trial, (0.3 * options.seconds, options.seconds))
+
+
+async def kill_in_rounds(report: Report, trial: Trial, load_seconds: tuple[float, float], **mix: object) -> int:
+    """Kills all processes under load and restarts them, again and again. One load lasts through all rounds, so its entities, keys
+    and logs must outlive several kills."""
+    async with supervised(trial), trial:
+        load = await trial.new_load("load", **mix)
+        for _ in range(trial.options.repeat):
+            load.start()
+            seconds = trial.chance.uniform(*load_seconds)
+            await asyncio.sleep(seconds)
+            await ROWS["all-kill"].run(Outage(trial, load, busy=set()))
+            if not any(operation.command and operation.outcome == OK for operation in load.operations[load.begun_before :]):
+                trial.add("harness", "nothing was acknowledged before the kill, so nothing was tested")
+            started = await trial.until_serving()
+            tally = await trial.verify(load)
+            report.row(trial, **{"load s": seconds, "start s": started, "events": tally.events}, **counts(tally))
+            if report.is_over():
+                break
+    return conclude(trial.options, report, trial)
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:

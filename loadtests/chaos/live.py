@@ -10,7 +10,8 @@ import time
 
 from chaos import wire
 from chaos.elastic import LOAD_COLUMNS, elastic_trial
-from chaos.failover import kill_owner
+from chaos.catalogue import ROWS
+from chaos.owners import Failover
 from chaos.trial import COUNTS, Report, conclude, counts, percentile
 from harness import Stuck
 
@@ -269,10 +270,7 @@ async def fail_and_move(options, trial, load, readers):
     readers.is_calm = True
     await asyncio.sleep(CALM_SECONDS)
     readers.is_calm = False
-    victim, owned, when = await kill_owner(trial, load, wipe=False)
-    await trial.until_recovered(load, owned, when)
-    await asyncio.sleep(max(0, options.back))
-    victim.start()
+    await ROWS["owner-kill"].run(Failover(trial, load))
     await trial.until_settled()
     await trial.until_ready(trial.join())
     await trial.leave(trial.some_node())

@@ -1,44 +1,11 @@
-"""Scenarios about recovery from disk: a kill of all processes at once (`all-kill`), a node that was down for long (`catch-up`),
-and the loss of most disks (`lost-quorum`)."""
+"""Scenarios about recovery from disk: a node that was down for long (`catch-up`), and the loss of most disks
+(`lost-quorum`)."""
 
 import asyncio
 import time
 
-from chaos.histories import OK
-from chaos.trial import COUNTS, Report, Trial, conclude, counts, supervised
+from chaos.trial import COUNTS, Report, Trial, counts, supervised
 from harness import Stuck
-
-
-KILL_COLUMNS = [("try", 3), ("load s", 6), ("start s", 7), *COUNTS, ("events", 7), ("violations", 10)]
-
-
-async def all_kill(options, network):
-    """Kills nodes and gateways with kill -9 under load and restarts them, in one cluster throughout."""
-    report, trial = Report(options, KILL_COLUMNS), Trial(options, network(), "all-kill")
-    return await kill_in_rounds(report, trial, (0.3 * options.seconds, options.seconds))
-
-
-async def kill_in_rounds(report: Report, trial: Trial, load_seconds: tuple[float, float], **mix: object) -> int:
-    """Kills all processes under load and restarts them, again and again. One load lasts through all rounds, so its entities, keys
-    and logs must outlive several kills."""
-    async with supervised(trial), trial:
-        load = await trial.new_load("load", **mix)
-        for _ in range(trial.options.repeat):
-            load.start()
-            seconds = trial.chance.uniform(*load_seconds)
-            await asyncio.sleep(seconds)
-            trial.cluster.kill_all()
-            await load.stop()
-            if not any(operation.command and operation.outcome == OK for operation in load.operations[load.begun_before :]):
-                trial.add("harness", "nothing was acknowledged before the kill, so nothing was tested")
-            trial.cluster.start_all()
-            started = await trial.until_serving()
-            tally = await trial.verify(load)
-            report.row(trial, **{"load s": seconds, "start s": started, "events": tally.events}, **counts(tally))
-            if report.is_over():
-                break
-    return conclude(trial.options, report, trial)
-
 
 # ---- catch-up
 

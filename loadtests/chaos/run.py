@@ -24,7 +24,7 @@ import sys
 # Imports this package from its parent folder: with this folder on the path, its modules could shadow the standard library.
 sys.path[0] = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
 
-from chaos import archive, bootstraps, campaign, catalogue, elastic, failover, feed, feed_checks, flap, handoffs, isolation, kill9, large, large_join, legend, live, message_failover, message_rate, messages, recover, regions, restarts, returning, splits, steps, strangers, timers, wipes  # noqa: E402  pylint: disable=wrong-import-position
+from chaos import archive, bootstraps, campaign, catalogue, elastic, feed, feed_checks, flap, handoffs, isolation, kill9, large, large_join, legend, live, message_failover, message_rate, messages, owners, recover, regions, restarts, returning, splits, steps, strangers, timers, wipes  # noqa: E402  pylint: disable=wrong-import-position
 from chaos.cluster import START_SECONDS_MAX, Shape  # noqa: E402  pylint: disable=wrong-import-position
 from chaos.network import Loopback, Namespaces  # noqa: E402  pylint: disable=wrong-import-position
 from chaos.places import empty_folder  # noqa: E402  pylint: disable=wrong-import-position
@@ -32,9 +32,9 @@ from harness import add_programs_option  # noqa: E402  pylint: disable=wrong-imp
 
 # Name → (function, default number of repetitions, whether it needs links that can be cut).
 SCENARIOS = {
-    "owner-wipe": (failover.owner_wipe, 5, False),
-    "owner-kill": (failover.owner_kill, 5, False),
-    "all-kill": (restarts.all_kill, 5, False),
+    "owner-wipe": (owners.owner_wipe, 5, False),
+    "owner-kill": (owners.owner_kill, 5, False),
+    "all-kill": (kill9.all_kill, 5, False),
     "kill9": (kill9.kill9, 5, False),
     "catch-up": (restarts.catch_up, 1, False),
     "pause": (isolation.pause, 3, False),
@@ -89,7 +89,7 @@ def arguments():
     parser.add_argument("--away", type=float, default=10, help="seconds that a node misses in catch-up, and the storage in archive")
     parser.add_argument("--s3", type=int, nargs="?", const=0, metavar="PORT", help="archive: to moto_server on loopback, not to a folder")
     parser.add_argument("--pause", type=float, default=10, help="seconds that an owner is stopped or cut off")
-    parser.add_argument("--back", type=float, default=2, help="seconds after which a killed node is started again; below 0: never")
+    parser.add_argument("--back", type=float, default=2, help="seconds after which a killed node is started again, counted from its failover except in wipe; below 0: never")
     parser.add_argument("--parallel", type=int, default=2, help="bootstraps at once")
     parser.add_argument("--dns", action="store_true", help="the seeds are one name, of which DNS lists nodes: bootstrap, scale, wipe")
     parser.add_argument("--p50", type=float, default=1.0, help="bound of seconds from kill to first write")

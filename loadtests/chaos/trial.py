@@ -5,6 +5,7 @@ import contextlib
 import os
 import random
 import shutil
+import signal
 import time
 from collections import defaultdict
 from collections.abc import AsyncIterator
@@ -63,6 +64,13 @@ class Trial:
         await self.cluster.every_shard_owned(seconds=self.options.start_timeout)
         await self.cluster.answers(self.options.start_timeout)
         return time.monotonic() - begin
+
+    async def killed(self, processes):
+        """Kills all processes with kill -9 at once."""
+        for process in processes:
+            process.signal(signal.SIGKILL)
+        for process in processes:
+            process.kill()
 
     def add(self, check, text):
         self.violations.append(Violation(check, text))
