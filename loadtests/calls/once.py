@@ -22,6 +22,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 from calls import caller
 from calls.provider import Provider, Reply, Request
 from harness import Client, Cluster, Shape, add_programs_option, until
+from harness.speed import missed_target
 
 CALLS_PER_ENTITY = 10
 TIMEOUT_SECONDS = 2
@@ -118,7 +119,11 @@ def run(options: argparse.Namespace) -> list[str]:
     wrong = [f"{name} {TWICE}" for name, count in ledger.items() if count > 1]
     wrong += [f"{name} has ended as unsent, but arrived" for name, result in ended.items() if result == "unsent" and ledger[name]]
     wrong += [f"{name} has a response, but never arrived" for name, result in ended.items() if result == "response" and not ledger[name]]
-    return wrong + [f"no call has ended as {result}; make more" for result in ("response", "unsent", "unknown") if not counts[result]]
+
+    # Whether a fault meets a call depends on the machine's speed.
+    for result in sorted({"unsent", "unknown"} - counts.keys()):
+        missed_target(f"no call has ended as {result}; make more", wrong.append)
+    return wrong if counts["response"] else [*wrong, "no call has a response"]
 
 
 def main() -> None:

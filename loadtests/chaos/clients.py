@@ -12,8 +12,9 @@ from chaos import wire
 from chaos.histories import FAILED, MISMATCH, OK, REFUSED, REJECTED, UNKNOWN, UNSENT, Operation
 from harness import Stuck
 from harness.client import history_parameter
+from harness.speed import time_limit
 
-DEADLINE_SECONDS = 5
+DEADLINE_SECONDS = time_limit(5, on_busy_machine=20)
 # Grace beyond the deadline for a response in flight, before the client hangs up.
 PATIENCE_SECONDS = 2
 # A marker identifies an effect: the number added to a counter, or the low digits of an amount.

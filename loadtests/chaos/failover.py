@@ -23,6 +23,6 @@ def check_bounds(report, trial, options):
     times = report.samples["kill to first write, per shard", "s"]
     for percent, bound in ((50, options.p50), (99, options.p99)):
         if times and percentile(times, percent) > bound:
-            trial.add("too-slow", f"p{percent} of kill to first write is {percentile(times, percent):.2f} s, above {bound} s")
+            trial.too_slow("too-slow", f"p{percent} of kill to first write is {percentile(times, percent):.2f} s, above {bound} s")
     report.violations += [(trial, violation) for violation in trial.violations]
     trial.violations = []

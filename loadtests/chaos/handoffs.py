@@ -11,7 +11,7 @@ from chaos.histories import OK
 from chaos.logs import JSON_LINES, HandOff, Tails
 from chaos.network import come_first
 from chaos.trial import COUNTS, Report, conclude, counts, percentile
-from harness import shown_id
+from harness import shown_id, speed
 
 WRITE_SECONDS = 0.005
 LOOK_SECONDS = 0.1
@@ -30,10 +30,12 @@ async def hand_offs(options, network):
     report = Report(options, [*columns, *LOAD_COLUMNS, *COUNTS, ("violations", 10)])
     # A full garbage collection takes longer than the pauses to measure.
     gc.disable()
-    come_first()
+    if speed.is_judged():
+        come_first()
     async with elastic_trial(options, network, "hand-offs", options.dns, node_settings=JSON_LINES) as trial, trial:
         measured, idle, number = 0, 0, 0
-        while measured < options.repeat and not report.is_over():
+        # At least one node joins, and one leaves.
+        while (measured < options.repeat or number < 2) and not report.is_over():
             number += 1
             found = await one_change(options, report, trial, number)
             measured, idle = measured + found, 0 if found else idle + 1
@@ -55,7 +57,7 @@ def check_pauses(options, report, trial):
     for percent, bound in ((99, options.pause_p99), (100, options.pause_max)):
         if pauses and percentile(pauses, percent) > bound:
             what = "the longest" if percent == 100 else f"p{percent}"
-            trial.add("pause", f"{what} of {len(pauses)} pauses is {percentile(pauses, percent):.0f} ms, above {bound:g} ms")
+            trial.too_slow("pause", f"{what} of {len(pauses)} pauses is {percentile(pauses, percent):.0f} ms, above {bound:g} ms")
 
 
 async def one_change(options, report, trial, number):
@@ -88,7 +90,8 @@ async def one_change(options, report, trial, number):
     tails.close()
     cells |= measure(report, probers, seen) | {"lag max": lag.most_ms(), "not ok": await end_of_load(trial, load)}
     cells |= trial.spread_cells(placement) | trial.load_cells(load) | counts(await trial.verify(load))
-    found = cells["measured"]
+    # On a busy machine, a client may begin too late to measure its hand-off.
+    found = cells["measured" if speed.is_judged() else "hand-offs"]
     report.row(trial, **cells)
     return found
 

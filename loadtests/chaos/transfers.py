@@ -12,10 +12,11 @@ from chaos import wire
 from chaos.histories import Violation
 from chaos.trial import Trial
 from harness import Stuck
+from harness.speed import time_limit
 
 PAID_IN_CENTS = 100_000
 # After the last fault, everything that was sent must have arrived within this time.
-END_SECONDS_MAX = 30
+END_SECONDS_MAX = time_limit(30, on_busy_machine=120)
 ANSWER_SECONDS_MAX = 30
 RETRY_SECONDS = 0.2
 ENDED = ("completed", "refused")

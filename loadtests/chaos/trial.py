@@ -14,10 +14,11 @@ from chaos import clients, feed_checks, histories
 from chaos.cluster import Cluster, Gateway
 from chaos.histories import OK, REFUSED, REJECTED, MISMATCH, UNKNOWN, UNSENT, Violation
 from harness import Stuck
-from harness.speed import missed_target
+from harness.speed import missed_target, time_limit
 
 LIST_MAX = 3  # printed violations of each check
 LAG_SECONDS_MAX = 1
+FAILOVER_SECONDS_MAX = time_limit(20)
 PROBE_SECONDS = 0.1
 SUCCESS = (OK, REJECTED, MISMATCH)
 
@@ -127,7 +128,7 @@ class Trial:
                 first[shard] = min(first.get(shard, float("inf")), operation.completed - since)
         return first
 
-    async def until_recovered(self, load, shards, since, seconds=20):
+    async def until_recovered(self, load, shards, since, seconds=FAILOVER_SECONDS_MAX):
         """Waits until each of the shards has taken a write that began after `since`. Others are violations. Every shard that has
         not gets an additional write each tenth of a second, so that its recovery is not missed for lack of requests."""
         first, busy = {}, load.counters_of(shards)

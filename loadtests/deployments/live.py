@@ -19,6 +19,7 @@ from typing import Any
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 from deployments.tally import SETTINGS, upload
 from harness import Client, Cluster, Shape, add_programs_option, ask, until
+from harness.speed import time_limit
 from harness.watch import Watch
 
 SOURCE = """
@@ -48,7 +49,7 @@ TOP = "/v1/entities/task?order=-rank&include=state"
 COUNT = "/v1/totals/task?where=owner:eq:key:ann"
 QUERIES, ENTITIES = [OWN, TOP, COUNT], ["task/a", "task/b"]
 # Less than the 20 s after which a gateway reads a watched entity again anyway.
-PROMPT_SECONDS = 10
+PROMPT_SECONDS = time_limit(10)
 
 
 def deploy(cluster: Cluster, indexes: list[Any], shown: list[str], *rules: str) -> None:

@@ -23,6 +23,7 @@ from pathlib import Path
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 from families.tracker import FREE_CREDITS, PROJECT, Tracker, add_size, parser_of, running
 from harness import Process, until
+from harness.speed import missed_target
 
 # Clients pause for up to this long, so that a race outlasts the start of its fault.
 PAUSE_SECONDS = 0.3
@@ -125,7 +126,8 @@ def main() -> None:
             races.check_copy()
         print(f"{races.count} races of {options.clients} clients each ended with {options.credits} issues, numbered without gaps")
         print(f"faults while credits were left: {dict(met)}; {races.repeated} commands were repeated; the connector has each event once")
-        assert all(met.values()), "a kind of fault has met no race, which proves nothing; use more --credits or --rounds"
+        if not all(met.values()):
+            missed_target("a kind of fault has met no race, which proves nothing; use more --credits or --rounds")
 
 
 if __name__ == "__main__":

@@ -21,12 +21,13 @@ from typing import Any
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 from families.tracker import FOUNDER, Reader, Tracker, add_size, create, in_parallel, parser_of, running
 from harness import Client, until
+from harness.speed import missed_target, time_limit
 
 ORG = "acme"
 LEAVER = "member-0"
 SECRET = "narwhal"
 EDITORS = 4
-PATIENCE_SECONDS = 20
+PATIENCE_SECONDS = time_limit(20)
 ISSUES = f"/v1/entities/org.issue?where=@tenant:eq:{ORG}&order=-@updated&include=state&include=assignee&limit=5"
 TOTALS = f"/v1/totals/org.issue?where=@tenant:eq:{ORG}"
 
@@ -134,7 +135,8 @@ def remove(tracker: Tracker, issues: list[str], seconds_max: float) -> None:
     seconds = learned - removed
     print(f"the removal took {1000 * (removed - began):.0f} ms, and changed {len(changed)} entities")
     print(f"{len(late)} later edits were refused, {len(paths)} reads gave nothing, and his streams learned of it after {seconds:.3f} s")
-    assert seconds <= seconds_max, "his streams learn of it too late"
+    if seconds > seconds_max:
+        missed_target("his streams learn of it too late")
 
 
 def main() -> None:

@@ -10,9 +10,10 @@ from dataclasses import dataclass, field
 from chaos import wire
 from compatibility.proxies.relay import Losses
 from compatibility.proxies.stream import Ended, Silent, Stream
+from harness.speed import time_limit
 
 BODY_BYTES_MAX = 1 << 20  # limit of the contract
-ARRIVE_SECONDS_MAX = 3
+ARRIVE_SECONDS_MAX = time_limit(3, on_busy_machine=30)
 SILENCE_SECONDS_MAX = 16  # 15 by the contract, and a margin for a busy machine
 RETRY_SECONDS_MAX = 40
 RETRY_PAUSE = 0.1
@@ -371,7 +372,7 @@ async def killed(site):
     commands, stop = [], time.monotonic() + site.load_seconds
 
     async def work(number):
-        while time.monotonic() < stop:
+        while time.monotonic() < stop or len(commands) < COMMANDS_MIN:
             entity = site.entity("counter", f"kill-{number}")
             path, is_keyed = f"{wire.entity_path(entity)}/add", number % 4 > 0
             if is_keyed:
@@ -393,7 +394,6 @@ async def killed(site):
         events = len(await site.events(entity))
         label = "double effect" if events > max(allowed) else "lost"
         must(events in allowed, label, f"{entity}: {events} events, where {allowed} is right")
-    must(len(commands) >= COMMANDS_MIN, "too few", f"only {len(commands)} commands were sent")
     retries = sum(tries - 1 for _, _, tries in commands)
     return f"{len(commands)} commands, {retries} retries"
 

@@ -65,6 +65,7 @@ def arguments():
     parser.add_argument("--load", type=float, default=3, help="seconds of load around a kill")
     parser.add_argument("--place", help="where data and logs go; a new folder when not given")
     parser.add_argument("--keep", action="store_true", help="keep data and logs also when everything held")
+    parser.add_argument("--install", action="store_true", help="only install the proxies")
     options = parser.parse_args()
     for what, known in (("only", [NONE, *names]), ("settings", SETTINGS), ("checks", CHECKS)):
         chosen = getattr(options, what).split(",")
@@ -219,6 +220,8 @@ async def run_all(options):
 
 def main():
     options = arguments()
+    if options.install:
+        return Tools(options.tools, options.haproxy).install(PROXIES)
     # Each socket takes three files here, and two in the proxy, which inherits the limit.
     resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
     made = options.place is None
