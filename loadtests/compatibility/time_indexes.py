@@ -209,8 +209,7 @@ def main() -> None:
     with Cluster(Shape(options.earlier, gateways=2, node_settings=tally.SETTINGS)) as cluster:
         until("the cluster has a version", lambda: committed_version(cluster) > 1)
         if committed_version(cluster) >= INSTANTS_VERSION:
-            print(f"left out: this needs an earlier release with a cluster version below {INSTANTS_VERSION}")
-            return
+            sys.exit(f"this test needs an earlier release with a cluster version below {INSTANTS_VERSION}, such as 0.3.0")
         tally.upload(cluster, {"visit.js": SOURCE})
         visits = Visits(cluster, options.seed)
         check("the two orders differ", len({tuple(QUERIES[0].expected(visits.stored, order, None)) for order in (False, True)}), 2)
