@@ -87,8 +87,7 @@ def select(table: Table, options: argparse.Namespace) -> list[Suite]:
         suites = [suite for suite in suites if options.when in suite.when]
     if options.changed:
         files = changed_files(ROOT, options.changed)
-        if not any(map(table.is_foundation, files)):
-            suites = [suite for suite in suites if any(map(suite.is_affected_by, files))]
+        suites = [suite for suite in suites if any(table.chooses(suite, file) for file in files)]
         if by_hand := [suite.name for suite in suites if not suite.when]:
             print(f"consider these too, which run only by hand: {', '.join(by_hand)}", file=sys.stderr)
         suites = [suite for suite in suites if suite.when]
@@ -100,7 +99,7 @@ def size_of(suite: Suite, options: argparse.Namespace) -> str:
 
 
 def lines_of(suite: Suite, options: argparse.Namespace) -> list[str]:
-    return [line for line in suite.lines(size_of(suite, options)) if options.only in line]
+    return [line for line in suite.lines(size_of(suite, options), options.when) if options.only in line]
 
 
 def run_all(table: Table, suites: list[Suite], options: argparse.Namespace) -> int:

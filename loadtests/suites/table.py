@@ -27,6 +27,7 @@ class Command:
     run: str
     small: str | Literal[False] = ""
     full: str | Literal[False] = ""
+    merge: bool = True
 
 
 @dataclass(frozen=True)
@@ -35,14 +36,15 @@ class Suite:
     about: str
     when: dict[str, str]
     tools: list[str]
-    guards: list[str]
     commands: list[Command]
+    guards: list[str] = field(default_factory=list)
     includes: list[str] = field(default_factory=list)
     stage: str = "programs"
 
-    def lines(self, size: str) -> list[str]:
+    def lines(self, size: str, occasion: str | None = None) -> list[str]:
         """The shell commands of a size."""
-        sized = ((command.run, getattr(command, size)) for command in self.commands)
+        commands = [command for command in self.commands if command.merge or occasion != "merge"]
+        sized = ((command.run, getattr(command, size)) for command in commands)
         return [f"{run} {arguments}".strip() for run, arguments in sized if arguments is not False]
 
     def runs(self, file: str) -> bool:
@@ -59,9 +61,18 @@ class Table:
     helpers: list[str]
     suites: dict[str, Suite]
     foundations: list[str] = field(default_factory=list)
+    product: list[str] = field(default_factory=list)
+    program_tools: list[str] = field(default_factory=list)
+    basic_tools: list[str] = field(default_factory=list)
 
-    def is_foundation(self, file: str) -> bool:
-        return any(is_within(file, pattern) for pattern in self.foundations)
+    def needs_only_berth(self, suite: Suite) -> bool:
+        tools = set(suite.tools) - set(self.basic_tools)
+        return bool(tools) and tools <= set(self.program_tools)
+
+    def chooses(self, suite: Suite, file: str) -> bool:
+        """Whether a change of the file calls for the suite."""
+        patterns = self.foundations + (self.product if self.needs_only_berth(suite) else [])
+        return suite.is_affected_by(file) or any(is_within(file, pattern) for pattern in patterns)
 
     def defects(self, root: Path) -> Iterator[str]:
         """Yields the test scripts that nothing runs, the paths in the table that lead nowhere, and commands that could hide a failure."""
@@ -72,7 +83,12 @@ class Table:
             if is_script(root / file) and file not in self.helpers and not any(suite.runs(file) for suite in suites):
                 yield f"no suite runs {file}: add it to a row, or to `helpers` if it is no test"
         yield from (f"the helper {helper} does not exist" for helper in self.helpers if helper not in files)
+        for pattern in [*self.foundations, *self.product]:
+            if not any(is_within(file, pattern) for file in files):
+                yield f"the table names {pattern}, which matches no file"
         for suite in suites:
+            if not suite.guards and not self.needs_only_berth(suite):
+                yield f"the suite {suite.name} needs `guards`, because it has other tools than Berth's programs"
             words = {word for size in SIZES for line in suite.lines(size) for word in line.split()}
             if any("&&" in word for word in words):
                 yield f"the suite {suite.name} has && in a command: use a semicolon, because Bash goes on after a failure before &&"
@@ -99,13 +115,16 @@ def read_suite(name: str, row: dict[str, Any], tools: Iterable[str]) -> Suite:
         if "commands" not in row or not isinstance(row.get("when"), dict):
             raise Error("it needs the list `commands` and the table `when`")
         commands = [Command(entry) if isinstance(entry, str) else Command(**entry) for entry in row["commands"]]
-        suite = Suite(name=name, **{**row, "commands": commands})
+        when = {**row["when"], "release": row["when"].get("release", "small")} if row["when"] else {}
+        suite = Suite(name=name, **{**row, "commands": commands, "when": when})
         check_known("tool", suite.tools, tools)
         check_known("occasion", suite.when, OCCASIONS)
         check_known("size", suite.when.values(), SIZES)
         check_known("stage", [suite.stage], STAGES)
         if not all(suite.lines(size) for size in SIZES):
             raise Error("it needs a command at each size")
+        if "merge" in when and not suite.lines(when["merge"], "merge"):
+            raise Error("it needs a command for a merge")
     except (TypeError, Error) as error:
         raise Error(f"suite {name}: {error}") from error
     return suite

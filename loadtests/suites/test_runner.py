@@ -13,6 +13,8 @@ ROOT = Path(__file__).resolve().parents[2]
 TABLE = """
 helpers = ["loadtests/run", "loadtests/suites/main.py"]
 foundations = ["toolchain"]
+product = ["engine"]
+program_tools = ["greeting"]
 
 [tools]
 greeting = "word=hello"
@@ -29,7 +31,7 @@ commands = [{ run = "echo $word", small = "few", full = "many" }, { run = "echo 
 about = "Fails in the middle of its first command."
 when = { release = "small" }
 tools = []
-guards = []
+guards = [".gitignore"]
 commands = ["false | cat; echo hidden", "echo later"]
 
 [suites.unready]
@@ -47,7 +49,8 @@ class Runner(unittest.TestCase):
         for name in (".gitignore", ".ci/common", "loadtests/run", "loadtests/suites/main.py", "loadtests/suites/table.py"):
             shutil.copy(ROOT / name, self.write(name, ""))
         self.write("loadtests/suites.toml", TABLE)
-        self.write("source/a", "a")
+        for name in ("source/a", "engine/a", "toolchain"):
+            self.write(name, "a")
         for words in ("init --initial-branch main", "add .", "commit --no-gpg-sign --message first"):
             self.git(words)
 
@@ -71,6 +74,21 @@ class Runner(unittest.TestCase):
     def test_occasions_choose_suites_and_sizes(self):
         self.assertEqual(self.echoed("--when merge"), ["hello few"])
         self.assertEqual(self.echoed("--when night"), ["hello many", "slow"])
+
+    def test_a_release_runs_every_automatic_suite(self):
+        self.assertEqual(self.echoed("--when release", 1), ["hello few", "later"])
+
+    def test_a_command_can_stay_out_of_merges(self):
+        self.write("loadtests/suites.toml", TABLE.replace("small = false", "merge = false"))
+        self.assertEqual(self.echoed("--when merge"), ["hello few"])
+        self.assertEqual(self.echoed("good"), ["hello few", "slow"])
+
+    def test_product_code_chooses_suites_without_other_tools(self):
+        self.write("engine/a", "b")
+        self.assertEqual(json.loads(self.output("--json --changed")), ["good"])
+
+        self.write("loadtests/suites.toml", TABLE.replace('\ntools = ["greeting"]', '\ntools = ["greeting", "broken"]'))
+        self.assertEqual(json.loads(self.output("--json --changed")), [])
 
     def test_failures_count_and_stop_nothing_else(self):
         self.assertEqual(self.echoed("bad good", 1), ["hello few", "later"])
