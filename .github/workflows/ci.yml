@@ -17,7 +17,8 @@ concurrency:
 jobs:
   checks:
     runs-on: ubuntu-24.04
-    timeout-minutes: 90
+    # Three times the 45 minutes that .ci/run may take on two idle cores.
+    timeout-minutes: 135
     steps:
       - uses: actions/checkout@v6
         with:

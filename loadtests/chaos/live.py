@@ -9,11 +9,12 @@ import resource
 import time
 
 from chaos import wire
-from chaos.elastic import LOAD_COLUMNS, elastic_trial
 from chaos.catalogue import ROWS
+from chaos.elastic import LOAD_COLUMNS, elastic_trial
 from chaos.owners import Failover
 from chaos.trial import COUNTS, Report, conclude, counts, percentile
 from harness import Stuck
+from harness.speed import time_limit
 
 # Streams that the gateway allows beyond those of the readers: a reader that reconnects at once may find its old one still
 # counted.
@@ -23,7 +24,7 @@ OPEN_SECONDS_MAX = 60
 # Time limit for the last event to reach every reader.
 ARRIVE_SECONDS_MAX = 30
 # The gateway sends a comment every 15 s at the latest. The rest is a margin for the harness.
-SILENCE_SECONDS_MAX = 17
+SILENCE_SECONDS_MAX = time_limit(17)
 # Share of readers that disconnect again and again, and how long they read in between.
 LEAVING_SHARE, LEAVING_SECONDS = 0.1, (1, 8)
 RETURN_SECONDS = 0.2
@@ -252,7 +253,7 @@ async def one_try(options, report, trial, name):
         trial.add("answer", f"a stream said nothing for {readers.silence:.1f} s")
     if not readers.returns or not readers.delays:
         trial.add("harness", "nobody came back, or nothing arrived: nothing was tested")
-    await trial.cluster.until("the gateway has forgotten its readers", lambda: has_no_streams(gateway), 10)
+    await trial.cluster.until("the gateway has forgotten its readers", lambda: has_no_streams(gateway), time_limit(10))
     cells |= {"events": readers.events, "returns": readers.returns, "ends": readers.ends, "silent s": readers.silence}
     cells |= {f"p{percent} ms": percentile(readers.delays, percent) for percent in (50, 99) if readers.delays}
     cells["max ms"] = max(readers.delays, default="")

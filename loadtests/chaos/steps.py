@@ -9,6 +9,7 @@ from chaos.elastic import SPREAD_COLUMNS, elastic_trial
 from chaos.logs import JSON_LINES, Step, Tails
 from chaos.trial import COUNTS, Report, conclude, counts
 from harness import Stuck
+from harness.speed import time_limit
 
 # Steps of every move, and steps that follow only a failure.
 USUAL = ("add-learner", "catch-up", "promote", "hand-off", "remove-voter")
@@ -183,4 +184,4 @@ async def check_one_owner(trial):
             raise Stuck(f"{owned}, in all {sum(owned.values())}")
         return True
 
-    await trial.cluster.until(f"{trial.cluster.shape.shards} shards have one owner each", ask, 10, 0.1)
+    await trial.cluster.until(f"{trial.cluster.shape.shards} shards have one owner each", ask, time_limit(10), 0.1)

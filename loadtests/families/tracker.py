@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 from harness import ROOT, Client, Cluster, Node, Shape, add_programs_option, ask, environment, metric, shown_id, until
+from harness.speed import time_limit
 
 KINDS = ROOT / "deploy/local/examples/tracker/kinds"
 FAMILY = ("org", "org.billing", "org.invitation", "org.issue", "org.issue.comment", "org.member", "org.project")
@@ -113,7 +114,7 @@ class Tracker(Cluster):
         def has_all(node: Node) -> bool:
             passed = time.monotonic() - began
             # The gauge is renewed only about once a second.
-            return metric(node.admin, "berth_node_archive_lag_seconds") + 2 < passed
+            return metric(node.admin, "berth_node_archive_lag_seconds") + time_limit(2, on_busy_machine=8) < passed
 
         until("the archive has caught up", lambda: all(map(has_all, self.nodes)))
 
