@@ -106,6 +106,11 @@ pub(super) fn entity<E: Entity>(rules: Rules) -> Result<(Description, Commands<E
     Ok((description::<E::State, E::Reply>(known, E::REJECTIONS)?, commands))
 }
 
+/// The schemas of a state and of its events, as they are stored.
+pub(super) fn stored_schemas<S: JsonSchema, E: JsonSchema>() -> [Value; 2] {
+    [schema_of::<S>(Direction::Written).standing_alone(), schema_of::<E>(Direction::Written).standing_alone()]
+}
+
 /// The schema of a presence value, or of the data of a broadcast.
 pub(super) fn signal<T: JsonSchema>() -> Value {
     schema_of::<T>(Direction::Read).standing_alone()

@@ -22,6 +22,7 @@ use super::extract::{Fields, Paths};
 use super::family::Question;
 use super::json::{self, shorten};
 use super::script::{Cause, Failure, ScriptKind};
+use super::shape::Shape;
 use super::signals::Signals;
 use super::system::unique::UniqueValue;
 use super::violations::Violation;
@@ -54,6 +55,11 @@ pub trait Kind: fmt::Debug + Send + Sync {
 
     /// [`Entity::STATE_VERSION`].
     fn state_version(&self) -> u32;
+
+    /// `None` for scripts, and for built-in and replicated kinds.
+    fn shape(&self) -> Option<Shape> {
+        None
+    }
 
     /// The version to store with this state. Only that of a script's entity can differ from its kind's.
     fn version_of(&self, _state: &State) -> u32 {

@@ -97,6 +97,11 @@ impl Indexes {
         Self { kind, declared, superseded, fields: Vec::new(), references: Vec::new(), paths: Paths::default() }
     }
 
+    /// The shape of the kind, on which the values in the rows depend.
+    pub fn shape(&self) -> Option<super::shape::Shape> {
+        self.kind.shape()
+    }
+
     /// Adds an index. One that is already there is ignored, so that an index can move between configuration and code.
     /// Returns its place.
     pub(super) fn add(&mut self, definition: Definition) -> Result<usize, Cause> {

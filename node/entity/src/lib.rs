@@ -42,6 +42,8 @@ mod retention;
 #[doc(hidden)]
 pub mod script;
 #[doc(hidden)]
+pub mod shape;
+#[doc(hidden)]
 pub mod signals;
 mod start;
 #[doc(hidden)]
@@ -166,7 +168,13 @@ pub trait Entity: Send + Sync + 'static {
     /// Version of [`State`](Self::State) and [`evolve`](Self::evolve). Raise it when a release changes what a past event means for
     /// the state, or changes [`due`](Self::due). States that are stored with another version are ignored, their entities are folded
     /// anew from all events, and their timers are set anew.
+    ///
+    /// A change of the schema of the state or the events has the same effects by itself, so a new field needs no new version.
     const STATE_VERSION: u32 = 0;
+
+    /// True for Berth's own kinds. The cluster version holds back their changes, so they need no shape.
+    #[doc(hidden)]
+    const IS_BUILT_IN: bool = false;
 
     /// How long events are kept. What is removed can neither be read nor folded anew, so another
     /// [`STATE_VERSION`](Self::STATE_VERSION) needs [`upcast_state`](Self::upcast_state).

@@ -19,6 +19,7 @@ use super::erased::{
 };
 use super::extract::{Fields, Paths};
 use super::json::shorten;
+use super::shape::Shape;
 use super::signals::Signals;
 use super::violations::BodySchema;
 use super::{Context, Decision, Entity, Retention, Start, Timestamp, Unique, event, family};
@@ -28,6 +29,7 @@ pub(super) struct Erased<E: Entity> {
     entity: E,
     initial: State,
     description: Description,
+    shape: Option<Shape>,
     commands: Commands<E::Command>,
     access: Option<Arc<Access>>,
     signals: Option<Signals>,
@@ -41,7 +43,9 @@ impl<E: Entity> Erased<E> {
         let described = serde_json::from_slice(&description.json)?;
         let access = Access::with_ancestors(declared, &described, &|name| known.state_schema(name))?.map(Arc::new);
         let signals = Signals::new(&described, BodySchema::with_formats)?;
-        Ok(Self { entity, initial: State::new(E::State::default()), description, access, signals, commands })
+        let schemas = describe::stored_schemas::<E::State, E::Event>;
+        let shape = (!E::IS_BUILT_IN).then(|| Shape::new(E::STATE_VERSION, E::UNIQUE, schemas));
+        Ok(Self { entity, initial: State::new(E::State::default()), description, shape, access, signals, commands })
     }
 }
 
@@ -60,6 +64,10 @@ impl<E: Entity> Kind for Erased<E> {
 
     fn state_version(&self) -> u32 {
         E::STATE_VERSION
+    }
+
+    fn shape(&self) -> Option<Shape> {
+        self.shape
     }
 
     fn retention(&self) -> Retention {

@@ -103,6 +103,7 @@ pub enum Refusal {
 
 impl Entity for Cluster {
     const KIND: &'static str = "cluster";
+    const IS_BUILT_IN: bool = true;
     const RETENTION: Retention = Retention::Last(100);
     type State = Plan;
     type Command = Instruction;

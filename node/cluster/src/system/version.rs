@@ -38,6 +38,7 @@ pub(super) enum Event {
 
 impl Entity for Version {
     const KIND: &'static str = "version";
+    const IS_BUILT_IN: bool = true;
     type State = State;
     type Command = Command;
     type Event = Event;

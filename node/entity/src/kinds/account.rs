@@ -64,6 +64,7 @@ pub enum Refusal {
 
 impl Entity for Account {
     const KIND: &'static str = "account";
+    const IS_BUILT_IN: bool = true;
     const REJECTIONS: &'static [&'static str] =
         &["already-open", "not-open", "insufficient-funds", "overflow", "not-empty"];
     type State = State;

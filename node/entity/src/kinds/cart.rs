@@ -87,6 +87,7 @@ pub const SKU_BYTES_MAX: usize = 128;
 
 impl Entity for Cart {
     const KIND: &'static str = "cart";
+    const IS_BUILT_IN: bool = true;
     const REJECTIONS: &'static [&'static str] =
         &["checked-out", "invalid-sku", "price-conflict", "overflow", "unknown-sku", "not-enough-items", "empty-cart"];
     type State = State;

@@ -41,6 +41,7 @@ pub enum Refusal {
 
 impl Entity for Counter {
     const KIND: &'static str = "counter";
+    const IS_BUILT_IN: bool = true;
     const REJECTIONS: &'static [&'static str] = &["overflow"];
     type State = State;
     type Command = Command;

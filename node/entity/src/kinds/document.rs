@@ -75,6 +75,7 @@ pub const COPIED_BYTES_MAX: usize = 1024 * 1024;
 
 impl Entity for Document {
     const KIND: &'static str = "document";
+    const IS_BUILT_IN: bool = true;
     const REJECTIONS: &'static [&'static str] =
         &["test-failed", "invalid-path", "too-many-operations", "too-deep", "too-much-copied"];
     const REFUSES_ALTERED_NUMBERS: bool = true;

@@ -41,6 +41,7 @@ pub enum Event {
 
 impl Entity for Reminder {
     const KIND: &'static str = "reminder";
+    const IS_BUILT_IN: bool = true;
     const INTERNAL: &'static [&'static str] = &["ring"];
     type State = State;
     type Command = Command;

@@ -74,6 +74,7 @@ pub enum Refusal {
 
 impl Entity for Topic {
     const KIND: &'static str = "topic";
+    const IS_BUILT_IN: bool = true;
     const REJECTIONS: &'static [&'static str] = &["no-entity", "full"];
     const REFUSES_ALTERED_NUMBERS: bool = true;
     const INTERNAL: &'static [&'static str] = &["subscribe", "unsubscribe", "forward"];

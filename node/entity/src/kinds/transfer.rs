@@ -104,6 +104,7 @@ pub enum Refusal {
 
 impl Entity for Transfer {
     const KIND: &'static str = "transfer";
+    const IS_BUILT_IN: bool = true;
     const REJECTIONS: &'static [&'static str] = &["already-started", "invalid-account", "same-account", "unexpected"];
     const INTERNAL: &'static [&'static str] = &["withdrawn", "deposited", "returned"];
     type State = State;

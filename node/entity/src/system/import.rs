@@ -34,6 +34,7 @@ pub struct Reply {
 
 impl Entity for Import {
     const KIND: &'static str = "berth-import";
+    const IS_BUILT_IN: bool = true;
     const RETENTION: Retention = Retention::Last(1);
     type State = Value;
     type Command = Command;

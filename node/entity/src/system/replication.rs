@@ -28,6 +28,7 @@ pub enum Event {
 
 impl Entity for Replication {
     const KIND: &'static str = "berth-replication";
+    const IS_BUILT_IN: bool = true;
     const RETENTION: Retention = Retention::Last(1);
     type State = Value;
     type Command = Command;

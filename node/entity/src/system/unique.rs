@@ -68,6 +68,7 @@ pub enum Event {
 
 impl Entity for UniqueValue {
     const KIND: &'static str = "berth-unique";
+    const IS_BUILT_IN: bool = true;
     // Events name entities that may have been erased since.
     const RETENTION: Retention = Retention::For(Duration::from_secs(3_600));
     const INTERNAL: &'static [&'static str] = &["claim", "release", "checked"];

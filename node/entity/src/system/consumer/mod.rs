@@ -229,6 +229,7 @@ impl Default for Consumer {
 
 impl Entity for Consumer {
     const KIND: &'static str = "berth-consumer";
+    const IS_BUILT_IN: bool = true;
     const RETENTION: Retention = Retention::Last(1);
     type State = State;
     type Command = Command;
