@@ -12,6 +12,9 @@ use serde_json::Value;
 #[serde(default, rename_all = "camelCase")]
 pub(crate) struct Outline {
     pub(crate) state_version: u32,
+    /// `None` if the kind has none, or the program does not tell it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) shape: Option<u32>,
     /// As in `/v1/kinds`.
     pub(crate) description: Value,
     /// The same as end users get it; `null` if the kind has no rules.
@@ -42,6 +45,7 @@ impl Outline {
         let parse = |json: &[u8]| serde_json::from_slice(json).unwrap_or_default();
         let mut outline =
             Self { state_version: kind.state_version(), description: parse(kind.description()), ..Self::default() };
+        outline.shape = kind.shape().map(|shape| shape.0);
         let indexes = || kinds.indexes(kind.name()).into_iter().flat_map(|indexes| indexes.iter());
         outline.indexes = indexes().map(|index| index.definition.clone()).collect();
         outline.named_indexes = indexes().filter_map(|it| Some((it.name.clone()?, it.definition.clone()))).collect();
@@ -62,6 +66,14 @@ impl Outline {
             outline.rules = rules.map(|(action, users)| (action, users.names().into_iter().collect())).collect();
         }
         outline
+    }
+
+    /// True if nodes compute all states anew after the release `before`. Another shape does not convert summaries, so it is
+    /// not enough for a kind with a retention.
+    pub(crate) fn refolds_after(&self, before: &Self) -> bool {
+        let keeps_all = before.keeps_seconds.is_none() && before.keeps_events.is_none();
+        let is_reshaped = self.shape.zip(before.shape).is_some_and(|(new, old)| new != old);
+        self.state_version != before.state_version || (is_reshaped && keeps_all)
     }
 
     pub(crate) fn state_schema(&self) -> &Value {

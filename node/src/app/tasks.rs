@@ -306,11 +306,24 @@ fn reconcile(node: &Node, context: &NodeContext) {
     );
 }
 
-/// Starts renewing states that are of another version than their kind.
+/// Starts renewing states that are of another version or shape than their kind.
 fn renew_states(node: &Node, context: &NodeContext) {
-    let disk = Arc::downgrade(&node.disk);
-    let (registry, shard_table) = (node.registry.clone(), context.links.shard_table.clone());
-    node.while_running(renewal::run(disk, registry, shard_table, node.seams.clone()));
+    let renewal = renewal::Renewal {
+        disk: Arc::downgrade(&node.disk),
+        registry: node.registry.clone(),
+        shard_table: context.links.shard_table.clone(),
+        version: context.versions.committed.clone(),
+        busy_since: Arc::default(),
+        seams: node.seams.clone(),
+    };
+
+    let (table, busy_since, clock) =
+        (renewal.shard_table.clone(), renewal.busy_since.clone(), node.seams.clock.clone());
+    context.standing.notices.add_source(move || {
+        let renewal_time = busy_since.lock().map(|since| clock.now().since(since));
+        crate::health::refolds::findings(&table, renewal_time.unwrap_or_default())
+    });
+    node.while_running(renewal.run());
 }
 
 /// Starts compaction of the journal, and the wiping of erased data from it.

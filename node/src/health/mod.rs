@@ -15,6 +15,7 @@ pub(crate) mod notices;
 pub(crate) mod observe;
 pub(crate) mod open_files;
 pub(crate) mod pressure;
+pub(crate) mod refolds;
 pub(crate) mod round_trips;
 pub(crate) mod shard_sizes;
 pub(crate) mod shortage;

@@ -1,79 +1,99 @@
-//! Renews stored states in the background after the state version of a kind has changed, so that no later request has to wait
-//! for the fold of a long history: at a start with a changed program, and when a replica came from a node with another one.
-//! A small file names the versions of the states on this disk.
+//! Renews stored states and index rows in the background after the state version or the shape of a kind has changed, so that no
+//! later request has to wait for the fold of a long history: at a start with a changed program, when a replica came from a node with
+//! another one, and when the cluster version first allows shapes. A small file names the revisions of the states on this disk.
 
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use berth_shared::seam::Seams;
+use berth_shared::cluster_version::{ClusterVersion, Committed};
+use berth_shared::seam::{BootInstant, Seams};
+use parking_lot::Mutex;
 
 use crate::disk::Disk;
 use crate::entity::Registry;
-use crate::shard::Shard;
 use crate::shard::table::ShardTable;
-use crate::store;
 
-/// State versions by kind, as JSON: null while there may be several. A kind that is not in it has version 0.
+/// State versions or shapes by kind, as JSON: null while there may be several. A kind that is not in it has version 0.
 pub(crate) const FILE: &str = "state-versions.json";
-/// Pause after each step, which leaves most of the disk and the processor to requests.
-const PAUSE: Duration = Duration::from_millis(10);
 /// Interval at which replicas are looked through.
 const INTERVAL: Duration = Duration::from_secs(5);
 
 type Versions = BTreeMap<String, Option<u32>>;
 
-pub(crate) async fn run(disk: Weak<dyn Disk>, registry: Arc<Registry>, shard_table: Arc<ShardTable>, seams: Seams) {
-    let current: Versions = registry.iter().map(|kind| (kind.name().to_owned(), Some(kind.state_version()))).collect();
-    let reads = disk.clone();
-    let mut stored = seams.spawner.blocking(move || read(&reads)).await;
-    let changed: Vec<&String> = current
-        .iter()
-        .filter(|(kind, version)| stored.get(*kind).copied().unwrap_or(Some(0)) != **version)
-        .map(|(kind, _)| kind)
-        .collect();
-    if !changed.is_empty() {
-        tracing::info!(?changed, "states are folded anew, because their kinds have another state version");
-        // The next start may be of the former program, and must know that there are both.
-        stored.extend(changed.iter().map(|kind| ((*kind).clone(), None)));
-        write(&disk, &stored, &seams).await;
-        for hosted in shard_table.all() {
-            changed.iter().for_each(|kind| hosted.shard.set_outdated(kind, true));
+pub(crate) struct Renewal {
+    pub(crate) disk: Weak<dyn Disk>,
+    pub(crate) registry: Arc<Registry>,
+    pub(crate) shard_table: Arc<ShardTable>,
+    pub(crate) version: Committed,
+    /// Set while some replica has work left.
+    pub(crate) busy_since: Arc<Mutex<Option<BootInstant>>>,
+    pub(crate) seams: Seams,
+}
+
+impl Renewal {
+    pub(crate) async fn run(self) {
+        let disk = self.disk.clone();
+        let mut stored = self.seams.spawner.blocking(move || read(&disk)).await;
+        let mut begun = Versions::new();
+        loop {
+            let current = self.revisions();
+            let differs = |kind: &&String| stored.get(*kind).copied().unwrap_or(Some(0)) != current[*kind];
+            let changed: Vec<&String> = current.keys().filter(differs).collect();
+
+            if !changed.is_empty() && begun != current {
+                tracing::info!(?changed, "states are folded anew, because their kinds are new or have changed");
+                // The next start may be of the former program, and must know that there are both.
+                stored.extend(changed.iter().map(|kind| ((*kind).clone(), None)));
+                write(&self.disk, &stored, &self.seams).await;
+                for hosted in self.shard_table.all() {
+                    changed.iter().for_each(|kind| hosted.shard.set_outdated(kind, true));
+                }
+                begun.clone_from(&current);
+            }
+
+            // A crash may lose the last new snapshots. Loading such an entity then renews it, or starts another pass.
+            if self.renew_replicas().await && !changed.is_empty() {
+                stored = current;
+                write(&self.disk, &stored, &self.seams).await;
+                tracing::info!("all states are of the versions of their kinds");
+            }
+            self.seams.spawner.sleep(INTERVAL).await;
         }
     }
-    loop {
-        let mut is_done = true;
-        for hosted in shard_table.all() {
+
+    fn revisions(&self) -> Versions {
+        let has_shapes = self.version.allows(ClusterVersion::SHAPES);
+        let revisions = self.registry.iter().map(|kind| {
+            let revision = kind.shape().filter(|_| has_shapes).map_or(kind.state_version(), |shape| shape.0);
+            (kind.name().to_owned(), Some(revision))
+        });
+        revisions.collect()
+    }
+
+    /// Returns true if nothing is left to do.
+    async fn renew_replicas(&self) -> bool {
+        // Those that this node owns come first, because they answer most requests.
+        let mut replicas = self.shard_table.all();
+        replicas.sort_by_cached_key(|hosted| hosted.group.term().is_none());
+        for hosted in replicas {
             for kind in hosted.shard.outdated_kinds() {
-                match renew(&hosted.shard, &kind, &seams).await {
-                    Ok(()) => hosted.shard.set_outdated(&kind, false),
+                self.busy_since.lock().get_or_insert_with(|| self.seams.clock.now());
+                if let Err(error) = hosted.shard.renew_states(&kind, Some(&hosted.pause)).await {
                     // Such as while a snapshot is installed.
-                    Err(error) => {
-                        tracing::info!(kind, shard = %hosted.shard.id(), %error, "states are folded anew later");
-                        is_done = false;
-                    }
+                    tracing::info!(kind, shard = %hosted.shard.id(), %error, "states are folded anew later");
                 }
             }
         }
-        // A shard that a split has created meanwhile inherits the states that were still outdated.
-        is_done &= shard_table.all().iter().all(|hosted| hosted.shard.outdated_kinds().is_empty());
-        if is_done && current.iter().any(|(kind, version)| stored.get(kind).copied().unwrap_or(Some(0)) != *version) {
-            stored.clone_from(&current);
-            write(&disk, &stored, &seams).await;
-            tracing::info!("all states are of the versions of their kinds");
-        }
-        seams.spawner.sleep(INTERVAL).await;
-    }
-}
 
-async fn renew(shard: &Shard, kind: &str, seams: &Seams) -> Result<(), store::Error> {
-    let mut after = Some(String::new());
-    while let Some(last) = after {
-        after = shard.renew_states(kind, last).await?;
-        seams.spawner.sleep(PAUSE).await;
+        // A shard that a split has created meanwhile inherits the states that were still outdated.
+        let is_done = self.shard_table.all().iter().all(|hosted| hosted.shard.outdated_kinds().is_empty());
+        if is_done {
+            *self.busy_since.lock() = None;
+        }
+        is_done
     }
-    Ok(())
 }
 
 fn read(disk: &Weak<dyn Disk>) -> Versions {

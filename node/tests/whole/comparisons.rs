@@ -62,7 +62,8 @@ async fn start(configure: impl FnMut(&mut Config)) -> TestCluster {
     let cluster = nodes.configure(configure).with_gateway().start().await;
     read(&cluster, "a", 1000).await;
     read(&cluster, "b", 1000).await;
-    cluster.pass(1).await;
+    // States are compared only after a new replica's first renewal.
+    cluster.pass(6).await;
     cluster
 }
 

@@ -37,6 +37,7 @@ mod rollbacks;
 mod safety;
 mod scripts;
 mod serving_code;
+mod shapes;
 mod shard_count;
 mod split_agenda;
 mod split_recovery;

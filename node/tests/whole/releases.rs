@@ -115,14 +115,18 @@ async fn states_are_folded_anew_in_the_background_and_stored() {
     let node = start_with(before(), config(ADDRESS), Arc::new(disk.clone()), &seams).await;
     fill(&node, &seams).await;
     node.shutdown().await.unwrap();
-    assert_eq!(stored_state_version(&disk, &seams).await, 0);
+    assert_eq!(stored_state_version(&disk, &seams).await, shape_of(&before()));
 
     let node = start_with(after(), config(ADDRESS), Arc::new(disk.clone()), &seams).await;
     seams.spawner.sleep(Duration::from_secs(5)).await;
     node.shutdown().await.unwrap();
-    assert_eq!(stored_state_version(&disk, &seams).await, 1);
+    assert_eq!(stored_state_version(&disk, &seams).await, shape_of(&after()));
     let done: Value = serde_json::from_slice(&disk.read_small("state-versions.json").unwrap().unwrap()).unwrap();
-    assert_eq!((&done["stock"], &done["counter"]), (&json!(1), &json!(0)));
+    assert_eq!((&done["stock"], &done["counter"]), (&json!(shape_of(&after())), &json!(0)));
+}
+
+fn shape_of(kinds: &Registry) -> u32 {
+    kinds.get("stock").unwrap().shape().unwrap().0
 }
 
 async fn stored_state_version(disk: &SimulatedDisk, seams: &Seams) -> u32 {

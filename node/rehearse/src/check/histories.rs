@@ -1,6 +1,7 @@
 //! Reads the histories of one kind in batches, and has both releases fold them.
 
 use berth_node_entity::erased::{Kind, State};
+use berth_node_entity::shape::Fit;
 use berth_node_entity::{Retention, script};
 use berth_node_shard::kinds::stored;
 use berth_node_storage::record::SUMMARY;
@@ -188,13 +189,16 @@ impl Part {
 impl Folding {
     fn begin(kind: &dyn Kind, first: &Part) -> Self {
         let begins = first.events.first().map_or(0, |event| event.version);
+        let fit = |snapshot: &Snapshot| Fit::of(kind, snapshot.state_version);
         // Nodes ignore all other snapshots. That of a script has exactly the bytes that its deltas lead to.
         let is_used = |snapshot: &&Snapshot| {
-            kind.script().is_none() && snapshot.state_version == kind.state_version() && snapshot.version >= begins
+            kind.script().is_none()
+                && matches!(fit(snapshot), Fit::Current | Fit::Unverified)
+                && snapshot.version >= begins
         };
         let from_snapshot =
             first.snapshot.as_ref().filter(is_used).map(|snapshot| match kind.state_from_json(&snapshot.state) {
-                Ok(state) => (snapshot.version, FromSnapshot::Folded(Ok(state))),
+                Ok(state) => (snapshot.version, FromSnapshot::Folded(Ok(state), fit(snapshot))),
                 Err(error) => (snapshot.version, FromSnapshot::Unreadable(error)),
             });
         let oldest = first.events.iter().find(|event| event.event_type != SUMMARY);
@@ -204,9 +208,9 @@ impl Folding {
 
     fn feed(self, kind: &dyn Kind, events: &[StoredEvent]) -> Self {
         let from_snapshot = self.from_snapshot.map(|(version, from_snapshot)| match from_snapshot {
-            FromSnapshot::Folded(Ok(state)) => {
+            FromSnapshot::Folded(Ok(state), fit) => {
                 let later = &events[events.partition_point(|event| event.version <= version)..];
-                (version, FromSnapshot::Folded(folding::fold(kind, state, later)))
+                (version, FromSnapshot::Folded(folding::fold(kind, state, later), fit))
             }
             other => (version, other),
         });

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use berth_node_entity::erased::{self, STATE_BYTES_MAX, State};
 use berth_node_entity::script::Migrate;
+use berth_node_entity::shape::Fit;
 use berth_shared::key::EntityKey;
 use berth_shared::protocol::query::row::UNREADABLE;
 use serde_json::Value;
@@ -30,7 +31,7 @@ pub(super) struct Entity<'a> {
 
 pub(super) enum FromSnapshot {
     Unreadable(erased::Error),
-    Folded(Result<State, Fault>),
+    Folded(Result<State, Fault>, Fit),
 }
 
 /// The previous release's result.
@@ -80,7 +81,7 @@ impl Walk<'_> {
             .into_iter()
             .for_each(|from_snapshot| checks.compare_with_snapshot(plan, key, &now, from_snapshot));
         if let Some((old, outline)) = before.zip(plan.before.as_ref()).filter(|(old, _)| old.state != now.state) {
-            let is_same_version = outline.state_version == plan.outline.state_version && !is_migrated;
+            let is_same_version = !plan.outline.refolds_after(outline) && !is_migrated;
             checks.compare_with_previous((plan, outline, is_same_version), key, [&parse(old), &parse(&now)]);
         }
         if let Some((old, outline)) = before.zip(plan.before.as_ref()) {
@@ -118,8 +119,10 @@ impl Checks {
 
     /// Each replica takes its own snapshots, so the result must not depend on where folding begins.
     fn compare_with_snapshot(&self, plan: &Plan, key: &EntityKey, now: &Folded, from_snapshot: FromSnapshot) {
-        let other = match from_snapshot {
-            FromSnapshot::Folded(state) => state.and_then(|state| folding::finish(&*plan.kind, &state, false)),
+        let (other, fit) = match from_snapshot {
+            FromSnapshot::Folded(state, fit) => {
+                (state.and_then(|state| folding::finish(&*plan.kind, &state, false)), fit)
+            }
             FromSnapshot::Unreadable(error) => {
                 let cause =
                     if let erased::Error::StateUnreadable { message, .. } = &error { message.as_str() } else { "" };
@@ -139,6 +142,10 @@ impl Checks {
             let place = named(&pointer);
             let (level, text) = match change {
                 Change::Order => (Level::Note, format!("a replay and the snapshot differ in the order of {place}")),
+                _ if fit == Fit::Unverified => (
+                    Level::Note,
+                    format!("the stored state differs from its events at {place}, and nodes will correct it"),
+                ),
                 _ => (
                     Level::Error,
                     format!("a replay and the snapshot differ at {place}, so replicas could; raise STATE_VERSION"),
@@ -171,7 +178,7 @@ impl Checks {
             self.find_dropped_values((plan, before), key, [old, new]);
             self.find_emptied_fields((plan, before), key, [old, new]);
         }
-        // Only another state version rebuilds an index.
+        // Only another state version or shape renews an index.
         for index in plan.outline.indexes.iter().filter(|index| is_same_version && before.indexes.contains(index)) {
             let differs = |field: &&str| difference::values_at(old, field) != difference::values_at(new, field);
             if let Some(field) = index.fields().find(differs) {

@@ -1,6 +1,6 @@
 //! Compares the times that `due` names with the timers that a shard has stored.
 //!
-//! Nodes set a timer at an entity's event, and for all entities when the kind's state version differs from the shard's
+//! Nodes set a timer at an entity's event, and for all entities when the kind's state version or shape differs from the shard's
 //! [`TimerMark`](agenda::TimerMark). A script's entities get theirs after every deployment.
 //! A timer that is too early corrects itself. One that is missing or too late does not.
 
@@ -9,6 +9,7 @@ use std::fmt::Write as _;
 
 use berth_node_entity::Timestamp;
 use berth_node_entity::erased::{Kind, TIMER_INTERVAL_MIN};
+use berth_node_entity::shape::Fit;
 use berth_node_shard::messaging::agenda::{self, Agenda};
 use berth_node_storage::record::{AgendaChange, DUE_LANE, RECEIVED_LANE};
 use berth_node_storage::store::Table;
@@ -59,7 +60,11 @@ impl<'a> Timers<'a> {
 
     /// True if nodes would set the timer of this entity anew.
     fn is_renewed(&self, kind: &dyn Kind, key: &EntityKey) -> bool {
-        kind.script().is_some() || self.marks.timer_mark(kind.name()).under(kind.state_version()).is_ahead(key.id())
+        // A mark without a shape is renewed only when the cluster version rises, which an operator may hold back.
+        let mark = self.marks.timer_mark(kind.name());
+        kind.script().is_some()
+            || matches!(Fit::of(kind, mark.state_version), Fit::OtherShape | Fit::OtherVersion)
+            || mark.is_ahead(key.id())
     }
 
     pub(super) fn check(

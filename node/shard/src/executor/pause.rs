@@ -1,4 +1,4 @@
-//! Pauses the decisions of a shard for a hand-off or a split: batches in flight settle, commands wait in the mailbox,
+//! Pauses the decisions of a shard for a hand-off, a split or the healing of states: batches in flight settle, commands wait in the mailbox,
 //! within its bound, and reads continue. `Pause` requests the pause, and the executor obeys through `Pausing`.
 
 use std::sync::Arc;
@@ -18,7 +18,7 @@ pub struct Paused(Arc<watch::Sender<Asked>>);
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Asked {
-    /// Number of current requests. Bounded by the hand-offs and splits in progress, one of each per shard.
+    /// Number of current requests. Bounded by the hand-offs, splits and healings in progress, one of each per shard.
     requests: usize,
     /// Counts all requests.
     number: u64,

@@ -5,6 +5,7 @@
 //! it is. Only retention and erasure remove events, and a replica then says where its history begins.
 
 use std::cell::Cell;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
@@ -122,7 +123,8 @@ impl Shard {
     ) -> Result<Option<Vec<Digest>>, store::Error> {
         let shard = self.clone();
         let read = move || {
-            let mut reader = Reader { view: shard.viewer().view()?, shard: &shard, bytes: 0 };
+            let outdated_kinds = shard.outdated_kinds();
+            let mut reader = Reader { view: shard.viewer().view()?, shard: &shard, outdated_kinds, bytes: 0 };
             if !Point::of(reader.view.head()).follows(point) {
                 return Ok(None);
             }
@@ -161,6 +163,8 @@ impl Shard {
 struct Reader<'a> {
     shard: &'a Shard,
     view: View,
+    /// Their states and index rows are being renewed, so only their events are compared.
+    outdated_kinds: BTreeSet<String>,
     /// Bytes read so far.
     bytes: usize,
 }
@@ -183,7 +187,9 @@ impl Reader<'_> {
         let stored = page.map(|page| page.events).unwrap_or_default();
         self.bytes += stored.iter().map(|event| event.stored_bytes() as usize).sum::<usize>();
         let (events, mut derived) = (hash_events(range.after, &stored), Vec::new());
-        if matches!(events, Events::Hash { last, .. } if last == range.until) {
+        if matches!(events, Events::Hash { last, .. } if last == range.until)
+            && !self.outdated_kinds.contains(key.kind())
+        {
             derived.extend(self.state(key, range.until)?);
             // Only the newest version has a head and index rows.
             if let Some((_, deleted)) = self.view.store().version(key)?.filter(|(version, _)| *version == range.until) {
@@ -224,6 +230,8 @@ impl Reader<'_> {
         if keys.as_ref().is_some_and(IndexKeys::has_unreadable) {
             return Ok(derived);
         }
+        // During a rolling update, each shape has its own values in the same index.
+        let shape = indexes.shape().filter(|_| self.shard.machine().shapes.are_stored()).map_or(0, |shape| shape.0);
         for index in indexes.iter() {
             if matches!(self.view.index_progress(index.hash)?, Progress::Building { .. }) {
                 continue;
@@ -235,7 +243,7 @@ impl Reader<'_> {
                 // After a split, each replica moves the row to another prefix in its own time.
                 hash = hash.wrapping_add(chain(0, &[&key[layout::INDEX_PREFIX_BYTES..], &row]));
             }
-            derived.push(Derived { subject: Subject::Index, definition: index.hash, hash });
+            derived.push(Derived { subject: Subject::Index, definition: index.hash ^ u64::from(shape), hash });
         }
         Ok(derived)
     }
@@ -261,7 +269,7 @@ fn hash_events(after: Version, events: &[StoredEvent]) -> Events {
 }
 
 /// Ignores the order of members and of items, because each process writes a `HashMap` or a `HashSet` in an order of its own.
-fn hash_value(value: &Value) -> u64 {
+pub(super) fn hash_value(value: &Value) -> u64 {
     match value {
         Value::Array(items) => chain(items.iter().map(hash_value).fold(0, u64::wrapping_add), &[b"["]),
         Value::Object(members) => {

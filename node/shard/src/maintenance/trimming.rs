@@ -36,9 +36,16 @@ impl Shard {
         }
         let (store, id) = (self.store.clone(), self.id);
         let span = Span { kind: kind.to_owned(), prefix: String::new() };
-        let list =
-            move || store.check_room(Purpose::Removal).and_then(|()| store.list_all(&span, &[(id, after)], AT_ONCE));
-        let listed = self.blocking(list).await?;
+        let list = move || {
+            store.check_room(Purpose::Removal)?;
+            let listed = store.list_all(&span, &[(id, after)], AT_ONCE)?;
+            Ok::<_, store::Error>((listed, store.check_room(Purpose::Growth).is_ok()))
+        };
+        let (listed, has_room) = self.blocking(list).await?;
+        // Asked after the listing, because a shape is known by the time that its first event is. No later event is removed.
+        if has_room && !self.lacks_room() && !self.may_trim(&self.machine(), kind) {
+            return Ok(None);
+        }
         let Some(page) = listed.into_iter().next() else { return Ok(None) };
         for (entity, version) in page.entities {
             let Some(key) = EntityKey::new(kind, &entity).ok().filter(|key| !self.has_lost(key)) else { continue };
@@ -66,7 +73,7 @@ impl Shard {
             Retention::Forever | Retention::For(_) => return Ok(None),
         };
         let is_worthwhile = |last: &Version| last.saturating_sub(first.version) >= events_min;
-        let mut last = last.filter(is_worthwhile);
+        let mut last = last.min(Some(version)).filter(is_worthwhile);
         if last.is_some() && self.definitions().is_in_feed(key.kind()) {
             last = last.min(self.version_at(key, before(self.definitions().feed_keep())).await?);
         }
@@ -123,11 +130,28 @@ impl Shard {
     /// The state at a version, as a summary stores it, and its state version.
     async fn stored_state_at(&self, key: &EntityKey, version: Version) -> Result<Option<(Bytes, u32)>, store::Error> {
         let Some(kind) = self.registry().get(key.kind()).cloned() else { return Ok(None) };
-        if kind.is_replicated() || kind.script().is_some() {
-            let state = self.fold_all(key, version).await?;
-            return Ok(state.and_then(|state| Some((kind.stored_json(&state).ok()?, kind.version_of(&state)))));
-        }
-        Ok(self.state_at(key, version).await?.map(|json| (json, kind.state_version())))
+        // A summary is for good, so it rests on no snapshot.
+        let state = self.fold_all(key, version).await?;
+        Ok(state.and_then(|state| Some((kind.stored_json(&state).ok()?, kind.version_of(&state)))))
+    }
+
+    /// The kinds that keep their old events here for now, because an owner has run a newer shape of them.
+    pub fn kinds_with_paused_retention(&self) -> Vec<&'static str> {
+        let (registry, machine) = (self.registry(), self.machine());
+        let paused = registry.iter().filter(|kind| {
+            let list = machine.agenda.shapes.get(kind.name());
+            kind.retention() != Retention::Forever
+                && kind.shape().zip(list).is_some_and(|(shape, list)| list.is_superseded(shape))
+                && !self.may_trim(&machine, kind.name())
+        });
+        paused.map(|kind| kind.name()).collect()
+    }
+
+    /// False while the kind's events may have fields that this program would leave out of a summary.
+    fn may_trim(&self, machine: &Machine, kind: &str) -> bool {
+        let shape = machine.registry.get(kind).and_then(|kind| kind.shape());
+        let listed = shape.zip(machine.agenda.shapes.get(kind));
+        listed.is_none_or(|(shape, list)| list.allows_trimming(shape, self.seams.clock.wall_micros()))
     }
 
     /// The first event from this version on.

@@ -7,7 +7,9 @@ use berth_node_entity::call::{Content, Ending, Received, check_target};
 use berth_node_storage::record::AgendaChange;
 
 use crate::messaging::calls::sharing::Demand;
-use crate::state::agenda::{Agenda, CallKey, MigrationMark, Removal, RenewalMark, Request, Sweep, mark, marked_call};
+use crate::state::agenda::{
+    Agenda, CallKey, MigrationMark, Removal, RenewalMark, Request, ShapeList, Sweep, mark, marked_call,
+};
 
 /// Reads a key and a row in every way that the relay does. The first byte is the length of the key.
 pub fn call_rows(data: &[u8]) {
@@ -23,6 +25,9 @@ pub fn call_rows(data: &[u8]) {
     }
     if let Some((kind, mark)) = MigrationMark::read(b"\x01migration/a", row) {
         assert_eq!(mark.row(&kind).row.as_deref(), Some(row));
+    }
+    if let Some((kind, list)) = ShapeList::read(b"\x01shapes/a", row) {
+        assert_eq!(list.row(&kind).row.as_deref(), Some(row));
     }
     if let Some(AgendaChange { key: written, row: content }) = Sweep::read(key, row).map(|sweep| sweep.row()) {
         assert_eq!((&written[..], content.as_deref()), (key, Some(row)));

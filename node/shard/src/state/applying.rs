@@ -27,10 +27,18 @@ struct Read {
     states: HashMap<EntityKey, Resident>,
     heads: Vec<(EntityKey, Head)>,
     on_disk: HashSet<Scope>,
+    /// The machine's count of verified states before the last read.
+    verifications: u64,
 }
 
 impl Read {
-    fn restore(&self, machine: &mut Machine, tick: u64) {
+    fn restore(&mut self, machine: &mut Machine, tick: u64) {
+        // Healing is the only change of a state that does not come from this task.
+        if !self.states.is_empty() && self.verifications != machine.shapes.verifications {
+            self.states.retain(|_, resident| !resident.is_unverified);
+        }
+        self.verifications = machine.shapes.verifications;
+
         for (key, resident) in &self.states {
             if machine.entities.peek(key).is_none() {
                 machine.entities.put(key.clone(), resident.clone(), tick);

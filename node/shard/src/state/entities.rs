@@ -16,6 +16,9 @@ use crate::state::derived::IndexKeys;
 pub struct Resident {
     pub version: Version,
     pub deleted: bool,
+    /// True if the state rests on a snapshot that names no shape, although its kind has one. Its next snapshots then name
+    /// none either, until it has been compared with its events.
+    pub is_unverified: bool,
     /// `None` if this program cannot fold the entity's events, because it does not know the kind or cannot read an event.
     pub state: Option<State>,
     /// The state as JSON, built on first use at this version, if it has at least [`JSON_BYTES_MIN`].
@@ -62,7 +65,16 @@ impl Resident {
 
     pub fn absent(state: Option<State>) -> Self {
         let unsnapshotted = Unsnapshotted::default();
-        Self { version: 0, deleted: false, state, json: None, folded_bytes: 0, unsnapshotted, index_keys: None }
+        Self {
+            version: 0,
+            deleted: false,
+            is_unverified: false,
+            state,
+            json: None,
+            folded_bytes: 0,
+            unsnapshotted,
+            index_keys: None,
+        }
     }
 
     fn head(&self) -> Head {

@@ -138,7 +138,31 @@ impl Shard {
     /// Folds all events up to `version`. `None` if one cannot be read.
     pub(crate) async fn fold_all(&self, key: &EntityKey, version: Version) -> Result<Option<State>, store::Error> {
         let Some(kind) = self.registry().get(key.kind()).cloned() else { return Ok(None) };
-        let mut folding = Some(Folding { state: kind.initial(), folded: 0, until: version, rows: Vec::new() });
+        self.fold_between(key, kind.initial(), 0, version).await
+    }
+
+    /// Like [`Self::fold_all`], but a long fold replaces the earlier snapshots of other shapes by its own. So it continues
+    /// where a cancelled one has stopped, and reads of the past stay quick.
+    pub(crate) async fn fold_anew(&self, key: &EntityKey, version: Version) -> Result<Option<State>, store::Error> {
+        let Some(kind) = self.registry().get(key.kind()).cloned() else { return Ok(None) };
+        let folding = Folding::new(kind.initial(), 0, version);
+        if !folding.is_long() || kind.shape().is_none() || !self.machine().shapes.are_stored() {
+            return self.fold_all(key, version).await;
+        }
+
+        let completed = self.complete(key, (Some(folding), self.generation()), None).await?;
+        Ok(completed.ok().map(|folding| folding.state))
+    }
+
+    /// Folds the events up to `until` onto the state at the version `folded`. `None` if one cannot be read.
+    pub(crate) async fn fold_between(
+        &self,
+        key: &EntityKey,
+        state: State,
+        folded: Version,
+        until: Version,
+    ) -> Result<Option<State>, store::Error> {
+        let mut folding = Some(Folding::new(state, folded, until));
         while folding.as_ref().is_some_and(|folding| folding.folded < folding.until) {
             folding = self.fold_on(key, folding).await?;
         }
@@ -218,7 +242,7 @@ impl Shard {
         }
     }
 
-    fn generation(&self) -> u32 {
+    pub(crate) fn generation(&self) -> u32 {
         self.machine().head().generation
     }
 
@@ -230,7 +254,8 @@ impl Shard {
     }
 
     fn history(&self, key: &EntityKey) -> History<(Store, ShardId)> {
-        History { source: (self.store.clone(), self.id), registry: self.registry(), key: key.clone() }
+        let has_shapes = self.machine().shapes.are_stored();
+        History { source: (self.store.clone(), self.id), registry: self.registry(), key: key.clone(), has_shapes }
     }
 }
 
@@ -248,8 +273,8 @@ pub(crate) fn state_in(
     version: Version,
     gives_up: impl Fn() -> bool,
 ) -> Result<Past, store::Error> {
-    let registry = shard.registry();
-    let history = History { source: (view, shard), registry: registry.clone(), key: key.clone() };
+    let (registry, has_shapes) = (shard.registry(), shard.machine().shapes.are_stored());
+    let history = History { source: (view, shard), registry: registry.clone(), key: key.clone(), has_shapes };
     let mut folding = history.begin(history.stored()?, version)?;
     while let Some(unfinished) = folding.take_if(|folding| folding.folded < folding.until) {
         if gives_up() {

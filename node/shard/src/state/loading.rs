@@ -21,6 +21,15 @@ use crate::Shard;
 /// Fewer items are not divided among reads, because a change of thread costs more than reading one from the cache.
 const READ_AT_ONCE_MIN: usize = 4;
 
+/// The entities that one read of the store has not loaded.
+#[derive(Default)]
+struct Unloaded {
+    /// They have changed during the read.
+    overtaken: Vec<EntityKey>,
+    /// Their snapshots are of no use.
+    outdated: Vec<EntityKey>,
+}
+
 impl Shard {
     /// Returns the entity if it is in memory.
     pub fn resident(&self, key: &EntityKey) -> Option<Resident> {
@@ -49,54 +58,65 @@ impl Shard {
     pub(crate) async fn load_here(&self, keys: Vec<EntityKey>) -> Result<HashMap<EntityKey, Resident>, store::Error> {
         let mut loaded = HashMap::with_capacity(keys.len());
         let mut missing = keys;
-        // Held while states are folded anew: others that want them find them in the store afterwards.
-        let mut refolding = None;
         while !missing.is_empty() {
-            let announced = Announced::new(self, missing);
-            let keys: Vec<EntityKey> = announced.loads.iter().map(|(key, _)| key.clone()).collect();
-            let read = self.read_entities(&keys).await?;
-            if refolding.is_none() && read.iter().any(|read| matches!(read, Read::Outdated { .. })) {
-                drop(announced);
-                refolding = Some(self.state.refolding.lock().await);
-                self.store.room().await?;
-                missing = keys;
-                continue;
-            }
-            let (mut residents, mut renewed) = (Vec::with_capacity(read.len()), Vec::new());
-            for (key, read) in keys.iter().zip(read) {
-                residents.push(match read {
-                    Read::Current(resident) => resident,
-                    Read::Outdated { version, deleted, index_keys } => {
-                        renewed.push(key.clone());
-                        Resident { index_keys, ..self.refold(key, version, deleted).await? }
-                    }
-                });
-            }
-            let loads = announced.into_loads();
-            let mut machine = self.machine();
-            let mut overtaken = Vec::new();
-            for ((key, ticket), resident) in loads.into_iter().zip(residents) {
-                if machine.entities.finish_load(&key, ticket, Some(resident.clone()), self.state.residency.tick()) {
-                    let newest = machine.entities.peek(&key).cloned().unwrap_or(resident);
-                    loaded.insert(key, newest);
-                } else if let Some(newest) = machine.entities.peek(&key) {
-                    loaded.insert(key.clone(), newest.clone());
-                } else {
-                    overtaken.push(key);
-                }
-            }
-            if let Some(changes) = machine.take_due_snapshots(renewed, self.state.residency.tick())
-                && let Err(error) = self.store.write_now(changes)
-            {
-                // While a snapshot is installed, which replaces these states. The loaded entities are right all the same.
-                tracing::debug!(shard = %self.id, %error, "states that were folded anew are not stored");
-            }
-            self.report(&machine);
-            drop(machine);
+            let Unloaded { overtaken, outdated } = self.load_once(missing, false, &mut loaded).await?;
             missing = overtaken;
+
+            // One turn at a time, so that nobody waits for the history of an entity that they do not need.
+            for key in outdated {
+                let _turn = self.state.refold_turns.take(&key).await;
+                self.store.room().await?;
+                missing.extend(Box::pin(self.load_once(vec![key], true, &mut loaded)).await?.overtaken);
+            }
         }
         self.state.residency.enforce();
         Ok(loaded)
+    }
+
+    /// Reads entities, and adds them to memory and to `loaded`. It refolds outdated ones only if the caller has their turn.
+    async fn load_once(
+        &self,
+        keys: Vec<EntityKey>,
+        has_turn: bool,
+        loaded: &mut HashMap<EntityKey, Resident>,
+    ) -> Result<Unloaded, store::Error> {
+        let announced = Announced::new(self, keys.clone());
+        let (mut residents, mut renewed) = (Vec::with_capacity(keys.len()), Vec::new());
+        for (key, read) in keys.iter().zip(self.read_entities(&keys).await?) {
+            residents.push(match read {
+                Read::Current(resident) => Some(resident),
+                Read::Outdated { .. } if !has_turn => None,
+                Read::Outdated { version, deleted, index_keys } => {
+                    renewed.push(key.clone());
+                    Some(Resident { index_keys, ..Box::pin(self.refold(key, version, deleted)).await? })
+                }
+            });
+        }
+
+        let (loads, mut unloaded) = (announced.into_loads(), Unloaded::default());
+        let mut machine = self.machine();
+        for ((key, ticket), resident) in loads.into_iter().zip(residents) {
+            let is_current = machine.entities.finish_load(&key, ticket, resident.clone(), self.state.residency.tick());
+            match machine.entities.peek(&key).cloned().or(resident.filter(|_| is_current)) {
+                Some(newest) => {
+                    if newest.is_unverified && machine.shapes.unverified_kinds.insert(key.kind().to_owned()) {
+                        self.state.verification_changed.notify_waiters();
+                    }
+                    loaded.insert(key, newest);
+                }
+                None if is_current => unloaded.outdated.push(key),
+                None => unloaded.overtaken.push(key),
+            }
+        }
+
+        if let Some(changes) = machine.take_due_snapshots(renewed, self.state.residency.tick())
+            && let Err(error) = self.store.write_now(changes)
+        {
+            // While a snapshot is installed, which replaces these states. The loaded entities are right all the same.
+            tracing::debug!(shard = %self.id, %error, "states that were folded anew are not stored");
+        }
+        self.report(&machine);
+        Ok(unloaded)
     }
 
     /// One task finds out which entities exist, and only those are divided among more. A new entity thus costs no task of its own.

@@ -1,6 +1,6 @@
 //! The state that a replica keeps in memory, and its share of the node's budget.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
@@ -15,6 +15,7 @@ use super::fold_turns::FoldTurns;
 use super::key_range::Holding;
 use super::kinds::{Kinds, Program};
 use super::machine::Machine;
+use super::refold::Refolds;
 use super::residency::Residency;
 use super::waiting::Waiting;
 use crate::Shard;
@@ -42,7 +43,12 @@ pub(crate) struct Local {
     pub(super) is_full: AtomicBool,
     /// See [`super::refold`].
     pub(super) outdated_kinds: Mutex<BTreeSet<String>>,
-    pub(super) refolding: tokio::sync::Mutex<()>,
+    /// By kind.
+    pub(crate) refolds: Mutex<BTreeMap<String, Refolds>>,
+    /// Notified when the machine's unverified kinds change.
+    pub(crate) verification_changed: Notify,
+    /// For loads that replace a snapshot. Such a load may take one of `fold_turns` too.
+    pub(super) refold_turns: FoldTurns,
     pub(super) fold_turns: FoldTurns,
     /// Held while a batch is prepared and applied, and for each background write of derived rows. The index keys and histories
     /// that were read for the batch thus stay current. Not used without definitions.
@@ -71,7 +77,9 @@ impl Local {
             lacks_room: AtomicBool::new(false),
             is_full: AtomicBool::new(false),
             outdated_kinds: Mutex::default(),
-            refolding: tokio::sync::Mutex::default(),
+            refolds: Mutex::default(),
+            verification_changed: Notify::new(),
+            refold_turns: FoldTurns::default(),
             fold_turns: FoldTurns::default(),
             deriving: tokio::sync::Mutex::default(),
             backfilling: tokio::sync::Mutex::default(),

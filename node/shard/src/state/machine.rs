@@ -4,6 +4,7 @@
 mod folding;
 mod hash;
 mod needs;
+mod shapes;
 mod split;
 mod upkeep;
 
@@ -34,6 +35,7 @@ use crate::state::segments::Lookup;
 use crate::state::window::{RowId, Window, expires_micros, lane_of};
 use folding::Due;
 use hash::mix;
+use shapes::Shapes;
 
 pub use folding::rehydrate;
 pub(crate) use folding::{SNAPSHOT_EVENTS, STRETCH_EVENTS_MIN, begins_stretch};
@@ -91,6 +93,7 @@ pub struct Machine {
     unsnapshotted: Vec<EntityKey>,
     /// Not replicated: each node has its own definitions.
     pub(crate) derived: Maintained,
+    pub(crate) shapes: Shapes,
     /// States that the owner computed while deciding the batches in flight, in order, which saves folding their events again.
     /// Bounded by the executor's batches in flight.
     ///
@@ -130,6 +133,7 @@ impl Machine {
             has_had_groups: false,
             unsnapshotted: Vec::new(),
             derived: Maintained::default(),
+            shapes: Shapes::default(),
             expected,
         }
     }
@@ -349,7 +353,7 @@ impl Machine {
         tick: u64,
         rows: &mut Vec<RowChange>,
     ) -> Option<EntityChange> {
-        let advance = |resident: &mut Resident| folding::advance(&self.registry, record, resident, known);
+        let advance = |resident: &mut Resident| folding::advance(&self.registry, &self.shapes, record, resident, known);
         let due = self.entities.change(&record.key, tick, advance);
         if due.is_none() && self.entities.change_head(&record.key, tick, |head| head.advance(record))? {
             self.unsnapshotted.push(record.key.clone());

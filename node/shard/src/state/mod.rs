@@ -3,7 +3,7 @@
 
 pub mod agenda;
 pub(crate) mod agenda_reads;
-mod announced;
+pub(crate) mod announced;
 mod applying;
 pub mod derived;
 pub mod entities;
@@ -20,7 +20,7 @@ mod loading;
 mod local;
 pub mod machine;
 mod opening;
-pub(crate) mod refold;
+pub mod refold;
 pub mod residency;
 mod room;
 pub mod segments;

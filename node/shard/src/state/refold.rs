@@ -1,13 +1,14 @@
-//! States of another version than their kind: after a release has changed `State` or `evolve`, stored states are ignored, and
-//! their entities are folded anew from all events. That happens when an entity is next needed, and to all others in the
-//! background ([`Shard::renew_states`]). The new state is stored at once, so that it happens once.
+//! States of another version or [shape](berth_node_entity::shape) than their kind: after a release has changed it, stored states are
+//! ignored, and their entities are folded anew from all events. That happens when an entity is next needed, and to all others in the
+//! background (`maintenance/derived/renewal.rs`). The new state is stored at once, so that it happens once.
 //!
 //! A stored state that the kind cannot read is ignored likewise, and replaced when its entity is next needed.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use berth_node_entity::Registry;
 use berth_node_entity::erased::{Kind, State};
+use berth_node_entity::shape::Fit;
 use berth_node_storage::store::{self, Snapshot, Span, Store};
 use berth_shared::ids::{ShardId, Version};
 use berth_shared::key::EntityKey;
@@ -17,9 +18,19 @@ use crate::state::derived::{Definitions, IndexKeys};
 use crate::state::entities::{Resident, Unsnapshotted};
 use crate::state::kinds::Kinds;
 use crate::state::machine::{SNAPSHOT_EVENTS, rehydrate};
+use crate::state::summary::fold_stored;
 
 /// Entities renewed per step.
-const RENEWED_AT_ONCE: usize = 64;
+pub(crate) const RENEWED_AT_ONCE: usize = 64;
+
+/// Counts the notable results of refolding the entities of one kind, since the replica was opened.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Refolds {
+    /// Unverified states that differed from their events.
+    pub healed: u64,
+    /// Snapshots that were kept, because their events cannot be read.
+    pub adopted: u64,
+}
 
 /// An entity as read from the store.
 #[derive(Clone, Debug)]
@@ -39,7 +50,7 @@ pub(crate) fn usable_state(kind: &dyn Kind, snapshot: &Snapshot) -> Option<State
         // The next delta refers to exactly this state, whatever its version.
         return kind.upcast_state(snapshot.state_version, &snapshot.state).ok();
     }
-    if kind.state_version() != snapshot.state_version {
+    if matches!(Fit::of(kind, snapshot.state_version), Fit::OtherShape | Fit::OtherVersion) {
         return None;
     }
     let warn = |error: &_| {
@@ -51,6 +62,15 @@ pub(crate) fn usable_state(kind: &dyn Kind, snapshot: &Snapshot) -> Option<State
         );
     };
     kind.state_from_json(&snapshot.state).inspect_err(warn).ok()
+}
+
+pub(crate) fn is_unverified(kind: &dyn Kind, snapshot: &Snapshot) -> bool {
+    Fit::of(kind, snapshot.state_version) == Fit::Unverified
+}
+
+/// The revision to store with a snapshot of `state`.
+pub(crate) fn revision(kind: &dyn Kind, state: &State, is_unverified: bool) -> u32 {
+    kind.shape().filter(|_| !is_unverified).map_or_else(|| kind.version_of(state), |shape| shape.0)
 }
 
 /// Like [`read`], but if more than `existing_max` of the entities exist, those are left unread, as `None`.
@@ -107,22 +127,54 @@ impl Shard {
         version: Version,
         deleted: bool,
     ) -> Result<Resident, store::Error> {
-        let state = self.fold_all(key, version).await?;
+        let state = match self.fold_anew(key, version).await? {
+            Some(state) => Some(state),
+            None => self.adopt_snapshot(key, version).await?,
+        };
         let kind = self.registry().get(key.kind()).cloned();
         let json = kind.zip(state.as_ref()).and_then(|(kind, state)| kind.state_json(state).ok());
         let folded_bytes = json.as_ref().map_or(0, bytes::Bytes::len);
         // A snapshot is due, whatever the number of events.
         let events = u32::try_from(version).unwrap_or(u32::MAX).max(SNAPSHOT_EVENTS);
         let unsnapshotted = Unsnapshotted { events, ..Unsnapshotted::default() };
-        Ok(Resident { version, deleted, state, json, folded_bytes, unsnapshotted, index_keys: None })
+        Ok(Resident {
+            version,
+            deleted,
+            is_unverified: false,
+            state,
+            json,
+            folded_bytes,
+            unsnapshotted,
+            index_keys: None,
+        })
     }
 
-    /// Renews the stored states of some entities of `kind`, those after the id `after`, if they are of another version than the
-    /// kind. Returns the id after which to continue; `None` at the end.
-    pub async fn renew_states(&self, kind: &str, after: String) -> Result<Option<String>, store::Error> {
-        let store = self.store.clone();
-        self.blocking(move || store.check_room(store::Purpose::Growth)).await?;
-        Ok(self.load_after(kind, after).await?.1)
+    /// The state at `version` by the snapshot of another shape. Old events may have become unreadable long ago without anybody
+    /// noticing, and a new field must not make their entity unavailable.
+    async fn adopt_snapshot(&self, key: &EntityKey, version: Version) -> Result<Option<State>, store::Error> {
+        let (store, registry, id, entity) = (self.store.clone(), self.registry(), self.id, key.clone());
+        let adopt = move || {
+            let state = store.entity(id, &entity)?.filter(|stored| stored.version == version).and_then(|stored| {
+                let kind = registry.get(entity.kind())?;
+                let snapshot = stored.snapshot.filter(|it| Fit::of(&**kind, it.state_version) == Fit::OtherShape)?;
+                fold_stored(&registry, &entity, kind.state_from_json(&snapshot.state).ok()?, &stored.events)
+            });
+            Ok::<_, store::Error>(state)
+        };
+        Ok(self.blocking(adopt).await?.inspect(|_| self.note_adopted(key)))
+    }
+
+    pub(crate) fn note_adopted(&self, key: &EntityKey) {
+        tracing::warn!(
+            entity = key.as_str(),
+            "a snapshot is kept unchecked, because the events before it cannot be read"
+        );
+        self.state.refolds.lock().entry(key.kind().to_owned()).or_default().adopted += 1;
+    }
+
+    /// By kind.
+    pub fn refolds(&self) -> BTreeMap<String, Refolds> {
+        self.state.refolds.lock().clone()
     }
 
     /// Loads some existing entities of `kind`, ascending from the id `after`. Also returns the id after which to continue; `None` at
@@ -152,9 +204,15 @@ impl Shard {
         Ok((keys, page.more_after))
     }
 
-    /// Kinds of which the shard may have states of other versions.
+    /// Kinds of which the shard may have states or index rows that the present code has not computed.
     pub fn outdated_kinds(&self) -> BTreeSet<String> {
-        self.state.outdated_kinds.lock().clone()
+        let mut kinds = self.state.outdated_kinds.lock().clone();
+        let machine = self.machine();
+        if machine.shapes.are_stored() {
+            kinds.extend(machine.shapes.unverified_kinds.iter().cloned());
+            kinds.extend(machine.derived.unrenewed_kinds().map(str::to_owned));
+        }
+        kinds
     }
 
     /// Notes whether the shard may have states of other versions than this kind's.
@@ -167,15 +225,15 @@ impl Shard {
         }
     }
 
-    /// Notes the kinds whose states another node has stored with another version.
+    /// Notes the kinds whose states another node has stored with another revision.
     pub(crate) fn note_installed(&self, states: &BTreeSet<(String, u32)>) {
-        for (kind, version) in states {
-            if self
-                .registry()
-                .get(kind)
-                .is_some_and(|known| known.script().is_none() && known.state_version() != *version)
-            {
-                self.set_outdated(kind, true);
+        let (registry, has_shapes) = (self.registry(), self.machine().shapes.are_stored());
+        for (name, revision) in states {
+            let Some(kind) = registry.get(name).filter(|kind| kind.script().is_none()) else { continue };
+            match Fit::of(&**kind, *revision) {
+                Fit::Current => {}
+                Fit::Unverified if !has_shapes => {}
+                _ => self.set_outdated(name, true),
             }
         }
     }

@@ -39,6 +39,7 @@ mod releases;
 mod replicated;
 mod retries;
 mod sequences;
+mod shapes;
 mod split_messages;
 mod split_reads;
 mod terms;

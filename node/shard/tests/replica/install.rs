@@ -496,7 +496,8 @@ async fn states_of_another_version_are_folded_anew_where_they_arrive() {
     assert_eq!(receiver.outdated_kinds().into_iter().collect::<Vec<_>>(), ["stock"]);
     let stored_version = || to.entity(SHARD, &tea).unwrap().unwrap().snapshot.unwrap().state_version;
     assert_eq!(stored_version(), 0);
-    assert_eq!(receiver.renew_states("stock", String::new()).await.unwrap(), None);
+    receiver.renew_states("stock", None).await.unwrap();
+    assert!(receiver.outdated_kinds().is_empty());
     assert_eq!(stored_version(), 1);
     let state = receiver.state_at(&tea, 300).await.unwrap().unwrap();
     assert_eq!(state, r#"{"pieces":300,"suppliers":{"unknown":300}}"#);

@@ -67,6 +67,11 @@ impl Store {
     pub fn follow(&self, version: Committed) {
         self.shared.queue.lock().follow(version);
     }
+
+    /// The cluster version that the store follows.
+    pub fn cluster_version(&self) -> Committed {
+        self.shared.queue.lock().cluster_version()
+    }
 }
 
 impl Default for Config {

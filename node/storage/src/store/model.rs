@@ -118,7 +118,7 @@ pub struct EntityChange {
 pub struct Snapshot {
     pub version: Version,
     pub state: Bytes,
-    /// Version of the kind's state type, see [`berth_node_entity::Entity::STATE_VERSION`].
+    /// The kind's state version. From cluster version 21 on it may be its shape instead; see `berth_node_entity::shape`.
     pub state_version: u32,
 }
 

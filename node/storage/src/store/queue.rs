@@ -183,6 +183,10 @@ impl Queue {
         }
     }
 
+    pub(super) fn cluster_version(&self) -> Committed {
+        self.version.clone()
+    }
+
     pub(super) fn follow(&mut self, version: Committed) {
         self.version = version;
     }

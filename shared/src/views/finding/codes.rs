@@ -133,6 +133,8 @@ codes! {
     RequestsRefused: "requests-refused", Warning, "failed-requests.md";
     /// A node cannot run the deployed kinds.
     CannotRunKinds: "cannot-run-kinds", Warning, "deploy-kinds.md";
+    /// A kind in Rust cannot read the events of some entities, so their states rest on snapshots that may lack values.
+    SnapshotsAdopted: "snapshots-adopted", Warning, "refolded-states.md";
     /// Receivers cannot handle some messages.
     MessagesParked: "messages-parked", Warning, "parked-messages.md";
     /// A message has been on its way for more than a minute.
@@ -164,6 +166,12 @@ codes! {
     SettingIgnored: "setting-ignored", Info, "configuration.md";
     /// A node's settings do not fit the deployed kinds.
     DeploymentMismatch: "deployment-mismatch", Info, "deploy-kinds.md";
+    /// A node folds states anew after a release of a kind in Rust.
+    StatesRefolding: "states-refolding", Info, "refolded-states.md";
+    /// A node has corrected states that differed from their events.
+    StatesHealed: "states-healed", Info, "refolded-states.md";
+    /// A node removes no old events of a kind in Rust, because a newer release of it has run.
+    RetentionPaused: "retention-paused", Info, "refolded-states.md";
     /// The cluster has more nodes than shards.
     TooFewShards: "too-few-shards", Info, "scaling.md";
     /// A family is too large or too busy.

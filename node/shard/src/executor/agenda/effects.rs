@@ -115,16 +115,25 @@ impl Executor {
         }
     }
 
-    /// Lets the timers of a kind be set anew, if that was last done for another release than the one that decides now. The relay
-    /// does the same, but this owner may be gone before its relay has written anything.
-    fn timer_mark(&self, kind: &dyn erased::Kind) -> Option<AgendaChange> {
-        let (name, state_version) = (kind.name(), kind.state_version());
+    /// Lists the kind's shape and lets its timers be set anew, if that was last done for another release than the one that decides
+    /// now. The relay does the same, but this owner may be gone before its relay has written anything.
+    fn announce_release(&self, kind: &dyn erased::Kind, rows: &mut Vec<AgendaChange>) {
         // A script's timers are set anew after each deployment.
-        let is_due = !kind.is_replicated()
-            && kind.script().is_none()
-            && self.shard.machine().agenda.timer_mark(name).state_version != state_version
-            && self.config.version.allows(ClusterVersion::TIMER_MARKS);
-        is_due.then(|| TimerMark::first(state_version).row(name))
+        if kind.is_replicated() || kind.script().is_some() {
+            return;
+        }
+        let machine = self.shard.machine();
+        if machine.shapes.is_announced(&machine.agenda, kind)
+            || !self.config.version.allows(ClusterVersion::TIMER_MARKS)
+        {
+            return;
+        }
+
+        rows.extend(machine.shapes.list_row(&machine.agenda, kind, self.seams.clock.wall_micros()));
+        let revision = machine.shapes.timer_revision(kind);
+        if machine.agenda.timer_mark(kind.name()).state_version != revision {
+            rows.push(TimerMark::first(revision).row(kind.name()));
+        }
     }
 
     /// Gives a timer the command for which its entity is due now, or corrects its row.
@@ -250,7 +259,7 @@ impl Executor {
                 *earliest = Some(earliest.map_or(at, |earliest| earliest.min(at)));
             }
             move_timer(timers, &command.key, cause.is_timer(), now, &mut rows);
-            rows.extend(self.timer_mark(&*command.kind));
+            self.announce_release(&*command.kind, &mut rows);
         }
         rows.extend(command.sequence_row(&verdict.outcome, version));
         if verdict.deleted && !verdict.events.is_empty() {

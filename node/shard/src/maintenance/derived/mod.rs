@@ -3,3 +3,4 @@
 mod backfill;
 pub(crate) mod family;
 mod removal;
+mod renewal;

@@ -1,5 +1,5 @@
 //! Sets the timers of a kind anew, because a new release may want them earlier, or have the first ones. A kind in Rust tells that by
-//! its state version. For a script, every deployment counts, because `due` may call any function. Each step commits its timers
+//! its state version or its shape. For a script, every deployment counts, because `due` may call any function. Each step commits its timers
 //! together with a [`TimerMark`] or a [`RenewalMark`], from which the next owner continues.
 //!
 //! It only adds rows, and so cannot conflict with commands: a row that is not its entity's timer is corrected when it is due.
@@ -51,7 +51,7 @@ impl OutboxRelay {
         let registry = self.shard.registry();
         let kinds =
             registry.iter().filter(|kind| self.internal.runs_kinds && !kind.is_replicated() && kind.script().is_none());
-        let renewals: Vec<_> = kinds.map(|kind| self.renew_kind(kind)).collect();
+        let renewals: Vec<_> = kinds.map(|kind| self.follow_revision(kind)).collect();
         join_all(renewals).await;
     }
 
@@ -86,10 +86,55 @@ impl OutboxRelay {
         }
     }
 
-    async fn renew_kind(&self, kind: &Arc<dyn Kind>) {
+    /// Lists the kind's shape, and sets its timers anew whenever the replica's revision of it changes.
+    async fn follow_revision(&self, kind: &Arc<dyn Kind>) {
+        if kind.shape().is_none() {
+            return self.renew_kind(kind, kind.state_version()).await;
+        }
+
+        let version = self.shard.machine().shapes.version.clone();
+        let mut previous = None;
+        loop {
+            let (committed, now_micros) = (version.get(), self.seams().clock.wall_micros());
+            let (revision, listing) = {
+                let machine = self.shard.machine();
+                (machine.shapes.timer_revision(&**kind), machine.shapes.list_row(&machine.agenda, &**kind, now_micros))
+            };
+            if let Some(row) = listing {
+                self.commit_rows(vec![row]).await;
+            }
+            // The stored mark cannot be trusted, because a step of the cancelled visit may still be on its way.
+            if previous.replace(revision).is_some_and(|previous| previous != revision) {
+                self.commit_timers(Vec::new(), kind.name(), &TimerMark::first(revision)).await;
+            }
+
+            let renewal = async {
+                self.renew_kind(kind, revision).await;
+                std::future::pending::<()>().await;
+            };
+            tokio::select! {
+                biased;
+                () = version.exceeds(committed) => {}
+                () = self.revision_leaves(&**kind, revision) => {}
+                () = renewal => {}
+            }
+        }
+    }
+
+    async fn revision_leaves(&self, kind: &dyn Kind, revision: u32) {
+        loop {
+            let changed = self.shard.state.verification_changed.notified();
+            if self.shard.machine().shapes.timer_revision(kind) != revision {
+                return;
+            }
+            changed.await;
+        }
+    }
+
+    async fn renew_kind(&self, kind: &Arc<dyn Kind>, revision: u32) {
         let (name, shard) = (kind.name(), self.shard.id());
         let stored = self.shard.machine().agenda.timer_mark(name).clone();
-        let mut mark = stored.under(kind.state_version());
+        let mut mark = stored.under(revision);
         if mark != stored {
             // Applied before any progress, because until then the executor adds this mark to its decisions.
             self.commit_timers(Vec::new(), name, &mark).await;
@@ -111,7 +156,7 @@ impl OutboxRelay {
         if failed > 0 {
             tracing::warn!(kind = name, %shard, failed, "some timers cannot be set anew until the kind is repaired");
         } else if timers > 0 {
-            tracing::info!(kind = name, %shard, timers, "timers are set anew, because their kind has another state version");
+            tracing::info!(kind = name, %shard, timers, "timers are set anew, because their kind has changed");
         }
         // Marks may have become allowed only after the last step, or not yet.
         self.internal.version.exceeds(ClusterVersion(ClusterVersion::TIMER_MARKS.0 - 1)).await;

@@ -15,6 +15,7 @@ use super::call_rows::is_of_call;
 use super::deployment::{MigrationMark, is_deployment};
 use super::keys::{DUE, ERASED, PARKED, SENT, is_foreign, parked_between, read_due, read_sent};
 use super::received::ReceivedNumbers;
+use super::shape_list::ShapeList;
 use super::tally::Tally;
 use super::timer_mark::TimerMark;
 use crate::state::agenda::head_cache::HeadCache;
@@ -36,6 +37,8 @@ pub struct Agenda {
     timer_marks: BTreeMap<String, TimerMark>,
     /// By kind.
     migrations: BTreeMap<String, MigrationMark>,
+    /// By kind.
+    pub(crate) shapes: BTreeMap<String, ShapeList>,
     /// The row of a deployment, until the shard has taken it.
     deployment: Option<Bytes>,
     parked_keys: BTreeSet<Bytes>,
@@ -80,6 +83,7 @@ impl Agenda {
                 }
                 self.timer_marks.extend(TimerMark::read(key, row));
                 self.migrations.extend(MigrationMark::read(key, row));
+                self.shapes.extend(ShapeList::read(key, row));
             }
             (Some(&PARKED), Some(row)) => {
                 // A copy, because the key may share the memory of a whole batch.
@@ -121,6 +125,7 @@ impl Agenda {
             extensions: self.extensions.clone(),
             timer_marks: self.timer_marks.clone(),
             migrations: self.migrations.clone(),
+            shapes: self.shapes.clone(),
             parked: self.parked.of_keys(parked_keys.iter().map(|key| &key[..])),
             parked_keys,
             is_congested: self.is_congested,

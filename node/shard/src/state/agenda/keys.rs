@@ -5,6 +5,7 @@
 //! | 1 received | sending part (2) | number of the last message received from it (16) |
 //! | | nothing | [Extensions](crate::state::extensions) of idempotency keys |
 //! | | `timers/`, kind | a [`TimerMark`](super::TimerMark) |
+//! | | `shapes/`, kind | see [`super::shape_list`] |
 //! | | `renewal/`, kind | see [`super::renewal_mark`] |
 //! | | `deployment`, or `migration/` and a kind | see [`super::deployment`] |
 //! | 2 parked | receiver, a zero byte, sender, a zero byte, number (16) | an [`Envelope`] that the receiver could not handle |

@@ -10,6 +10,7 @@
 //! | 3, keys | kind, 0, id | the keys of the entity's index rows, each as 2 + n |
 //! | 4, purge | kind, 0, time of an erasure (8), id | the time from which the entity may still have earlier feed rows (8) |
 //! | 5, status | the prefix of a definition's rows | 1 if complete (1), horizon (8), entities done (8), the last id done |
+//! | | `shape/`, a shape (4), kind | a complete status: that shape has computed all index rows of the kind. From cluster version 21 on |
 //! | 6, mark | nothing | term (8) and index (8) of the applied entry that all rows reflect |
 //!
 //! Statuses and the mark sort last, so a partly received snapshot never has a status without its rows.
@@ -18,6 +19,7 @@ use std::collections::BTreeSet;
 
 use bytes::{BufMut, Bytes};
 
+use berth_node_entity::shape::Shape;
 use berth_node_storage::store::lanes::FEED;
 use berth_node_storage::store::{RowChange, RowError, Table};
 use berth_shared::ids::{LogId, Version};
@@ -126,6 +128,11 @@ pub(crate) fn encode_purge(from_micros: u64) -> Bytes {
 
 pub(crate) fn status_key(prefix: &[u8]) -> Bytes {
     [&[STATUS], prefix].concat().into()
+}
+
+/// Takes the place of a prefix in the status that names the shape of a kind's index rows.
+pub(crate) fn shape_prefix(kind: &str, shape: Shape) -> Vec<u8> {
+    [&b"shape/"[..], &shape.0.to_be_bytes(), kind.as_bytes()].concat()
 }
 
 /// The lowest key that follows all keys with this prefix. Every prefix begins with a lane, which is below 255.

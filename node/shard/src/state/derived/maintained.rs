@@ -32,6 +32,8 @@ pub(crate) struct Maintained {
     pub(crate) part: Option<Part>,
     /// Invariant: equals the status rows in the store, once `unwritten` is written.
     pub(crate) kinds: BTreeMap<String, KindStatus>,
+    /// The kinds whose index rows have all been computed with their present shape.
+    renewed: BTreeSet<String>,
     /// Rows for the next `Changes`.
     pub(crate) unwritten: Vec<RowChange>,
     /// The key at which the sweep continues, while one is due.
@@ -151,6 +153,7 @@ impl Maintained {
         Self {
             definitions: self.definitions.clone(),
             kinds: self.kinds.clone(),
+            renewed: self.renewed.clone(),
             sweep_from: self.sweep_from.clone(),
             new_kinds: self.new_kinds.clone(),
             purges_due: self.purges_due,
@@ -171,6 +174,10 @@ impl Maintained {
             return true;
         }
         for (kind, declared) in self.definitions.indexes() {
+            if declared.shape().is_some_and(|shape| layout::shape_prefix(kind, shape) == prefix) {
+                self.renewed.insert(kind.to_owned());
+                return true;
+            }
             if let Some(place) = declared.iter().position(|index| layout::index_prefix(index.hash) == prefix) {
                 let indexes = self.kinds.entry(kind.to_owned()).or_default().indexes_or_new(declared);
                 indexes.each[place].1 = Some(status);
@@ -200,6 +207,21 @@ impl Maintained {
                 }
             }
         }
+    }
+
+    /// The kinds that may have index rows from another shape.
+    pub(crate) fn unrenewed_kinds(&self) -> impl Iterator<Item = &str> {
+        let shaped = self.definitions.indexes().filter(|(_, declared)| declared.shape().is_some());
+        shaped.map(|(kind, _)| kind).filter(|kind| !self.renewed.contains(*kind))
+    }
+
+    /// Records that all index rows of a kind have been rewritten.
+    pub(crate) fn note_renewed(&mut self, kind: &str) {
+        let declared = self.definitions.indexes().find(|(name, _)| *name == kind);
+        let Some(shape) = declared.and_then(|(_, declared)| declared.shape()) else { return };
+
+        self.unwritten.push(Status { is_complete: true, ..Status::default() }.row(&layout::shape_prefix(kind, shape)));
+        self.renewed.insert(kind.to_owned());
     }
 
     /// True if a declared definition is not complete.

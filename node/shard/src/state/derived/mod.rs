@@ -18,6 +18,8 @@
 //! 6. After a split, the halves share all rows but the statuses and the mark. Each writes and removes only those of its own
 //!    entities. A step that began before the split writes nothing, because the shard has a new generation. Index rows then move
 //!    to a range of their own for each half; see [`separation`].
+//! 7. The index rows of a kind in Rust depend on its shape. A status names the shape that has computed them all. Any other shape
+//!    removes that status with its first write, and rewrites the rows in place while they go on answering.
 //!
 //! A deployment changes the definitions as a restart would. Without definitions, no row is written.
 

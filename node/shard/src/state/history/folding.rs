@@ -26,6 +26,8 @@ pub(super) struct History<S> {
     pub(super) source: S,
     pub(super) registry: Arc<Registry>,
     pub(super) key: EntityKey,
+    /// True if the cluster version lets snapshots name their shape.
+    pub(super) has_shapes: bool,
 }
 
 /// The entities of one shard: in the store as it changes, or in one view of it.
@@ -93,9 +95,15 @@ pub(super) struct Folding {
     pub(super) until: Version,
     /// Changes of the earlier snapshots that the fold has led to.
     pub(super) rows: Vec<RowChange>,
+    /// True if it may use snapshots that name no shape, because the entity's present state does so too.
+    is_unverified: bool,
 }
 
 impl Folding {
+    pub(super) fn new(state: State, folded: Version, until: Version) -> Self {
+        Self { state, folded, until, rows: Vec::new(), is_unverified: false }
+    }
+
     pub(super) fn is_long(&self) -> bool {
         self.until - self.folded > LONG_EVENTS
     }
@@ -162,16 +170,17 @@ impl<S: Source> History<S> {
     /// snapshot, or before the first event.
     pub(super) fn begin(&self, stored: Option<StoredEntity>, until: Version) -> Result<Option<Folding>, store::Error> {
         let Some(kind) = self.registry.get(self.key.kind()) else { return Ok(None) };
-        let start = Folding { state: kind.initial(), folded: 0, until, rows: Vec::new() };
+        let mut start = Folding { is_unverified: !self.has_shapes, ..Folding::new(kind.initial(), 0, until) };
         let Some(StoredEntity { snapshot, events, .. }) = stored else { return Ok(Some(start)) };
         let Some(snapshot) = snapshot else { return Ok(self.fold_events(start, events)) };
+        start.is_unverified |= refold::is_unverified(&**kind, &snapshot);
         match (snapshot.version <= until).then(|| refold::usable_state(&**kind, &snapshot)).flatten() {
             Some(state) => Ok(self.fold_events(Folding { state, folded: snapshot.version, ..start }, events)),
             None => self.skip_ahead(start).map(Some),
         }
     }
 
-    /// Moves to the newest earlier snapshot that is of use. Those of another state version are removed on the way.
+    /// Moves to the newest earlier snapshot that is of use. The others are removed on the way.
     pub(super) fn skip_ahead(&self, mut folding: Folding) -> Result<Folding, store::Error> {
         let Some(kind) = self.registry.get(self.key.kind()) else { return Ok(folding) };
         let mut newest = folding.until;
@@ -179,7 +188,9 @@ impl<S: Source> History<S> {
             && let Some(snapshot) = self.source.earlier(&self.key, newest)?
             && snapshot.version > folding.folded
         {
-            if let Some(state) = refold::usable_state(&**kind, &snapshot) {
+            if (folding.is_unverified || !refold::is_unverified(&**kind, &snapshot))
+                && let Some(state) = refold::usable_state(&**kind, &snapshot)
+            {
                 return Ok(Folding { state, folded: snapshot.version, ..folding });
             }
             folding.rows.push(RowChange::forget_snapshot(&self.key, snapshot.version));
@@ -195,7 +206,7 @@ impl<S: Source> History<S> {
         (begins_stretch(before, folding.folded, state.len()) && kind.check_stored(&state).is_ok()).then(|| Snapshot {
             version: folding.folded,
             state,
-            state_version: kind.version_of(&folding.state),
+            state_version: refold::revision(&**kind, &folding.state, folding.is_unverified),
         })
     }
 
@@ -210,10 +221,10 @@ impl<S: Source> History<S> {
 
     /// Folds those of `events`, which directly follow the folded ones, up to the final version.
     fn fold_events(&self, folding: Folding, events: Vec<StoredEvent>) -> Option<Folding> {
-        let Folding { state, folded, until, rows } = folding;
+        let Folding { state, folded, until, rows, is_unverified } = folding;
         let wanted = &events[..events.partition_point(|event| event.version <= until)];
         let folded = wanted.last().map_or(folded, |last| last.version);
         let state = fold_stored(&self.registry, &self.key, state, wanted)?;
-        Some(Folding { state, folded, until, rows })
+        Some(Folding { state, folded, until, rows, is_unverified })
     }
 }

@@ -8,7 +8,7 @@ use berth_shared::ids::Version;
 use berth_shared::key::EntityKey;
 use bytes::Bytes;
 
-use super::After;
+use super::{After, Shapes};
 use crate::state::entities::{Resident, Unsnapshotted};
 use crate::state::refold;
 use crate::state::summary::{fold_event, fold_stored};
@@ -58,7 +58,9 @@ pub fn rehydrate(registry: &Registry, key: &EntityKey, stored: Option<&StoredEnt
         stored.snapshot.as_ref().map_or(0, |snapshot| snapshot.state.len()) + unsnapshotted.bytes as usize;
     let (version, deleted) = (stored.version, stored.deleted);
     let json = state.as_ref().and_then(State::script_json);
-    Some(Resident { version, deleted, state, json, folded_bytes, unsnapshotted, index_keys: None })
+    let is_unverified = state.is_some()
+        && kind.zip(stored.snapshot.as_ref()).is_some_and(|(kind, snapshot)| refold::is_unverified(&**kind, snapshot));
+    Some(Resident { version, deleted, is_unverified, state, json, folded_bytes, unsnapshotted, index_keys: None })
 }
 
 /// Returns the state after `events`; `None` if this program does not know the kind or cannot read an event.
@@ -71,6 +73,7 @@ fn fold(registry: &Registry, key: &EntityKey, start: State, events: &[EventBody]
 /// Applies a record's events to a resident, and returns a snapshot if one is due. `known` is the result, if the owner has it.
 pub(super) fn advance(
     registry: &Registry,
+    shapes: &Shapes,
     record: &Record,
     resident: &mut Resident,
     known: Option<After>,
@@ -88,12 +91,18 @@ pub(super) fn advance(
         let start = resident.state.take().or_else(anew);
         resident.state = start.and_then(|state| fold(registry, &record.key, state, &record.events));
         resident.json = resident.state.as_ref().and_then(State::script_json);
+        resident.is_unverified &= resident.state.is_some();
     }
-    snapshot_if_due(registry, &record.key, resident)
+    snapshot_if_due(registry, shapes, &record.key, resident)
 }
 
 /// Returns a snapshot if one is due. Snapshots bound how many events a rehydration folds, and never change what is read.
-pub(super) fn snapshot_if_due(registry: &Registry, key: &EntityKey, resident: &mut Resident) -> Option<Due> {
+pub(super) fn snapshot_if_due(
+    registry: &Registry,
+    shapes: &Shapes,
+    key: &EntityKey,
+    resident: &mut Resident,
+) -> Option<Due> {
     let debt = resident.unsnapshotted;
     if debt.events < SNAPSHOT_EVENTS && debt.bytes < SNAPSHOT_BYTES_MIN {
         return None;
@@ -115,7 +124,9 @@ pub(super) fn snapshot_if_due(registry: &Registry, key: &EntityKey, resident: &m
         }
     };
     resident.unsnapshotted = Unsnapshotted { state_bytes: json.len() as u32, ..Unsnapshotted::default() };
-    let state_version = resident.state.as_ref().map_or(kind.state_version(), |state| kind.version_of(state));
+    resident.is_unverified |= kind.shape().is_some() && !shapes.are_stored();
+    let revision = |state| refold::revision(&**kind, state, resident.is_unverified);
+    let state_version = resident.state.as_ref().map_or(kind.state_version(), revision);
     let is_kept = begins_stretch(resident.version.saturating_sub(debt.events.into()), resident.version, json.len());
     let snapshot = Snapshot { version: resident.version, state: json, state_version };
     Some(Due { kept: is_kept.then(|| RowChange::keep_snapshot(key, &snapshot)), snapshot })

@@ -32,6 +32,7 @@ impl Machine {
         let mut half = Self::new(part.shard(), part.founded(), self.registry.clone(), head, window, agenda);
         half.derived = self.derived.of_half();
         half.derived.follow(half.head.part);
+        half.shapes = self.shapes.clone();
         half.note_hash();
         half
     }

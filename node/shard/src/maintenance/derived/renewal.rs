@@ -1,0 +1,93 @@
+//! The pass that brings a replica's states and index rows of one kind up to its present code. Rows are rewritten in place,
+//! so queries go on. Even an entity without a snapshot is visited, because other code may have computed its rows.
+
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+
+use berth_node_storage::store::{self, Purpose, Span};
+use berth_shared::key::EntityKey;
+
+use super::backfill::Generation;
+use crate::Shard;
+use crate::executor::pause::Pause;
+use crate::state::refold::RENEWED_AT_ONCE;
+
+/// Each step is followed by a rest of its own duration, within these bounds, which leaves time to requests.
+const REST_MIN: Duration = Duration::from_millis(10);
+const REST_MAX: Duration = Duration::from_millis(100);
+
+impl Shard {
+    /// Visits all entities of a kind. The kind stays among [`Self::outdated_kinds`] if the pass must be repeated, as after a
+    /// split. `pause` belongs to the replica's executor, if it has one.
+    pub fn renew_states<'a>(
+        &'a self,
+        kind: &'a str,
+        pause: Option<&'a Pause>,
+    ) -> BoxFuture<'a, Result<(), store::Error>> {
+        Box::pin(async move {
+            let has_shape = self.registry().get(kind).is_some_and(|kind| kind.shape().is_some());
+            let has_shape = has_shape && self.machine().shapes.are_stored();
+            let generation = self.generation();
+
+            let (mut next, mut is_complete, mut has_entities) = (Some(String::new()), true, false);
+            while let Some(after) = next {
+                let (store, began) = (self.store.clone(), self.seams.clock.now());
+                self.blocking(move || store.check_room(Purpose::Growth)).await?;
+                let span = Span { kind: kind.to_owned(), prefix: String::new() };
+                let page = self.list_span(span, after, RENEWED_AT_ONCE).await?;
+                has_entities |= !page.keys.is_empty();
+
+                // Loading replaces the snapshots of other revisions.
+                let mut loaded = self.load(page.keys.clone()).await?;
+                if has_shape {
+                    let entities = page.keys.iter().filter_map(|key| loaded.remove_entry(key)).collect();
+                    is_complete &= self.verify(entities, generation, pause).await?;
+                    is_complete &= self.renew_rows(kind, &page.keys).await?;
+                }
+
+                next = page.more_after;
+                if next.is_some() {
+                    self.seams.spawner.sleep(self.seams.clock.now().since(began).clamp(REST_MIN, REST_MAX)).await;
+                }
+            }
+
+            self.store.room().await?;
+            let _turn = self.state.deriving.lock().await;
+            let mut machine = self.machine();
+            if !is_complete || machine.head().generation != generation || machine.derived.is_closed {
+                return Ok(());
+            }
+            if has_shape {
+                if has_entities {
+                    // Live queries must run again, although no entry has changed their rows.
+                    machine.derived.recent.forget(kind);
+                }
+                machine.shapes.unverified_kinds.remove(kind);
+                self.state.verification_changed.notify_waiters();
+                machine.derived.note_renewed(kind);
+                // A replica that has applied nothing has no place in the store yet.
+                if !machine.derived.unwritten.is_empty() && machine.head().applied.is_some() {
+                    self.store.write_now(machine.derived_changes())?;
+                }
+            }
+            self.set_outdated(kind, false);
+            Ok(())
+        })
+    }
+
+    /// Returns false if the shard's content or its definitions were replaced meanwhile.
+    async fn renew_rows(&self, kind: &str, keys: &[EntityKey]) -> Result<bool, store::Error> {
+        let _step = self.state.backfilling.lock().await;
+        let (generation, declared) = {
+            let machine = self.machine();
+            let indexes = machine.derived.kinds.get(kind).and_then(|status| status.indexes.as_ref());
+            (Generation::of(&machine), indexes.map(|indexes| indexes.declared.clone()))
+        };
+        let Some(declared) = declared.filter(|_| !keys.is_empty()) else { return Ok(true) };
+
+        let mut is_written = false;
+        self.backfill_indexes(generation, declared, keys, |_| is_written = true).await?;
+        Ok(is_written)
+    }
+}

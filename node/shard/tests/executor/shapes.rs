@@ -1,0 +1,201 @@
+//! One replica refolds and heals the states of a kind whose shape has changed, while other work goes on.
+
+#[path = "../../../../loadtests/programs/added_field/tabs.rs"]
+mod tabs;
+
+use std::convert::Infallible;
+use std::pin::pin;
+use std::time::Duration;
+
+use berth_node_entity as entity;
+use berth_node_entity::kinds::reminder;
+use berth_node_entity::{Context, Decision, Entity, Registry, Retention};
+use berth_node_shard::state::refold::Refolds;
+use berth_shared::cluster_version::{ClusterVersion, Committed};
+use berth_shared::key::EntityKey;
+use futures_util::FutureExt;
+use serde_json::{Value, json};
+
+use crate::scripted::{Ask, Options, Stage};
+use tabs::{with_tips, without_tips};
+
+const EARLIER: ClusterVersion = ClusterVersion(ClusterVersion::SHAPES.0 - 1);
+const SHAPES: ClusterVersion = ClusterVersion::SHAPES;
+
+/// A `tab` that can read the snapshots of the others, and none of their events.
+struct Forgetful;
+
+impl Entity for Forgetful {
+    const KIND: &'static str = "tab";
+    type State = Value;
+    type Command = reminder::Command;
+    type Event = reminder::Event;
+    type Reply = ();
+    type Rejection = Infallible;
+
+    fn decide(&self, _: &Value, _: &Self::Command, _: &Context<'_>) -> Result<Decision<Self::Event>, Infallible> {
+        Ok(Decision::event(reminder::Event::Cancelled))
+    }
+
+    fn evolve(_: &mut Value, _: &Self::Event) {}
+}
+
+fn old() -> Options {
+    Options { registry: without_tips::kinds().unwrap(), ..Options::default() }
+}
+
+fn new() -> Options {
+    Options { registry: with_tips::kinds().unwrap(), ..Options::default() }
+}
+
+async fn started(options: Options, version: ClusterVersion) -> Stage {
+    restarted(Stage::following_with(options.clone()).await, options, version).await
+}
+
+async fn restarted(stage: Stage, options: Options, version: ClusterVersion) -> Stage {
+    stage.step_down().await;
+    stage.store.follow(Committed::new(version));
+    Stage::leading_with(Options { store: Some(stage.store.clone()), ..options }).await
+}
+
+fn payment(times: u64) -> String {
+    json!({ "cents": 1, "tip": 1, "times": times, "note": "" }).to_string()
+}
+
+async fn pay(stage: &Stage, kind: &str, id: &str, times: u64) {
+    let key = stage.shard.seen().index.to_string();
+    stage.run(Ask::new(kind, id, "pay", &payment(times)).key(&key)).await.version();
+}
+
+async fn tips(stage: &Stage, kind: &str, id: &str) -> Value {
+    serde_json::from_str::<Value>(&stage.read(kind, id).await.unwrap().1).unwrap()["tip"].clone()
+}
+
+/// The entity `a` has 5 tips in its events, and none in its snapshot, which names no shape.
+async fn wronged(kind: &str, options: Options) -> Stage {
+    let stage = started(new(), EARLIER).await;
+    pay(&stage, kind, "a", 5).await;
+    let stage = restarted(stage, old(), EARLIER).await;
+    pay(&stage, kind, "a", 300).await;
+    restarted(stage, options, SHAPES).await
+}
+
+#[tokio::test(start_paused = true)]
+async fn decisions_in_flight_undo_no_healing() {
+    for resident_bytes_max in [0, 1 << 20] {
+        let stage = wronged("tab", Options { resident_bytes_max, ..new() }).await;
+        let _pending = stage.send(Ask::new("tab", "a", "pay", &payment(300)).key("in flight")).await;
+
+        let pause = stage.replica().pause;
+        let apply_later = async {
+            stage.seams.spawner.sleep(Duration::from_secs(1)).await;
+            stage.apply_all().await;
+        };
+        tokio::join!(stage.shard.renew_states("tab", Some(&pause)), apply_later).0.unwrap();
+
+        assert_eq!(stage.shard.refolds()["tab"], Refolds { healed: 1, adopted: 0 });
+        assert_eq!(tips(&stage, "tab", "a").await, 305);
+        let stage = restarted(stage, new(), SHAPES).await;
+        assert_eq!(tips(&stage, "tab", "a").await, 305);
+        assert!(stage.shard.outdated_kinds().is_empty());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn later_snapshots_stay_unverified() {
+    let stage = wronged("till", new()).await;
+    pay(&stage, "till", "a", 300).await;
+    let stage = restarted(stage, new(), SHAPES).await;
+    assert_eq!(tips(&stage, "till", "a").await, 300);
+    assert!(stage.shard.outdated_kinds().contains("till"));
+
+    stage.shard.renew_states("till", None).await.unwrap();
+    assert_eq!(tips(&stage, "till", "a").await, 305);
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_wrong_snapshot_enters_a_summary() {
+    let stage = wronged("till", new()).await;
+    pay(&stage, "till", "a", 20).await;
+    stage.shard.trim_histories("till", Retention::Last(10), String::new()).await.unwrap();
+    assert_eq!(tips(&restarted(stage, new(), SHAPES).await, "till", "a").await, 25);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_full_disk_ends_the_retention_pause() {
+    // No relay runs, so the decisions alone list the shapes.
+    let mut stage = started(old(), SHAPES).await;
+    for next in [new(), old()] {
+        pay(&stage, "till", "a", 50).await;
+        stage = restarted(stage, next, SHAPES).await;
+    }
+
+    for (lacks_room, first) in [(false, 1), (true, 90)] {
+        stage.shard.set_lacks_room(lacks_room);
+        stage.shard.trim_histories("till", Retention::Last(10), String::new()).await.unwrap();
+        let page = stage.shard.events(&EntityKey::new("till", "a").unwrap(), 0, 1).await.unwrap().unwrap();
+        assert_eq!(page.events[0].version, first);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn snapshots_of_unreadable_events_are_adopted() {
+    for version in [EARLIER, SHAPES] {
+        let stage = started(new(), version).await;
+        pay(&stage, "tab", "a", 300).await;
+        let forgetful = Options { registry: Registry::new().add(Forgetful).unwrap(), ..Options::default() };
+        let stage = restarted(stage, forgetful, SHAPES).await;
+
+        stage.shard.renew_states("tab", None).await.unwrap();
+        assert_eq!(tips(&stage, "tab", "a").await, 300);
+        assert_eq!(stage.shard.refolds()["tab"], Refolds { healed: 0, adopted: 1 });
+        assert!(stage.shard.outdated_kinds().is_empty());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn index_rows_carry_their_shape_through_transfers() {
+    let sender = started(old(), SHAPES).await;
+    pay(&sender, "tab", "without-snapshot", 1).await;
+    sender.shard.renew_states("tab", None).await.unwrap();
+
+    // Stored sample.
+    let shape = old().registry.get("tab").unwrap().shape().unwrap();
+    let key = [&b"\x05shape/"[..], &shape.0.to_be_bytes(), b"tab"].concat();
+    let row = sender.store.shard_view(sender.shard.id()).unwrap().derived_row(&key).unwrap().unwrap();
+    assert_eq!(&row[..], b"\x01\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0");
+
+    for (options, is_outdated) in [(old(), false), (new(), true)] {
+        let receiver = started(options, SHAPES).await;
+        receiver.shard.renew_states("tab", None).await.unwrap();
+
+        let mut snapshot = sender.shard.snapshot_with_derived().await.unwrap();
+        let mut staging = receiver.shard.stage().await.unwrap();
+        while let Some(chunk) = snapshot.next_chunk().await.unwrap() {
+            staging.add(chunk).await.unwrap();
+        }
+        receiver.shard.install(staging).await.unwrap();
+        assert_eq!(receiver.shard.outdated_kinds().contains("tab"), is_outdated);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_long_refold_holds_up_no_other() {
+    let stage = started(old(), SHAPES).await;
+    for id in ["short"].into_iter().chain(["long"; 80]) {
+        pay(&stage, "tab", id, 1024).await;
+    }
+    let stage = restarted(stage, new(), SHAPES).await;
+
+    // The long read is driven until its fold has left a snapshot behind, and then stands still.
+    let (key, shape) = (EntityKey::new("tab", "long").unwrap(), new().registry.get("tab").unwrap().shape().unwrap());
+    let earlier = || stage.store.earlier_snapshot(stage.shard.id(), &key, 1024).unwrap();
+    let mut long = pin!(tips(&stage, "tab", "long"));
+    while earlier().is_none_or(|snapshot| snapshot.state_version != shape.0) {
+        assert!(long.as_mut().now_or_never().is_none());
+        stage.settle().await;
+    }
+
+    let short = stage.seams.spawner.timeout(Duration::from_secs(1), tips(&stage, "tab", "short")).await;
+    assert_eq!((short, long.await), (Some(json!(0)), json!(0)));
+}
