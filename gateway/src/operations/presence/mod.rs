@@ -3,6 +3,7 @@
 //!
 //! All joins of an entity share a `room`, whose `task` sends the `outbox` to the owner, and keeps a `mirror` of what that has merged.
 //! Each join also watches the entity as its user, and is told something only while that watch shows a state.
+//! A watch lags, so the task also checks the rights of end users before it passes signals on.
 
 mod mirror;
 mod outbox;
@@ -28,6 +29,7 @@ use self::task::{Rooms, Shared, Task};
 use super::Operations;
 use super::problem::Problem;
 use super::watch::{Snapshot, WatchTarget};
+use crate::forward::Acting;
 use crate::nodes::Nodes;
 
 /// Limit on a client's key, and on the name of a broadcast.
@@ -103,7 +105,8 @@ impl<N: Nodes> Operations<N> {
         let (shared, seat) = {
             let mut rooms = self.presences.rooms.lock();
             let shared = rooms.entry(key.clone()).or_insert_with(|| self.open_room(key)).clone();
-            let seat = shared.room.lock().enter(sender.member);
+            let end_user = Acting::reading(principal, key).is_checked().then(|| principal.clone());
+            let seat = shared.room.lock().enter(sender.member, end_user);
             (shared, seat)
         };
         // In a task of its own, because a stream is not polled while its client is slow, and a removal must count meanwhile.
@@ -117,7 +120,8 @@ impl<N: Nodes> Operations<N> {
         let shared = Arc::new(Shared::new(Source(self.seams.random.next_u64())));
         let (rooms, polls) = (self.presences.rooms.clone(), self.presences.polls.clone());
         let (forward, seams) = (self.forward.clone(), self.seams.clone());
-        self.seams.spawner.spawn(Task { key: key.clone(), shared: shared.clone(), rooms, polls, forward, seams }.run());
+        let (key, access) = (key.clone(), self.watches.access_check());
+        self.seams.spawner.spawn(Task { key, shared: shared.clone(), rooms, polls, forward, access, seams }.run());
         shared
     }
 }
@@ -179,7 +183,7 @@ fn check_size(json: &str) -> Result<(), Problem> {
     Err(Problem::new(Code::TooLarge, detail))
 }
 
-/// Lets a join receive exactly while its watch shows a state. A stale watch may have missed the user's removal.
+/// Lets a join receive only while its watch shows a state. A stale watch may have missed the user's removal.
 async fn guard_seat(shared: Arc<Shared>, seat: u64, mut snapshots: BoxStream<'static, (EntityKey, Snapshot)>) {
     while let Some((_, snapshot)) = snapshots.next().await {
         let may_read = matches!(snapshot, Snapshot::State(..));

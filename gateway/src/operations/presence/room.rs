@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
+use berth_shared::auth::Principal;
 use berth_shared::protocol::presence::{MemberId, Refused, Source};
 use berth_shared::seam::BootInstant;
 
@@ -21,19 +22,36 @@ pub(super) struct Room {
     pub(super) mirror: Mirror,
     seats: BTreeMap<u64, Seat>,
     last_seat: u64,
+    last_check: u64,
+}
+
+/// A question to the owner: may these end users read the entity?
+#[derive(Debug)]
+pub(super) struct Check {
+    number: u64,
+    seats: Vec<u64>,
+    pub(super) users: Vec<Principal>,
 }
 
 /// One join.
 #[derive(Debug)]
 struct Seat {
     member: MemberId,
+    /// Set if the kind's rules apply to the caller.
+    end_user: Option<Principal>,
+    /// Whether its watch shows a state; `None` before the first snapshot.
+    is_shown: Option<bool>,
+    /// The number of the newest check that has been answered.
+    checked: u64,
+    /// The verdict of that check. Only a newer check lifts a denial, because a snapshot may be older.
+    is_denied: bool,
     sight: Sight,
     refusals: VecDeque<Refused>,
     /// Set once the join has failed.
     end: Option<Problem>,
 }
 
-/// What a join's watch has shown last.
+/// What a join may see, according to both its watch and its last check.
 #[derive(Debug)]
 enum Sight {
     Unknown,
@@ -50,13 +68,21 @@ enum Sight {
 
 impl Room {
     pub(super) fn new(source: Source) -> Self {
-        Self { outbox: Outbox::new(source), mirror: Mirror::default(), seats: BTreeMap::new(), last_seat: 0 }
+        Self {
+            outbox: Outbox::new(source),
+            mirror: Mirror::default(),
+            seats: BTreeMap::new(),
+            last_seat: 0,
+            last_check: 0,
+        }
     }
 
     /// Returns the number of the new seat.
-    pub(super) fn enter(&mut self, member: MemberId) -> u64 {
+    pub(super) fn enter(&mut self, member: MemberId, end_user: Option<Principal>) -> u64 {
         self.last_seat += 1;
-        self.seats.insert(self.last_seat, Seat { member, sight: Sight::Unknown, refusals: VecDeque::new(), end: None });
+        let (sight, refusals) = (Sight::Unknown, VecDeque::new());
+        let seat = Seat { member, end_user, is_shown: None, checked: 0, is_denied: false, sight, refusals, end: None };
+        self.seats.insert(self.last_seat, seat);
         self.last_seat
     }
 
@@ -74,12 +100,45 @@ impl Room {
         self.seats.values().any(|seat| matches!(seat.sight, Sight::Open { .. }))
     }
 
-    /// Notes whether a join's user may read the entity, and returns whether that has changed. A new reader gets no earlier broadcast.
-    pub(super) fn admit(&mut self, seat: u64, may_read: bool) -> bool {
-        let Some(seat) = self.seats.get_mut(&seat) else { return false };
+    /// Notes whether a join's watch shows a state, and returns whether that has changed.
+    pub(super) fn admit(&mut self, number: u64, is_shown: bool) -> bool {
+        let Some(seat) = self.seats.get_mut(&number) else { return false };
+        let has_changed = seat.is_shown.replace(is_shown) != Some(is_shown);
+        self.update_sight(number);
+        has_changed
+    }
+
+    /// True if a check has denied what a watch shows. One of the two is out of date.
+    pub(super) fn has_dispute(&self) -> bool {
+        self.seats.values().any(|seat| seat.is_denied && seat.is_shown == Some(true))
+    }
+
+    /// `None` if no end user has joined. One who joins later needs no check, because their watch begins later too.
+    pub(super) fn begin_check(&mut self) -> Option<Check> {
+        let end_users = self.seats.iter().filter_map(|(number, seat)| Some((*number, seat.end_user.clone()?)));
+        let (seats, users): (Vec<_>, _) = end_users.unzip();
+        self.last_check += 1;
+        (!seats.is_empty()).then_some(Check { number: self.last_check, seats, users })
+    }
+
+    /// Takes a verdict for each of the check's users.
+    pub(super) fn end_check(&mut self, check: &Check, verdicts: &[bool]) {
+        for (number, may_read) in check.seats.iter().zip(verdicts) {
+            if let Some(seat) = self.seats.get_mut(number).filter(|seat| seat.checked < check.number) {
+                (seat.checked, seat.is_denied) = (check.number, !may_read);
+                self.update_sight(*number);
+            }
+        }
+    }
+
+    /// A new reader gets no earlier broadcast.
+    fn update_sight(&mut self, seat: u64) {
+        let Some(seat) = self.seats.get_mut(&seat) else { return };
+        let Some(may_read) = seat.is_shown.map(|is_shown| is_shown && !seat.is_denied) else { return };
+
         if !matches!(seat.sight, Sight::Unknown) {
             if matches!(seat.sight, Sight::Open { .. }) == may_read {
-                return false;
+                return;
             }
             self.outbox.repeat(seat.member);
         }
@@ -87,7 +146,6 @@ impl Room {
             true => Sight::Open { list: None, broadcast_count: self.mirror.broadcast_count(), was_list_last: false },
             false => Sight::Barred { is_told: false },
         };
-        true
     }
 
     pub(super) fn refuse(&mut self, refusals: &[Refused]) {
@@ -108,7 +166,7 @@ impl Room {
 
     /// The next message for a join, if it has one.
     pub(super) fn next(&mut self, seat: u64, now: BootInstant) -> Option<Told> {
-        let Seat { member, sight, refusals, end } = self.seats.get_mut(&seat)?;
+        let Seat { member, sight, refusals, end, .. } = self.seats.get_mut(&seat)?;
         if let Some(problem) = end {
             return Some(Told::Ended(problem.clone()));
         }

@@ -19,6 +19,7 @@ use super::room::Room;
 use crate::forward::{Forward, Reply};
 use crate::nodes::Nodes;
 use crate::operations::problem::Problem;
+use crate::operations::watch::AccessCheck;
 
 /// Minimum time between the starts of two messages. The first after a quiet spell goes at once.
 const SEND_INTERVAL_MIN: Duration = Duration::from_millis(50);
@@ -52,6 +53,7 @@ pub(super) struct Task<N> {
     pub(super) rooms: Rooms,
     pub(super) polls: Arc<Semaphore>,
     pub(super) forward: Arc<Forward<N>>,
+    pub(super) access: AccessCheck<N>,
     pub(super) seams: Seams,
 }
 
@@ -76,6 +78,7 @@ impl<N: Nodes> Task<N> {
             biased;
             ended = self.send() => ended,
             ended = self.poll() => ended,
+            ended = self.settle_disputes() => ended,
         };
         if let Err(problem) = ended {
             self.rooms.lock().remove(&self.key);
@@ -158,6 +161,12 @@ impl<N: Nodes> Task<N> {
                 spawner.sleep(backoff.step()).await;
                 continue;
             };
+            // The check begins after these signals were sent, so it knows of every removal before them.
+            let has_signals = !news.listed.is_empty() || !news.broadcasts.is_empty();
+            if has_signals && !Box::pin(self.check_access()).await {
+                spawner.sleep(backoff.step()).await;
+                continue;
+            }
             backoff.reset();
             let interval = if Some(news.position) == after { CHECK_INTERVAL_MIN } else { POLL_INTERVAL_MIN };
             self.shared.change(|room| {
@@ -168,6 +177,29 @@ impl<N: Nodes> Task<N> {
             drop(reply);
             spawner.sleep((began + interval).since(clock.now())).await;
         }
+    }
+
+    /// Lets a user receive again who was denied, and has got the right back. It never ends.
+    async fn settle_disputes(&self) -> Result<(), Problem> {
+        let mut news = self.shared.has_news.subscribe();
+        loop {
+            if self.shared.room.lock().has_dispute() {
+                Box::pin(self.check_access()).await;
+                self.seams.spawner.sleep(CHECK_INTERVAL_MIN).await;
+            } else {
+                // Fails only without a sender, which `self.shared` has.
+                let _ = news.changed().await;
+            }
+        }
+    }
+
+    /// Bars the end users who may not read the entity now. Returns false if the owner has not answered.
+    async fn check_access(&self) -> bool {
+        let Some(check) = self.shared.room.lock().begin_check() else { return true };
+        let Some(verdicts) = self.access.may_read(&self.key, &check.users).await else { return false };
+
+        self.shared.change(|room| room.end_check(&check, &verdicts));
+        true
     }
 }
 

@@ -34,7 +34,7 @@ fn news(epoch: u64, users: &[&str], serials: &[u64]) -> News {
 /// A room in which these users may read, and their seats.
 fn room_with<const COUNT: usize>(users: [&str; COUNT]) -> (Room, [u64; COUNT]) {
     let mut room = Room::new(Source(1));
-    let seats = users.map(|user| room.enter(sender(user).member));
+    let seats = users.map(|user| room.enter(sender(user).member, None));
     for seat in seats {
         room.admit(seat, true);
     }
@@ -64,7 +64,7 @@ fn told(room: &mut Room, seat: u64, now: BootInstant) -> String {
 #[test]
 fn only_present_readers_receive() {
     let (mut room, [ann]) = room_with(["ann"]);
-    let eve = room.enter(sender("eve").member);
+    let eve = room.enter(sender("eve").member, None);
     room.mirror.apply(news(1, &["ann", "b\"ob"], &[1]), at(0));
     assert_eq!(told(&mut room, eve, at(0)), "");
     room.admit(eve, false);

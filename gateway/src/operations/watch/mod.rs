@@ -4,6 +4,7 @@
 //!
 //! End users share a second follower, which reads only the shown fields, and who may see them.
 
+mod access;
 mod follower;
 mod framed;
 mod reader;
@@ -29,6 +30,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
+pub(crate) use self::access::AccessCheck;
 pub(crate) use self::framed::EntityPlace;
 
 use self::follower::{Board, News, Waits};
