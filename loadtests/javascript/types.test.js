@@ -44,3 +44,19 @@ test("tsc accepts correct kinds, and catches ordinary mistakes", (context) => {
       assert.match(errorOf(number), /^.*\n.* is not assignable to type '"there is no event \w+"'\.\n$/);
   }
 });
+
+test("listed reasons outlast a relative that lists none", (context) => {
+  const kinds = mkdtempSync(join(tmpdir(), "berth-reasons-"));
+  context.after(() => rmSync(kinds, { recursive: true }));
+  const source = `import { kind, t } from "berth";
+    const common = { state: t.null(), initial: null, commands: { go: t.object({}) }, events: {}, decide: { go: () => ({}) }, evolve: {} };
+    kind({ ...common, name: "hall", rejections: ["sold-out"] });
+    kind({ ...common, name: "hall.seat" });`;
+  writeFileSync(join(kinds, "hall.ts"), source);
+
+  const expected = { python: /SOLD_OUT/, go: /HallSeatRejectionSoldOut/, typescript: /"sold-out" \| \(string & {}\);/ };
+  for (const [language, pattern] of Object.entries(expected)) {
+    const words = ["types", "--kinds", kinds, "--language", language];
+    assert.match(execFileSync(join(programs, "berth"), words, { encoding: "utf8" }), pattern);
+  }
+});

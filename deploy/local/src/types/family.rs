@@ -1,6 +1,6 @@
 //! Widens the rejections of the kinds in a family. A command that runs a relative is rejected with that relative's code. Pure.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use berth_shared::key::{parent_kind, root_kind};
 
@@ -9,21 +9,23 @@ use super::Kind;
 /// The code of a `run` whose entity, or whose entity's parent, does not exist.
 const NOT_FOUND: &str = "not-found";
 
-/// Gives each kind of a family the codes of all. If one of them lists none, any code is possible.
+/// Gives each kind of a family the codes that any of them lists. If one of them lists none, others are possible too.
 pub(super) fn share_rejections(kinds: &mut [Kind]) {
     let children = kinds.iter().filter(|kind| parent_kind(&kind.name).is_some());
-    let mut families: BTreeMap<String, Option<BTreeSet<String>>> =
-        children.map(|kind| (root_kind(&kind.name).to_owned(), Some([NOT_FOUND.to_owned()].into()))).collect();
-    for kind in &*kinds {
-        match (families.get_mut(root_kind(&kind.name)), &kind.rejections) {
-            (Some(Some(codes)), Some(own)) => codes.extend(own.iter().cloned()),
-            (Some(codes), _) => *codes = None,
-            (None, _) => {}
+    let roots: BTreeSet<String> = children.map(|kind| root_kind(&kind.name).to_owned()).collect();
+
+    for root in roots {
+        let family: Vec<_> = kinds.iter_mut().filter(|kind| root_kind(&kind.name) == root).collect();
+        let lists: Vec<_> = family.iter().filter_map(|kind| kind.rejections.clone()).collect();
+        if lists.is_empty() {
+            continue;
         }
-    }
-    for kind in kinds {
-        if let Some(codes) = families.get(root_kind(&kind.name)) {
-            kind.rejections = codes.clone().map(Vec::from_iter);
+
+        let has_unlisted = lists.len() < family.len();
+        let codes: BTreeSet<String> = lists.into_iter().flatten().chain([NOT_FOUND.to_owned()]).collect();
+        for kind in family {
+            kind.rejections = Some(codes.iter().cloned().collect());
+            kind.has_unlisted_rejections = has_unlisted;
         }
     }
 }
@@ -41,11 +43,18 @@ mod tests {
             serde_json::from_value(kind).unwrap()
         };
         let (one, other) = (json!(["a"]), json!(["b"]));
-        let given =
-            [("x", one.clone()), ("x.y", other), ("alone", one.clone()), ("open", Value::Null), ("open.y", one)];
+        let given = [
+            ("x", one.clone()),
+            ("x.y", other),
+            ("alone", one.clone()),
+            ("open", Value::Null),
+            ("open.y", one),
+            ("none.y", Value::Null),
+        ];
         let mut kinds = given.map(kind);
         share_rejections(&mut kinds);
-        let all = ["a", "b", NOT_FOUND];
-        assert_eq!(json!(kinds.map(|kind| kind.rejections)), json!([all, all, ["a"], null, null]));
+        let (all, known) = (["a", "b", NOT_FOUND], ["a", NOT_FOUND]);
+        assert_eq!(kinds.each_ref().map(|kind| kind.has_unlisted_rejections), [false, false, false, true, true, false]);
+        assert_eq!(json!(kinds.map(|kind| kind.rejections)), json!([all, all, ["a"], known, known, null]));
     }
 }

@@ -76,6 +76,9 @@ struct Kind {
     events: BTreeMap<String, Value>,
     /// Absent if the kind does not list its codes.
     rejections: Option<Vec<String>>,
+    /// True if a kind of its family may use codes that `rejections` lacks.
+    #[serde(skip)]
+    has_unlisted_rejections: bool,
     presence: Option<Value>,
     #[serde(default)]
     broadcasts: BTreeMap<String, Value>,

@@ -90,7 +90,9 @@ impl<'a> Writer<'a> {
             presence.into_iter().chain(broadcasts.map(|all| format!("    broadcasts: {all};\n"))).collect();
         let rejections = kind.rejections.as_ref().map_or_else(String::new, |codes| {
             let codes = Type::union(codes.iter().map(|code| Type::plain(literal(code))).collect());
-            format!("    rejections: {};\n", codes.text)
+            // A plain `string` would absorb the known codes, and editors could not offer them.
+            let others = if kind.has_unlisted_rejections { " | (string & {})" } else { "" };
+            format!("    rejections: {}{others};\n", codes.text)
         });
         let referenced = referenced_kinds(kind, all) + &decimal_fields(kind);
         format!(
