@@ -5,6 +5,7 @@ package berth
 //  1. A partition has one page at a time, and its cursor moves only when that page is committed or has no news.
 //  2. Pages are delivered only under a lease, and never from a partition that is lost or surplus.
 //  3. A partition is released only while the user has no page of it.
+//  4. A commit that the group does not store is logged.
 
 import (
 	"cmp"
@@ -56,7 +57,8 @@ type GroupPage struct {
 	slot   *slot
 }
 
-// Commit marks the page as processed. The group stores its cursor within about 2 seconds, unless the partition is lost by then.
+// Commit marks the page as processed. The group stores its cursor within about 2 seconds. If the partition is lost by then,
+// the page may come again, and the client logs a warning.
 func (p *GroupPage) Commit() {
 	p.member.mutex.Lock()
 	defer p.member.mutex.Unlock()
@@ -69,6 +71,10 @@ func (p *GroupPage) Commit() {
 		}
 	}
 	p.slot.cursor, p.slot.page = p.cursor, nil
+	p.slot.commits++
+	if p.slot.isLost {
+		p.member.lose(p.slot)
+	}
 	signal(p.slot.wantsPage)
 }
 
@@ -150,6 +156,7 @@ func (c *Client) join(ctx context.Context, group Group, late *lateCommit) *membe
 		defer time.AfterFunc(lastSyncMax, stopSyncing).Stop()
 		m.running.Wait()
 		m.reportLeaving(ctx)
+		m.assign(ctx, synced{}, time.Time{})
 		c.membersMutex.Lock()
 		defer c.membersMutex.Unlock()
 		delete(c.members, m)
@@ -213,7 +220,8 @@ type slot struct {
 	grant
 	from                          string
 	partitions                    int
-	isSurplus                     bool
+	isSurplus, isLost             bool
+	commits, storedCommits        int
 	cursor                        string
 	page                          *GroupPage
 	leaseEnd, upTo, idle, retryAt time.Time
@@ -232,6 +240,9 @@ type report struct {
 	UpTo     time.Time `json:"upTo,omitzero"`
 	CaughtUp bool      `json:"caughtUp"`
 	Release  bool      `json:"release"`
+
+	slot    *slot
+	commits int
 }
 
 type synced struct {
@@ -326,9 +337,9 @@ func (m *member) reportLeaving(ctx context.Context) {
 // sync stores the cursors and renews the lease. The readers of new partitions end with background.
 func (m *member) sync(ctx, background context.Context, leave bool) error {
 	call := entityCall(http.MethodPost, "berth-consumer", m.group.Name, "/sync")
-	sent, group := time.Now(), m.group
+	sent, group, reports := time.Now(), m.group, m.reports()
 	filter := map[string]any{"kinds": List[string](group.Kinds), "prefix": group.Prefix, "view": cmp.Or(group.View, "events")}
-	body := map[string]any{"member": m.name, "filter": filter, "from": cmp.Or(group.From, "start"), "reports": m.reports(), "leave": leave}
+	body := map[string]any{"member": m.name, "filter": filter, "from": cmp.Or(group.From, "start"), "reports": reports, "leave": leave}
 	call.setBody(body)
 	if call.attempt = syncAttempt; m.mayReport {
 		// Otherwise a member would create a deleted group again, and read everything once more.
@@ -339,6 +350,7 @@ func (m *member) sync(ctx, background context.Context, leave bool) error {
 	if err := m.client.send(ctx, call, func(_ *http.Response, body []byte) error { return decodeWith(body, "held", &answer) }); err != nil {
 		return err
 	}
+	m.noteStored(reports, answer)
 	if m.mayReport = true; leave {
 		answer = synced{}
 	}
@@ -354,9 +366,35 @@ func (m *member) reports() List[report] {
 		// A long poll that takes longer than its wait is being retried, and says nothing about the lag.
 		waited := time.Since(slot.idle)
 		isIdle := waited >= 0 && waited < pollSeconds*time.Second
-		reports = append(reports, report{slot.grant, slot.cursor, slot.upTo, isIdle, m.canRelease(slot)})
+		reports = append(reports, report{slot.grant, slot.cursor, slot.upTo, isIdle, m.canRelease(slot), slot, slot.commits})
 	}
 	return reports
+}
+
+// noteStored finds the reports that the group has taken. It ignores those of a partition that it has given to another member.
+func (m *member) noteStored(reports []report, answer synced) {
+	m.mutex.Lock()
+	defer m.mutex.Unlock()
+
+	stored := answer.State.Partitions
+	for _, sent := range reports {
+		isStored := sent.Partition < len(stored) && stored[sent.Partition].Cursor == sent.Cursor
+		for _, held := range answer.Reply.Held {
+			isStored = isStored || held.grant == sent.grant
+		}
+		if isStored {
+			sent.slot.storedCommits = sent.commits
+		}
+	}
+}
+
+// lose notes that a slot will never be reported again. The caller holds the mutex.
+func (m *member) lose(slot *slot) {
+	slot.isLost = true
+	if slot.commits > slot.storedCommits {
+		const message = "berth: a commit came too late: the member has given up or lost the partition, so the page may come again"
+		m.client.config.Logger.Warn(message, "group", m.group.Name, "partition", slot.Partition)
+	}
 }
 
 func (m *member) canRelease(slot *slot) bool {
@@ -395,6 +433,7 @@ func (m *member) assign(background context.Context, answer synced, leaseEnd time
 	m.slots = slices.DeleteFunc(m.slots, func(slot *slot) bool {
 		if slot.leaseEnd.IsZero() {
 			slot.stop()
+			m.lose(slot)
 		}
 		return slot.leaseEnd.IsZero()
 	})

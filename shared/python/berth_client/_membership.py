@@ -4,12 +4,14 @@ that renews the lease, and one for each partition that reads its next page.
 1. A partition has one page at a time, and its cursor moves only when that page is committed or has no news.
 2. Pages are delivered only under a lease, and never from a partition that is lost or surplus.
 3. A partition is released only while the user has no page of it.
+4. A commit that the group does not store is logged. It still counts if the partition comes back unmoved.
 """
 
 import asyncio
 import contextlib
 import secrets
 import time
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -19,7 +21,7 @@ from ._core import Call, Session
 from ._errors import Error, Problem, Refused
 from ._json import to_json
 from ._live import POLL_SECONDS, STALL_PAUSE, outage_pause
-from ._options import GroupOptions
+from ._options import GroupOptions, entity_path
 from ._results import Event
 from ._runners import AsyncRunner, emitting
 
@@ -33,12 +35,15 @@ LAST_SYNC_MAX, LEAVE_MAX = 1.0, 4.0
 # A long poll counts as idle after this time. Events that were already waiting would have ended it by then.
 IDLE_AFTER = 0.5
 REDELIVERY_PAUSE = 1.0
+# A member that is closed during a page waits this long for its commit.
+LAST_PAGE_MAX = 30.0
 
 
 @dataclass(eq=False)
 class _Slot:
     """One period in which the member holds a partition."""
 
+    group: str
     partition: int
     epoch: int
     cursor: str | None
@@ -50,6 +55,15 @@ class _Slot:
     page: "GroupPage | None" = None
     not_before: float = 0
     wants_page: asyncio.Event = field(default_factory=asyncio.Event)
+    commits: int = 0
+    stored_commits: int = 0
+    passed: set[str | None] = field(default_factory=set)
+    """The cursors that the group may have stored last. None of them is after `cursor`."""
+    is_lost: bool = False
+
+    def log_late_commit(self) -> None:
+        message = "a commit came too late: this member of the group %s has given up or lost partition %d, so the page may come again"
+        _calls.LOG.warning(message, self.group, self.partition)
 
 
 @dataclass(eq=False)
@@ -68,8 +82,13 @@ class GroupPage:
     again. The page may have no events."""
 
     def commit(self) -> None:
-        """Marks the page as processed. The group stores its cursor within about 2 seconds, unless the partition is lost by then."""
-        self._is_committed = True
+        """Marks the page as processed. The group stores its cursor within about 2 seconds.
+
+        If the partition is lost by then, the page may come again, and the client logs a warning.
+        """
+        was_committed, self._is_committed = self._is_committed, True
+        if self._slot.is_lost and not was_committed:
+            self._slot.log_late_commit()
 
     @property
     def is_held(self) -> bool:
@@ -78,12 +97,15 @@ class GroupPage:
 
 
 class Membership:
-    """Joins at once. It has connections of its own, so that it can still leave when its client is closed."""
+    """It has connections of its own, so that it can still leave when its client is closed."""
 
-    def __init__(self, session: Session, pool: AsyncPool, path: str, options: GroupOptions, previous: "Membership | None") -> None:
+    def __init__(self, session: Session, pool: AsyncPool, group: str, options: GroupOptions, previous: "Membership | None") -> None:
+        self.has_used_old_token: Callable[[float], bool] = lambda since: False
+        """Tells whether a request since that time could not ask the user's function for its token."""
         self._session = session
         self._pool = pool
-        self._path = path
+        self._group = group
+        self._path = sync_path(group)
         self._options = options
         self._request = _calls.feed_request(options)
         self._name = secrets.token_hex(8)
@@ -92,18 +114,29 @@ class Membership:
         self._error: Exception | None = None
         # False before the first join, and after the group has refused the member.
         self._has_joined = previous is not None
-        # The partition whose page the user had when the previous membership ended.
-        self._overdue: _Slot | None = previous._delivered if previous else None
+        # By partition, the slots whose commits have come too late, or may still do so.
+        self._lost: dict[int, _Slot] = previous._lost if previous else {}
+        self._page_timer: asyncio.TimerHandle | None = None
         self._is_leaving, self._is_urgent, self._has_news = asyncio.Event(), asyncio.Event(), asyncio.Event()
-        self.task = asyncio.create_task(self._run())
-        """Ends once the member has left, and nothing of it is running."""
+
+    def leave_after_page(self, waited: float = 0) -> None:
+        """Keeps the lease until the page that the user has is committed."""
+        page = self._delivered.page if self._delivered else None
+        if page and not page._is_committed and page.is_held and waited < LAST_PAGE_MAX:
+            asyncio.get_running_loop().call_later(STALL_PAUSE, self.leave_after_page, waited + STALL_PAUSE)
+        else:
+            self.leave()
 
     def leave(self) -> None:
+        if self._page_timer:
+            self._page_timer.cancel()
         for event in (self._is_leaving, self._is_urgent, self._has_news):
             event.set()
 
     async def next(self) -> GroupPage | None:
         """Takes back the last page, and waits for another. Returns None after `leave`. Cancelling it loses nothing."""
+        if self._page_timer:
+            self._page_timer.cancel()
         if last := self._delivered:
             self._settle(last)
             last.not_before, self._delivered = time.monotonic() + REDELIVERY_PAUSE if last.page else 0, None
@@ -118,18 +151,28 @@ class Membership:
                 if slot.page and not slot.is_surplus and slot.not_before <= now < slot.lease_end:
                     # It goes to the end of the line, so that a busy partition cannot starve the others.
                     self._readers[slot], self._delivered = self._readers.pop(slot), slot
+                    if seconds := self._options.get("page_timeout"):
+                        self._page_timer = asyncio.get_running_loop().call_later(seconds, self._give_up, slot)
                     return slot.page
             await _wait(self._has_news, REDELIVERY_PAUSE)
         return None
+
+    def _give_up(self, slot: _Slot) -> None:
+        message = "a page of partition %d has exceeded page_timeout, so this member leaves the group %s until it asks for the next"
+        _calls.LOG.warning(message, slot.partition, self._group)
+        self.leave()
 
     def _settle(self, slot: _Slot) -> None:
         """Moves the cursor if the page is committed. The user only sets a flag, which is safe from any thread."""
         if slot.page and slot.page._is_committed:
             slot.up_to = max((event["time"] for event in slot.page.events), default=slot.up_to)
             slot.cursor, slot.page = slot.page._cursor, None
-            slot.wants_page.set()
+            slot.commits += 1
+            if not slot.is_lost:
+                slot.wants_page.set()
 
-    async def _run(self) -> None:
+    async def run(self) -> None:
+        """Joins, and returns once the member has left."""
         keeper = asyncio.create_task(self._keep())
         try:
             await self._is_leaving.wait()
@@ -163,9 +206,9 @@ class Membership:
                 try:
                     await self._sync(leave=False)
                 except Error as error:
-                    if not self._has_joined:
+                    if not self._has_joined and not self._needs_new_token(error, began):
                         raise
-                    outage_pause(error)
+                    self._pause_after(error, began)
                 await asyncio.sleep(STALL_PAUSE)
                 await _wait(self._is_urgent, began + SYNC_INTERVAL - time.monotonic())
         except Exception as error:
@@ -178,6 +221,7 @@ class Membership:
         sent, request = time.monotonic(), self._request
         selected = {"kinds": request["kind"] or [], "prefix": request["prefix"] or "", "view": request["view"] or "events"}
         reports = [self._report(slot, sent) for slot in self._readers]
+        reported = [(slot, slot.cursor, slot.commits) for slot in self._readers]
         body = {"member": self._name, "filter": selected, "from": request["from"] or "start", "reports": reports, "leave": leave}
         # Without the condition, a member would create a deleted group again, and read everything once more.
         headers = {"if-match": "*"} if self._has_joined else {}
@@ -186,6 +230,13 @@ class Membership:
         sending = self._session.send(call, lambda _, answer: (answer["reply"]["held"], answer.get("state")))
         held, state = await AsyncRunner(self._pool, emitting(sending)).next()
         self._has_joined = True
+
+        grants = {(grant["partition"], grant["epoch"]) for grant in held}
+        for each, cursor, commits in reported:
+            if (each.partition, each.epoch) in grants or (state and state["partitions"][each.partition]["cursor"] == cursor):
+                each.passed, each.stored_commits = {cursor}, commits
+        await self._drop([each for each in self._readers if leave or (each.partition, each.epoch) not in grants])
+
         before = {(slot.partition, slot.epoch): slot for slot in self._readers}
         for grant in [] if leave else held:
             if slot := before.pop((grant["partition"], grant["epoch"]), None) or self._start(grant["partition"], grant["epoch"], state):
@@ -194,11 +245,11 @@ class Membership:
                 slot.lease_end = sent + LEASE
                 if slot.is_surplus and slot is not self._delivered:
                     self._is_urgent.set()
-        await self._drop(list(before.values()))
         self._has_news.set()
 
     def _report(self, slot: _Slot, now: float) -> dict[str, object]:
         self._settle(slot)
+        slot.passed.add(slot.cursor)
         progress = {"cursor": slot.cursor, "upTo": slot.up_to, "caughtUp": slot.idle[0] <= now < slot.idle[1]}
         is_in_use = slot is self._delivered and slot.page is not None
         return {"partition": slot.partition, "epoch": slot.epoch, **progress, "release": slot.is_surplus and not is_in_use}
@@ -208,17 +259,25 @@ class Membership:
         if state is None or state["partitions"][partition]["epoch"] != epoch:
             return None
         request = self._request | {"from": state["from"], "partition": f"{partition}/{len(state['partitions'])}"}
-        slot = _Slot(partition, epoch, state["partitions"][partition]["cursor"], request)
-        late = self._overdue
-        if late and late.page and late.page._is_committed and (late.request, late.cursor) == (request, slot.cursor):
-            # Nobody has moved the partition meanwhile, so the commit counts. A slow page would otherwise repeat for ever.
-            slot.cursor = late.page._cursor
+        cursor = state["partitions"][partition]["cursor"]
+        slot = _Slot(self._group, partition, epoch, cursor, request, passed={cursor})
+        if late := self._lost.pop(partition, None):
+            self._settle(late)
+            if late.commits > late.stored_commits and late.request == request and cursor in late.passed:
+                # Nobody has moved the partition meanwhile, so the commit counts. A slow page would otherwise repeat for ever.
+                slot.cursor, slot.commits = late.cursor, 1
         self._readers[slot] = asyncio.create_task(self._read(slot, request))
         return slot
 
     async def _drop(self, slots: list[_Slot]) -> None:
         for slot in slots:
-            slot.lease_end = 0
+            # In this order, a commit on another thread is noticed either here or there.
+            slot.lease_end, slot.is_lost = 0, True
+            self._settle(slot)
+            if slot.commits > slot.stored_commits:
+                slot.log_late_commit()
+            if slot.commits > slot.stored_commits or slot is self._delivered:
+                self._lost[slot.partition] = slot
             self._readers[slot].cancel()
         await asyncio.gather(*map(self._readers.pop, slots), return_exceptions=True)
 
@@ -245,7 +304,7 @@ class Membership:
             if isinstance(error, Refused) and error.problem.resume and self._options.get("accept_history_changes"):
                 slot.page = GroupPage([], slot.partition, error.problem, error.problem.resume, slot)
             else:
-                await asyncio.sleep(outage_pause(error))
+                await asyncio.sleep(self._pause_after(error, now))
             return False
         finally:
             slot.idle = (0, 0)
@@ -257,9 +316,20 @@ class Membership:
             await asyncio.sleep(STALL_PAUSE)
         return page.caught_up
 
+    def _needs_new_token(self, error: Error, began: float) -> bool:
+        return isinstance(error, Refused) and error.problem.status == 401 and self.has_used_old_token(began)
+
+    def _pause_after(self, error: Error, began: float) -> float:
+        """Like `outage_pause`. A token that has expired while the user's event loop was blocked is an outage too."""
+        return REDELIVERY_PAUSE if self._needs_new_token(error, began) else outage_pause(error)
+
     def _fail(self, error: Exception) -> None:
         self._error = self._error or error
         self._has_news.set()
+
+
+def sync_path(group: str) -> str:
+    return entity_path("berth-consumer", group) + "/sync"
 
 
 async def _wait(event: asyncio.Event, seconds: float) -> None:

@@ -3,13 +3,14 @@
 //! 1. A partition has one page at a time, and its cursor moves only when that page is committed or has no news.
 //! 2. Pages are delivered only under a lease, and never from a partition that is lost or being released.
 //! 3. A partition is released only while the user has no page of it.
+//! 4. A commit that the group does not store is logged. It still counts if the partition comes back unmoved.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use tokio::time::Instant;
 
-use super::protocol::{Report, Synced};
+use super::protocol::{Report, State, Synced};
 use crate::error::Error;
 use crate::feed::FeedPage;
 
@@ -22,7 +23,10 @@ pub(super) struct Grant {
 
 #[derive(Debug, Default)]
 pub(super) struct Holdings {
+    group: String,
     slots: BTreeMap<Grant, Slot>,
+    /// By partition, the last epoch and slot whose commits have come too late, or may still do so.
+    lost: BTreeMap<u16, (u64, Slot)>,
     lease_end: Option<Instant>,
     /// The partition of the last delivery. Partitions take turns, so that a busy one cannot starve the others.
     last: Option<Grant>,
@@ -42,6 +46,14 @@ struct Slot {
     stage: Stage,
     /// Never withdrawn, because a `sync` that seemed to fail may have released the partition.
     is_surplus: bool,
+    /// The group's start and its number of partitions, which give cursors their meaning.
+    layout: (Option<String>, usize),
+    commits: u64,
+    stored_commits: u64,
+    /// The cursor and the number of commits in the last `sync`.
+    reported: (Option<String>, u64),
+    /// The cursors that the group may have stored last. None of them is after `cursor`.
+    passed: BTreeSet<Option<String>>,
 }
 
 #[derive(Debug, Default)]
@@ -58,20 +70,33 @@ enum Stage {
 }
 
 impl Holdings {
+    pub(super) fn new(group: String) -> Self {
+        Self { group, ..Self::default() }
+    }
+
     /// Applies the response to a `sync`, and returns the partitions that are new.
     pub(super) fn assign(&mut self, synced: &Synced, lease_end: Instant) -> Vec<Grant> {
         self.lease_end = Some(lease_end);
-        let mut before = std::mem::take(&mut self.slots);
+        let state = synced.state.as_ref();
+
+        for (grant, mut slot) in std::mem::take(&mut self.slots) {
+            let is_held = synced.reply.held.iter().any(|it| (it.partition, it.epoch) == (grant.partition, grant.epoch));
+            let stored = state.and_then(|state| state.partitions.get(usize::from(grant.partition)));
+            let (cursor, commits) = slot.reported.clone();
+            if is_held || stored.is_some_and(|stored| stored.cursor == cursor) {
+                (slot.passed, slot.stored_commits) = ([cursor].into(), commits);
+            }
+            if is_held {
+                self.slots.insert(grant, slot);
+            } else {
+                self.lose(grant, slot);
+            }
+        }
+
         let mut new = Vec::new();
         for held in &synced.reply.held {
             let grant = Grant { partition: held.partition, epoch: held.epoch };
-            let known = before.remove(&grant).or_else(|| {
-                // Without its stored cursor, a new partition has to wait for the next sync.
-                let stored = synced.state.as_ref()?.partitions.get(usize::from(held.partition))?;
-                let stored = Some(stored).filter(|stored| stored.epoch == held.epoch)?;
-                new.push(grant);
-                Some(Slot { cursor: stored.cursor.clone(), ..Slot::default() })
-            });
+            let known = self.slots.remove(&grant).or_else(|| self.new_slot(grant, state).inspect(|_| new.push(grant)));
             if let Some(mut slot) = known {
                 slot.is_surplus |= held.surplus;
                 self.slots.insert(grant, slot);
@@ -80,7 +105,13 @@ impl Holdings {
         new
     }
 
-    pub(super) fn reports(&self, now: Instant) -> Vec<Report> {
+    /// Returns the reports for the next `sync`, and remembers them until its response.
+    pub(super) fn reports(&mut self, now: Instant) -> Vec<Report> {
+        for slot in self.slots.values_mut() {
+            slot.reported = (slot.cursor.clone(), slot.commits);
+            slot.passed.insert(slot.cursor.clone());
+        }
+
         let report = |(grant, slot): (&Grant, &Slot)| Report {
             partition: grant.partition,
             epoch: grant.epoch,
@@ -99,7 +130,9 @@ impl Holdings {
 
     /// Ends the membership, and drops the progress that was not reported.
     pub(super) fn finish(&mut self, result: Result<(), Error>) {
-        self.slots.clear();
+        for (grant, slot) in std::mem::take(&mut self.slots) {
+            self.lose(grant, slot);
+        }
         self.end.get_or_insert(result);
     }
 
@@ -153,8 +186,14 @@ impl Holdings {
 
     /// Takes back a delivered page. One that is not committed is delivered again.
     pub(super) fn give_back(&mut self, grant: Grant, page: FeedPage, is_committed: bool) {
-        let Some(slot) = self.slots.get_mut(&grant) else { return };
+        if is_committed && !self.slots.contains_key(&grant) {
+            self.log_late_commit(grant);
+        }
+
+        let lost = self.lost.get_mut(&grant.partition).filter(|(epoch, _)| *epoch == grant.epoch);
+        let Some(slot) = self.slots.get_mut(&grant).or(lost.map(|(_, slot)| slot)) else { return };
         if is_committed {
+            slot.commits += 1;
             slot.up_to = page.events.into_iter().map(|event| event.time).max().or(slot.up_to.take());
             (slot.cursor, slot.stage) = (Some(page.cursor), Stage::Reading);
         } else {
@@ -170,9 +209,48 @@ impl Holdings {
             }
         }
     }
+
+    /// Without its stored cursor, a new partition has to wait for the next sync.
+    fn new_slot(&mut self, grant: Grant, state: Option<&State>) -> Option<Slot> {
+        let State { from, partitions } = state?;
+        let stored = partitions.get(usize::from(grant.partition)).filter(|stored| stored.epoch == grant.epoch)?;
+        let (layout, passed) = ((from.clone(), partitions.len()), [stored.cursor.clone()].into());
+        let mut slot = Slot { cursor: stored.cursor.clone(), layout, passed, ..Slot::default() };
+
+        // Members whose handlers block the runtime would otherwise pass one page back and forth for ever.
+        if let Some((_, late)) = self.lost.remove(&grant.partition)
+            && late.has_unstored_commit()
+            && late.layout == slot.layout
+            && late.passed.contains(&slot.cursor)
+        {
+            (slot.cursor, slot.commits) = (late.cursor, 1);
+        }
+        Some(slot)
+    }
+
+    fn lose(&mut self, grant: Grant, slot: Slot) {
+        if slot.has_unstored_commit() {
+            self.log_late_commit(grant);
+        }
+        if slot.has_unstored_commit() || matches!(slot.stage, Stage::Delivered) {
+            self.lost.insert(grant.partition, (grant.epoch, slot));
+        }
+    }
+
+    fn log_late_commit(&self, Grant { partition, .. }: Grant) {
+        tracing::warn!(
+            group = self.group,
+            partition,
+            "a commit came too late: the member has given up or lost the partition, so the page may come again"
+        );
+    }
 }
 
 impl Slot {
+    fn has_unstored_commit(&self) -> bool {
+        self.commits > self.stored_commits
+    }
+
     fn can_release(&self) -> bool {
         self.is_surplus && !matches!(self.stage, Stage::Delivered)
     }

@@ -31,7 +31,7 @@ pub struct Page {
 
 impl Member {
     pub(super) async fn join(group: Group) -> Result<Self, Error> {
-        let holdings = watch::Sender::new(Holdings::default());
+        let holdings = watch::Sender::new(Holdings::new(group.name.clone()));
         let mut syncer = Syncer::new(group, holdings.clone());
         syncer.sync_patiently().await?;
         time::detach(Box::pin(syncer.run()));
@@ -116,7 +116,8 @@ impl Page {
         holdings.has_lease(time::now()) && holdings.grants().any(|grant| grant == self.grant)
     }
 
-    /// Marks the page as processed. The group stores its cursor within about 2 seconds, unless the partition is lost by then.
+    /// Marks the page as processed. The group stores its cursor within about 2 seconds. If the partition is lost
+    /// by then, the page may come again, and the client logs a warning through `tracing`.
     pub fn commit(mut self) {
         self.is_committed = true;
     }

@@ -91,10 +91,11 @@ impl Syncer {
 
     async fn sync(&mut self) -> Result<(), Error> {
         self.sent = time::now();
-        let (reports, is_leaving) = {
-            let holdings = self.holdings.borrow();
-            (holdings.reports(self.sent), holdings.is_leaving)
-        };
+        let (mut reports, mut is_leaving) = (Vec::new(), false);
+        self.holdings.send_if_modified(|holdings| {
+            (reports, is_leaving) = (holdings.reports(self.sent), holdings.is_leaving);
+            false
+        });
         let synced = self.member.send(reports, is_leaving).await?;
         let mut new = Vec::new();
         self.holdings.send_modify(|holdings| {
@@ -119,6 +120,14 @@ impl Syncer {
         feed.wait_behind = Duration::from_secs(1);
         feed.wait = feed.wait.max(feed.wait_behind);
         feed
+    }
+}
+
+impl Drop for Syncer {
+    /// The runtime may end before the member has left. The commits that this loses are logged too.
+    fn drop(&mut self) {
+        let last = "the runtime of the member has ended".to_owned();
+        self.holdings.send_modify(|holdings| holdings.finish(Err(Error::Unavailable { last })));
     }
 }
 

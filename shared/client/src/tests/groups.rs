@@ -1,12 +1,14 @@
 //! A member of a consumer group, against a gateway whose assignment the test changes.
 
-use std::sync::Arc;
+use std::cell::Cell;
+use std::sync::{Arc, Once};
 use std::time::Duration;
 
 use bytes::Bytes;
 use http::{Request, Response};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
+use tracing::{Event, Metadata, Subscriber, span};
 
 use super::{Answer, Reaction, Scripted, Silence, problem};
 use crate::{Client, Code, Error, Member, Page, time};
@@ -70,7 +72,37 @@ impl Gateway {
     }
 }
 
+thread_local! {
+    static LATE_COMMITS: Cell<usize> = const { Cell::new(0) };
+}
+
+/// Counts the warnings about late commits of each test's thread.
+struct Warnings;
+
+impl Subscriber for Warnings {
+    fn enabled(&self, metadata: &Metadata<'_>) -> bool {
+        metadata.target().ends_with("holdings")
+    }
+
+    fn event(&self, _: &Event<'_>) {
+        LATE_COMMITS.set(LATE_COMMITS.get() + 1);
+    }
+
+    fn new_span(&self, _: &span::Attributes<'_>) -> span::Id {
+        span::Id::from_u64(1)
+    }
+
+    fn record(&self, _: &span::Id, _: &span::Record<'_>) {}
+    fn record_follows_from(&self, _: &span::Id, _: &span::Id) {}
+    fn enter(&self, _: &span::Id) {}
+    fn exit(&self, _: &span::Id) {}
+}
+
 fn holding(partitions: &[u16]) -> (Arc<Mutex<Gateway>>, Scripted) {
+    static SUBSCRIBED: Once = Once::new();
+    SUBSCRIBED.call_once(|| tracing::subscriber::set_global_default(Warnings).unwrap());
+    LATE_COMMITS.set(0);
+
     let held = partitions.iter().map(|partition| (*partition, 1, false)).collect();
     let gateway = Arc::new(Mutex::new(Gateway { held, ..Gateway::default() }));
     let shared = gateway.clone();
@@ -163,6 +195,31 @@ async fn a_lost_partition_is_neither_delivered_nor_committed() {
     assert_eq!(place(&again), (0, 1));
     assert!(next(&mut member).await.is_none(), "the page that was read from partition 1 is dropped");
     assert_eq!(["epoch", "cursor"].map(|field| gateway.lock().reported(field)), [json!(7), Value::Null]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_late_commit_is_logged_and_counts_unless_overtaken() {
+    for (is_loss_known, stored, expected) in [(true, None, 2), (false, None, 2), (true, Some("0"), 1)] {
+        let (gateway, script) = holding(&[0]);
+        let mut member = join(script.client()).await.unwrap();
+        let page = next(&mut member).await.unwrap();
+
+        gateway.lock().held.clear();
+        pass(if is_loss_known { 2 } else { 0 }).await;
+        page.commit();
+        pass(2).await;
+        assert_eq!(LATE_COMMITS.get(), 1);
+
+        gateway.lock().stored = stored;
+        gateway.lock().held = vec![(0, 7, false)];
+        let page = next(&mut member).await.unwrap();
+        assert_eq!(place(&page), (0, expected));
+
+        page.commit();
+        pass(2).await;
+        member.leave().await.unwrap();
+        assert_eq!(LATE_COMMITS.get(), 1, "a stored commit is not logged");
+    }
 }
 
 #[tokio::test(start_paused = true)]
