@@ -76,7 +76,12 @@ pub(crate) const CLIENT: Files = client!(
     "pages",
     "presence",
     "socket",
-    "status"
+    "status",
+    "database",
+    "restore",
+    "runs",
+    "saved",
+    "temporary"
 );
 
 /// A port that is bound but not served yet. The gateway must know its origins before it starts, and the pages must know the

@@ -10,6 +10,7 @@ import { Link } from "./link.js";
 import { Outbox } from "./outbox.js";
 import { Reach } from "./reach.js";
 import { Failure, Retry } from "./retry.js";
+import { SavedRuns } from "./saved.js";
 import { Credentials } from "./session.js";
 import { HELD } from "./socket.js";
 
@@ -67,6 +68,7 @@ export const TRANSPORT = Symbol("transport");
 export const PROGRESS = Symbol("progress");
 const CLIENT_OPTIONS = [
   "url", "token", "user", "tokenReuseMs", "headers", "session", "deadlineMs", "attemptMs", "attemptsMax", "ordered", "fetch", "socket",
+  "outbox",
 ];
 export const CALL_OPTIONS = ["signal", "deadlineMs", "attemptMs"];
 export const READ_OPTIONS = [...CALL_OPTIONS, "consistency"];
@@ -91,6 +93,8 @@ export class Transport {
   hasStreamed = false;
   /** The number of long polls that wait over HTTP. */
   polls = 0;
+  /** @type {{ message: string, cause?: unknown, isUntrusted?: boolean }} The last failure of a probe. */
+  probeFailure = { message: "" };
 
   /** @param {Options} options */
   constructor(options) {
@@ -108,6 +112,8 @@ export class Transport {
     this.credentials = new Credentials(options, this.attemptMs, () => this.reach.check());
     /** @type {Link} */
     this.link = new Link(options, this);
+    /** @type {SavedRuns | undefined} */
+    this.saved = options.outbox === undefined ? undefined : new SavedRuns(options, this);
   }
 
   get session() {
@@ -127,6 +133,7 @@ export class Transport {
   }
 
   close() {
+    this.saved?.close();
     this.credentials.close();
     this.#closing.abort(new BerthError("the client is closed"));
     this.link.close();
@@ -175,9 +182,11 @@ export class Transport {
         this.link.wake();
         return true;
       }
+      this.probeFailure = { message: `a proxy at ${address} answers with ${status}` };
     } catch (error) {
       // Waiting would not mend other errors, so the commands are to meet them.
       if (!scope.signal.aborted && !(error instanceof Failure && !error.isUntrusted)) return true;
+      this.probeFailure = error instanceof Failure ? error : { message: `no answer from ${address} in time` };
     } finally {
       clearTimeout(timer);
       scope.abort(DONE);
@@ -306,7 +315,8 @@ export class Transport {
       prefer: call.waitMs ? undefined : `wait=${seconds}`,
       ...call.headers,
     });
-    return { method: call.method, path: pathOf(call, session.isWhole), headers, body: call.body };
+    const { ids } = this.outbox;
+    return { method: call.method, path: ids.resolve(pathOf(call, session.isWhole)), headers, body: call.body && ids.resolve(call.body) };
   }
 
   /**

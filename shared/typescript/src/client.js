@@ -5,6 +5,7 @@ import { create, entityOf } from "./entity.js";
 import { checkOptions } from "./errors.js";
 import { followFeed, readFeed } from "./feed.js";
 import { queryAll, queryCall, totalsCall } from "./query.js";
+import { Restorer } from "./restore.js";
 import { CREDENTIALS } from "./session.js";
 import { WATCHES, Watches } from "./watch.js";
 
@@ -61,6 +62,7 @@ export function connect(options) {
     },
     close: () => transport.close(),
   };
+  Restorer.start(client, transport);
   return withShortcuts(client, entity);
 }
 

@@ -7,13 +7,16 @@ import { NotSentError, RefusedError, UnavailableError, UnknownOutcomeError, User
 import { Thrown } from "./http.js";
 import { OF_HOOK } from "./outbox.js";
 import { Failure, isForbiddenForGood } from "./retry.js";
+import { SAVED } from "./saved.js";
 import { HELD } from "./socket.js";
+import { hasPlaceholder } from "./temporary.js";
 import { Replaced } from "./turn.js";
 
 /** @typedef {import("./call.js").Call} Call */
 /** @typedef {import("./session.js").Grant} Grant */
 /** @typedef {import("./turn.js").Turn} Turn */
-/** @typedef {import("./index.js").CallOptions & { ordered?: boolean, [CLAIM]?: Claim, [OF_HOOK]?: boolean }} Options */
+/** @typedef {import("./saved.js").SavedRun} SavedRun */
+/** @typedef {import("./index.js").CallOptions & { ordered?: boolean, [CLAIM]?: Claim, [OF_HOOK]?: boolean, [SAVED]?: SavedRun }} Options */
 
 const DOUBTFUL_KEYS_MAX = 1000;
 /** The requests that are in flight at once. A gateway takes as many for one entity. */
@@ -69,6 +72,10 @@ export class Delivery {
   #failure;
   /** @type {number | undefined} When the first attempt was sent that may have been applied. Only the wall clock counts sleep. */
   #doubtedAt;
+  /** Its record, if it is to survive a reload. */
+  #saved;
+  /** The creations whose temporary ids it has. */
+  #creations;
 
   /**
    * @param {import("./call.js").Transport} transport
@@ -88,6 +95,9 @@ export class Delivery {
     this.#deadline = this.#isPatient ? Infinity : performance.now() + deadlineMs + (call.waitMs ?? 0);
     this.#isOrdered = boolean("ordered", options.ordered ?? transport.outbox.isOrdered);
     if (call.latest && !this.#isOrdered) throw new TypeError("latest needs ordered: true, because only a waiting command can be replaced");
+    this.#creations = [targetOf(call), call.body ?? ""].flatMap((text) => transport.outbox.ids.awaitedBy(text));
+    this.#saved = options[SAVED];
+    if (this.#saved?.restored) this.#continue(this.#saved);
     this.#isRepetition = traffic.doubtful.has(call.idempotencyKey);
     this.#waits = call.query?.some(([name]) => name === "until") ?? false;
     this.#retry = transport.newRetry(transport.attemptsMax);
@@ -105,22 +115,28 @@ export class Delivery {
     try {
       signal.throwIfAborted();
       if (this.#isOfHook) outbox.notePage();
-      if (this.#isPatient && globalThis.navigator?.onLine === false) this.#transport.reach.note(false);
+      if (this.#isOfPage && globalThis.navigator?.onLine === false) this.#transport.reach.note(false);
       // This comes before any refusal, so that a failed run has a user too.
       let begun = this.#claim.begin(credentials, this.#isRepetition);
       this.#tenure = begun.catch(() => {}).then(() => this.#claim.tenure);
-      if (call.idempotencyKey !== undefined) release = outbox.admit(call, this.#isOfHook);
+      if (this.#saved?.content.hasFailed) throw new NotSentError("it had failed before the page was loaded, and waits for a retry");
+      if (call.idempotencyKey !== undefined) release = outbox.admit(call, this.#isOfHook && !this.#saved?.restored);
+      this.#save();
       const turn = (this.#turn = call.family && this.#isOrdered ? outbox.enter(call, this.#isRepetition) : undefined);
+      if (this.#saved?.restored?.isAhead) turn?.moveAhead();
       if (turn) turn.isTentative = call.replaceKey !== undefined;
       if (turn) onAbort(signal, () => signal.reason === DONE || turn.abandon());
       if (turn) void begun.then((grant) => grant.standsIn && outbox.setApart(turn), () => {});
       call.progress?.({ isRepetition: this.#isRepetition });
       for (;;) {
         try {
-          return await this.#repeat(begun);
+          const answer = await this.#repeat(begun);
+          this.#saved?.delete();
+          return answer;
         } catch (error) {
           if (!(error instanceof Replaced)) throw error;
           call.progress?.({ isReplaced: true });
+          this.#saved?.delete();
           release = void release?.();
           await unlessAborted(error.decided, signal);
           if (error.outcome) throw error;
@@ -129,12 +145,14 @@ export class Delivery {
           [release, begun] = [outbox.admit(call, false), this.#renew()];
           void begun.catch(() => {});
           call.progress?.({ isReplaced: false });
+          this.#saved?.save();
         }
       }
     } catch (error) {
       if (this.#isRepetition && error instanceof UserChangedError) await sleep(FOREIGN_KEY_PAUSE_MS, signal);
       const concluded = this.#conclude(error);
       if (!(concluded instanceof UnknownOutcomeError)) {
+        if (concluded instanceof UnavailableError) this.#saved?.noteUnsent();
         if (signal.aborted || concluded instanceof NotSentError) this.#turn?.withdraw();
       } else if (!isFinalRefusal(error) && !this.#claim.isSuperseded) doubt = concluded;
       throw concluded;
@@ -143,6 +161,27 @@ export class Delivery {
       this.#turn?.leave(doubt);
       this.#scope.abort(DONE);
     }
+  }
+
+  /**
+   * Takes over the deadline and the doubt of a command from before a reload.
+   * @param {SavedRun} saved
+   */
+  #continue({ claim, content: { expiresAt, sentAt } }) {
+    this.#isPatient = expiresAt === undefined;
+    this.#deadline = performance.now() + (expiresAt ?? Infinity) - Date.now();
+    this.#doubtedAt = sentAt;
+    if (sentAt !== undefined) this.#traffic.doubtful.set(this.#call.idempotencyKey, claim.grant);
+  }
+
+  #save() {
+    const [saved, { tenure }, now] = [this.#saved, this.#claim, Date.now()];
+    if (!saved || saved.restored) return;
+
+    const expiresAt = this.#isPatient ? undefined : now + this.#deadline - performance.now();
+    saved.save({ body: this.#call.body, expiresAt, sentAt: this.#isRepetition ? now : undefined });
+    // The token may still show that another user has made it.
+    void this.#tenure?.then((actual) => actual !== tenure && saved.update());
   }
 
   /**
@@ -165,13 +204,11 @@ export class Delivery {
     if (opening) await Promise.race([opening, sleep((this.#deadline - performance.now()) / 2, signal)]);
     if (turn && this.#waits) void this.#probe(turn);
     for (let isFresh = true, sent = call; ; isFresh = false) {
-      while (this.#isCutOff || !this.#hasTurn) {
-        isFresh = false;
-        await this.#wait();
-      }
+      if (!this.#isRepetition && !this.#retry.isUnknown) this.#saved?.noteUnsent();
+      for (let obstacle; (obstacle = this.#obstacle()) || this.#isCutOff || !this.#hasTurn; isFresh = false) await this.#wait(obstacle);
       signal.throwIfAborted();
       this.#checkKey();
-      const outcome = await this.#attempt(sent, isFresh ? begun : undefined);
+      const outcome = await (this.#needsProbe ? this.#attemptIfReached(sent) : this.#attempt(sent, isFresh ? begun : undefined));
       if (outcome !== HELD && !(outcome instanceof Failure)) return { ...outcome, hasSkippedWait: sent !== call };
       if (outcome === HELD) {
         if (performance.now() >= this.#deadline) throw turn?.refusal ?? new UnavailableError("no gateway took the request in time");
@@ -215,8 +252,33 @@ export class Delivery {
     return this.#isPatient || (reach.isAwaited && attemptsMax === Infinity);
   }
 
-  /** Waits until it is the command's turn, or if it is, until a gateway is reached. */
-  async #wait() {
+  get #isOfPage() {
+    return this.#call.idempotencyKey !== undefined && this.#transport.outbox.servesPage;
+  }
+
+  /** True if an attempt would probably be lost. That would leave the outcome unknown, and fail the commands behind this one. */
+  get #needsProbe() {
+    return this.#isOfPage && this.#transport.reach.isCutOff && !this.#retry.isUnknown;
+  }
+
+  /** Returns what must happen first, besides the call's turn. It throws if a command needs an entity that was not created. */
+  #obstacle() {
+    const [call, { outbox, saved }] = [this.#call, this.#transport];
+    const creating = this.#creations.find(({ pending }) => pending)?.pending;
+    if (creating || call.idempotencyKey === undefined) return creating;
+
+    if (this.#creations.some(({ digits }) => digits === undefined) || hasPlaceholder(outbox.ids.resolve(targetOf(call)))) {
+      if (this.#claim.tenure?.aborted) throw new UserChangedError();
+      throw new NotSentError("it has the temporary id of an optimistic row whose creation has not succeeded in this page");
+    }
+    return saved?.restoring() ?? this.#saved?.restored?.connecting;
+  }
+
+  /**
+   * Waits for the obstacle. Without one, it waits until it is the command's turn, or if it is, until a gateway is reached.
+   * @param {Promise<unknown> | undefined} obstacle
+   */
+  async #wait(obstacle) {
     const [turn, waiting] = [this.#turn, controllerUnder([this.#scope.signal])];
     const hasTurn = this.#hasTurn;
     const tooLate = () => {
@@ -228,8 +290,9 @@ export class Delivery {
     const timer = leftMs < TIMER_MAX_MS ? setTimeout(() => waiting.abort(tooLate()), leftMs) : undefined;
     const woken = new Promise((resolve) => {
       const wake = () => resolve(undefined);
-      if (turn) turn.onReady = () => (turn.refusal || !hasTurn) && wake();
-      if (hasTurn) this.#transport.reach.wait(wake, waiting.signal);
+      if (turn) turn.onReady = () => (turn.refusal || (!hasTurn && !obstacle)) && wake();
+      if (obstacle) void obstacle.then(wake);
+      else if (hasTurn) this.#transport.reach.wait(wake, waiting.signal);
     });
     try {
       if (!turn?.refusal) await unlessAborted(woken, waiting.signal);
@@ -244,13 +307,40 @@ export class Delivery {
   /** Throws once the cluster may have forgotten the key of an attempt, because a repetition could then take effect twice. */
   #checkKey() {
     const ageMs = this.#doubtedAt === undefined ? 0 : Date.now() - this.#doubtedAt;
-    if (!this.#isPatient || (ageMs >= 0 && ageMs <= (this.#transport.outbox.keySeconds * 1000) / 2)) return;
+    if (!(this.#isPatient || this.#saved?.restored) || (ageMs >= 0 && ageMs <= (this.#transport.outbox.keySeconds * 1000) / 2)) return;
     throw new UnavailableError("it was sent so long ago that its idempotency key may expire");
   }
 
   async #renew() {
     const grant = await this.#claim.renew(this.#transport.credentials, this.#isRepetition || this.#retry.isUnknown);
     this.#checkKey();
+    return grant;
+  }
+
+  /**
+   * Lets a probe stand in for an attempt during an outage, so that the command stays certainly unsent.
+   * @param {Call} call
+   */
+  async #attemptIfReached(call) {
+    const probing = this.#transport.reach.check();
+    await this.#wait(probing);
+    if (await probing) return this.#attempt(call, undefined);
+
+    const { message, cause, isUntrusted = false } = this.#transport.probeFailure;
+    return Object.assign(new Failure("unreached", message, cause), { isUntrusted });
+  }
+
+  /**
+   * Passes the token on once the command's record says that it is being sent.
+   * @param {Promise<Grant>} granting
+   */
+  async #afterSaving(granting) {
+    const grant = await granting;
+    if (this.#scope.signal.aborted) return grant;
+
+    // If commands with `latest` come faster than the storage writes, none would ever be sent.
+    this.#turn?.pin();
+    await this.#saved?.noteSending(this.#call.idempotencyKey);
     return grant;
   }
 
@@ -264,7 +354,8 @@ export class Delivery {
     const queue = call.waitMs || turn?.isFirst === false ? undefined : queues[this.#waits ? "waiting" : "prompt"];
     const hasPlace = !queue || queue.tryEnter();
     if (!hasPlace) this.#deadline = await awaitPlace(queue, this.#deadline, this.#isFixed, signal);
-    const credential = () => (begun && hasPlace ? begun : this.#renew());
+    const grant = () => (begun && hasPlace ? begun : this.#renew());
+    const credential = this.#saved ? () => this.#afterSaving(grant()) : grant;
     const [address, sentAt, time] = [transport.address, performance.now(), Date.now()];
     try {
       const outcome = await transport.attempt(call, { signal, attemptMs: this.#attemptMs, remainingMs: this.#deadline - sentAt, credential, turn });
@@ -332,6 +423,14 @@ export class Delivery {
       pause *= 2;
     }
   }
+}
+
+/**
+ * Returns a text with all ids that a call addresses.
+ * @param {Call} call
+ */
+function targetOf({ path, query = [] }) {
+  return `${path} ${query}`;
 }
 
 function late() {

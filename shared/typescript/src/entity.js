@@ -11,6 +11,7 @@ import { conditions, timeText } from "./query.js";
 import { CREDENTIALS } from "./session.js";
 import { FOLLOW_OPTIONS } from "./status.js";
 import { poll } from "./stream.js";
+import { PLACEHOLDER_OF, newPlaceholder } from "./temporary.js";
 import { Replaced } from "./turn.js";
 import { eventsOf, historyOf, tagOf, versionOf } from "./version.js";
 
@@ -19,7 +20,7 @@ import { eventsOf, historyOf, tagOf, versionOf } from "./version.js";
 /** @typedef {import("./watch.js").Watches} Watches */
 /** @typedef {import("./index.js").EntityMethods} EntityMethods */
 /** @typedef {import("./index.js").WriteOptions} WriteOptions */
-/** @typedef {{ [PROGRESS]?: import("./call.js").Progress, [NEXT_KEY]?: () => string | undefined }} HookOptions */
+/** @typedef {{ [PROGRESS]?: import("./call.js").Progress, [NEXT_KEY]?: () => string | undefined, [PLACEHOLDER_OF]?: string }} HookOptions */
 /** @typedef {import("./index.js").CommandOptions & HookOptions} CommandOptions */
 /** @typedef {import("./index.js").Result} Result */
 /** @typedef {import("./index.js").Version} Version */
@@ -52,10 +53,10 @@ export function entityOf(transport, watches, kind, id) {
     },
     async delete(given = {}) {
       const options = claimed(given);
-      transport.outbox.refuseTemporary(id);
       const { settling, ...written } = await remove(transport, { path, ...place }, options);
-      await watches.awaitFrame({ kind, id, ...written }, settling, options.signal);
-      if (!options[CLAIM].hasLapsed) watches.show({ kind, id, ...versionOf(written), exists: false });
+      const real = transport.outbox.ids.resolve(id);
+      await watches.awaitFrame({ kind, id: real, ...written }, settling, options.signal);
+      if (!options[CLAIM].hasLapsed) watches.show({ kind, id: real, ...versionOf(written), exists: false });
       return written;
     },
     async get(options = {}) {
@@ -112,13 +113,15 @@ function replaceable(command, { latest: tag, [CLAIM]: claim, signal }, run) {
  */
 async function write(transport, watches, { kind, id, prefix = "", command, body }, target, options) {
   const { outbox } = transport;
-  outbox.refuseTemporary(id ?? prefix);
-  const shown = { kind, id: id ?? outbox.temporaryId(prefix), isCreation: id === undefined, command, body: body ?? {} };
+  const isCreation = id === undefined;
+  const placeholder = isCreation ? (options[PLACEHOLDER_OF] ?? newPlaceholder()) : "";
+  const shown = { kind, id: isCreation ? `${prefix}${placeholder}` : outbox.shownId(id), isCreation, command, body: body ?? {} };
   const expected = new Expected(shown, options[CLAIM]);
   /** @type {import("./call.js").Progress} */
   const progress = (news) => {
     if (news.isUnsure || news.isReplaced || news.version !== undefined) options[PROGRESS]?.(news);
     expected.note(news, () => watches.framedOf(kind));
+    if (news.id !== undefined) endCreation?.(news.id);
     outbox.announce(expected);
   };
   const settle = () => {
@@ -127,6 +130,7 @@ async function write(transport, watches, { kind, id, prefix = "", command, body 
     return queries.map((query) => query.id);
   };
   const settles = boolean("settle", options.settle ?? outbox.isObserved(kind));
+  const endCreation = isCreation ? outbox.ids.begin(placeholder, String(prefix)) : undefined;
   try {
     const { result, settling } = await send(transport, { ...target, progress, settle: settles ? settle : undefined }, body, options);
     if (!result.ok) return result;
@@ -135,6 +139,7 @@ async function write(transport, watches, { kind, id, prefix = "", command, body 
     await showWrite(transport, watches, written, options);
     return result;
   } finally {
+    endCreation?.();
     expected.hasEnded = true;
     outbox.announce(expected);
   }

@@ -82,6 +82,11 @@ export interface Options {
    */
   user?: () => string | null | undefined;
   /**
+   * A name under which the waiting commands of React's hooks are stored in IndexedDB, so that they survive a reload. It needs
+   * `user`. Clients of different clusters need different names.
+   */
+  outbox?: string;
+  /**
    * How long an answer of the `token` function is reused, and so how long another user may go unnoticed. The default is 0, or
    * 3,000 if its last two calls took 10 ms or more. With `Infinity`, it is called again only after a 401.
    */
@@ -354,7 +359,7 @@ export interface Pages<Kind extends KindShape = AnyKind> {
 /** A command or a creation of this client whose effect a list does not have yet. `command` tells the type of `body`. */
 export type WaitingCommand<Kind extends KindShape = AnyKind> = {
   kind: string;
-  /** Until a creation has its answer, this is its `prefix` with a random ending. A write to that id throws a `TypeError`. */
+  /** Until a creation has its answer, this is its `prefix` with a random ending. Calls with that id wait for the real one. */
   id: string;
   isCreation: boolean;
 } & { [Name in keyof Kind["commands"] & string]: { command: Name; body: Kind["commands"][Name] } }[keyof Kind["commands"] & string];

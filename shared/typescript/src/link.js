@@ -91,6 +91,10 @@ export class Link {
     return this.#socket?.isOpen ? this.#socket : undefined;
   }
 
+  get isEnabled() {
+    return this.#isEnabled;
+  }
+
   /** True for a moment while a socket is being opened. */
   get isComing() {
     return this.#timers.headStart !== undefined;

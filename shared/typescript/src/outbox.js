@@ -2,8 +2,8 @@
 // tells optimistic lists of them. This module does no I/O: turn.js has the rules of a queue, and delivery.js sends.
 
 import { NotSentError } from "./errors.js";
-import { randomHex } from "./json.js";
 import { IN_BROWSER } from "./lifecycle.js";
+import { TemporaryIds, hasPlaceholder } from "./temporary.js";
 import { Line, Turn } from "./turn.js";
 
 /** @typedef {import("./call.js").Call} Call */
@@ -25,6 +25,7 @@ export class Outbox {
   keySeconds = KEY_SECONDS_MIN;
   /** @type {Set<Expected>} The commands and creations that have not ended, in the order of their calls. */
   expected = new Set();
+  ids = new TemporaryIds();
   #bytes = 0;
   #ordered;
   #servesPage = IN_BROWSER;
@@ -34,13 +35,17 @@ export class Outbox {
   #divided = new Map();
   /** @type {Map<(command: Expected) => void, string>} The optimistic lists, with their kinds. */
   #lists = new Map();
-  /** @type {string | undefined} The first half of the digits of all its temporary ids. */
-  #mark;
 
   /** @param {import("./index.js").Options["ordered"]} ordered */
   constructor(ordered = true) {
     if (![true, false, "family", "entity"].includes(ordered)) throw new TypeError('ordered must be true, false, "family" or "entity"');
     this.#ordered = ordered;
+    this.ids.observe((placeholder) => this.#rename(placeholder));
+  }
+
+  /** True in a browser, and from the first watch or hook on. */
+  get servesPage() {
+    return this.#servesPage;
   }
 
   /** The default of each call. */
@@ -59,22 +64,12 @@ export class Outbox {
   }
 
   /**
-   * Returns the id under which optimistic lists show a creation until it has its answer.
-   * @param {string} prefix
+   * Returns the id under which optimistic lists show an entity. A child keeps its whole temporary id until it has a real one.
+   * @param {string} id
    */
-  temporaryId(prefix) {
-    this.#mark ??= randomHex().slice(16);
-    return `${prefix}${this.#mark}${randomHex().slice(16)}`;
-  }
-
-  /**
-   * Throws if the target of a write is, or lies under, a temporary id. No entity will ever have that.
-   * @param {string} target An id, or the prefix of a creation.
-   */
-  refuseTemporary(target) {
-    if (this.#mark === undefined || !String(target).includes(this.#mark)) return;
-    const remedy = "use the id that its creation returns, which the row has once its version is above 0";
-    throw new TypeError(`"${target}" has the temporary id of an optimistic row; ${remedy}`);
+  shownId(id) {
+    const real = this.ids.resolve(id);
+    return hasPlaceholder(real) ? id : real;
   }
 
   /**
@@ -100,7 +95,8 @@ export class Outbox {
    * @param {Call} call
    * @param {boolean} isRepetition True if an earlier call with the same key may have been applied.
    */
-  enter({ entity, family = "", latest }, isRepetition) {
+  enter(call, isRepetition) {
+    const [entity, family, { latest }] = [call.entity && this.ids.resolve(call.entity), this.ids.resolve(call.family ?? ""), call];
     // Commands that were made before the client's first watch must not be overtaken.
     const isFamily = this.ordersFamilies && !this.#divided.has(family);
     if (!isFamily && entity === undefined) return undefined;
@@ -146,15 +142,41 @@ export class Outbox {
   #lineOf(name, family, isFamily) {
     const known = this.#lines.get(name);
     if (known) return known;
-    const count = (/** @type {number} */ change) => {
-      const entities = (this.#divided.get(family) ?? 0) + (isFamily ? 0 : change);
-      if (entities > 0) this.#divided.set(family, entities);
-      else this.#divided.delete(family);
-    };
-    const line = new Line(name, family, isFamily, () => [this.#lines.delete(name), count(-1)]);
-    this.#lines.set(name, line);
-    count(1);
+    /** @type {Line} */
+    const line = new Line(name, family, isFamily, () => this.#unlist(line));
+    this.#list(line);
     return line;
+  }
+
+  /** @param {Line} line */
+  #list(line) {
+    this.#lines.set(line.name, line);
+    if (!line.isFamily) this.#divided.set(line.family, (this.#divided.get(line.family) ?? 0) + 1);
+  }
+
+  /** @param {Line} line */
+  #unlist({ name, family, isFamily }) {
+    this.#lines.delete(name);
+    const entities = (this.#divided.get(family) ?? 0) - (isFamily ? 0 : 1);
+    if (entities > 0) this.#divided.set(family, entities);
+    else this.#divided.delete(family);
+  }
+
+  /**
+   * Gives queues and expected effects the real id of a creation, so that later commands to that id come behind them.
+   * @param {string} placeholder
+   */
+  #rename(placeholder) {
+    // Only optimistic lists reveal temporary ids, and a server may have thousands of queues.
+    if (!this.#servesPage) return;
+    for (const command of this.expected) if (command.id?.includes(placeholder)) command.id = this.shownId(command.id);
+
+    for (const line of [...this.#lines.values()].filter(({ name }) => name.includes(placeholder))) {
+      const [name, family] = [this.ids.resolve(line.name), this.ids.resolve(line.family)];
+      if (this.#lines.has(name)) continue;
+      this.#unlist(line);
+      this.#list(Object.assign(line, { name, family }));
+    }
   }
 }
 

@@ -179,8 +179,9 @@ class Join {
     this.#joins = joins;
     this.#entity = entity;
     this.#onEnd = onEnd;
-    const { credentials, link } = joins.transport;
+    const { credentials, link, outbox } = joins.transport;
     this.#stops = [credentials.observe((cause) => this.#startOver(cause)), link.hold(() => this.#follow())];
+    this.#stops.push(outbox.ids.observe((placeholder) => entity.id.includes(placeholder) && [this.#withdraw(), this.#follow()]));
     // The function may have another user by now, whose name the others would see.
     void credentials.check().then(() => this.#follow());
   }

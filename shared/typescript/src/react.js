@@ -3,16 +3,16 @@
 "use client";
 
 import { useEffect, useInsertionEffect, useMemo, useSyncExternalStore } from "react";
-import { PROGRESS } from "./call.js";
+import { PROGRESS, TRANSPORT } from "./call.js";
 import { UserChangedError, checkOptions } from "./errors.js";
 import { watchHistory } from "./history.js";
 import { stringifyJson } from "./json.js";
 import { OF_HOOK } from "./outbox.js";
 import { LENGTHS, watchPages } from "./pages.js";
 import { merged, watchBroadcasts, watchPresence } from "./presence.js";
-import { CommandStore, Runs } from "./react/command.js";
 import { EntityStore } from "./react/entity.js";
 import { LOADING, LiveStore, REFUSED_PAUSE_MS, credentialsOf } from "./react/live.js";
+import { CommandStore, Runs } from "./runs.js";
 
 /** @typedef {import("./index.js").Client} Client */
 /** @typedef {import("./index.js").EntityMethods} EntityMethods */
@@ -68,7 +68,7 @@ export function useCommand(entity, command, options = {}) {
   checkOptions(options, ["optimistic"]);
   const { store, latest } = useMemo(() => {
     const [shown, latest] = [entity === null ? null : EntityStore.of(entity), { ...options }];
-    /** @type {import("./react/command.js").Send} */
+    /** @type {import("./runs.js").Send} */
     const send = async (body, how, isRetry) => {
       if (!entity || !shown) throw new TypeError(`${command} cannot run while useCommand has null in place of an entity`);
       // The watch may already show the effect of the first run. That does no harm to one with a tag, which overwrites.
@@ -77,7 +77,7 @@ export function useCommand(entity, command, options = {}) {
       const all = { ...(latest.optimistic && { settle: true }), ...how, [OF_HOOK]: true };
       return shown.during((progress) => entity.execute(command, body, Object.assign(all, { [PROGRESS]: progress })), expect);
     };
-    return { store: new CommandStore(send, { kind: entity?.kind ?? "", id: entity?.id, command }, credentialsOf(entity)), latest };
+    return { store: new CommandStore(send, { kind: entity?.kind ?? "", id: entity?.id, command }, Reflect.get(entity ?? {}, TRANSPORT)), latest };
   }, [entity, command]);
   // This runs before all other effects, which may already call `run`.
   useInsertionEffect(() => {
@@ -92,9 +92,9 @@ export function useCommand(entity, command, options = {}) {
  * @param {string} command
  */
 export function useCreate(client, kind, command) {
-  /** @type {import("./react/command.js").Send} */
+  /** @type {import("./runs.js").Send} */
   const send = (body, how) => client.createEntity(kind, command, body, Object.assign({ [OF_HOOK]: true }, how));
-  const create = () => new CommandStore(send, { kind, id: undefined, command }, credentialsOf(client));
+  const create = () => new CommandStore(send, { kind, id: undefined, command }, Reflect.get(client, TRANSPORT));
   return useRuns(useMemo(create, [client, kind, command]));
 }
 

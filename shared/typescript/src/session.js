@@ -118,6 +118,20 @@ export class Credentials {
     return this.#pending !== undefined;
   }
 
+  /** The latest answer of the `user` function. */
+  get userName() {
+    return this.#userName;
+  }
+
+  /** Like `check`, but it asks only the `user` function. */
+  checkUser() {
+    try {
+      if (this.#source) this.#noteUser();
+    } catch {
+      // The next request reports this failure.
+    }
+  }
+
   /** Returns the current user's token, or throws an `UnavailableError` if the function throws. */
   async current() {
     const [source, now] = [this.#source, performance.now()];

@@ -54,6 +54,8 @@ export class Socket {
   movedAt = -Infinity;
   /** When it is time to look for a newer token. */
   renewAt = Infinity;
+  /** @type {string | undefined} The gateway's name for the user. */
+  principal;
   #owner;
   #webSocket;
   #isRetired = false;
@@ -198,7 +200,7 @@ export class Socket {
     const id = (this.#ids += 1);
     const complete = patchReader();
     this.#subscriptions.set(id, (message) => receive(message.update ? { ...message, update: complete(message.update) } : message));
-    this.#send(JSON.stringify({ id, ...members }));
+    this.#send(this.#owner.outbox.ids.resolve(JSON.stringify({ id, ...members })));
     return {
       id,
       send: (text) => void (this.#subscriptions.has(id) && this.#send(`{"id":${id},${text}}`)),
@@ -340,9 +342,10 @@ export class Socket {
     else if (user !== undefined) this.#greeted(message);
   }
 
-  /** @param {{ expiresIn?: number, features?: string[], keySeconds?: number }} greeting */
-  #greeted({ expiresIn, features = [], keySeconds }) {
+  /** @param {{ user: string, expiresIn?: number, features?: string[], keySeconds?: number }} greeting */
+  #greeted({ user, expiresIn, features = [], keySeconds }) {
     const { outbox } = this.#owner;
+    this.principal = user;
     outbox.keySeconds = keySeconds ?? outbox.keySeconds;
     // Libraries hand out the next token only shortly before the last one expires.
     this.renewAt = performance.now() + Math.max((expiresIn ?? Infinity) - 60, (expiresIn ?? 0) / 2) * 1000;

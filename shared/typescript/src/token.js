@@ -22,6 +22,17 @@ export function changedClaims(...tokens) {
 }
 
 /**
+ * Returns a hash that stays the same when a JWT is only renewed. A page without HTTPS cannot compute one.
+ * @param {string} token
+ */
+export async function fingerprintOf(token) {
+  const claims = Object.entries(claimsOf(token)).filter(([name]) => !PER_TOKEN.includes(name));
+  const bytes = new TextEncoder().encode(claims.length > 0 ? JSON.stringify(claims) : token);
+  const hash = await crypto.subtle?.digest("SHA-256", bytes);
+  return hash && btoa(String.fromCharCode(...new Uint8Array(hash)));
+}
+
+/**
  * A token that is no JWT has none.
  * @returns {Record<string, unknown>}
  */

@@ -6,6 +6,7 @@ import { pathOf } from "./call.js";
 import { Channel } from "./channel.js";
 import { Entry, keyOf, newSource } from "./entry.js";
 import { watcherOf } from "./status.js";
+import { hasPlaceholder } from "./temporary.js";
 
 /** @typedef {import("./call.js").Transport} Transport */
 /** @typedef {import("./socket.js").Socket} Socket */
@@ -45,6 +46,10 @@ export class Watches {
   /** @param {Transport} transport */
   constructor(transport) {
     this.#transport = transport;
+    // A query keeps its entry, and its next request has the real id.
+    transport.outbox.ids.observe((placeholder) => {
+      for (const [key, entry] of this.#entries) if (entry.subject.call && key.includes(placeholder)) this.restart(entry);
+    });
   }
 
   /**
@@ -57,12 +62,8 @@ export class Watches {
     const watcher = watcherOf(this.#transport, listener, options);
     if (watcher.signal.aborted) return watcher.stop;
     this.#transport.outbox.notePage();
-    const known = this.#entries.get(keyOf(subject));
-    const entry = known ?? this.#begin(subject);
-    // The gateway will not repeat what the other watchers have been told. That may have been for an earlier user.
-    if (known) queueMicrotask(() => this.#transport.credentials.check().then(() => entry.tell(watcher)));
-    entry.watchers.add(watcher);
-    onAbort(watcher.signal, () => entry.watchers.delete(watcher) && entry.watchers.size === 0 && this.#forget(entry));
+    if (!subject.call && hasPlaceholder(subject.id)) this.#attachOnceCreated(subject, watcher);
+    else onAbort(watcher.signal, this.#attach(subject, watcher));
     return watcher.stop;
   }
 
@@ -135,6 +136,39 @@ export class Watches {
     if (channel) return channel.add(entry);
     this.#withdraw(entry);
     this.#place(entry);
+  }
+
+  /**
+   * Returns the function that detaches the watcher again.
+   * @param {import("./entry.js").Subject} subject
+   * @param {import("./entry.js").Watcher} watcher
+   */
+  #attach(subject, watcher) {
+    const known = this.#entries.get(keyOf(subject));
+    const entry = known ?? this.#begin(subject);
+    // The gateway will not repeat what the other watchers have been told. That may have been for an earlier user.
+    if (known) queueMicrotask(() => this.#transport.credentials.check().then(() => entry.tell(watcher)));
+    entry.watchers.add(watcher);
+    return () => void (entry.watchers.delete(watcher) && entry.watchers.size === 0 && this.#forget(entry));
+  }
+
+  /**
+   * Watches an entity with a temporary id. If its creation fails, it is absent until a repetition succeeds.
+   * @param {{ kind: string, id: string }} subject
+   * @param {import("./entry.js").Watcher} watcher
+   */
+  #attachOnceCreated({ kind, id }, watcher) {
+    const { ids } = this.#transport.outbox;
+    let detach = () => {};
+    const attach = () => {
+      if (ids.awaitedBy(id).some(({ pending }) => pending)) return;
+      detach();
+      detach = this.#attach({ kind, id: ids.resolve(id) }, watcher);
+    };
+
+    attach();
+    const stop = ids.observe((placeholder) => id.includes(placeholder) && attach());
+    onAbort(watcher.signal, () => [stop(), detach()]);
   }
 
   /** @param {import("./entry.js").Subject} subject */

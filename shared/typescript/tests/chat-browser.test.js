@@ -1,12 +1,10 @@
 // A chat with React in Chromium, against a real cluster: tunnels, missing tokens, other users, slow networks, tabs and failovers.
 
 import assert from "node:assert/strict";
-import { createRequire } from "node:module";
 import { after, before, test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
-import { fileURLToPath } from "node:url";
+import { serveChat } from "./chat/tabs.js";
 import { NO_PLACES, POST, ROOM, startClub } from "./client-club.js";
-import { serve } from "./client-servers.js";
 import { signedToken } from "./client-world.js";
 import { launch, openPage, until } from "../../../loadtests/javascript/harness.js";
 
@@ -14,11 +12,7 @@ const TOKENS = { ann: signedToken("ann"), bob: signedToken("bob") };
 let site, club, browser;
 
 before(async () => {
-  const esbuild = createRequire(new URL("../../../loadtests/javascript/", import.meta.url))("esbuild");
-  const entryPoints = [fileURLToPath(new URL("chat/page.js", import.meta.url))];
-  const [{ text }] = esbuild.buildSync({ entryPoints, bundle: true, write: false, define: { "process.env.NODE_ENV": '"production"' } }).outputFiles;
-  const html = '<!doctype html><link rel="icon" href="data:,"><main></main><script src="/page.js"></script>';
-  site = await serve(({ url }, response) => response.setHeader("content-type", url === "/" ? "text/html" : "text/javascript").end(url === "/" ? html : text));
+  site = await serveChat();
   [club, browser] = await Promise.all([startClub({ origin: site.url }), launch()]);
 });
 

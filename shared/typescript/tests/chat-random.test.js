@@ -1,5 +1,5 @@
 // A seeded user writes in a chat while connections are cut, tokens fail, users change and kinds are deployed. The seed fixes what
-// happens, but not its timing. BERTH_SEED runs one seed.
+// happens, but not its timing. BERTH_SEED runs one seed. chat-random-tabs.test.js adds reloads, which need a browser.
 
 import assert from "node:assert/strict";
 import { after, before, test } from "node:test";

@@ -27,7 +27,13 @@ const plus = { optimistic: (state, { by }) => state + by };
 function gateway(context, options) {
   const [streams, waiting] = [[], []];
   const hold = () => new Promise((resolve) => waiting.push(resolve)).then((answer) => answer());
-  const { berth, sent } = scripted([(init) => (init.body?.includes('"entities"') ? streaming(streams)(init) : hold())], { attemptsMax: 1, ...options });
+  const react = (init) => {
+    if (!sent.at(-1).url.endsWith("/v1/kinds")) return init.body?.includes('"entities"') ? streaming(streams)(init) : hold();
+    // After a lost answer, a probe comes before the next command.
+    sent.pop();
+    return Response.json({ kinds: [] });
+  };
+  const { berth, sent } = scripted([react], { attemptsMax: 1, ...options });
   const warnings = context.mock.method(console, "error");
   context.after(async () => {
     await act(async () => berth.close());

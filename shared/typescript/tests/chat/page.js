@@ -1,7 +1,8 @@
-// The page of the chat, which chat-browser.test.js bundles. It shows a room's posts, and keeps each committed render in `renders`.
+// The page of the chat, which tabs.js bundles. It shows a room's posts, and keeps each committed render in `renders`.
 
 import { createElement, useLayoutEffect } from "react";
 import { createRoot } from "react-dom/client";
+import { TRANSPORT } from "../../src/call.js";
 import { connect } from "../../src/index.js";
 import { useCommand, useCreate, useEntity, useFailed, usePages, useTotals } from "../../src/react.js";
 
@@ -16,8 +17,11 @@ function Chat({ berth, room, limit, counts = 0, onlyList }) {
   const totals = useTotals(berth, POST, onlyList ? null : { where });
   const further = Array.from({ length: counts }, (_, index) => useTotals(berth, POST, { where: [...where, ["number", "gt", -index]] }));
   const [write, open, failed] = [useCreate(berth, POST, "write"), useCommand(berth.entity(ROOM, room), "open"), useFailed(berth)];
+  const lift = useCommand(list.rows[0] ? berth.entity(POST, list.rows[0].id) : null, "lift");
   useLayoutEffect(() => {
-    globalThis.write = (text) => void write.run({ text }, { prefix: `${room}/` });
+    globalThis.write = (text, options) => void write.run({ text }, { prefix: `${room}/`, ...options });
+    globalThis.lift = (place, options) => void lift.run({ place }, options);
+    globalThis.failedRuns = failed;
     globalThis.openRoom = () => void open.run();
     globalThis.loadMore = list.loadMore;
     globalThis.renders.push({
@@ -25,7 +29,7 @@ function Chat({ berth, room, limit, counts = 0, onlyList }) {
       count: entity.state?.count,
       total: totals.data?.groups[0].count,
       counts: further.map(({ data }) => data?.groups[0].count),
-      failed: failed.map(({ body, error }) => ({ text: body?.text.slice(0, 40), error: error?.name })),
+      failed: failed.map(({ body, error }) => ({ text: body?.text?.slice(0, 40), error: error?.name })),
       isLoading: list.loading || entity.loading,
       isPending: write.pending,
       outage: list.outage?.message,
@@ -36,13 +40,13 @@ function Chat({ berth, room, limit, counts = 0, onlyList }) {
 }
 
 /** A test changes `session` to sign in another user, or to let the token function fail. With `isNamed`, the client knows the user. */
-globalThis.start = ({ url, token, user, isNamed, ...settings }) => {
+globalThis.start = ({ url, token, user, isNamed, outbox, ...settings }) => {
   const session = { token, user, throws: false };
   const read = async () => {
     if (session.throws) throw new Error("the identity provider cannot be reached");
     return session.token;
   };
-  const berth = connect({ url, token: read, ...(isNamed && { user: () => session.user }) });
-  Object.assign(globalThis, { session, berth, renders: [] });
+  const berth = connect({ url, token: read, outbox, ...(isNamed && { user: () => session.user }) });
+  Object.assign(globalThis, { session, berth, renders: [], hasSocket: () => Boolean(berth[TRANSPORT].link.socket) });
   createRoot(document.querySelector("main")).render(createElement(Chat, { berth, ...settings }));
 };

@@ -1,28 +1,41 @@
 // The runs of the hooks' commands. A client keeps the failed ones, so they outlast their components.
 
-import { CLAIM, Claim } from "../claim.js";
-import { BerthError, UserChangedError } from "../errors.js";
-import { randomHex, stringifyJson } from "../json.js";
-import { NEXT_KEY } from "../outbox.js";
+import { CLAIM, Claim } from "./claim.js";
+import { BerthError, UserChangedError } from "./errors.js";
+import { parseJson, randomHex, stringifyJson } from "./json.js";
+import { NEXT_KEY } from "./outbox.js";
+import { SAVED, SavedRun } from "./saved.js";
+import { PLACEHOLDER_OF, newPlaceholder } from "./temporary.js";
 
-/** @typedef {import("../react.js").Outcome} Outcome */
-/** @typedef {import("../react.js").FailedRun} FailedRun */
-/** @typedef {import("../session.js").Credentials} Credentials */
-/** @typedef {import("../index.js").CommandOptions} CommandOptions */
-/** @typedef {CommandOptions & { [CLAIM]: Claim }} Claimed The claim keeps a `retry` from running as another user. */
+/** @typedef {import("./react.js").Outcome} Outcome */
+/** @typedef {import("./react.js").FailedRun} FailedRun */
+/** @typedef {import("./session.js").Credentials} Credentials */
+/** @typedef {import("./index.js").CommandOptions} CommandOptions */
+/** @typedef {CommandOptions & { [CLAIM]: Claim, [PLACEHOLDER_OF]?: string }} Claimed A `retry` keeps the user and the temporary id. */
 /** @typedef {Pick<FailedRun, "kind" | "id" | "command">} Target */
-/** @typedef {{ number: number, owner: CommandStore, body: unknown, options: Claimed, isKeyMade: boolean, isOutdated?: boolean }} Run */
+/**
+ * @typedef {object} Run
+ * @property {number} number
+ * @property {CommandStore} owner
+ * @property {unknown} body
+ * @property {Claimed} options
+ * @property {boolean} isKeyMade
+ * @property {boolean} [isOutdated]
+ * @property {SavedRun} [saved]
+ */
 /**
  * @typedef {object} Kept A failed run.
  * @property {Run} run
  * @property {FailedRun} shown
  * @property {boolean} isPast True once the user has moved on. It is then listed, but no longer the hook's `error` or `rejected`.
  */
-/** @typedef {(body: unknown, options: CommandOptions, isRetry: boolean) => Promise<import("../index.js").Result>} Send */
-/** @typedef {Pick<import("../react.js").CommandState, "pending" | "outcome" | "failed" | "error" | "rejected">} Shown */
+/** @typedef {(body: unknown, options: CommandOptions, isRetry: boolean) => Promise<import("./index.js").Result>} Send */
+/** @typedef {Pick<import("./react.js").CommandState, "pending" | "outcome" | "failed" | "error" | "rejected">} Shown */
 
 /** Beyond this, the oldest failed run is forgotten. */
 const FAILED_MAX = 1000;
+/** The other options only concern the caller, who is gone after a reload. */
+const STORED_OPTIONS = ["idempotencyKey", "prefix", "ifVersion", "ifExists", "ordered", "latest", "attemptMs"];
 
 /** @type {WeakMap<Credentials, Runs>} */
 const runsOf = new WeakMap();
@@ -84,7 +97,9 @@ export class Runs {
 
   /** @param {Kept[]} kept */
   #set(kept) {
-    this.#kept = kept.filter(({ run }) => !tenureOf(run)?.aborted);
+    const staying = new Set(kept.filter(({ run }) => !tenureOf(run)?.aborted));
+    for (const each of [...this.#kept, ...kept]) if (!staying.has(each)) each.run.saved?.delete();
+    this.#kept = [...staying];
     this.failed = this.#kept.filter(({ run }) => !tenureOf(run)?.isAway);
     this.#shown = this.failed.map(({ shown }) => shown);
     this.#stopObserving ??= this.credentials?.observe(() => this.#set(this.#kept));
@@ -97,6 +112,7 @@ export class Runs {
 export class CommandStore {
   #send;
   #target;
+  #transport;
   #runs;
   /** @type {Shown} */
   #shown = { pending: false, outcome: undefined, failed: [], error: undefined, rejected: undefined };
@@ -110,12 +126,13 @@ export class CommandStore {
   /**
    * @param {Send} send
    * @param {Target} target
-   * @param {Credentials | undefined} credentials
+   * @param {import("./call.js").Transport | undefined} transport A stand-in in an application's tests has none.
    */
-  constructor(send, target, credentials) {
+  constructor(send, target, transport) {
     this.#send = send;
     this.#target = target;
-    this.#runs = Runs.of(credentials);
+    this.#transport = transport;
+    this.#runs = Runs.of(transport?.credentials);
   }
 
   read = () => this.#shown;
@@ -137,7 +154,8 @@ export class CommandStore {
 
   /** @type {(body?: unknown, options?: CommandOptions) => Promise<Outcome>} */
   run = (body, options = {}) => {
-    const claimed = { ...options, idempotencyKey: options.idempotencyKey ?? randomHex(), [CLAIM]: new Claim() };
+    const creation = this.#target.id === undefined && { [PLACEHOLDER_OF]: newPlaceholder() };
+    const claimed = { ...options, ...creation, idempotencyKey: options.idempotencyKey ?? randomHex(), [CLAIM]: new Claim() };
     const hasTag = (/** @type {Run} */ other) => options.latest !== undefined && other.options.latest === options.latest && this.#isLike(other);
     for (const other of this.#runs.running) other.isOutdated ||= hasTag(other) && !other.options[CLAIM].hasLapsed;
     // A run with the key of a failed one is its repetition.
@@ -162,10 +180,24 @@ export class CommandStore {
     this.#show({ outcome: undefined });
   };
 
+  /**
+   * Goes on with a run from before a reload.
+   * @param {SavedRun} saved
+   */
+  resume(saved) {
+    const { body, isKeyMade, placeholder } = saved.content;
+    const options = { ...saved.content.options, [CLAIM]: saved.claim, [PLACEHOLDER_OF]: placeholder };
+    const run = { number: (this.#runs.count += 1), owner: this, body: parseJson(body), options, isKeyMade, saved };
+
+    void this.#run(run, false).then(() => this.#runs.notify());
+    this.#runs.notify();
+  }
+
   /** @param {Run} run */
   #isLike({ owner }) {
     const [own, other] = [this.#target, owner.#target];
-    return own.kind === other.kind && own.id === other.id && own.command === other.command;
+    const realId = (/** @type {Target} */ { id }) => id && (this.#transport?.outbox.ids.resolve(id) ?? id);
+    return own.kind === other.kind && own.command === other.command && realId(own) === realId(other);
   }
 
   /** Returns its own failed runs, and those that unmounted components have left for this entity and command. */
@@ -199,7 +231,10 @@ export class CommandStore {
     this.#running.add(run);
     this.#show({ outcome: undefined });
     const takeNextKey = () => (run.isOutdated ? undefined : (run.options.idempotencyKey = nextKey(run.options.idempotencyKey)));
-    const options = { ...run.options, ...(isRetry && run.isKeyMade && { [NEXT_KEY]: takeNextKey }) };
+    run.saved ??= this.#recordOf(run);
+    const options = { ...run.options, [SAVED]: run.saved, ...(isRetry && run.isKeyMade && { [NEXT_KEY]: takeNextKey }) };
+    // An old command must not replace a newer one.
+    if (run.saved?.restored) delete options.latest;
     /** @type {Outcome} */
     const outcome = await this.#send(run.body, options, isRetry).catch((error) => ({ ok: false, error }));
     this.#runs.running.delete(run);
@@ -208,9 +243,22 @@ export class CommandStore {
     const { hasLapsed } = run.options[CLAIM];
     const isDropped = run.isOutdated || (run.options.signal?.aborted && (this.#latest !== run || this.#subscribers.size === 0));
     if (!outcome.ok && !isDropped && (!isStopped || hasLapsed)) this.#keep(run, outcome);
+    else run.saved?.delete();
     // The next user must not even learn that there was a run.
     this.#show(this.#latest === run && !hasLapsed ? { outcome } : undefined);
     return outcome;
+  }
+
+  /** @param {Run} run */
+  #recordOf({ options, isKeyMade }) {
+    const all = this.#transport?.saved;
+    if (!all) return undefined;
+
+    const stored = Object.fromEntries(Object.entries(options).filter(([name]) => STORED_OPTIONS.includes(name)));
+    // It may be a whole result, with a state.
+    const { ifVersion } = options;
+    if (ifVersion && typeof ifVersion === "object") stored.ifVersion = { version: ifVersion.version, history: ifVersion.history };
+    return new SavedRun(all, options[CLAIM], { ...this.#target, options: stored, isKeyMade, placeholder: options[PLACEHOLDER_OF] });
   }
 
   /**
@@ -228,6 +276,8 @@ export class CommandStore {
     const shown = { ...this.#target, body: run.body, error, rejected, retry, dismiss };
     /** @type {Kept} */
     const kept = { run, shown, isPast: false };
+    if (mayPass(kept)) run.saved?.update({ hasFailed: true });
+    else run.saved?.delete();
     this.#runs.add(kept);
   }
 
@@ -236,8 +286,9 @@ export class CommandStore {
     const [before, all] = [this.#shown, this.#failed()];
     const isSame = all.length === before.failed.length && all.every(({ shown }, index) => shown === before.failed[index]);
     const present = all.flatMap(({ shown, isPast }) => (isPast ? [] : [shown]));
+    const restored = this.#transport?.saved ? [...this.#runs.running].filter((run) => run.saved?.restored && this.#isLike(run)) : [];
     const shown = {
-      pending: [...this.#running].some(({ options: { [CLAIM]: claim } }) => !claim.tenure?.isAway && !claim.grant?.tenure.aborted),
+      pending: [...this.#running, ...restored].some(({ options: { [CLAIM]: claim } }) => !claim.tenure?.isAway && !claim.grant?.tenure.aborted),
       outcome,
       failed: isSame ? before.failed : all.map((each) => each.shown),
       error: outcome?.error ?? present.findLast((each) => each.error)?.error,
