@@ -164,7 +164,10 @@ test("older comments load on request, and all stay live", async () => {
     "Good. I will tell support.",
   ];
   await bob.follow(LOGIN);
-  for (const [place, text] of texts.entries()) await run([ann, bob][place % 2], "Comment", { "Your comment": text });
+  for (const [place, text] of texts.entries()) {
+    await run([ann, bob][place % 2], "Comment", { "Your comment": text });
+    await [bob, ann][place % 2].sees(text);
+  }
   await ann.reads(texts.toReversed());
   await bob.follow("Close");
   await bob.follow(LOGIN);
@@ -236,6 +239,21 @@ test("a removed member loses the page, and can be invited back", async () => {
   await bob.press("Accept");
   await bob.follow("Acme");
   await bob.sees("ENG-4");
+});
+
+test("a comment survives an outage and a reload", async () => {
+  await bob.follow(DARK);
+  await run(bob, "Comment", { "Your comment": "Before" });
+  await ann.follow(DARK);
+  await ann.reads(["Before"]);
+
+  await berth.gateway.kill();
+  await run(bob, "Comment", { "Your comment": "From a tunnel" });
+  await bob.sees("From a tunnel");
+  await bob.page.reload();
+  berth.gateway.start();
+  for (const user of [ann, bob]) await user.reads(["From a tunnel", "Before"]);
+  await ann.follow("Close");
 });
 
 test("the tracker's types are those of its kinds", async () => {

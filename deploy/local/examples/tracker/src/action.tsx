@@ -14,14 +14,14 @@ const REASONS: Record<string, string> = {
 
 interface Props {
   label: string;
-  /** Gets a function that returns the text of each of the form's fields. */
-  run: (field: (name: string) => string) => Promise<object>;
+  /** Gets a function that returns the text of each of the form's fields. `Unsaved` reports the failures of hooks. */
+  run: (field: (name: string) => string) => Promise<object | void> | void;
   /** The text for a 403. */
   forbidden?: string;
   children?: ReactNode;
 }
 
-export function Action({ label, run, forbidden = "You may not do that.", children }: Props) {
+export function Action({ label, run, forbidden, children }: Props) {
   const [problem, setProblem] = useState("");
   const [isPending, setIsPending] = useState(false);
   async function submit(event: FormEvent<HTMLFormElement>) {
@@ -51,13 +51,18 @@ export function Action({ label, run, forbidden = "You may not do that.", childre
 export const Problem = ({ text }: { text: string | undefined }) => text && <p role="alert">{text}</p>;
 
 /** Waits for a command. The result is empty if it was accepted. */
-export async function problemOf(command: Promise<object>, forbidden: string): Promise<string> {
+export async function problemOf(command: Promise<object | void> | void, forbidden?: string): Promise<string> {
   try {
     const result = await command;
-    const reason = "rejected" in result ? String(result.rejected) : "";
-    return REASONS[reason] ?? reason;
+    return result && "rejected" in result ? explain(result.rejected) : "";
   } catch (error) {
-    if (error instanceof UnknownOutcomeError) return "The connection was lost. Check the result before you try again.";
-    return error instanceof RefusedError && error.status === 403 ? forbidden : String(error);
+    return explain(error, forbidden);
   }
+}
+
+/** Takes an error, or the reason of a rejection. */
+export function explain(cause: unknown, forbidden = "You may not do that."): string {
+  if (cause instanceof UnknownOutcomeError) return "The connection was lost. Check the result before you try again.";
+  if (cause instanceof RefusedError && cause.status === 403) return forbidden;
+  return REASONS[String(cause)] ?? String(cause);
 }

@@ -1,8 +1,7 @@
 // One issue, with its comments.
 
-import { useEntity, usePages } from "berth-client/react";
-import { useState } from "react";
-import { Action, Problem, problemOf } from "./action";
+import { useCommand, useCreate, useEntity, usePages } from "berth-client/react";
+import { Action, Problem } from "./action";
 import { COLUMNS } from "./card";
 import type { Kinds } from "./kinds";
 import { Avatar } from "./people";
@@ -15,8 +14,8 @@ export function Issue({ org, id, isAdmin }: { org: string; id: string; isAdmin: 
   const issue = useSession().berth.entity("org.issue", id);
   const { state, loading } = useEntity(issue);
   const members = useMembers(org);
-  const [problem, setProblem] = useState("");
-  const edit = (change: Edit) => problemOf(issue.edit(change), "You may not edit it.").then(setProblem);
+  const { run } = useCommand(issue, "edit");
+  const edit = async (change: Edit) => void (await run(change));
   const close = (
     <a className="close" href={`#${org}`}>
       Close
@@ -69,14 +68,10 @@ export function Issue({ org, id, isAdmin }: { org: string; id: string; isAdmin: 
             {label} ×
           </button>
         ))}
-        <Action
-          label="Add label"
-          run={(field) => issue.edit({ labels: [...new Set([...state.labels, field("label")])] })}
-        >
+        <Action label="Add label" run={(field) => edit({ labels: [...new Set([...state.labels, field("label")])] })}>
           <input name="label" aria-label="Label" placeholder="Label" required maxLength={30} className="short" />
         </Action>
       </div>
-      <Problem text={problem} />
       <Comments
         issue={id}
         nameOf={(author) => members.find(({ user }) => user === author)?.name ?? "A former member"}
@@ -87,13 +82,24 @@ export function Issue({ org, id, isAdmin }: { org: string; id: string; isAdmin: 
 
 function Comments({ issue, nameOf }: { issue: string; nameOf: (author?: string) => string }) {
   const { berth, principal } = useSession();
-  const { rows, hasMore, loadingMore, loadMore, error } = usePages(berth, "org.issue.comment", {
-    where: [["@parent", "eq", issue]],
-    order: "-@updated",
-    limit: 5,
-    states: true,
-  });
-  const write = (text: string) => berth.createEntity("org.issue.comment", "write", { text }, { prefix: `${issue}/` });
+  const { rows, hasMore, loadingMore, loadMore, error } = usePages(
+    berth,
+    "org.issue.comment",
+    {
+      where: [["@parent", "eq", issue]],
+      order: "-@updated",
+      limit: 5,
+      states: true,
+    },
+    {
+      optimistic: (rows, { id, command, body }) =>
+        command === "write" && id.startsWith(`${issue}/`)
+          ? [{ id, state: { author: principal, text: body.text } }, ...rows]
+          : rows,
+    },
+  );
+  const { run } = useCreate(berth, "org.issue.comment", "write");
+  const write = (text: string) => void run({ text }, { prefix: `${issue}/` });
   return (
     <section className="comments">
       <Action label="Comment" run={(field) => write(field("text"))}>
@@ -101,15 +107,13 @@ function Comments({ issue, nameOf }: { issue: string; nameOf: (author?: string) 
       </Action>
       <Problem text={error?.message} />
       <ul aria-label="Comments">
-        {rows.map(({ id, state }) => (
-          <li key={id}>
+        {rows.map(({ key, id, state, optimistic }) => (
+          <li key={key}>
             <Avatar user={state?.author ?? ""} name={nameOf(state?.author)} />
             <p>
-              <b>{nameOf(state?.author)}</b> <span>{state?.text}</span>
+              <b>{nameOf(state?.author)}</b> <span>{state?.text}</span> {optimistic && <small>Sending…</small>}
             </p>
-            {state?.author === principal && (
-              <Action label="Retract" run={() => berth.entity("org.issue.comment", id).retract()} />
-            )}
+            {state?.author === principal && <Retract id={id} />}
           </li>
         ))}
       </ul>
@@ -120,4 +124,9 @@ function Comments({ issue, nameOf }: { issue: string; nameOf: (author?: string) 
       )}
     </section>
   );
+}
+
+function Retract({ id }: { id: string }) {
+  const { run } = useCommand(useSession().berth.entity("org.issue.comment", id), "retract");
+  return <Action label="Retract" run={async () => void (await run())} />;
 }

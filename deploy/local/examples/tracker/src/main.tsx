@@ -5,6 +5,7 @@ import { createRoot } from "react-dom/client";
 import { Home } from "./home";
 import { Org } from "./org";
 import { SessionContext, sessionOf, type Session } from "./session";
+import { Unsaved } from "./unsaved";
 
 function onNavigation(listener: () => void) {
   addEventListener("hashchange", listener);
@@ -22,7 +23,7 @@ function App({ first }: { first: Session | null }) {
   }
   function signOut() {
     sessionStorage.removeItem("user");
-    session?.berth.close();
+    session?.signOut();
     setSession(null);
   }
   if (!session) {
@@ -44,6 +45,7 @@ function App({ first }: { first: Session | null }) {
         <span>{session.email}</span>
         <button onClick={signOut}>Sign out</button>
       </header>
+      <Unsaved />
       {org ? <Org key={org} id={org} issue={issue ? `${org}/${issue}` : undefined} /> : <Home />}
     </SessionContext>
   );

@@ -11,8 +11,21 @@ export const SessionContext = createContext<Session | null>(null);
 export const useSession = () => use(SessionContext)!;
 
 export function sessionOf(name: string) {
-  const berth = connect<Kinds>({ url: GATEWAY, token: () => tokenOf(name), user: () => name, tokenReuseMs: Infinity });
-  return { berth, name, principal: `jwt:${name}`, email: `${name}@example.com` };
+  let user: string | undefined = name;
+  const berth = connect<Kinds>({
+    url: GATEWAY,
+    token: () => tokenOf(name),
+    tokenReuseMs: Infinity,
+    user: () => user,
+    outbox: "tracker",
+  });
+
+  /** A client that is closed without a user deletes its waiting commands. */
+  function signOut() {
+    user = undefined;
+    berth.close();
+  }
+  return { berth, name, principal: `jwt:${name}`, email: `${name}@example.com`, signOut };
 }
 
 /** A real page would use OpenID Connect. */

@@ -1,6 +1,6 @@
 // Above the board: a form for a new issue, and the filter.
 
-import { useQuery } from "berth-client/react";
+import { useCreate, useQuery } from "berth-client/react";
 import { Action } from "./action";
 import { useSession } from "./session";
 
@@ -28,9 +28,9 @@ export function Toolbar({ org, filter, onFilter }: { org: string; filter: Filter
 function NewIssue({ org }: { org: string }) {
   const { berth } = useSession();
   const projects = useQuery(berth, "org.project", { where: [["@parent", "eq", org]], states: true }).data?.entities;
+  const { run } = useCreate(berth, "org.issue", "open");
   if (!projects?.length) return projects && <p className="muted">Add a project to open its first issue.</p>;
-  const open = (project: string, title: string) =>
-    berth.createEntity("org.issue", "open", { project, title }, { prefix: `${org}/` });
+  const open = async (project: string, title: string) => void (await run({ project, title }, { prefix: `${org}/` }));
   return (
     <Action label="Open" run={(field) => open(field("project"), field("title"))}>
       <select name="project" aria-label="Project of the issue">
