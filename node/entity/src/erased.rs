@@ -280,7 +280,30 @@ pub enum Error {
     Refused(#[from] replicated::Refusal),
 }
 
+/// The subjects of [`Error::TooLarge`] that stand for the size of an entity.
+pub(super) const STATE: &str = "the state";
+pub(super) const VIEW: &str = "the view";
+
 impl Error {
+    /// True if the command's own entity would become too large. Unlike the limits of a decision, this one may pass
+    /// with a later command that shrinks the entity.
+    pub fn overfills_entity(&self) -> bool {
+        matches!(
+            self,
+            Self::TooLarge { what: STATE | VIEW, .. } | Self::Refused(replicated::Refusal::ChangeTooLarge(_))
+        )
+    }
+
+    /// The error of a relative, as the command that has run it reports it.
+    pub(super) fn of_relative(mut self) -> Self {
+        if let Self::TooLarge { what, .. } = &mut self
+            && *what == STATE
+        {
+            *what = "the state of a relative";
+        }
+        self
+    }
+
     /// True if a script has not run, and may do so later or on another node.
     pub fn is_passing(&self) -> bool {
         matches!(self, Self::Script { failure, .. } if matches!(failure.cause, Cause::Busy | Cause::Disabled))

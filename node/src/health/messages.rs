@@ -1,7 +1,10 @@
 //! Measures the pending, parked and postponed messages of the shards that this node owns.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
+use berth_shared::seam::BootInstant;
 use berth_shared::views::agenda_view::WaitingView;
 use berth_shared::views::finding::{Code, Finding};
 
@@ -11,6 +14,9 @@ use crate::shard::table::{Replica, ShardTable};
 
 /// A message that is pending for longer is late.
 const PENDING_SECONDS_MAX: u64 = 60;
+/// A failed timer is tried again within two minutes, so its finding lasts until it succeeds.
+const FAILED_TIMER_SHOWN: Duration = Duration::from_secs(150);
+const DROPPED_MESSAGE_SHOWN: Duration = Duration::from_secs(3600);
 
 /// Sums over the shards that this node owns.
 #[derive(Clone, Copy, Debug, Default)]
@@ -37,6 +43,14 @@ pub(crate) fn totals(table: &ShardTable) -> Totals {
 /// True if the shards that this node owns hold as many messages as they may.
 pub(crate) fn is_full(table: &ShardTable, config: &ShardConfig) -> bool {
     totals(table).bytes >= config.agenda_max.as_usize()
+}
+
+/// Tells the executors whether there is still room to park messages that exceed a limit.
+pub(crate) fn limit_parking(table: &ShardTable, config: &ShardConfig) {
+    let is_half_full = totals(table).bytes >= config.agenda_max.as_usize() / 2;
+    for hosted in table.all() {
+        hosted.shard.machine().agenda.is_half_full = is_half_full;
+    }
 }
 
 /// Age of the oldest message that the receiver's shard has not confirmed.
@@ -92,4 +106,26 @@ pub(crate) fn findings(table: &ShardTable, config: &ShardConfig, now_micros: u64
         add(Code::MessagesWaiting, &format!("{postponed} postponed messages take {percent} % of shard.agenda_max"));
     }
     findings
+}
+
+/// The findings about timers that have lately failed on this node, and about messages that it has dropped.
+pub(crate) fn setbacks(table: &ShardTable, now: BootInstant) -> Vec<Finding> {
+    let recent_kinds = |latest: Vec<Option<(BootInstant, String)>>, shown: Duration| {
+        let recent = latest.into_iter().flatten().filter(|(time, _)| now < *time + shown);
+        let kinds: BTreeSet<String> = recent.map(|(_, kind)| kind).collect();
+        (!kinds.is_empty()).then(|| Vec::from_iter(kinds).join(", "))
+    };
+
+    let replicas = table.all();
+    let all = replicas.iter().map(|hosted| hosted.shard.setbacks());
+    let (timers, messages) = all.map(|own| (own.failed_timers.get(), own.dropped_messages.get())).unzip();
+
+    let failed = recent_kinds(timers, FAILED_TIMER_SHOWN).map(|kinds| {
+        Code::TimersFail.finding(format!("timers of {kinds} fail, and are retried each minute: its log has the cause"))
+    });
+    let dropped = recent_kinds(messages, DROPPED_MESSAGE_SHOWN).map(|kinds| {
+        let text = format!("it has dropped messages to {kinds} that exceeded a limit: its log names them");
+        Code::MessagesDropped.finding(text)
+    });
+    failed.into_iter().chain(dropped).collect()
 }

@@ -293,6 +293,9 @@ impl Notices {
         let config = config.clone();
         let (table, clock) = (shard_table.clone(), seams.clock.clone());
         self.add_source(move || messages::findings(&table, &config, clock.wall_micros()));
+
+        let (table, clock) = (shard_table.clone(), seams.clock.clone());
+        self.add_source(move || messages::setbacks(&table, clock.now()));
     }
 
     pub(crate) fn of_families(&self, sizes: &Arc<ShardSizes>, shard_table: &Arc<ShardTable>, config: &ClusterConfig) {

@@ -83,6 +83,7 @@ impl Announcer {
             plan.borrow_and_update();
             let facts = facts(&self.standing, &self.readings, &self.config, state, load);
             apply_back_pressure(&self.standing.links, facts.agenda_is_full);
+            messages::limit_parking(&self.standing.links.shard_table, &self.config.shard);
             self.share_endpoints();
             self.standing.links.gossip.publish(facts);
             let changed = async {

@@ -21,13 +21,13 @@ use serde_json::{Value, json};
 use crate::support::{self, ADDRESS, Call, Caller, config, decode, start};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-const ADMIN: &str = "node:7490";
+pub(crate) const ADMIN: &str = "node:7490";
 
 async fn send(seams: &Seams, method: &str, path: &str) -> Answer {
     ask(seams, method, ADMIN, path, &[], "").await
 }
 
-async fn json(seams: &Seams, path: &str) -> Value {
+pub(crate) async fn json(seams: &Seams, path: &str) -> Value {
     let answer = send(seams, "GET", path).await;
     assert_eq!((answer.status, answer.header("content-type")), (200, "application/json"), "{answer:?}");
     answer.json()

@@ -22,6 +22,7 @@ mod full_disks;
 mod growth;
 mod histories;
 mod lifecycle;
+mod limits;
 mod membership;
 mod misfits;
 mod newer_fields;

@@ -282,6 +282,7 @@ impl Driver<'_> {
         let attempts = self.begin(place, &key, (&command, &principal), ambient);
         let accepted = match self.complete(place, attempts, None) {
             Err(End::Halt(Halt::Failed(Error::Invalid { detail, .. }))) => return Err(invalid(detail)),
+            Err(End::Halt(Halt::Failed(error))) => return Err(error.of_relative().into()),
             decided => decided?,
         };
         let reply = accepted.reply.clone();
@@ -430,7 +431,7 @@ impl Driver<'_> {
         let (own, mut bytes) = (self.entries[0].kind.name(), self.bytes_read + self.queries.bytes);
         let finish = |entry: Entry| {
             let bytes_read = entry.bytes_read;
-            let relative = entry.into_relative(is_accepted)?;
+            let relative = entry.into_relative(is_accepted).map_err(Error::of_relative)?;
             bytes += relative.json.as_ref().map_or(0, |json| json.len().saturating_sub(bytes_read));
             check_size(own, STATES, bytes, STATES_BYTES_MAX).map(|()| relative)
         };

@@ -6,7 +6,7 @@ use berth_types::event::is_tombstone;
 
 use crate::Registry;
 use crate::access::{RETIRED, RETIRED_DETAIL};
-use crate::erased::{Accepted, Error, Kind, Rejected, STATE_BYTES_MAX, check_size};
+use crate::erased::{Accepted, Error, Kind, Rejected, STATE, STATE_BYTES_MAX, check_size};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Life {
@@ -54,7 +54,7 @@ pub fn settle(kind: &dyn Kind, life: Life, accepted: &mut Accepted, json: Option
         Some(json) if accepted.events.is_empty() => json,
         _ => kind.state_json(&accepted.state)?,
     };
-    check_size(kind.name(), "the state", json.len(), STATE_BYTES_MAX)?;
+    check_size(kind.name(), STATE, json.len(), STATE_BYTES_MAX)?;
     Ok(json)
 }
 

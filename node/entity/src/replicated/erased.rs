@@ -112,7 +112,7 @@ impl<R: Replicated> Kind for Erased<R> {
     fn state_json(&self, state: &State) -> Result<Bytes, Error> {
         let fields = fields(R::KIND, state)?;
         let json = contain(R::KIND, "view", || erased::write_state(R::KIND, &R::view(fields)))??;
-        erased::check_size(R::KIND, "the view", json.len(), STATE_BYTES_MAX)?;
+        erased::check_size(R::KIND, erased::VIEW, json.len(), STATE_BYTES_MAX)?;
         Ok(json)
     }
 

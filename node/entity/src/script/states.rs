@@ -9,7 +9,7 @@ use super::kind::Stored;
 use super::newer::Names;
 use super::outline::{LARGE_BYTES, Outline};
 use super::{ScriptKind, defaults, delta, excerpt, patch, schemas};
-use crate::erased::{Error, STATE_BYTES_MAX, State, check_size};
+use crate::erased::{Error, STATE, STATE_BYTES_MAX, State, check_size};
 
 /// A smaller state is rewritten in about the time that a splice takes.
 const SPLICED_BYTES_MIN: usize = 16 * 1024;
@@ -19,7 +19,7 @@ impl ScriptKind {
     pub(super) fn patched(&self, function: &str, before: &[u8], line: &str, bytes_max: usize) -> Result<String, Error> {
         let damaged = || self.mistake(function, "the engine has returned a damaged state".to_owned());
         let pieces = patch::pieces(before, line).ok_or_else(damaged)?;
-        check_size(self.name, "the state", pieces.iter().map(|piece| piece.len()).sum(), bytes_max)?;
+        check_size(self.name, STATE, pieces.iter().map(|piece| piece.len()).sum(), bytes_max)?;
         String::from_utf8(pieces.concat()).map_err(|_| damaged())
     }
 
@@ -52,7 +52,7 @@ impl ScriptKind {
 
     /// `before` is the state from which it was made. If that has values of a deployment that was rolled back, so may this one.
     pub(super) fn checked_state(&self, function: &str, json: &str, before: Option<&Stored>) -> Result<Stored, Error> {
-        check_size(self.name, "the state", json.len(), STATE_BYTES_MAX)?;
+        check_size(self.name, STATE, json.len(), STATE_BYTES_MAX)?;
         let has_leftovers = |before: &Stored| {
             !self.prepared(before).is_ok_and(|before| schemas::check(&self.schemas.state, &before).is_ok())
         };
@@ -92,7 +92,7 @@ impl ScriptKind {
             false => newer.put_back(&self.definition.state, self.text_of(before)?, &String::from_utf8_lossy(&json)),
         };
         let json = restored.map_or(json, Bytes::from);
-        check_size(self.name, "the state", json.len(), STATE_BYTES_MAX)?;
+        check_size(self.name, STATE, json.len(), STATE_BYTES_MAX)?;
         Ok(Stored { checked_by: Some(self.mark()), ..Stored::new(json, self.definition.state_version) })
     }
 

@@ -7,7 +7,7 @@ use super::key_order::KeyOrder;
 use super::runner::{Effects, Error, Runner};
 use crate::erased::Rejected;
 use crate::message::Written;
-use crate::{Call, CallResult, Entity, Message, Outcome, Timestamp, call};
+use crate::{Call, CallResult, Entity, Message, Timestamp, call};
 
 impl<E: Entity> Scenario<E> {
     /// Ends the oldest pending call that an earlier step made with [`answer(command, …)`](Call::answer), and runs that command.
@@ -103,10 +103,5 @@ impl Runner {
         let received = self.receive(&self.key.clone(), message, effects);
         self.runs_result = false;
         received.map(|_| !self.is_obstructed)
-    }
-
-    /// The outcome of a command that exceeds a limit.
-    pub(super) fn exceed(&self, detail: String, effects: &mut Effects) -> Result<Outcome, Error> {
-        if self.runs_result { Err(Error::InvalidCall(detail)) } else { Ok(effects.reject("too-large", detail)) }
     }
 }

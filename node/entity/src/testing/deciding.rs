@@ -61,7 +61,7 @@ impl Runner {
         let Group { verdict, refuser, has_asked, relatives } = match self.decide(command, principal) {
             Ok(group) => group,
             Err(Halt::Failed(error @ erased::Error::TooLarge { .. })) => {
-                return self.exceed(error.to_string(), effects);
+                return self.exceed(&error, principal, is_answered, effects);
             }
             Err(Halt::Failed(error) | Halt::Unmigrated(error)) => return Err(error.into()),
             Err(Halt::Unindexed(key)) => {
@@ -84,7 +84,7 @@ impl Runner {
             }
         };
         let json = match family::settle(&*self.kind, self.life(), &mut accepted, None) {
-            Err(error @ erased::Error::TooLarge { .. }) => return self.exceed(error.to_string(), effects),
+            Err(error @ erased::Error::TooLarge { .. }) => return self.exceed(&error, principal, is_answered, effects),
             json => json?,
         };
         let mut changes = Vec::new();
@@ -118,6 +118,23 @@ impl Runner {
         let outcome = Outcome::Accepted(serde_json::from_slice(&reply).unwrap_or_default());
         effects.reply = Some(reply);
         Ok(outcome)
+    }
+
+    /// The outcome of a command that exceeds a limit. The test fails where a node would keep it for repaired code.
+    fn exceed(
+        &self,
+        limit: &erased::Error,
+        principal: &str,
+        is_answered: bool,
+        effects: &mut Effects,
+    ) -> Result<Outcome, Error> {
+        // A timer has no principal.
+        let is_message = !principal.is_empty() && !self.runs_result;
+        if is_answered || (is_message && limit.overfills_entity()) {
+            Ok(effects.reject("too-large", limit.to_string()))
+        } else {
+            Err(Error::InvalidCall(limit.to_string()))
+        }
     }
 
     /// Deletes or erases the entity for a client.

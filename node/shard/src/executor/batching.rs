@@ -181,14 +181,13 @@ impl Executor {
         let mut agenda = self.effects_of((&view, command, &verdict), timers, time_micros, command, loaded)?;
         let may_be_large = agenda.is_some() || group.has_changes();
         if may_be_large && group.refuse_if_too_large((&view, command, &mut verdict), agenda.as_deref()) {
-            self.check_refused_result(command, &verdict)?;
             agenda = self.effects_of((&view, command, &verdict), timers, time_micros, command, loaded)?;
         }
         self.check_chain(command, verdict.messages.len() + verdict.calls.len() + group.sent())?;
         if let Some(agenda) = &agenda {
             self.check_room(command, &agenda.rows)?;
         }
-        self.report_limit(command, &verdict.outcome);
+        self.check_limit(command, &verdict)?;
         self.report_unheard(command, &verdict);
         report_start(&view, command, &verdict);
         Ok(Decision { verdict, base_version: view.version, time_micros, agenda, group, place, has_queried })

@@ -75,6 +75,8 @@ pub struct Verdict {
     pub(super) refuser: Option<EntityKey>,
     /// The cause, if a removal is refused because a script's guard has failed.
     pub(super) guard_failure: Option<Box<erased::Error>>,
+    /// True if the command is refused because its own entity would become too large.
+    pub(super) overfills_entity: bool,
 }
 
 impl Verdict {
@@ -93,6 +95,7 @@ impl Verdict {
             relatives,
             refuser: None,
             guard_failure: None,
+            overfills_entity: false,
         }
     }
 
@@ -114,6 +117,7 @@ impl Verdict {
             relatives,
             refuser: None,
             guard_failure: None,
+            overfills_entity: false,
         }
     }
 
@@ -183,16 +187,17 @@ pub(super) fn decide_admitted(
 }
 
 fn limits_as_refusals(view: &View, verdict: Result<Verdict, erased::Error>) -> Result<Verdict, erased::Error> {
-    match verdict {
-        Err(error @ erased::Error::TooLarge { .. }) => {
-            Ok(Verdict::refused(view, Status::TooLarge, error.to_string(), ""))
-        }
-        Err(erased::Error::Refused(refusal)) => Ok(match refusal.reason() {
-            Some(reason) => Verdict::refused(view, Status::Rejected, refusal.to_string(), reason),
-            None => Verdict::refused(view, Status::TooLarge, refusal.to_string(), ""),
-        }),
-        verdict => verdict,
-    }
+    verdict.or_else(|error| {
+        let reason = match &error {
+            erased::Error::TooLarge { .. } => None,
+            erased::Error::Refused(refusal) => refusal.reason(),
+            _ => return Err(error),
+        };
+
+        let status = if reason.is_some() { Status::Rejected } else { Status::TooLarge };
+        let refusal = Verdict::refused(view, status, error.to_string(), reason.unwrap_or_default());
+        Ok(Verdict { overfills_entity: error.overfills_entity(), ..refusal })
+    })
 }
 
 /// The refusal that needs none of the kind's code, if there is one. The entity has no family.

@@ -108,6 +108,7 @@ pub(crate) struct Shared {
     busiest: parking_lot::Mutex<Option<family::busy::Busiest>>,
     overdue_micros: parking_lot::Mutex<Option<u64>>,
     failed_due: parking_lot::Mutex<Option<String>>,
+    setbacks: agenda::setbacks::Setbacks,
 }
 
 impl Shard {
@@ -120,6 +121,11 @@ impl Shard {
     /// for since the last call.
     pub fn take_overdue_micros(&self) -> Option<u64> {
         self.executor.overdue_micros.lock().take()
+    }
+
+    /// The latest timer that has failed here, and the latest message that was dropped.
+    pub fn setbacks(&self) -> &agenda::setbacks::Setbacks {
+        &self.executor.setbacks
     }
 
     /// Names the first timer or postponed message that has failed since the last call.

@@ -109,5 +109,6 @@ pub(super) fn verdict_of(Step { events, state }: Step) -> Verdict {
         relatives: Vec::new(),
         refuser: None,
         guard_failure: None,
+        overfills_entity: false,
     }
 }

@@ -336,7 +336,7 @@ async fn reactions_hear_of_one_deletion() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_a_limit_stops_is_counted() {
+async fn a_full_state_drops_messages_and_keeps_timers() {
     let stage = Stage::leading_with(running(Swelling)).await;
     start_relay(&stage);
     stage.run(Ask::increment("a")).await;
@@ -347,6 +347,11 @@ async fn what_a_limit_stops_is_counted() {
     receive(&stage, 0, 1, &addition(1, ""));
     stage.apply_all().await;
     assert_eq!(stopped(), (1, 1));
+    assert_eq!(stage.shard.machine().agenda.parked(), 0, "it would hold up later messages");
+    assert!(stage.shard.setbacks().dropped_messages.get().is_some());
+
+    pass(&stage, Duration::from_secs(120)).await;
+    assert!(stopped().0 > 1, "the timer is retried");
 }
 
 #[tokio::test(start_paused = true)]

@@ -67,7 +67,8 @@ impl Executor {
             return Ok(());
         };
         let cause = match verdict.outcome.status {
-            Status::Accepted => return Ok(()),
+            // `check_limit` deals with limits.
+            Status::Accepted | Status::TooLarge => return Ok(()),
             Status::Rejected if verdict.refuser.as_ref() == Some(&command.key) => return Ok(()),
             Status::Rejected if planted::is(Bug::RelativeDropsResult) => return Ok(()),
             // The entity or an ancestor is gone.
@@ -77,11 +78,10 @@ impl Executor {
             }
             // Only the code, because the text may quote hidden fields.
             Status::Rejected => &verdict.outcome.reason,
-            Status::TooLarge => &verdict.outcome.reply,
         };
         let (cause, by) = (&*String::from_utf8_lossy(cause), verdict.refuser.as_ref().map(EntityKey::as_str));
-        tracing::warn!(id = result.id(), cause, by, "the result of a call is parked, because of a relative or a limit");
-        Err(Undecided::Failed(Code::Unavailable, "a relative or a limit refuses it"))
+        tracing::warn!(id = result.id(), cause, by, "the result of a call is parked, because of a relative");
+        Err(Undecided::Failed(Code::Unavailable, "a relative refuses it"))
     }
 
     /// The marks that are committed together with these calls, whose rows are `rows`. Other calls get theirs from the relay, which

@@ -73,25 +73,6 @@ impl Executor {
         Err(Undecided::Failed(Code::Internal, "it sends an invalid message"))
     }
 
-    /// Reports a timer or message that a limit has refused, because no client sees that.
-    pub(in crate::executor) fn report_limit(&self, command: &Command, outcome: &Outcome) {
-        if command.internal.is_none() || outcome.status != Status::TooLarge {
-            return;
-        }
-        let (entity, cause) = (command.key.as_str(), &*String::from_utf8_lossy(&outcome.reply));
-        match command.envelope() {
-            Some(envelope) => {
-                self.batches.stopped_messages.increment();
-                tracing::warn!(id = envelope.id(), to = entity, cause, "a message has no effect, because of a limit");
-            }
-            None if !command.is_timer() => {}
-            None => {
-                self.batches.stopped_timers.increment();
-                tracing::warn!(entity, cause, "a timer stops until its entity's next event, because of a limit");
-            }
-        }
-    }
-
     /// Reports a rejected message of which neither its sender nor its receiver's code learns. Parking it would hold up later ones,
     /// and it could reach the next life of its id.
     pub(in crate::executor) fn report_unheard(&self, command: &Command, verdict: &Verdict) {

@@ -248,6 +248,9 @@ impl Executor {
         let time_micros = self.next_time();
         if let InternalCommand::Timer { entity, .. } = internal {
             self.batches.stopped_timers.increment();
+            if timer_interval_micros == FAILED_TIMER_MICROS {
+                self.shard.setbacks().failed_timers.note(entity.kind(), self.seams.clock.now());
+            }
             self.shard.executor.failed_due.lock().get_or_insert_with(|| format!("the timer of {}", entity.as_str()));
             let later = agenda::put_off(self.seams.clock.wall_micros(), timer_interval_micros, entity);
             return Some((internal.settled_with(Some(later)), time_micros));

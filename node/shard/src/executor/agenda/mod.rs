@@ -1,7 +1,7 @@
 //! Messages, timers and calls, which are rows of the shard's agenda.
 //!
 //! - They arrive through the [`mailbox`], each as an [`internal_command`]. [`internal`] checks their order, and parks
-//!   or puts off those that fail.
+//!   or puts off those that fail, or that exceed [`limits`]. Operators learn of such [`setbacks`].
 //! - They leave as the [`effects`] of a decision. [`lifecycle`] adds reactions and claims of unique values, [`calls`]
 //!   checks the calls, and [`chains`] ends loops.
 //!
@@ -14,4 +14,6 @@ pub(super) mod effects;
 pub(super) mod internal;
 pub mod internal_command;
 pub(super) mod lifecycle;
+pub(super) mod limits;
 pub mod mailbox;
+pub mod setbacks;

@@ -65,6 +65,8 @@ pub struct Agenda {
     pub pending: BTreeMap<Part, Pending>,
     /// True while any node holds more messages than `shard.agenda_max`.
     pub is_congested: bool,
+    /// True while this node holds at least half of that.
+    pub is_half_full: bool,
     pub calls: CallIndex,
 }
 
@@ -129,6 +131,7 @@ impl Agenda {
             parked: self.parked.of_keys(parked_keys.iter().map(|key| &key[..])),
             parked_keys,
             is_congested: self.is_congested,
+            is_half_full: self.is_half_full,
             calls: self.calls.of_half(half),
             ..Self::default()
         }

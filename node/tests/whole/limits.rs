@@ -1,0 +1,197 @@
+//! Messages and timers whose commands exceed a limit: which are kept for repaired code, and what operators see.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use berth_node::app;
+use berth_node::config::Config;
+use berth_node::disk::SimulatedDisk;
+use berth_node::entity::testing::Scenario;
+use berth_node::entity::{Context, Decision, Due, Entity, Message, Registry, Timestamp};
+use berth_shared::protocol::message::Response;
+use berth_shared::seam::Seams;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use crate::admin::{self, ADMIN};
+use crate::support::{self, Call, Caller, config, decode};
+
+/// Until it is repaired, a step writes too many events.
+#[derive(Clone, Default)]
+struct Job<const IS_CHILD: bool = false> {
+    is_repaired: Arc<AtomicBool>,
+}
+
+#[derive(Clone, Default, Serialize, Deserialize, JsonSchema)]
+struct Progress {
+    steps: u32,
+    is_due: bool,
+    ballast: String,
+}
+
+#[derive(Clone, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+enum Order {
+    Send { to: String, commands: Vec<String> },
+    Schedule,
+    Step,
+    SmallStep,
+    Overfill,
+    OverfillChild,
+}
+
+impl<const IS_CHILD: bool> Entity for Job<IS_CHILD> {
+    const KIND: &'static str = if IS_CHILD { "job.part" } else { "job" };
+    type State = Progress;
+    type Command = Order;
+    type Event = Order;
+    type Reply = ();
+    type Rejection = Infallible;
+
+    fn decide(&self, _: &Progress, order: &Order, context: &Context<'_>) -> Result<Decision<Order>, Infallible> {
+        let decision = Decision::event(order.clone());
+        Ok(match order {
+            Order::Send { to, commands } => commands
+                .iter()
+                .fold(decision, |decision, command| decision.send(Message::new("job", to, command, json!({})))),
+            Order::Step if !self.is_repaired.load(Ordering::Relaxed) => Decision::events(vec![Order::Step; 5000]),
+            Order::OverfillChild => {
+                context.run(Message::new("job.part", format!("{}/1", context.root()), "overfill", json!({})));
+                decision
+            }
+            _ => decision,
+        })
+    }
+
+    fn evolve(progress: &mut Progress, order: &Order) {
+        match order {
+            Order::Schedule => progress.is_due = true,
+            Order::Step | Order::SmallStep => (progress.steps, progress.is_due) = (progress.steps + 1, false),
+            Order::Overfill => progress.ballast = "x".repeat(1 << 20),
+            Order::Send { .. } | Order::OverfillChild => {}
+        }
+    }
+
+    fn due(progress: &Progress) -> Option<Due<Order>> {
+        progress.is_due.then(|| Due::at(Timestamp::default(), Order::Step))
+    }
+}
+
+/// A node whose agenda has room for 16 parked messages.
+struct Site {
+    seams: Seams,
+    job: Job,
+    _node: app::Handle,
+}
+
+impl Site {
+    async fn start() -> Self {
+        let (seams, job) = (Seams::simulated(1), Job::<false>::default());
+        let mut config = Config { admin_listen: ADMIN.to_owned(), ..config() };
+        config.cluster.shards = Some(1);
+        config.shard.agenda_max.0 = 64 << 10;
+
+        let kinds = Registry::new().add(job.clone()).unwrap().add(Job::<true>::default()).unwrap();
+        let node = support::start_with(kinds, config, Arc::new(SimulatedDisk::new()), &seams).await;
+        Self { seams, job, _node: node }
+    }
+
+    async fn run(&self, command: &str, body: Value) {
+        let (body, key) = (body.to_string(), self.seams.random.next_u128().to_string());
+        let answer = Caller::new(&self.seams, 1).execute(&Call::new("job", "a", command, &body, &key)).await.unwrap();
+        assert!(matches!(decode(&answer), Response::Executed(_)), "{:?}", decode(&answer));
+        self.wait(2).await;
+    }
+
+    async fn send(&self, to: &str, commands: &[&str]) {
+        self.run("send", json!({ "to": to, "commands": commands })).await;
+    }
+
+    async fn wait(&self, seconds: u64) {
+        self.seams.spawner.sleep(Duration::from_secs(seconds)).await;
+    }
+
+    async fn repair(&self) {
+        self.job.is_repaired.store(true, Ordering::Relaxed);
+        self.wait(160).await;
+    }
+
+    async fn steps(&self) -> u32 {
+        let answer = Caller::new(&self.seams, 1).read("job", "a").await.unwrap();
+        let Response::State { state, .. } = decode(&answer) else { panic!("{:?}", decode(&answer)) };
+        serde_json::from_slice::<Progress>(state).unwrap().steps
+    }
+
+    async fn parked(&self) -> u64 {
+        admin::json(&self.seams, "/v1/agenda").await["parkedCount"].as_u64().unwrap()
+    }
+
+    async fn finds(&self, code: &str) -> bool {
+        let cluster = admin::json(&self.seams, "/v1/cluster").await;
+        cluster["findings"].as_array().unwrap().iter().any(|finding| finding["code"] == code)
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_large_step_waits_for_repaired_code() {
+    let site = Site::start().await;
+    site.send("a", &["step", "small-step"]).await;
+    assert_eq!((site.steps().await, site.finds("messages-parked").await), (0, true));
+
+    site.repair().await;
+    assert_eq!((site.steps().await, site.parked().await, site.finds("messages-dropped").await), (2, 0, false));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_timer_is_retried_until_its_repair() {
+    let site = Site::start().await;
+    site.run("schedule", json!({})).await;
+    site.wait(200).await;
+    assert_eq!((site.steps().await, site.finds("timers-fail").await), (0, true));
+
+    site.repair().await;
+    assert_eq!((site.steps().await, site.finds("timers-fail").await), (1, false));
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_a_full_receiver_drops_its_message() {
+    let site = Site::start().await;
+    site.send("a", &["overfill", "small-step"]).await;
+    assert_eq!((site.steps().await, site.parked().await, site.finds("messages-dropped").await), (1, 0, true));
+
+    site.send("a", &["overfill-child"]).await;
+    assert_eq!(site.parked().await, 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn large_steps_take_half_of_the_agenda() {
+    let site = Site::start().await;
+    for id in 0..20 {
+        site.send(&id.to_string(), &["step"]).await;
+    }
+    site.wait(70).await;
+    assert_eq!((site.parked().await, site.finds("messages-dropped").await), (8, true));
+
+    // The queue behind a parked step would fill the other half.
+    site.send("0", &["small-step"; 4]).await;
+    site.wait(70).await;
+    assert_eq!(site.parked().await, 7);
+}
+
+#[test]
+#[should_panic(expected = "a node would park this command or put it off: the events")]
+fn a_large_step_fails_its_scenario() {
+    let scenario = Scenario::new(Job::<false>::default()).when("step", json!({})).then_rejected("too-large");
+    let _ =
+        scenario.when("send", json!({ "to": "test", "commands": ["step"] })).when_time_passes(Duration::from_secs(1));
+}
+
+#[test]
+fn a_full_receiver_rejects_in_scenarios() {
+    let scenario =
+        Scenario::new(Job::<false>::default()).when("send", json!({ "to": "test", "commands": ["overfill"] }));
+    scenario.when_time_passes(Duration::from_secs(1)).then_rejected("too-large");
+}
