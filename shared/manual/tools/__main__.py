@@ -7,9 +7,9 @@ import time
 from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 
-from . import addresses, book, examples, generated, names, pages, rust, structure
+from . import addresses, book, examples, generated, names, pages, rust, structure, typescript
 
-STEPS = ["tools", "links", "generated", "rust", "book", "examples"]
+STEPS = ["tools", "links", "generated", "rust", "typescript", "book", "examples"]
 
 
 def links() -> Iterator[str]:
@@ -58,6 +58,7 @@ def main() -> int:
         "links": links,
         "generated": lambda: generated.defects(programs),
         "rust": lambda: rust.defects(programs),
+        "typescript": lambda: typescript.defects(pages.everything(), programs),
         "book": book.defects,
         "examples": lambda: examples.defects([pages.read(path.resolve()) for path in options.pages] or pages.everything(), programs),
     }
