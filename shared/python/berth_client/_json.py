@@ -25,9 +25,10 @@ ABSENT: Final = Absent.ABSENT
 """Leaves an optional field out of a command. `None` would send null."""
 
 
-def to_json(value: object) -> str:
+def to_json(value: object, keeps_nones: bool = False) -> str:
+    """Unless it `keeps_nones`, the fields of models that are None only by default are left out."""
     try:
-        return json.dumps(_plain(value), separators=(",", ":"), allow_nan=False)
+        return json.dumps(_plain(value, keeps_nones), separators=(",", ":"), allow_nan=False)
     except RecursionError:
         raise ValueError("a value that contains itself, or is nested so deeply, cannot be written as JSON") from None
 
@@ -39,17 +40,17 @@ def time_text(moment: datetime) -> str:
     return moment.astimezone(UTC).isoformat(timespec="microseconds").replace("+00:00", "Z")
 
 
-def _plain(value: Any) -> Any:
+def _plain(value: Any, keeps_nones: bool = False) -> Any:
     """Reduces a value to those that the module json knows."""
     match value:
         case None | str() | int() | float():
             return value
         case Mapping():
-            return {_plain(name): _plain(member) for name, member in value.items() if member is not ABSENT}
+            return {_plain(name): _plain(member, keeps_nones) for name, member in value.items() if member is not ABSENT}
         case Sequence() if not isinstance(value, bytes | bytearray | memoryview):
-            return [_plain(item) for item in value]
+            return [_plain(item, keeps_nones) for item in value]
         case enum.Enum() if value is not ABSENT:
-            return _plain(value.value)
+            return _plain(value.value, keeps_nones)
         case datetime():
             return time_text(value)
         case date() | time():
@@ -60,21 +61,21 @@ def _plain(value: Any) -> Any:
             if not value.is_finite() or abs(value.adjusted()) > EXPONENT_MAX:
                 raise ValueError(f"the decimal {value} cannot be written as JSON")
             return format(value, "f")
-    return _of_object(value)
+    return _of_object(value, keeps_nones)
 
 
-def _of_object(value: Any) -> Any:
+def _of_object(value: Any, keeps_nones: bool) -> Any:
     if serializer := getattr(type(value), "__pydantic_serializer__", None):
         dump = getattr(value, "model_dump", None) or functools.partial(serializer.to_python, value)
         whole = dump(mode="json", by_alias=True)
-        if unset := _unset_nones(value):
+        if not keeps_nones and (unset := _unset_nones(value)):
             short = dump(mode="json", by_alias=True, exclude=unset)
             # `exclude` goes by position, so it hits other fields if a serializer sorts or filters a list.
             if _without_nulls(short) == _without_nulls(whole):
                 return _of_model(short, dump(by_alias=True, exclude=unset))
         return _of_model(whole, dump(by_alias=True))
     if dataclasses.is_dataclass(type(value)):
-        return _plain({field.name: getattr(value, field.name) for field in dataclasses.fields(value)})
+        return _plain({field.name: getattr(value, field.name) for field in dataclasses.fields(value)}, keeps_nones)
     raise TypeError(f"a {type(value).__name__} cannot be written as JSON")
 
 

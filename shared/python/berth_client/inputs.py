@@ -7,6 +7,8 @@ from enum import Enum
 from typing import Any, ClassVar, Protocol, TypeAlias, TypeVar
 from uuid import UUID
 
+from ._nulls import with_required_nulls as with_required_nulls
+
 T = TypeVar("T")
 Item = TypeVar("Item", covariant=True)
 

@@ -107,6 +107,7 @@ impl Writer {
         for (command, body) in &kind.commands {
             let method = methods.take(snake_case(command));
             let (mut parameters, value) = self.parameters(body, types);
+            let value = self.inputs.sent(value, body, types);
             parameters.push("**options: typing.Unpack[berth_client.CommandOptions]".to_owned());
             let parameters: String = parameters.iter().map(|parameter| format!("        {parameter},\n")).collect();
             let about = docstring(types.get(body).map_or("", |declared| declared.description.as_str()), "        ");

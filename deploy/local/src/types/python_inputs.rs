@@ -62,6 +62,24 @@ impl Inputs {
         declared.collect()
     }
 
+    /// The expression that a command sends, given that of its arguments. `body` is the name of their type.
+    pub(super) fn sent(&self, arguments: String, body: &str, types: &Types) -> String {
+        let takes_models = types.fields(body).is_none_or(|all| all.iter().any(|field| self.has_twin(&field.shape)));
+        if takes_models {
+            format!("berth_client.inputs.with_required_nulls({arguments}, lambda: {body})")
+        } else {
+            arguments
+        }
+    }
+
+    fn has_twin(&self, shape: &Shape) -> bool {
+        match shape {
+            Shape::List(inner) | Shape::Map(inner) | Shape::Nullable(inner) => self.has_twin(inner),
+            Shape::Named(name) => self.0.contains_key(name),
+            _ => false,
+        }
+    }
+
     pub(super) fn source(&self, shape: &Shape, types: &Types) -> String {
         match shape {
             Shape::Text => "berth_client.inputs.Text".to_owned(),
