@@ -7,6 +7,7 @@ use std::ops::{Add, AddAssign, Mul, Neg, Sub, SubAssign};
 use std::str::FromStr;
 
 use berth_types::decimal::{self, KEYWORD, SCALE_MAX, UNITS_MAX};
+use berth_types::schema::TextType;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -17,6 +18,8 @@ pub use berth_types::decimal::Error;
 ///
 /// The operators panic if a result has too many digits, as those of integers do in a debug build. Use the `checked_` methods in
 /// `decide` for amounts that come from a client, so that `evolve` never meets such a result.
+///
+/// A field of a command gets bounds with `#[schemars(extend("x-berth-minimum" = "0.01", "x-berth-maximum" = "500"))]`.
 ///
 /// ```
 /// # mod berth_node { pub use berth_node_entity as entity; }
@@ -76,6 +79,22 @@ impl<const SCALE: u8> Decimal<SCALE> {
         let product = i128::from(self.0) * i128::from(factor.0);
         let step = 10_i128.pow(Decimal::<OTHER>::CHECKED_SCALE.into());
         Self::fitting((product + product.signum() * (step / 2)) / step)
+    }
+
+    /// Divides, and rounds to the digits of the result's type. Halves go away from zero. The result is also `None` if
+    /// the divisor is zero.
+    pub fn checked_div_rounded<const DIGITS: u8, const OTHER: u8>(
+        self,
+        divisor: Decimal<OTHER>,
+    ) -> Option<Decimal<DIGITS>> {
+        let shift = Decimal::<DIGITS>::CHECKED_SCALE + Decimal::<OTHER>::CHECKED_SCALE;
+        let scaled = |units: i64, digits: u8| i128::from(units.abs()).checked_mul(10_i128.pow(digits.into()));
+
+        // If the numerator overflows, the result has more than 18 digits too.
+        let numerator = scaled(self.0, shift.saturating_sub(Self::CHECKED_SCALE))?;
+        let denominator = scaled(divisor.0, Self::CHECKED_SCALE.saturating_sub(shift))?;
+        let units = numerator.checked_add(denominator / 2)?.checked_div(denominator)?;
+        Decimal::fitting(units * i128::from(self.0.signum() * divisor.0.signum()))
     }
 
     fn fitting(units: i128) -> Option<Self> {
@@ -146,12 +165,12 @@ impl<const SCALE: u8> fmt::Debug for Decimal<SCALE> {
     }
 }
 
-/// Takes fewer digits after the point too, but never rounds.
+/// Takes fewer digits after the point, or surplus zeros, but never rounds.
 impl<const SCALE: u8> FromStr for Decimal<SCALE> {
     type Err = Error;
 
     fn from_str(text: &str) -> Result<Self, Error> {
-        decimal::parse(text, Self::CHECKED_SCALE).map(Self)
+        decimal::parse_by_value(text, Self::CHECKED_SCALE).map(Self)
     }
 }
 
@@ -183,6 +202,18 @@ impl<const SCALE: u8> JsonSchema for Decimal<SCALE> {
     }
 }
 
+/// Moves the example of a decimal into the bounds that an attribute has added.
+pub(crate) fn fit_example(schema: &mut Schema) {
+    let read = berth_types::schema::Schema::new(schema.as_value());
+    if let TextType::Decimal { scale } = read.text_type()
+        && read.is_out_of_bounds(&read.json()["examples"][0])
+        && let Some(units) = decimal::bound(&read.json()["examples"][0], scale)
+    {
+        let example = decimal::format(decimal::clamp(units, read.json(), scale).into(), scale);
+        schema.insert("examples".to_owned(), vec![example].into());
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
@@ -206,6 +237,17 @@ mod tests {
     fn halves_are_rounded_away_from_zero() {
         let taxed = |net| money(net).checked_mul_rounded("0.075".parse::<Decimal<3>>().unwrap()).unwrap().to_string();
         assert_eq!(["1.00", "-1.00", "0.99", "0.01"].map(taxed), ["0.08", "-0.08", "0.07", "0.00"]);
+    }
+
+    #[test]
+    fn quotients_have_the_stated_digits() {
+        let divided = |(one, other)| money(one).checked_div_rounded::<3, 2>(money(other)).unwrap().to_string();
+        let cases = [("100", "1.19"), ("-0.01", "4"), ("-2", "-3"), ("0.01", "-30")];
+        assert_eq!(cases.map(divided), ["84.034", "-0.003", "0.667", "0.000"]);
+
+        assert_eq!(money("7.50").checked_div_rounded(Decimal::<0>::from_units(3)), Some(Decimal::<0>::from_units(3)));
+        assert_eq!(money("1").checked_div_rounded::<2, 2>(Decimal::ZERO), None);
+        assert_eq!(Decimal::<0>::MAX.checked_div_rounded::<17, 17>(Decimal::MAX), None);
     }
 
     #[test]
@@ -237,7 +279,8 @@ mod tests {
         #[test]
         fn the_schema_and_the_type_accept_the_same(text in "[-+ ]?[0-9]{0,18}([.,][0-9]{0,3})?\n?") {
             let schema = schemars::schema_for!(Decimal<2>).to_value();
-            prop_assert_eq!(jsonschema::is_valid(&schema, &json!(text)), text.parse::<Decimal<2>>().is_ok());
+            let cut = decimal::without_surplus_zeros(&text, 2);
+            prop_assert_eq!(jsonschema::is_valid(&schema, &json!(cut)), text.parse::<Decimal<2>>().is_ok());
         }
     }
 }

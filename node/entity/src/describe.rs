@@ -199,6 +199,7 @@ fn schema_of<T: JsonSchema>(direction: Direction) -> Schema {
     objects.skip_additional_properties = true;
     let mut transform = |schema: &mut schemars::Schema| {
         limit.transform(schema);
+        RecursiveTransform(super::decimal::fit_example).transform(schema);
         objects.transform(schema);
     };
     transform(&mut schema);

@@ -117,6 +117,11 @@ pub trait Kind: fmt::Debug + Send + Sync {
     /// True if only other entities and timers may run this command.
     fn is_internal(&self, command: &str) -> bool;
 
+    /// The formats that the types of a kind in Rust do not enforce, each after its command and its place in the body.
+    fn unenforced_formats(&self) -> Vec<[&str; 3]> {
+        Vec::new()
+    }
+
     /// [`Entity::ERASING`].
     fn erasing(&self) -> &'static [&'static str] {
         &[]

@@ -58,6 +58,8 @@ pub mod uniqueness;
 mod variant;
 #[doc(hidden)]
 pub mod violations;
+#[doc(hidden)]
+pub mod warnings;
 
 #[cfg(test)]
 mod tests;

@@ -112,6 +112,10 @@ impl<E: Entity> Kind for Erased<E> {
         E::ERASING
     }
 
+    fn unenforced_formats(&self) -> Vec<[&str; 3]> {
+        self.commands.unenforced_formats()
+    }
+
     fn is_internal(&self, command: &str) -> bool {
         E::INTERNAL.contains(&command)
     }

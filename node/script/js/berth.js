@@ -97,7 +97,7 @@ export const t = {
     "x-berth-instant": true,
     ...options,
   })),
-  decimal: sinceRelease4("t.decimal", (scale, options) => ({ ...decimalSchema(scale), ...options })),
+  decimal: sinceRelease4("t.decimal", (scale, options) => decimalSchema(scale, options ?? {})),
   ref(name, options) {
     if (typeof name !== "string") throw new TypeError('t.ref takes the name of a kind, as in t.ref("org.member")');
     return { type: "string", "x-berth-ref": name, ...options };

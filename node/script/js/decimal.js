@@ -6,27 +6,46 @@
 const DIGITS_MAX = 18;
 
 /**
- * The keywords of `t.decimal`.
- * @type {(scale: number) => object}
+ * The keywords of `t.decimal`. The node checks the bounds, and only for a new deployment: code that was deployed to
+ * release 0.4.0 may have any value there, and must still load.
+ * @type {(scale: number, options: { minimum?: unknown, maximum?: unknown }) => object}
  */
-export function decimalSchema(scale) {
+export function decimalSchema(scale, { minimum, maximum, ...notes }) {
   checkScale(scale, "t.decimal");
   const fraction = scale > 0 ? `([.][0-9]{1,${scale}})?` : "";
-  const example = (scale < DIGITS_MAX - 1 ? "12" : "1") + (scale > 0 ? `.${"5".padEnd(scale, "0")}` : "");
+  let example = (scale < DIGITS_MAX - 1 ? "12" : "1") + (scale > 0 ? `.${"5".padEnd(scale, "0")}` : "");
   const pattern = `^-?[0-9]{1,${DIGITS_MAX - scale}}${fraction}$`;
-  return { type: "string", "x-berth-decimal": scale, pattern, examples: [example] };
+
+  const bounds = {
+    ...(minimum !== undefined && { "x-berth-minimum": String(minimum) }),
+    ...(maximum !== undefined && { "x-berth-maximum": String(maximum) }),
+  };
+  if (Number(example) <= Number(minimum)) example = String(minimum);
+  if (Number(example) >= Number(maximum)) example = String(maximum);
+
+  return { type: "string", "x-berth-decimal": scale, pattern, examples: [example], ...bounds, ...notes };
 }
 
-/** Results have as many digits after the point as they need to be exact. Only `round` drops any. */
+/** Results have as many digits after the point as they need to be exact. Only `round` and `divide` drop any. */
 export const decimal = {
   /** @type {(...values: unknown[]) => string} */
   add: (...values) => written(values.map(read).reduce(sum, { units: 0n, scale: 0 })),
   /** @type {(value: unknown, amount: unknown) => string} */
   subtract: (value, amount) => written(difference(value, amount)),
-  /** @type {(value: unknown, factor: unknown) => string} */
-  multiply(value, factor) {
-    const [one, other] = [read(value), read(factor)];
-    return written({ units: one.units * other.units, scale: one.scale + other.scale });
+  /** @type {(...factors: unknown[]) => string} */
+  multiply(...factors) {
+    // As in factors.reduce(decimal.multiply), which also passes an index and the array.
+    const isReducing = typeof factors[2] === "number" && Array.isArray(factors[3]);
+    return written((isReducing ? factors.slice(0, 2) : factors).map(read).reduce(product, { units: 1n, scale: 0 }));
+  },
+  /** @type {(value: unknown, divisor: unknown, scale: number) => string} Halves go away from zero. */
+  divide(value, divisor, scale) {
+    checkScale(scale, "the third argument of decimal.divide");
+    const [one, other] = [read(value), read(divisor)];
+    if (other.units === 0n) throw new RangeError("decimal.divide cannot divide by zero");
+
+    const common = Math.max(one.scale, other.scale);
+    return written({ units: roundedQuotient(unitsAt(one, common + scale), unitsAt(other, common)), scale });
   },
   /** @type {(one: unknown, other: unknown) => number} */
   compare: (one, other) => Math.sign(Number(difference(one, other).units)),
@@ -35,8 +54,7 @@ export const decimal = {
     checkScale(scale, "decimal.round");
     const exact = read(value);
     if (exact.scale <= scale) return written({ units: unitsAt(exact, scale), scale });
-    const step = 10n ** BigInt(exact.scale - scale);
-    return written({ units: (exact.units + (exact.units < 0n ? -step : step) / 2n) / step, scale });
+    return written({ units: roundedQuotient(exact.units, 10n ** BigInt(exact.scale - scale)), scale });
   },
 };
 
@@ -80,4 +98,15 @@ function sum(one, other) {
 function difference(value, amount) {
   const { units, scale } = read(amount);
   return sum(read(value), { units: -units, scale });
+}
+
+/** @type {(one: Exact, other: Exact) => Exact} */
+function product(one, other) {
+  return { units: one.units * other.units, scale: one.scale + other.scale };
+}
+
+/** @type {(numerator: bigint, denominator: bigint) => bigint} */
+function roundedQuotient(numerator, denominator) {
+  const half = denominator / 2n;
+  return (numerator * denominator < 0n ? numerator - half : numerator + half) / denominator;
 }

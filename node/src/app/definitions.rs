@@ -47,6 +47,9 @@ pub(crate) fn declare(config: &Config, mut registry: Registry) -> Result<Program
         };
         indexes.push(ConfiguredIndex { kind, on, with });
     }
+    for warning in crate::entity::warnings::of(&registry) {
+        tracing::warn!("{warning}");
+    }
     let settings = Settings {
         feed_kinds: config.feed.kinds.clone(),
         feed_keep: config.feed.keep.0,

@@ -26,6 +26,7 @@ struct Case {
     host: Arc<Host>,
     /// The setting `scripts.examples`.
     examples: Vec<String>,
+    lacks_decimal_bounds: bool,
     has_older_nodes: bool,
     lacks_trials: bool,
     now_micros: u64,
@@ -70,6 +71,7 @@ impl Deployments {
             own: self.program.own().registry.clone(),
             host,
             examples: self.config.scripts.examples.clone(),
+            lacks_decimal_bounds: !self.committed.allows(ClusterVersion::DECIMAL_BOUNDS),
             has_older_nodes: !self.committed.allows(ClusterVersion::DEPLOYMENT_HISTORY),
             lacks_trials: !self.committed.allows(ClusterVersion::DEPLOYMENT_TRIALS),
             now_micros: self.seams.clock.wall_micros(),
@@ -101,6 +103,7 @@ impl Case {
             stored: stored.clone(),
             is_rollback: restores.is_some(),
             is_development: self.host.options().is_development,
+            lacks_decimal_bounds: self.lacks_decimal_bounds,
             has_older_nodes: self.has_older_nodes,
             lacks_trials: self.lacks_trials,
             restores_earlier_rules: history.as_ref().is_some_and(|it| it.restores_earlier_rules(&proposal.modules)),

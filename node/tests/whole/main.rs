@@ -45,3 +45,4 @@ mod split_recovery;
 mod splitting;
 mod stopping;
 mod threads;
+mod warnings;

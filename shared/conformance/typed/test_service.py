@@ -5,7 +5,7 @@ import enum
 import json
 import pickle
 from collections.abc import Iterator
-from datetime import date, datetime
+from datetime import UTC, date, datetime
 from decimal import Decimal
 from pathlib import Path
 from typing import Any
@@ -19,7 +19,7 @@ import pytest
 from berth_client import Client, Code, Outcome, Page, Snapshot, Update
 from berth_client._options import conditions
 from berth_client.testing import AsyncFixture, Fixture
-from kinds import AsyncBill, Bill, BillPutLinesItem, BillState, Org, OrgIssue, OrgMember
+from kinds import AsyncBill, Bill, BillPutLinesItem, BillState, Lot, Org, OrgIssue, OrgMember
 from opentelemetry import trace
 
 
@@ -104,6 +104,28 @@ async def test_handlers_return_results(berth: Fixture, async_berth: AsyncFixture
                 assert ('"state":{"colour":"red"}' in f'"state":{text}') == has_state and "_state" not in text, (model, text)
     assert "BillState" in json.dumps(app.openapi()["paths"]["/7"])
     assert await async_berth.advance(days=1) > datetime.now().astimezone()
+
+
+def test_default_nones_fill_required_fields(berth: Fixture) -> None:
+    class Party(pydantic.BaseModel):
+        type: str | None = None
+        note: str | None = None
+
+    state = Lot(berth.client, "nones").put(buyer=Party(), sellers={"eu": [Party(type="firm"), Party(type="person")]}).state
+    assert state == {"buyer": {"note": None}, "sellers": {"eu": [{"type": "firm", "note": None}, {"type": "person"}]}}
+
+
+def test_a_product_of_decimals_fits_its_field(berth: Fixture) -> None:
+    price = Decimal("10.00") * Decimal("1.25")
+    assert Lot(berth.client, "vase").put(price=price).state == {"price": "12.50"}
+    assert [lot.id for lot in Lot.query(berth.client, where=("price", "ge", price))] == ["vase"]
+
+
+def test_midnights_bound_a_month_of_dates(berth: Fixture) -> None:
+    for day in ["2030-06-01", "2030-07-01"]:
+        Lot(berth.client, day).put(day=day)
+    start, end = (datetime(2030, month, 1, tzinfo=UTC) for month in (6, 7))
+    assert [lot.id for lot in Lot.query(berth.client, where=[("day", "ge", start), ("day", "lt", end)])] == ["2030-06-01"]
 
 
 def test_stubs_construct_results() -> None:

@@ -3,6 +3,9 @@
 
 /// The keyword that marks a text as a decimal. Its value is the scale.
 pub const KEYWORD: &str = "x-berth-decimal";
+/// The keywords for the least and the greatest value of a decimal. Their values are decimals too.
+pub const MINIMUM: &str = "x-berth-minimum";
+pub const MAXIMUM: &str = "x-berth-maximum";
 /// Limit on the digits before and after the point together, so that the units fit into 64 bits.
 pub const DIGITS_MAX: u8 = 18;
 /// Limit on the scale, which leaves one digit before the point.
@@ -37,6 +40,37 @@ pub fn parse(text: &str, scale: u8) -> Result<i64, Error> {
     }
     let digits = whole.bytes().chain(fraction.bytes()).chain(std::iter::repeat_n(b'0', zeros));
     Ok(sign * digits.fold(0, |units, digit| units * 10 + i64::from(digit - b'0')))
+}
+
+/// Like [`parse`], but also takes surplus zeros. Stored texts have none, and the rows of indexes rely on that.
+pub fn parse_by_value(text: &str, scale: u8) -> Result<i64, Error> {
+    parse(without_surplus_zeros(text, scale), scale)
+}
+
+/// Cuts the digits beyond the scale if they are all zeros, so that `3.000` becomes `3.00` at the scale 2.
+pub fn without_surplus_zeros(text: &str, scale: u8) -> &str {
+    let Some(point) = text.find('.') else { return text };
+    match text.split_at_checked(point + 1 + usize::from(scale)) {
+        Some((kept, surplus)) if !surplus.is_empty() && surplus.bytes().all(|digit| digit == b'0') => {
+            if scale == 0 {
+                &text[..point]
+            } else {
+                kept
+            }
+        }
+        _ => text,
+    }
+}
+
+/// The units of the value of [`MINIMUM`] or [`MAXIMUM`]. `None` if that is missing or does not fit the scale.
+pub fn bound(value: &serde_json::Value, scale: u8) -> Option<i64> {
+    parse_by_value(value.as_str()?, scale).ok()
+}
+
+/// The units nearest to these that lie within the bounds of a decimal's schema.
+pub fn clamp(units: i64, schema: &serde_json::Value, scale: u8) -> i64 {
+    let least = bound(&schema[MINIMUM], scale).unwrap_or(-UNITS_MAX);
+    units.min(bound(&schema[MAXIMUM], scale).unwrap_or(UNITS_MAX)).max(least)
 }
 
 /// Writes units with exactly `scale` digits after the point. It also takes sums that have too many digits for a field.
@@ -78,6 +112,14 @@ mod tests {
         assert_eq!(parse("9999999999999999.99", 2), Ok(UNITS_MAX));
         assert_eq!([format(-5, 2), format(0, 2), format(7, 0)], ["-0.05", "0.00", "7"]);
         assert!((0..=SCALE_MAX).all(|scale| parse(&example(scale), scale).is_ok()));
+    }
+
+    #[test]
+    fn only_surplus_zeros_are_cut() {
+        assert_eq!([2, 0].map(|scale| without_surplus_zeros("-30.000", scale)), ["-30.00", "-30"]);
+        for (text, scale) in [("3.0010", 2), ("3.0", 2), ("300", 0), ("3.", 0), ("3.é0", 1)] {
+            assert_eq!(without_surplus_zeros(text, scale), text);
+        }
     }
 
     #[test]

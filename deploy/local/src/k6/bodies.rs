@@ -79,6 +79,7 @@ fn narrow(schema: &mut Value, member: &str, ids: &Ids, is_varied: bool) {
     if is_text && schema.get("enum").is_none() {
         let fits = validator(schema);
         let fitting = texts(schema, member, ids).into_iter().map(Value::from).filter(|text| fits(text));
+        let fitting = fitting.filter(|text| !Schema::new(schema).is_out_of_bounds(text));
         let fitting: Vec<Value> = fitting.take(if is_varied { 5 } else { 1 }).collect();
         if !fitting.is_empty() {
             schema["enum"] = fitting.into();

@@ -58,7 +58,7 @@ declare module "berth" {
     /** A time with its offset, such as "2030-01-31T12:00:00Z". Queries compare it as an instant. In code, use `Date.parse`. */
     time(options?: Omit<Notes, "format">): Schema<string>;
     /** An exact number as text, such as "12.50", with at most 18 digits, `scale` of them after the point. See `decimal`. */
-    decimal(scale: number, options?: Omit<Notes, "format">): Schema<string>;
+    decimal(scale: number, options?: Omit<Notes, "format"> & { minimum?: string; maximum?: string }): Schema<string>;
     /** The whole id of a relative of this kind, such as "acme/ann". Queries can `include` that entity. */
     ref(kind: string, options?: Notes): Schema<string>;
     /** Any JSON. */
@@ -92,12 +92,16 @@ declare module "berth" {
     callResult(): Schema<CallResult>;
   };
 
-  /** Computes exactly with the texts of `t.decimal`. A number must be an integer. Only `round` drops digits. */
+  /** Computes exactly with the texts of `t.decimal`. A number must be an integer. Only `round` and `divide` drop digits. */
   export const decimal: {
     add(...values: (string | number)[]): string;
     subtract(value: string | number, amount: string | number): string;
-    /** The result has the digits after the point of both, so round it before you store it. */
+    /** The result has the digits after the point of all factors, so round it before you store it. */
+    multiply(...factors: (string | number)[]): string;
+    /** This form also fits `reduce`. */
     multiply(value: string | number, factor: string | number): string;
+    /** Gives exactly `scale` digits after the point, rounded like `round`. Throws if the divisor is zero. */
+    divide(value: string | number, divisor: string | number, scale: number): string;
     /** Gives exactly `scale` digits after the point. Halves go away from zero. */
     round(value: string | number, scale: number): string;
     /** -1 if `one` is less than `other`, 0 if they are equal, and 1 if it is greater. `<` and `===` would compare texts. */

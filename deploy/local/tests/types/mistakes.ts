@@ -193,6 +193,9 @@ kind({
 kind({ ...valid, state: bill, initial: { total: 0, due: null } });
 // @ts-expect-error: a time is text
 kind({ ...valid, state: bill, initial: { total: decimal.add(), due: Date.now() } });
+t.decimal(2, { minimum: decimal.multiply("1.5", 2, 3), maximum: ["2", "9"].reduce(decimal.multiply) });
+// @ts-expect-error: a quotient needs its digits
+decimal.divide("1", 3);
 // @ts-expect-error: a decimal needs its scale
 t.decimal();
 // @ts-expect-error: a time has its own format

@@ -174,6 +174,7 @@ fn add_keywords(choice: &mut Value, form: &Form<'_>, has_fields: bool) {
             ("examples", _) if form.decimal_scale().is_some_and(|scale| *value == json!([decimal::example(scale)])) => {
                 continue;
             }
+            (decimal::MINIMUM | decimal::MAXIMUM, Type::String) => false,
             ("properties" | "required", _) if has_fields => continue,
             ("additionalProperties", _) if value.is_boolean() => continue,
             (keyword, _) if UNSAID.contains(&keyword) || keyword.starts_with('$') || keyword.starts_with("x-") => {

@@ -180,7 +180,7 @@ fn retyped(forms: &[Form<'_>], json: &str) -> Option<String> {
 /// True for a number that one of the forms takes as a decimal, and that is too short to have been rounded.
 fn is_exact_decimal(forms: &[Form<'_>], json: &str) -> bool {
     json.bytes().filter(u8::is_ascii_digit).count() <= EXACT_DIGITS_MAX
-        && forms.iter().filter_map(Form::decimal_scale).any(|scale| decimal::parse(json, scale).is_ok())
+        && forms.iter().filter_map(Form::decimal_scale).any(|scale| decimal::parse_by_value(json, scale).is_ok())
 }
 
 /// True for null, also in quotes.

@@ -87,6 +87,10 @@ impl<R: Replicated> Kind for Erased<R> {
         })?
     }
 
+    fn unenforced_formats(&self) -> Vec<[&str; 3]> {
+        self.commands.unenforced_formats()
+    }
+
     fn is_internal(&self, command: &str) -> bool {
         R::INTERNAL.contains(&command)
     }

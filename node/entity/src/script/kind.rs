@@ -179,6 +179,15 @@ impl ScriptKind {
     }
 
     fn decode_with(&self, name: &'static str, schema: &Schema, body: &[u8]) -> Result<ScriptCommand, CommandError> {
+        schema.compiled.decode_by_value(body, |body| self.decode_as_spelled(name, schema, body))
+    }
+
+    fn decode_as_spelled(
+        &self,
+        name: &'static str,
+        schema: &Schema,
+        body: &[u8],
+    ) -> Result<ScriptCommand, CommandError> {
         let unreadable = |error: json::Error| CommandError::Invalid { detail: error.to_string(), violations: vec![] };
         let text = json::arguments(body).map_err(unreadable)?;
         let value: Value =

@@ -71,7 +71,9 @@ fn keep_decimals(schema: &mut Value, is_in_union: bool) {
     };
     keywords.retain(|keyword, _| {
         let keyword = keyword.as_str();
-        keyword == decimal::KEYWORD || LEADING.contains(&keyword) || (is_in_union && TELLING.contains(&keyword))
+        [decimal::KEYWORD, decimal::MINIMUM, decimal::MAXIMUM].contains(&keyword)
+            || LEADING.contains(&keyword)
+            || (is_in_union && TELLING.contains(&keyword))
     });
     let is_in_union = is_in_union || has_decimal(&schema["anyOf"]);
     inner(schema).for_each(|inner| keep_decimals(inner, is_in_union));

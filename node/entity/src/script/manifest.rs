@@ -203,6 +203,9 @@ impl Manifest {
             after.shown_earlier = before.shown_below(after.state_version);
             after.renews_timers = !terms.lacks_trials && (before.has_had_due() || after.has_due());
         }
+        if terms.lacks_decimal_bounds {
+            older_nodes::refuse_new_decimals(&manifest, modules)?;
+        }
         if terms.has_older_nodes {
             older_nodes::refuse_new_features(&manifest)?;
             // Otherwise no node could load the modules.

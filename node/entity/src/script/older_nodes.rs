@@ -2,8 +2,11 @@
 
 use serde_json::Value;
 
+use berth_types::decimal;
+
 use super::manifest::{Callers, Rule};
 use super::{Definition, Failure, Manifest, Modules};
+use crate::violations::has_member;
 
 /// Refuses what the nodes of release 0.2.0 cannot read, or would ignore.
 pub(super) fn refuse_new_features(manifest: &Manifest) -> Result<(), Failure> {
@@ -45,6 +48,30 @@ pub(super) fn refuse_new_calls(manifest: &Manifest, described: &str, modules: &M
         |source: &str| source.split(|it: char| !it.is_alphanumeric() && it != '_').any(|it| it == "tryRun");
     match modules.iter().find(|(_, source)| has_try_run(source)) {
         Some((path, _)) => Err(refusal(path.clone(), "tryRun")),
+        None => Ok(()),
+    }
+}
+
+/// Refuses the bounds of decimals, which nodes of release 0.4.0 would ignore, and their division, which those lack. A
+/// division under another name is not found, and fails its command there.
+pub(super) fn refuse_new_decimals(manifest: &Manifest, modules: &Modules) -> Result<(), Failure> {
+    let refusal = |cause: String| {
+        Failure::invalid(format!("{cause}; that needs release 0.5.0, so finish the upgrade of the cluster first"))
+    };
+
+    for (name, definition) in &manifest.kinds {
+        let all = serde_json::to_value(definition).unwrap_or_default();
+        if has_member(&all, &|keyword, _| matches!(keyword, decimal::MINIMUM | decimal::MAXIMUM)) {
+            return Err(refusal(format!("the kind {name} has a decimal with a bound")).at(definition.place.clone()));
+        }
+    }
+
+    // A bundler appends numbers to the names of imports.
+    let divides = |source: &str| {
+        source.split("decimal").skip(1).any(|rest| rest.trim_start_matches(char::is_numeric).starts_with(".divide("))
+    };
+    match modules.iter().find(|(_, source)| divides(source)) {
+        Some((path, _)) => Err(refusal(format!("{path} uses decimal.divide"))),
         None => Ok(()),
     }
 }

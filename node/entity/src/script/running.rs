@@ -185,6 +185,14 @@ impl ScriptKind {
         self.replaced(self.stored(before)?, after)
     }
 
+    /// Like [`Self::check_state`], and returns the state as it would be stored.
+    pub(crate) fn fitted_state(&self, state: State) -> Result<State, Error> {
+        self.check_state(&state)?;
+        let stored = self.stored(&state)?;
+        let cut = self.schemas.state.compiled.without_surplus_zeros(self.text_of(stored)?);
+        Ok(cut.map_or(state, |json| State::new(Stored::new(json.into(), self.definition.state_version))))
+    }
+
     /// Checks a state of the kind's version against its schema. It runs no script.
     pub fn check_state(&self, state: &State) -> Result<(), Error> {
         let stored = self.current("state", state)?;
@@ -203,14 +211,18 @@ impl ScriptKind {
         })
     }
 
-    /// Checks data that a test gives as an event of this type.
-    pub(crate) fn check_event(&self, event_type: &str, data: &str) -> Result<&'static str, String> {
+    /// Checks the data of an event of this type. Returns the type, and the data as it is stored.
+    pub(crate) fn check_event<'a>(
+        &self,
+        event_type: &str,
+        data: &'a str,
+    ) -> Result<(&'static str, Cow<'a, str>), String> {
         let Some((name, schema)) = self.schemas.events.get_key_value(event_type) else {
             let known: Vec<&str> = self.schemas.events.keys().copied().collect();
             return Err(format!("there is no event {event_type:?}; the events are: {}", known.join(", ")));
         };
-        schemas::check(schema, data).map_err(|cause| format!("the event {name} {cause}"))?;
-        Ok(name)
+        let data = schemas::fitted(schema, data).map_err(|cause| format!("the event {name} {cause}"))?;
+        Ok((name, data))
     }
 
     pub(super) fn run_decide(
@@ -243,11 +255,12 @@ impl ScriptKind {
         }
         let reply = head.reply.map_or("null", |reply| reply.get());
         let stripped = newer.strip(&self.definition.reply, reply);
-        let reply = stripped.as_deref().unwrap_or(reply);
+        let written = stripped.as_deref().unwrap_or(reply);
+        let mut reply = Cow::Borrowed(written);
         check_size(self.name, "the reply", reply.len(), REPLY_BYTES_MAX)?;
         if head.reply.is_some() || self.definition.reply.as_object().is_none_or(|keywords| !keywords.is_empty()) {
-            let checked = schemas::check(&self.schemas.reply, reply);
-            checked.map_err(|cause| self.mistake(function, format!("the reply {cause}")))?;
+            let checked = schemas::fitted(&self.schemas.reply, written);
+            reply = checked.map_err(|cause| self.mistake(function, format!("the reply {cause}")))?;
         }
         check_size(self.name, "the events", head.types.len() + usize::from(head.delete), EVENTS_MAX)?;
         let (mut events, after) = self.events(function, request, &head.types, lines)?;
@@ -315,23 +328,26 @@ impl ScriptKind {
             let data = stripped.as_deref().unwrap_or(data);
             event_bytes += data.len();
             check_size(self.name, "the event data", event_bytes, EVENT_BYTES_MAX)?;
-            let name = self.check_event(event_type, data).map_err(|message| self.mistake(function, message))?;
+            let (name, data) = self.check_event(event_type, data).map_err(|message| self.mistake(function, message))?;
             let evolve = format!("evolve.{name}");
             let json = Bytes::from(self.patched(&evolve, &base, line, STATE_BYTES_MAX)?);
             let previous = last.as_ref().unwrap_or(before);
             let after = if base_fits && self.changes_fit(&base, &json, line, &mut outline) {
                 self.with_newer(json.clone(), previous, newer)?
             } else if newer.is_empty() {
-                self.checked_state(&evolve, &String::from_utf8_lossy(&json), Some(previous))?
+                let after = self.checked_state(&evolve, &String::from_utf8_lossy(&json), Some(previous))?;
+                // The script's own copy keeps any surplus zeros.
+                base_fits &= after.json.len() == json.len();
+                after
             } else {
                 let placed = self.checked_with_newer(&evolve, &String::from_utf8_lossy(&json), newer)?;
                 base_fits &= placed.is_none();
                 self.with_newer(placed.map_or_else(|| json.clone(), Bytes::from), previous, newer)?
             };
             base = json;
-            let event = match self.splice(data, previous, &after, line) {
+            let event = match self.splice(&data, previous, &after, line) {
                 Some(data) => EventBody { event_type: name.into(), data },
-                None => self.event(name, data, previous, &after)?,
+                None => self.event(name, &data, previous, &after)?,
             };
             delta_bytes += event.data.len() - data.len();
             check_size(self.name, "the changes of the state", delta_bytes, EVENT_BYTES_MAX)?;

@@ -1,6 +1,7 @@
 //! The compiled schemas of a script kind. Scripts have no types at run time, so every value that enters or leaves one is checked
 //! here. Pure.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use serde_json::{Map, Value, json};
@@ -178,6 +179,13 @@ pub(super) fn check(schema: &Schema, json: &str) -> Result<(), String> {
         }
         None => Ok(()),
     }
+}
+
+/// Like [`check`], but lets decimals fit by their value. Returns the JSON without their surplus zeros.
+pub(super) fn fitted<'a>(schema: &Schema, json: &'a str) -> Result<Cow<'a, str>, String> {
+    let Err(cause) = check(schema, json) else { return Ok(json.into()) };
+    let cut = schema.compiled.without_surplus_zeros(json).ok_or(cause)?;
+    check(schema, &cut).map(|()| cut.into())
 }
 
 /// Like [`check`], for a value that is stored already, and so may have any number.

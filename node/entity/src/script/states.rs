@@ -59,14 +59,17 @@ impl ScriptKind {
         if let Err(cause) = schemas::check(&self.schemas.state, json)
             && !(self.fits_with_leftovers(json) && before.is_some_and(has_leftovers))
         {
-            return Err(self.mistake(function, format!("the state {cause}")));
+            return match self.schemas.state.compiled.without_surplus_zeros(json) {
+                Some(cut) => self.checked_state(function, &cut, before),
+                None => Err(self.mistake(function, format!("the state {cause}"))),
+            };
         }
         let stored = Stored::new(Bytes::copy_from_slice(json.as_bytes()), self.definition.state_version);
         Ok(Stored { checked_by: Some(self.mark()), ..stored })
     }
 
     /// Checks a state that `evolve` has made from values with the fields `newer`. If it has copied some to a place where no deployment
-    /// had them, returns the state without those.
+    /// had them, returns the state without those. The same goes for surplus zeros.
     pub(super) fn checked_with_newer(
         &self,
         function: &str,
@@ -77,10 +80,12 @@ impl ScriptKind {
             return Ok(None);
         }
         let placed = self.without_misplaced(json, newer);
+        let placed = self.schemas.state.compiled.without_surplus_zeros(placed.as_deref().unwrap_or(json)).or(placed);
         let json = placed.as_deref().unwrap_or(json);
         if !self.fits_with_leftovers(json) {
             // Without the newer fields, the error names the script's own mistake.
-            self.checked_state(function, newer.strip(&self.definition.state, json).as_deref().unwrap_or(json), None)?;
+            schemas::check(&self.schemas.state, newer.strip(&self.definition.state, json).as_deref().unwrap_or(json))
+                .map_err(|cause| self.mistake(function, format!("the state {cause}")))?;
         }
         Ok(placed)
     }

@@ -36,6 +36,7 @@ mod step;
 #[cfg(test)]
 mod tests;
 mod users;
+mod warnings;
 mod watch;
 mod world;
 
@@ -86,6 +87,7 @@ impl<E: Entity> Scenario<E> {
     #[track_caller]
     pub fn new(entity: E) -> Self {
         let registry = or_panic(Registry::new().add(entity));
+        warnings::print(&registry);
         Self::of(Runner::new(registry, or_panic(EntityKey::new(E::KIND, &id_for(E::KIND, "test"))), start()))
     }
 

@@ -92,8 +92,10 @@ impl Runner {
 
     /// Takes a state, as after retention has removed the events.
     fn continue_with(&mut self, json: &[u8]) -> Result<(), Error> {
-        let state = self.kind.state_from_json(json)?;
-        self.kind.script().map(|script| script.check_state(&state)).transpose()?;
+        let mut state = self.kind.state_from_json(json)?;
+        if let Some(script) = self.kind.script() {
+            state = script.fitted_state(state)?;
+        }
         let json = self.kind.state_json(&state)?;
         let summary = [EventBody { event_type: SUMMARY.into(), data: json.clone() }];
         self.claim_values(self.claims_of(&summary, &state, true)?, &state, &mut Effects::default());

@@ -134,13 +134,15 @@ impl Session {
         let mut events = Vec::new();
         for Given { r#type, data, json } in given {
             let data = json.unwrap_or_else(|| data.unwrap_or_else(|| json!({})).to_string());
-            kind.script().map(|script| script.check_event(&r#type, &data)).transpose()?;
+            let data = match kind.script() {
+                Some(script) => script.check_event(&r#type, &data)?.1.into_owned(),
+                None => data,
+            };
             events.push(EventBody { event_type: r#type.into(), data: data.into() });
         }
         match kind.script() {
             Some(script) => {
-                let state = script.replay(&self.runner.state, &events)?;
-                script.check_state(&state)?;
+                let state = script.fitted_state(script.replay(&self.runner.state, &events)?)?;
                 self.continue_from(&state, &events)
             }
             None => Ok(self.runner.replay(&events)?),
@@ -157,7 +159,9 @@ impl Session {
         if let Some(script) = kind.script().filter(|script| script.is_outdated(&state)) {
             state = script.migrate(&state)?.state;
         }
-        kind.script().map(|script| script.check_state(&state)).transpose()?;
+        if let Some(script) = kind.script() {
+            state = script.fitted_state(state)?;
+        }
         let summary = EventBody { event_type: berth_types::event::SUMMARY.into(), data: kind.state_json(&state)? };
         self.continue_from(&state, &[summary])
     }

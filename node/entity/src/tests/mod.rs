@@ -7,6 +7,7 @@ mod indexes;
 mod kinds;
 mod replicated;
 mod schemas;
+mod values;
 mod violations;
 
 use std::sync::Arc;

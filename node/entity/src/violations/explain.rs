@@ -156,10 +156,7 @@ fn detail(error: &ValidationError<'_>, keywords: &Value, value: &Value) -> Strin
     match (Schema::new(keywords).text_type(), error.kind()) {
         (TextType::Decimal { scale }, ValidationErrorKind::Type { .. } | ValidationErrorKind::Pattern { .. }) => {
             let cause = value.as_str().map_or(Err(decimal::Error::Syntax(scale)), |text| decimal::parse(text, scale));
-            let is_padded = |text: &str| {
-                let short = text.trim_end_matches('0');
-                decimal::parse(short.strip_suffix('.').unwrap_or(short), scale).is_ok()
-            };
+            let is_padded = |text: &str| decimal::parse_by_value(text, scale).is_ok();
             match cause {
                 Ok(_) => plain(),
                 Err(decimal::Error::TooFine(_)) if value.as_str().is_some_and(is_padded) => format!(
@@ -173,6 +170,15 @@ fn detail(error: &ValidationError<'_>, keywords: &Value, value: &Value) -> Strin
             format!("{}; write a time with its offset, such as \"2030-01-31T12:00:00Z\"", plain())
         }
         _ => plain(),
+    }
+}
+
+/// The alternatives of a union that a value may have been meant for, although it fits none.
+pub(super) fn plausible(graph: &Graph, union: &Union, value: &Value) -> Vec<Id> {
+    let candidates = candidates(graph, union, value);
+    match value {
+        Value::String(_) => candidates.iter().map(|candidate| candidate.id).collect(),
+        _ => Vec::from_iter(meant(graph, &candidates, value)),
     }
 }
 

@@ -12,9 +12,11 @@ pub(super) const ROOT: Id = Id(0);
 /// The library's address for a schema that has no `$id`.
 const BASE_URI: &str = "json-schema:///";
 /// The keywords that have no subschemas.
-const ASSERTIONS: [&str; 20] = [
-    // It only words the messages of the others.
+const ASSERTIONS: [&str; 22] = [
+    // It gives the bounds their scale, and words the messages of the others.
     berth_types::decimal::KEYWORD,
+    berth_types::decimal::MINIMUM,
+    berth_types::decimal::MAXIMUM,
     "type",
     "const",
     "enum",

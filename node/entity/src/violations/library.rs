@@ -2,10 +2,12 @@
 
 use std::sync::LazyLock;
 
-use jsonschema::{Draft, PatternCache, PatternOptions, ValidationOptions, Validator};
+use berth_types::decimal;
+use jsonschema::error::ValidationErrorKind;
+use jsonschema::{Draft, PatternCache, PatternOptions, ValidationError, ValidationOptions, Validator};
 use serde_json::{Value, json};
 
-use super::{has_member, unique_items};
+use super::{decimals, has_member, unique_items};
 
 /// Limit on the named groups and look-behinds in a text of the format `regex`. The library compares all names with each other.
 const REGEX_GROUPS_MAX: usize = 100;
@@ -43,11 +45,33 @@ impl Library {
             options = options.should_ignore_unknown_formats(true).with_format("regex", is_regex);
             options = options.with_format("email", is_email).with_format("date-time", is_date_time);
         }
+        for bound in [decimal::MINIMUM, decimal::MAXIMUM] {
+            options = options.with_keyword(bound, move |all, _, _| Ok(Box::new(decimals::Bound::new(bound, all))));
+        }
         if self.has_own_dialect {
             return options;
         }
         options.with_keyword("uniqueItems", |_, says, _| Ok(Box::new(unique_items::Keyword { is_on: says == true })))
     }
+}
+
+/// Says why a schema does not compile. The library calls a pattern invalid even if only our engine lacks its syntax.
+pub(super) fn compile_error(error: &ValidationError<'_>) -> String {
+    let is_pattern = matches!(error.kind(), ValidationErrorKind::Format { format } if format == "regex");
+    let Some(pattern) = error.instance().as_str().filter(|_| is_pattern) else { return error.to_string() };
+
+    let unescaped = pattern.replace(r"\\", "_").replace(r"\(", "_");
+    let feature = if ["(?=", "(?!", "(?<=", "(?<!"].iter().any(|opening| unescaped.contains(opening)) {
+        "look-ahead or look-behind"
+    } else if unescaped.split('\\').skip(1).any(|rest| rest.starts_with(|first| matches!(first, '1'..='9' | 'k'))) {
+        "a backreference"
+    } else {
+        return error.to_string();
+    };
+    format!(
+        "the pattern {pattern:?} uses {feature}, which Berth does not support, because it matches in linear time; \
+         check that rule in decide"
+    )
 }
 
 fn is_regex(text: &str) -> bool {

@@ -11,6 +11,7 @@
 
 mod decimals;
 mod explain;
+mod formats;
 mod graph;
 mod library;
 mod repetition;
@@ -19,6 +20,7 @@ mod tests;
 mod times;
 mod unique_items;
 mod walk;
+mod zeros;
 
 use std::collections::BTreeSet;
 use std::sync::OnceLock;
@@ -32,6 +34,7 @@ use berth_types::schema::{Schema, TextType};
 use self::graph::{Graph, ROOT};
 use self::library::Library;
 use self::walk::Walk;
+use super::erased::CommandError;
 use super::json::{push_segment, shorten};
 
 pub(crate) use self::library::is_date_time;
@@ -73,6 +76,8 @@ pub(super) struct BodySchema {
     is_walked: OnceLock<bool>,
     /// True if the schema forbids something that the types accept. Parsed bodies must then be validated too.
     pub(super) is_stricter_than_types: bool,
+    pub(super) unenforced_formats: formats::Unenforced,
+    has_decimals: bool,
 }
 
 impl BodySchema {
@@ -80,7 +85,11 @@ impl BodySchema {
     pub(super) fn new(schema: &Value, stops_at: &dyn Fn(&Value) -> Option<String>) -> Result<Self, String> {
         let schema = &decimals::with_patterns(schema)?;
         let compiled = Self::compile(schema, Library::new(schema))?;
-        Ok(Self { is_stricter_than_types: !are_enforced(schema, Some(&mut Vec::new()), stops_at), ..compiled })
+        Ok(Self {
+            is_stricter_than_types: !are_enforced(schema, Some(&mut Vec::new()), stops_at),
+            unenforced_formats: formats::unenforced(schema, stops_at),
+            ..compiled
+        })
     }
 
     /// Also checks the formats that the library knows. [`unchecked_formats`] lists the others.
@@ -107,6 +116,29 @@ impl BodySchema {
         serde_json::from_str(body).map(|value| self.check(&value, body)).unwrap_or_default()
     }
 
+    /// The JSON in which decimals have no zeros beyond the digits of their fields; `None` if it had none. This costs
+    /// more than a check, so ask only about a value that has been refused.
+    pub(super) fn without_surplus_zeros(&self, json: &str) -> Option<String> {
+        if !self.has_decimals || !json.contains("0\"") || super::json::has_reserved_key(json) {
+            return None;
+        }
+        let value = serde_json::from_str(json).ok()?;
+        zeros::cut(&mut Walk::new(self.graph()?, &self.library), &value, json)
+    }
+
+    /// Decodes the body of a command. If it is invalid and has surplus zeros, it is decoded again without them.
+    pub(super) fn decode_by_value<T>(
+        &self,
+        body: &[u8],
+        decode: impl Fn(&[u8]) -> Result<T, CommandError>,
+    ) -> Result<T, CommandError> {
+        decode(body).or_else(|error| {
+            let arguments = super::json::arguments(body).ok().filter(|_| matches!(error, CommandError::Invalid { .. }));
+            let cut = arguments.and_then(|arguments| self.without_surplus_zeros(arguments)).ok_or(error)?;
+            decode(cut.as_bytes())
+        })
+    }
+
     /// True if serde may take exponential time to refuse a body: it parses all of it for each variant of an untagged enum.
     pub(super) fn has_branching_recursion(&self) -> bool {
         has_member(&self.schema, &|name, _| name == "$ref")
@@ -114,9 +146,18 @@ impl BodySchema {
     }
 
     fn compile(schema: &Value, library: Library) -> Result<Self, String> {
-        let validator = library.options().build(schema).map_err(|error| error.to_string())?;
+        let validator = library.options().build(schema).map_err(|error| library::compile_error(&error))?;
         let (graph, is_walked) = (OnceLock::new(), OnceLock::new());
-        Ok(Self { schema: schema.clone(), library, validator, graph, is_walked, is_stricter_than_types: true })
+        Ok(Self {
+            schema: schema.clone(),
+            library,
+            validator,
+            graph,
+            is_walked,
+            is_stricter_than_types: true,
+            unenforced_formats: BTreeSet::new(),
+            has_decimals: has_member(schema, &|name, _| name == decimal::KEYWORD),
+        })
     }
 
     /// Also returns the steps that the walk took.
@@ -248,6 +289,7 @@ fn are_enforced_at(
     are_enforced
 }
 
+#[derive(Clone)]
 enum Step {
     Property(String),
     FirstItem,

@@ -28,6 +28,11 @@ fn arithmetic_is_exact() {
         ("decimal.subtract('-0.50', '-0.5')", json!("0.00")),
         ("decimal.multiply('19.99', 3)", json!("59.97")),
         ("decimal.multiply('1.00', '0.075')", json!("0.07500")),
+        ("[decimal.multiply('1.5', 2, 3), ['1.5', 2, 3].reduce(decimal.multiply)]", json!(["9.0", "9.0"])),
+        (
+            "[[100, '1.19'], ['-0.01', 4], [-2, -3], ['0.01', -30], [1, -16]].map(([a, b]) => decimal.divide(a, b, 3))",
+            json!(["84.034", "-0.003", "0.667", "0.000", "-0.063"]),
+        ),
         (
             "['0.075', '-0.075', '0.0749', '-0.001', 2].map((it) => decimal.round(it, 2))",
             json!(["0.08", "-0.08", "0.07", "0.00", "2.00"]),
@@ -45,6 +50,8 @@ fn inexact_operands_are_refused() {
         ("decimal.multiply('1.00', 0.19)", "0.19 is no decimal"),
         ("decimal.add('1,50')", "\"1,50\" is no decimal"),
         ("decimal.round('1')", "digits after the point"),
+        ("decimal.divide(1, 3)", "digits after the point"),
+        ("decimal.divide(1, '0.0', 2)", "divide by zero"),
         ("t.decimal(18)", "from 0 to 17"),
     ] {
         let error = reply_of(expression).unwrap_err();
@@ -67,7 +74,7 @@ fn refusals_say_how_to_write_the_value() {
         (json!({ "n": 0.1 }), "a decimal is text such as \"12.50\""),
         (json!({ "n": "1e3" }), "a decimal is text such as \"12.50\""),
         (json!({ "n": "0.125" }), "at most 2 digits after the point; round it first"),
-        (json!({ "n": "30.000" }), "remove the extra zeros"),
+        (json!({ "n": "0.1250" }), "round it first"),
         (json!({ "n": "12345678901234567" }), "at most 16 digits before the point"),
         (json!({ "n": "1", "at": "2030-01-01T11:00" }), "write a time with its offset"),
     ] {
@@ -110,5 +117,79 @@ fn the_new_types_wait_for_the_upgrade() {
     for source in [typed("t.time()"), typed("t.decimal(2)"), source("() => ({ reply: decimal.add() })", "")] {
         let refusal = load_earlier(&crate::host(PATIENT), modules(&source)).unwrap_err().to_string();
         assert!(refusal.contains("needs release 0.4.0"), "{refusal}");
+    }
+}
+
+#[test]
+fn results_lose_their_surplus_zeros() {
+    let more = format!("{BILL}, events: {{ set: t.object({{ n: t.decimal(3) }}) }}, reply: t.array(t.decimal(0))");
+    let decide = "(_, { n }) => ({ ...set(decimal.multiply(n, '2.00')), reply: [decimal.multiply(n, 2)] })";
+    let mut session = session(PATIENT, &source(decide, &more));
+
+    let given = session.step(json!({ "step": "given", "events": [{ "type": "set", "data": { "n": "1.0000" } }] }));
+    assert_eq!(given.unwrap()["state"]["n"], "1.00");
+
+    let seen = go(&mut session, json!({ "n": "1.5000" })).unwrap();
+    assert_eq!([&seen["state"]["n"], &seen["events"][0]["data"]["n"], &seen["reply"][0]], ["3.00", "3.000", "3"]);
+    assert!(go(&mut session, json!({ "n": "1.01" })).unwrap_err().contains("round it first"));
+}
+
+#[test]
+fn a_large_state_keeps_no_surplus_zeros() {
+    let more = "state: t.array(t.decimal(2)), initial: Array(4000).fill('1.00'), \
+                evolve: { set: (all, { n }) => void all.push(n) }";
+    let decide = "() => ({ events: ['2.000', '3.00'].flatMap((n) => set(n).events) })";
+    let mut session = session(PATIENT, &source(decide, more));
+
+    go(&mut session, json!({})).unwrap();
+    let seen = go(&mut session, json!({})).unwrap();
+    assert_eq!(seen["state"].as_array().unwrap()[3999..], ["1.00", "2.00", "3.00", "2.00", "3.00"]);
+}
+
+#[test]
+fn bounds_hold_for_commands_and_states() {
+    let more = BILL.replace("t.decimal(2)", "t.decimal(2, { minimum: '0', maximum: '9.5' })");
+    let mut session = session(PATIENT, &source("(state, { n }) => set(decimal.add(state.n, n))", &more));
+
+    for (amount, cause) in [("-0.01", "at least \"0\""), ("10.000", "at most \"9.5\"")] {
+        let seen = go(&mut session, json!({ "n": amount })).unwrap();
+        assert_eq!(seen["refusals"][0]["violations"][0]["detail"], format!("the decimal must be {cause}"));
+    }
+    assert_eq!(go(&mut session, json!({ "n": "9.500" })).unwrap()["state"]["n"], "9.50");
+    assert!(go(&mut session, json!({ "n": "0.01" })).unwrap_err().contains("must be at most"));
+    assert_eq!(reply_of("t.decimal(2, { maximum: '1' }).examples"), Ok(json!(["1"])));
+}
+
+#[test]
+fn wrong_or_narrower_bounds_are_refused() {
+    let host = crate::host(PATIENT);
+    let compute = |bounds: &str, previous: Option<&Manifest>| {
+        let more = format!("state: t.object({{ n: t.decimal(2, {{ {bounds} }}) }}), initial: {{ n: '5' }}");
+        Manifest::compute(&host, &modules(&source("() => ({})", &more)), &Registry::new(), previous, &[])
+    };
+
+    let first = compute("minimum: '1'", None).unwrap();
+    assert!(["minimum: '1.0'", "minimum: '-2'", ""].iter().all(|wider| compute(wider, Some(&first)).is_ok()));
+    for (bounds, previous, cause) in [
+        ("minimum: '1.01'", Some(&first), "another `x-berth-minimum`"),
+        ("maximum: '10'", Some(&first), "another `x-berth-maximum`"),
+        ("minimum: '0.001'", None, "does not fit its field"),
+        ("minimum: '10', maximum: '9'", None, "greater than the maximum"),
+    ] {
+        let refusal = compute(bounds, previous).unwrap_err().to_string();
+        assert!(refusal.contains(cause), "{refusal}");
+    }
+}
+
+#[test]
+fn bounds_and_division_wait_for_the_upgrade() {
+    let terms = Terms { lacks_decimal_bounds: true, ..Terms::default() };
+    let load = |decide, more| load_under(&terms, &crate::host(PATIENT), modules(&source(decide, more)));
+
+    assert!(load("() => ({})", BILL).is_ok());
+    for refused in
+        [load("() => set(decimal.divide(1, 2, 1))", ""), load("() => ({})", "reply: t.decimal(2, { minimum: '0' })")]
+    {
+        assert!(refused.unwrap_err().to_string().contains("needs release 0.5.0"));
     }
 }

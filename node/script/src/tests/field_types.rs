@@ -89,7 +89,8 @@ fn a_wrong_decimal_is_refused_in_any_body() {
         let more = format!("commands: {{ go: t.object({{ n: {field} }}) }}");
         let mut session = session(PATIENT, &source("(_, { n }) => set(n)", &more));
         assert_eq!(go(&mut session, json!({ "n": "100.50" })).unwrap()["version"], 1, "{field}");
-        let seen = go(&mut session, json!({ "n": "100.500" })).unwrap();
+        assert_eq!(go(&mut session, json!({ "n": "7.500" })).unwrap()["state"]["n"], "7.50", "{field}");
+        let seen = go(&mut session, json!({ "n": "100.505" })).unwrap();
         let violation = seen["refusals"][0]["violations"][0].to_string();
         assert!(violation.contains("/n") && violation.contains("at most 2 digits after"), "{field}: {seen}");
     }

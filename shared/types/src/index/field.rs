@@ -26,6 +26,8 @@ pub struct TypedField {
     pub referred_kind: Option<String>,
     /// `None` if it never holds text.
     text: Option<TextType>,
+    /// True if its texts are dates, which sort as they are written.
+    is_date: bool,
     /// All its texts, if the schema lists them.
     choices: Option<BTreeSet<String>>,
 }
@@ -58,7 +60,7 @@ impl TypedField {
         check_field(field)?;
         let built_in = |types: Types| {
             let text = types.text.then_some(TextType::Plain);
-            Self { path: FieldPath::parse(field), types, referred_kind: None, text, choices: None }
+            Self { path: FieldPath::parse(field), types, referred_kind: None, text, is_date: false, choices: None }
         };
         Ok(match field {
             UPDATED => built_in(Types { time: true, ..Types::default() }),
@@ -69,6 +71,7 @@ impl TypedField {
                     types: found.types,
                     referred_kind: found.referred_kind().map(str::to_owned),
                     text: found.text_type(),
+                    is_date: found.is_date(),
                     choices: found.choices().map(|texts| texts.into_iter().map(str::to_owned).collect()),
                     path: found.path,
                 }
@@ -91,6 +94,7 @@ impl TypedField {
             },
             referred_kind: self.referred_kind.or(other.referred_kind),
             text: self.text.into_iter().chain(other.text).reduce(TextType::common),
+            is_date: self.is_date && other.is_date,
             choices: self.choices.zip(other.choices).map(|(one, two)| &one | &two),
         }
     }
@@ -190,7 +194,14 @@ impl TypedField {
             };
         }
         if let Some(Collation::Decimal { scale }) = self.collation() {
-            decimal::parse(text, scale).map_err(Refusal::Decimal)?;
+            let text = decimal::without_surplus_zeros(text, scale);
+            return decimal::parse(text, scale).map(|_| Value::text(text)).map_err(Refusal::Decimal);
+        }
+        // As text, a midnight would sort after its own day. Any later time belongs there.
+        if self.is_date
+            && let Some(day) = time::day_of_midnight(&with_plus(text))
+        {
+            return Ok(Value::text(day));
         }
         Ok(Value::text(text))
     }
@@ -258,6 +269,7 @@ mod tests {
             "optional": { "type": "string" },
             "number": { "type": "number" },
             "any": true,
+            "day": { "type": ["string", "null"], "format": "date" },
             "status": { "enum": ["open", "paid"] },
             "at": { "type": "string", "format": "date-time" },
             "stamp": { "type": "string", "format": "date-time", "pattern": TIME_PATTERN },
@@ -285,6 +297,13 @@ mod tests {
             ("number", "-1.5", Value::float(-1.5)),
             ("number", "18446744073709551615", Value::integer(u64::MAX)),
             ("price", "9999999999999999.99", Value::text("9999999999999999.99")),
+            ("price", "12.5000", Value::text("12.50")),
+            ("day", "2030-06-01T00:00:00.000000Z", Value::text("2030-06-01")),
+            ("day", "2030-06-01T00:00:00 02:00", Value::text("2030-06-01")),
+            ("day", "2030-06-01T00:00:00", Value::text("2030-06-01")),
+            ("day", "2030-06-01T00:00:00.1Z", Value::text("2030-06-01T00:00:00.1Z")),
+            ("day", "2030-06-01T02:00:00+02:00", Value::text("2030-06-01T02:00:00+02:00")),
+            ("text", "2030-06-01T00:00:00Z", Value::text("2030-06-01T00:00:00Z")),
             ("at", "", Value::text("")),
             ("at", "never", Value::text("never")),
             ("at", "0", Value::text("0")),

@@ -82,6 +82,16 @@ pub(super) fn is_beginning(text: &str) -> bool {
     })
 }
 
+/// The date of a time that is written as midnight, with any offset or none.
+pub(super) fn day_of_midnight(text: &str) -> Option<&str> {
+    let in_utc = format!("{text}Z");
+    let time = Time::parse(text).or_else(|| Time::parse(&in_utc))?;
+
+    let (day, rest) = text.split_at_checked(DATE_BYTES)?;
+    let (minutes, _) = clock(rest.get(1..)?)?;
+    (minutes == 0 && time.second == 0 && time.fraction.is_empty()).then_some(day)
+}
+
 /// True if the text begins like a time: with a date, or with a year and a part of the rest.
 pub(super) fn looks_like_one(text: &str) -> bool {
     text.get(..DATE_BYTES).and_then(parse_date).is_some() || (text.len() >= YEAR_BYTES && is_beginning(text))

@@ -91,6 +91,11 @@ impl<'a> Field<'a> {
         common.filter(|_| self.types.text)
     }
 
+    /// True if all its texts have the format `date`.
+    pub fn is_date(&self) -> bool {
+        self.types.text && self.of_all_texts(|schema| (schema.json()["format"] == "date").then_some(())).is_some()
+    }
+
     /// All texts that it may hold, if the schema lists them.
     pub fn choices(&self) -> Option<BTreeSet<&'a str>> {
         Some(self.of_all_texts(Schema::listed)?.into_iter().flatten().filter_map(Value::as_str).collect())

@@ -13,7 +13,7 @@ pub fn paths(data: &[u8]) {
     let (path, literal) = (FieldPath::parse(spelling), FieldPath::literal(spelling));
     assert_eq!([path.as_str(), literal.as_str()], [spelling; 2], "a path keeps its spelling");
     assert!(!literal.is_array() && path.ending_in_elements(true).is_within(&path));
-    if let Ok(units) = decimal::parse(spelling, 2) {
+    if let Ok(units) = decimal::parse_by_value(spelling, 2) {
         assert_eq!(decimal::parse(&decimal::format(units.into(), 2), 2), Ok(units));
     }
 

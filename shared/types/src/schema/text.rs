@@ -49,6 +49,12 @@ impl Schema<'_> {
         }
     }
 
+    /// True if this is the schema of a decimal, and the value is a decimal outside its bounds.
+    pub fn is_out_of_bounds(self, value: &serde_json::Value) -> bool {
+        let TextType::Decimal { scale } = self.text_type() else { return false };
+        decimal::bound(value, scale).is_some_and(|units| decimal::clamp(units, self.json, scale) != units)
+    }
+
     /// The results of `tell` for subschemas that together cover all texts of this one. `None` if it says nothing of some text.
     pub(super) fn of_all_texts<T>(self, tell: &impl Fn(Self) -> Option<T>) -> Option<Vec<T>> {
         self.of_texts(tell, &mut 0)

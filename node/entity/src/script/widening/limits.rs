@@ -2,6 +2,8 @@
 
 use serde_json::{Map, Value};
 
+use berth_types::decimal::{self, KEYWORD, MAXIMUM, MINIMUM, UNITS_MAX};
+
 use super::forms::{Form, Type};
 use crate::script::schemas::SAFE_MAX;
 
@@ -14,7 +16,7 @@ pub(super) fn narrowed(form: &Form<'_>, new: &Map<String, Value>) -> Option<&'st
         raised.or(now(max).filter(|limit| *limit < old(max).unwrap_or(f64::INFINITY)).map(|_| max))
     };
     match form.type_ {
-        Type::String => size(["minLength", "maxLength"]),
+        Type::String => size(["minLength", "maxLength"]).or_else(|| narrowed_decimal(form, new)),
         Type::Object => size(["minProperties", "maxProperties"]),
         Type::Array => {
             let is_set = |says: Option<&Value>| says.is_some_and(|says| says == true);
@@ -34,6 +36,17 @@ pub(super) fn narrowed(form: &Form<'_>, new: &Map<String, Value>) -> Option<&'st
         }
         Type::Null | Type::Boolean => None,
     }
+}
+
+/// The caller has checked that both have the same scale.
+fn narrowed_decimal(form: &Form<'_>, new: &Map<String, Value>) -> Option<&'static str> {
+    let scale = u8::try_from(new.get(KEYWORD)?.as_u64()?).ok()?;
+    [(MINIMUM, -1), (MAXIMUM, 1)].into_iter().find_map(|(keyword, sign)| {
+        let reach = |says: Option<&Value>| {
+            says.and_then(|it| decimal::bound(it, scale)).map_or(UNITS_MAX, |units| units * sign)
+        };
+        (reach(new.get(keyword)) < reach(form.get(keyword))).then_some(keyword)
+    })
 }
 
 /// Each side has an inclusive and an exclusive upper limit. Returns the place of a new one that is lower.

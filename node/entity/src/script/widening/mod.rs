@@ -12,6 +12,7 @@ use std::ptr;
 use serde_json::{Map, Value};
 
 use berth_types::decimal;
+use berth_types::schema::Schema;
 
 use crate::violations::{TIME_KEYWORD, is_date_time};
 use forms::{Form, Type};
@@ -262,6 +263,9 @@ fn allows(keywords: &Map<String, Value>, value: &Value) -> bool {
     }
     let scale = keywords.get(decimal::KEYWORD).and_then(Value::as_u64).and_then(|scale| u8::try_from(scale).ok());
     if value.as_str().zip(scale).is_some_and(|(text, scale)| decimal::parse(text, scale).is_err()) {
+        return false;
+    }
+    if scale.is_some() && Schema::new(&keywords.clone().into()).is_out_of_bounds(value) {
         return false;
     }
     if keywords.contains_key(TIME_KEYWORD) && value.as_str().is_some_and(|text| !is_date_time(text)) {

@@ -122,7 +122,7 @@ impl Values<'_> {
             "object" => self.object(schema, place),
             "array" => self.array(schema, place),
             "string" => match scale {
-                Some(scale) => self.decimal(scale, place).into(),
+                Some(scale) => self.decimal(schema, scale, place).into(),
                 None => self.known(place, Value::is_string).unwrap_or_else(|| self.text(schema, place).into()),
             },
             "integer" => self.integer(schema, place),
@@ -299,7 +299,7 @@ impl Values<'_> {
     }
 
     /// Sometimes a known amount or its neighbour, so that a payment meets a balance.
-    fn decimal(&mut self, scale: u8, place: Place<'_>) -> String {
+    fn decimal(&mut self, schema: &Value, scale: u8, place: Place<'_>) -> String {
         let known = self.known(place, Value::is_string).and_then(|known| decimal::parse(known.as_str()?, scale).ok());
         let one = 10_i64.pow(scale.into());
         let units = match known {
@@ -307,7 +307,7 @@ impl Values<'_> {
             Some(known) => known + self.random.one_of([0, 0, 0, 0, 1, -1]),
             None => self.random.one_of([one, one, 2 * one, 5 * one, one / 10, one / 5, 10 * one - 1, 1, 0, -one]),
         };
-        decimal::format(units.clamp(-UNITS_MAX, UNITS_MAX).into(), scale)
+        decimal::format(decimal::clamp(units, schema, scale).into(), scale)
     }
 
     fn is_extreme(&mut self) -> bool {

@@ -1,0 +1,19 @@
+//! Shows the author of a test the [warnings](crate::warnings) that a node would log at its start.
+
+use std::collections::BTreeSet;
+use std::io::{self, Write};
+use std::sync::{Mutex, PoisonError};
+
+use crate::{Registry, warnings};
+
+/// Prints each warning once per process.
+pub(super) fn print(registry: &Registry) {
+    static PRINTED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
+
+    for warning in warnings::of(registry) {
+        if PRINTED.lock().unwrap_or_else(PoisonError::into_inner).insert(warning.clone()) {
+            // `cargo test` would hide the output of `eprintln!` in a test that passes.
+            let _ = writeln!(io::stderr(), "warning: {warning}");
+        }
+    }
+}
