@@ -74,6 +74,24 @@ pub(super) enum OtherEvent {
     Cleared,
 }
 
+/// Gives the kind another shape.
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub(super) enum WiderEvent {
+    Added {
+        by: i64,
+        #[serde(default)]
+        bonus: i64,
+    },
+    Reset,
+}
+
+impl Events for WiderEvent {
+    fn amount(&self) -> Option<i64> {
+        if let Self::Added { by, bonus } = self { Some(by + bonus) } else { None }
+    }
+}
+
 pub(super) trait Commands: DeserializeOwned + JsonSchema + Send + Sync + 'static {
     const RESET: Self;
     /// Those that the counter of `berth` lacks, so that clients gain none.
