@@ -156,8 +156,14 @@ pub trait Kind: fmt::Debug + Send + Sync {
         Ok(self.initial())
     }
 
-    /// The state as clients see it. For a replicated kind, that is its view.
+    /// The state as JSON. For a replicated kind, that is its view. Clients get [`Self::served_json`].
     fn state_json(&self, state: &State) -> Result<Bytes, Error>;
+
+    /// The state as clients see it. That of a script also has the defaults of fields that were added since its last
+    /// event. Never store the result, because the next delta refers to the bytes of [`Self::state_json`].
+    fn served_json(&self, state: &State) -> Result<Bytes, Error> {
+        self.state_json(state)
+    }
 
     /// The state as snapshots and summaries store it.
     fn stored_json(&self, state: &State) -> Result<Bytes, Error> {

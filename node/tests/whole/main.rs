@@ -10,6 +10,7 @@ mod array_queries;
 mod calls;
 mod collations;
 mod comparisons;
+mod defaults;
 mod deployments;
 mod derived;
 mod durability;

@@ -48,7 +48,7 @@ impl Shop {
         Self(nodes.with_gateway_config(GatewayConfig { auth, admin_auth, ..GatewayConfig::default() }).start().await)
     }
 
-    async fn admin(&self, method: &str, path: &str, body: &Value) -> Answer {
+    pub(crate) async fn admin(&self, method: &str, path: &str, body: &Value) -> Answer {
         let body = if body.is_null() { String::new() } else { body.to_string() };
         ask(&self.0.seams, method, "gateway:90", path, &[KEY], &body).await
     }
@@ -160,12 +160,11 @@ async fn a_new_field_gets_its_default_also_in_a_later_migration() {
     }
     shop.refuses(order("size: t.integer()", initial), "state.profile.size is required now").await;
     shop.refuses(order("size: t.integer({ default: '7' })", initial), "the default of state.profile.size").await;
-    shop.refuses(order(size, &format!("{initial}, indexes: [{{ on: ['profile.size'] }}]")), "lack its default").await;
     shop.deploy(order(size, initial)).await;
     assert_eq!(shop.put("a", json!({})).await, json!({ "n": 1, "size": 7 }));
     assert_eq!(
         [shop.profile("a", &[]).await, shop.profile("idle", &[]).await],
-        [json!({ "n": 1, "size": 7 }), json!({ "n": 1 })]
+        [json!({ "n": 1, "size": 7 }), json!({ "n": 1, "size": 7 })]
     );
     assert_eq!(shop.0.get("/v1/kinds/order").await.json()["state"]["properties"]["profile"]["required"], json!(["n"]));
 

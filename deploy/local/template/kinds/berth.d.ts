@@ -476,7 +476,14 @@ declare module "berth" {
   type Describable = { readonly "~standard": { readonly jsonSchema: unknown } } | { readonly _zod: unknown };
   type InputEach<Described> = { [Key in keyof Described]: Input<Described[Key]> };
   type Schemas = Record<string, AnySchema>;
-  type Notes = { description?: string; title?: string; format?: string; examples?: readonly Json[] };
+  type Notes = {
+    description?: string;
+    title?: string;
+    format?: string;
+    examples?: readonly Json[];
+    /** For a required field of the state: its value in the entities that were stored before you added the field. */
+    default?: Json;
+  };
   type NumberOptions = Notes & {
     minimum?: number;
     maximum?: number;

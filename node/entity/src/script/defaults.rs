@@ -1,5 +1,5 @@
 //! Required fields that were added to a state's schema with a `default`. Stored states may lack them, so they are filled in before
-//! a script or an index sees one. Schemas are read as if they had been written without references. Pure.
+//! a script, an index or a client sees one. Schemas are read as if they had been written without references. Pure.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -85,6 +85,12 @@ impl Filled {
         let mut steps = field.steps();
         let mut own = self.names().chain([Some(self.name.as_str())]);
         own.all(|name| steps.next().is_some_and(|step| name.is_none_or(|name| step == Step::Member(name))))
+    }
+
+    /// True if the tag of a union that lies in no array or record decides whether a state gets the field.
+    pub(super) fn needs_outer_tag(&self) -> bool {
+        let mut outer = self.within.iter().take_while(|turn| **turn != Turn::Each);
+        outer.any(|turn| matches!(turn, Turn::Form { tag: Some(_) }))
     }
 
     /// Such as `state.items[].note`.

@@ -180,7 +180,7 @@ fn carry_over(
     let lineage = lineage.map_err(|change| {
         format!("has changed its state's schema, so that stored states may not fit: {change}. {advice}")
     })?;
-    // Indexes and rules read the stored state.
+    // The rules of commands read the stored state, and a default would give all entities the same unique value.
     let covers = |field: &Filled, used: &str| field.covers(&Forms::new(&after.state).complete(used));
     let is_used = |definition: &Definition, field: &Filled| definition.read_fields().any(|used| covers(field, used));
     let is_among = |named: &[String], field: &Filled| named.iter().any(|named| covers(field, named));
@@ -196,7 +196,7 @@ fn carry_over(
             field.path()
         )),
         Some(field) => Err(format!(
-            "has an index, a unique field or an access rule on {}, but stored states lack its default. {advice}",
+            "has a unique field or an access rule on {}, but stored states lack its default. {advice}",
             field.path()
         )),
         None => Ok(lineage),

@@ -1,6 +1,7 @@
 //! The [`Kind`] of all scripts. Its state is JSON text with a version, and it folds an event by applying the event's delta. Only
 //! `decide`, `due` and `deletable` run a script, and they block.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::num::NonZeroU64;
@@ -330,11 +331,27 @@ impl Kind for ScriptKind {
         Ok(self.stored(state)?.json.clone())
     }
 
+    fn served_json(&self, state: &State) -> Result<Bytes, Error> {
+        let stored = self.stored(state)?;
+        let Some(added) = self.defaults.get(&stored.version).filter(|_| !self.is_prepared(stored)) else {
+            return Ok(stored.json.clone());
+        };
+
+        Ok(match defaults::fill(added, self.text_of(stored)?) {
+            Cow::Borrowed(_) => stored.json.clone(),
+            Cow::Owned(filled) => filled.into(),
+        })
+    }
+
     fn extract(&self, state: &State, paths: &Paths, fields: &mut Fields) -> Result<(), Error> {
         let Stored { json, version, .. } = self.stored(state)?;
-        let needed = Outline::new(json.clone()).map(|outline| needed_part(&outline, 0..json.len(), paths));
+        let added = self.defaults.get(version);
+        // The needed part would lack a tag to which no path leads.
+        let needs_all = added.is_some_and(|added| added.iter().any(Filled::needs_outer_tag));
+        let outline = if needs_all { None } else { Outline::new(json.clone()) };
+        let needed = outline.map(|outline| needed_part(&outline, 0..json.len(), paths));
         let json = needed.as_deref().unwrap_or(&json[..]);
-        let value = match self.defaults.get(version) {
+        let value = match added {
             Some(added) => serde_json::from_str::<Value>(&defaults::fill(added, &String::from_utf8_lossy(json))),
             None => serde_json::from_slice(json),
         };

@@ -386,11 +386,10 @@ impl Definition {
         earlier
     }
 
-    /// The fields of the state that indexes, unique values and access rules read.
+    /// The fields of the state that unique values and access rules read.
     pub(super) fn read_fields(&self) -> impl Iterator<Item = &str> {
         let members = self.access.iter().flat_map(|rule| rule.callers().fields());
-        let indexed = self.indexes.iter().flat_map(|index| index.on.iter().chain(&index.with));
-        indexed.chain(self.unique.iter().map(|unique| &unique.field)).chain(members).map(String::as_str)
+        self.unique.iter().map(|unique| &unique.field).chain(members).map(String::as_str)
     }
 
     /// Each with its name, if it has one.

@@ -127,8 +127,12 @@ fn a_new_field_gets_its_default_in_every_place() {
 
         for path in ["lines.buyer.visits", "lines[].buyer.visits"] {
             let indexed = source(way, visits, &format!("indexes: [{{ on: ['{path}'] }}]"));
-            let refusal = deploy(&Terms::default(), &[source(way, "", ""), indexed]).unwrap_err();
-            assert!(refusal.contains("stored states lack its default"), "{way}, {path}: {refusal}");
+            let kinds = deploy(&Terms::default(), &[source(way, "", ""), indexed]).unwrap();
+            let rows = |state: &Value| {
+                let state = kinds.get("org").unwrap().state_from_json(state.to_string().as_bytes()).unwrap();
+                kinds.indexes("org").unwrap().rows("x", 1, 0, Some(&state))
+            };
+            assert_eq!(rows(&state()), rows(&seen), "{way}, {path}");
         }
     }
 }

@@ -259,7 +259,7 @@ impl Executor {
             || agenda.is_some()
             || group.has_changes();
         if !stored {
-            let Verdict { outcome, json, .. } = verdict;
+            let (json, outcome) = (verdict.served_json(&command), verdict.outcome);
             return self.answer_without_record(term, Decided { command, outcome, version, json }, &group);
         }
         let next = changed.then(|| self.view_after(&command, version, &verdict));
@@ -278,7 +278,7 @@ impl Executor {
             self.record_group(batch, &command, group, draft);
         }
         let is_erased = verdict.deleted && command.is_run() && verdict.erases();
-        let (outcome, json) = (verdict.outcome.clone(), if is_erased { None } else { verdict.json.clone() });
+        let (outcome, json) = (verdict.outcome.clone(), if is_erased { None } else { verdict.served_json(&command) });
         let events = self.note_effects(batch, &command, verdict, agenda.as_deref(), draft);
         let metadata = if changed { metadata_of(&command) } else { Bytes::new() };
         draft.bytes += outcome.reply.len() + metadata.len();

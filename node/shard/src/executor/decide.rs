@@ -64,7 +64,7 @@ pub struct Verdict {
     pub state: State,
     /// True if the entity is deleted afterwards.
     pub deleted: bool,
-    /// The state as clients see it. `None` for a refusal, and where no answer has the state of a replicated kind.
+    /// The JSON of `state`. `None` for a refusal, and where no answer has the state of a replicated kind.
     pub json: Option<Bytes>,
     pub messages: Vec<Message>,
     pub calls: Vec<Call>,
@@ -119,6 +119,13 @@ impl Verdict {
             guard_failure: None,
             overfills_entity: false,
         }
+    }
+
+    /// The state for the answer to `command`. Without an event, that of a script may still lack defaults.
+    pub(super) fn served_json(&self, command: &Command) -> Option<Bytes> {
+        let json = self.json.clone()?;
+        let may_lack_defaults = self.events.is_empty() && command.wants_state && command.kind.script().is_some();
+        if may_lack_defaults { command.kind.served_json(&self.state).ok() } else { Some(json) }
     }
 
     pub(super) fn erases(&self) -> bool {

@@ -19,7 +19,7 @@ use berth_shared::planted::{self, Bug};
 
 use crate::Shard;
 use crate::state::derived::{IndexKeys, Progress, View, layout};
-use crate::state::history::{Past, state_in};
+use crate::state::history::{Past, state_written_by};
 
 /// Entities in one listing.
 const LISTED_MAX: usize = 256;
@@ -210,7 +210,15 @@ impl Reader<'_> {
         let (registry, reads) = (self.shard.registry(), Cell::new(0));
         let Some(kind) = registry.get(key.kind()) else { return Ok(None) };
         let gives_up = || reads.replace(reads.get() + 1) >= FOLD_READS_MAX;
-        let past = state_in(self.view.store(), self.shard, key, version, gives_up)?;
+        // Defaults are left out, because a replica of release 0.4.0 does not fill them in.
+        let past = state_written_by(
+            |kind, state| kind.state_json(state),
+            self.view.store(),
+            self.shard,
+            key,
+            version,
+            gives_up,
+        )?;
         self.bytes += reads.get() as usize * EVENT_BYTES_MAX;
         let Past::State { json, .. } = past else { return Ok(None) };
         self.bytes += json.len();

@@ -225,14 +225,14 @@ impl Reader {
             return Err(Error::Deleted);
         }
         let state_version = resident.script_version();
-        let state = match resident.json {
+        let state = match resident.servable_json() {
             Some(json) => json,
             None => {
                 let kind = self.shard.registry().get(key.kind()).cloned().ok_or(Error::Unreadable)?;
                 let state = resident.state.ok_or(Error::Unreadable)?;
                 let failure = if kind.is_replicated() { Error::NoView } else { Error::Unreadable };
                 let json = super::history::json_for_reader(&*kind, &state).ok_or(failure)?;
-                if json.len() >= JSON_BYTES_MIN {
+                if json.len() >= JSON_BYTES_MIN && state_version.is_none() {
                     self.shard.keep_json(key, resident.version, &json);
                 }
                 json

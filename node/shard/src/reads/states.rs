@@ -81,9 +81,7 @@ impl PageEntity<'_> {
         let past = match resident {
             Some(resident) => {
                 let state_version = resident.script_version();
-                let json = resident
-                    .json
-                    .or_else(|| reader.shard.registry().get(key.kind())?.state_json(&resident.state?).ok());
+                let json = reader.shard.registry().get(key.kind()).and_then(|kind| resident.served_json(&**kind));
                 json.map_or(Past::Unreadable, |json| Past::State { version: *version, json, state_version })
             }
             None => self.read_stored(until).await?,

@@ -9,7 +9,7 @@ mod folding;
 use bytes::Bytes;
 
 use berth_node_entity::Timestamp;
-use berth_node_entity::erased::{Kind, State};
+use berth_node_entity::erased::{self, Kind, State};
 use berth_node_storage::store::{self, EventsPage, Purpose, RowChange, ShardView, Store};
 use berth_shared::ids::{ShardId, Version};
 use berth_shared::key::EntityKey;
@@ -17,6 +17,7 @@ use berth_shared::protocol::message::Moment;
 use berth_shared::seam::BootInstant;
 
 use crate::Shard;
+use crate::state::entities::Resident;
 use folding::{Folding, History, Lookup};
 
 /// A page is cut once its event data exceeds this, but not before its first event.
@@ -122,17 +123,14 @@ impl Shard {
         let Some(kind) = self.registry().get(key.kind()).cloned() else { return Ok(None) };
         if let Some(resident) = self.resident(key).filter(|resident| resident.version == version) {
             let state_version = resident.script_version();
-            return Ok(resident
-                .json
-                .or_else(|| kind.state_json(&resident.state?).ok())
-                .map(|json| (json, state_version)));
+            return Ok(resident.served_json(&*kind).map(|json| (json, state_version)));
         }
         let (history, generation) = (self.history(key), self.generation());
         let folding = self.blocking(move || history.begin(history.stored()?, version)).await?;
         let (now, is_long) = (self.seams.clock.now(), folding.as_ref().is_some_and(Folding::is_long));
         let deadline = deadline.map(|deadline| if is_long { now + deadline.since(now) / 2 } else { deadline });
         let folding = self.complete(key, (folding, generation), deadline).await?.ok();
-        Ok(folding.and_then(|Folding { state, .. }| Some((kind.state_json(&state).ok()?, state.script_version()))))
+        Ok(folding.and_then(|Folding { state, .. }| Some((kind.served_json(&state).ok()?, state.script_version()))))
     }
 
     /// Folds all events up to `version`. `None` if one cannot be read.
@@ -259,14 +257,38 @@ impl Shard {
     }
 }
 
+impl Resident {
+    /// The state as clients see it.
+    pub(crate) fn served_json(&self, kind: &dyn Kind) -> Option<Bytes> {
+        self.servable_json().or_else(|| kind.served_json(self.state.as_ref()?).ok())
+    }
+
+    /// The JSON in memory, if clients may get it as it is. That of a script may lack defaults.
+    pub(crate) fn servable_json(&self) -> Option<Bytes> {
+        self.json.as_ref().filter(|_| self.script_version().is_none()).cloned()
+    }
+}
+
 /// The state as clients see it. A failure is logged, because its text may quote the entity's data and so is not for clients.
 pub(crate) fn json_for_reader(kind: &dyn Kind, state: &State) -> Option<Bytes> {
-    kind.state_json(state).inspect_err(|error| tracing::error!(kind = kind.name(), %error, "cannot show a state")).ok()
+    kind.served_json(state).inspect_err(|error| tracing::error!(kind = kind.name(), %error, "cannot show a state")).ok()
 }
 
 /// Returns the state at `version` in `view`, which is `Unreadable` for any failure of the kind. If the snapshot does not help, the
 /// history is folded in slices, and the result is `Late` once `gives_up` says so between two. Blocks.
 pub(crate) fn state_in(
+    view: &ShardView,
+    shard: &Shard,
+    key: &EntityKey,
+    version: Version,
+    gives_up: impl Fn() -> bool,
+) -> Result<Past, store::Error> {
+    state_written_by(|kind, state| kind.served_json(state), view, shard, key, version, gives_up)
+}
+
+/// Like [`state_in`], with the JSON that `write` returns in place of the one for clients.
+pub(crate) fn state_written_by(
+    write: fn(&dyn Kind, &State) -> Result<Bytes, erased::Error>,
     view: &ShardView,
     shard: &Shard,
     key: &EntityKey,
@@ -283,6 +305,6 @@ pub(crate) fn state_in(
         folding = history.fold_some(unfinished)?;
     }
     let state_version = folding.as_ref().and_then(|folding| folding.state.script_version());
-    let json = folding.and_then(|folding| registry.get(key.kind())?.state_json(&folding.state).ok());
+    let json = folding.and_then(|folding| write(&**registry.get(key.kind())?, &folding.state).ok());
     Ok(json.map_or(Past::Unreadable, |json| Past::State { version, json, state_version }))
 }

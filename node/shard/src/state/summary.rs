@@ -102,7 +102,8 @@ pub fn upcast(kind: &dyn Kind, event: &mut StoredEvent) -> Result<(), erased::Er
     if event.event_type == SUMMARY {
         // One without metadata is current, such as one that the feed has just made.
         if !event.metadata.is_empty() {
-            event.data = kind.stored_json(&state_of(kind, event)?)?;
+            let state = state_of(kind, event)?;
+            event.data = if kind.is_replicated() { kind.stored_json(&state)? } else { kind.served_json(&state)? };
         }
     } else if !is_tombstone(&event.event_type) {
         let EventBody { event_type, data } = kind.upcast_event(&body_of(event))?;
