@@ -162,6 +162,17 @@ async fn a_too_long_array_is_named_except_to_end_users() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_refused_erasure_names_its_query() {
+    let erasing = "erasing: ['find'], decide: { put: (_, data) => ({ events: [{ type: 'put', data }] }),
+        find: (_, __, context) => (tagged(context), { erase: true }) }";
+    let shop = Shop::start(|_| {}).await.with_lines(&format!("{INDEX}, {erasing}")).await;
+    assert_eq!(shop.delete_line("good", &[]).await, 204);
+
+    let refused = shop.find(&[]).await;
+    assert!(refused.status == 422 && refused.text().contains("or a query"), "{}", refused.text());
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_query_that_an_upgrade_has_overlooked_names_the_cause() {
     let earlier = Versions { newest: 19, ..Versions::default() };
     let shop = Shop::start(|config| config.peer.versions = earlier).await.with_lines("").await;
