@@ -6,12 +6,13 @@ use std::sync::Arc;
 use smallvec::SmallVec;
 
 use berth_types::ids::Version;
+use berth_types::index::row::UNREADABLE;
 use berth_types::index::{
     self, ELEMENTS_MAX, FIELDS_MAX, FieldError, INDEXES_MAX, Layout, Number, PARENT, Scalar, TENANT, TypedField,
     UPDATED, Value,
 };
 
-use super::erased::{Kind, State};
+use super::erased::{self, Kind, State};
 use super::extract::{Fields, Paths};
 use super::misfits::{Checks, Misfit};
 
@@ -60,6 +61,13 @@ pub struct Declared {
     lists: Vec<usize>,
     /// A superseded index has none, because its rows are those of earlier releases.
     checks: Checks,
+}
+
+/// A limit that keeps an entity out of an index with arrays.
+struct Excess {
+    what: &'static str,
+    size: usize,
+    size_max: usize,
 }
 
 /// An index that is refused.
@@ -186,15 +194,72 @@ impl Indexes {
 
     /// Returns an entity's rows, each with the place of its index in [`Self::iter`]. `updated_micros` is the time of its last event.
     ///
-    /// An index never refuses a command: without a state, or if its serialization fails or panics, the rows mark the entity as
+    /// This never fails: without a state, or if its serialization fails or panics, the rows mark the entity as
     /// unreadable. An array that is too large does so only in its own indexes, and so does a value of the wrong type.
     pub fn rows(&self, id: &str, version: Version, updated_micros: u64, state: Option<&State>) -> Vec<(usize, Row)> {
-        let mut fields = Fields::new(self.fields.len());
-        // A script's entity keeps its old shape until it is migrated.
-        let state = state.filter(|state| self.kind.script().is_none_or(|script| !script.is_outdated(state)));
-        if state.is_none_or(|state| self.kind.extract(state, &self.paths, &mut fields).is_err()) {
+        let Some(fields) = state.and_then(|state| self.extract(id, updated_micros, state)) else {
             return (0..self.declared.len()).map(|place| (place, Row::unreadable(id, version))).collect();
+        };
+        let mut rows = Vec::with_capacity(self.declared.len());
+        for (place, declared) in self.declared.iter().enumerate() {
+            let misfit = declared.checks.find(&fields);
+            let is_unreadable = if misfit == Some(Misfit::LeftOut) {
+                true
+            } else if !declared.has_arrays() {
+                rows.push((place, declared.layout.row(&declared.values(&fields), id, version)));
+                misfit.is_some()
+            } else if let Ok(own) = declared.array_rows(&fields, id, version) {
+                rows.extend(own.into_iter().map(|row| (place, row)));
+                misfit.is_some()
+            } else {
+                true
+            };
+            if is_unreadable {
+                rows.push((place, Row::unreadable(id, version)));
+            }
         }
+        rows
+    }
+
+    /// The names of the indexes that would mark this entity as unreadable, and so stop the queries of decisions.
+    pub fn omitting(&self, id: &str, state: Option<&State>) -> Vec<&str> {
+        if self.declared.iter().all(|index| index.name.is_none()) {
+            return Vec::new();
+        }
+
+        let marks = self.rows(id, 0, 0, state).into_iter().filter(|(_, row)| row.key.first() == Some(&UNREADABLE));
+        marks.filter_map(|(place, _)| self.declared[place].name.as_deref()).collect()
+    }
+
+    /// Refuses a decision that makes its entity too large for a named index. An entity that the index omits already may
+    /// still change, so that it can shrink in several steps. Replicas never check this when they apply a record.
+    pub fn check_write(&self, id: &str, before: &State, after: &State) -> Result<(), erased::Error> {
+        let mut checked = self.declared.iter().filter(|index| index.name.is_some() && index.has_arrays()).peekable();
+        if checked.peek().is_none() || before.is_same(after) {
+            return Ok(());
+        }
+
+        // No named index has the time of the last event.
+        let Some(fields) = self.extract(id, 0, after) else { return Ok(()) };
+        for index in checked {
+            if let Err(Excess { what, size, size_max }) = index.array_rows(&fields, id, 0)
+                && self.extract(id, 0, before).is_some_and(|old| index.array_rows(&old, id, 0).is_ok())
+            {
+                return Err(erased::Error::TooLarge { kind: self.kind.name(), what, size, size_max });
+            }
+        }
+        Ok(())
+    }
+
+    /// The values of all indexed fields; `None` if the state is unreadable.
+    fn extract(&self, id: &str, updated_micros: u64, state: &State) -> Option<Fields> {
+        // A script's entity keeps its old shape until it is migrated.
+        if self.kind.script().is_some_and(|script| script.is_outdated(state)) {
+            return None;
+        }
+
+        let mut fields = Fields::new(self.fields.len());
+        self.kind.extract(state, &self.paths, &mut fields).ok()?;
         for (slot, field) in self.fields.iter().enumerate() {
             let value = match field.as_str() {
                 UPDATED => Some(Scalar::Number(Number::Integer(updated_micros.into()))),
@@ -206,25 +271,7 @@ impl Indexes {
                 fields.set(slot, &value);
             }
         }
-        let mut rows = Vec::with_capacity(self.declared.len());
-        for (place, declared) in self.declared.iter().enumerate() {
-            let misfit = declared.checks.find(&fields);
-            let is_unreadable = if misfit == Some(Misfit::LeftOut) {
-                true
-            } else if declared.array.is_none() && declared.lists.is_empty() {
-                rows.push((place, declared.layout.row(&declared.values(&fields), id, version)));
-                misfit.is_some()
-            } else if let Some(own) = declared.array_rows(&fields, id, version) {
-                rows.extend(own.into_iter().map(|row| (place, row)));
-                misfit.is_some()
-            } else {
-                true
-            };
-            if is_unreadable {
-                rows.push((place, Row::unreadable(id, version)));
-            }
-        }
-        rows
+        Some(fields)
     }
 
     fn slot(&mut self, field: &TypedField) -> usize {
@@ -264,34 +311,43 @@ impl Declared {
         self.lists.iter().map(|place| self.definition.with[place - self.definition.on.len()].as_str())
     }
 
+    fn has_arrays(&self) -> bool {
+        self.array.is_some() || !self.lists.is_empty()
+    }
+
     fn values<'a>(&self, fields: &'a Fields) -> SmallVec<[&'a [u8]; FIELDS_MAX]> {
         self.slots.iter().map(|slot| fields.get(*slot)).collect()
     }
 
-    /// The rows of an index with array fields. `None` if one has too many distinct values, or the rows are too large.
-    fn array_rows(&self, fields: &Fields, id: &str, version: Version) -> Option<Vec<Row>> {
-        let elements = |place: usize| Some(fields.elements(self.slots[place])).filter(|all| all.len() <= ELEMENTS_MAX);
-        let lists = self.lists.iter().map(|place| Some(Value::list(&elements(*place)?))).collect::<Option<Vec<_>>>()?;
+    /// The rows of an index with array fields. Fails if one has too many distinct values, or the rows are too large.
+    fn array_rows(&self, fields: &Fields, id: &str, version: Version) -> Result<Vec<Row>, Excess> {
+        let check = |what, size, size_max| if size <= size_max { Ok(()) } else { Err(Excess { what, size, size_max }) };
+        let elements = |place: usize| {
+            let all = fields.elements(self.slots[place]);
+            check("the distinct elements of an indexed array", all.len(), ELEMENTS_MAX).map(|()| all)
+        };
+        let lists = self.lists.iter().map(|place| elements(*place).map(|all| Value::list(&all)));
+        let lists = lists.collect::<Result<Vec<_>, _>>()?;
         let mut values = self.values(fields);
         for (place, list) in self.lists.iter().zip(&lists) {
             values[*place] = list.as_bytes();
         }
         let value_bytes: usize = values[self.definition.on.len()..].iter().map(|value| value.len()).sum();
-        if value_bytes > VALUE_BYTES_MAX {
-            return None;
-        }
-        let Some(array) = self.array else { return Some(vec![self.layout.row(&values, id, version)]) };
+        check("the bytes of `with` in one index row", value_bytes, VALUE_BYTES_MAX)?;
+        let Some(array) = self.array else { return Ok(vec![self.layout.row(&values, id, version)]) };
         let row = |element| {
             values[array] = element;
             self.layout.row(&values, id, version)
         };
-        let elements = elements(array).filter(|all| all.len() * value_bytes <= VALUES_BYTES_MAX)?;
+        let elements = elements(array)?;
+        check("the bytes of `with` in all index rows", elements.len() * value_bytes, VALUES_BYTES_MAX)?;
         let mut rows: Vec<Row> = elements.into_iter().map(row).collect();
         if self.layout.is_collated() {
             // Several elements may spell one time or decimal.
             rows.sort_by(|one, other| one.key.cmp(&other.key));
             rows.dedup_by(|one, other| one.key == other.key);
         }
-        (rows.iter().map(|row| row.key.len()).sum::<usize>() <= KEYS_BYTES_MAX).then_some(rows)
+        check("the bytes of `on` in all index rows", rows.iter().map(|row| row.key.len()).sum(), KEYS_BYTES_MAX)?;
+        Ok(rows)
     }
 }

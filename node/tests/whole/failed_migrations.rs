@@ -31,6 +31,10 @@ fn release(more: &str) -> Value {
     release
 }
 
+fn tags(count: usize) -> Value {
+    (0..count).map(|n| n.to_string()).collect()
+}
+
 impl Shop {
     /// Has the line `a/good`, with the tag `x`.
     async fn with_lines(self, more: &str) -> Self {
@@ -144,9 +148,32 @@ async fn the_count_follows_repairs_and_rollbacks() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_write_cannot_leave_a_named_index() {
+    // The line `relay` passes its body on to the line `long`.
+    let members = "indexes: [{ name: 'tags', on: ['@tenant'], with: ['tags[]'] }], decide: {
+        put: (_, data, { id, run }) => id === 'a/relay'
+            ? { reply: run({ kind: 'order.line', id: 'a/long', command: 'put', body: data }) }
+            : { events: [{ type: 'put', data }] },
+        find: (_, __, context) => ({ reply: tagged(context).length }) }";
+    let shop = Shop::start(|_| {}).await.with_lines(members).await;
+    let wide: Value = (0..100).map(|n| format!("{n:0200}")).collect();
+
+    for line in ["long", "relay"] {
+        for (tags, limit) in [(&tags(257), "the maximum is 256"), (&wide, "the maximum is 16384")] {
+            let refused = shop.run(&format!("order.line/a/{line}/put"), json!({ "tags": tags })).await;
+            assert!(refused.status == 413 && refused.text().contains(limit), "{}", refused.text());
+        }
+        shop.tag(line, tags(256)).await;
+    }
+    assert_eq!(shop.find(&[]).await.json()["reply"], 1);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_too_long_array_is_named_except_to_end_users() {
-    let shop = Shop::start(|_| {}).await.with_lines(INDEX).await;
-    let tags = |count: usize| (0..count).map(|n| n.to_string()).collect::<Value>();
+    let shop = Shop::start(|_| {}).await.with_lines("indexes: [{ on: ['@tenant', 'tags[]'] }]").await;
+    shop.tag("long", tags(300)).await;
+    shop.tag("other", tags(300)).await;
+    shop.deploy(with(release(INDEX), "accept", json!(["order.line/indexes"]))).await;
     shop.tag("long", tags(257)).await;
     for (caller, is_named) in [(&[][..], true), (&[KEY], false)] {
         let refused = shop.find(caller).await;
@@ -154,10 +181,8 @@ async fn a_too_long_array_is_named_except_to_end_users() {
         assert_eq!(refused.text().contains("order.line/a/long"), is_named, "{}", refused.text());
     }
     shop.tag("long", tags(256)).await;
-    assert_eq!(shop.find(&[]).await.json()["reply"], 1);
-    shop.tag("long", tags(257)).await;
     assert_eq!(shop.find(&[]).await.status, 503);
-    assert_eq!(shop.delete_line("long?erase=true", &[]).await, 204);
+    assert_eq!(shop.delete_line("other?erase=true", &[]).await, 204);
     assert_eq!(shop.find(&[]).await.json()["reply"], 1);
 }
 

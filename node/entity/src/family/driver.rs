@@ -150,6 +150,9 @@ impl Driver<'_> {
             match decided {
                 Ok(Verdict::Accepted(mut accepted)) => {
                     drop_idle_tombstone(self.entries[place].life(), &mut accepted);
+                    if let Some(indexes) = self.registry.indexes(attempts.kind.name()) {
+                        indexes.check_write(attempts.context.key.id(), &attempts.state, &accepted.state)?;
+                    }
                     self.deciding.pop();
                     return Ok(accepted);
                 }

@@ -7,7 +7,6 @@ use berth_node_entity::erased::{self, STATE_BYTES_MAX, State};
 use berth_node_entity::script::Migrate;
 use berth_node_entity::shape::Fit;
 use berth_shared::key::EntityKey;
-use berth_shared::protocol::query::row::UNREADABLE;
 use serde_json::Value;
 
 use super::declarations::to_review;
@@ -97,10 +96,7 @@ impl Checks {
     /// `None` if it cannot be read or migrated, which has a finding of its own.
     fn find_omissions(&self, key: &EntityKey, state: Option<&State>) {
         let indexes = self.combined.kinds.registry.indexes(key.kind());
-        let Some(indexes) = indexes.filter(|all| all.iter().any(|index| index.name.is_some())) else { return };
-        let rows = indexes.rows(key.id(), 0, 0, state);
-        let omitting = rows.iter().filter(|(_, row)| row.key.first() == Some(&UNREADABLE));
-        for name in omitting.filter_map(|(place, _)| indexes.iter().nth(*place)?.name.as_ref()) {
+        for name in indexes.iter().flat_map(|indexes| indexes.omitting(key.id(), state)) {
             let text = format!("the index {name:?} omits the entity, so the commands of its family cannot query it");
             let finding = if state.is_some() {
                 let accept = format!("{}/indexes/{name}", key.kind());

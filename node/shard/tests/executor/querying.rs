@@ -4,6 +4,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
+use berth_node_entity::testing::Scenario;
 use berth_node_shard::executor;
 use berth_node_shard::state::machine::Verdict;
 use berth_shared::ids::ShardId;
@@ -11,6 +12,7 @@ use berth_shared::key::EntityKey;
 use berth_shared::planted::Bug;
 use berth_shared::problem::Code;
 use berth_shared::seam::{BootInstant, simulation};
+use serde_json::json;
 
 use crate::mailing::{Cluster, FOUNDED, part};
 use crate::scripted::{Answered, Ask, Options, Pending, Stage, TERM};
@@ -257,18 +259,32 @@ async fn a_message_that_queries_is_retried_once_its_family_has_rows() {
 #[tokio::test(start_paused = true)]
 async fn an_entity_without_rows_stops_only_the_queries_of_its_family() {
     let (earlier, wards) = two_wards().await;
-    let cluster = restarted(options(), earlier).await;
-    let (stage, holder) = (cluster.stage(0), format!("{}/b/last", wards[0]));
-    let [own, other] = [0, 1].map(|ward| format!("{}/a/0", wards[ward]));
-    // An indexed array may have 256 elements.
-    stage.send(Ask::new(KINDS[2], &holder, "tag", r#"{"count":257}"#)).await;
-    // While that is in flight, before the owner has tried to repair the rows, and afterwards.
+    let holder = format!("{}/b/last", wards[0]);
+    let too_many = || Ask::new(KINDS[2], &holder, "tag", r#"{"count":257}"#);
+    assert_eq!(earlier.run(too_many()).await, Answered::refused(Code::TooLarge));
+
+    // So the array can only be older than its index.
+    let mut unindexed = restarted(Options { registry: wards::kinds::<0>(), ..options() }, earlier).await;
+    let unindexed = unindexed.stages.remove(&ShardId(0)).unwrap();
+    assert_eq!(unindexed.run(too_many()).await.version(), 2);
+    let cluster = restarted(options(), unindexed).await;
+    let (stage, [own, other]) = (cluster.stage(0), [0, 1].map(|ward| format!("{}/a/0", wards[ward])));
+    while stage.shard.backfill(64).await.unwrap() {}
+
+    // Before the owner has tried to repair the rows, and afterwards.
     for _ in 0..3 {
         assert_eq!(stage.run(act(&own, BOOK)).await, Answered::refused(Code::Unavailable));
     }
     assert_eq!(stage.run(act(&other, BOOK_B)).await.version(), 2);
     stage.run(Ask::new(KINDS[2], &holder, "tag", r#"{"count":256}"#)).await;
     assert_eq!(stage.run(act(&own, BOOK)).await, taken());
+}
+
+#[test]
+fn a_scenario_refuses_an_array_beyond_its_index() {
+    let stay = || Scenario::new(wards::Level::<2, 1>).relatives(&wards::kinds::<1>());
+    stay().when("tag", json!({ "count": 256 })).then_accepted();
+    stay().when("tag", json!({ "count": 257 })).then_rejected("too-large");
 }
 
 /// Plants one bug, and simulates nothing else.

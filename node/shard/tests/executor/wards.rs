@@ -16,7 +16,7 @@ thread_local! {
     pub(crate) static FILLS: Cell<usize> = const { Cell::new(0) };
 }
 
-/// The stays of each release have other index rows.
+/// The stays of each release have other index rows. Release 0 has no indexes.
 pub(crate) fn kinds<const RELEASE: u32>() -> Registry {
     Registry::new().add(Level::<0, 1>).unwrap().add(Level::<1, 1>).unwrap().add(Level::<2, RELEASE>).unwrap()
 }
@@ -118,7 +118,7 @@ type Decided = Result<Decision<Event, Vec<String>>, Taken>;
 impl<const DEPTH: usize, const RELEASE: u32> Entity for Level<DEPTH, RELEASE> {
     const KIND: &'static str = KINDS[DEPTH];
     const STATE_VERSION: u32 = RELEASE;
-    const INDEXES: &'static [Index] = if DEPTH == 2 {
+    const INDEXES: &'static [Index] = if DEPTH == 2 && RELEASE > 0 {
         &[Index::on(&["@tenant", "slot"]).with(&["tags[]"]).named("slot"), Index::on(&["@parent"]).named("room")]
     } else {
         &[]

@@ -129,7 +129,7 @@ fn an_omitted_entity_stops_the_queries_that_might_match_it() {
 
     let tags: Vec<_> = (0..=crate::Index::ELEMENTS_MAX).map(|it| it.to_string()).collect();
     let steps = json!([{ "run": [slot("a/ann/1"), [{ "set": { "tags": tags } }]] }, query("tag", json!([["tags[]", "eq", "1"]]))]);
-    assert!(store.reply(&steps).unwrap_err().contains("more than 256 distinct elements"));
+    assert!(store.reply(&steps).unwrap_err().contains("the size is 257, and the maximum is 256"));
 }
 
 #[test]
