@@ -1,5 +1,7 @@
 //! Entities that a migration or an index has left out: the errors that they cause, the remedies, and the counts that operators see.
 
+use std::time::Duration;
+
 use berth_shared::protocol::peer::Versions;
 use berth_testkit::http::Answer;
 use serde_json::{Value, json};
@@ -87,6 +89,35 @@ async fn deleting_unmigrated_entities_frees_their_family() {
         }
         assert_eq!(shop.find(&[]).await.json()["reply"], 1);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_tenant_is_answered_during_a_migration() {
+    let index = "indexes: [{ on: ['@tenant'] }]";
+    let shop = Shop::start(|config| {
+        config.store.forced_backfill_entities = Some(1);
+        config.store.forced_backfill_pause = Some(Duration::from_secs(1));
+    });
+    let shop = shop.await.with_lines(index).await;
+    // The first line fails, and the others need more than one turn.
+    for line in 0..150 {
+        shop.tag(&format!("{line:03}"), json!([if line == 0 { "bad" } else { "x" }])).await;
+    }
+
+    let (deploying, path) = (format!("{index}, {}", MIGRATIONS[0]), "/v1/totals/order.line?where=@tenant:eq:a");
+    let asking = async {
+        loop {
+            let answer = shop.0.get(path).await.json();
+            if answer["groups"][0]["count"] != 151 {
+                return answer;
+            }
+            shop.0.seams.spawner.sleep(Duration::from_millis(1)).await;
+        }
+    };
+    let ((), first) = tokio::join!(shop.migrate_lines(&deploying), asking);
+
+    assert_eq!([&first["groups"][0]["count"], &first["unreadable"]], [150, 1], "{first}");
+    assert_eq!(shop.0.get("/v1/totals/order.line").await.code(), "building");
 }
 
 #[tokio::test(start_paused = true)]

@@ -18,12 +18,15 @@ mod until;
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use berth_shared::auth::{Principal, Role, Target};
+use berth_shared::backoff::Backoff;
 use berth_shared::cluster_version::ClusterVersion;
 use berth_shared::problem::Code;
 use berth_shared::protocol::message::Consistency;
 use berth_shared::protocol::query as wire;
+use berth_shared::round_trip::TimeLimit;
 use berth_shared::seam::BootInstant;
 use futures_util::future::BoxFuture;
 
@@ -49,6 +52,12 @@ use crate::forward::query::{FullPage, Page, Rows, Sources};
 use crate::forward::scatter::Failure;
 use crate::forward::{Acting, Forward};
 use crate::nodes::Nodes;
+
+/// Pauses between the attempts of a query whose family is being migrated or indexed.
+const BUILDING_PAUSE_FIRST: Duration = Duration::from_millis(20);
+const BUILDING_PAUSE_MAX: Duration = Duration::from_millis(500);
+/// No further attempt begins with less time, because it would end with a time-out that names no cause.
+const LAST_ATTEMPT_TIME: TimeLimit = TimeLimit::from_millis(500).plus_trips(2);
 
 const USERS_HINT: &str = "the role use cannot query an index that has a field which the kind does not show, or that is sorted \
                           by another field before the one that names the caller";
@@ -188,8 +197,24 @@ impl<N: Nodes> Operations<N> {
         question: &Question<'_>,
         caller: Caller<'_>,
     ) -> Result<Answer<R::Content>, Problem> {
-        let (_permits, time) = self.admit_search(question.family(), caller.time).await?;
-        self.run(request, question, Caller { time, ..caller }).await
+        let (deadline, mut left) = (self.seams.clock.now() + caller.time, caller.time);
+        let mut backoff = Backoff::new(BUILDING_PAUSE_FIRST, BUILDING_PAUSE_MAX);
+        loop {
+            let (permits, time) = self.admit_search(question.family(), left).await?;
+            let problem = match self.run(request, question, Caller { time, ..caller }).await {
+                Err(problem) if problem.code() == ProblemCode::Shared(Code::Building) => problem,
+                result => return result,
+            };
+            drop(permits);
+
+            // Its owner now prepares the family before all others. A whole kind may take minutes.
+            let pause = backoff.step();
+            left = deadline.since(self.seams.clock.now() + pause);
+            if question.family().is_none() || left < self.seams.time(LAST_ATTEMPT_TIME) {
+                return Err(problem);
+            }
+            self.seams.spawner.sleep(pause).await;
+        }
     }
 
     /// Runs a request under the caller's role `read` if that allows it, and otherwise under the kind's rules.

@@ -170,8 +170,10 @@ impl Reader {
         let (views, seams) = (&self.shard.reads.views, &self.shard.seams);
         let _turn = views.taking.lock().await;
         let (incarnation, now, mut pause) = (self.shard.seen().incarnation, seams.clock.now(), Duration::ZERO);
-        if let Some(Held { position, taken_at, used_at, .. }) = views.held.lock().back_mut() {
-            if position.incarnation == incarnation && position.index >= index && now.since(*taken_at) < NAMED_AGE_MAX {
+        if let Some(Held { view, position, taken_at, used_at }) = views.held.lock().back_mut() {
+            let has_all =
+                position.index >= index && view.preparations == self.shard.state.wanted_families.lock().preparations();
+            if position.incarnation == incarnation && has_all && now.since(*taken_at) < NAMED_AGE_MAX {
                 *used_at = now;
                 return Ok(*position);
             }
@@ -181,6 +183,7 @@ impl Reader {
             seams.spawner.sleep(pause).await;
         }
         let migrated = self.migrated_kinds();
+        let preparations = self.shard.state.wanted_families.lock().preparations();
         let viewer = self.shard.viewer();
         let view = self.shard.blocking(move || viewer.view()).await?;
         let (position, now) = (position_of(&view), seams.clock.now());
@@ -193,7 +196,12 @@ impl Reader {
         } else if held.len() == VIEWS_MAX {
             held.pop_front();
         }
-        held.push_back(Held { view: HeldView::new(view, migrated), position, taken_at: now, used_at: now });
+        held.push_back(Held {
+            view: HeldView::new(view, migrated, preparations),
+            position,
+            taken_at: now,
+            used_at: now,
+        });
         Ok(position)
     }
 

@@ -6,11 +6,15 @@ use std::time::Duration;
 
 use berth_node_entity::testing::Scenario;
 use berth_node_shard::executor;
+use berth_node_shard::reads::query;
 use berth_node_shard::state::machine::Verdict;
 use berth_shared::ids::ShardId;
 use berth_shared::key::EntityKey;
 use berth_shared::planted::Bug;
 use berth_shared::problem::Code;
+use berth_shared::protocol::message::Consistency;
+use berth_shared::protocol::query::{Condition, Definition, Operator, Paging, Selection, Value};
+use berth_shared::protocol::views::ViewId;
 use berth_shared::seam::{BootInstant, simulation};
 use serde_json::json;
 
@@ -230,6 +234,41 @@ async fn a_waiting_family_gets_its_rows_before_all_others() {
         assert_eq!(stage.run(act(&format!("{}/a/0", wards[1]), BOOK_B)).await, taken());
     }
     assert_eq!(stage.run(act(&format!("{}/a/0", wards[0]), BOOK)).await, taken());
+}
+
+/// Asks for the stays of a ward as a gateway does, and counts them.
+async fn count_stays(stage: &Stage, ward: &str, view: Option<ViewId>) -> Result<usize, query::Error> {
+    let selection = Selection {
+        parts: Vec::new(),
+        kind: KINDS[2].to_owned(),
+        index: Definition::new(&["@tenant", "slot"], &[]),
+        conditions: vec![Condition { field: "@tenant".to_owned(), operator: Operator::Eq, value: Value::text(ward) }],
+        prefix: String::new(),
+        traceparent: String::new(),
+    };
+    let mut plan = query::Plan::new(&stage.shard.registry(), &selection).unwrap();
+    plan.view = view.map(|view| stage.reader.held_view(view).unwrap());
+
+    let shards = vec![(stage.reader.clone(), stage.shard.part().id(), Consistency::Linearizable)];
+    let patience = Duration::from_secs(1);
+    let query = query::Query { plan, shards, patience, until: stage.seams.clock.now() + patience };
+    Ok(query.page(Paging { limit: 1000, ..Paging::default() }).await?.entities.len())
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_client_waits_only_for_its_family() {
+    let (earlier, wards) = two_wards().await;
+    let cluster = restarted(Options { registry: wards::kinds::<2>(), ..options() }, earlier).await;
+    let stage = cluster.stage(0);
+    assert_eq!(count_stays(stage, &wards[0], None).await.unwrap(), 201);
+
+    // A live query must not use a view from before its family's turn.
+    let root = EntityKey::new(KINDS[0], &wards[1]).unwrap();
+    let view = async || stage.reader.poll_family(&root, None, Duration::ZERO).await.unwrap().view;
+    let early = count_stays(stage, &wards[1], view().await).await;
+    assert!(matches!(early, Err(query::Error::ViewLost)), "{early:?}");
+    assert_eq!(count_stays(stage, &wards[1], view().await).await.unwrap(), 201);
+    assert!(stage.shard.is_building());
 }
 
 #[tokio::test(start_paused = true)]

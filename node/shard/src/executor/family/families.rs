@@ -267,8 +267,7 @@ impl Executor {
 
     /// Has the relay build the family's rows of this kind before any others.
     fn want_rows(&self, family: FamilyRows) -> Undecided {
-        self.shard.state.wanted_families.lock().add(family);
-        self.shard.state.agenda_changed.notify_waiters();
+        self.shard.want_family(family);
         Undecided::Delayed(BUILDING)
     }
 

@@ -18,21 +18,11 @@ use berth_shared::protocol::query::row::UNREADABLE;
 use crate::Shard;
 use crate::state::derived::history::{self, Commands};
 use crate::state::derived::layout::{self, IndexKeys, Status};
-use crate::state::derived::maintained::{Maintained, Since};
+use crate::state::derived::maintained::{Generation, Maintained, Since};
 use crate::state::derived::separation;
 use crate::state::derived::view::damaged;
 use crate::state::entities::Entities;
-use crate::state::machine::{Machine, rehydrate};
-
-/// Identifies a shard's content and definitions. A step that began with other ones writes nothing.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) struct Generation(u32, u32);
-
-impl Generation {
-    pub(super) fn of(machine: &Machine) -> Self {
-        Self(machine.head().generation, machine.derived.redeclarations)
-    }
-}
+use crate::state::machine::rehydrate;
 
 enum Step {
     Sweep {

@@ -1,4 +1,4 @@
-//! Builds the rows of one family in the named indexes of a kind, ahead of the backfill, because a command waits for them.
+//! Builds the rows of one family in the indexes of a kind, ahead of the backfill, because a request waits for them.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -8,9 +8,8 @@ use berth_node_storage::store::{self, Direction, Purpose, Span};
 use berth_shared::key::EntityKey;
 use berth_shared::protocol::query::row::{ABOVE, UNREADABLE};
 
-use super::backfill::Generation;
 use crate::Shard;
-use crate::state::derived::maintained::Maintained;
+use crate::state::derived::maintained::{Generation, Maintained};
 use crate::state::derived::wanted::FamilyRows;
 use crate::state::derived::{View, separation};
 
@@ -21,8 +20,8 @@ pub(crate) struct Build {
     done: Option<(Generation, String)>,
 }
 
-/// The named indexes of a kind at the start of a step.
-struct Named {
+/// The indexes of a kind at the start of a step.
+struct Current {
     generation: Generation,
     declared: Arc<Indexes>,
     hashes: Vec<u64>,
@@ -41,11 +40,11 @@ impl Shard {
         entities_max: usize,
     ) -> Result<bool, store::Error> {
         let _step = self.state.backfilling.lock().await;
-        let Some(named) = self.named_indexes(family).filter(|named| !named.is_built) else { return Ok(true) };
-        if !named.unmaintained.is_empty() {
-            return self.begin_early(family.kind, named, entities_max).await.map(|()| false);
+        let Some(current) = self.current_indexes(family).filter(|current| !current.is_built) else { return Ok(true) };
+        if !current.unmaintained.is_empty() {
+            return self.begin_early(family.kind, current, entities_max).await.map(|()| false);
         }
-        let Named { generation, declared, hashes, .. } = named;
+        let Current { generation, declared, hashes, .. } = current;
         let after = build.done.clone().filter(|(of, _)| *of == generation).map(|(_, id)| id).unwrap_or_default();
         let store = self.store.clone();
         self.blocking(move || store.check_room(Purpose::Growth)).await?;
@@ -63,43 +62,45 @@ impl Shard {
         Ok(is_built)
     }
 
-    /// The family's first entities that a named index has as unreadable, ascending.
-    pub(crate) async fn unindexed(&self, family: &FamilyRows, limit: usize) -> Result<Vec<EntityKey>, store::Error> {
-        let hashes = self.named_indexes(family).map(|named| named.hashes).unwrap_or_default();
+    /// The family's first entities after the id `after` that an index has as unreadable, ascending.
+    pub(crate) async fn unindexed(
+        &self,
+        family: &FamilyRows,
+        after: Option<String>,
+        limit: usize,
+    ) -> Result<Vec<EntityKey>, store::Error> {
+        let hashes = self.current_indexes(family).map(|current| current.hashes).unwrap_or_default();
         let (viewer, family) = (self.viewer(), family.clone());
-        self.blocking(move || unindexed(&viewer.view()?, &family, &hashes, limit)).await
+        self.blocking(move || unindexed(&viewer.view()?, &family, &hashes, after, limit)).await
     }
 
     /// Computes the rows of some of the family's entities again, because the program may have been repaired.
     pub(crate) async fn reindex(&self, family: &FamilyRows, keys: &[EntityKey]) -> Result<(), store::Error> {
         let _step = self.state.backfilling.lock().await;
-        let Some(Named { generation, declared, .. }) = self.named_indexes(family) else { return Ok(()) };
+        let Some(Current { generation, declared, .. }) = self.current_indexes(family) else { return Ok(()) };
         self.backfill_indexes(generation, declared, keys, |_| {}).await
     }
 
     /// A sweep may take minutes. Only an index with old rows must wait for it, as after a quick rollback, and then helps it along.
-    async fn begin_early(&self, kind: &str, named: Named, entities_max: usize) -> Result<(), store::Error> {
-        let (viewer, hashes) = (self.viewer(), named.unmaintained.clone());
+    async fn begin_early(&self, kind: &str, current: Current, entities_max: usize) -> Result<(), store::Error> {
+        let (viewer, hashes) = (self.viewer(), current.unmaintained.clone());
         if self.blocking(move || has_rows(&viewer.view()?, &hashes)).await? {
             return self.backfill_step(entities_max).await.map(drop);
         }
-        self.write_derived(named.generation, |derived, _| derived.begin_indexes(kind, &named.unmaintained)).await
+        self.write_derived(current.generation, |derived, _| derived.begin_indexes(kind, &current.unmaintained)).await
     }
 
-    fn named_indexes(&self, family: &FamilyRows) -> Option<Named> {
+    fn current_indexes(&self, family: &FamilyRows) -> Option<Current> {
         let machine = self.machine();
         let derived = Some(&machine.derived).filter(|derived| !derived.is_closed)?;
         let (_, declared) = derived.definitions.indexes().find(|(kind, _)| *kind == family.kind)?;
         // The replica may not have given up its superseded indexes yet, and their rows must stay whole until then.
         let maintained = derived.kinds.get(family.kind).and_then(|status| status.indexes.as_ref());
         let declared = maintained.map_or(declared, |indexes| &indexes.declared);
-        // Superseded indexes are maintained a little longer than they are defined.
-        let maintained = derived.kinds.get(family.kind).and_then(|status| status.indexes.as_ref());
-        let declared = maintained.map_or(declared, |indexes| &indexes.declared);
-        let named = declared.iter().filter(|index| index.name.is_some() && !index.is_superseded);
-        let hashes: Vec<u64> = named.map(|index| index.hash).collect();
+        let current = declared.iter().filter(|index| !index.is_superseded);
+        let hashes: Vec<u64> = current.map(|index| index.hash).collect();
         let is_unmaintained = |hash: &u64| derived.index_status(family.kind, *hash).is_none();
-        Some(Named {
+        Some(Current {
             generation: Generation::of(&machine),
             declared: declared.clone(),
             unmaintained: hashes.iter().copied().filter(is_unmaintained).collect(),
@@ -122,9 +123,16 @@ fn has_rows(view: &View, hashes: &[u64]) -> Result<bool, store::Error> {
 }
 
 /// Blocks.
-fn unindexed(view: &View, family: &FamilyRows, hashes: &[u64], limit: usize) -> Result<Vec<EntityKey>, store::Error> {
-    let from = [&[UNREADABLE], family.prefix().as_bytes()].concat();
-    let (to, mut keys) = ([&from[..], &[ABOVE]].concat(), Vec::new());
+fn unindexed(
+    view: &View,
+    family: &FamilyRows,
+    hashes: &[u64],
+    after: Option<String>,
+    limit: usize,
+) -> Result<Vec<EntityKey>, store::Error> {
+    let first = [&[UNREADABLE], family.prefix().as_bytes()].concat();
+    let (to, mut keys) = ([&first[..], &[ABOVE]].concat(), Vec::new());
+    let from = after.map_or(first, |id| [&[UNREADABLE], id.as_bytes(), &[0]].concat());
     for range in hashes.iter().flat_map(|hash| view.index_ranges(*hash)) {
         let end = keys.len() + limit;
         view.scan_index(range, &from, Some(&to), Direction::Ascending, &mut |key, _| {

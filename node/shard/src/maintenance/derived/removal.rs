@@ -8,9 +8,9 @@ use bytes::Bytes;
 
 use berth_node_storage::store::{self, Direction, RowChange, ShardView, Visit};
 
-use super::backfill::Generation;
 use crate::Shard;
 use crate::state::derived::layout::{self, FeedRow, IndexKeys, Status};
+use crate::state::derived::maintained::Generation;
 use crate::state::derived::maintained::Maintained;
 use crate::state::derived::view::damaged;
 

@@ -10,6 +10,7 @@ mod page;
 mod scan;
 mod totals;
 mod viewers;
+mod waiting;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -29,9 +30,12 @@ use berth_shared::protocol::views::VIEW_LOST;
 use berth_shared::seam::{BootInstant, Clock};
 
 use crate::Shard;
+use crate::reads::end_user::EndUser;
 use crate::reads::in_view::States;
 use crate::reads::reader::{self, Reader, Warrant};
 use crate::state::agenda::MigrationMark;
+use crate::state::derived::maintained::Generation;
+use crate::state::derived::wanted::Prepared;
 use crate::state::derived::{Progress, View};
 use scan::Scan;
 
@@ -142,8 +146,10 @@ impl Query {
                 self.plan.view.as_ref().is_some_and(|view| view.precedes_migration(&self.plan.kind, pass.state_version))
             };
             let migrating = pass.filter(|pass| pass.blocks_queries() || is_view_early(pass)).map(|pass| pass.migrated);
-            Some(Source { reader: reader.clone(), part: *part, warrant: warrant?, freshness, migrating })
-                .filter(Source::is_same_part)
+            let source =
+                Source { reader: reader.clone(), part: *part, warrant: warrant?, freshness, migrating, family: None };
+            let source = Some(source).filter(Source::is_same_part)?;
+            Some(Source { family: self.await_family(&source).await, ..source })
         });
         let mut sources = Vec::with_capacity(self.shards.len());
         for ((_, part, _), source) in self.shards.iter().zip(join_all(warrants).await) {
@@ -192,9 +198,26 @@ struct Source {
     freshness: Freshness,
     /// The number of migrated entities, while others are still in an earlier state version.
     migrating: Option<u64>,
+    /// Set if the query's family is ready, although the shard is not.
+    family: Option<Prepared>,
 }
 
 impl Source {
+    /// Returns an index of the plan that has all selected entities in this view.
+    fn usable_scan<'p>(&self, plan: &'p Plan, view: &View) -> Result<&'p Scan, Error> {
+        let shard = &self.reader.shard;
+        // After a further deployment, the family's rows may have been swept before the view was taken.
+        let family = self.family.filter(|family| family.generation == Generation::of(&shard.machine()));
+
+        match (family, &plan.view, self.migrating) {
+            // The gateway then asks for a newer view.
+            (Some(family), Some(held), _) if held.preparations < family.number => Err(Error::ViewLost),
+            (Some(_), ..) => Ok(&plan.scans[0]),
+            (None, _, Some(migrated)) => Err(Error::Migrating { shard: shard.id.0, migrated }),
+            (None, _, None) => complete_scan(plan, view, shard.id.0),
+        }
+    }
+
     fn is_same_part(&self) -> bool {
         self.reader.shard.part().id() == self.part
     }
@@ -235,10 +258,7 @@ impl Covered {
         read: impl FnOnce(&View, &'p Scan) -> Result<T, Error>,
     ) -> Result<Option<T>, Error> {
         let shard = source.reader.shard.id;
-        let scan = check_user(plan, &source.reader, view, until).and_then(|()| match source.migrating {
-            Some(migrated) => Err(Error::Migrating { shard: shard.0, migrated }),
-            None => complete_scan(plan, view, shard.0),
-        });
+        let scan = check_user(plan, &source.reader, view, until).and_then(|()| source.usable_scan(plan, view));
         let found = scan.and_then(|scan| Ok((read(view, scan)?, plan.count_unreadable(view, scan)?)));
         // A replica that is still building leaves the shard to its owner.
         let is_left_to_owner = matches!(
@@ -275,11 +295,14 @@ fn check_user(plan: &Plan, reader: &Reader, view: &View, until: BootInstant) -> 
     if let Some(viewers) = &plan.viewers {
         viewers.check(&plan.kind, reader, view, until)?;
     }
-    let Some((user, ancestor)) = plan.user.as_ref().and_then(|user| Some((user, user.deciding_ancestor()?))) else {
-        return Ok(());
-    };
+    plan.user.as_ref().map_or(Ok(()), |user| check_reader(user, &plan.kind, reader, view, until))
+}
+
+/// The same for the caller alone. Blocks.
+fn check_reader(user: &EndUser, kind: &str, reader: &Reader, view: &View, until: BootInstant) -> Result<(), Error> {
+    let Some(ancestor) = user.deciding_ancestor() else { return Ok(()) };
     let (mut user, registry) = (user.clone(), reader.shard.newest_registry());
-    user.take_rules(&registry, &plan.kind);
+    user.take_rules(&registry, kind);
     let grounds =
         States::new(reader, view, until).of_ancestors(Some(ancestor.clone()), &registry, user.access.readers())?;
     let may_read = user.may_read_range(grounds.ok_or(Error::Late)?).map_err(Error::Unmigrated)?;

@@ -8,6 +8,7 @@ use berth_node_entity::Registry;
 use berth_node_entity::indexes::Declared;
 use berth_node_storage::store::{self, Direction, RowError, Table};
 use berth_shared::cluster_version::ClusterVersion;
+use berth_shared::entity_permits::root_of;
 use berth_shared::key::{self, EntityKey};
 use berth_shared::protocol::query::row::{ABOVE, Parts, Row, UNREADABLE};
 use berth_shared::protocol::query::{
@@ -18,6 +19,7 @@ use super::long_texts::{LongTexts, ROWS_PER_STATE};
 use super::{Error, Viewers};
 use crate::reads::end_user::EndUser;
 use crate::reads::in_view::{Existing, States};
+use crate::state::derived::wanted::FamilyRows;
 use crate::state::derived::{HeldView, IndexRange, View};
 
 /// Limit on the unreadable entities that are counted in one shard.
@@ -46,6 +48,10 @@ pub struct Plan {
     pub(super) includes: Option<Includes>,
     /// The state version of a deployed kind, to which a shard must have migrated its entities.
     pub(super) migrated_to: Option<u32>,
+    /// Set if all selected entities are in one family, so that the query need not wait for the others.
+    pub(super) family: Option<FamilyRows>,
+    /// The hashes of the superseded indexes that gateways use until the covering ones are complete.
+    pub(super) fallbacks: Vec<u64>,
     prefix: String,
     /// The conditions that an id alone decides.
     id_conditions: Vec<Condition>,
@@ -118,7 +124,14 @@ impl Plan {
         };
         let is_fixed = |field: &str| conditions.iter().any(|c| c.field == field && c.operator == Operator::Eq);
         let script = registry.get(kind).and_then(|kind| Some(kind.script()?.definition()));
+        // Superseded indexes come last, and are not built for single families.
+        let root = scans[0].ancestor.as_ref().filter(|_| !covering[0].is_superseded).map(root_of);
+        let stored = registry.indexes(kind).into_iter().flat_map(|indexes| indexes.stored());
+        let fallbacks =
+            stored.filter(|old| old.is_superseded && covering.iter().any(|it| it.definition == old.definition));
         Ok(Self {
+            family: root.zip(registry.get(kind)).map(|(root, kind)| FamilyRows { root, kind: kind.name() }),
+            fallbacks: fallbacks.map(|index| index.hash).collect(),
             kind: kind.clone(),
             index: index.clone(),
             scans,

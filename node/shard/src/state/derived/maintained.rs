@@ -23,6 +23,7 @@ use super::recent::{self, Change, Recent};
 use super::superseded::Superseded;
 use super::view::damaged;
 use crate::state::entities::Entities;
+use crate::state::machine::Machine;
 
 /// The derived rows of one replica. The default declares and maintains nothing.
 #[derive(Debug, Default)]
@@ -53,6 +54,16 @@ pub(crate) struct Maintained {
     pub(crate) is_closed: bool,
     /// Counts the changes of `definitions`.
     pub(crate) redeclarations: u32,
+}
+
+/// Identifies a shard's content and definitions. A background step that began with other ones writes nothing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Generation(u32, u32);
+
+impl Generation {
+    pub(crate) fn of(machine: &Machine) -> Self {
+        Self(machine.head().generation, machine.derived.redeclarations)
+    }
 }
 
 /// The maintained definitions of one kind.

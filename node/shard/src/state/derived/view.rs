@@ -37,6 +37,8 @@ pub struct HeldView {
     view: Arc<Mutex<View>>,
     /// The kinds whose migration had ended before the view was taken, each with its state version.
     migrated: Arc<[(String, u32)]>,
+    /// The [preparations](super::wanted::Wanted::preparations) of families that had ended by then.
+    pub(crate) preparations: u64,
 }
 
 /// A shard with its derived rows at one moment. It keeps pages of the store's file alive, so drop it soon.
@@ -74,8 +76,8 @@ impl Shard {
 }
 
 impl HeldView {
-    pub(crate) fn new(view: View, migrated: Vec<(String, u32)>) -> Self {
-        Self { view: Arc::new(Mutex::new(view)), migrated: migrated.into() }
+    pub(crate) fn new(view: View, migrated: Vec<(String, u32)>, preparations: u64) -> Self {
+        Self { view: Arc::new(Mutex::new(view)), migrated: migrated.into(), preparations }
     }
 
     /// True if the view may have entities of the kind in an earlier state version, which its indexes lack.

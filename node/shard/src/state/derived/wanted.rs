@@ -1,4 +1,4 @@
-//! The families whose commands wait for their index rows. The owner builds those ahead of the backfill and of the migration passes,
+//! The families whose commands or queries wait for their index rows. The owner builds those ahead of the backfill and of the migration passes,
 //! so that a family waits only for its own entities. All of this is kept only in memory. Pure.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -8,7 +8,8 @@ use berth_shared::key::EntityKey;
 use berth_shared::seam::BootInstant;
 
 use super::layout::{self, Status};
-use super::maintained::Maintained;
+use super::maintained::{Generation, Maintained};
+use crate::Shard;
 
 /// Limit on the families of a shard that wait, and on the failed ones that it remembers. Others ask again with their next command.
 const WANTED_MAX: usize = 1024;
@@ -30,6 +31,19 @@ pub(crate) struct Wanted {
     waiting: VecDeque<FamilyRows>,
     /// Each with the time of its next attempt.
     failed: BTreeMap<FamilyRows, BootInstant>,
+    /// At most [`BUILT_MAX`]. One that is forgotten gets another turn.
+    prepared: BTreeMap<FamilyRows, Prepared>,
+    /// The number of the latest [`Prepared`]. It never falls.
+    preparations: u64,
+}
+
+/// Says that a family has its rows in all indexes of a kind, and that the migration of each entity has been tried.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Prepared {
+    /// It holds only while the shard has this generation.
+    pub(crate) generation: Generation,
+    /// It holds in the views that were taken once [`Wanted::preparations`] had reached this number.
+    pub(crate) number: u64,
 }
 
 impl FamilyRows {
@@ -39,15 +53,50 @@ impl FamilyRows {
     }
 }
 
+impl Shard {
+    /// Has the relay migrate and index these entities before any others.
+    pub(crate) fn want_family(&self, family: FamilyRows) {
+        if self.state.wanted_families.lock().add(family) {
+            self.state.agenda_changed.notify_waiters();
+        }
+    }
+}
+
 impl Wanted {
+    /// Forgets all families.
+    pub(crate) fn clear(&mut self) {
+        *self = Self { preparations: self.preparations, ..Self::default() };
+    }
+
+    pub(crate) fn preparations(&self) -> u64 {
+        self.preparations
+    }
+
+    pub(crate) fn prepared(&self, family: &FamilyRows, generation: Generation) -> Option<Prepared> {
+        self.prepared.get(family).copied().filter(|prepared| prepared.generation == generation)
+    }
+
+    pub(crate) fn note_prepared(&mut self, family: &FamilyRows, generation: Generation) {
+        if self.prepared(family, generation).is_some() {
+            return;
+        }
+        if self.prepared.len() == BUILT_MAX {
+            self.prepared.clear();
+        }
+
+        self.preparations += 1;
+        self.prepared.insert(family.clone(), Prepared { generation, number: self.preparations });
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.waiting.is_empty()
     }
 
-    pub(crate) fn add(&mut self, family: FamilyRows) {
-        if self.waiting.len() < WANTED_MAX && !self.waiting.contains(&family) {
-            self.waiting.push_back(family);
-        }
+    /// Returns false if the family waits already, or finds no room.
+    fn add(&mut self, family: FamilyRows) -> bool {
+        let is_added = self.waiting.len() < WANTED_MAX && !self.waiting.contains(&family);
+        self.waiting.extend(is_added.then_some(family));
+        is_added
     }
 
     /// The families whose turn it is. They stay here until it ends.
