@@ -204,7 +204,7 @@ pub trait Entity: Send + Sync + 'static {
     const INDEXES: &'static [Index] = &[];
 
     /// Fields whose values no two entities of this kind share, such as an e-mail address. Values that entities have had since
-    /// before the declaration are not claimed.
+    /// before the declaration are claimed in the background, and others can take them until then.
     const UNIQUE: &'static [Unique] = &[];
 
     /// Entities that Berth creates by itself, such as [scheduled](Cron) jobs. Each new owner of a shard runs the command for

@@ -26,7 +26,8 @@ pub struct Unique {
 }
 
 impl Unique {
-    /// The unique field, as a dotted path in the state's JSON. Claims are stored under this name, so renaming it forgets them.
+    /// The unique field, as a dotted path in the state's JSON. Claims are stored under this name, so after a
+    /// rename Berth claims all values again.
     pub const fn field(path: &'static str) -> Self {
         Self { field: path, claimed_from: "", answer: "" }
     }

@@ -36,6 +36,7 @@ pub struct UniqueFields {
     paths: Paths,
     /// For each declaration, the scale of its field if that is a decimal.
     scales: Vec<Option<u8>>,
+    declaration: u64,
 }
 
 /// A decision that has written events. A state is `None` where the entity does not exist.
@@ -102,13 +103,36 @@ impl UniqueFields {
             TextType::Decimal { scale } => Some(scale),
             _ => None,
         };
-        let fields = Self { kind: kind.clone(), paths, scales: kind.unique().iter().map(scale).collect() };
+        let scales: Vec<_> = kind.unique().iter().map(scale).collect();
+        let fields = Self { kind: kind.clone(), paths, declaration: hash_declaration(&**kind, &scales), scales };
         let initial = fields.values(kind.name(), Some(&kind.initial())).unwrap_or_default();
         if let Some((unique, _)) = kind.unique().iter().zip(initial).find(|(_, values)| values.iter().count() > 0) {
             let cause = "the initial state has a value in one of the two fields; make both an Option".to_owned();
             return Err(describe::Error::Unique { field: unique.field, cause });
         }
         Ok((!seen.is_empty()).then_some(fields))
+    }
+
+    /// Identifies all that decides which values stored entities have. It is never 0.
+    pub fn declaration(&self) -> u64 {
+        self.declaration
+    }
+
+    /// The values that an entity holds, each with its field.
+    pub fn held(&self, key: &EntityKey, state: &State) -> Result<Vec<(&'static str, ValueHash)>, erased::Error> {
+        let values = self.kind.unique().iter().zip(self.values(&scope_of(key), Some(state))?);
+        Ok(values.filter_map(|(unique, values)| Some((unique.field, values.held?))).collect())
+    }
+
+    /// The claims of all values that an entity holds or wants at this version. Repeating a claim does no harm.
+    pub fn claims(
+        &self,
+        key: &EntityKey,
+        state: Option<&State>,
+        version: Version,
+    ) -> Result<Vec<Message>, erased::Error> {
+        let values = self.kind.unique().iter().zip(self.values(&scope_of(key), state)?);
+        Ok(values.flat_map(|(unique, values)| values.iter().map(move |value| claim(unique, value, version))).collect())
     }
 
     /// The claims and releases of a decision. Fails if a value enters a unique field without being granted.
@@ -199,6 +223,13 @@ impl UniqueFields {
         let values = |(place, unique)| Values { held: hash(unique, 2 * place), wanted: hash(unique, 2 * place + 1) };
         Ok(declared.iter().enumerate().map(values).collect())
     }
+}
+
+/// Shards store the result, and claim all values again if it changes.
+fn hash_declaration(kind: &dyn Kind, scales: &[Option<u8>]) -> u64 {
+    let fields = kind.unique().iter().zip(scales);
+    let fields: Vec<_> = fields.map(|(unique, scale)| (unique.field, unique.claimed_from, scale.is_some())).collect();
+    xxhash_rust::xxh3::xxh3_64(json!([kind.state_version(), fields]).to_string().as_bytes()) | 1
 }
 
 /// The one spelling by which a decimal is claimed, such as `12.5`. It is the same at every scale, so claims outlast a change of that.

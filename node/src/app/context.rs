@@ -234,6 +234,7 @@ impl NodeContext {
         notices.of_shortage(&self.standing.shortage);
         notices.of_founding_settings(&config.cluster, &self.links.plans);
         notices.of_snapshots(&self.standing.groups);
+        notices.of_unique_values(shard_table);
         notices.of_messages(shard_table, &config.shard, &node.seams);
         notices.of_families(&self.capacity.sizes, shard_table, &config.cluster);
         let survey = self.calls.survey.clone();

@@ -21,3 +21,4 @@ pub(crate) mod shard_sizes;
 pub(crate) mod shortage;
 pub(crate) mod stored_size;
 pub(crate) mod thresholds;
+pub(crate) mod unique_values;

@@ -298,6 +298,11 @@ impl Notices {
         self.add_source(move || messages::setbacks(&table, clock.now()));
     }
 
+    pub(crate) fn of_unique_values(&self, shard_table: &Arc<ShardTable>) {
+        let table = shard_table.clone();
+        self.add_source(move || super::unique_values::findings(&table));
+    }
+
     pub(crate) fn of_families(&self, sizes: &Arc<ShardSizes>, shard_table: &Arc<ShardTable>, config: &ClusterConfig) {
         let (sizes, table, limit_bytes) = (sizes.clone(), shard_table.clone(), config.shard_size.0);
         self.add(Code::HeavyFamily, move || {

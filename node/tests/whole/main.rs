@@ -47,3 +47,4 @@ mod splitting;
 mod stopping;
 mod threads;
 mod warnings;
+mod unique_values;

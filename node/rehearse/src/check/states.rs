@@ -223,7 +223,7 @@ impl Checks {
         }
     }
 
-    /// Only a command claims a unique value. Others could take one that a release puts there, or newly declares unique.
+    /// A value that a release puts into a unique field, or newly declares unique, is claimed only in the background.
     fn find_unclaimed_values(&self, (plan, before): (&Plan, &Outline), key: &EntityKey, [old, new]: [&Folded; 2]) {
         for field in plan.outline.unique.iter().flatten() {
             let was_unique = before.unique.as_ref().is_none_or(|fields| fields.contains(field));
@@ -233,8 +233,9 @@ impl Checks {
             let claimed = if was_unique { difference::values_at(&parse(old), field) } else { BTreeSet::new() };
             let values = difference::values_at(&parse(new), field);
             if let Some(value) = values.difference(&claimed).find(|value| *value != r#""""#) {
-                let text =
-                    format!("the value of the unique field {field:?} would not be claimed, so others could take it");
+                let text = format!(
+                    "the value of the unique field {field:?} would not be claimed at once, so others could take it"
+                );
                 let finding =
                     to_review(Check::Unique, &text, &format!("{}/unique/{field}", key.kind()), &self.arguments);
                 self.findings.add(key, finding.with_values(value.clone()));

@@ -172,7 +172,8 @@ pub enum Action {
     PassTime(u64),
     /// Runs the command for which the entity is due.
     Wake,
-    /// Tells the entity of a unique value whether this entity has it. The kind's `decide` does not run.
+    /// Tells the entity of a unique value whether this entity has it, or claims this entity's values.
+    /// The kind's `decide` does not run.
     CheckValue,
     /// Converts the state of a script's entity to the version of its kind, if it has an earlier one.
     Migrate(Option<Arc<Replayed>>),

@@ -105,6 +105,7 @@ const SWEEP_INTERVAL: Duration = Duration::from_millis(100);
 #[derive(Debug, Default)]
 pub(crate) struct Shared {
     attempts: Attempts,
+    pub(crate) awaited_claims: agenda::awaited_claims::AwaitedClaims,
     busiest: parking_lot::Mutex<Option<family::busy::Busiest>>,
     overdue_micros: parking_lot::Mutex<Option<u64>>,
     failed_due: parking_lot::Mutex<Option<String>>,

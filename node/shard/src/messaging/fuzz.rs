@@ -8,7 +8,7 @@ use berth_node_storage::record::AgendaChange;
 
 use crate::messaging::calls::sharing::Demand;
 use crate::state::agenda::{
-    Agenda, CallKey, MigrationMark, Removal, RenewalMark, Request, ShapeList, Sweep, mark, marked_call,
+    Agenda, CallKey, ClaimMark, MigrationMark, Removal, RenewalMark, Request, ShapeList, Sweep, mark, marked_call,
 };
 
 /// Reads a key and a row in every way that the relay does. The first byte is the length of the key.
@@ -28,6 +28,9 @@ pub fn call_rows(data: &[u8]) {
     }
     if let Some((kind, list)) = ShapeList::read(b"\x01shapes/a", row) {
         assert_eq!(list.row(&kind).row.as_deref(), Some(row));
+    }
+    if let Some((kind, mark)) = ClaimMark::read(b"\x01claims/a", row) {
+        assert_eq!(mark.row(&kind).row.as_deref(), Some(row));
     }
     if let Some(AgendaChange { key: written, row: content }) = Sweep::read(key, row).map(|sweep| sweep.row()) {
         assert_eq!((&written[..], content.as_deref()), (key, Some(row)));

@@ -135,6 +135,8 @@ codes! {
     CannotRunKinds: "cannot-run-kinds", Warning, "deploy-kinds.md";
     /// A kind in Rust cannot read the events of some entities, so their states rest on snapshots that may lack values.
     SnapshotsAdopted: "snapshots-adopted", Warning, "refolded-states.md";
+    /// Stored entities share a unique value, or cannot be read to claim theirs.
+    ValuesUnclaimed: "values-unclaimed", Warning, "deploy-kinds.md#unique-values-are-not-claimed";
     /// Receivers cannot handle some messages.
     MessagesParked: "messages-parked", Warning, "parked-messages.md";
     /// Within the last hour, a message was dropped because it exceeded a limit.
@@ -176,6 +178,8 @@ codes! {
     StatesHealed: "states-healed", Info, "refolded-states.md";
     /// A node removes no old events of a kind in Rust, because a newer release of it has run.
     RetentionPaused: "retention-paused", Info, "refolded-states.md";
+    /// The unique values of stored entities are still being claimed.
+    ClaimingValues: "claiming-values", Info, "deploy-kinds.md#unique-values-are-not-claimed";
     /// The cluster has more nodes than shards.
     TooFewShards: "too-few-shards", Info, "scaling.md";
     /// A family is too large or too busy.

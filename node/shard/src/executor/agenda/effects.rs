@@ -228,6 +228,7 @@ impl Executor {
             rows.extend(calls);
         }
         if !verdict.events.is_empty() {
+            rows.extend(self.claim_mark(command.kind.name()));
             rows.extend(self.removal_rows(&command.key, verdict, time_micros));
             let timers = computed.map_or_else(|| timers_of(view, command, verdict), Ok).map_err(|error| {
                 let trace_id = command.answer.trace_id();

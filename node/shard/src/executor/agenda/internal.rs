@@ -70,6 +70,7 @@ impl Executor {
             | InternalCommand::Retry { .. }
             | InternalCommand::Timer { .. }
             | InternalCommand::Sweep(_)
+            | InternalCommand::Claim
             | InternalCommand::Start => Undecided::Failed(Code::UnknownCommand, "this node cannot run the command"),
         });
         self.conclude(batch, Queued::Agenda(command), undecided, draft);

@@ -23,6 +23,8 @@ pub enum InternalCommand {
     Timer { entity: EntityKey, key: Bytes },
     /// Runs a command of its kind's `START`, unless the entity has ever existed.
     Start,
+    /// Claims the unique values that an entity holds or wants, without an event.
+    Claim,
     /// Deletes or erases a descendant of an entity that is gone.
     Sweep(Sweep),
     /// Writes and removes rows, in a record that is later than `after_micros`.
@@ -42,6 +44,7 @@ impl InternalCommand {
             | Self::Discard { envelope, .. } => Some(envelope),
             Self::Timer { .. }
             | Self::Start
+            | Self::Claim
             | Self::Sweep(_)
             | Self::ChangeRows { .. }
             | Self::MarkCall { .. }
@@ -93,6 +96,7 @@ impl InternalCommand {
             Self::Retry { key, .. } | Self::Discard { key, .. } => agenda::number_of(key).unwrap_or_default(),
             Self::Timer { .. }
             | Self::Start
+            | Self::Claim
             | Self::Sweep(_)
             | Self::ChangeRows { .. }
             | Self::MarkCall { .. }

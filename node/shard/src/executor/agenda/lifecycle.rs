@@ -5,7 +5,7 @@ use berth_node_entity::Entity;
 use berth_node_entity::erased::{self, State};
 use berth_node_entity::system::unique::UniqueValue;
 use berth_node_entity::uniqueness::{Handling, Notice, Transition};
-use berth_node_storage::record::{Outcome, Status, is_tombstone};
+use berth_node_storage::record::{AgendaChange, Outcome, Status, is_tombstone};
 use berth_shared::cluster_version::ClusterVersion;
 use berth_shared::ids::Version;
 use berth_shared::planted::{self, Bug};
@@ -16,13 +16,14 @@ use crate::executor::agenda::internal_command::InternalCommand;
 use crate::executor::batching::Undecided;
 use crate::executor::command::{Action, Command};
 use crate::executor::decide::{Verdict, View};
+use crate::state::agenda::ClaimMark;
 
 const NOT_YET: &str = "the command deletes its own entity, tags a message or changes a unique value, which works once all nodes \
                        and gateways run a release that can";
 
 impl Executor {
-    /// The verdict of a command that the entity's kind must not see: the start of an entity that has existed, and a notice
-    /// about a unique value other than a valid answer.
+    /// The verdict of a command that the entity's kind must not see: the start of an entity that has existed,
+    /// the claim of stored values, and a notice about a unique value other than a valid answer.
     pub(in crate::executor) fn verdict_without_kind(
         &mut self,
         view: &View,
@@ -31,7 +32,14 @@ impl Executor {
         if command.is_start() && view.version > 0 && !planted::is(Bug::StartAgain) {
             return Ok(Some(Verdict::without_events(view, Outcome::done())));
         }
+        if matches!(command.internal.as_deref(), Some(InternalCommand::Claim))
+            && let Some(fields) = self.shard.registry().unique_fields(command.key.kind())
+        {
+            let messages = fields.claims(&command.key, existing(view), view.version)?;
+            return Ok(Some(Verdict { messages, ..Verdict::without_events(view, Outcome::done()) }));
+        }
         let Some(notice) = command.notice() else { return Ok(None) };
+        self.shard.executor.awaited_claims.note(&command.key, notice);
         let Some(fields) = self.shard.registry().unique_fields(command.key.kind()).cloned() else { return Ok(None) };
         let entity = (&command.key, existing(view), view.version);
         match fields.handle(notice, entity, &mut self.speculation.wanted_since)? {
@@ -42,6 +50,14 @@ impl Executor {
                 Ok(Some(Verdict { messages, ..Verdict::without_events(view, outcome) }))
             }
         }
+    }
+
+    /// Has the stored values of a kind claimed again, if that was done for other code than decides now. After a
+    /// rollback, entities may take values without any claim.
+    pub(in crate::executor) fn claim_mark(&self, kind: &str) -> Option<AgendaChange> {
+        let claimed = self.shard.machine().agenda.claim_mark(kind)?.declaration;
+        let declared = self.shard.registry().unique_fields(kind).map_or(0, |fields| fields.declaration());
+        (claimed != declared).then(|| ClaimMark::first(declared).row(kind))
     }
 
     /// Adds the messages that follow from a decision.
@@ -78,7 +94,7 @@ impl Executor {
         verdict.messages.extend(registry.react_to_change(transition)?);
         let is_skipped = planted::is(Bug::ErasureKeepsClaims) && matches!(command.action, Action::Erase);
         if let Some(fields) = registry.unique_fields(command.key.kind()).filter(|_| !is_skipped) {
-            // A migration may move values into a unique field. Like those from before the declaration, they are not claimed.
+            // A migration may move values into a unique field. The relay claims them afterwards.
             let is_migration = matches!(command.action, Action::Migrate(_));
             let is_granted = |value| is_migration || command.notice().is_some_and(|notice| notice.grants(value));
             let (messages, wanted) = fields.messages(transition, is_granted)?;

@@ -133,6 +133,14 @@ impl InternalMailbox {
         done.await == Ok(true)
     }
 
+    /// Claims the unique values of a stored entity. Returns true once the claims are on their way.
+    pub(crate) async fn claim(&self, key: &EntityKey) -> bool {
+        let Some(kind) = self.kind(key) else { return false };
+        let handler = Handler { key: key.clone(), kind, action: Action::CheckValue };
+        let Some(done) = self.submit_when_free(Some(handler), InternalCommand::Claim).await else { return false };
+        done.await == Ok(true)
+    }
+
     /// Changes the agenda only, at a time after this one.
     pub fn change(&self, rows: Vec<AgendaChange>, after_micros: u64) -> Option<Done> {
         self.submit(None, InternalCommand::ChangeRows { rows, after_micros })

@@ -5,9 +5,11 @@
 //! - They leave as the [`effects`] of a decision. [`lifecycle`] adds reactions and claims of unique values, [`calls`]
 //!   checks the calls, and [`chains`] ends loops.
 //!
-//! [`attempts`] counts the calls that are running. The sending itself belongs to [`crate::messaging`].
+//! [`attempts`] counts the calls that are running, and [`awaited_claims`] reports the outcomes of claims.
+//! The sending itself belongs to [`crate::messaging`].
 
 pub mod attempts;
+pub(crate) mod awaited_claims;
 pub(super) mod calls;
 pub mod chains;
 pub(super) mod effects;

@@ -43,6 +43,7 @@ impl OutboxRelay {
                     self.start_all(part),
                     self.migrate_all(&kinds),
                     self.renew_scripts(&kinds),
+                    self.claim_all(),
                     self.migrate_wanted(),
                     self.index_wanted(),
                     retry

@@ -1,8 +1,9 @@
 //! The outbox relay works off a shard's agenda while this node owns the shard. It delivers messages, runs what is due, retries
 //! parked messages, drops those to erased entities, sweeps the descendants of deleted ones, sets timers anew after a release,
-//! migrates entities after a deployment, and builds the index rows for which commands wait.
+//! migrates entities after a deployment, claims their unique values, and builds the index rows for which requests wait.
 
 mod bugs;
+mod claiming;
 mod delivering;
 mod deploying;
 mod due;

@@ -12,6 +12,7 @@ use berth_shared::part::{Part, PartId};
 
 use super::call_index::CallIndex;
 use super::call_rows::is_of_call;
+use super::claim_mark::ClaimMark;
 use super::deployment::{MigrationMark, is_deployment};
 use super::keys::{DUE, ERASED, PARKED, SENT, is_foreign, parked_between, read_due, read_sent};
 use super::received::ReceivedNumbers;
@@ -39,6 +40,8 @@ pub struct Agenda {
     migrations: BTreeMap<String, MigrationMark>,
     /// By kind.
     pub(crate) shapes: BTreeMap<String, ShapeList>,
+    /// By kind.
+    claim_marks: BTreeMap<String, ClaimMark>,
     /// The row of a deployment, until the shard has taken it.
     deployment: Option<Bytes>,
     parked_keys: BTreeSet<Bytes>,
@@ -86,6 +89,7 @@ impl Agenda {
                 self.timer_marks.extend(TimerMark::read(key, row));
                 self.migrations.extend(MigrationMark::read(key, row));
                 self.shapes.extend(ShapeList::read(key, row));
+                self.claim_marks.extend(ClaimMark::read(key, row));
             }
             (Some(&PARKED), Some(row)) => {
                 // A copy, because the key may share the memory of a whole batch.
@@ -128,6 +132,7 @@ impl Agenda {
             timer_marks: self.timer_marks.clone(),
             migrations: self.migrations.clone(),
             shapes: self.shapes.clone(),
+            claim_marks: self.claim_marks.clone(),
             parked: self.parked.of_keys(parked_keys.iter().map(|key| &key[..])),
             parked_keys,
             is_congested: self.is_congested,
@@ -160,6 +165,10 @@ impl Agenda {
             None if state_version == 0 && !self.migrations.contains_key(kind) => MigrationMark::default(),
             None => MigrationMark::first(state_version),
         }
+    }
+
+    pub(crate) fn claim_mark(&self, kind: &str) -> Option<&ClaimMark> {
+        self.claim_marks.get(kind)
     }
 
     /// The deployment that was applied or loaded since the last call.

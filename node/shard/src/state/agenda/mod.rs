@@ -2,6 +2,7 @@
 
 mod call_index;
 mod call_rows;
+mod claim_mark;
 mod deployment;
 mod envelope;
 mod erasure;
@@ -19,6 +20,7 @@ mod timer_mark;
 
 pub use call_index::{Backlog, CallChange, CallIndex};
 pub use call_rows::{CallKey, Removal, Request, calls_of, hold, is_of_call, mark, marked_call};
+pub use claim_mark::ClaimMark;
 pub use deployment::{DEPLOYMENT_KEY, MigrationMark, deployment_id, deployment_row, is_deployment};
 pub use envelope::{Envelope, HOPS_MAX, MESSAGES_MAX};
 pub(crate) use erasure::Erasure;

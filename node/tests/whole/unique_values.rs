@@ -1,0 +1,206 @@
+//! Unique values that entities have had since before their declaration, in both languages.
+
+use std::convert::Infallible;
+
+use berth_node::entity::{Context, Decision, Entity, Outcome, Registry, Unique};
+use berth_shared::cluster_version::ClusterVersion;
+use berth_shared::protocol::peer::Versions;
+use berth_testkit::TestCluster;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use crate::rollbacks::{Shop, with};
+
+/// Without the declaration, a user gets any address at once.
+struct User<const IS_UNIQUE: bool>;
+
+#[derive(Clone, Default, Serialize, Deserialize, JsonSchema)]
+struct State {
+    email: String,
+    wanted: String,
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+enum Command {
+    Want { email: String },
+    Claimed { outcome: Outcome },
+}
+
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+enum Event {
+    Changed(State),
+}
+
+impl<const IS_UNIQUE: bool> Entity for User<IS_UNIQUE> {
+    const KIND: &'static str = "user";
+    const INTERNAL: &'static [&'static str] = &["claimed"];
+    const UNIQUE: &'static [Unique] =
+        if IS_UNIQUE { &[Unique::field("email").claimed_from("wanted").answer("claimed")] } else { &[] };
+    type State = State;
+    type Command = Command;
+    type Event = Event;
+    type Reply = ();
+    type Rejection = Infallible;
+
+    fn decide(&self, state: &State, command: &Command, _: &Context<'_>) -> Result<Decision<Event>, Infallible> {
+        let (email, wanted) = match command {
+            Command::Want { email } if IS_UNIQUE => (&state.email, email.as_str()),
+            Command::Want { email } => (email, ""),
+            Command::Claimed { outcome: Outcome::Accepted(_) } => (&state.wanted, ""),
+            Command::Claimed { .. } => (&state.email, ""),
+        };
+        Ok(Decision::event(Event::Changed(State { email: email.clone(), wanted: wanted.to_owned() })))
+    }
+
+    fn evolve(state: &mut State, Event::Changed(next): &Event) {
+        state.clone_from(next);
+    }
+}
+
+fn kinds<const IS_UNIQUE: bool>() -> Registry {
+    Registry::new().add(User::<IS_UNIQUE>).unwrap()
+}
+
+/// The same kind as a script. `want` puts the address into `field`.
+fn script(field: &str, more: &str) -> Value {
+    let source = format!(
+        r#"import {{ kind, t }} from "berth";
+        const state = t.object({{ email: t.string(), wanted: t.string() }});
+        const change = (data) => ({{ events: [{{ type: "changed", data }}] }});
+        const unique = [{{ field: "email", claimedFrom: "wanted", answer: "claimed" }}];
+        kind({{ name: "user", state, initial: {{ email: "", wanted: "" }}, internal: ["claimed"],
+            commands: {{ want: t.object({{ email: t.string() }}), claimed: t.object({{ outcome: t.outcome() }}) }},
+            events: {{ changed: state }}, evolve: {{ changed: (_, data) => data }},
+            decide: {{
+                want: (user, {{ email }}) => change({{ ...user, {field}: email }}),
+                claimed: (user, {{ outcome }}) => change({{ email: outcome.rejected ? user.email : user.wanted, wanted: "" }}),
+            }}, {more} }});"#
+    );
+    json!({ "modules": { "user.js": source } })
+}
+
+/// Asks for an address, and returns whether the user has got it.
+async fn gets(cluster: &TestCluster, id: &str, email: &str) -> bool {
+    let (path, body) = (format!("/v1/entities/user/{id}"), json!({ "email": email }).to_string());
+    assert_eq!(cluster.ask("POST", &format!("{path}/want"), &[], &body).await.status, 200);
+
+    let state = async || cluster.get(&path).await.json()["state"].take();
+    cluster.until("the claim is answered", async || state().await["wanted"] == "").await;
+    state().await["email"] == email
+}
+
+async fn findings(cluster: &TestCluster) -> String {
+    cluster.ask_node(0, "GET", "/v1/cluster", "").await.json()["findings"].to_string()
+}
+
+/// Returns the findings after the pass.
+async fn await_claims(cluster: &TestCluster) -> String {
+    cluster.pass(2).await;
+    cluster.until("the pass has ended", async || !findings(cluster).await.contains("claiming-values")).await;
+    findings(cluster).await
+}
+
+async fn restart_with(cluster: &mut TestCluster, kinds: Registry) {
+    cluster.stop(0).await;
+    cluster.kinds = kinds;
+    cluster.run(0).await.unwrap();
+    cluster.ready().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_deployment_claims_stored_values_with_consent() {
+    let shop = Shop::start(|_| {}).await;
+    shop.deploy(script("email", "")).await;
+
+    // The second address is set during a rollback.
+    for holder in ["ann", "cy"] {
+        assert!(gets(&shop.0, holder, holder).await);
+        let release = script("wanted", &format!("unique /* {holder} */"));
+        shop.refuses(release.clone(), "--accept user/unique/email").await;
+        shop.deploy(with(release, "accept", json!(["user/unique"]))).await;
+
+        assert!(!await_claims(&shop.0).await.contains("values-unclaimed"));
+        assert!(!gets(&shop.0, "bob", holder).await);
+        assert_eq!(shop.0.get(&format!("/v1/entities/user/{holder}")).await.json()["version"], 1);
+        shop.deploy(script("email", "")).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn wanted_and_migrated_values_are_claimed() {
+    let shop = Shop::start(|_| {}).await;
+    shop.deploy(script("wanted", "")).await;
+    shop.run("user/ann/want", json!({ "email": "Ann" })).await;
+
+    // Nobody holds a value, so this needs no consent.
+    shop.deploy(script("wanted", "unique")).await;
+    await_claims(&shop.0).await;
+    assert_eq!(shop.0.get("/v1/entities/user/ann").await.json()["state"]["email"], "Ann");
+    assert!(gets(&shop.0, "cy", "Cy").await);
+
+    let lowering = |failing: &str| {
+        let migrate = format!("(old) => old.email === '{failing}' ? 0 : {{ ...old, email: old.email.toLowerCase() }}");
+        script("wanted", &format!("unique, stateVersion: 1, migrate: {migrate}"))
+    };
+    shop.deploy(lowering("Cy")).await;
+    assert!(await_claims(&shop.0).await.contains("migrated: user/cy"));
+    shop.deploy(lowering("nobody")).await;
+    assert!(!await_claims(&shop.0).await.contains("values-unclaimed"));
+
+    for (email, is_free) in [("ann", false), ("cy", false), ("Ann", true)] {
+        assert_eq!(gets(&shop.0, "bob", email).await, is_free, "{email}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn rust_claims_after_upgrades_and_rollbacks() {
+    let earlier = Versions { newest: ClusterVersion::CLAIMS_OF_STORED_VALUES.0 - 1, ..Versions::default() };
+    let nodes = TestCluster::nodes(1).shards(2).kinds(kinds::<false>());
+    let mut cluster = nodes.configure(|config| config.peer.versions = earlier).with_gateway().start().await;
+    assert!(gets(&cluster, "ann", "ann").await);
+
+    restart_with(&mut cluster, kinds::<true>()).await;
+    cluster.pass(5).await;
+    assert!(findings(&cluster).await.contains("claiming-values"));
+
+    cluster.machines[0].config.peer.versions = Versions::default();
+    restart_with(&mut cluster, kinds::<true>()).await;
+    await_claims(&cluster).await;
+    assert!(!gets(&cluster, "bob", "ann").await);
+
+    restart_with(&mut cluster, kinds::<false>()).await;
+    assert!(gets(&cluster, "ann", "anna").await);
+    restart_with(&mut cluster, kinds::<true>()).await;
+    await_claims(&cluster).await;
+    assert_eq!([gets(&cluster, "bob", "anna").await, gets(&cluster, "bob", "ann").await], [false, true]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn duplicates_are_named_until_they_are_resolved() {
+    let mut cluster = TestCluster::nodes(1).shards(1).kinds(kinds::<false>()).with_gateway().start().await;
+    // The first step grants all values. The second finds more duplicates than a shard lists.
+    for number in 0..104 {
+        assert!(gets(&cluster, &format!("{number:03}"), &(number % 64).to_string()).await);
+    }
+
+    for _ in 0..2 {
+        restart_with(&mut cluster, kinds::<true>()).await;
+        let found = await_claims(&cluster).await;
+        assert!(found.contains("user/067, user/068 and at least 27 more"), "{found}");
+    }
+
+    for number in 0..39 {
+        assert!(gets(&cluster, &format!("{number:03}"), &format!("new-{number}")).await);
+    }
+    cluster.pass(61).await;
+    let found = await_claims(&cluster).await;
+    assert!(found.contains("migrated: user/103\""), "{found}");
+    assert!(!gets(&cluster, "bob", "38").await, "the remaining holder has claimed it");
+
+    assert_eq!(cluster.ask("DELETE", "/v1/entities/user/103", &[], "").await.status, 204);
+    cluster.pass(61).await;
+    assert!(!findings(&cluster).await.contains("values-unclaimed"));
+}
