@@ -298,7 +298,7 @@ impl Asking<'_> {
         })?;
         let status = answer.status();
         let body = answer.into_body().ok_or_else(|| garbled("it is too long".to_owned()))?;
-        if status == StatusCode::OK {
+        if matches!(status, StatusCode::OK | StatusCode::ACCEPTED) {
             return serde_json::from_slice(&body).map_err(|error| garbled(error.to_string()));
         }
         if status == StatusCode::UNAUTHORIZED && path != KINDS_PATH && !self.is_admin_port().await {

@@ -9,17 +9,18 @@ use axum::extract::rejection::BytesRejection;
 use axum::extract::{Path, State};
 use axum::http::request::Parts;
 use axum::http::{StatusCode, Uri};
-use axum::response::Response;
+use axum::response::{IntoResponse, Response};
 use berth_shared::auth::{AUDIT, Principal, Role, Target};
 use berth_shared::problem::Code;
 use berth_shared::telemetry::Traceparent;
 use berth_shared::views::deployment_view::{self, Mistake, Refusal};
 use berth_shared::views::release_view::Proposal;
-use serde_json::json;
+use berth_shared::views::trial_view::Progress;
+use serde_json::{Map, Value, json};
 
 use super::{Admin, json};
 use crate::console::has_loopback_host;
-use crate::deployments;
+use crate::deployments::{self, Halt};
 use crate::operations::problem::Problem;
 
 pub(super) const PATH: &str = "/v1/deployment";
@@ -48,20 +49,21 @@ pub(super) async fn deploy(
     if !is_trusted(&admin, &caller, &parts) {
         return admin.problem(Problem::out_of_scope(NO_CREDENTIAL.to_owned()), &parts.uri);
     }
-    let proposal = match parse(body) {
-        Ok(proposal) => proposal,
+    let (proposal, progress) = match parse(body, &parts.uri) {
+        Ok(parsed) => parsed,
         Err(problem) => return admin.problem(problem, &parts.uri),
     };
     let is_dry_run = proposal.dry_run;
-    match admin.deployments.deploy(proposal, &caller.name).await {
+    match admin.deployments.deploy_in_rounds(proposal, &caller.name, progress).await {
         Ok(view) if is_dry_run => json(&view),
         Ok(view) => {
             let number = view.deployment.as_ref().map(|deployment| deployment.number);
             tracing::info!(target: AUDIT, principal = &*caller.name, number, "kinds deployed");
             json(&view)
         }
-        Err(Refusal::Mistake(mistake)) => refuse(&admin, &mistake, &parts.uri),
-        Err(refusal) => admin.problem(refusal.into(), &parts.uri),
+        Err(Halt::Trying(progress)) => (StatusCode::ACCEPTED, json(&json!({ "trial": progress }))).into_response(),
+        Err(Halt::Refused(Refusal::Mistake(mistake))) => refuse(&admin, &mistake, &parts.uri),
+        Err(Halt::Refused(refusal)) => admin.problem(refusal.into(), &parts.uri),
     }
 }
 
@@ -95,12 +97,23 @@ fn is_trusted(admin: &Admin, caller: &Principal, parts: &Parts) -> bool {
     caller.grants.allow(Role::Admin, Target::Everything) && (!caller.name.is_empty() || is_local())
 }
 
-fn parse(body: Result<Bytes, BytesRejection>) -> Result<Proposal, Problem> {
+/// Also returns a progress if the trial is to cover all entities. A parameter asks for that, because gateways of earlier
+/// releases ignore it, whereas they refuse an unknown member of the body.
+fn parse(body: Result<Bytes, BytesRejection>, uri: &Uri) -> Result<(Proposal, Option<Progress>), Problem> {
     let body = body.map_err(|rejection| match rejection.status() {
         StatusCode::PAYLOAD_TOO_LARGE => Problem::new(Code::TooLarge, "a deployment may have 3 MiB of modules at most"),
         _ => Problem::invalid(rejection.body_text()),
     })?;
-    serde_json::from_slice(&body).map_err(|error| {
+
+    let parsed = match uri.query().unwrap_or_default().split('&').find_map(|pair| pair.strip_prefix("trial=")) {
+        None => serde_json::from_slice(&body).map(|proposal| (proposal, None)),
+        Some("all") => serde_json::from_slice(&body).and_then(|mut members: Map<String, Value>| {
+            let progress: Option<Progress> = serde_json::from_value(members.remove("trial").unwrap_or_default())?;
+            Ok((serde_json::from_value(members.into())?, Some(progress.unwrap_or_default())))
+        }),
+        Some(_) => return Err(Problem::invalid("the parameter trial takes only the value all".to_owned())),
+    };
+    parsed.map_err(|error| {
         Problem::invalid(format!(r#"the body must be like {{"modules": {{"seat.js": "…"}}}}: {error}"#))
     })
 }

@@ -3,6 +3,7 @@
 
 mod history;
 mod scripts;
+mod trial;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,6 +22,7 @@ use berth_shared::views::deployment_view::{
     self, Answer, Ask, BusyView, DeploymentId, DeploymentView, Mistake, Refusal, Report, Upload,
 };
 use berth_shared::views::release_view::{Change, Decision, MESSAGE_BYTES_MAX, Proposal, Submission, Uses};
+use berth_shared::views::trial_view::Progress;
 use futures_util::future::{join, join_all};
 use parking_lot::Mutex;
 
@@ -43,6 +45,19 @@ pub(crate) struct Deployments {
     seams: Seams,
     /// The mistake in the last upload.
     refused: Mutex<Option<Mistake>>,
+}
+
+/// The reason why a request has deployed nothing.
+pub(crate) enum Halt {
+    Refused(Refusal),
+    /// The trial has entities left. The caller may repeat the request with this progress.
+    Trying(Progress),
+}
+
+impl From<Refusal> for Halt {
+    fn from(refusal: Refusal) -> Self {
+        Self::Refused(refusal)
+    }
 }
 
 /// The answers of all connected nodes.
@@ -72,16 +87,29 @@ impl Deployments {
     /// Returns once all shards and nodes have the deployment, or with a view that names those that do not. `principal` is empty
     /// for a caller without a credential.
     pub(crate) async fn deploy(&self, proposal: Proposal, principal: &str) -> Result<DeploymentView, Refusal> {
+        self.deploy_in_rounds(proposal, principal, None).await.map_err(|halt| match halt {
+            Halt::Refused(refusal) => refusal,
+            Halt::Trying(_) => unreachable!("without a progress, a trial has one round"),
+        })
+    }
+
+    /// Like [`Self::deploy`]. With a `progress`, which is the default at first, the trial covers all entities.
+    pub(crate) async fn deploy_in_rounds(
+        &self,
+        proposal: Proposal,
+        principal: &str,
+        progress: Option<Progress>,
+    ) -> Result<DeploymentView, Halt> {
         let is_dry_run = proposal.dry_run;
-        let accepted = self.submit(proposal, principal).await;
+        let accepted = self.submit(proposal, principal, progress).await;
         if is_dry_run {
             let (_, changes) = accepted?;
             return Ok(DeploymentView { changes, ..self.view_of(&self.survey(false).await) });
         }
         match &accepted {
             Ok(_) => self.set_refusal(None),
-            Err(Refusal::Mistake(mistake)) => self.set_refusal(Some(mistake.clone())),
-            Err(Refusal::Unavailable(_) | Refusal::Outdated(_)) => {}
+            Err(Halt::Refused(Refusal::Mistake(mistake))) => self.set_refusal(Some(mistake.clone())),
+            Err(_) => {}
         }
         let (id, changes) = accepted?;
         let view = self.spread(id).await;
@@ -90,7 +118,12 @@ impl Deployments {
     }
 
     /// Repeats the proposal until it is decided. That is safe, because the same modules get the same number again.
-    async fn submit(&self, proposal: Proposal, principal: &str) -> Result<(DeploymentId, Vec<Change>), Refusal> {
+    async fn submit(
+        &self,
+        proposal: Proposal,
+        principal: &str,
+        progress: Option<Progress>,
+    ) -> Result<(DeploymentId, Vec<Change>), Halt> {
         check_size(&proposal).map_err(|message| Refusal::Mistake(Mistake::new(message)))?;
         let principal = Some(principal.to_owned()).filter(|name| !name.is_empty());
         let mut submission =
@@ -110,13 +143,16 @@ impl Deployments {
                 }
                 Ok(Decision::NeedsTrial { commands, trial }) => {
                     let uses = self.count(commands.clone(), Ask::Uses(commands), &survey);
-                    let (uses, results) =
-                        join(uses, self.count(trial.counts.clone(), Ask::Trial(trial), &survey)).await;
+                    let (results, uses) = match progress.clone().filter(|_| survey.allows_rounds()) {
+                        // Messages come and go, so they are counted after the last round.
+                        Some(progress) => (self.next_round(trial, progress, &submission, &survey).await?, uses.await),
+                        None => join(self.count(trial.counts.clone(), Ask::Trial(trial), &survey), uses).await,
+                    };
                     submission.uses.extend(uses.into_iter().chain(results));
                     until = self.seams.clock.now() + self.seams.time(STEP_TIME);
                 }
                 Err(Refusal::Unavailable(_)) if self.seams.clock.now() < until => self.nodes().report_stale_map(),
-                Err(refusal) => return Err(refusal),
+                Err(refusal) => return Err(refusal.into()),
             }
             self.seams.spawner.sleep(backoff.step()).await;
         }

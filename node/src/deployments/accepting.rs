@@ -9,7 +9,7 @@ use berth_shared::views::deployment_view::{DeploymentId, Mistake, Refusal, Uploa
 use berth_shared::views::release_view::{Decision, Proposal, Submission, Trial, Uses};
 use bytes::Bytes;
 
-use super::questions::Question;
+use super::questions::{Question, Tally};
 use super::{Deployments, review};
 use crate::entity::Registry;
 use crate::entity::script::{Cause, Change, Deployment, Failure, History, Host, Manifest, RUNTIME, Terms};
@@ -29,6 +29,7 @@ struct Case {
     lacks_decimal_bounds: bool,
     has_older_nodes: bool,
     lacks_trials: bool,
+    lacks_full_trials: bool,
     now_micros: u64,
 }
 
@@ -74,6 +75,7 @@ impl Deployments {
             lacks_decimal_bounds: !self.committed.allows(ClusterVersion::DECIMAL_BOUNDS),
             has_older_nodes: !self.committed.allows(ClusterVersion::DEPLOYMENT_HISTORY),
             lacks_trials: !self.committed.allows(ClusterVersion::DEPLOYMENT_TRIALS),
+            lacks_full_trials: !self.committed.allows(ClusterVersion::FULL_TRIALS),
             now_micros: self.seams.clock.wall_micros(),
         };
         let (decision, row) = self.seams.spawner.blocking(move || case.decide()).await?;
@@ -165,7 +167,13 @@ impl Case {
             return Err(Decision::NeedsTrial { commands: of_commands.err().unwrap_or_default(), trial });
         }
         let mut changes = of_commands.map_err(Decision::NeedsUses)?;
-        changes.extend(questions.iter().filter_map(|(kind, question)| question.answer(kind, kinds, uses)));
+        let mut uses = uses.clone();
+        for (kind, question) in questions {
+            if question.needs_full_trials() && self.lacks_full_trials && !terms.is_development {
+                uses.entry(question.count(kind, Tally::Harmed)).or_default().is_partial = true;
+            }
+            changes.extend(question.answers(kind, kinds, &uses));
+        }
         if !counts.is_empty() && terms.lacks_trials {
             let text = "the code is not tried on stored entities, because the cluster is not wholly updated".to_owned();
             changes.push(Change { kind: None, text, is_warning: true, accept: None });

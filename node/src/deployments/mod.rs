@@ -6,6 +6,7 @@ mod accepting;
 mod metrics;
 mod questions;
 mod review;
+mod rounds;
 mod scripts;
 mod spreading;
 mod trying;
@@ -51,6 +52,7 @@ impl Deployments {
             Ask::Submit(submission) => Answer::Decided(self.accept(*submission).await),
             Ask::Uses(commands) => Answer::Uses(self.uses(commands).await),
             Ask::Trial(trial) => Answer::Uses(self.try_out(trial).await),
+            Ask::Round(trial, cursors) => Answer::Round(self.continue_trial(trial, &cursors).await),
             Ask::Scripts { lines_after_micros } => Answer::Scripts(self.scripts(lines_after_micros)),
             Ask::History => {
                 let kinds = self.program.newest();

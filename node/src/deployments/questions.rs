@@ -1,6 +1,6 @@
 //! The questions about a deployment that only stored entities can answer, and the words for their answers. Pure.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use berth_shared::views::release_view::Uses;
 
@@ -8,9 +8,12 @@ use crate::entity::Registry;
 use crate::entity::family;
 use crate::entity::script::{Change, Migrate, Terms};
 
+const UNCLAIMED: &str = "Berth claims stored values in the background, and other entities can take them until then. \
+                         Existing duplicates stay, and `berth status` names them";
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Question {
-    /// Whether the migration works.
+    /// Whether the migration works, and its results fit into the named indexes.
     Migration,
     /// Whether the kind's first `due` ever makes entities overdue.
     FirstTimers,
@@ -18,6 +21,10 @@ pub(super) enum Question {
     Timers,
     /// Whether the first child kind retires ids.
     Retiring,
+    /// Whether the entities that need no migration fit into the named indexes.
+    Indexes,
+    /// Whether a newly unique field has values.
+    Unique,
 }
 
 /// The result of asking one entity a question. It has none if the question does not concern it.
@@ -30,7 +37,8 @@ pub(super) enum Tally {
 }
 
 impl Question {
-    pub(super) const ALL: [Self; 4] = [Self::Migration, Self::FirstTimers, Self::Timers, Self::Retiring];
+    pub(super) const ALL: [Self; 6] =
+        [Self::Migration, Self::FirstTimers, Self::Timers, Self::Retiring, Self::Indexes, Self::Unique];
 
     /// The questions that a deployment raises, each with its kind.
     pub(super) fn between(before: &Registry, after: &Registry, terms: &Terms) -> Vec<(&'static str, Self)> {
@@ -40,6 +48,14 @@ impl Question {
             let Some(old) = before.get(name) else { continue };
             if after.serves_children(name) && !family::retires_ids(before, &**old) {
                 all.push((name, Self::Retiring));
+            }
+            if new.unique().iter().any(|unique| old.unique().iter().all(|known| known.path() != unique.path())) {
+                all.push((name, Self::Unique));
+            }
+            if old.state_version() == new.state_version()
+                && !named_indexes(after, name).is_subset(&named_indexes(before, name))
+            {
+                all.push((name, Self::Indexes));
             }
             let Some((old, new)) = old.script().zip(new.script()) else { continue };
             let (old, new) = (old.definition(), new.definition());
@@ -60,6 +76,8 @@ impl Question {
             Self::FirstTimers => "first-timers",
             Self::Timers => "timers",
             Self::Retiring => "retiring",
+            Self::Indexes => "indexes",
+            Self::Unique => "unique",
         };
         let tally = match tally {
             Tally::Fine => "fine",
@@ -73,8 +91,38 @@ impl Question {
         [Tally::Fine, Tally::Harmed, Tally::StillFailing].map(|tally| self.count(kind, tally))
     }
 
+    /// The name of the count of the entities that one index omits, or that have a value in one newly unique field.
+    pub(super) fn count_of_member(self, kind: &str, member: &str) -> String {
+        format!("{} {member}", self.count(kind, Tally::Harmed))
+    }
+
+    /// True if nodes of release 0.4.0 ignore the question.
+    pub(super) fn needs_full_trials(self) -> bool {
+        matches!(self, Self::Indexes | Self::Unique)
+    }
+
     /// `after` has the proposed kinds. A count that `uses` lacks is zero.
-    pub(super) fn answer(self, kind: &str, after: &Registry, uses: &BTreeMap<String, Uses>) -> Option<Change> {
+    pub(super) fn answers(self, kind: &str, after: &Registry, uses: &BTreeMap<String, Uses>) -> Vec<Change> {
+        let prefix = self.count_of_member(kind, "");
+        let of_members = uses.iter().filter_map(|(name, Uses { count, example, .. })| {
+            let (member, example) = (name.strip_prefix(&prefix)?, example.as_ref()?);
+            let entities = format!("{count} of the tried entities, such as {example}");
+            Some(if self == Self::Unique {
+                let text = format!("the newly unique field {member} has a value in {entities}. {UNCLAIMED}");
+                Change::to_accept(kind, &format!("unique/{member}"), text)
+            } else {
+                let text = format!(
+                    "the index {member} would omit {entities}, because an array is too large or a value has the wrong \
+                     type. All commands that query it in their families would get 503"
+                );
+                Change::to_accept(kind, &format!("indexes/{member}"), text)
+            })
+        });
+        of_members.chain(self.answer(kind, after, uses)).collect()
+    }
+
+    /// The answer about the kind as a whole.
+    fn answer(self, kind: &str, after: &Registry, uses: &BTreeMap<String, Uses>) -> Option<Change> {
         let [fine, harmed, still_failing] = self.counts(kind).map(|name| uses.get(&name).cloned().unwrap_or_default());
         let (count, tried) = (harmed.count, fine.count + harmed.count);
         let overdue = |entity| {
@@ -85,7 +133,7 @@ impl Question {
         let retires = "with its first child kind, the id of a deleted entity cannot be used again until it is erased";
         Some(match (self, &harmed.example) {
             (Self::Migration, _) => {
-                let is_queried = after.indexes(kind).is_some_and(|all| all.iter().any(|index| index.name.is_some()));
+                let is_queried = !named_indexes(after, kind).is_empty();
                 return of_migration(kind, is_queried, fine.count, harmed, still_failing);
             }
             (Self::FirstTimers, Some(entity)) => Change::to_accept(kind, "timers", overdue(entity)),
@@ -106,8 +154,24 @@ impl Question {
                 format!("{retires}, and not all ids could be searched for deleted ones"),
             ),
             (Self::Retiring, None) => Change::warning(kind, retires),
+            (Self::Indexes | Self::Unique, _) if !harmed.is_partial => return None,
+            (Self::Indexes, _) => Change::warning(
+                kind,
+                format!("the named indexes could be tried on only {tried} stored states; a rehearsal tries all"),
+            ),
+            (Self::Unique, _) => {
+                let text =
+                    format!("not all entities could be searched for values of a newly unique field. {UNCLAIMED}");
+                Change::to_accept(kind, "unique", text)
+            }
         })
     }
+}
+
+/// The hashes of the kind's indexes that decisions can query.
+fn named_indexes(kinds: &Registry, kind: &str) -> BTreeSet<u64> {
+    let all = kinds.indexes(kind).into_iter().flat_map(|indexes| indexes.iter());
+    all.filter(|index| index.name.is_some()).map(|index| index.hash).collect()
 }
 
 /// If decisions can query the kind, one failing entity stops commands of its whole family, so any failure needs consent.
@@ -141,7 +205,8 @@ mod tests {
             let uses = question.counts("a").map(|name| (name, Uses { is_partial: true, ..Uses::default() }));
             question.answer("a", &Registry::built_in(), &uses.into()).unwrap().accept.unwrap_or_default()
         };
-        let questions = [Question::Migration, Question::FirstTimers, Question::Retiring];
-        assert_eq!(questions.map(consent), ["", "a/timers", "a/retire"]);
+        let questions =
+            [Question::Migration, Question::FirstTimers, Question::Retiring, Question::Indexes, Question::Unique];
+        assert_eq!(questions.map(consent), ["", "a/timers", "a/retire", "", "a/unique"]);
     }
 }

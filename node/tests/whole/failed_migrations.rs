@@ -8,15 +8,15 @@ use serde_json::{Value, json};
 
 use crate::rollbacks::{KEY, Shop, order, with};
 
-const INDEX: &str = "indexes: [{ name: 'tags', on: ['@tenant', 'tags[]'] }]";
+pub(crate) const INDEX: &str = "indexes: [{ name: 'tags', on: ['@tenant', 'tags[]'] }]";
 /// Both fail for a line with the tag `bad`.
-const MIGRATIONS: [&str; 2] = [
+pub(crate) const MIGRATIONS: [&str; 2] = [
     "stateVersion: 1, migrate: (old) => (old.tags.includes('bad') ? old.no.such : old)",
     "stateVersion: 1, migrate: 'replay', evolve: { put: (_, data) => (data.tags.includes('bad') ? data.no.such : data) }",
 ];
 
 /// An order with lines, whose command `find` queries in a helper function. `more` may replace members of the lines.
-fn release(more: &str) -> Value {
+pub(crate) fn release(more: &str) -> Value {
     let mut release = order("", "");
     release["modules"]["lines.js"] = json!(format!(
         r#"import {{ allow, kind, t }} from "berth";
@@ -39,14 +39,14 @@ fn tags(count: usize) -> Value {
 
 impl Shop {
     /// Has the line `a/good`, with the tag `x`.
-    async fn with_lines(self, more: &str) -> Self {
+    pub(crate) async fn with_lines(self, more: &str) -> Self {
         self.deploy(release(more)).await;
         self.put("a", json!({})).await;
         self.tag("good", json!(["x"])).await;
         self
     }
 
-    async fn tag(&self, line: &str, tags: Value) {
+    pub(crate) async fn tag(&self, line: &str, tags: Value) {
         let answer = self.run(&format!("order.line/a/{line}/put"), json!({ "tags": tags })).await;
         assert_eq!(answer.status, 200, "{}", answer.text());
     }
@@ -204,6 +204,7 @@ async fn a_too_long_array_is_named_except_to_end_users() {
     let shop = Shop::start(|_| {}).await.with_lines("indexes: [{ on: ['@tenant', 'tags[]'] }]").await;
     shop.tag("long", tags(300)).await;
     shop.tag("other", tags(300)).await;
+    shop.refuses(release(INDEX), "the index tags would omit 2 of the tried entities, such as order.line/a/long").await;
     shop.deploy(with(release(INDEX), "accept", json!(["order.line/indexes"]))).await;
     shop.tag("long", tags(257)).await;
     for (caller, is_named) in [(&[][..], true), (&[KEY], false)] {

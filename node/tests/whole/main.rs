@@ -47,4 +47,5 @@ mod splitting;
 mod stopping;
 mod threads;
 mod warnings;
+mod trials;
 mod unique_values;

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::release_view::{Change, Decision, FoundUses, Kept, Submission, Trial};
 use super::script_view::ScriptsView;
+use super::trial_view::{Advance, Cursor};
 use crate::cluster_version::ClusterVersion;
 use crate::ids::ShardId;
 use crate::part::Part;
@@ -96,6 +97,9 @@ pub enum Ask {
     },
     /// Answered with [`Answer::Uses`]. Since [`ClusterVersion::DEPLOYMENT_TRIALS`].
     Trial(Trial),
+    /// Continues a trial in the shards that have a cursor. Answered with [`Answer::Round`]. Since
+    /// [`ClusterVersion::FULL_TRIALS`].
+    Round(Trial, Vec<Cursor>),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -110,6 +114,7 @@ pub enum Answer {
     /// `None` if the deployment is not kept.
     Modules(Option<BTreeMap<String, String>>),
     Scripts(ScriptsView),
+    Round(Vec<Advance>),
 }
 
 /// What one node knows and does.

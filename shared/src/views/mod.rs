@@ -15,4 +15,5 @@ pub mod report;
 pub mod script_view;
 mod shown;
 pub mod split_view;
+pub mod trial_view;
 pub mod witnesses;

@@ -126,7 +126,7 @@ impl From<Upload> for Proposal {
 
 impl Uses {
     pub fn add(&mut self, other: Self) {
-        self.count += other.count;
+        self.count = self.count.saturating_add(other.count);
         self.example = self.example.take().or(other.example);
         self.is_partial |= other.is_partial;
     }

@@ -19,6 +19,7 @@ use tokio::runtime::Runtime;
 
 use super::progress::{self, deployed, listed};
 use super::release::Release;
+use super::trial::{Coverage, TrialBar};
 use crate::admin_port::{Access, Address, Asking, Error, ask_within};
 use crate::output;
 
@@ -130,7 +131,7 @@ pub(crate) fn run(
         tokio::select! {
             biased;
             error = rehearse::interrupted(), if rehearsal.rehearse.is_some() => bail!("{error}; the deployment may have taken effect"),
-            ended = cluster.upload(&proposal, options, |mistake| release.show(mistake), "this command") => ended,
+            ended = cluster.upload(&proposal, Coverage::AllEntities, options, |mistake| release.show(mistake), "this command") => ended,
         }
     })
 }
@@ -173,11 +174,12 @@ impl Cluster {
     pub(super) async fn upload(
         &self,
         proposal: &Proposal,
+        coverage: Coverage,
         options: &Options,
         show: impl FnOnce(&Mistake) -> String,
         again: &str,
     ) -> anyhow::Result<ExitCode> {
-        let view = match self.put(proposal).await? {
+        let view = match self.put(proposal, coverage).await? {
             Err(Error::Mistake(mistake)) => return Ok(refuse(&show(&mistake))),
             Err(error @ (Error::Late { .. } | Error::Garbled { .. })) if !options.dry_run => {
                 bail!("{error}. The deployment may have taken effect, and it is safe to repeat {again}")
@@ -197,10 +199,29 @@ impl Cluster {
         Ok(if is_refused { refuse("It would be refused.") } else { ExitCode::SUCCESS })
     }
 
-    async fn put(&self, proposal: &Proposal) -> anyhow::Result<Result<DeploymentView, Error>> {
-        let body = serde_json::to_vec(&body_of(proposal)?)?;
-        let put = async |asking: &mut Asking<'_>| asking.put(PATH, body).await;
-        Ok(ask_within(UPLOAD_MAX, &Seams::system(), &self.address, &self.access, HINT, put).await)
+    /// Repeats the request for each round of the trial.
+    async fn put(&self, proposal: &Proposal, coverage: Coverage) -> anyhow::Result<Result<DeploymentView, Error>> {
+        let path = match coverage {
+            Coverage::AllEntities => format!("{PATH}?trial=all"),
+            Coverage::OneRound => PATH.to_owned(),
+        };
+
+        let (mut body, mut bar) = (body_of(proposal)?, TrialBar::default());
+        loop {
+            let bytes = serde_json::to_vec(&body)?;
+            let put = async |asking: &mut Asking<'_>| asking.put::<Value>(&path, bytes).await;
+            let answer = match ask_within(UPLOAD_MAX, &Seams::system(), &self.address, &self.access, HINT, put).await {
+                Ok(answer) => answer,
+                Err(error) => return Ok(Err(error)),
+            };
+
+            let Some(progress) = answer.get("trial") else {
+                let garbled = |cause| Error::Garbled { address: self.address.clone(), path, cause };
+                return Ok(serde_json::from_value(answer).map_err(|error| garbled(error.to_string())));
+            };
+            bar.show(progress);
+            body["trial"] = progress.clone();
+        }
     }
 
     /// The cluster's id and its deployment, which the archive must have. `None` if there is nothing to rehearse.
@@ -219,7 +240,9 @@ impl Cluster {
             proposal.if_deployment.get_or_insert(deployment);
             // After an upgrade, the same files get the rules of the new release.
             let dry_run = Proposal { dry_run: true, ..proposal.clone() };
-            if serving == proposal.modules && self.put(&dry_run).await?.is_ok_and(|view| view.changes.is_empty()) {
+            if serving == proposal.modules
+                && self.put(&dry_run, Coverage::OneRound).await?.is_ok_and(|view| view.changes.is_empty())
+            {
                 output::line(&format!(
                     "There is nothing to rehearse, because deployment {deployment} has these files."
                 ))?;
@@ -233,7 +256,8 @@ impl Cluster {
     fn explain(&self, error: Error) -> anyhow::Error {
         match error {
             Error::Refused { address, path, status } => anyhow!(
-                "{address} answers {path} with {status}: is it the admin port of a gateway of this release? By default, that is 8090"
+                "{address} answers {} with {status}: is it the admin port of a gateway of this release? By default, that is 8090",
+                path.split('?').next().unwrap_or_default()
             ),
             Error::Problem(detail) if !self.access.has_credential() && detail.contains("credential") => {
                 anyhow!("{detail}. If the gateway requires a credential, pass it with --token-file")

@@ -12,6 +12,7 @@ use clap::Args;
 
 use super::deploy::{Cluster, Options};
 use super::release::Release;
+use super::trial::Coverage;
 use crate::output;
 
 const PATH: &str = "/v1/deployments";
@@ -61,7 +62,7 @@ pub(crate) async fn roll_back(
     // Of two people who roll back at once, the second must not undo the rollback of the first.
     proposal.if_deployment = proposal.if_deployment.or(number.is_none().then_some(present));
     let (release, again) = (Release::of(proposal.clone()), format!("`berth rollback {wanted}`"));
-    cluster.upload(&proposal, options, |mistake| release.show(mistake), &again).await
+    cluster.upload(&proposal, Coverage::OneRound, options, |mistake| release.show(mistake), &again).await
 }
 
 async fn modules(cluster: &Cluster, deployments: &[Kept], number: u64) -> anyhow::Result<Modules> {

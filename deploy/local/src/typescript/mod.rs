@@ -22,6 +22,7 @@ mod source_map;
 #[cfg(feature = "typescript")]
 mod strip;
 pub(crate) mod testing;
+mod trial;
 mod vitest;
 pub(crate) mod watch;
 
