@@ -37,7 +37,7 @@ async fn every_reader_sees_a_new_default() {
         for (method, path, headers) in [
             ("GET", "entities/order?include=state", &[][..]),
             ("GET", "entities/order?where=profile.owner:eq:nobody&include=state", &[]),
-            ("GET", "feed?view=states", &[]),
+            ("GET", "feed?kind=order&view=states", &[]),
             ("GET", "entities/order/a", &[]),
             ("GET", "entities/order/a", &[KEY]),
             ("GET", "entities/order/a?consistency=stale", &[]),

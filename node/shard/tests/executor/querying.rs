@@ -315,7 +315,7 @@ async fn an_entity_without_rows_stops_only_the_queries_of_its_family() {
         assert_eq!(stage.run(act(&own, BOOK)).await, Answered::refused(Code::Unavailable));
     }
     assert_eq!(stage.run(act(&other, BOOK_B)).await.version(), 2);
-    stage.run(Ask::new(KINDS[2], &holder, "tag", r#"{"count":256}"#)).await;
+    assert_eq!(stage.run(Ask::new(KINDS[2], &holder, "tag", r#"{"count":256}"#).key("shrink")).await.version(), 3);
     assert_eq!(stage.run(act(&own, BOOK)).await, taken());
 }
 
