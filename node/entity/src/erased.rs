@@ -294,6 +294,8 @@ pub enum Error {
 /// The subjects of [`Error::TooLarge`] that stand for the size of an entity.
 pub(super) const STATE: &str = "the state";
 pub(super) const VIEW: &str = "the view";
+pub(super) const ELEMENTS: &str = "the distinct elements of an indexed array";
+pub(super) const INDEX_BYTES: &str = "the bytes in the rows of an index";
 
 impl Error {
     /// True if the command's own entity would become too large. Unlike the limits of a decision, this one may pass
@@ -301,16 +303,20 @@ impl Error {
     pub fn overfills_entity(&self) -> bool {
         matches!(
             self,
-            Self::TooLarge { what: STATE | VIEW, .. } | Self::Refused(replicated::Refusal::ChangeTooLarge(_))
+            Self::TooLarge { what: STATE | VIEW | ELEMENTS | INDEX_BYTES, .. }
+                | Self::Refused(replicated::Refusal::ChangeTooLarge(_))
         )
     }
 
     /// The error of a relative, as the command that has run it reports it.
     pub(super) fn of_relative(mut self) -> Self {
-        if let Self::TooLarge { what, .. } = &mut self
-            && *what == STATE
-        {
-            *what = "the state of a relative";
+        if let Self::TooLarge { what, .. } = &mut self {
+            *what = match *what {
+                STATE => "the state of a relative",
+                ELEMENTS => "the distinct elements of an indexed array of a relative",
+                INDEX_BYTES => "the bytes in the index rows of a relative",
+                other => other,
+            };
         }
         self
     }

@@ -12,7 +12,7 @@ use berth_types::index::{
     UPDATED, Value,
 };
 
-use super::erased::{self, Kind, State};
+use super::erased::{self, ELEMENTS, INDEX_BYTES, Kind, State};
 use super::extract::{Fields, Paths};
 use super::misfits::{Checks, Misfit};
 
@@ -324,7 +324,7 @@ impl Declared {
         let check = |what, size, size_max| if size <= size_max { Ok(()) } else { Err(Excess { what, size, size_max }) };
         let elements = |place: usize| {
             let all = fields.elements(self.slots[place]);
-            check("the distinct elements of an indexed array", all.len(), ELEMENTS_MAX).map(|()| all)
+            check(ELEMENTS, all.len(), ELEMENTS_MAX).map(|()| all)
         };
         let lists = self.lists.iter().map(|place| elements(*place).map(|all| Value::list(&all)));
         let lists = lists.collect::<Result<Vec<_>, _>>()?;
@@ -333,21 +333,21 @@ impl Declared {
             values[*place] = list.as_bytes();
         }
         let value_bytes: usize = values[self.definition.on.len()..].iter().map(|value| value.len()).sum();
-        check("the bytes of `with` in one index row", value_bytes, VALUE_BYTES_MAX)?;
+        check(INDEX_BYTES, value_bytes, VALUE_BYTES_MAX)?;
         let Some(array) = self.array else { return Ok(vec![self.layout.row(&values, id, version)]) };
         let row = |element| {
             values[array] = element;
             self.layout.row(&values, id, version)
         };
         let elements = elements(array)?;
-        check("the bytes of `with` in all index rows", elements.len() * value_bytes, VALUES_BYTES_MAX)?;
+        check(INDEX_BYTES, elements.len() * value_bytes, VALUES_BYTES_MAX)?;
         let mut rows: Vec<Row> = elements.into_iter().map(row).collect();
         if self.layout.is_collated() {
             // Several elements may spell one time or decimal.
             rows.sort_by(|one, other| one.key.cmp(&other.key));
             rows.dedup_by(|one, other| one.key == other.key);
         }
-        check("the bytes of `on` in all index rows", rows.iter().map(|row| row.key.len()).sum(), KEYS_BYTES_MAX)?;
+        check(INDEX_BYTES, rows.iter().map(|row| row.key.len()).sum(), KEYS_BYTES_MAX)?;
         Ok(rows)
     }
 }

@@ -8,9 +8,9 @@ use futures_util::future::BoxFuture;
 use berth_node_storage::store::{self, Purpose, Span};
 use berth_shared::key::EntityKey;
 
-use super::backfill::Generation;
 use crate::Shard;
 use crate::executor::pause::Pause;
+use crate::state::derived::maintained::Generation;
 use crate::state::refold::RENEWED_AT_ONCE;
 
 /// Each step is followed by a rest of its own duration, within these bounds, which leaves time to requests.
