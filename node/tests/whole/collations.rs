@@ -236,7 +236,7 @@ async fn an_old_index_and_its_cursors_last_through_the_update() {
     let mut next = live(&cluster, "entities/slot?where=at:ge:2030-01-02").await;
     assert_eq!(next().await, "");
     cluster.pass(65).await;
-    assert_eq!(metric(&cluster, fast, "cluster_version"), u64::from(ClusterVersion::COLLATIONS.0));
+    assert_eq!(metric(&cluster, fast, "cluster_version"), u64::from(ClusterVersion::NEWEST.0));
     assert_eq!([fast, slow].map(|place| metric(&cluster, place, "building_replicas")), [0, 1]);
     assert_eq!(ids(&page(&cluster, "").await), AS_TEXTS);
     assert_eq!(ids(&page(&cluster, &after).await), "e f g h a");
