@@ -40,28 +40,13 @@ FIRST = KINDS.replace("TYPE", "t.number()").replace("MEMBERS", "initial: { total
 def with_decimals(conversion, full):
     """At the small size, a loop makes up for the missing invoices."""
     migrate = f"migrate({{ total }}) {{ for (let n = 0; n < {0 if full else 100_000}; n++); return {{ total: {conversion} }}; }}"
-    return KINDS.replace("TYPE", "t.decimal(2)").replace(
-        "MEMBERS", f'initial: {{ total: "0" }}, stateVersion: 1, {migrate}'
-    )
+    return KINDS.replace("TYPE", "t.decimal(2)").replace("MEMBERS", f'initial: {{ total: "0" }}, stateVersion: 1, {migrate}')
 
 
 def deploy(cluster, folder, source):
     (folder / "kinds.ts").write_text(source)
-    words = [
-        f"{cluster.shape.programs}/berth",
-        "deploy",
-        folder,
-        "--url",
-        "http://{}:{}".format(*cluster.gateway.admin),
-    ]
-    ran = subprocess.run(
-        words,
-        stdout=subprocess.PIPE,
-        stderr=subprocess.STDOUT,
-        text=True,
-        timeout=3600,
-        check=False,
-    )
+    words = [f"{cluster.shape.programs}/berth", "deploy", folder, "--url", "http://{}:{}".format(*cluster.gateway.admin)]
+    ran = subprocess.run(words, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=3600, check=False)
     return ran.returncode, ran.stdout
 
 
@@ -73,20 +58,12 @@ def invoices(full):
 @pytest.fixture(scope="module")
 def cluster(programs, invoices, tmp_path_factory):
     """Both tenants share the only shard, and the ids of the small one come last. The last test migrates them for good."""
-    with Cluster(
-        Shape(programs, nodes=1, shards=1, node_settings=SETTINGS),
-        tmp_path_factory.mktemp("cluster"),
-    ) as cluster:
+    with Cluster(Shape(programs, nodes=1, shards=1, node_settings=SETTINGS), tmp_path_factory.mktemp("cluster")) as cluster:
         code, output = deploy(cluster, tmp_path_factory.mktemp("kinds"), FIRST)
         assert code == 0, output
 
         def bill(firm, numbers, total):
-            cluster.command(
-                "firm",
-                firm,
-                "bill",
-                {"ids": [f"{firm}/{number:06}" for number in numbers], "total": total},
-            )
+            cluster.command("firm", firm, "bill", {"ids": [f"{firm}/{number:06}" for number in numbers], "total": total})
 
         for first in range(1, invoices, 50):
             bill("large", range(first, min(first + 50, invoices)), 12.5)
@@ -105,10 +82,7 @@ def test_one_bad_entity_refuses_the_deployment(cluster, invoices, full, tmp_path
     assert cluster.view("/v1/deployment")["deployment"]["number"] == 1
 
     # A fast machine needs only one round, and then shows no progress.
-    progress = [
-        (int(tried), int(total))
-        for tried, total in re.findall(r"stored entities: (\d+) of (\d+)", output)
-    ]
+    progress = [(int(tried), int(total)) for tried, total in re.findall(r"stored entities: (\d+) of (\d+)", output)]
     assert progress == sorted(progress)
     assert all(total == invoices + 10 for _, total in progress[-1:])
 
@@ -119,9 +93,7 @@ def test_a_small_tenant_gets_no_503(cluster, invoices, full, tmp_path):
 
     answers = Counter()
     with ThreadPoolExecutor() as pool:
-        deploying = pool.submit(
-            deploy, cluster, tmp_path, with_decimals("total.toFixed(2)", full)
-        )
+        deploying = pool.submit(deploy, cluster, tmp_path, with_decimals("total.toFixed(2)", full))
         while not deploying.done():
             page = get("entities/firm.invoice?where=@tenant:eq:small&include=state")
             totals = get("totals/firm.invoice?where=@tenant:eq:small&sum=total")
@@ -131,21 +103,10 @@ def test_a_small_tenant_gets_no_503(cluster, invoices, full, tmp_path):
             assert amounts in ([12.5] * 10, ["12.50"] * 10)
             assert totals.json()["groups"][0]["sum"]["total"] in (125, "125.00")
 
-            answers[
-                amounts[0], get("entities/firm.invoice?order=@tenant&limit=1").status
-            ] += 1
+            answers[amounts[0], get("entities/firm.invoice?order=@tenant&limit=1").status] += 1
             time.sleep(0.1)
-    print(
-        f"The small tenant's amounts, with the status of a query of all tenants: {dict(answers)}"
-    )
+    print(f"The small tenant's amounts, with the status of a query of all tenants: {dict(answers)}")
 
     assert deploying.result()[0] == 0, deploying.result()[1]
-    assert answers["12.50", 503] > 0, (
-        "the small tenant was never answered during the migration"
-    )
-    assert (
-        cluster.get("/v1/totals/firm.invoice?where=@tenant:eq:large")["groups"][0][
-            "count"
-        ]
-        == invoices
-    )
+    assert answers["12.50", 503] > 0, "the small tenant was never answered during the migration"
+    assert cluster.get("/v1/totals/firm.invoice?where=@tenant:eq:large")["groups"][0]["count"] == invoices

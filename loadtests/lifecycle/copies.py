@@ -21,11 +21,7 @@ def without_defaults(state: Any) -> Any:
     """Reads have the defaults of added fields at once, whereas a mirror gets them with the entity's next event."""
     if not isinstance(state, dict):
         return state
-    return {
-        name: without_defaults(value)
-        for name, value in state.items()
-        if name not in ("deposit", "floor") or value != 0
-    }
+    return {name: without_defaults(value) for name, value in state.items() if name not in ("deposit", "floor") or value != 0}
 
 
 class Group(Case):
@@ -40,58 +36,30 @@ class Group(Case):
         return self.world.command("clerk", "copied", "set", {})["version"]
 
     def is_pending(self) -> bool:
-        has_cursors = all(
-            partition["cursor"] for partition in self.sync([])["state"]["partitions"]
-        )
-        return (
-            has_cursors
-            and bool(self.events)
-            and ("clerk", "copied", self.version, None) not in self.events
-        )
+        has_cursors = all(partition["cursor"] for partition in self.sync([])["state"]["partitions"])
+        return has_cursors and bool(self.events) and ("clerk", "copied", self.version, None) not in self.events
 
     def sync(self, reports: list[Any]) -> Any:
-        return self.world.command(
-            "berth-consumer",
-            "copy",
-            "sync",
-            {"member": "only", "filter": {}, "reports": reports},
-        )
+        return self.world.command("berth-consumer", "copy", "sync", {"member": "only", "filter": {}, "reports": reports})
 
     def work(self) -> None:
         group, reports = self.sync([]), []
         partitions = group["state"]["partitions"]
         for held in group["reply"]["held"]:
             number = held["partition"]
-            for page in self.world.pages(
-                partition=f"{number}/{len(partitions)}",
-                cursor=partitions[number]["cursor"] or "",
-            ):
+            for page in self.world.pages(partition=f"{number}/{len(partitions)}", cursor=partitions[number]["cursor"] or ""):
                 self.store(number, page)
-            reports.append(
-                {"partition": number, "epoch": held["epoch"], "cursor": page["cursor"]}
-            )
+            reports.append({"partition": number, "epoch": held["epoch"], "cursor": page["cursor"]})
         self.sync(reports)
 
     def store(self, partition: int, page: Any) -> None:
         if restored := page.get("restoredTo"):
-            own = {
-                key: datetime.fromisoformat(event["time"])
-                for key, event in self.events.items()
-                if event["partition"] == partition
-            }
-            for key in (
-                key
-                for key, time in own.items()
-                if time > datetime.fromisoformat(restored)
-            ):
+            own = {key: datetime.fromisoformat(event["time"]) for key, event in self.events.items() if event["partition"] == partition}
+            for key in (key for key, time in own.items() if time > datetime.fromisoformat(restored)):
                 del self.events[key]
         for event in page["events"]:
             if event["type"] == "berth-deleted" and event["data"].get("erased"):
-                self.events = {
-                    key: kept
-                    for key, kept in self.events.items()
-                    if key[:2] != (event["kind"], event["id"])
-                }
+                self.events = {key: kept for key, kept in self.events.items() if key[:2] != (event["kind"], event["id"])}
             self.events.setdefault(identity(event), event | {"partition": partition})
 
     def before_loss(self) -> None:
@@ -104,10 +72,7 @@ class Group(Case):
 
     def faults(self, snapshot: Snapshot) -> Iterator[str]:
         self.work()
-        copy, source = (
-            {(*identity(event), event["time"]) for event in events}
-            for events in (self.events.values(), snapshot.events)
-        )
+        copy, source = ({(*identity(event), event["time"]) for event in events} for events in (self.events.values(), snapshot.events))
         if copy != source:
             yield f"Copies: it lacks {list(source - copy)[:3]}, and wrongly has {list(copy - source)[:3]}"
 
@@ -115,10 +80,7 @@ class Group(Case):
 class Mirror(Case):
     """berth-connect copies all states to SQLite. The accounts of a bank always add up to zero."""
 
-    transfer = {
-        Entity("bank.account", f"main/{number}"): cents
-        for number, cents in enumerate((2, -1, -1))
-    }
+    transfer = {Entity("bank.account", f"main/{number}"): cents for number, cents in enumerate((2, -1, -1))}
     account_bytes = 0
     # Each commit moves a position, so this sees every committed sum, which polling would not.
     audit = """create trigger audit after update on berth_positions when new.partition not like '%#row'
@@ -131,12 +93,7 @@ class Mirror(Case):
             f'url = ["{world.url}"]\nadmin_listen = ""\n'
             f'[flows.mirror]\nfrom = [{{ feed = "*", view = "states" }}]\nto = {{ sqlite = "{self.database}", table = "states" }}\n'
         )
-        self.flow = Process(
-            "mirror",
-            [f"{world.shape.programs}/berth-connect", "--config", str(config), "run"],
-            {},
-            place / "mirror.log",
-        )
+        self.flow = Process("mirror", [f"{world.shape.programs}/berth-connect", "--config", str(config), "run"], {}, place / "mirror.log")
         world.command("bank", "main", "set", {})
         for account in self.transfer:
             world.command(*account, "set", {})
@@ -144,29 +101,18 @@ class Mirror(Case):
         self.transfers = 0
         world.wait("the mirror has the accounts", self.has_all_transfers)
         self.query("create table sums (cents)")
-        self.query(
-            "create view balances as select json_extract(state, '$.cents') as cents from states where kind = 'bank.account'"
-        )
+        self.query("create view balances as select json_extract(state, '$.cents') as cents from states where kind = 'bank.account'")
         self.query(self.audit)
         with self.connect() as connection:
             # It must not stop in the middle of a commit, where it could block readers.
             connection.execute("begin immediate")
             self.flow.pause()
         for account in self.transfer:
-            world.send(
-                "POST",
-                f"{account.path}/pad",
-                {"bytes": self.account_bytes},
-                {"prefer": "return=minimal"},
-            )
+            world.send("POST", f"{account.path}/pad", {"bytes": self.account_bytes}, {"prefer": "return=minimal"})
         self.move_money()
 
     def connect(self) -> contextlib.closing[sqlite3.Connection]:
-        return contextlib.closing(
-            sqlite3.connect(
-                f"file:{self.database}?mode=rw", self.world.patience, uri=True
-            )
-        )
+        return contextlib.closing(sqlite3.connect(f"file:{self.database}?mode=rw", self.world.patience, uri=True))
 
     def query(self, statement: str) -> list[Any]:
         try:
@@ -176,21 +122,13 @@ class Mirror(Case):
             raise AssertionError(f"the mirror cannot be read: {error}") from error
 
     def move_money(self) -> None:
-        commands = [
-            account.message("add", {"cents": cents})
-            for account, cents in self.transfer.items()
-        ]
+        commands = [account.message("add", {"cents": cents}) for account, cents in self.transfer.items()]
         self.world.command("bank", "main", "run", {"commands": commands})
         self.transfers += 1
 
     def has_all_transfers(self) -> bool:
-        found = self.query(
-            "select id, json_extract(state, '$.cents') from states where kind = 'bank.account'"
-        )
-        return dict(found) == {
-            account.id: cents * self.transfers
-            for account, cents in self.transfer.items()
-        }
+        found = self.query("select id, json_extract(state, '$.cents') from states where kind = 'bank.account'")
+        return dict(found) == {account.id: cents * self.transfers for account, cents in self.transfer.items()}
 
     def is_pending(self) -> bool:
         return not self.has_all_transfers()
@@ -199,10 +137,7 @@ class Mirror(Case):
         self.flow.resume()
         if "restore" not in self.suffered:
             self.move_money()
-            self.world.wait(
-                "Copies: the mirror has the transfer that will be lost",
-                self.has_all_transfers,
-            )
+            self.world.wait("Copies: the mirror has the transfer that will be lost", self.has_all_transfers)
 
     def probe(self) -> None:
         self.flow.resume()
@@ -216,17 +151,9 @@ class Mirror(Case):
             return
         rows = self.query("select kind, id, state from states where kind like 'org%'")
         copy = {Entity(kind, name): json.loads(state) for kind, name, state in rows}
-        source = {
-            entity: state
-            for entity, state in snapshot.states.items()
-            if entity.kind.startswith("org")
-        }
-        if wrong := [
-            str(entity)
-            for entity in copy | source
-            if without_defaults(copy.get(entity))
-            != without_defaults(source.get(entity))
-        ]:
+        source = {entity: state for entity, state in snapshot.states.items() if entity.kind.startswith("org")}
+        copy, source = without_defaults(copy), without_defaults(source)
+        if wrong := [str(entity) for entity in copy | source if copy.get(entity) != source.get(entity)]:
             yield f"Copies: it differs in {wrong}"
         if not self.has_all_transfers():
             yield "Copies: it lacks a transfer"
