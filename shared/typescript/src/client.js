@@ -58,7 +58,7 @@ export function connect(options) {
       return transport.session.isWhole ? transport.session.carry().token : undefined;
     },
     get unsent() {
-      return transport.outbox.unsent;
+      return transport.outbox.unsent + (transport.saved?.unadopted.size ?? 0);
     },
     close: () => transport.close(),
   };

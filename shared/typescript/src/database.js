@@ -7,7 +7,7 @@ import { randomHex } from "./json.js";
  * @typedef {object} Stored A command in version 1 of the database. Times are milliseconds of the wall clock.
  * @property {string} name Its key in the database.
  * @property {string} tab
- * @property {number} sequence Orders the records of one tab.
+ * @property {number} sequence Orders the records of all tabs.
  * @property {string} user The result of the `user` function.
  * @property {import("./saved.js").Identity} identity
  * @property {string} kind
@@ -21,10 +21,18 @@ import { randomHex } from "./json.js";
  * @property {number} [expiresAt] Its deadline, if it has one.
  * @property {number} [sentAt] The first attempt that may have been applied.
  * @property {boolean} [hasFailed] It is only listed, and waits for the user to repeat it.
+ * @property {Refusal} [refusal] Set if that failure will not pass by itself.
  */
+/**
+ * @typedef {object} Refusal
+ * @property {string} [rejected]
+ * @property {{ name: string, message: string, problem?: import("./index.js").Problem }} [error]
+ */
+/** @typedef {{ placeholder: string, digits: string, usedAt: number }} StoredId The real end of a temporary id. */
 
 const VERSION = 1;
 const STORE = "commands";
+const IDS = "ids";
 
 export class Database {
   tab = randomHex();
@@ -44,14 +52,48 @@ export class Database {
    * Stores some records and deletes others, all or none. Writes take effect in the order of the calls.
    * @param {Stored[]} records
    * @param {string[]} deleted
+   * @param {StoredId[]} [ids]
    */
-  write(records, deleted) {
+  write(records, deleted, ids = []) {
     return this.#transact("readwrite", (store) => {
       deleted.forEach((name) => store.delete(name));
       records.forEach((record) => store.put(record));
+      ids.forEach((id) => store.transaction.objectStore(IDS).put(id));
       // Without this, the commit would need the page once more, which may be unloading.
       store.transaction.commit?.();
     });
+  }
+
+  /**
+   * Returns what has become of a creation.
+   * @param {string} placeholder
+   */
+  async find(placeholder) {
+    /** @type {import("./temporary.js").Found} */
+    const found = {};
+    await this.#transact("readonly", (store) => {
+      const id = store.transaction.objectStore(IDS).get(placeholder);
+      const count = store.index("placeholder").count(placeholder);
+      id.addEventListener("success", () => (found.digits = id.result?.digits));
+      count.addEventListener("success", () => (found.isStored = count.result > 0));
+    });
+    return found;
+  }
+
+  /**
+   * Lists a user's records without their contents.
+   * @param {string} user
+   */
+  async survey(user) {
+    /** @type {Pick<Stored, "name" | "tab" | "sequence" | "hasFailed">[]} */
+    let found = [];
+    await this.#transact("readonly", (store) => {
+      const request = store.index("user").getAll(IDBKeyRange.bound([user], [user, []]));
+      request.addEventListener("success", () => {
+        found = request.result.map(({ name, tab, sequence, hasFailed }) => ({ name, tab, sequence, hasFailed }));
+      });
+    });
+    return found;
   }
 
   /**
@@ -107,7 +149,7 @@ export class Database {
   }
 
   /**
-   * Deletes the records of ended tabs that were made before this time, without reading them.
+   * Deletes the records of ended tabs that were made before this time, without reading them, and ids as old.
    * @param {number} time
    */
   async expire(time) {
@@ -115,6 +157,9 @@ export class Database {
     await this.#transact("readwrite", (store) => {
       const request = store.index("age").openKeyCursor(IDBKeyRange.upperBound([time]));
       forEachKey(request, ([, tab], name) => isAlive(tab) || store.delete(name));
+
+      const ids = store.transaction.objectStore(IDS);
+      forEachKey(ids.index("age").openKeyCursor(IDBKeyRange.upperBound(time)), (_, name) => ids.delete(name));
     });
   }
 
@@ -148,7 +193,7 @@ export class Database {
     const connection = await (this.#connection ??= this.#connect());
 
     // If a power failure could undo the note that a command was sent, it might be repeated after its key has expired.
-    const transaction = connection.transaction(STORE, mode, { durability: "strict" });
+    const transaction = connection.transaction([STORE, IDS], mode, { durability: "strict" });
     return new Promise((resolve, reject) => {
       transaction.addEventListener("complete", () => resolve());
       transaction.addEventListener("abort", () => reject(transaction.error));
@@ -172,6 +217,8 @@ export class Database {
       const store = request.result.createObjectStore(STORE, { keyPath: "name" });
       store.createIndex("user", ["user", "tab"]);
       store.createIndex("age", ["madeAt", "tab"]);
+      store.createIndex("placeholder", "placeholder");
+      request.result.createObjectStore(IDS, { keyPath: "placeholder" }).createIndex("age", "usedAt");
     });
     await new Promise((resolve, reject) => {
       request.addEventListener("success", resolve);

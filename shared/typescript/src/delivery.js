@@ -95,7 +95,9 @@ export class Delivery {
     this.#deadline = this.#isPatient ? Infinity : performance.now() + deadlineMs + (call.waitMs ?? 0);
     this.#isOrdered = boolean("ordered", options.ordered ?? transport.outbox.isOrdered);
     if (call.latest && !this.#isOrdered) throw new TypeError("latest needs ordered: true, because only a waiting command can be replaced");
-    this.#creations = [targetOf(call), call.body ?? ""].flatMap((text) => transport.outbox.ids.awaitedBy(text));
+    const texts = [targetOf(call), call.body ?? ""];
+    for (const text of texts) transport.outbox.ids.seek(text, call.idempotencyKey !== undefined);
+    this.#creations = texts.flatMap((text) => transport.outbox.ids.awaitedBy(text));
     this.#saved = options[SAVED];
     if (this.#saved?.restored) this.#continue(this.#saved);
     this.#isRepetition = traffic.doubtful.has(call.idempotencyKey);
@@ -123,7 +125,7 @@ export class Delivery {
       if (call.idempotencyKey !== undefined) release = outbox.admit(call, this.#isOfHook && !this.#saved?.restored);
       this.#save();
       const turn = (this.#turn = call.family && this.#isOrdered ? outbox.enter(call, this.#isRepetition) : undefined);
-      if (this.#saved?.restored?.isAhead) turn?.moveAhead();
+      if (this.#saved?.restored) turn?.moveAhead(this.#saved.content.sequence);
       if (turn) turn.isTentative = call.replaceKey !== undefined;
       if (turn) onAbort(signal, () => signal.reason === DONE || turn.abandon());
       if (turn) void begun.then((grant) => grant.standsIn && outbox.setApart(turn), () => {});
@@ -267,9 +269,13 @@ export class Delivery {
     const creating = this.#creations.find(({ pending }) => pending)?.pending;
     if (creating || call.idempotencyKey === undefined) return creating;
 
-    if (this.#creations.some(({ digits }) => digits === undefined) || hasPlaceholder(outbox.ids.resolve(targetOf(call)))) {
+    const missing = this.#creations.filter(({ digits }) => digits === undefined);
+    const mayBeCreated = missing.some(({ isForeign, isStored }) => !isForeign || isStored);
+    if (mayBeCreated || hasPlaceholder(outbox.ids.resolve(targetOf(call)))) {
       if (this.#claim.tenure?.aborted) throw new UserChangedError();
-      throw new NotSentError("it has the temporary id of an optimistic row whose creation has not succeeded in this page");
+      const reason = mayBeCreated ? "whose creation has not succeeded" : "that this client does not know; use the real id";
+      const error = new NotSentError(`it has the temporary id of an optimistic row ${reason}`);
+      throw Object.assign(error, { isRetryable: mayBeCreated });
     }
     return saved?.restoring() ?? this.#saved?.restored?.connecting;
   }
@@ -340,6 +346,9 @@ export class Delivery {
 
     // If commands with `latest` come faster than the storage writes, none would ever be sent.
     this.#turn?.pin();
+    if (this.#turn?.isFirst) await this.#transport.saved?.catchUp();
+    if (this.#scope.signal.aborted) return grant;
+
     await this.#saved?.noteSending(this.#call.idempotencyKey);
     return grant;
   }

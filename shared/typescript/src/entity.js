@@ -8,11 +8,12 @@ import { randomHex, stringifyJson } from "./json.js";
 import { Expected } from "./optimistic.js";
 import { NEXT_KEY, familyOf } from "./outbox.js";
 import { conditions, timeText } from "./query.js";
+import { SAVED } from "./saved.js";
 import { CREDENTIALS } from "./session.js";
 import { FOLLOW_OPTIONS } from "./status.js";
 import { poll } from "./stream.js";
 import { PLACEHOLDER_OF, newPlaceholder } from "./temporary.js";
-import { Replaced } from "./turn.js";
+import { Replaced, nextSequence } from "./turn.js";
 import { eventsOf, historyOf, tagOf, versionOf } from "./version.js";
 
 /** @typedef {import("./call.js").Call} Call */
@@ -116,7 +117,8 @@ async function write(transport, watches, { kind, id, prefix = "", command, body 
   const isCreation = id === undefined;
   const placeholder = isCreation ? (options[PLACEHOLDER_OF] ?? newPlaceholder()) : "";
   const shown = { kind, id: isCreation ? `${prefix}${placeholder}` : outbox.shownId(id), isCreation, command, body: body ?? {} };
-  const expected = new Expected(shown, options[CLAIM]);
+  const sequence = Reflect.get(options, SAVED)?.content.sequence ?? nextSequence();
+  const expected = new Expected(shown, options[CLAIM], sequence);
   /** @type {import("./call.js").Progress} */
   const progress = (news) => {
     if (news.isUnsure || news.isReplaced || news.version !== undefined) options[PROGRESS]?.(news);

@@ -83,7 +83,7 @@ export interface Options {
   user?: () => string | null | undefined;
   /**
    * A name under which the waiting commands of React's hooks are stored in IndexedDB, so that they survive a reload. It needs
-   * `user`. Clients of different clusters need different names.
+   * `user`. Clients of different clusters need different names. A sign-out deletes the stored commands, so check `unsent` first.
    */
   outbox?: string;
   /**

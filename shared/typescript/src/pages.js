@@ -15,7 +15,7 @@ import { WATCHES } from "./watch.js";
 /** @typedef {import("./index.js").Pages} Pages */
 /** @typedef {{ cursor?: string, through?: string, limit: number, states?: boolean }} Range */
 /** @typedef {WeakMap<object, Pages>} Lengths The last confirmed list that each user has had, by tenure. */
-/** @typedef {import("./index.js").PagesOptions & { [LENGTHS]?: Lengths }} Options */
+/** @typedef {import("./index.js").PagesOptions & { [LENGTHS]?: Lengths, [PREVIEW]?: (list: Pages) => void }} Options */
 /**
  * @typedef {object} Part A watched range.
  * @property {Range} range
@@ -34,6 +34,8 @@ import { WATCHES } from "./watch.js";
 
 /** The key under which the options may hold `Lengths`, so that a list which is begun again is as long as before. */
 export const LENGTHS = Symbol("lengths");
+/** The key under which they may hold a listener for the optimistic rows of a list that has not loaded. */
+export const PREVIEW = Symbol("preview");
 /** The gateway's default and largest size of a page. */
 const SIZE_DEFAULT = 100;
 const LIMIT_MAX = 1000;
@@ -87,6 +89,7 @@ class List {
   #former;
   /** @type {OptimisticRows | undefined} */
   #optimistic;
+  #preview;
 
   /**
    * @param {{ transport: import("./call.js").Transport, watches: import("./watch.js").Watches, kind: string,
@@ -94,7 +97,8 @@ class List {
    * @param {import("./status.js").Watcher<Pages>} watcher
    * @param {Options} options
    */
-  constructor(source, watcher, { optimistic, [LENGTHS]: lengths = new WeakMap() }) {
+  constructor(source, watcher, { optimistic, [LENGTHS]: lengths = new WeakMap(), [PREVIEW]: preview }) {
+    this.#preview = preview;
     this.#source = source;
     this.#watcher = watcher;
     this.#lengths = lengths;
@@ -151,6 +155,7 @@ class List {
     this.#former = tenure && this.#lengths.get(tenure);
     [this.#wanted, this.#loaded, this.#isLoading] = [this.#formerPages, 0, true];
     this.#plan();
+    if (this.#preview && this.#optimistic?.isWaiting) queueMicrotask(() => this.#changed());
   }
 
   get #formerPages() {
@@ -243,6 +248,7 @@ class List {
     const mayGoBack = ["split", "extend"].includes(purpose) && old.some(({ entry }) => !entry?.isFramed);
     const list = this.#optimistic ? this.#optimistic.add(confirmed, this.#parts.flatMap(({ entry }) => entry ?? []), mayGoBack) : confirmed;
     if (list) this.#watcher.emit(list);
+    else if (this.#optimistic) this.#preview?.(this.#optimistic.preview());
   };
 
   #plan() {

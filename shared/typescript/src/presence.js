@@ -181,6 +181,7 @@ class Join {
     this.#onEnd = onEnd;
     const { credentials, link, outbox } = joins.transport;
     this.#stops = [credentials.observe((cause) => this.#startOver(cause)), link.hold(() => this.#follow())];
+    outbox.ids.seek(entity.id);
     this.#stops.push(outbox.ids.observe((placeholder) => entity.id.includes(placeholder) && [this.#withdraw(), this.#follow()]));
     // The function may have another user by now, whose name the others would see.
     void credentials.check().then(() => this.#follow());

@@ -8,7 +8,7 @@ import { UserChangedError, checkOptions } from "./errors.js";
 import { watchHistory } from "./history.js";
 import { stringifyJson } from "./json.js";
 import { OF_HOOK } from "./outbox.js";
-import { LENGTHS, watchPages } from "./pages.js";
+import { LENGTHS, PREVIEW, watchPages } from "./pages.js";
 import { merged, watchBroadcasts, watchPresence } from "./presence.js";
 import { EntityStore } from "./react/entity.js";
 import { LOADING, LiveStore, REFUSED_PAUSE_MS, credentialsOf } from "./react/live.js";
@@ -122,7 +122,13 @@ export function usePages(client, kind, query, options = {}) {
     /** @type {typeof options.optimistic} */
     const optimistic = options.optimistic && ((rows, command) => latest.optimistic?.(rows, command) ?? rows);
     const more = { optimistic, [LENGTHS]: new WeakMap() };
-    return loaderOf(query && ((listener, how) => watchPages(client, kind, query, listener, { ...how, ...more })), client);
+    // Pages without a stored outbox may rely on a list being empty while it loads.
+    const hasPreview = Reflect.get(client ?? {}, TRANSPORT)?.saved !== undefined;
+    /** @type {Parameters<typeof loaderOf>[0]} */
+    const watch = query && ((listener, how) => {
+      return watchPages(client, kind, query, listener, { ...how, ...more, [PREVIEW]: hasPreview ? listener : undefined });
+    });
+    return loaderOf(watch, client);
   };
   const { store, loadMore } = useMemo(create, [client, kind, stringifyJson(query), options.optimistic === undefined]);
   const { data = NO_ROWS, ...live } = useLive(store, undefined);

@@ -1,7 +1,7 @@
 // Takes over the commands that the current user has left in tabs that have ended, and runs them again.
 //
-// A tab does so at once when it learns who its user is, and puts those commands before its own. Later it waits a few
-// seconds for each ended tab, because that may only be reloading, and should then keep the order of its commands.
+// A tab does so when it learns who its user is, and before it sends a run. Otherwise it waits a few seconds for each
+// ended tab, because that may only be reloading. Each command takes its place in the queue by the time of its call.
 
 import { onAbort, sleep } from "./abort.js";
 import { Claim } from "./claim.js";
@@ -10,6 +10,7 @@ import { OF_HOOK } from "./outbox.js";
 import { CommandStore } from "./runs.js";
 import { SavedRun } from "./saved.js";
 import { fingerprintOf, userOf } from "./token.js";
+import { noteSequence } from "./turn.js";
 
 /** @typedef {import("./database.js").Stored} Stored */
 /** @typedef {import("./saved.js").Owner} Owner */
@@ -22,8 +23,6 @@ const RETRY_PAUSE_MS = 500;
 /** If a gateway answers so many probes in a row and no socket opens, the client goes on without one. */
 const PROBES_MAX = 10;
 const RECORD_LIFE_MS = 7 * 24 * 3_600_000;
-/** Puts a sequence number before those of all own commands. */
-const AHEAD = -(2 ** 40);
 
 export class Restorer {
   #client;
@@ -31,6 +30,10 @@ export class Restorer {
   #saved;
   /** Aborted when the client is closed. */
   #signal;
+  /** Resolves once the records that are being taken over have their places in the queues. */
+  #moving = Promise.resolve();
+  /** @type {Set<string>} The ended tabs that runs have waited for. What is left in them must not delay each run. */
+  #visited = new Set();
 
   /**
    * @param {import("./index.js").Client} client
@@ -56,6 +59,8 @@ export class Restorer {
   async #run() {
     const [{ credentials }, saved, signal] = [this.#transport, this.#saved, this.#signal];
     saved.onOwner = (owner) => this.#restore(owner);
+    saved.catchUp = () => this.#catchUp();
+    this.#transport.outbox.ids.lookUp = (placeholder) => this.#lookUp(placeholder);
     onAbort(signal, credentials.observe(() => saved.refresh()));
     // A sign-out is often followed by a redirect at once.
     onAbort(signal, observePage(() => [credentials.checkUser(), saved.refresh()]));
@@ -72,31 +77,78 @@ export class Restorer {
       const tabs = (await this.#tabsOf(owner)).filter(({ isAlive }) => !isAlive);
       ended = tabs.map(({ tab }) => tab);
       const due = tabs.filter(({ tab }) => before.includes(tab));
-      if (due.length > 0 && (await this.#transport.reach.check())) await this.#adoptAll(owner, due, false);
+      // During an outage, an idle tab leaves them to the one in which the user goes on working.
+      const { outbox, reach } = this.#transport;
+      if (due.length > 0 && (outbox.unsent > 0 || (await reach.check()))) await this.#adoptAll(owner, due);
     }
   }
 
   /** @param {Owner} owner */
   async #restore(owner) {
-    const tabs = await this.#tabsOf(owner);
-    if (tabs.length > 0) await this.#adoptAll(owner, tabs, true);
-    if (this.#isCurrent(owner)) void this.#saved.tolerate(this.#saved.database.expire(Date.now() - RECORD_LIFE_MS));
+    const saved = this.#saved;
+    this.#visited.clear();
+    const records = await this.#read(saved.database.survey(owner.user), []);
+    for (const { sequence } of records) noteSequence(sequence);
+
+    const count = async () => {
+      const ended = new Set((await this.#tabsOf(owner)).flatMap(({ tab, isAlive }) => (isAlive ? [] : [tab])));
+      const waiting = records.filter(({ tab, hasFailed }) => ended.has(tab) && !hasFailed);
+      if (this.#isCurrent(owner)) saved.unadopted = new Set(waiting.map(({ name }) => name));
+    };
+    if (records.some(({ tab }) => tab !== saved.database.tab) && (await this.#grantOf(owner, count))) {
+      await this.#adoptAll(owner, await this.#tabsOf(owner));
+    }
+
+    if (!this.#isCurrent(owner)) return;
+    saved.unadopted.clear();
+    void saved.tolerate(saved.database.expire(Date.now() - RECORD_LIFE_MS));
+  }
+
+  async #catchUp() {
+    const { owner } = this.#saved;
+    if (!owner) return;
+
+    const tabs = (await this.#tabsOf(owner)).filter(({ tab, isAlive }) => !isAlive && !this.#visited.has(tab));
+    if (tabs.length > 0) await this.#adoptAll(owner, tabs);
+    for (const { tab } of tabs) this.#visited.add(tab);
+    await this.#moving;
+  }
+
+  /**
+   * Finds the real id of another page's creation. If that is still stored, this page first tries to take it over.
+   * @param {string} placeholder
+   */
+  async #lookUp(placeholder) {
+    const find = () => this.#read(this.#saved.database.find(placeholder), {});
+    const found = await find();
+    if (found.digits !== undefined || !found.isStored) return found;
+
+    await this.#saved.restoring();
+    await this.#catchUp();
+    return find();
   }
 
   /** @param {Owner} owner */
-  async #tabsOf({ user }) {
-    /** @type {{ tab: string, isAlive: boolean }[]} */
-    let tabs = [];
-    await this.#saved.tolerate(this.#saved.database.tabsOf(user).then((found) => (tabs = found)));
-    return tabs;
+  #tabsOf({ user }) {
+    return this.#read(this.#saved.database.tabsOf(user), []);
+  }
+
+  /**
+   * @template T
+   * @param {Promise<T>} reading
+   * @param {T} fallback The result if the storage fails or hangs.
+   */
+  async #read(reading, fallback) {
+    let result = fallback;
+    await this.#saved.tolerate(reading.then((found) => (result = found)));
+    return result;
   }
 
   /**
    * @param {Owner} owner
    * @param {{ tab: string, isAlive: boolean }[]} tabs
-   * @param {boolean} isAhead
    */
-  async #adoptAll(owner, tabs, isAhead) {
+  async #adoptAll(owner, tabs) {
     const grant = await this.#grantOf(owner);
     if (!grant?.token) return;
     const [saved, subject, fingerprint] = [this.#saved, userOf(grant.token), await fingerprintOf(grant.token)];
@@ -110,29 +162,28 @@ export class Restorer {
       needsPrincipal ||= owner.identity.principal === undefined;
       return identity.principal === owner.identity.principal;
     };
-    const choose = (/** @type {Stored[]} */ records) => {
-      const own = this.#isCurrent(owner) ? records.filter((record) => !hasExpired(record) && isOwn(record)) : [];
-      return own.map((record) => ({ ...record, sequence: (saved.sequence += 1) + (isAhead ? AHEAD : 0) }));
-    };
-    const adopt = async (/** @type {(typeof tabs)[number]} */ { tab, isAlive }) => {
+    const choose = (/** @type {Stored[]} */ records) =>
+      this.#isCurrent(owner) ? records.filter((record) => !hasExpired(record) && isOwn(record)) : [];
+    /** @type {(source: (typeof tabs)[number]) => Promise<void>} */
+    const adopt = async ({ tab, isAlive }) => {
       const records = await saved.database.adopt({ user: owner.user, tab, waitMs: isAlive ? UNLOAD_MS : 0 }, choose);
-      if (records.length > 0 && !saved.isClosed) this.#resume(records, grant, isAhead);
+      if (records.length > 0 && !saved.isClosed) this.#resume(records, grant, adopted);
     };
 
-    await saved.tolerate(Promise.all(tabs.map(adopt)));
-    if (!needsPrincipal) return;
-    await this.#connect();
-    await saved.tolerate(Promise.all(tabs.map(adopt)));
+    const move = () => (this.#moving = this.#moving.then(() => saved.tolerate(Promise.all(tabs.map(adopt)))));
+    const adopted = move().then(() => (needsPrincipal ? this.#connect().then(move) : undefined));
+    await adopted;
   }
 
   /**
    * @param {Stored[]} records
    * @param {Grant} grant
-   * @param {boolean} isAhead
+   * @param {Promise<void>} adopted Until it resolves, older records may come from other tabs.
    */
-  #resume(records, grant, isAhead) {
+  #resume(records, grant, adopted) {
+    const ready = Promise.all([this.#connect(), adopted]);
     /** @type {NonNullable<SavedRun["restored"]>} */
-    const restored = { isAhead, connecting: this.#connect().then(() => void (restored.connecting = undefined)) };
+    const restored = { connecting: ready.then(() => void (restored.connecting = undefined)) };
 
     for (const record of records) {
       const { kind, id, command } = record;
@@ -143,6 +194,8 @@ export class Restorer {
         return this.#client.entity(kind, id).execute(command, body, options);
       };
 
+      noteSequence(record.sequence);
+      this.#saved.unadopted.delete(record.name);
       const run = new SavedRun(this.#saved, Object.assign(new Claim(), { grant }), record);
       run.restored = restored;
       run.save();
@@ -159,9 +212,11 @@ export class Restorer {
   /**
    * Waits for a token of this user, because the `user` function alone may be out of date.
    * @param {Owner} owner
+   * @param {() => Promise<void>} [beforeAsking]
    */
-  async #grantOf(owner) {
+  async #grantOf(owner, beforeAsking) {
     while (this.#isCurrent(owner)) {
+      await beforeAsking?.();
       const grant = await this.#transport.credentials.current().catch(() => undefined);
       if (grant?.token && grant.tenure === owner.tenure) return grant;
       await sleep(RETRY_PAUSE_MS, this.#signal);

@@ -1,11 +1,12 @@
 // The runs of the hooks' commands. A client keeps the failed ones, so they outlast their components.
 
 import { CLAIM, Claim } from "./claim.js";
-import { BerthError, UserChangedError } from "./errors.js";
+import { BerthError, MisconfiguredError, NotSentError, RefusedError, UserChangedError } from "./errors.js";
 import { parseJson, randomHex, stringifyJson } from "./json.js";
 import { NEXT_KEY } from "./outbox.js";
 import { SAVED, SavedRun } from "./saved.js";
 import { PLACEHOLDER_OF, newPlaceholder } from "./temporary.js";
+import { nextSequence } from "./turn.js";
 
 /** @typedef {import("./react.js").Outcome} Outcome */
 /** @typedef {import("./react.js").FailedRun} FailedRun */
@@ -48,7 +49,6 @@ export class Runs {
   failed = [];
   /** @type {Kept[]} Also those of a user who is away. */
   #kept = [];
-  count = 0;
   credentials;
   /** @type {FailedRun[]} */
   #shown = [];
@@ -162,7 +162,7 @@ export class CommandStore {
     this.#runs.remove(({ run }) => hasTag(run) || (run.options.idempotencyKey === claimed.idempotencyKey && this.#isLike(run)));
     const past = this.#failed().filter((each) => !each.isPast && (!mayPass(each) || textOf(each.run.body) === textOf(body)));
     if (past.length > 0) this.#moveOn(past);
-    return this.#run({ number: (this.#runs.count += 1), owner: this, body, options: claimed, isKeyMade: claimed.idempotencyKey !== options.idempotencyKey }, false);
+    return this.#run({ number: nextSequence(), owner: this, body, options: claimed, isKeyMade: claimed.idempotencyKey !== options.idempotencyKey }, false);
   };
 
   retry = async () => {
@@ -185,10 +185,12 @@ export class CommandStore {
    * @param {SavedRun} saved
    */
   resume(saved) {
-    const { body, isKeyMade, placeholder } = saved.content;
+    const { body, isKeyMade, placeholder, sequence, refusal } = saved.content;
     const options = { ...saved.content.options, [CLAIM]: saved.claim, [PLACEHOLDER_OF]: placeholder };
-    const run = { number: (this.#runs.count += 1), owner: this, body: parseJson(body), options, isKeyMade, saved };
+    const run = { number: sequence, owner: this, body: parseJson(body), options, isKeyMade, saved };
 
+    // An old refusal is listed, but must not appear as the error of a fresh form.
+    if (refusal) return this.#keep(run, { rejected: refusal.rejected, error: errorOf(refusal) }, true);
     void this.#run(run, false).then(() => this.#runs.notify());
     this.#runs.notify();
   }
@@ -263,9 +265,9 @@ export class CommandStore {
 
   /**
    * @param {Run} run
-   * @param {Outcome} outcome
+   * @param {Pick<Outcome, "error" | "rejected">} outcome
    */
-  #keep(run, { error, rejected }) {
+  #keep(run, { error, rejected }, isPast = false) {
     const retry = async () => (this.#runs.failed.includes(kept) ? this.#repeat(run) : undefined);
     const dismiss = () => {
       this.#runs.remove((each) => each === kept);
@@ -275,9 +277,10 @@ export class CommandStore {
     };
     const shown = { ...this.#target, body: run.body, error, rejected, retry, dismiss };
     /** @type {Kept} */
-    const kept = { run, shown, isPast: false };
+    const kept = { run, shown, isPast };
     if (mayPass(kept)) run.saved?.update({ hasFailed: true });
-    else run.saved?.delete();
+    else if (run.options.signal?.aborted) run.saved?.delete();
+    else run.saved?.update({ hasFailed: true, refusal: { rejected, error: error && storable(error) } });
     this.#runs.add(kept);
   }
 
@@ -315,6 +318,22 @@ function tenureOf({ options }) {
  */
 function mayPass({ run, shown: { error } }) {
   return error instanceof BerthError && error.isRetryable && !run.options.signal?.aborted;
+}
+
+/**
+ * IndexedDB would drop the class and the members of an error.
+ * @param {Error} error
+ */
+function storable(error) {
+  const members = error instanceof RefusedError && { problem: error.problem, replayed: error.replayed };
+  return { name: error.name, message: error.message, ...members };
+}
+
+/** @param {import("./database.js").Refusal} refusal */
+function errorOf({ error }) {
+  if (!error) return undefined;
+  const Class = { MisconfiguredError, NotSentError }[error.name] ?? BerthError;
+  return Object.assign(error.problem ? new RefusedError(error.problem) : new Class(""), error, { isRetryable: false });
 }
 
 /** A key has only one successor, so that two retries at once have one effect. */

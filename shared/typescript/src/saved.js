@@ -8,6 +8,7 @@ import { Database } from "./database.js";
 import { messageOf } from "./errors.js";
 import { randomHex } from "./json.js";
 import { fingerprintOf, userOf } from "./token.js";
+import { nextSequence } from "./turn.js";
 
 /** @typedef {import("./database.js").Stored} Stored */
 /** @typedef {import("./claim.js").Claim} Claim */
@@ -30,8 +31,10 @@ export class SavedRuns {
   owner;
   /** @type {(owner: Owner) => Promise<void>} Restores the records of a user who has signed in. It never throws. */
   onOwner = async () => {};
-  /** The last sequence number. */
-  sequence = 0;
+  /** Takes over the records of tabs that have just ended. It never throws. */
+  catchUp = async () => {};
+  /** @type {Set<string>} The names of the waiting records that are not restored until a token confirms their user. */
+  unadopted = new Set();
   isClosed = false;
   #transport;
   /** @type {WeakMap<object, Identity>} By tenure, which outlasts a sign-out. */
@@ -42,6 +45,8 @@ export class SavedRuns {
   #runs = new Set();
   /** @type {Set<SavedRun>} Those whose records are to be written or deleted. */
   #changed = new Set();
+  /** @type {import("./database.js").StoredId[]} Those that are to be written. */
+  #ids = [];
   /** @type {Promise<void> | undefined} The write that will take `#changed`. */
   #nextWrite;
   /** @type {Promise<void> | undefined} */
@@ -61,6 +66,12 @@ export class SavedRuns {
     this.database = new Database(outbox);
     transport.outbox.ids.observe((placeholder) => {
       for (const run of this.#runs) if (run.refersTo(placeholder)) void this.save(run);
+
+      // The temporary id may outlast this page, for example in its address.
+      const digits = transport.outbox.ids.resolve(placeholder);
+      if (digits === placeholder || !transport.outbox.ids.lookUp) return;
+      this.#ids.push({ placeholder, digits, usedAt: Date.now() });
+      void this.#schedule();
     });
   }
 
@@ -77,6 +88,8 @@ export class SavedRuns {
     const tenure = user === undefined ? undefined : last?.tenure;
 
     if (tenure !== this.owner?.tenure || user !== this.owner?.user) {
+      this.#warnOfSignOut(tenure);
+      this.unadopted.clear();
       const identity = (tenure && this.#identities.get(tenure)) ?? {};
       const owner = (this.owner = tenure && user !== undefined ? { user, tenure, identity } : undefined);
       if (tenure) this.#identities.set(tenure, identity);
@@ -162,18 +175,18 @@ export class SavedRuns {
     for (const run of this.#runs) void this.#schedule(run);
   }
 
-  /** @param {SavedRun} run */
+  /** @param {SavedRun} [run] */
   #schedule(run) {
-    this.#changed.add(run);
+    if (run) this.#changed.add(run);
     return (this.#nextWrite ??= Promise.resolve().then(() => this.#write()));
   }
 
   async #write() {
     this.refresh();
-    const [{ owner, database }, changed] = [this, [...this.#changed]];
+    const [{ owner, database }, changed, ids] = [this, [...this.#changed], this.#ids.splice(0)];
     this.#changed.clear();
     this.#nextWrite = undefined;
-    if (this.isClosed || changed.length === 0) return;
+    if (this.isClosed || changed.length + ids.length === 0) return;
 
     const [records, deleted] = /** @type {[Stored[], string[]]} */ ([[], []]);
     for (const run of changed) {
@@ -189,7 +202,19 @@ export class SavedRuns {
       this.#warn(error);
       return database.write([], [...deleted, ...outdated.map(({ name }) => name)]);
     };
-    await this.tolerate(database.write(records, deleted).catch(retreat));
+    await this.tolerate(database.write(records, deleted, ids).catch(retreat));
+  }
+
+  /** @param {Owner["tenure"] | undefined} next */
+  #warnOfSignOut(next) {
+    const tenure = this.owner?.tenure;
+    const lost = [...this.#runs].filter(({ claim, content }) => claim.tenure === tenure && !content.refusal);
+    if (!tenure || tenure === next || lost.length === 0) return;
+
+    console.warn(
+      `berth: a sign-out has deleted the user's unsent commands (${lost.length}) from storage. ` +
+        "A reload or another user discards them for good. Check berth.unsent before you sign a user out.",
+    );
   }
 
   /** @param {unknown} cause */
@@ -202,10 +227,7 @@ export class SavedRuns {
 
 /** The record of one run. */
 export class SavedRun {
-  /**
-   * @type {{ isAhead: boolean, connecting?: Promise<void> } | undefined} Set if it comes from another tab. With
-   * `isAhead`, it goes before this tab's own commands. It is not sent while `connecting` is set.
-   */
+  /** @type {{ connecting?: Promise<void> } | undefined} Set if it comes from another tab. It waits for `connecting`. */
   restored;
   #all;
   /** @type {Promise<void> | undefined} */
@@ -220,7 +242,7 @@ export class SavedRun {
     this.#all = all;
     this.claim = claim;
     /** @type {Content} */
-    this.content = { name: randomHex(), sequence: (all.sequence += 1), body: "", madeAt: Date.now(), ...content };
+    this.content = { name: randomHex(), sequence: nextSequence(), body: "", madeAt: Date.now(), ...content };
   }
 
   /** @param {Partial<Content>} [change] */

@@ -9,7 +9,11 @@ import { randomHex } from "./json.js";
  * @typedef {object} Creation
  * @property {string} [digits] What the cluster has generated.
  * @property {Promise<void>} [pending] Set until it has its id or has failed.
+ * @property {() => void} wake Resolves `pending`.
+ * @property {boolean} isForeign True if another page has made it, and this one only looks up its id.
+ * @property {boolean} [isStored] True if a foreign one is still in the outbox, so that it may yet succeed.
  */
+/** @typedef {Pick<Creation, "digits" | "isStored">} Found */
 
 /** All tabs begin their placeholders alike, so that one from before a reload is never taken for a real id. */
 const MARK = "7e3b0a41d9c6";
@@ -30,6 +34,8 @@ export function hasPlaceholder(text) {
 }
 
 export class TemporaryIds {
+  /** @type {((placeholder: string) => Promise<Found>) | undefined} Asks the stored outbox. It never throws. */
+  lookUp;
   /** @type {Map<string, Creation>} By placeholder, oldest first. */
   #creations = new Map();
   /** @type {Set<(placeholder: string) => void>} */
@@ -43,24 +49,28 @@ export class TemporaryIds {
    */
   begin(placeholder, prefix) {
     const known = this.#creations.get(placeholder);
-    if (known?.digits !== undefined || known?.pending) return () => {};
+    if (known?.digits !== undefined || (known?.pending && !known.isForeign)) return () => {};
 
-    let wake = () => {};
-    /** @type {Creation} */
-    const creation = { pending: new Promise((resolve) => (wake = resolve)) };
-    this.#creations.set(placeholder, creation);
-    for (const [oldest, { pending }] of this.#creations) {
-      if (this.#creations.size <= CREATIONS_MAX) break;
-      if (!pending) this.#creations.delete(oldest);
+    // Calls may already wait for a creation that is only now restored.
+    const creation = known?.pending ? known : this.#add(placeholder);
+    creation.isForeign = false;
+    return (id) => this.#end(placeholder, creation, { digits: id?.slice(this.resolve(prefix).length) });
+  }
+
+  /**
+   * Looks up the temporary ids that a text has from other pages. Their creations count as pending meanwhile.
+   * @param {string} text
+   * @param {boolean} [asksAgain] Also looks for those that were not found before.
+   */
+  seek(text, asksAgain = false) {
+    if (!this.lookUp) return;
+    for (const placeholder of text.match(PLACEHOLDER) ?? []) {
+      const known = this.#creations.get(placeholder);
+      if (known && !(asksAgain && known.isForeign && !known.pending && known.digits === undefined)) continue;
+
+      const creation = this.#add(placeholder);
+      void this.lookUp(placeholder).then((found) => creation.isForeign && this.#end(placeholder, creation, found));
     }
-
-    return (id) => {
-      if (!creation.pending) return;
-      creation.pending = undefined;
-      creation.digits = id?.slice(this.resolve(prefix).length);
-      for (const observer of Array.from(this.#observers)) if (this.#observers.has(observer)) observer(placeholder);
-      wake();
-    };
   }
 
   /**
@@ -87,5 +97,31 @@ export class TemporaryIds {
   observe(observer) {
     this.#observers.add(observer);
     return () => void this.#observers.delete(observer);
+  }
+
+  /** @param {string} placeholder */
+  #add(placeholder) {
+    /** @type {Creation} */
+    const creation = { isForeign: true, wake() {} };
+    creation.pending = new Promise((resolve) => (creation.wake = resolve));
+    this.#creations.set(placeholder, creation);
+
+    for (const [oldest, { pending }] of this.#creations) {
+      if (this.#creations.size <= CREATIONS_MAX) break;
+      if (!pending) this.#creations.delete(oldest);
+    }
+    return creation;
+  }
+
+  /**
+   * @param {string} placeholder
+   * @param {Creation} creation
+   * @param {Found} found
+   */
+  #end(placeholder, creation, found) {
+    if (!creation.pending) return;
+    Object.assign(creation, found, { pending: undefined });
+    for (const observer of Array.from(this.#observers)) if (this.#observers.has(observer)) observer(placeholder);
+    creation.wake();
   }
 }

@@ -62,6 +62,7 @@ export class Watches {
     const watcher = watcherOf(this.#transport, listener, options);
     if (watcher.signal.aborted) return watcher.stop;
     this.#transport.outbox.notePage();
+    this.#transport.outbox.ids.seek(keyOf(subject));
     if (!subject.call && hasPlaceholder(subject.id)) this.#attachOnceCreated(subject, watcher);
     else onAbort(watcher.signal, this.#attach(subject, watcher));
     return watcher.stop;

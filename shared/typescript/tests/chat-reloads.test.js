@@ -2,6 +2,7 @@
 
 import assert from "node:assert/strict";
 import { after, before, test } from "node:test";
+import { newPlaceholder } from "../src/temporary.js";
 import { openProfile, serveChat } from "./chat/tabs.js";
 import { POST, startClub } from "./client-club.js";
 import { signedToken } from "./client-world.js";
@@ -53,14 +54,14 @@ test("messages and a correction survive reloads in their order", async (context)
   await tab.load({ token: undefined });
   await tab.write("3");
   await tab.set({ token: signedToken("ann") });
-  await until("the adoption", () => tab.page.evaluate("berth.unsent === 5"));
+  await until("the adoption", async () => new Set((await tab.records()).map((record) => record.tab)).size === 1);
   await tab.stores(5);
 
   await tab.load({ token: undefined, hours: 30 });
   await tab.write("4");
   await tab.set({ token: signedToken("ann") });
   network.setOffline(false);
-  await tab.stores(0);
+  await tab.stores(1);
   assert.deepEqual([await texts(), (await posts())[1].place], [[..."1234"], 77]);
   await tab.shows("the refusal", ({ failed }) => String(failed.map(({ error }) => error)) === "RefusedError");
 });
@@ -139,13 +140,14 @@ test("records of version 1 need the gateway's name for their user, and expire", 
 });
 
 test("a sign-out deletes records, and closing the client keeps them", async (context) => {
-  const { tab, network, goOffline, openTab, arrives } = await opened(context);
+  const { tab, network, goOffline, openTab, arrives, warnings } = await opened(context);
   await goOffline();
   await tab.write("kept");
   await tab.stores(1);
 
   await tab.set({ user: undefined, token: undefined });
   await tab.stores(0);
+  await until("the warning", () => warnings.some((text) => text.includes("unsent commands (1)")));
   await tab.set({ user: "ann", token: signedToken("ann") });
   await tab.stores(1);
 
@@ -167,4 +169,98 @@ test("deadlines and replacements hold across a reload", async (context) => {
   await tab.stores(1);
   await tab.shows("the failure", ({ failed }) => failed[0]?.text === "urgent");
   assert.deepEqual((await room.stored()).map(({ version, state }) => [version, state.place]), [[2, 7]]);
+});
+
+test("pages without a token count their runs, and keep their order", async (context) => {
+  const { tab, network, goOffline, texts } = await opened(context);
+  await goOffline();
+  for (let count = 1; count <= 5; count += 1) {
+    await tab.write(String(count));
+    await tab.stores(count);
+    await tab.load({ token: undefined, hours: -count });
+    await until("the count", () => tab.page.evaluate(`berth.unsent === ${count}`));
+  }
+  assert.deepEqual((await tab.now()).rows, []);
+
+  await tab.set({ token: signedToken("ann") });
+  await tab.shows("the rows", ({ rows }) => rows.map(({ text }) => text).join("") === "54321");
+  network.setOffline(false);
+  await tab.stores(0);
+  assert.deepEqual(await texts(), [..."12345"]);
+});
+
+test("a loading list shows only its user's optimistic rows", async (context) => {
+  const { tab, goOffline } = await opened(context);
+  await goOffline();
+  await tab.write("restored");
+  await tab.stores(1);
+
+  await tab.load({ onlyList: true });
+  await tab.write("new");
+  const hasBoth = ({ rows, isLoading }) => isLoading && String(rows.map(({ text }) => text)) === "new,restored";
+  await tab.shows("both rows", hasBoth);
+
+  await tab.set({ user: undefined, token: undefined });
+  await tab.shows("no row", ({ rows }) => rows.length === 0);
+  await tab.set({ user: "ann", token: signedToken("ann") });
+  await tab.shows("both rows again", hasBoth);
+
+  await tab.set({ user: "bob", token: signedToken("bob") });
+  await tab.write("of Bob");
+  await tab.shows("Bob's row", ({ rows }) => String(rows.map(({ text }) => text)) === "of Bob");
+});
+
+test("a closed tab's runs go between older and newer ones", async (context) => {
+  const { tab, network, goOffline, openTab, texts } = await opened(context);
+  const other = await openTab();
+  await until("the socket", () => other.page.evaluate("hasSocket()"));
+  await goOffline();
+  await other.shows("the outage", ({ outage }) => outage);
+  for (const [index, writer] of [tab, other, tab, other].entries()) {
+    await writer.write(String(index));
+    await writer.stores(index + 1);
+  }
+
+  await tab.page.close();
+  await until("the tab's end", () => other.page.evaluate("navigator.locks.query().then(({ held }) => held.length === 1)"));
+  network.setOffline(false);
+  await other.stores(0);
+  assert.deepEqual(await texts(), [..."0123"]);
+});
+
+for (const isCreated of [true, false]) {
+  test(`a temporary id outlasts a reload ${isCreated ? "after its creation" : "without a token"}`, async (context) => {
+    const { tab, network, goOffline } = await opened(context);
+    await goOffline();
+    await tab.write("draft");
+    await tab.stores(1);
+    const post = await tab.shows("the row", ({ rows }) => rows[0].isOptimistic && rows[0].key);
+    network.setOffline(!isCreated);
+    await tab.stores(isCreated ? 0 : 1);
+
+    await tab.load({ post, token: undefined });
+    await tab.page.evaluate("lift(77)");
+    await tab.stores(isCreated ? 1 : 2);
+    await tab.set({ token: signedToken("ann") });
+    network.setOffline(false);
+    await tab.shows("the outcome", (now) => now.post?.place === 77 || now.failed.length > 0);
+    assert.deepEqual((await tab.now()).failed, []);
+  });
+}
+
+test("final failures stay listed until they are dismissed", async (context) => {
+  const { tab } = await opened(context);
+  await tab.write("x".repeat(9001));
+  await tab.write("orphan", { prefix: `c/${newPlaceholder()}/` });
+  await tab.shows("the failures", ({ failed }) => failed.length === 2);
+  const read = () => tab.page.evaluate("failedRuns.map(({ body, error }) => ({ ...error, body, text: error.message }))");
+  const failures = await read();
+  assert.deepEqual((await tab.records()).map(({ hasFailed }) => hasFailed), [true, true]);
+  assert.deepEqual(failures.map(({ isRetryable }) => isRetryable), [false, false]);
+
+  await tab.load();
+  await tab.shows("the failures again", ({ failed }) => failed.length === 2);
+  assert.deepEqual(await read(), failures);
+  await tab.page.evaluate("failedRuns.forEach(({ dismiss }) => dismiss())");
+  await tab.stores(0);
 });

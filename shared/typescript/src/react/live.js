@@ -76,7 +76,7 @@ export class LiveStore {
 
   #start() {
     clearTimeout(this.#timer);
-    return this.#watch((data) => this.#change({ data, error: undefined }), {
+    return this.#watch((data) => this.#receive(data), {
       onStatus: (_, outage) => {
         // A closed client tells only this callback. Every passing cause has a subclass.
         if (outage?.name === "BerthError") this.#end(outage);
@@ -84,6 +84,11 @@ export class LiveStore {
       },
       onError: (error) => this.#end(error),
     });
+  }
+
+  /** @param {any} data With `loading`, it is a preview, which replaces neither real data nor an error. */
+  #receive(data) {
+    if (!data?.loading || this.#shown.loading) this.#change({ data, error: undefined });
   }
 
   #drop() {
@@ -103,13 +108,13 @@ export class LiveStore {
       /** @type {any} */ (this.#timer).unref?.();
     }
     this.#hasDropped ||= status === 403 && this.#shown.data !== undefined;
-    this.#change({ error, outage: undefined, ...(status === 403 && { data: undefined }) });
+    this.#change({ error, outage: undefined, ...((status === 403 || this.#shown.loading) && { data: undefined }) });
   }
 
   /** @param {Partial<Shown>} change */
   #change(change) {
     const { data, outage, error } = { ...this.#shown, ...change };
-    this.#shown = { data, outage, error, loading: data === undefined && error === undefined };
+    this.#shown = { data, outage, error, loading: (data === undefined || data?.loading === true) && error === undefined };
     this.notify();
   }
 }

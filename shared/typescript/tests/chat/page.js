@@ -9,15 +9,16 @@ import { useCommand, useCreate, useEntity, useFailed, usePages, useTotals } from
 const [ROOM, POST] = ["club.room", "club.room.post"];
 const optimistic = (rows, { id, command, body }) => (command === "write" ? [{ id, state: { text: body.text } }, ...rows] : rows);
 
-/** `counts` is the number of further totals. With `onlyList`, it watches nothing but the posts. */
-function Chat({ berth, room, limit, counts = 0, onlyList }) {
+/** `counts` is the number of further totals. With `onlyList`, it watches nothing but the posts. `post` is an id to open. */
+function Chat({ berth, room, limit, counts = 0, onlyList, post }) {
   const where = [["@parent", "eq", room]];
   const list = usePages(berth, POST, { where, order: "-place", limit, states: true }, { optimistic });
   const entity = useEntity(onlyList ? null : berth.entity(ROOM, room));
   const totals = useTotals(berth, POST, onlyList ? null : { where });
   const further = Array.from({ length: counts }, (_, index) => useTotals(berth, POST, { where: [...where, ["number", "gt", -index]] }));
   const [write, open, failed] = [useCreate(berth, POST, "write"), useCommand(berth.entity(ROOM, room), "open"), useFailed(berth)];
-  const lift = useCommand(list.rows[0] ? berth.entity(POST, list.rows[0].id) : null, "lift");
+  const [chosen, view] = [post ?? list.rows[0]?.id, useEntity(post ? berth.entity(POST, post) : null)];
+  const lift = useCommand(chosen ? berth.entity(POST, chosen) : null, "lift");
   useLayoutEffect(() => {
     globalThis.write = (text, options) => void write.run({ text }, { prefix: `${room}/`, ...options });
     globalThis.lift = (place, options) => void lift.run({ place }, options);
@@ -26,6 +27,7 @@ function Chat({ berth, room, limit, counts = 0, onlyList }) {
     globalThis.loadMore = list.loadMore;
     globalThis.renders.push({
       rows: list.rows.map(({ key, state, optimistic: isOptimistic }) => ({ key, text: state.text.slice(0, 40), isOptimistic })),
+      post: view.state,
       count: entity.state?.count,
       total: totals.data?.groups[0].count,
       counts: further.map(({ data }) => data?.groups[0].count),

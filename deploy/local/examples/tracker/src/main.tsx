@@ -22,6 +22,7 @@ function App({ first }: { first: Session | null }) {
     setSession(sessionOf(name));
   }
   function signOut() {
+    if (session?.berth.unsent && !confirm("Some changes are not saved yet. Sign out and lose them?")) return;
     sessionStorage.removeItem("user");
     session?.signOut();
     setSession(null);
