@@ -23,6 +23,9 @@ use super::{Entity, EntityKey, Message, Outcome, Unique, describe};
 
 /// Limit on the claims that a shard remembers.
 const WANTED_MAX: usize = 16_384;
+/// The version in a claim that no decision has asked for. It precedes all versions of an entity, so its outcome never
+/// reaches the kind, and a value that is still wanted is claimed again.
+const UNASKED: Version = 0;
 
 /// The hash of a kind, a field and a value, and for a child also of its family. Its hexadecimal form is the id of the value's entity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -124,15 +127,10 @@ impl UniqueFields {
         Ok(values.filter_map(|(unique, values)| Some((unique.field, values.held?))).collect())
     }
 
-    /// The claims of all values that an entity holds or wants at this version. Repeating a claim does no harm.
-    pub fn claims(
-        &self,
-        key: &EntityKey,
-        state: Option<&State>,
-        version: Version,
-    ) -> Result<Vec<Message>, erased::Error> {
+    /// The claims of all values that a stored entity holds or wants. Repeating a claim does no harm.
+    pub fn claims(&self, key: &EntityKey, state: Option<&State>) -> Result<Vec<Message>, erased::Error> {
         let values = self.kind.unique().iter().zip(self.values(&scope_of(key), state)?);
-        Ok(values.flat_map(|(unique, values)| values.iter().map(move |value| claim(unique, value, version))).collect())
+        Ok(values.flat_map(|(unique, values)| values.iter().map(move |value| claim(unique, value, UNASKED))).collect())
     }
 
     /// The claims and releases of a decision. Fails if a value enters a unique field without being granted.
@@ -298,6 +296,11 @@ impl Notice {
         }
         let is_granted = serde_json::from_str::<Value>(body).ok()?["outcome"].get("accepted").is_some();
         Some(Self::Outcome { value, version: tag?.parse().ok()?, is_granted })
+    }
+
+    /// True for the outcome of one of [`UniqueFields::claims`].
+    pub fn is_unasked(self) -> bool {
+        matches!(self, Self::Outcome { version: UNASKED, .. })
     }
 
     pub fn grants(self, wanted: ValueHash) -> bool {

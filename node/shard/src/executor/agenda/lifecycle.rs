@@ -35,12 +35,15 @@ impl Executor {
         if matches!(command.internal.as_deref(), Some(InternalCommand::Claim))
             && let Some(fields) = self.shard.registry().unique_fields(command.key.kind())
         {
-            let messages = fields.claims(&command.key, existing(view), view.version)?;
+            let messages = fields.claims(&command.key, existing(view))?;
             return Ok(Some(Verdict { messages, ..Verdict::without_events(view, Outcome::done()) }));
         }
         let Some(notice) = command.notice() else { return Ok(None) };
         self.shard.executor.awaited_claims.note(&command.key, notice);
-        let Some(fields) = self.shard.registry().unique_fields(command.key.kind()).cloned() else { return Ok(None) };
+        let Some(fields) = self.shard.registry().unique_fields(command.key.kind()).cloned() else {
+            // After a rollback, the kind would take this for the grant of an empty value, and lose the one that it holds.
+            return Ok(notice.is_unasked().then(|| Verdict::without_events(view, Outcome::done())));
+        };
         let entity = (&command.key, existing(view), view.version);
         match fields.handle(notice, entity, &mut self.speculation.wanted_since)? {
             Handling::Run => Ok(None),

@@ -156,12 +156,12 @@ impl Pass<'_> {
         let Some(resident) = resident else { return Some(true) };
         let state = resident.state.as_ref();
         let Some(held) = state.and_then(|state| self.fields.held(key, state).ok()) else { return Some(false) };
-        if held.is_empty() && self.fields.claims(key, state, resident.version).is_ok_and(|all| all.is_empty()) {
+        if held.is_empty() && self.fields.claims(key, state).is_ok_and(|all| all.is_empty()) {
             return Some(true);
         }
         drop(resident);
 
-        // The outcome for a value that is only wanted goes to the kind, as it always does.
+        // A value that is only wanted needs no protection yet, so its outcome is not awaited.
         let outcomes: Vec<_> =
             held.iter().map(|(_, value)| shard.executor.awaited_claims.outcome(key, *value)).collect();
         if shard.lacks_room() || !internal.claim(key).await {
