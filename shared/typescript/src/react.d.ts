@@ -210,7 +210,7 @@ export interface FailedRun<Kind extends KindShape = AnyKind, Body = unknown> {
   body: Body;
   error: Error | undefined;
   rejected: Reason<Kind> | undefined;
-  /** Repeats this run, unless it has been dealt with. It has at most one effect. */
+  /** Repeats this run, unless it has been dealt with. A rejected run is decided again. It has at most one effect. */
   retry: () => Promise<Outcome<Kind> | undefined>;
   /** Forgets this run. */
   dismiss: () => void;

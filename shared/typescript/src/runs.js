@@ -153,7 +153,9 @@ export class CommandStore {
   };
 
   /** @type {(body?: unknown, options?: CommandOptions) => Promise<Outcome>} */
-  run = (body, options = {}) => {
+  run = (given, options = {}) => {
+    // The caller may change its object while the run waits or is listed as failed.
+    const body = textOf(given) === undefined ? given : copyOf(given);
     const creation = this.#target.id === undefined && { [PLACEHOLDER_OF]: newPlaceholder() };
     const claimed = { ...options, ...creation, idempotencyKey: options.idempotencyKey ?? randomHex(), [CLAIM]: new Claim() };
     const hasTag = (/** @type {Run} */ other) => options.latest !== undefined && other.options.latest === options.latest && this.#isLike(other);
@@ -268,7 +270,10 @@ export class CommandStore {
    * @param {Pick<Outcome, "error" | "rejected">} outcome
    */
   #keep(run, { error, rejected }, isPast = false) {
-    const retry = async () => (this.#runs.failed.includes(kept) ? this.#repeat(run) : undefined);
+    // A rejection is stored under its key, so only another key gets a new decision.
+    const key = rejected !== undefined && run.isKeyMade && { idempotencyKey: nextKey(run.options.idempotencyKey) };
+    const repeat = () => this.#repeat(key ? { ...run, options: { ...run.options, ...key } } : run);
+    const retry = async () => (this.#runs.failed.includes(kept) ? repeat() : undefined);
     const dismiss = () => {
       this.#runs.remove((each) => each === kept);
       if (this.#latest !== run) return;
@@ -340,6 +345,18 @@ function errorOf({ error }) {
 function nextKey(key = "") {
   const [first, count = 0] = key.split("-");
   return `${first}-${Number(count) + 1}`;
+}
+
+/**
+ * Copies arrays and plain objects. Other values stay as they are, because a copy would lose their `toJSON`.
+ * @param {unknown} value
+ * @returns {unknown}
+ */
+function copyOf(value) {
+  if (typeof value !== "object" || value === null || "toJSON" in value) return value;
+  if (Array.isArray(value)) return value.map(copyOf);
+  if (Object.getPrototypeOf(value) !== Object.prototype) return value;
+  return Object.fromEntries(Object.entries(value).map(([name, member]) => [name, copyOf(member)]));
 }
 
 /** @param {unknown} body */

@@ -16,7 +16,7 @@ import { nextSequence } from "./turn.js";
  * @typedef {object} Identity What else is known of a user. A page that was loaded offline may know none of it.
  * @property {string} [subject] The issuer and subject of their JWT.
  * @property {string} [principal] The gateway's name for them.
- * @property {string} [fingerprint] That of one of their tokens.
+ * @property {string} [fingerprint] That of their latest token that a gateway has confirmed, or else of their first.
  */
 /** @typedef {{ user: string, tenure: import("./session.js").Grant["tenure"], identity: Identity }} Owner */
 /** @typedef {Omit<Stored, "tab" | "user" | "identity">} Content */
@@ -39,8 +39,8 @@ export class SavedRuns {
   #transport;
   /** @type {WeakMap<object, Identity>} By tenure, which outlasts a sign-out. */
   #identities = new WeakMap();
-  /** @type {WeakSet<Identity>} */
-  #fingerprinted = new WeakSet();
+  /** @type {WeakMap<Identity, string>} The token from which each has its fingerprint. */
+  #fingerprinted = new WeakMap();
   /** @type {Set<SavedRun>} */
   #runs = new Set();
   /** @type {Set<SavedRun>} Those whose records are to be written or deleted. */
@@ -161,11 +161,15 @@ export class SavedRuns {
       this.#saveAll();
     }
 
-    if (this.#fingerprinted.has(identity)) return;
-    this.#fingerprinted.add(identity);
+    // A refresh may change any claim, and the next page will have the newer token.
+    const known = this.#fingerprinted.get(identity);
+    const chosen = (socket?.grant.tenure === tenure ? socket.confirmedToken : undefined) ?? known ?? token;
+    if (chosen === known) return;
+    this.#fingerprinted.set(identity, chosen);
     identity.subject = userOf(token);
     this.#saveAll();
-    void fingerprintOf(token).then((fingerprint) => {
+    void fingerprintOf(chosen).then((fingerprint) => {
+      if (this.#fingerprinted.get(identity) !== chosen) return;
       identity.fingerprint = fingerprint;
       this.#saveAll();
     });

@@ -56,6 +56,10 @@ export class Socket {
   renewAt = Infinity;
   /** @type {string | undefined} The gateway's name for the user. */
   principal;
+  /** @type {string | undefined} The latest token to which the gateway has given that name. */
+  confirmedToken;
+  /** @type {(string | undefined)[]} The tokens that await their greetings, oldest first. */
+  #unconfirmed = [];
   #owner;
   #webSocket;
   #isRetired = false;
@@ -143,6 +147,7 @@ export class Socket {
   /** @param {Grant} grant */
   authenticate(grant) {
     this.grant = grant;
+    this.#unconfirmed.push(grant.token);
     this.#send(JSON.stringify({ auth: grant.token?.trim() || null }));
   }
 
@@ -346,6 +351,7 @@ export class Socket {
   #greeted({ user, expiresIn, features = [], keySeconds }) {
     const { outbox } = this.#owner;
     this.principal = user;
+    this.confirmedToken = this.#unconfirmed.shift();
     outbox.keySeconds = keySeconds ?? outbox.keySeconds;
     // Libraries hand out the next token only shortly before the last one expires.
     this.renewAt = performance.now() + Math.max((expiresIn ?? Infinity) - 60, (expiresIn ?? 0) / 2) * 1000;

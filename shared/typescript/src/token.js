@@ -2,6 +2,8 @@
 
 /** These claims differ between any two tokens, and give no rights. */
 const PER_TOKEN = ["exp", "iat", "nbf", "jti"];
+/** Providers also change these with a refresh or a sign-in. None of them names a user. */
+const PER_SESSION = [...PER_TOKEN, "auth_time", "at_hash", "nonce", "sid", "session_state", "uti", "aio", "rh", "fva"];
 
 /**
  * Returns the issuer and subject of a JWT, and undefined for any other token.
@@ -26,7 +28,7 @@ export function changedClaims(...tokens) {
  * @param {string} token
  */
 export async function fingerprintOf(token) {
-  const claims = Object.entries(claimsOf(token)).filter(([name]) => !PER_TOKEN.includes(name));
+  const claims = Object.entries(claimsOf(token)).filter(([name]) => !PER_SESSION.includes(name));
   const bytes = new TextEncoder().encode(claims.length > 0 ? JSON.stringify(claims) : token);
   const hash = await crypto.subtle?.digest("SHA-256", bytes);
   return hash && btoa(String.fromCharCode(...new Uint8Array(hash)));

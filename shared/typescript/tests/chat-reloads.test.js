@@ -264,3 +264,41 @@ test("final failures stay listed until they are dismissed", async (context) => {
   await tab.page.evaluate("failedRuns.forEach(({ dismiss }) => dismiss())");
   await tab.stores(0);
 });
+
+test("an offline page shows its runs after a refresh has changed the token's claims", async (context) => {
+  const { tab, goOffline } = await opened(context);
+  await tab.write("x".repeat(9001));
+  const stored = async () => (await tab.records())[0]?.identity.fingerprint;
+  const first = await until("the fingerprint", stored);
+  await tab.set({ token: signedToken("ann", 3600, { shift: "late", uti: "1" }) });
+  await until("the next fingerprint", async () => (await stored()) !== first);
+  await goOffline();
+  await tab.write("waiting");
+  await tab.stores(2);
+
+  await tab.load({ token: signedToken("ann", 3600, { shift: "late", uti: "2" }) });
+  await tab.shows("both runs", ({ rows, failed }) => rows[0]?.text === "waiting" && failed.length === 1);
+});
+
+test("a rejected run is decided again by its own retry, with one effect", async (context) => {
+  const { tab, room, texts } = await opened(context);
+  await tab.write("not second");
+  await until("the rejection", async () => (await tab.records())[0]?.refusal?.rejected);
+  await room.write("second");
+
+  await tab.load();
+  await tab.shows("the failure", ({ failed }) => failed.length === 1);
+  await tab.page.evaluate("Promise.all([failedRuns[0].retry(), failedRuns[0].retry()])");
+  assert.deepEqual(await texts(), ["second", "not second"]);
+  await tab.stores(0);
+});
+
+test("a run keeps its body when the caller reuses the object", async (context) => {
+  const { tab, texts, arrives } = await opened(context);
+  await tab.page.evaluate("draft = { text: 'not second' }; writeBody(draft); draft.text = 'second'; writeBody(draft)");
+  await arrives("second");
+  assert.equal(await tab.shows("the failure", ({ failed }) => failed[0]?.text), "not second");
+
+  await tab.page.evaluate("failedRuns[0].retry()");
+  assert.deepEqual(await texts(), ["second", "not second"]);
+});

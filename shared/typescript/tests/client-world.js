@@ -16,9 +16,9 @@ const keys = join(folder, "keys.json");
 writeFileSync(keys, JSON.stringify({ keys: [{ ...publicKey.export({ format: "jwk" }), alg: "EdDSA", kid: "k" }] }));
 process.on("exit", () => rmSync(folder, { recursive: true }));
 
-export function signedToken(sub, seconds = 3600) {
+export function signedToken(sub, seconds = 3600, claims = {}) {
   const encode = (part) => Buffer.from(JSON.stringify(part)).toString("base64url");
-  const text = `${encode({ alg: "EdDSA", kid: "k" })}.${encode({ iss: ISSUER, aud: AUDIENCE, sub, exp: Math.ceil(Date.now() / 1000) + seconds })}`;
+  const text = `${encode({ alg: "EdDSA", kid: "k" })}.${encode({ iss: ISSUER, aud: AUDIENCE, sub, exp: Math.ceil(Date.now() / 1000) + seconds, ...claims })}`;
   return `${text}.${sign(null, Buffer.from(text), privateKey).toString("base64url")}`;
 }
 

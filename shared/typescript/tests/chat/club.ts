@@ -1,7 +1,7 @@
 // A chat for the tests of live pages. A post takes its number from its room in the same transaction, so a room's count always
 // equals the number of its posts, and the highest number among them.
 
-import { allow, kind, t } from "berth";
+import { allow, kind, reject, t } from "berth";
 
 const TEXT_LENGTH_MAX = 9000;
 const OF_CLUB = { in: "@club.members" } as const;
@@ -55,6 +55,7 @@ kind({
   decide: {
     write(_, { text }, { id, principal, run }) {
       const number = run<number>({ kind: "club.room", id: id.split("/").slice(0, 2).join("/"), command: "next" });
+      if (text === "not second" && number === 2) return reject("too-early");
       return { events: [{ type: "set", data: { by: principal, text, number, place: number } }] };
     },
     lift: (old, { place }) => ({ events: [{ type: "set", data: { ...old, place } }] }),

@@ -21,6 +21,7 @@ function Chat({ berth, room, limit, counts = 0, onlyList, post }) {
   const lift = useCommand(chosen ? berth.entity(POST, chosen) : null, "lift");
   useLayoutEffect(() => {
     globalThis.write = (text, options) => void write.run({ text }, { prefix: `${room}/`, ...options });
+    globalThis.writeBody = (body) => void write.run(body, { prefix: `${room}/` });
     globalThis.lift = (place, options) => void lift.run({ place }, options);
     globalThis.failedRuns = failed;
     globalThis.openRoom = () => void open.run();
