@@ -123,7 +123,10 @@ impl Shard {
     ) -> Result<Option<Vec<Digest>>, store::Error> {
         let shard = self.clone();
         let read = move || {
-            let outdated_kinds = shard.outdated_kinds();
+            let mut outdated_kinds = shard.outdated_kinds();
+            // After a rollback, only the replicas that have run the newer code have its values in their summaries.
+            outdated_kinds.extend(shard.kinds_with_paused_retention().into_iter().map(str::to_owned));
+
             let mut reader = Reader { view: shard.viewer().view()?, shard: &shard, outdated_kinds, bytes: 0 };
             if !Point::of(reader.view.head()).follows(point) {
                 return Ok(None);
@@ -163,7 +166,7 @@ impl Shard {
 struct Reader<'a> {
     shard: &'a Shard,
     view: View,
-    /// Their states and index rows are being renewed, so only their events are compared.
+    /// Their states and index rows may stem from other code, so only their events are compared.
     outdated_kinds: BTreeSet<String>,
     /// Bytes read so far.
     bytes: usize,
