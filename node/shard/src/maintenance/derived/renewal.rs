@@ -1,15 +1,18 @@
 //! The pass that brings a replica's states and index rows of one kind up to its present code. Rows are rewritten in place,
 //! so queries go on. Even an entity without a snapshot is visited, because other code may have computed its rows.
 
+use std::ops::ControlFlow;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use berth_node_storage::store::{self, Purpose, Span};
+use berth_node_storage::store::{self, Direction, Purpose, Span};
 use berth_shared::key::EntityKey;
 
 use crate::Shard;
 use crate::executor::pause::Pause;
+use crate::state::derived::layout::IndexKeys;
 use crate::state::derived::maintained::Generation;
 use crate::state::refold::RENEWED_AT_ONCE;
 
@@ -30,13 +33,12 @@ impl Shard {
             let has_shape = has_shape && self.machine().shapes.are_stored();
             let generation = self.generation();
 
-            let (mut next, mut is_complete, mut has_entities) = (Some(String::new()), true, false);
+            let (mut next, mut is_complete) = (Some(String::new()), true);
             while let Some(after) = next {
                 let (store, began) = (self.store.clone(), self.seams.clock.now());
                 self.blocking(move || store.check_room(Purpose::Growth)).await?;
                 let span = Span { kind: kind.to_owned(), prefix: String::new() };
                 let page = self.list_span(span, after, RENEWED_AT_ONCE).await?;
-                has_entities |= !page.keys.is_empty();
 
                 // Loading replaces the snapshots of other revisions.
                 let mut loaded = self.load(page.keys.clone()).await?;
@@ -59,10 +61,6 @@ impl Shard {
                 return Ok(());
             }
             if has_shape {
-                if has_entities {
-                    // Live queries must run again, although no entry has changed their rows.
-                    machine.derived.recent.forget(kind);
-                }
                 machine.shapes.unverified_kinds.remove(kind);
                 self.state.verification_changed.notify_waiters();
                 machine.derived.note_renewed(kind);
@@ -86,8 +84,34 @@ impl Shard {
         };
         let Some(declared) = declared.filter(|_| !keys.is_empty()) else { return Ok(true) };
 
+        let before = self.hash_index_rows(keys).await?;
         let mut is_written = false;
         self.backfill_indexes(generation, declared, keys, |_| is_written = true).await?;
+
+        // No log entry has changed these rows, so live queries would not learn of it otherwise.
+        if self.hash_index_rows(keys).await? != before {
+            self.machine().derived.recent.forget(kind);
+        }
         Ok(is_written)
+    }
+
+    /// Returns a hash of the index rows that the store has for these entities.
+    async fn hash_index_rows(&self, entities: &[EntityKey]) -> Result<u64, store::Error> {
+        let (store, id, entities) = (self.store.clone(), self.id, entities.to_vec());
+        let read = move || {
+            let keys = IndexKeys::read(&store, id, &entities)?;
+            let view = store.shard_view(id)?;
+
+            let mut hash = 0;
+            for key in keys.iter().flatten().flat_map(IndexKeys::iter) {
+                let end = [&key[..], &[0]].concat();
+                view.scan_derived(&key, &end, Direction::Ascending, &mut |key, row| {
+                    hash = xxh3_64_with_seed(row, xxh3_64_with_seed(key, hash));
+                    ControlFlow::Break(())
+                })?;
+            }
+            Ok(hash)
+        };
+        self.blocking(read).await
     }
 }
