@@ -46,6 +46,6 @@ mod split_recovery;
 mod splitting;
 mod stopping;
 mod threads;
-mod warnings;
 mod trials;
 mod unique_values;
+mod warnings;

@@ -223,7 +223,10 @@ async fn named_indexes_are_reported(project: &Project, rehearse: &[&str], deploy
     ];
     let omitted = "--accept co.ticket/indexes/tag (co.ticket/acme/1)";
     project.expect(&tags, rehearse, 1, &[r#"commands that query the index "tag" wait"#, omitted]).await;
-    project.expect(&tags, deploy, 0, &["these named indexes are built anew: tag"]).await;
+    project.expect(&tags, deploy, 1, &["would omit 1 of the tried entities", "--accept co.ticket/indexes/tag"]).await;
+
+    let accepting = [deploy, &["--accept", "co.ticket/indexes/tag"]].concat();
+    project.expect(&tags, &accepting, 0, &["these named indexes are built anew: tag"]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
