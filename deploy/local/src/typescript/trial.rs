@@ -23,6 +23,9 @@ impl TrialBar {
         let [tried, total] = ["tried", "total"].map(|name| progress[name].as_u64().unwrap_or_default());
         // Entities may have been created since they were counted.
         let total = total.max(tried);
+        if total == 0 {
+            return;
+        }
 
         let bar = self.0.get_or_insert_with(|| {
             let style = ProgressStyle::with_template("{msg} {wide_bar} {human_pos} of {human_len}");
