@@ -99,8 +99,10 @@ impl Admission {
         let max = config.in_flight_per_node_max.min(most);
         let of_node =
             adaptive::Config { min: config.in_flight_min.min(max), max, latency_target: config.latency_target };
+        let permits = Arc::new(Semaphore::new(most));
         Self {
-            permits: Arc::new(Semaphore::new(most)),
+            run_queue: RunQueue::new(config.waiting_max, config.latency_target, &permits),
+            permits,
             most,
             commands: EntityPermits::new(config.in_flight_per_entity_max),
             reads: EntityPermits::new(config.in_flight_per_entity_max),
@@ -108,7 +110,6 @@ impl Admission {
             distant_queue: config.entity_share.is_none().then(|| FairQueue::new(DISTANT_ENTITY_SHARE)),
             searches: FairQueue::new(SEARCH_SHARE),
             nodes: NodePermits::new(of_node),
-            run_queue: RunQueue::new(config.waiting_max, config.latency_target),
             latency_target: config.latency_target,
         }
     }

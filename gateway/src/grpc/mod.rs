@@ -132,7 +132,8 @@ impl<N: Nodes> Grpc<N> {
         let mut quota = None;
         let served = async {
             if self.operations.is_saturated() && !method.is_health() {
-                self.operations.wait_for_processor(call::time_of(&parts.headers)).await?;
+                // The client's deadline runs meanwhile.
+                self.operations.wait_for_processor(call::time_of(&parts.headers) / 2).await?;
             }
             let (principal, spent) = self.check_caller(method, &parts, started).await;
             quota = spent;

@@ -104,10 +104,10 @@ impl<N: Nodes> Operations<N> {
         self.admission.run_queue.must_wait(&self.seams)
     }
 
-    /// Waits for at most half of the request's `time`. The future is boxed, because few requests need it.
-    pub(crate) fn wait_for_processor(&self, time: Duration) -> BoxFuture<'_, Result<(), Problem>> {
+    /// Refuses a request whose turn does not come within `patience`. The future is boxed, because few requests need it.
+    pub(crate) fn wait_for_processor(&self, patience: Duration) -> BoxFuture<'_, Result<(), Problem>> {
         Box::pin(async move {
-            let has_turn = self.admission.run_queue.wait(&self.seams, time / 2).await;
+            let has_turn = self.admission.run_queue.wait(&self.seams, patience).await;
             has_turn.then_some(()).ok_or_else(|| self.refuse(LimitReached::Processor))
         })
     }
