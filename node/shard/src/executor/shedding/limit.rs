@@ -7,6 +7,9 @@
 //! A shard falls *behind* once that delay has been at least twice the latency target for a second, and is not shrinking. A
 //! burst therefore drains without refusals, and so do clients that wait for their answers and keep the delay near the target.
 //! A shard that is behind admits only as many commands as it serves within the target. That ends after a second without refusals.
+//!
+//! Clients that wait for their answers all end up at the slowest shard, where their delay looks like an overload. Only their
+//! number is bounded, so a short queue may stand for a longer delay.
 
 use std::time::Duration;
 
@@ -18,6 +21,11 @@ const WINDOW: Duration = Duration::from_millis(500);
 const CALM: Duration = Duration::from_secs(1);
 /// A shorter queue never makes a shard fall behind. Its rate would be a guess.
 const STANDING_MIN: usize = 32;
+/// A queue of up to this length may be one of clients that wait for their answers.
+const CLIENTS_MAX: usize = 128;
+/// Such a queue may last this many times the target, unless the shard has refused a command within [`RELAPSE`].
+const CLIENTS_TARGETS: usize = 6;
+const RELAPSE: Duration = Duration::from_secs(10);
 /// A shard that is behind lets at least this many commands wait.
 const LIMIT_MIN: usize = 4;
 /// A queue is shrinking if it loses at least one command for this many that are served.
@@ -54,7 +62,7 @@ struct Summary {
     lasted: Duration,
     served: u64,
     waiting_min: usize,
-    /// True if the delay was at least twice the target throughout.
+    /// True if the queue was too long throughout.
     has_stood: bool,
 }
 
@@ -100,6 +108,15 @@ impl QueueLimit {
         self.refused_at
     }
 
+    /// The length from which a queue is too long, for a shard that serves this many commands within the target.
+    fn standing_length(&self, now: BootInstant, within_target: usize) -> usize {
+        let usual = within_target.saturating_mul(2).max(STANDING_MIN);
+        if self.refused_at.is_some_and(|at| now.since(at) < RELAPSE) {
+            return usual;
+        }
+        usual.max(within_target.saturating_mul(CLIENTS_TARGETS).min(CLIENTS_MAX + 1))
+    }
+
     fn end_window(&mut self, window: Window, now: BootInstant, target: Duration, served_total: u64) {
         let (previous, waiting_min) = (self.previous, window.waiting_min);
         let (lasted, served) = (now.since(window.began), served_total.saturating_sub(window.served_before));
@@ -110,7 +127,7 @@ impl QueueLimit {
         let within_target = usize::try_from(within_target).unwrap_or(usize::MAX);
 
         // A shard that serves nobody is stuck, and less load would not help it.
-        let has_stood = served > 0 && waiting_min >= within_target.saturating_mul(2).max(STANDING_MIN);
+        let has_stood = served > 0 && waiting_min >= self.standing_length(now, within_target);
         let is_shrinking = previous.waiting_min.saturating_sub(waiting_min) as u64 * SERVED_PER_LOSS >= served;
         self.previous = Summary { lasted, served, waiting_min, has_stood };
 

@@ -131,6 +131,28 @@ fn waiting_clients_near_the_target_are_served() {
 }
 
 #[test]
+fn few_waiting_clients_are_served_by_a_slow_shard() {
+    let mut model = Model::with_batches(1, 15);
+    model.run(20, |model| (model.waiting.len()..128).for_each(|_| model.send()));
+
+    let (_, refused, delay) = model.take_figures();
+    assert!(refused == 0 && delay > 3 * TARGET, "{refused} refused, {delay:?}");
+}
+
+#[test]
+fn a_slow_shard_sheds_and_is_quick_to_do_so_again() {
+    let mut model = Model::with_batches(1, 50);
+    model.run_at(15, 30);
+    assert!(model.refused > 0);
+
+    model.run_at(3, 10);
+    model.take_figures();
+    model.run_at(15, 30);
+    let (_, refused, delay) = model.take_figures();
+    assert!(refused > 100 && delay < 5 * TARGET, "{refused} refused, {delay:?}");
+}
+
+#[test]
 fn slow_commits_cause_no_refusal() {
     let mut model = Model::with_batches(1024, 1200);
     model.run_at(30, 400);
