@@ -49,8 +49,8 @@ cluster:
   # "auto" doubles the shards as nodes and data grow, and "manual" leaves that to `berth split`. The default is "auto", but "manual" if
   # `shards` is set, or was set in an earlier install. See shared/manual/operate/scaling.md.
   split: null
-  # The cluster splits its shards when it has fewer than this many per node, not counting one node. Without a value it is 1, and the
-  # cluster also splits its shards when that would relieve its busiest nodes.
+  # The cluster splits its shards when it has fewer than this many per node, not counting one node. Without a value, it splits them
+  # once it has twice as many nodes, or when that would relieve its busiest nodes.
   shardsPerNode: null
   # The cluster splits its shards when their mean size exceeds this. Without a value, 4GiB.
   shardSize: null

@@ -130,7 +130,8 @@ pub struct SplitGossip {
 pub struct Thresholds {
     pub shards_per_node: u16,
     pub shard_bytes: u64,
-    /// True if the node also wants a split that would relieve the busiest nodes. Releases before 0.5.0 neither say nor read it.
+    /// True if the node wants only splits that gain something, whatever `shards_per_node` says. Releases before 0.5.0 neither
+    /// say nor read it.
     pub follows_load: bool,
 }
 

@@ -78,17 +78,25 @@ impl Growth {
 fn need(Seen { plan, members, .. }: Seen<'_>) -> Option<Need> {
     let known = || plan.members().iter().filter_map(|planned| Some(&members.get(planned.node)?.facts.splits));
     let thresholds: Vec<Thresholds> = known().map(|facts| facts.thresholds).collect::<Option<_>>()?;
-    let shards_per_node = thresholds.iter().map(|at| at.shards_per_node).min()?;
     let shard_bytes = thresholds.iter().map(|at| at.shard_bytes).max()?;
     let (nodes, shards) = (plan.members().len(), usize::from(plan.shards()));
-    // One node does not count. A new cluster has exactly the shards that its nodes want, so a spare one would double them.
-    if nodes.saturating_sub(1).max(1) * usize::from(shards_per_node) > shards {
+    if thresholds.iter().all(|at| has_too_few(at, nodes, shards)) {
         return Some(Need::Nodes(nodes));
     }
     // Only the mean is sure to halve with each doubling. A single entity can make one shard as large as it likes.
     let stored_bytes: u128 = known().map(|facts| facts.stored_bytes.map(u128::from)).sum::<Option<_>>()?;
     let replicas = shards * nodes.min(plan.replicas.into());
     (stored_bytes > replicas as u128 * u128::from(shard_bytes)).then_some(Need::Data(ByteSize(shard_bytes)))
+}
+
+/// True if a member with these settings wants more shards for this many nodes, whatever the load.
+fn has_too_few(at: &Thresholds, nodes: usize, shards: usize) -> bool {
+    if at.follows_load {
+        // With fewer nodes, one of them would own two halves. It would be as busy as before, with smaller batches.
+        return nodes >= 2 * shards;
+    }
+    // One node does not count. A new cluster has exactly the shards that its nodes want, so a spare one would double them.
+    nodes.saturating_sub(1).max(1) * usize::from(at.shards_per_node) > shards
 }
 
 /// True if all members want the splits that relieve the busiest nodes.

@@ -92,8 +92,9 @@ fn default_splits_need_a_gain() {
     };
 
     assert_eq!(shards(|owned| owned), [6, 12, 12, 6, 24, 24, 12], "owners do all the work");
-    assert_eq!(shards(|owned| 4.0 + owned / 2.0), [6, 6, 6, 6, 12, 12, 12], "followers do most of it");
-    assert_eq!(shards(|owned| owned / 10.0), [6, 6, 6, 6, 12, 12, 12], "the nodes are nearly idle");
+    assert_eq!(shards(|owned| 4.0 + owned / 2.0), [6, 6, 6, 6, 6, 6, 12], "followers do most of it");
+    assert_eq!(shards(|owned| 1.0 + owned)[4..], [6, 6, 12], "owning costs too little for two doublings");
+    assert_eq!(shards(|owned| owned / 10.0), [6, 6, 6, 6, 6, 6, 12], "the nodes are nearly idle");
 }
 
 #[test]
