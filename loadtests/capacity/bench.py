@@ -12,8 +12,8 @@ from capacity.report import Report
 from capacity.rig import Programs, Rig, Setup
 from chaos.distance import Regions
 
-# Waiting clients with which a capacity is measured. Cheap commands need more of them to fill their batches.
-SCRIPT_CLIENTS, RUST_CLIENTS = 128, 256
+# Waiting clients with which a capacity is measured. Fewer would gather at the slowest node, and leave the others small batches.
+CLIENTS = 256
 # The pause between scenarios on one cluster, in which nodes stop refusing.
 CALM_SECONDS = 2
 
@@ -77,15 +77,18 @@ class Bench:
             rig.begin()
             yield rig
 
-    def shared(self, setup: Setup) -> tuple[Rig, float]:
-        """A cluster that the next scenario may use too, and its capacity."""
+    def shared(self, setup: Setup, measures_anew: bool = False) -> tuple[Rig, float]:
+        """A cluster that the next scenario may use too, and its capacity. A ratio needs a new figure, because a machine's speed drifts."""
         if self._shared and self._shared.rig.setup == setup:
             time.sleep(CALM_SECONDS)
+            rig = self._shared.rig
         else:
             self.discard_shared()
             rig = self._stack.enter_context(self.cluster(setup))
+
+        if measures_anew or not self._shared:
             self._shared = Measured(rig, self.capacity(rig, "gateways" if setup is self.size.slow_gateway else "nodes"))
-        return self._shared.rig, self._shared.capacity
+        return rig, self._shared.capacity
 
     def discard_shared(self) -> None:
         self._shared = None
@@ -93,14 +96,13 @@ class Bench:
 
     def capacity(self, rig: Rig, limit: str) -> float:
         """The rate that waiting clients reach. It means little unless the intended programs are the limit, so that is checked."""
-        clients = RUST_CLIENTS if rig.setup.steps is None else SCRIPT_CLIENTS
         rig.warm_up()
         with rig.load() as load:
-            load.offer(clients=clients)
+            load.offer(clients=CLIENTS)
             time.sleep(2)
             measured = measure(rig, load, self.seconds(8))
 
-        print(f"  capacity with {clients} waiting clients: {measured}")
+        print(f"  capacity with {CLIENTS} waiting clients: {measured}")
         self.report.step(name="capacity", setup=vars(rig.setup), **measured.figures())
         assert measured.window.served, "the cluster serves nothing"
         used = max(measured.usage.gateways if limit == "gateways" else measured.usage.nodes)

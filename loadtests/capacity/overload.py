@@ -22,9 +22,9 @@ ENDED_SECONDS, ENDED_MEDIAN_MS = 4, 500
 
 def nodes(bench: Bench) -> None:
     """Nodes get 1.5 times their capacity, through two gateways and through four."""
-    rig, capacity = bench.shared(bench.size.slow_nodes)
     report, goodputs = bench.report, []
     for count in (2, 4):
+        rig, capacity = bench.shared(bench.size.slow_nodes, measures_anew=True)
         with audited_load(bench, rig, rig.gateways[:count]) as load:
             load.offer(rate=1.5 * capacity)
             # A queue that nothing bounds needs this long to reach the deadline.
@@ -44,7 +44,7 @@ def nodes(bench: Bench) -> None:
 
 def gateway(bench: Bench) -> None:
     """A gateway gets twice its capacity, over up to 6,000 connections."""
-    rig, capacity = bench.shared(bench.size.slow_gateway)
+    rig, capacity = bench.shared(bench.size.slow_gateway, measures_anew=True)
     probes: list[tuple[int, float]] = []
 
     def probe_readiness(seconds: float) -> None:
@@ -104,7 +104,7 @@ def recovery(bench: Bench) -> None:
 
 def growth(bench: Bench) -> None:
     """Three nodes get 1.3 times their capacity, and three more join them."""
-    rig, capacity = bench.shared(bench.size.slow_nodes)
+    rig, capacity = bench.shared(bench.size.slow_nodes, measures_anew=True)
     with audited_load(bench, rig) as load:
         load.offer(rate=1.3 * capacity)
         time.sleep(bench.seconds(5))
@@ -135,7 +135,7 @@ def growth(bench: Bench) -> None:
 
 def curve(bench: Bench, setup: Setup) -> None:
     """The load only rises, so each step warms up the next."""
-    rig, capacity = bench.shared(setup)
+    rig, capacity = bench.shared(setup, measures_anew=True)
     with rig.load(gateways=rig.gateways[:2]) as load:
         for factor in bench.size.curve:
             load.offer(rate=factor * capacity)
