@@ -34,6 +34,10 @@ pub(super) enum Tally {
     Harmed,
     /// Its migration fails, but the serving code has not migrated it either.
     StillFailing,
+    /// Its migration gives a unique field another value. It has a second result beside this one.
+    Rewritten,
+    /// The proposed `due` fails for it.
+    DueFails,
 }
 
 impl Question {
@@ -83,10 +87,13 @@ impl Question {
             Tally::Fine => "fine",
             Tally::Harmed => "harmed",
             Tally::StillFailing => "still-failing",
+            Tally::Rewritten => "rewritten",
+            Tally::DueFails => "due-fails",
         };
         format!("{kind} {question} {tally}")
     }
 
+    /// The counts that every trial has. Nodes of release 0.4.0 report no others.
     pub(super) fn counts(self, kind: &str) -> [String; 3] {
         [Tally::Fine, Tally::Harmed, Tally::StillFailing].map(|tally| self.count(kind, tally))
     }
@@ -118,7 +125,24 @@ impl Question {
                 Change::to_accept(kind, &format!("indexes/{member}"), text)
             })
         });
-        of_members.chain(self.answer(kind, after, uses)).collect()
+
+        let found = |tally| {
+            let Uses { count, example, .. } = uses.get(&self.count(kind, tally))?;
+            Some((count, example.as_ref()?))
+        };
+        let rewritten = found(Tally::Rewritten).map(|(count, example)| {
+            let text = format!(
+                "the migration changes a unique value in {count} of the tried entities, such as {example}. {UNCLAIMED}"
+            );
+            Change::to_accept(kind, "unique", text)
+        });
+        let failing = found(Tally::DueFails).map(|(count, example)| {
+            let text = format!(
+                "`due` fails for {count} of the tried entities, so their timers and commands would fail too. For example, {example}"
+            );
+            Change::warning(kind, text)
+        });
+        of_members.chain(self.answer(kind, after, uses)).chain(rewritten).chain(failing).collect()
     }
 
     /// The answer about the kind as a whole.

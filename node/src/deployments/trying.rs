@@ -31,6 +31,7 @@ pub(super) struct Search {
     /// Those of the proposed kind.
     indexes: Option<Arc<Indexes>>,
     unique: Option<Arc<UniqueFields>>,
+    serving_unique: Option<Arc<UniqueFields>>,
     looked_at: usize,
     has_found_harm: bool,
     /// No script starts after this time.
@@ -61,6 +62,7 @@ impl Search {
             proposed: proposed.get(kind)?.clone(),
             indexes: proposed.indexes(kind).cloned(),
             unique: proposed.unique_fields(kind).cloned(),
+            serving_unique: serving.unique_fields(kind).cloned(),
             looked_at: 0,
             has_found_harm: false,
             until,
@@ -101,26 +103,24 @@ impl Search {
     ) -> Result<(), Stop> {
         self.looked_at += 1;
         let is_outdated = |kind: &Arc<dyn Kind>| kind.script().is_some_and(|script| script.is_outdated(&state));
-        let is_left_behind = is_outdated(&self.serving);
+        let (is_left_behind, needs_migration) = (is_outdated(&self.serving), is_outdated(&self.proposed));
         // Between them, these two compute the index rows of each entity once.
-        if matches!(
-            (self.question, is_outdated(&self.proposed)),
-            (Question::Migration, false) | (Question::Indexes, true)
-        ) {
+        if matches!((self.question, needs_migration), (Question::Migration, false) | (Question::Indexes, true)) {
             return Ok(());
         }
 
         match self.examine(shard, (key, version), state, counts).await {
             Ok(tally) => self.count(counts, tally, key.as_str()),
             Err(Stop::Failed(error)) if self.question == Question::Migration => {
-                let cause = match error {
-                    erased::Error::Script { failure, .. } => failure.to_string(),
-                    error => error.to_string(),
-                };
                 let tally = if is_left_behind { Tally::StillFailing } else { Tally::Harmed };
-                self.count(counts, tally, &format!("{}: {cause}", key.as_str()));
+                self.count(counts, tally, &failure(key, &error));
             }
-            // It gets neither a timer nor a claim.
+            Err(Stop::Failed(error))
+                if matches!(self.question, Question::FirstTimers | Question::Timers) && !needs_migration =>
+            {
+                self.count(counts, Tally::DueFails, &failure(key, &error));
+            }
+            // Its migration fails, which that question reports.
             Err(Stop::Failed(_)) => {}
             Err(stop) => return Err(stop),
         }
@@ -142,6 +142,9 @@ impl Search {
             Question::Migration => {
                 // The owner ends a migration by setting the entity's timer.
                 self.due(state.clone()).await?;
+                if self.rewrites_unique_value(key, &stored, &state) {
+                    add(counts, self.question.count(self.kind(), Tally::Rewritten), key.as_str());
+                }
                 self.omitting(key, &state)
             }
             Question::Indexes => self.omitting(key, &state),
@@ -157,6 +160,15 @@ impl Search {
             add(counts, self.question.count_of_member(self.kind(), member), key.as_str());
         }
         Ok(Tally::Fine)
+    }
+
+    /// True if the migrated state has a new value in a field that is unique already.
+    fn rewrites_unique_value(&self, key: &EntityKey, stored: &State, migrated: &State) -> bool {
+        let Some((serving, proposed)) = self.serving_unique.as_ref().zip(self.unique.as_ref()) else { return false };
+        let was_unique = |field: &str| self.serving.unique().iter().any(|unique| unique.path() == field);
+
+        let before = serving.held(key, stored).unwrap_or_default();
+        proposed.held(key, migrated).unwrap_or_default().iter().any(|held| was_unique(held.0) && !before.contains(held))
     }
 
     fn omitting(&self, key: &EntityKey, state: &State) -> Vec<&str> {
@@ -229,6 +241,14 @@ impl Search {
     pub(super) fn count(&mut self, counts: &mut Counts, tally: Tally, example: &str) {
         self.has_found_harm |= tally == Tally::Harmed;
         add(counts, self.question.count(self.kind(), tally), example);
+    }
+}
+
+/// An example for a count of failures.
+fn failure(key: &EntityKey, error: &erased::Error) -> String {
+    match error {
+        erased::Error::Script { failure, .. } => format!("{}: {failure}", key.as_str()),
+        error => format!("{}: {error}", key.as_str()),
     }
 }
 

@@ -46,6 +46,16 @@ async fn migrated_states_must_fit_named_indexes() {
     shop.refuses(release(&format!("{INDEX}, {growing}")), "--accept order.line/indexes/tags").await;
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_failing_due_is_named() {
+    let shop = Shop::start(|_| {}).await.with_lines(INDEX).await;
+    shop.tag("marked", json!(["bad"])).await;
+
+    let due = "due: ({ tags }) => { if (tags.includes('bad')) throw new Error('no date'); return null; }";
+    let changes = shop.deploy(release(&format!("{INDEX}, {due}"))).await;
+    assert!(changes.contains("`due` fails for 1 of the tried entities") && changes.contains("no date"), "{changes}");
+}
+
 #[test]
 fn rounds_outlast_splits_and_moves() {
     let (whole, names) = (Part::of_hash(1, 1, 0), ["s".to_owned()]);

@@ -145,14 +145,19 @@ async fn wanted_and_migrated_values_are_claimed() {
         let migrate = format!("(old) => old.email === '{failing}' ? 0 : {{ ...old, email: old.email.toLowerCase() }}");
         script("wanted", &format!("unique, stateVersion: 1, migrate: {migrate}"))
     };
-    shop.deploy(lowering("Cy")).await;
+    let accepted = |release| with(release, "accept", json!(["user/unique"]));
+    shop.refuses(lowering("Cy"), "changes a unique value in 1 of the tried entities, such as user/ann").await;
+    shop.deploy(accepted(lowering("Cy"))).await;
     assert!(await_claims(&shop.0).await.contains("migrated: user/cy"));
-    shop.deploy(lowering("nobody")).await;
+    shop.deploy(accepted(lowering("nobody"))).await;
     assert!(!await_claims(&shop.0).await.contains("values-unclaimed"));
 
     for (email, is_free) in [("ann", false), ("cy", false), ("Ann", true)] {
         assert_eq!(gets(&shop.0, "bob", email).await, is_free, "{email}");
     }
+
+    // A migration that keeps the values needs no consent.
+    shop.deploy(script("wanted", "unique, stateVersion: 2, migrate: (old) => old")).await;
 }
 
 #[tokio::test(start_paused = true)]
