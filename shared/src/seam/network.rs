@@ -9,6 +9,7 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpSocket;
 use tokio::sync::mpsc;
 
 use super::accepted::Accepted;
@@ -98,10 +99,11 @@ impl Network for TcpNetwork {
 
     fn listen<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>> {
         Box::pin(async move {
-            let addresses = self.look_up(address).await?;
-            #[expect(clippy::disallowed_methods, reason = "this is the seam")]
-            let listener = tokio::net::TcpListener::bind(&*addresses).await?;
-            Ok(Box::new(TcpAcceptor(listener)) as Box<dyn Listener>)
+            let mut bound = Err(io::Error::new(io::ErrorKind::InvalidInput, "the name has no address"));
+            for address in self.look_up(address).await? {
+                bound = bound.or_else(|_| TcpAcceptor::bind(address));
+            }
+            Ok(Box::new(bound?) as Box<dyn Listener>)
         })
     }
 
@@ -110,7 +112,21 @@ impl Network for TcpNetwork {
     }
 }
 
+/// Limit on the connections that wait to be accepted, per port. The kernel may lower it. With tokio's 128, a busy program
+/// loses new connections in a burst, and their clients repeat them only after seconds.
+const TCP_BACKLOG: u32 = 4096;
+
 struct TcpAcceptor(tokio::net::TcpListener);
+
+impl TcpAcceptor {
+    fn bind(address: SocketAddr) -> io::Result<Self> {
+        let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+        // A restarted program must not wait for the connections of its predecessor.
+        socket.set_reuseaddr(true)?;
+        socket.bind(address)?;
+        socket.listen(TCP_BACKLOG).map(Self)
+    }
+}
 
 impl Listener for TcpAcceptor {
     fn accept(&mut self) -> BoxFuture<'_, io::Result<(Stream, String)>> {
@@ -180,5 +196,26 @@ impl Listener for MemoryListener {
 
     fn local_address(&self) -> io::Result<String> {
         Ok(self.address.clone())
+    }
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use std::time::Duration;
+
+    use crate::seam::Seams;
+
+    #[tokio::test]
+    async fn a_burst_of_connections_waits_to_be_accepted() {
+        let seams = Seams::system();
+        let listener = seams.network.listen("127.0.0.1:0").await.unwrap();
+        let (address, mut connections) = (listener.local_address().unwrap(), Vec::new());
+
+        for number in 0..200 {
+            let connected = seams.spawner.timeout(Duration::from_secs(30), seams.network.connect(&address)).await;
+            connections.push(connected.unwrap_or_else(|| panic!("connection {number} is dropped")).unwrap());
+        }
+        assert!(seams.network.listen(&address).await.is_err(), "the port is taken");
+        drop(connections);
     }
 }
