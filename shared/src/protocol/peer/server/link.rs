@@ -19,6 +19,11 @@ use crate::seam::BootInstant;
 
 /// Pushes may fill one part in this many of the write queue, and are dropped beyond it: answers go first.
 const PUSH_PART: usize = 4;
+/// The last part in this many of the write queue is reserved for the answers of running requests, so new ones are declined.
+/// Small frames may exceed the queue by as much again.
+const RESERVE_PART: usize = 8;
+/// A larger answer is dropped if the write queue has no room for it. Closing the connection would fail all other requests too.
+const SMALL_BYTES_MAX: usize = 16 * 1024;
 
 /// Answers one caller. If it is dropped unsent, the caller learns that no answer will come.
 pub struct Reply {
@@ -54,7 +59,8 @@ struct LinkState {
 }
 
 impl Reply {
-    /// Sends the answer. If it is longer than the peer reads, the caller learns instead that no answer will come.
+    /// Sends the answer. If it is longer than the peer reads, or than the write queue has room for, the caller learns instead that
+    /// no answer will come.
     pub fn send(mut self, payload: Bytes) {
         self.sent = true;
         if payload.len() <= self.link.payload_bytes_max {
@@ -138,7 +144,12 @@ impl Link {
             let mut state = self.state.lock();
             state.in_flight -= 1;
             state.watched.remove(&id.0);
-            state.append_bounded(header, payload, self.queued_bytes_max)
+            let has_room = state.outbox.is_empty() || state.outbox.has_room(payload.len(), self.queued_bytes_max);
+            if has_room || payload.len() <= SMALL_BYTES_MAX {
+                state.append_bounded(header, payload, self.queued_bytes_max)
+            } else {
+                state.append_bounded(&Header::abandoned(id), Bytes::new(), self.queued_bytes_max)
+            }
         };
         wake(waker);
     }
@@ -148,7 +159,8 @@ impl LinkState {
     /// Appends a frame that must not be dropped. If the queue is full, the connection is closed instead.
     #[must_use]
     fn append_bounded(&mut self, header: &Header, payload: Bytes, queued_bytes_max: usize) -> Option<Waker> {
-        if !self.outbox.is_empty() && !self.outbox.has_room(payload.len(), queued_bytes_max) {
+        let bytes_max = queued_bytes_max.saturating_add(queued_bytes_max / RESERVE_PART);
+        if !self.outbox.is_empty() && !self.outbox.has_room(payload.len(), bytes_max) {
             return self.outbox.close();
         }
         self.outbox.append(header, payload);
@@ -229,25 +241,29 @@ impl Answering<'_> {
     }
 
     fn begin(&self, frames: &mut Vec<Frame>, now: BootInstant) -> Result<(), Ended> {
-        let admitted = {
-            let mut state = self.link.state.lock();
-            let room = if state.draining { 0 } else { self.in_flight_max.saturating_sub(state.in_flight) };
-            let admitted = room.min(frames.len());
-            state.in_flight += admitted;
-            let why = if state.draining { Decline::ShuttingDown } else { Decline::TooManyInFlight };
-            for frame in &frames[admitted..] {
-                let Frame::Request { id, .. } = frame else { return Err(Ended::Misplaced) };
-                // This is the connection's own task, which needs no waking.
-                let _ = state.append_bounded(&Header::declined(*id, why), Bytes::new(), self.link.queued_bytes_max);
-            }
-            admitted
-        };
-        for frame in frames.drain(..).take(admitted) {
+        for frame in frames.drain(..) {
             let Frame::Request { id, remaining, payload } = frame else { return Err(Ended::Misplaced) };
-            let reply = Reply { link: self.link.clone(), id, sent: false };
-            self.handler.handle(Incoming { payload, deadline: now + remaining, peer: self.peer.clone(), reply });
+            if self.admit(id) {
+                let reply = Reply { link: self.link.clone(), id, sent: false };
+                self.handler.handle(Incoming { payload, deadline: now + remaining, peer: self.peer.clone(), reply });
+            }
         }
         Ok(())
+    }
+
+    /// Counts a request as in flight, or declines it. A handler may answer at once, so each request finds another write queue.
+    fn admit(&self, id: CorrelationId) -> bool {
+        let (mut state, queued_bytes_max) = (self.link.state.lock(), self.link.queued_bytes_max);
+        let has_room = state.outbox.has_room(queued_bytes_max / RESERVE_PART, queued_bytes_max);
+        if has_room && !state.draining && state.in_flight < self.in_flight_max {
+            state.in_flight += 1;
+            return true;
+        }
+
+        let why = if state.draining { Decline::ShuttingDown } else { Decline::TooManyInFlight };
+        // This is the connection's own task, which needs no waking.
+        let _ = state.append_bounded(&Header::declined(id, why), Bytes::new(), queued_bytes_max);
+        false
     }
 }
 

@@ -34,7 +34,8 @@ pub struct Config {
     pub connections_max: usize,
     /// Maximum number of unanswered requests per connection. Further ones are declined.
     pub in_flight_max: usize,
-    /// Maximum size of the write queue per connection. A peer that lets it overflow is disconnected.
+    /// Maximum size of the write queue per connection. Near it, requests are declined, and large answers are dropped. A peer that
+    /// lets small ones overflow it is disconnected.
     pub queued_bytes_max: usize,
     /// Time limit for the handshake, including that of TLS.
     pub handshake_timeout: Duration,

@@ -59,7 +59,7 @@ async fn a_peer_that_does_not_read_loses_its_connection() {
     let _server = start(&seams, config, identity(), handler).await;
     let mut stream = connect_by_hand(&seams).await;
     let (_, _, pushes) = desk.peers.recv().await.unwrap();
-    for n in 0..5 {
+    for n in 0..100 {
         stream.write_all(&request_bytes(n, b"x")).await.unwrap();
     }
     let mut pushed = 0;
@@ -68,13 +68,55 @@ async fn a_peer_that_does_not_read_loses_its_connection() {
     }
     assert!((1..=3).contains(&pushed), "pushes get a quarter of the room: {pushed}");
     assert!(!pushes.is_closed(), "and never close a connection");
-    for _ in 0..5 {
-        desk.next().await.reply.send(vec![1; 400_000].into());
+    for _ in 0..100 {
+        desk.next().await.reply.send(vec![1; 16_000].into());
     }
     assert!(pushes.is_closed());
     let mut rest = Vec::new();
     stream.read_to_end(&mut rest).await.unwrap();
     assert!(rest.len() < 1_000_000);
+}
+
+/// Answers each request at once, with 300 kB.
+struct Wordy;
+
+impl Handler for Wordy {
+    fn handle(&self, incoming: Incoming) {
+        incoming.reply.send(vec![1; 300_000].into());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_full_write_queue_declines_requests() {
+    let seams = Seams::simulated(20);
+    let config = server::Config { queued_bytes_max: 1_000_000, ..Default::default() };
+    let _server = start(&seams, config, identity(), Arc::new(Wordy)).await;
+    let client = connect_plain(&seams);
+    assert!(client.call("x".into(), in_seconds(&seams, 5)).await.is_ok());
+
+    let answers = join_all((0..10).map(|_| client.call("x".into(), in_seconds(&seams, 5)))).await;
+    assert_eq!(answers.iter().filter(|a| a.is_ok()).count(), 3);
+    assert_eq!(answers.iter().filter(|a| **a == Err(CallError::Overloaded)).count(), 7);
+}
+
+#[tokio::test(start_paused = true)]
+async fn large_answers_cost_no_other_request_its_answer() {
+    let seams = Seams::simulated(21);
+    let (handler, mut desk) = desk();
+    let config = server::Config { queued_bytes_max: 1_000_000, ..Default::default() };
+    let _server = start(&seams, config, identity(), handler).await;
+    let client = connect_plain(&seams);
+    let (mut calls, mut replies) = (Vec::new(), Vec::new());
+    for _ in 0..4 {
+        calls.push(call(&seams, &client, "x"));
+        replies.push(desk.next().await.reply);
+    }
+
+    for (reply, bytes) in replies.into_iter().zip([400_000, 400_000, 400_000, 100]) {
+        reply.send(vec![1; bytes].into());
+    }
+    let answers = join_all(calls).await.into_iter().map(|answer| answer.unwrap().map(|payload| payload.len()));
+    assert_eq!(answers.collect::<Vec<_>>(), [Ok(400_000), Ok(400_000), Err(CallError::Abandoned), Ok(100)]);
 }
 
 #[tokio::test(start_paused = true)]
