@@ -206,7 +206,7 @@ fn delayed(delay: Delay) -> Problem {
         Delay::Unreadable(key) => Problem::new(
             Code::Internal,
             format!(
-                "the feed needs the state of {key} or its upcast events, but its owner cannot read its history; repair the kind, erase the entity, or read only other kinds"
+                "the feed needs the state of {key} or its upcast events, but its owner cannot read its history; finish a rolling update, repair the kind, erase the entity for good, or read only other kinds"
             ),
         ),
     }

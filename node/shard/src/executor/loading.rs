@@ -27,7 +27,8 @@ use berth_node_storage::store::keys::KeyRow;
 use berth_node_storage::store::{self, OutcomeRow};
 
 const UNREADABLE: &str = "the owner cannot read the entity's history, and nothing was written; its log has the \
-                          cause. Repair the kind, or erase the entity";
+                          cause. Finish a rolling update, if one is under way. Otherwise repair the kind, or erase the entity \
+                          for good";
 
 impl Executor {
     /// Returns the entity on which the next decision must be based; `None` if it is not in memory.

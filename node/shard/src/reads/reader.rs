@@ -59,7 +59,10 @@ pub enum Error {
     Deleted,
     #[error("earlier events were removed: the entity's history begins with version {version}, of {time}")]
     Removed { version: Version, time: Timestamp },
-    #[error("this node cannot read the entity's history; its log has the cause. Repair the kind, or erase the entity")]
+    #[error(
+        "this node cannot read the entity's history; its log has the cause. Finish a rolling update, if one is under way. \
+         Otherwise repair the kind, or erase the entity for good"
+    )]
     Unreadable,
     #[error(
         "the kind's view fails on this entity's fields, or is larger than 1 MiB; the node's log has the cause. Repair the fields \
