@@ -5,7 +5,10 @@
 //!
 //! The limit is lowered only while it is used, but raised even while it is not. TCP avoids that, because it would exceed what the
 //! path has proven (RFC 7661). Here every gateway starts with an unproven limit anyway, and a past congestion says nothing about
-//! the present. Otherwise a lowered limit would stay down until as much load returned as had lowered it. Pure.
+//! the present. Otherwise a lowered limit would stay down until as much load returned as had lowered it.
+//!
+//! Nodes do not shed reads, and a node that serves a hundred large ones a second is lost long before a limit of thousands is
+//! used. So a limit [for reads](Adaptive::for_reads) also drops at once to what the node answers within the target. Pure.
 
 use std::time::Duration;
 
@@ -21,6 +24,8 @@ const SLOW_SHARE: u32 = 10;
 const DECREASE_TENTHS: usize = 9;
 /// Number of windows in which the limit rises from the lower to the upper bound.
 const INCREASE_STEPS: usize = 256;
+/// Most reads must be slow for this long before their limit drops. The late answers after a pause come within less time.
+const STANDING_MIN: Duration = Duration::from_millis(500);
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Config {
@@ -37,6 +42,9 @@ pub(super) struct Adaptive {
     limit: usize,
     /// `None` before the first response.
     window: Option<Window>,
+    is_for_reads: bool,
+    /// Set while a node that keeps answering is slow with most of its responses.
+    slow_since: Option<BootInstant>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -45,13 +53,15 @@ struct Window {
     began: BootInstant,
     answers: u32,
     slow: u32,
+    /// The answers, without the attempts that were given up.
+    served: u32,
     /// Peak of the requests in flight.
     most_taken: usize,
 }
 
 impl Window {
     fn new(began: BootInstant) -> Self {
-        Self { began, answers: 0, slow: 0, most_taken: 0 }
+        Self { began, answers: 0, slow: 0, served: 0, most_taken: 0 }
     }
 }
 
@@ -59,7 +69,11 @@ impl Adaptive {
     /// Starts at the upper bound: a new gateway knows of no congestion, and must not refuse the requests of the one that it
     /// replaces.
     pub(super) fn new(config: Config) -> Self {
-        Self { config, limit: config.max, window: None }
+        Self { config, limit: config.max, window: None, is_for_reads: false, slow_since: None }
+    }
+
+    pub(super) fn for_reads(config: Config) -> Self {
+        Self { is_for_reads: true, ..Self::new(config) }
     }
 
     pub(super) fn limit(&self) -> usize {
@@ -76,11 +90,26 @@ impl Adaptive {
         let window = self.window.get_or_insert(Window::new(now));
         window.answers += 1;
         window.slow += u32::from(is_slow);
+        window.served += u32::from(answered);
         window.most_taken = window.most_taken.max(taken);
         let (window, lasted) = (*window, now.since(window.began));
         if lasted >= WINDOW && window.answers >= ANSWERS_MIN {
             self.window = Some(Window::new(now));
             self.limit = self.next_limit(window, lasted);
+            if self.is_for_reads {
+                self.follow_rate(now, window, lasted);
+            }
+        }
+    }
+
+    fn follow_rate(&mut self, now: BootInstant, window: Window, lasted: Duration) {
+        // A node that answers nothing is stuck, and fewer reads would not help it.
+        let is_slow = window.served > 0 && window.slow * 2 > window.answers;
+        self.slow_since = is_slow.then(|| self.slow_since.unwrap_or(now));
+
+        if self.slow_since.is_some_and(|since| now.since(since) >= STANDING_MIN) {
+            let within_target = u128::from(window.served) * self.config.latency_target.as_micros() / lasted.as_micros();
+            self.limit = self.limit.min(usize::try_from(within_target).unwrap_or(usize::MAX)).max(self.config.min);
         }
     }
 

@@ -1,10 +1,13 @@
 //! Fair queue for the commands of each entity. A hot entity gets a share of the capacity while others are busy too, and a
 //! multiple of it while it is alone. Further commands wait in order of arrival. A family counts as one entity, its root.
 //!
-//! Each waiting command already holds a permit of its entity, which bounds the queue.
+//! Each waiting command already holds a permit of its entity, which bounds the queue. Once a command has waited in vain, its
+//! entity is *overloaded*: it may have only as many commands as it serves within the latency target, and others are refused
+//! at once. That ends after a second without refusals.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use berth_shared::key::EntityKey;
@@ -17,6 +20,10 @@ const OTHERS_LAST: Duration = Duration::from_secs(1);
 /// Minimum concurrency of an entity without competition: enough to write its log at about full speed, and few enough to keep the
 /// queue short for the commands that follow.
 const ALONE_MIN: usize = 64;
+/// An entity is no longer overloaded after this time without a refusal. Its rate is measured over at least as long.
+const CALM: Duration = Duration::from_secs(1);
+/// If this many entities are overloaded, none of them is to blame.
+const CROWD: usize = 8;
 
 /// Cheap to clone; clones share the queues.
 #[derive(Clone, Debug)]
@@ -30,15 +37,31 @@ struct Shared {
     /// Permits of its entity that a command takes under competition. Otherwise it takes one.
     weight: usize,
     state: Mutex<State>,
+    /// A [`BootInstant`] after which no entity is overloaded. It spares the lock.
+    calm_from: AtomicU64,
 }
 
 #[derive(Debug, Default)]
 struct State {
-    /// By entity with running or waiting commands: their number, and the semaphore of its share.
-    entities: HashMap<EntityKey, (usize, Arc<Semaphore>)>,
+    /// Those with running or waiting commands.
+    entities: HashMap<EntityKey, Entity>,
+    /// The last [`CROWD`] entities that were overloaded, each with its last refusal. The newest is last.
+    refused: VecDeque<(EntityKey, BootInstant)>,
     newest: Option<(EntityKey, BootInstant)>,
     /// Time of the last command for any entity other than `newest`.
     before: Option<BootInstant>,
+}
+
+#[derive(Debug)]
+struct Entity {
+    /// Its running and waiting commands.
+    count: usize,
+    /// The semaphore of its share.
+    turns: Arc<Semaphore>,
+    /// The turns that have ended since a time.
+    served: (u32, BootInstant),
+    /// While it is overloaded: the limit on `count`, and the time of the last refusal.
+    overload: Option<(usize, BootInstant)>,
 }
 
 /// Turn of a command, which may run until this is dropped.
@@ -53,7 +76,7 @@ pub(crate) struct Turn {
 impl FairQueue {
     pub(super) fn new(share: usize) -> Self {
         let weight = ALONE_MIN.div_ceil(share);
-        Self { shared: Arc::new(Shared { share, weight, state: Mutex::default() }) }
+        Self { shared: Arc::new(Shared { share, weight, state: Mutex::default(), calm_from: AtomicU64::new(0) }) }
     }
 
     /// Waits for a turn of this entity.
@@ -62,15 +85,67 @@ impl FairQueue {
             let mut state = self.shared.state.lock();
             let weight = if state.notice(key, now) { self.shared.weight } else { 1 };
             let turns = || Arc::new(Semaphore::new(self.shared.share * self.shared.weight));
-            let (count, turns) = state.entities.entry(key.clone()).or_insert_with(|| (0, turns()));
-            *count += 1;
-            (weight, turns.clone())
+            let new = || Entity { count: 0, turns: turns(), served: (0, now), overload: None };
+            let entity = state.entities.entry(key.clone()).or_insert_with(new);
+            entity.count += 1;
+            (weight, entity.turns.clone())
         };
         // Created before the wait, so that a cancelled command is no longer counted.
         let mut turn = Turn { shared: self.shared.clone(), key: key.clone(), permits: None };
         // The semaphore is never closed.
         turn.permits = turns.acquire_many_owned(weight as u32).await.ok();
         turn
+    }
+
+    /// False if no entity is overloaded.
+    pub(super) fn may_refuse(&self, now: BootInstant) -> bool {
+        now.0 < self.shared.calm_from.load(Ordering::Relaxed)
+    }
+
+    /// True if a new command of this entity is to be refused at once.
+    pub(super) fn refuses(&self, key: &EntityKey, now: BootInstant) -> bool {
+        let mut state = self.shared.state.lock();
+        let Some(Entity { count, overload: Some((limit, refused_at)), .. }) = state.entities.get_mut(key) else {
+            return false;
+        };
+        if *count < *limit || now.since(*refused_at) >= CALM {
+            return false;
+        }
+
+        *refused_at = now;
+        self.note_refusal(&mut state, key, now);
+        true
+    }
+
+    /// Notes that a command of this entity has waited in vain.
+    pub(super) fn note_overload(&self, key: &EntityKey, now: BootInstant, latency_target: Duration) {
+        let mut state = self.shared.state.lock();
+        let Some(entity) = state.entities.get_mut(key) else { return };
+        let (served, since) = entity.served;
+        // An entity that serves nobody waits for an owner, and fewer commands would not help it.
+        if served == 0 || now.since(since) < CALM {
+            return;
+        }
+
+        let within_target = u128::from(served) * latency_target.as_micros() / now.since(since).as_micros();
+        let limit = usize::try_from(within_target).unwrap_or(usize::MAX).saturating_add(self.shared.share);
+        (entity.served, entity.overload) = ((0, now), Some((limit, now)));
+        self.note_refusal(&mut state, key, now);
+    }
+
+    /// The last time since which many entities have been overloaded.
+    pub(super) fn crowded_at(&self) -> Option<BootInstant> {
+        let state = self.shared.state.lock();
+        state.refused.front().filter(|_| state.refused.len() == CROWD).map(|(_, at)| *at)
+    }
+
+    fn note_refusal(&self, state: &mut State, key: &EntityKey, now: BootInstant) {
+        self.shared.calm_from.store((now + CALM).0, Ordering::Relaxed);
+        state.refused.retain(|(known, _)| known != key);
+        if state.refused.len() == CROWD {
+            state.refused.pop_front();
+        }
+        state.refused.push_back((key.clone(), now));
     }
 }
 
@@ -88,9 +163,10 @@ impl State {
 impl Drop for Turn {
     fn drop(&mut self) {
         let mut state = self.shared.state.lock();
-        if let Some((count, _)) = state.entities.get_mut(&self.key) {
-            *count -= 1;
-            if *count == 0 {
+        if let Some(entity) = state.entities.get_mut(&self.key) {
+            entity.served.0 = entity.served.0.saturating_add(u32::from(self.permits.is_some()));
+            entity.count -= 1;
+            if entity.count == 0 {
                 state.entities.remove(&self.key);
             }
         }
@@ -171,6 +247,35 @@ mod tests {
         assert!(ready(&mut waiting[1..2])[0].is_some());
         drop(first);
         assert!(ready(&mut waiting[2..])[0].is_some());
+    }
+
+    #[test]
+    fn an_overloaded_entity_is_refused_at_once_until_it_is_calm() {
+        let (queue, target, late) = (FairQueue::new(4), Duration::from_millis(500), START + 2 * CALM);
+        let overload = |id: &str| {
+            let mut turns = ask(&queue, id, 64, START).0;
+            queue.note_overload(&key(id), late, target);
+            assert!(!queue.refuses(&key(id), late), "nothing was served");
+
+            turns.truncate(turns.len() / 2);
+            queue.note_overload(&key(id), late, target);
+            turns
+        };
+
+        // It has served 32 in two seconds, so eight may wait beside its share.
+        let mut turns = overload("hot");
+        turns.truncate(12);
+        assert!(queue.may_refuse(late) && queue.refuses(&key("hot"), late + CALM / 2));
+        assert!(queue.refuses(&key("hot"), late + CALM) && !queue.refuses(&key("quiet"), late + CALM));
+        assert!(!queue.may_refuse(late + 2 * CALM) && !queue.refuses(&key("hot"), late + 2 * CALM));
+        turns.truncate(11);
+        assert!(!queue.refuses(&key("hot"), late + CALM));
+
+        for number in 1..CROWD {
+            assert_eq!(queue.crowded_at(), None);
+            overload(&number.to_string());
+        }
+        assert!(queue.crowded_at().is_some());
     }
 
     #[test]

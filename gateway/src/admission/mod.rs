@@ -12,6 +12,7 @@ mod fair_queue;
 mod nodes;
 pub(crate) mod rate;
 mod run_queue;
+mod throttle;
 pub(crate) mod turnstile;
 
 use std::sync::Arc;
@@ -27,6 +28,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use fair_queue::FairQueue;
 use nodes::NodePermits;
 use run_queue::RunQueue;
+use throttle::Throttle;
 
 pub(crate) use fair_queue::Turn;
 pub(crate) use nodes::NodePermit;
@@ -70,6 +72,7 @@ pub(crate) struct Admission {
     searches: FairQueue,
     nodes: NodePermits,
     pub(crate) run_queue: RunQueue,
+    pub(crate) throttle: Throttle,
     latency_target: Duration,
 }
 
@@ -110,6 +113,7 @@ impl Admission {
             distant_queue: config.entity_share.is_none().then(|| FairQueue::new(DISTANT_ENTITY_SHARE)),
             searches: FairQueue::new(SEARCH_SHARE),
             nodes: NodePermits::new(of_node),
+            throttle: Throttle::default(),
             latency_target: config.latency_target,
         }
     }
@@ -132,7 +136,13 @@ impl Admission {
         let of_nodes =
             full.map(|(address, _)| Finding { node: Some(address), ..Code::NodeOverloaded.finding(of_node) });
 
-        own.into_iter().chain(of_nodes).collect()
+        let of_crowd = "the nodes answer too slowly for many entities or families at once, whose excess this gateway refuses \
+                        with 429. The nodes are the limit: add nodes, or give them more processor time. If they are idle, \
+                        raise entity_share";
+        let mut crowded_at = self.distant_queue.iter().chain([&self.queue]).filter_map(FairQueue::crowded_at);
+        let of_crowd = crowded_at.any(is_recent).then(|| Code::NodeOverloaded.finding(of_crowd));
+
+        own.into_iter().chain(of_nodes).chain(of_crowd).collect()
     }
 
     /// Admits a request to the gateway.
@@ -151,8 +161,24 @@ impl Admission {
 
     /// Waits for the turn of a command that [`Self::enter_entity`] has admitted.
     pub(crate) async fn take_turn(&self, key: &EntityKey, now: BootInstant, round_trip: RoundTrip) -> Turn {
-        let queue = self.distant_queue.as_ref().filter(|_| round_trip.is_long()).unwrap_or(&self.queue);
-        queue.take(&root_of(key), now).await
+        self.queue_at(round_trip).take(&root_of(key), now).await
+    }
+
+    /// True if a command is to be refused at once, because too many of its family wait for their turn.
+    pub(crate) fn refuses_turn(&self, key: &EntityKey, now: BootInstant, round_trip: RoundTrip) -> bool {
+        let queue = self.queue_at(round_trip);
+        queue.may_refuse(now) && queue.refuses(&root_of(key), now)
+    }
+
+    /// Notes that a command has not had its turn since `began`. One with a short deadline shows no overload by that.
+    pub(crate) fn note_missed_turn(&self, key: &EntityKey, [began, now]: [BootInstant; 2], round_trip: RoundTrip) {
+        if now.since(began) >= 2 * self.latency_target {
+            self.queue_at(round_trip).note_overload(&root_of(key), now, self.latency_target);
+        }
+    }
+
+    fn queue_at(&self, round_trip: RoundTrip) -> &FairQueue {
+        self.distant_queue.as_ref().filter(|_| round_trip.is_long()).unwrap_or(&self.queue)
     }
 
     /// Waits for the turn of a listing, a query or totals in the family of `key`, after [`Self::enter_entity`].
@@ -163,6 +189,11 @@ impl Admission {
     /// Admits a request to the node at `address`, unless the node's limit is reached.
     pub(crate) fn enter_node(&self, address: &str, now: BootInstant) -> Option<NodePermit> {
         self.nodes.enter(address, now)
+    }
+
+    /// The same for a read, which has a further limit.
+    pub(crate) fn enter_node_to_read(&self, address: &str, now: BootInstant) -> Option<NodePermit> {
+        self.nodes.enter_read(address, now)
     }
 
     pub(crate) fn taken(&self) -> usize {

@@ -1,4 +1,5 @@
 //! Adaptive limits on the requests in flight to each node. A slow node gets fewer requests without affecting the others.
+//! Reads have a limit of their own as well, so that they leave room for commands.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -30,6 +31,9 @@ struct Node {
     /// Invariant: the number of live [`NodePermit`]s of this node.
     taken: usize,
     adaptive: Adaptive,
+    /// The same for those that are reads.
+    reads_taken: usize,
+    reads: Adaptive,
     /// Time of the last request for a permit.
     asked: BootInstant,
     /// Time of the last one that was refused.
@@ -41,6 +45,7 @@ struct Node {
 pub(crate) struct NodePermit {
     shared: Arc<Shared>,
     address: String,
+    is_read: bool,
 }
 
 /// Current limits on requests in flight at nodes.
@@ -60,20 +65,31 @@ impl NodePermits {
     /// Admits a request to the node at `address`, unless the node's limit is reached. After the limit has dropped below the
     /// number in flight, nothing is admitted until enough requests have finished.
     pub(super) fn enter(&self, address: &str, now: BootInstant) -> Option<NodePermit> {
+        self.admit(address, now, false)
+    }
+
+    /// The same for a read.
+    pub(super) fn enter_read(&self, address: &str, now: BootInstant) -> Option<NodePermit> {
+        self.admit(address, now, true)
+    }
+
+    fn admit(&self, address: &str, now: BootInstant, is_read: bool) -> Option<NodePermit> {
         let mut nodes = self.shared.nodes.lock();
         if nodes.get(address).is_none_or(|node| node.is_forgotten(now)) {
             nodes.retain(|_, node| !node.is_forgotten(now));
-            let node = Node { taken: 0, adaptive: Adaptive::new(self.shared.config), asked: now, refused: None };
+            let (adaptive, reads) = (Adaptive::new(self.shared.config), Adaptive::for_reads(self.shared.config));
+            let node = Node { taken: 0, adaptive, reads_taken: 0, reads, asked: now, refused: None };
             nodes.insert(address.to_owned(), node);
         }
         let node = nodes.get_mut(address)?;
         node.asked = now;
-        if node.taken >= node.adaptive.limit() {
+        if node.taken >= node.adaptive.limit() || (is_read && node.reads_taken >= node.reads.limit()) {
             node.refused = Some(now);
             return None;
         }
         node.taken += 1;
-        Some(NodePermit { shared: self.shared.clone(), address: address.to_owned() })
+        node.reads_taken += usize::from(is_read);
+        Some(NodePermit { shared: self.shared.clone(), address: address.to_owned(), is_read })
     }
 
     /// The addresses of the nodes whose limits were reached, each with the last time.
@@ -84,7 +100,7 @@ impl NodePermits {
 
     pub(super) fn limits(&self) -> Limits {
         let nodes = self.shared.nodes.lock();
-        let limits = || nodes.values().map(|node| node.adaptive.limit());
+        let limits = || nodes.values().map(|node| node.adaptive.limit().min(node.reads.limit()));
         let sum = (!nodes.is_empty()).then(|| limits().sum());
         Limits { sum, least: limits().min().unwrap_or(self.shared.config.max) }
     }
@@ -105,6 +121,9 @@ impl NodePermit {
     pub(crate) fn observe(&self, now: BootInstant, took: Duration, answered: bool) {
         if let Some(node) = self.shared.nodes.lock().get_mut(&self.address) {
             node.adaptive.observe(now, took, answered, node.taken);
+            if self.is_read {
+                node.reads.observe(now, took, answered, node.reads_taken);
+            }
         }
     }
 }
@@ -113,6 +132,7 @@ impl Drop for NodePermit {
     fn drop(&mut self) {
         if let Some(node) = self.shared.nodes.lock().get_mut(&self.address) {
             node.taken -= 1;
+            node.reads_taken -= usize::from(self.is_read);
         }
     }
 }
@@ -150,6 +170,26 @@ mod tests {
         assert!(permits.enter("slow", START).is_none());
         held.truncate(limit - 1);
         assert!(permits.enter("slow", START).is_some());
+    }
+
+    /// A node has 400 reads in flight, and ends one every `pause`, each after a second. Returns its limit afterwards.
+    fn limit_after_slow_reads(pause: Duration, count: u32, is_answered: bool) -> usize {
+        let permits = permits(4, 2048);
+        let held: Vec<_> = (0..400).map(|_| permits.enter_read("slow", START).unwrap()).collect();
+        (0..count).for_each(|number| held[0].observe(START + pause * number, Duration::from_secs(1), is_answered));
+
+        let limit = permits.limits().least;
+        assert_eq!(permits.enter_read("slow", START).is_some(), limit > 400);
+        assert!(permits.enter("slow", START).is_some(), "commands have room");
+        limit
+    }
+
+    #[test]
+    fn slow_reads_are_limited_to_the_rate_of_their_node() {
+        let millis = Duration::from_millis;
+        assert_eq!(limit_after_slow_reads(millis(5), 200, true), 100, "200 a second");
+        assert_eq!(limit_after_slow_reads(millis(1), 400, true), 2048, "the answers after a pause");
+        assert_eq!(limit_after_slow_reads(millis(5), 400, false), 2048, "a stuck node");
     }
 
     #[test]

@@ -6,10 +6,12 @@ use std::time::Duration;
 
 use berth_shared::cluster_version::ClusterVersion;
 use berth_shared::ids::ShardId;
+use berth_shared::key::EntityKey;
 use berth_shared::problem::Code;
 use berth_shared::protocol::message::Response;
 use berth_shared::protocol::peer;
 use berth_shared::protocol::shard_map::ShardOwner;
+use berth_shared::protocol::shedding::Shed;
 use berth_shared::round_trip::TimeLimit;
 use berth_shared::seam::BootInstant;
 use bytes::Bytes;
@@ -91,6 +93,9 @@ impl<N: Nodes> Forward<N> {
             if let Some(at) = &permit {
                 self.observe(at, traits, attempt, began, until);
             }
+            if let (true, Target::Owner(key)) = (traits.is_shed_by_node, target) {
+                self.tell_throttle(shard, key, attempt, began);
+            }
             let table = self.nodes.table();
             let owner = owner(&table, target);
             // After a split, the key's new shard often has the same owner.
@@ -154,6 +159,15 @@ impl<N: Nodes> Forward<N> {
         }
     }
 
+    fn tell_throttle(&self, shard: ShardId, key: &EntityKey, attempt: Attempt, began: BootInstant) {
+        let throttle = &self.admission.throttle;
+        match attempt {
+            Attempt::Answered | Attempt::Refused { decided: true, .. } => throttle.note_served(shard, began),
+            Attempt::Shed { cause: Shed::QueueFull, .. } => throttle.note_refused(shard, key, self.now()),
+            _ => {}
+        }
+    }
+
     /// Selects a node, takes a permit for it, and makes one call.
     async fn call(
         &self,
@@ -188,15 +202,19 @@ impl<N: Nodes> Forward<N> {
             is_shed_by_node: version >= Some(ClusterVersion::LOAD_SHEDDING),
         };
         // Rule G2 would keep the refusal of an unsettled command from its client, so that one waits in the node's queue.
-        let wrap = |request: Bytes, address: &str| match traits.is_shed_by_node && !history.is_unsettled() {
+        let is_sheddable = traits.is_shed_by_node && !history.is_unsettled();
+        let wrap = |request: Bytes, address: &str| match is_sheddable {
             true => acting.wrap_sheddable(request, self.admission.latency_target()),
             false => acting.wrap(request, || self.nodes.version(address)),
         };
-        let until = time.of_attempt(operation, target, self.now(), self.attempt_time());
+        let now = self.now();
+        let is_held_back = || matches!(target, Target::Owner(key) if !self.admission.throttle.admits(shard, key, now));
+        let until = time.of_attempt(operation, target, now, self.attempt_time());
         let result = match &asked {
             None => Err(Attempt::NoOwner),
             Some(address) if let Some(attempt) = self.check_version(operation, acting, target, address) => Err(attempt),
-            Some(address) if time.takes_permit && !self.enter(permit, address) => Err(busy(target)),
+            Some(_) if is_sheddable && is_held_back() => Err(Attempt::NodeBusy),
+            Some(address) if time.takes_permit && !self.enter(permit, address, operation) => Err(busy(target)),
             Some(address) => match encode(shard, attempt).and_then(|request| wrap(request, address)) {
                 None => Err(Attempt::NotExecuted),
                 Some(payload) => self.send(target, address, payload, until, time.wait_until.is_some()).await,
@@ -233,10 +251,13 @@ impl<N: Nodes> Forward<N> {
     }
 
     /// Makes `permit` a permit for the node at `address`, and returns whether there is one.
-    fn enter(&self, permit: &mut Option<NodePermit>, address: &str) -> bool {
+    fn enter(&self, permit: &mut Option<NodePermit>, address: &str, operation: Operation) -> bool {
         if permit.as_ref().is_none_or(|permit| permit.address() != address) {
             // The assignment releases a permit for another node.
-            *permit = self.admission.enter_node(address, self.now());
+            *permit = match operation.is_short_read() {
+                true => self.admission.enter_node_to_read(address, self.now()),
+                false => self.admission.enter_node(address, self.now()),
+            };
         }
         permit.is_some()
     }

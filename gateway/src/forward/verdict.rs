@@ -39,6 +39,11 @@ impl Operation {
     pub(super) fn is_command(self) -> bool {
         matches!(self, Self::Command | Self::SequencedCommand | Self::Creation)
     }
+
+    /// True for a read that an idle node answers at once.
+    pub(super) fn is_short_read(self) -> bool {
+        matches!(self, Self::Read | Self::ReplicaRead | Self::UpcastRead | Self::SharedRead)
+    }
 }
 
 /// Result of one attempt.

@@ -147,12 +147,21 @@ impl<N: Nodes> Operations<N> {
         began: BootInstant,
         time: Duration,
     ) -> Result<(Turn, Duration), Problem> {
-        let turn = self
-            .seams
-            .spawner
-            .timeout(time / 2, self.admission.take_turn(key, began, self.seams.round_trip.get()))
-            .await;
-        let turn = turn.ok_or_else(|| self.refuse(LimitReached::Entity)).inspect_err(|_| self.note_overload(key))?;
-        Ok((turn, time.saturating_sub(self.seams.clock.now().since(began))))
+        let refuse = || {
+            self.note_overload(key);
+            self.refuse(LimitReached::Entity)
+        };
+        let round_trip = self.seams.round_trip.get();
+        if self.admission.refuses_turn(key, began, round_trip) {
+            return Err(refuse());
+        }
+
+        let turn = self.seams.spawner.timeout(time / 2, self.admission.take_turn(key, began, round_trip)).await;
+        let now = self.seams.clock.now();
+        let Some(turn) = turn else {
+            self.admission.note_missed_turn(key, [began, now], round_trip);
+            return Err(refuse());
+        };
+        Ok((turn, time.saturating_sub(now.since(began))))
     }
 }
