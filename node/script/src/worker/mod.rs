@@ -9,6 +9,7 @@
 
 mod kept;
 mod node;
+mod priority;
 mod serving;
 mod watchdog;
 mod wire;

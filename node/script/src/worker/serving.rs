@@ -48,6 +48,7 @@ fn serve() -> io::Result<()> {
     let watchdog = Arc::new(Watchdog::new(replies));
     let own = watchdog.clone();
     let answer = move || {
+        super::priority::lower();
         // The node learns of an error or a panic from the closed socket.
         let _ = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| answer_all(requests, &own)));
         std::process::exit(0)
