@@ -60,7 +60,7 @@ struct Entity {
     turns: Arc<Semaphore>,
     /// The turns that have ended since a time.
     served: (u32, BootInstant),
-    /// While it is overloaded: the limit on `count`, and the time of the last refusal.
+    /// While it is overloaded: the limit on the commands beyond its share, and the time of the last refusal.
     overload: Option<(usize, BootInstant)>,
 }
 
@@ -103,33 +103,30 @@ impl FairQueue {
     }
 
     /// True if a new command of this entity is to be refused at once.
-    pub(super) fn refuses(&self, key: &EntityKey, now: BootInstant) -> bool {
+    pub(super) fn refuses(&self, key: &EntityKey, now: BootInstant, latency_target: Duration) -> bool {
         let mut state = self.shared.state.lock();
-        let Some(Entity { count, overload: Some((limit, refused_at)), .. }) = state.entities.get_mut(key) else {
+        let Some(entity) = state.entities.get_mut(key) else { return false };
+        let Some((waiting_max, refused_at)) = entity.overload.filter(|(_, at)| now.since(*at) < CALM) else {
             return false;
         };
-        if *count < *limit || now.since(*refused_at) >= CALM {
-            return false;
-        }
 
-        *refused_at = now;
-        self.note_refusal(&mut state, key, now);
-        true
+        // The limit follows the rate. Otherwise one that an outage has set would last for as long as the load.
+        let waiting_max = entity.measure(now, latency_target).unwrap_or(waiting_max);
+        let is_refused = entity.count >= waiting_max.saturating_add(self.shared.share);
+        entity.overload = Some((waiting_max, if is_refused { now } else { refused_at }));
+        if is_refused {
+            self.note_refusal(&mut state, key, now);
+        }
+        is_refused
     }
 
     /// Notes that a command of this entity has waited in vain.
     pub(super) fn note_overload(&self, key: &EntityKey, now: BootInstant, latency_target: Duration) {
         let mut state = self.shared.state.lock();
         let Some(entity) = state.entities.get_mut(key) else { return };
-        let (served, since) = entity.served;
-        // An entity that serves nobody waits for an owner, and fewer commands would not help it.
-        if served == 0 || now.since(since) < CALM {
-            return;
-        }
+        let Some(waiting_max) = entity.measure(now, latency_target) else { return };
 
-        let within_target = u128::from(served) * latency_target.as_micros() / now.since(since).as_micros();
-        let limit = usize::try_from(within_target).unwrap_or(usize::MAX).saturating_add(self.shared.share);
-        (entity.served, entity.overload) = ((0, now), Some((limit, now)));
+        entity.overload = Some((waiting_max, now));
         self.note_refusal(&mut state, key, now);
     }
 
@@ -146,6 +143,21 @@ impl FairQueue {
             state.refused.pop_front();
         }
         state.refused.push_back((key.clone(), now));
+    }
+}
+
+impl Entity {
+    /// Ends a measurement that has lasted long enough, and returns the commands that are served within the target. An entity that
+    /// serves none has no result: it waits for an owner, and fewer commands would not help it.
+    fn measure(&mut self, now: BootInstant, latency_target: Duration) -> Option<usize> {
+        let (served, lasted) = (self.served.0, now.since(self.served.1));
+        if served == 0 || lasted < CALM {
+            return None;
+        }
+
+        self.served = (0, now);
+        let within_target = u128::from(served) * latency_target.as_micros() / lasted.as_micros();
+        Some(usize::try_from(within_target).unwrap_or(usize::MAX))
     }
 }
 
@@ -249,33 +261,48 @@ mod tests {
         assert!(ready(&mut waiting[2..])[0].is_some());
     }
 
+    const TARGET: Duration = Duration::from_millis(500);
+    const LATE: BootInstant = BootInstant(START.0 + 2_000_000_000);
+
+    /// Overloads an entity that has served 32 commands in two seconds, so that eight may wait beside its share. Returns 32 turns.
+    fn overload(queue: &FairQueue, id: &str) -> Vec<Turn> {
+        let mut turns = ask(queue, id, 64, START).0;
+        queue.note_overload(&key(id), LATE, TARGET);
+        assert!(!queue.refuses(&key(id), LATE, TARGET), "nothing was served");
+
+        turns.truncate(turns.len() / 2);
+        queue.note_overload(&key(id), LATE, TARGET);
+        turns
+    }
+
     #[test]
     fn an_overloaded_entity_is_refused_at_once_until_it_is_calm() {
-        let (queue, target, late) = (FairQueue::new(4), Duration::from_millis(500), START + 2 * CALM);
-        let overload = |id: &str| {
-            let mut turns = ask(&queue, id, 64, START).0;
-            queue.note_overload(&key(id), late, target);
-            assert!(!queue.refuses(&key(id), late), "nothing was served");
-
-            turns.truncate(turns.len() / 2);
-            queue.note_overload(&key(id), late, target);
-            turns
-        };
-
-        // It has served 32 in two seconds, so eight may wait beside its share.
-        let mut turns = overload("hot");
-        turns.truncate(12);
-        assert!(queue.may_refuse(late) && queue.refuses(&key("hot"), late + CALM / 2));
-        assert!(queue.refuses(&key("hot"), late + CALM) && !queue.refuses(&key("quiet"), late + CALM));
-        assert!(!queue.may_refuse(late + 2 * CALM) && !queue.refuses(&key("hot"), late + 2 * CALM));
-        turns.truncate(11);
-        assert!(!queue.refuses(&key("hot"), late + CALM));
+        let queue = FairQueue::new(4);
+        let refuses = |id, after| queue.may_refuse(LATE + after) && queue.refuses(&key(id), LATE + after, TARGET);
+        let _turns = overload(&queue, "hot");
+        assert!(refuses("hot", CALM / 2) && refuses("hot", CALM) && !refuses("quiet", CALM));
+        assert!(!refuses("hot", 2 * CALM));
 
         for number in 1..CROWD {
             assert_eq!(queue.crowded_at(), None);
-            overload(&number.to_string());
+            overload(&queue, &number.to_string());
         }
         assert!(queue.crowded_at().is_some());
+    }
+
+    #[test]
+    fn the_limit_of_an_overloaded_entity_follows_its_rate() {
+        let queue = FairQueue::new(4);
+        let refuses = |after| queue.refuses(&key("hot"), LATE + after, TARGET);
+        let mut turns = overload(&queue, "hot");
+        turns.truncate(12);
+        assert!(refuses(CALM / 2));
+        turns.truncate(11);
+        assert!(!refuses(CALM / 2));
+
+        turns.extend(ask(&queue, "hot", 20, LATE).0);
+        (0..100).for_each(|_| drop(ask(&queue, "hot", 1, LATE)));
+        assert!(refuses(CALM * 3 / 4) && !refuses(CALM));
     }
 
     #[test]

@@ -167,7 +167,7 @@ impl Admission {
     /// True if a command is to be refused at once, because too many of its family wait for their turn.
     pub(crate) fn refuses_turn(&self, key: &EntityKey, now: BootInstant, round_trip: RoundTrip) -> bool {
         let queue = self.queue_at(round_trip);
-        queue.may_refuse(now) && queue.refuses(&root_of(key), now)
+        queue.may_refuse(now) && queue.refuses(&root_of(key), now, self.latency_target)
     }
 
     /// Notes that a command has not had its turn since `began`. One with a short deadline shows no overload by that.

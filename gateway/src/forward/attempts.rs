@@ -31,8 +31,9 @@ const PAUSE_FIRST: Duration = Duration::from_millis(10);
 /// Maximum pause between two attempts.
 const PAUSE_MAX: Duration = Duration::from_millis(160);
 
-/// A shed command is not sent again with less time than this left, because that attempt would likely end with an unknown outcome.
-const RETRY_TIME_MIN: TimeLimit = TimeLimit::from_secs(1).plus_trips(ATTEMPT_TRIPS);
+/// A shed command is not sent again with less time than this left, because that attempt might end with an unknown outcome. It
+/// may wait for 1.5 s, and an overloaded node that is also moving shards may need another second to commit it.
+const RETRY_TIME_MIN: TimeLimit = TimeLimit::from_millis(2500).plus_trips(ATTEMPT_TRIPS);
 
 /// What a command that is sent again must know of earlier attempts that may still run (rule G2).
 #[derive(Clone, Copy, Debug)]

@@ -212,7 +212,7 @@ async fn where_all_nodes_are_slow_the_gateway_takes_on_less() {
 
 #[tokio::test(start_paused = true)]
 async fn shed_commands_get_429_within_their_deadline() {
-    for (cause, takes_millis, attempts) in [(Shed::QueueFull, 1, 1), (Shed::Expired, 1500, 3)] {
+    for (cause, takes_millis, attempts) in [(Shed::QueueFull, 1, 1), (Shed::Expired, 1500, 2)] {
         let api = api(move |_, _| reply(&Reply::Shed(cause)));
         takes(&api, takes_millis);
         let answer = ask(&api, "POST", ADD, &[], "").await;
