@@ -6,7 +6,7 @@ use std::cell::RefCell;
 use berth_types::caller::{Claims, Roles};
 use serde_json::Value;
 
-use super::family::Asking;
+use super::family::Interruption;
 use super::{Answer, Context};
 
 /// The caller and the source of randomness of one decision.
@@ -16,8 +16,8 @@ pub struct Ambient {
     pub roles: Roles,
     /// Set if the command is the answer to a message.
     pub answer: Option<Box<Answer>>,
-    /// Set once the decision has called `run` or `read`.
-    pub(crate) asking: Option<Box<Asking>>,
+    /// Set once the decision has been ended by a call of `run` or `read`.
+    pub(crate) interruption: Option<Box<Interruption>>,
     /// Random, and known to no client.
     seed: u128,
     /// Number of random values drawn so far.

@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::Timestamp;
+use crate::any_kind::name_and_body;
 use crate::message::Written;
 
 pub(crate) use check::{bytes_of, check_calls};
@@ -244,9 +245,25 @@ impl Call {
         Self { deadline: Deadline::Until(time), ..self }
     }
 
-    /// Runs this [internal](super::Entity::INTERNAL) command when the call ends. Its body is the JSON object `fields`, plus the
-    /// field `result` with a [`CallResult`]. Use `fields` to tell concurrent calls apart. Without an answering command, a call
-    /// that fails is only logged and counted.
+    /// Runs an [internal](super::Entity::INTERNAL) command when the call ends, as in
+    /// `answer_with(|result| Command::Charged { result, cents })`. Its other fields tell concurrent calls apart. The function is
+    /// called at once with a placeholder. Without an answering command, a call that fails is only logged and counted.
+    ///
+    /// # Panics
+    ///
+    /// If the command does not have the result in its field `result`.
+    #[track_caller]
+    pub fn answer_with<C: Serialize>(self, command: impl FnOnce(CallResult) -> C) -> Self {
+        let (name, mut fields) = name_and_body(&command(CallResult::Unsent));
+        let result = fields.as_object_mut().and_then(|fields| fields.remove(RESULT));
+        assert!(
+            result == Some(serde_json::json!(CallResult::Unsent)),
+            "the answer {name} must have the call's result in its field `{RESULT}`"
+        );
+        Self { answer: Some((name, fields)), ..self }
+    }
+
+    /// Like [`Self::answer_with`], with the command's name. Its body is the JSON object `fields`, plus the field `result`.
     pub fn answer(self, command: &'static str, fields: Value) -> Self {
         Self { answer: Some((command.to_owned(), fields)), ..self }
     }

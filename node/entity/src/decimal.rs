@@ -41,7 +41,7 @@ impl<const SCALE: u8> Decimal<SCALE> {
     pub const MAX: Self = Self(UNITS_MAX);
     pub const MIN: Self = Self(-UNITS_MAX);
     /// Every use of the scale goes through this constant, so that a larger one does not compile.
-    const CHECKED_SCALE: u8 = {
+    pub(crate) const CHECKED_SCALE: u8 = {
         assert!(SCALE <= SCALE_MAX, "a Decimal has at most 17 digits after the point");
         SCALE
     };

@@ -34,6 +34,11 @@ pub enum Error {
         "its command '{0}' is not named by a lower-case letter followed by up to 63 lower-case letters, digits or hyphens"
     )]
     CommandName(String),
+    #[error(
+        "its {0} '{1}' is not named by a lower-case letter followed by up to 63 lower-case letters, digits or hyphens; add \
+         #[serde(rename_all = \"kebab-case\")] to the enum, or rename the variant"
+    )]
+    VariantName(&'static str, String),
     #[error("its command '{0}' has a reserved name, which is the path of an entity's history; rename it")]
     ReservedCommand(String),
     #[error("the body of its command '{0}' is not a JSON object; use a variant with named fields, or without fields")]
@@ -87,6 +92,7 @@ pub(super) fn entity<E: Entity>(rules: Rules) -> Result<(Description, Commands<E
     E::ENDPOINTS.iter().try_for_each(|name| key::check_name(name).map_err(|_| Error::EndpointName(name)))?;
     let events = variants::<E::Event>("events", Direction::Written)?;
     for name in events.keys() {
+        check_variant("event", name)?;
         event::check_type(name.as_bytes()).map_err(|source| Error::Event { name: name.clone(), source })?;
     }
     let mut known = json!({ "kind": E::KIND, "commands": public, "events": events });
@@ -127,7 +133,9 @@ pub(super) fn replicated<R: Replicated>(rules: Rules) -> Result<(Description, Co
 fn description<S: JsonSchema, R: JsonSchema>(mut members: Value, codes: &[&'static str]) -> Result<Description, Error> {
     codes.iter().try_for_each(|code| key::check_name(code).map_err(|_| Error::RejectionCode(code)))?;
     if !codes.is_empty() {
-        members["rejections"] = json!(codes);
+        // Several variants may share a code.
+        let firsts = codes.iter().enumerate().filter(|(place, code)| !codes[..*place].contains(code));
+        members["rejections"] = firsts.map(|(_, code)| *code).collect();
     }
     let state = schema_of::<S>(Direction::Written).standing_alone();
     members["state"] = state.clone();
@@ -143,6 +151,7 @@ where
     let mut commands = variants::<C>("commands", Direction::Read)?;
     let mut bodies = Vec::with_capacity(commands.len());
     for (name, schema) in &commands {
+        check_variant("command", name)?;
         check_command(name, schema)?;
         let stops_at = |body: &Value| {
             let stop = variant::stop::<C>(name, &body.to_string(), UnitContent::Empty);
@@ -159,6 +168,11 @@ where
     }
     commands.retain(|name, _| !rules.internal.contains(&name.as_str()));
     Ok((commands, Commands::new(rules, bodies)))
+}
+
+/// Checks the name of a variant in Rust, where the usual cause of a wrong one is a missing attribute.
+fn check_variant(what: &'static str, name: &str) -> Result<(), Error> {
+    key::check_name(name).map_err(|_| Error::VariantName(what, name.to_owned()))
 }
 
 /// Checks a command's name, and that its body is an object.

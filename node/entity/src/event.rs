@@ -67,6 +67,12 @@ pub(super) fn decode<E: DeserializeOwned>(event: &EventBody) -> Result<E, Error>
     })
 }
 
+/// Reads an event from its type and its data, as clients get them.
+pub fn from_parts<E: DeserializeOwned>(event_type: &str, data: &serde_json::Value) -> serde_json::Result<E> {
+    let read = variant::read(event_type, &data.to_string(), UnitContent::Any);
+    read.map_err(|error| serde::de::Error::custom(format!("the event '{event_type}' cannot be read: {error}")))
+}
+
 pub(super) fn check_type(event_type: &[u8]) -> Result<(), Error> {
     let name = std::str::from_utf8(event_type).map_err(|_| Error::Type)?;
     // Event types, commands and rejection codes share the grammar of kinds.

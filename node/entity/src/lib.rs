@@ -11,11 +11,13 @@ pub mod access;
 mod allow;
 #[doc(hidden)]
 pub mod ambient;
+mod any_kind;
 #[doc(hidden)]
 pub mod call;
 #[doc(hidden)]
 pub mod catalog;
 mod commands;
+mod conversions;
 #[doc(hidden)]
 pub mod cron;
 #[doc(hidden)]
@@ -39,6 +41,7 @@ mod message;
 mod misfits;
 mod numbers;
 pub mod registry;
+mod rejection_codes;
 mod replicated;
 mod retention;
 #[doc(hidden)]
@@ -76,6 +79,9 @@ use serde::de::DeserializeOwned;
 use berth_types::ids::Version;
 
 pub use allow::{Allow, Who};
+#[doc(hidden)]
+pub use any_kind::split_command;
+pub use any_kind::{AnyKind, AsReplicated};
 pub use berth_types::access::name_of;
 pub use berth_types::key::EntityKey;
 #[doc(inline)]
@@ -84,6 +90,8 @@ pub use call::{Call, CallResult};
 pub use cron::Cron;
 #[doc(inline)]
 pub use decimal::Decimal;
+#[doc(hidden)]
+pub use event::from_parts as event_from_parts;
 #[doc(inline)]
 pub use family::{Query, Ref, Row};
 pub use index::Index;
@@ -115,7 +123,7 @@ pub use unique::Unique;
 ///     lit: bool,
 /// }
 ///
-/// #[derive(Deserialize, JsonSchema)]
+/// #[derive(Serialize, Deserialize, JsonSchema)]
 /// #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 /// enum Command {
 ///     Toggle,
@@ -194,6 +202,7 @@ pub trait Entity: Send + Sync + 'static {
 
     /// Every [code](Rejection::code) with which `decide` rejects a command. `berth types` makes a type of them, so that a misspelt
     /// one does not compile, and a [`Scenario`](testing::Scenario) fails on any other. Without the list, clients expect any code.
+    /// [`rejection_codes!`] writes the list for you.
     const REJECTIONS: &'static [&'static str] = &[];
 
     /// The HTTP endpoints that decisions may [call](Call), by their names in the node's `[endpoints]`. A name is a lower-case
@@ -241,7 +250,8 @@ pub trait Entity: Send + Sync + 'static {
     /// sees them, so types keep out whatever can never be valid. Further limits of the JSON Schema, from attributes such as
     /// `#[schemars(length(max = 10))]`, are enforced too, at the cost of parsing each body of this command twice. No command
     /// may be named `events`. Derive with
-    /// `#[serde(rename_all = "kebab-case", rename_all_fields = "camelCase", deny_unknown_fields)]`.
+    /// `#[serde(rename_all = "kebab-case", rename_all_fields = "camelCase", deny_unknown_fields)]`. Also derive `Serialize`, so
+    /// that [messages](Message::to), tests and clients can take its values.
     type Command: DeserializeOwned + JsonSchema + Send + Sync + 'static;
 
     /// An enum. A variant's name is the event's type, its fields are the event's data. Names that start with `berth-` are
@@ -308,7 +318,7 @@ pub trait Entity: Send + Sync + 'static {
     }
 }
 
-/// A refusal that a client can act on. `Display` is the text for people.
+/// A refusal that a client can act on. `Display` is the text for people. For an enum, [`rejection_codes!`] implements it.
 pub trait Rejection: fmt::Display {
     /// A stable code in the form `[a-z][a-z0-9-]{0,63}`, such as `insufficient-funds`.
     fn code(&self) -> &'static str;

@@ -3,10 +3,12 @@
 use std::fmt;
 
 use schemars::JsonSchema;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::Timestamp;
+use super::any_kind::{name_and_body, read_reply};
+use super::{AnyKind, Timestamp};
 
 /// A command for another entity. It is committed together with the events of the [`Decision`](super::Decision) that sends it, and
 /// has its effect once, whatever fails in between. Messages between two entities arrive in the order in which they were sent.
@@ -14,9 +16,10 @@ use super::Timestamp;
 /// ```
 /// # mod berth_node { pub use berth_node_entity as entity; }
 /// use berth_node::entity::Message;
-/// use serde_json::json;
+/// use berth_node::entity::kinds::{Account, account, transfer};
 ///
-/// let withdraw = Message::new("account", "alice", "withdraw", json!({ "amountCents": 500 })).answer("withdrawn");
+/// let open = Message::to::<Account>("alice", account::Command::Open)
+///     .answer_with(|outcome| transfer::Command::Deposited { outcome });
 /// ```
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -72,7 +75,19 @@ impl fmt::Debug for Written {
 }
 
 impl Message {
-    /// A command for the entity `id` of a kind, with the body that a client would send.
+    /// A command for the entity `id` of the kind `K`.
+    ///
+    /// # Panics
+    ///
+    /// If the command cannot be written as JSON.
+    #[track_caller]
+    pub fn to<K: AnyKind<Command: Serialize>>(id: impl Into<String>, command: K::Command) -> Self {
+        let (name, body) = name_and_body(&command);
+        Self::new(K::kind_name(), id, name, body)
+    }
+
+    /// Like [`Self::to`], with names and the body that a client would send. It is for kinds whose types this program lacks, such as
+    /// those in TypeScript.
     pub fn new(kind: impl Into<String>, id: impl Into<String>, command: impl Into<String>, body: Value) -> Self {
         let (kind, id, command) = (kind.into(), id.into(), command.into());
         let (answer, at, tag, body_json, tag_json) = Default::default();
@@ -104,7 +119,24 @@ impl Message {
         self.tag.as_ref().map(|tag| self.tag_json.or(tag))
     }
 
-    /// Has this command of the sender called with the outcome. The command has one field, `outcome`, an [`Outcome`].
+    /// Has a command of the sender called with the outcome, as in `answer_with(|outcome| Command::Paid { outcome })`. The function
+    /// is called at once with a placeholder, only to learn the command's name.
+    ///
+    /// # Panics
+    ///
+    /// If the command has another field than `outcome`. Pass further values as the [`tag`](Self::tag).
+    #[must_use]
+    #[track_caller]
+    pub fn answer_with<C: Serialize>(self, command: impl FnOnce(Outcome) -> C) -> Self {
+        let (name, body) = name_and_body(&command(Outcome::Accepted(Value::Null)));
+        assert!(
+            body == serde_json::json!({ "outcome": Outcome::Accepted(Value::Null) }),
+            "the answer {name} must have the outcome in its only field, `outcome`; pass further values as the message's tag"
+        );
+        self.answer(name)
+    }
+
+    /// Like [`Self::answer_with`], with the command's name.
     #[must_use]
     pub fn answer(self, command: impl Into<String>) -> Self {
         Self { answer: Some(command.into()), ..self }
@@ -146,6 +178,21 @@ pub enum Outcome {
     /// It was refused, with this code: one of the receiver's own rejections, `not-found`, `too-large`, `invalid-message` if
     /// the receiver would have sent one, or `failed` for a command that an operator has dropped.
     Rejected(String),
+}
+
+impl Outcome {
+    /// The reply of a receiver of the kind `K`, or the code of the rejection.
+    ///
+    /// # Panics
+    ///
+    /// If the reply has another type.
+    #[track_caller]
+    pub fn reply_of<K: AnyKind<Reply: DeserializeOwned>>(&self) -> Result<K::Reply, &str> {
+        match self {
+            Self::Accepted(reply) => Ok(read_reply::<K>(reply)),
+            Self::Rejected(code) => Err(code),
+        }
+    }
 }
 
 /// The details of an answer besides its [`Outcome`]. See [`Context::answer`](super::Context::answer).

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use berth_types::event::{EventBody, is_tombstone};
-use berth_types::key;
+use berth_types::{key, running};
 
 use super::erased::{self, CommandError, DETAIL_BYTES_MAX, Kind, Rejected, contain};
 use super::indexes::{self, Definition, Indexes};
@@ -140,11 +140,11 @@ impl Registry {
     /// ```
     /// # mod berth_node { pub use berth_node_entity as entity; }
     /// use berth_node::entity::kinds::cart::{Cart, Event};
+    /// use berth_node::entity::kinds::counter::{Command::Add, Counter};
     /// use berth_node::entity::{Happened, Message, Registry};
-    /// use serde_json::json;
     ///
     /// let kinds = Registry::built_in().on::<Cart>(|happened, _cart| match happened {
-    ///     Happened::Event(Event::CheckedOut { .. }) => vec![Message::new("counter", "checkouts", "add", json!({}))],
+    ///     Happened::Event(Event::CheckedOut { .. }) => vec![Message::to::<Counter>("checkouts", Add { by: 1 })],
     ///     _ => Vec::new(),
     /// });
     /// ```
@@ -171,13 +171,12 @@ impl Registry {
     ///
     /// ```
     /// # mod berth_node { pub use berth_node_entity as entity; }
-    /// use berth_node::entity::kinds::Cart;
+    /// use berth_node::entity::kinds::{Cart, Counter, counter::Command::Add};
     /// use berth_node::entity::{Message, Registry};
-    /// use serde_json::json;
     ///
     /// let kinds = Registry::built_in().on_change::<Cart>(|before, after, _cart| match (before, after) {
-    ///     (None, Some(_)) => vec![Message::new("counter", "carts", "add", json!({ "by": 1 }))],
-    ///     (Some(_), None) => vec![Message::new("counter", "carts", "add", json!({ "by": -1 }))],
+    ///     (None, Some(_)) => vec![Message::to::<Counter>("carts", Add { by: 1 })],
+    ///     (Some(_), None) => vec![Message::to::<Counter>("carts", Add { by: -1 })],
     ///     _ => Vec::new(),
     /// });
     /// ```
@@ -221,7 +220,7 @@ impl Registry {
         let mut messages = Vec::new();
         for event in events {
             for reaction in reactions {
-                messages.extend(reaction(event, key)?);
+                messages.extend(running::within(key, || reaction(event, key))?);
             }
         }
         check_reactions(kind, &messages)?;
@@ -237,7 +236,7 @@ impl Registry {
         };
         let mut messages = Vec::new();
         for reaction in reactions {
-            messages.extend(reaction(transition)?);
+            messages.extend(running::within(transition.key, || reaction(transition))?);
         }
         check_reactions(kind, &messages)?;
         Ok(messages)

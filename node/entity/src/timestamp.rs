@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 use std::fmt;
-use std::ops::Add;
+use std::ops::{Add, Sub};
 use std::str::FromStr;
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ pub struct Timestamp(u64);
 /// 9999-12-30T21:59:59.999999Z. Later times would leave the year 9999 at some UTC offset, which `jiff` does not allow.
 const MICROS_MAX: u64 = 253_402_207_199_999_999;
 
-/// The text is not an RFC 3339 time that a [`Timestamp`] can hold.
+/// The text is not an RFC 3339 time, or a [`Timestamp`] cannot hold the time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "a time is written as in RFC 3339, such as 2026-01-31T12:00:00Z, and lies between 1970-01-01T00:00:00Z and 9999-12-30T21:59:59Z"
@@ -32,6 +32,25 @@ impl Timestamp {
 
     pub fn as_micros(self) -> u64 {
         self.0
+    }
+
+    /// The time that has passed since `earlier`. It is zero if that is later.
+    pub fn duration_since(self, earlier: Self) -> Duration {
+        Duration::from_micros(self.0.saturating_sub(earlier.0))
+    }
+
+    /// Refuses a time outside the range, instead of clamping it.
+    pub(crate) fn try_from_micros(micros: impl TryInto<u64>) -> Result<Self, Error> {
+        micros.try_into().ok().filter(|micros| *micros <= MICROS_MAX).map(Self).ok_or(Error)
+    }
+}
+
+/// Saturates at the beginning of 1970.
+impl Sub<Duration> for Timestamp {
+    type Output = Self;
+
+    fn sub(self, duration: Duration) -> Self {
+        Self(self.0.saturating_sub(duration.as_micros().try_into().unwrap_or(u64::MAX)))
     }
 }
 
@@ -57,8 +76,7 @@ impl FromStr for Timestamp {
 
     fn from_str(text: &str) -> Result<Self, Error> {
         let time: jiff::Timestamp = text.parse().map_err(|_| Error)?;
-        let micros = u64::try_from(time.as_microsecond()).map_err(|_| Error)?;
-        if micros <= MICROS_MAX { Ok(Self(micros)) } else { Err(Error) }
+        Self::try_from_micros(time.as_microsecond())
     }
 }
 
@@ -113,6 +131,13 @@ mod tests {
     fn a_time_past_the_end_is_the_last_one() {
         assert_eq!(Timestamp::from_micros(u64::MAX).to_string(), Timestamp::from_micros(MICROS_MAX).to_string());
         assert_eq!(Timestamp::from_micros(1) + Duration::MAX, Timestamp::from_micros(MICROS_MAX));
+    }
+
+    #[test]
+    fn differences_stop_at_zero() {
+        let (now, second) = (Timestamp(3_000_000), Duration::from_secs(1));
+        assert_eq!([now - second, now - Duration::MAX], [Timestamp(2_000_000), Timestamp(0)]);
+        assert_eq!([now.duration_since(now - second), now.duration_since(now + second)], [second, Duration::ZERO]);
     }
 
     #[test]

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use smallvec::{SmallVec, smallvec};
 
 use berth_types::event::{EventBody, REPLY_BYTES_MAX};
+use berth_types::running;
 
 use super::access::{Access, Declared};
 use super::call::check_calls;
@@ -94,7 +95,7 @@ impl<E: Entity> Kind for Erased<E> {
     fn decide(&self, state: &State, command: &Command, context: &Context<'_>) -> Result<Verdict, Error> {
         let typed_state = state.get::<E>()?;
         let typed_command = command.get::<E::Command>(E::KIND)?;
-        let decided = contain(E::KIND, "decide", || match self.entity.decide(typed_state, typed_command, context) {
+        let decide = || match self.entity.decide(typed_state, typed_command, context) {
             Ok(decision) if decision.erases && !command.may_erase => Err(family::undeclared_erasure(E::KIND)),
             Ok(decision) => {
                 let mut accepted = accept::<E>(state, &decision)?;
@@ -105,7 +106,8 @@ impl<E: Entity> Kind for Erased<E> {
                 Ok(Verdict::Accepted(accepted))
             }
             Err(rejection) => reject(E::KIND, &rejection).map(Verdict::Rejected),
-        });
+        };
+        let decided = running::within(context.key, || contain(E::KIND, "decide", decide));
         family::interruption(E::KIND).map_or(decided, Err)?
     }
 

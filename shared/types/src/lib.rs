@@ -16,6 +16,7 @@ pub mod key;
 pub mod part;
 pub mod problem;
 pub mod replicated;
+pub mod running;
 pub mod schema;
 
 /// Limit on the body of a request to a gateway.

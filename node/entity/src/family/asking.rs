@@ -1,20 +1,30 @@
-//! `run`, `try_run`, `read` and `query` as a decision sees them. A script waits in its engine for the answer. A kind in Rust never
-//! waits: a call without an answer ends the attempt, and the [driver](super::driver) repeats the decision with one more answer.
+//! `run`, `try_run`, `read` and `query` as a decision sees them. A script waits in its engine for the answer. For a kind in Rust, the
+//! [driver](super::driver) answers from within the call, so that `decide` runs once from its beginning to its end.
+//!
+//! Most decisions make no call, so an executor first tries each without a driver. A call then unwinds that attempt, which is
+//! discarded. The driver's attempt may therefore ask for other things, or in another order, as the loop over a hash map does.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
+use scoped_tls_hkt::scoped_thread_local;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use super::{Query, Row};
 use crate::ambient;
+use crate::any_kind::read_reply;
 use crate::erased::{Error, State};
 use crate::script::Waiting;
 use crate::{Context, Entity, Message, Outcome};
 
-/// The text of the failure where no driver can repeat the decision.
+/// The text of the failure where no driver can answer.
 const UNANSWERED: &str =
     "run, read and query work only while a node or a test runs decide, and not in a replicated kind";
+
+// Answers the calls of the decision that runs on this thread. It is unset while it answers, and returns `None` to end the decision.
+scoped_thread_local!(static mut DRIVER: for<'a> &'a mut (dyn FnMut(&Ask) -> Option<Found> + 'a));
 
 /// A call that needs an answer.
 #[derive(Debug)]
@@ -44,13 +54,6 @@ pub(crate) struct Run {
     pub(crate) is_tried: bool,
 }
 
-/// A call with its answer.
-#[derive(Debug)]
-pub(crate) struct Asked {
-    pub(crate) ask: Ask,
-    pub(crate) found: Found,
-}
-
 /// The answer to a call.
 #[derive(Debug)]
 pub(crate) enum Found {
@@ -68,37 +71,12 @@ pub(crate) struct Seen {
     pub(crate) json: Bytes,
 }
 
-/// The calls of one attempt.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Asking {
-    pub(crate) answers: Vec<Arc<Asked>>,
-    /// The number of answers that the attempt has taken.
-    taken: usize,
-    /// The call that has ended the attempt, or the mistake in it.
-    end: Option<Result<Ask, &'static str>>,
-}
-
-impl Asking {
-    const OTHER: &str = "decide was repeated, and asked for something else; it may use only its arguments";
-
-    pub(crate) fn new(answers: Vec<Arc<Asked>>) -> Self {
-        Self { answers, ..Self::default() }
-    }
-
-    fn answer(&mut self, ask: Result<Ask, &'static str>) -> Option<Arc<Asked>> {
-        if self.end.is_some() {
-            return None;
-        }
-        self.end = Some(match (ask, self.answers.get(self.taken)) {
-            (Ok(ask), Some(asked)) if asked.ask == ask => {
-                self.taken += 1;
-                return Some(asked.clone());
-            }
-            (Ok(_), Some(_)) => Err(Self::OTHER),
-            (ask, _) => ask,
-        });
-        None
-    }
+/// The reason why an attempt is over, although the driver has not ended it.
+#[derive(Clone, Debug)]
+pub(crate) enum Interruption {
+    /// There is no driver to answer this call.
+    Unanswered(Ask),
+    Mistake(&'static str),
 }
 
 impl Found {
@@ -148,7 +126,7 @@ impl<'a> Context<'a> {
     /// The receiver sees an ordinary [message](Message) from this entity: it may run an internal command, and no rule is checked.
     /// Of the message's options, only [`if_exists`](Message::if_exists) is allowed.
     ///
-    /// Each call unwinds `decide`, which is then repeated with the reply. So hold no lock across it.
+    /// The call may unwind `decide`, which then begins again. So hold no lock across it.
     ///
     /// # Panics
     ///
@@ -168,8 +146,24 @@ impl<'a> Context<'a> {
         serde_json::from_slice(&run(message, true)).unwrap_or(Outcome::Accepted(Value::Null))
     }
 
+    /// Like [`run`](Self::run), with the command and the reply as the types of the kind `E`.
+    pub fn run_on<E>(&self, id: impl Into<String>, command: E::Command) -> E::Reply
+    where
+        E: Entity<Command: Serialize, Reply: DeserializeOwned>,
+    {
+        read_reply::<E>(&self.run(Message::to::<E>(id, command)))
+    }
+
+    /// Like [`try_run`](Self::try_run), with the types of the kind `E`. The error is the code of the rejection.
+    pub fn try_run_on<E>(&self, id: impl Into<String>, command: E::Command) -> Result<E::Reply, String>
+    where
+        E: Entity<Command: Serialize, Reply: DeserializeOwned>,
+    {
+        self.try_run(Message::to::<E>(id, command)).reply_of::<E>().map_err(str::to_owned)
+    }
+
     /// The state of a relative, with the changes of earlier calls of [`run`](Self::run). `None` if the family has no such
-    /// entity. It repeats `decide` as `run` does, and no rule is checked.
+    /// entity. It may unwind `decide` as `run` does, and no rule is checked.
     ///
     /// # Panics
     ///
@@ -201,14 +195,15 @@ impl<'a> Context<'a> {
 
 /// The error that replaces the result of the attempt that has just ended on this thread, even if the kind has caught the unwinding.
 pub(crate) fn interruption(kind: &'static str) -> Option<Error> {
-    let asking = ambient::current(|ambient| ambient.asking.take()).flatten()?;
-    let message = match asking.end {
-        Some(Ok(ask)) => return Some(Error::Asks(Box::new(Question { ask, waiting: None }))),
-        Some(Err(message)) => message,
-        None if asking.taken < asking.answers.len() => Asking::OTHER,
-        None => return None,
-    };
-    Some(Error::Family { kind, message: message.to_owned() })
+    Some(match *ambient::current(|ambient| ambient.interruption.take()).flatten()? {
+        Interruption::Unanswered(ask) => Error::Asks(Box::new(Question { ask, waiting: None })),
+        Interruption::Mistake(message) => Error::Family { kind, message: message.to_owned() },
+    })
+}
+
+/// Runs a decision in Rust, and has `driver` answer its calls.
+pub(super) fn answering<T>(driver: &mut dyn FnMut(&Ask) -> Option<Found>, decide: impl FnOnce() -> T) -> T {
+    DRIVER.set(driver, decide)
 }
 
 fn run(message: Message, is_tried: bool) -> Bytes {
@@ -217,33 +212,38 @@ fn run(message: Message, is_tried: bool) -> Bytes {
     let Message { kind, id, command, if_exists, .. } = message;
     let ask = Ask::Run(Run { kind, id, command, body, if_exists, is_tried });
     let mistake = "run returns the reply at once, so its message cannot have answer, tag, at or unchecked";
-    match &answer(if is_plain { Ok(ask) } else { Err(mistake) }).found {
-        Found::Reply(json) => json.clone(),
+    match answer(if is_plain { Ok(ask) } else { Err(mistake) }) {
+        Found::Reply(json) => json,
         _ => Bytes::new(),
     }
 }
 
 fn read<S>(kind: &str, id: &str, convert: fn(&Seen) -> S) -> Option<S> {
-    match &answer(Ok(Ask::Read { kind: kind.to_owned(), id: id.to_owned() })).found {
+    match answer(Ok(Ask::Read { kind: kind.to_owned(), id: id.to_owned() })) {
         Found::State(seen) => seen.as_ref().map(convert),
         _ => None,
     }
 }
 
 fn rows<S>(kind: &str, query: Query, convert: fn(&Seen) -> S) -> Vec<Row<S>> {
-    let converted =
-        |row: &Row<Seen>| Row { id: row.id.clone(), state: convert(&row.state), position: row.position.clone() };
-    match &answer(Ok(Ask::Query { kind: kind.to_owned(), query })).found {
-        Found::Rows(rows) => rows.iter().map(converted).collect(),
+    let converted = |Row { id, state, position }| Row { id, state: convert(&state), position };
+    match answer(Ok(Ask::Query { kind: kind.to_owned(), query })) {
+        Found::Rows(rows) => rows.into_iter().map(converted).collect(),
         _ => Vec::new(),
     }
 }
 
-fn answer(ask: Result<Ask, &'static str>) -> Arc<Asked> {
-    match ambient::current(|ambient| ambient.asking.get_or_insert_default().answer(ask)) {
-        Some(Some(asked)) => asked,
-        // Unlike a panic, this prints nothing.
-        Some(None) => std::panic::resume_unwind(Box::new(UNANSWERED)),
-        None => panic!("{UNANSWERED}"),
-    }
+fn answer(ask: Result<Ask, &'static str>) -> Found {
+    let Some(is_over) = ambient::current(|ambient| ambient.interruption.is_some()) else { panic!("{UNANSWERED}") };
+    let found = match ask {
+        _ if is_over => None,
+        Ok(ask) if DRIVER.is_set() => DRIVER.with(|driver| driver(&ask)),
+        ask => {
+            let interruption = ask.map_or_else(Interruption::Mistake, Interruption::Unanswered);
+            ambient::current(|ambient| ambient.interruption = Some(Box::new(interruption)));
+            None
+        }
+    };
+    // Unlike a panic, this prints nothing.
+    found.unwrap_or_else(|| std::panic::resume_unwind(Box::new(UNANSWERED)))
 }

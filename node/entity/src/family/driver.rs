@@ -1,5 +1,5 @@
 //! Decides a command together with the commands that it runs on relatives. It works on copies, so the caller may discard the
-//! result. A script waits while the command that it asks for is decided. The attempt of a kind in Rust has ended by then.
+//! result. A decision waits while the command that it asks for is decided: a script in its engine, and Rust further up the stack.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,12 +8,13 @@ use bytes::Bytes;
 
 use berth_types::key;
 
-use super::attempts::Attempts;
+use super::asking::answering;
+use super::attempt::Attempt;
 use super::entry::Entry;
 use super::life::drop_idle_tombstone;
 use super::querying::Queries;
 use super::{
-    ASKS_MAX, Ask, Asked, Bug, DOES_MORE_DETAIL, Deciding, ENTITIES_MAX, Found, Group, Halt, Life, Member, NESTING_MAX,
+    ASKS_MAX, Ask, Bug, DOES_MORE_DETAIL, Deciding, ENTITIES_MAX, Found, Group, Halt, Life, Member, NESTING_MAX,
     NO_PARENT_DETAIL, NOT_FOUND, OnLastState, Question, Relative, Run, RunStep, STATES_BYTES_MAX, Seen, Source,
     may_erase, only_erases, retired, state_to_erase,
 };
@@ -24,7 +25,7 @@ use crate::erased::{
     Rejected, State, Verdict, check_size, content_bytes,
 };
 use crate::json::shorten;
-use crate::script::{Cause, Failure, Host, Migrate, shown_slice};
+use crate::script::{Cause, Failure, Host, Migrate, ScriptKind, shown_slice};
 use crate::{Context, EntityKey, Registry, Timestamp, call};
 
 const STATES: &str = "the bytes of the states used by a command";
@@ -57,8 +58,8 @@ pub fn decide_observed(
         bytes_read: 0,
         spent_before: Host::spent(),
     };
-    let attempts = driver.begin(0, context.key, (command, context.principal), ambient);
-    let (verdict, refuser) = match driver.decide_own(attempts, first) {
+    let attempt = driver.begin(0, context.key, (command, context.principal), ambient);
+    let (verdict, refuser) = match driver.decide_own(&attempt, first) {
         Ok(accepted) => (Verdict::Accepted(accepted), None),
         Err(End::Rejected(rejected, refuser)) => (Verdict::Rejected(rejected), refuser),
         Err(End::Halt(halt)) => return Err(halt),
@@ -98,12 +99,12 @@ pub(super) enum End {
 }
 
 impl Driver<'_> {
-    fn decide_own(&mut self, attempts: Attempts<'_>, first: Option<Box<Question>>) -> Result<Accepted, End> {
+    fn decide_own(&mut self, attempt: &Attempt<'_>, first: Option<Box<Question>>) -> Result<Accepted, End> {
         if let Some(parent) = self.entries[0].key.parent() {
             self.place_of(parent)?;
         }
         self.check_ancestors(0)?;
-        let accepted = self.complete(0, attempts, first)?;
+        let accepted = self.complete(0, attempt, first)?;
         self.check_totals(&accepted)?;
         // An entity whose decision was running counted as existing. It may have ended without creating itself.
         let is_written = |(place, entry): (usize, &Entry)| match place {
@@ -127,50 +128,65 @@ impl Driver<'_> {
         key: &'a EntityKey,
         (command, principal): (&'a Command, &'a str),
         ambient: Ambient,
-    ) -> Attempts<'a> {
+    ) -> Attempt<'a> {
         self.deciding.push(place);
         let entry = &self.entries[place];
         let context = Context { now: self.now, key, version: entry.version(), principal };
         let (kind, state) = (entry.kind.clone(), entry.state());
-        Attempts { kind, state, command, context, ambient, answers: Vec::new(), is_awaited: false }
+        Attempt { kind, state, command, context, ambient, is_awaited: false }
     }
 
     /// Answers the calls of a decision until it ends. `first` is its first call, if it has begun already.
-    fn complete(
-        &mut self,
-        place: usize,
-        mut attempts: Attempts<'_>,
-        first: Option<Box<Question>>,
-    ) -> Result<Accepted, End> {
-        if first.is_none() {
-            self.check_script(&*attempts.kind)?;
+    fn complete(&mut self, place: usize, attempt: &Attempt<'_>, first: Option<Box<Question>>) -> Result<Accepted, End> {
+        let verdict = match attempt.kind.script() {
+            Some(script) => self.decide_script(script, attempt, first)?,
+            None => self.decide_in_rust(attempt)?,
+        };
+        let mut accepted = match verdict {
+            Verdict::Accepted(accepted) => accepted,
+            Verdict::Rejected(rejected) => return Err(End::Rejected(rejected, Some(attempt.context.key.clone()))),
+        };
+
+        drop_idle_tombstone(self.entries[place].life(), &mut accepted);
+        if let Some(indexes) = self.registry.indexes(attempt.kind.name()) {
+            indexes.check_write(attempt.context.key.id(), &attempt.state, &accepted.state)?;
         }
-        let mut decided = first.map_or_else(|| attempts.run(), |question| Err(Error::Asks(question)));
+        self.deciding.pop();
+        Ok(accepted)
+    }
+
+    fn decide_script(
+        &mut self,
+        script: &ScriptKind,
+        attempt: &Attempt<'_>,
+        first: Option<Box<Question>>,
+    ) -> Result<Verdict, End> {
+        if first.is_none() {
+            self.check_script(script)?;
+        }
+        let mut decided = first.map_or_else(|| attempt.run(), |question| Err(Error::Asks(question)));
         loop {
-            match decided {
-                Ok(Verdict::Accepted(mut accepted)) => {
-                    drop_idle_tombstone(self.entries[place].life(), &mut accepted);
-                    if let Some(indexes) = self.registry.indexes(attempts.kind.name()) {
-                        indexes.check_write(attempts.context.key.id(), &attempts.state, &accepted.state)?;
-                    }
-                    self.deciding.pop();
-                    return Ok(accepted);
-                }
-                Ok(Verdict::Rejected(rejected)) => {
-                    return Err(End::Rejected(rejected, Some(attempts.context.key.clone())));
-                }
-                Err(Error::Asks(question)) => {
-                    let Question { ask, waiting } = *question;
-                    let found = self.answer(&attempts, &ask)?;
-                    self.check_script(&*attempts.kind)?;
-                    decided = attempts.go_on(waiting, Asked { ask, found });
-                }
-                Err(error) => return Err(error.into()),
-            }
+            let Err(Error::Asks(question)) = decided else { return Ok(decided?) };
+            let Question { ask, waiting } = *question;
+            let found = self.answer(attempt, &ask)?;
+            self.check_script(script)?;
+            let waiting = waiting.ok_or(Error::Foreign(script.name()))?;
+            decided = script.resume(waiting, &found.into_json());
         }
     }
 
-    fn answer(&mut self, asker: &Attempts<'_>, ask: &Ask) -> Result<Found, End> {
+    /// Once a call has ended the command, that is the result, even if the kind catches the unwinding and goes on.
+    fn decide_in_rust(&mut self, attempt: &Attempt<'_>) -> Result<Verdict, End> {
+        let mut end = None;
+        let mut answer = |ask: &Ask| match end {
+            Some(_) => None,
+            None => self.answer(attempt, ask).map_err(|reason| end = Some(reason)).ok(),
+        };
+        let decided = answering(&mut answer, || attempt.run());
+        end.map_or_else(|| Ok(decided?), Err)
+    }
+
+    fn answer(&mut self, asker: &Attempt<'_>, ask: &Ask) -> Result<Found, End> {
         let (from, sender) = (asker.context.key, asker.kind.name());
         self.asks += 1;
         check_size(sender, "the runs, reads and queries of a command", self.asks, ASKS_MAX)?;
@@ -191,7 +207,7 @@ impl Driver<'_> {
 
     /// Returns the [outcome](crate::Outcome) as JSON. After a rejection, the entries that the run has added stay, because the
     /// rejection rests on them.
-    fn try_run(&mut self, asker: &Attempts<'_>, run: &Run) -> Result<Bytes, End> {
+    fn try_run(&mut self, asker: &Attempt<'_>, run: &Run) -> Result<Bytes, End> {
         let (depth, known, undo_from) = (self.deciding.len(), self.entries.len(), self.undo.len());
         self.tries.push(undo_from);
         let result = self.run(asker, run);
@@ -230,7 +246,7 @@ impl Driver<'_> {
     }
 
     /// Returns the reply.
-    fn run(&mut self, asker: &Attempts<'_>, run: &Run) -> Result<Bytes, End> {
+    fn run(&mut self, asker: &Attempt<'_>, run: &Run) -> Result<Bytes, End> {
         let place = match address(asker.context.key, &run.kind, &run.id) {
             Ok(key) => self.place_of(key)?,
             Err(_) if run.if_exists => return Err(End::absent(&run.kind)),
@@ -243,7 +259,7 @@ impl Driver<'_> {
         reply
     }
 
-    fn run_at(&mut self, asker: &Attempts<'_>, place: usize, run: &Run) -> Result<Bytes, End> {
+    fn run_at(&mut self, asker: &Attempt<'_>, place: usize, run: &Run) -> Result<Bytes, End> {
         let Run { command: name, body, if_exists, .. } = run;
         let kind = self.entries[place].kind.clone();
         let (sender, receiver) = (asker.kind.name(), kind.name());
@@ -283,8 +299,8 @@ impl Driver<'_> {
             self.write(place, migration);
         }
         let is_awaited = asker.kind.script().is_some() && !run.is_tried;
-        let attempts = Attempts { is_awaited, ..self.begin(place, &key, (&command, &principal), ambient) };
-        let accepted = match self.complete(place, attempts, None) {
+        let attempt = Attempt { is_awaited, ..self.begin(place, &key, (&command, &principal), ambient) };
+        let accepted = match self.complete(place, &attempt, None) {
             Err(End::Halt(Halt::Failed(Error::Invalid { detail, .. }))) => return Err(invalid(detail)),
             Err(End::Halt(Halt::Failed(error))) => return Err(error.of_relative().into()),
             decided => decided?,

@@ -2,7 +2,7 @@
 //! executor and the test runner share. Pure, except that a kind's script blocks.
 
 mod asking;
-mod attempts;
+mod attempt;
 mod declarations;
 mod driver;
 mod entry;
@@ -28,7 +28,7 @@ use crate::erased::{Accepted, Command, Error, Kind, State, Verdict};
 use crate::{Context, EntityKey, Registry};
 
 pub use asking::Question;
-pub(crate) use asking::{Ask, Asked, Asking, Found, Run, Seen, interruption};
+pub(crate) use asking::{Ask, Found, Interruption, Run, Seen, interruption};
 pub use berth_types::schema::REFERENCE as REF;
 pub(crate) use declarations::{check_erasing, check_kind, check_named_index, undeclared_erasure};
 pub use driver::{decide, decide_observed};
@@ -44,7 +44,7 @@ pub use source::{Bug, Changed, Scan, Source, Stopped};
 /// Limit on the entities of one command, including its own and all ancestors. Each becomes a record of its group. Those that a
 /// query returns do not count.
 pub const ENTITIES_MAX: usize = 256;
-/// Limit on the calls of `run`, `try_run`, `read` and `query` in one command. Each one repeats the decision of a kind in Rust.
+/// Limit on the calls of `run`, `try_run`, `read` and `query` in one command.
 pub const ASKS_MAX: usize = 512;
 /// Limit on runs inside each other, which share one stack.
 pub const NESTING_MAX: usize = 32;
@@ -81,7 +81,7 @@ pub struct Deciding<'a> {
     pub command: &'a Command,
     pub context: Context<'a>,
     pub ambient: Ambient,
-    /// The result of the first attempt, if the caller has made it with the same inputs.
+    /// The result of the first attempt, if the caller has made it with the same inputs. A script goes on from there.
     pub first: Option<Box<Question>>,
     /// False on a thread that must not wait for a script.
     pub may_block: bool,

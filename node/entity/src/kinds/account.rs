@@ -5,7 +5,7 @@ use std::num::NonZeroU64;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{Context, Decision, Entity, Rejection};
+use crate::{Context, Decision, Entity, rejection_codes};
 
 #[derive(Clone, Copy, Debug)]
 pub struct Account;
@@ -19,7 +19,7 @@ pub struct State {
 }
 
 /// Amounts are at least 1. Other numbers are invalid requests and never reach a decision.
-#[derive(Clone, Debug, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case", rename_all_fields = "camelCase", deny_unknown_fields)]
 pub enum Command {
     /// Opens an account that is new, or reopens one that was closed.
@@ -41,7 +41,7 @@ pub enum Event {
     Closed,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Reply {
     /// The balance after the command.
@@ -65,8 +65,7 @@ pub enum Refusal {
 impl Entity for Account {
     const KIND: &'static str = "account";
     const IS_BUILT_IN: bool = true;
-    const REJECTIONS: &'static [&'static str] =
-        &["already-open", "not-open", "insufficient-funds", "overflow", "not-empty"];
+    const REJECTIONS: &'static [&'static str] = Refusal::CODES;
     type State = State;
     type Command = Command;
     type Event = Event;
@@ -113,14 +112,10 @@ impl Entity for Account {
     }
 }
 
-impl Rejection for Refusal {
-    fn code(&self) -> &'static str {
-        match self {
-            Self::AlreadyOpen => "already-open",
-            Self::NotOpen => "not-open",
-            Self::InsufficientFunds { .. } => "insufficient-funds",
-            Self::Overflow => "overflow",
-            Self::NotEmpty(_) => "not-empty",
-        }
-    }
-}
+rejection_codes!(Refusal {
+    AlreadyOpen => "already-open",
+    NotOpen => "not-open",
+    InsufficientFunds => "insufficient-funds",
+    Overflow => "overflow",
+    NotEmpty => "not-empty",
+});

@@ -7,7 +7,7 @@ use std::num::NonZeroU32;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{Context, Decision, Entity, Rejection};
+use crate::{Context, Decision, Entity, rejection_codes};
 
 #[derive(Clone, Copy, Debug)]
 pub struct Cart;
@@ -38,7 +38,7 @@ pub enum Status {
 }
 
 /// Quantities are at least 1, prices at least 0. Other numbers are invalid requests and never reach a decision.
-#[derive(Clone, Debug, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case", rename_all_fields = "camelCase", deny_unknown_fields)]
 pub enum Command {
     /// Adds items. All items of a SKU must have the same unit price.
@@ -57,7 +57,7 @@ pub enum Event {
     CheckedOut { total_cents: u64 },
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Reply {
     /// Total price after the command.
@@ -88,8 +88,7 @@ pub const SKU_BYTES_MAX: usize = 128;
 impl Entity for Cart {
     const KIND: &'static str = "cart";
     const IS_BUILT_IN: bool = true;
-    const REJECTIONS: &'static [&'static str] =
-        &["checked-out", "invalid-sku", "price-conflict", "overflow", "unknown-sku", "not-enough-items", "empty-cart"];
+    const REJECTIONS: &'static [&'static str] = Refusal::CODES;
     type State = State;
     type Command = Command;
     type Event = Event;
@@ -166,16 +165,12 @@ impl State {
     }
 }
 
-impl Rejection for Refusal {
-    fn code(&self) -> &'static str {
-        match self {
-            Self::CheckedOut => "checked-out",
-            Self::InvalidSku => "invalid-sku",
-            Self::PriceConflict(_) => "price-conflict",
-            Self::Overflow => "overflow",
-            Self::UnknownSku => "unknown-sku",
-            Self::NotEnoughItems(_) => "not-enough-items",
-            Self::EmptyCart => "empty-cart",
-        }
-    }
-}
+rejection_codes!(Refusal {
+    CheckedOut => "checked-out",
+    InvalidSku => "invalid-sku",
+    PriceConflict => "price-conflict",
+    Overflow => "overflow",
+    UnknownSku => "unknown-sku",
+    NotEnoughItems => "not-enough-items",
+    EmptyCart => "empty-cart",
+});

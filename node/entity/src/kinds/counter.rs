@@ -3,7 +3,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{Context, Decision, Entity, Rejection};
+use crate::{Context, Decision, Entity, rejection_codes};
 
 #[derive(Clone, Copy, Debug)]
 pub struct Counter;
@@ -14,7 +14,7 @@ pub struct State {
     pub value: i64,
 }
 
-#[derive(Clone, Debug, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub enum Command {
     /// Adds to the value, 1 by default. Adding 0 changes nothing.
@@ -42,7 +42,7 @@ pub enum Refusal {
 impl Entity for Counter {
     const KIND: &'static str = "counter";
     const IS_BUILT_IN: bool = true;
-    const REJECTIONS: &'static [&'static str] = &["overflow"];
+    const REJECTIONS: &'static [&'static str] = Refusal::CODES;
     type State = State;
     type Command = Command;
     type Event = Event;
@@ -75,13 +75,7 @@ impl Entity for Counter {
     }
 }
 
-impl Rejection for Refusal {
-    fn code(&self) -> &'static str {
-        match self {
-            Self::Overflow => "overflow",
-        }
-    }
-}
+rejection_codes!(Refusal { Overflow => "overflow" });
 
 fn one() -> i64 {
     1

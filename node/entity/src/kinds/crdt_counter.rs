@@ -3,7 +3,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{Change, Context, Fields, Rejection, Replicated, Retention};
+use crate::{Change, Context, Fields, Replicated, Retention, rejection_codes};
 
 /// Name of the only sum.
 const SUM: &str = "value";
@@ -17,7 +17,7 @@ pub struct View {
     pub value: i64,
 }
 
-#[derive(Clone, Debug, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub enum Command {
     /// Adds to the value, 1 by default. A negative amount subtracts, and 0 changes nothing.
@@ -35,7 +35,7 @@ pub enum Refusal {
 
 impl Replicated for CrdtCounter {
     const KIND: &'static str = "crdt-counter";
-    const REJECTIONS: &'static [&'static str] = &["overflow"];
+    const REJECTIONS: &'static [&'static str] = Refusal::CODES;
     const RETENTION: Retention = Retention::Last(1_000);
     type View = View;
     type Command = Command;
@@ -59,13 +59,7 @@ impl Replicated for CrdtCounter {
     }
 }
 
-impl Rejection for Refusal {
-    fn code(&self) -> &'static str {
-        match self {
-            Self::Overflow => "overflow",
-        }
-    }
-}
+rejection_codes!(Refusal { Overflow => "overflow" });
 
 fn clamped(sum: i128) -> i64 {
     i64::try_from(sum).unwrap_or(if sum < 0 { i64::MIN } else { i64::MAX })

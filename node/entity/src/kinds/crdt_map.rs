@@ -21,7 +21,7 @@ pub struct View {
     pub conflicts: BTreeMap<String, Vec<Value>>,
 }
 
-#[derive(Clone, Debug, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub enum Command {
     /// Sets a key, and replaces all its values that this region has seen.

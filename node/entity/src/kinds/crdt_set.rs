@@ -17,7 +17,7 @@ pub struct View {
     pub size: u64,
 }
 
-#[derive(Clone, Debug, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub enum Command {
     /// Adds an element. It is written even if it is there, so that it survives a concurrent removal in another region.

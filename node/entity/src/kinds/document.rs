@@ -5,7 +5,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Number, Value};
 
-use crate::{Context, DEPTH_MAX, Decision, Entity, Rejection};
+use crate::{Context, DEPTH_MAX, Decision, Entity, rejection_codes};
 
 /// The state is the value itself, `null` at first. Members of objects are sorted by name; of duplicate names the last one
 /// counts. Numbers are 64-bit integers or doubles; commands with other numbers are refused.
@@ -13,7 +13,7 @@ use crate::{Context, DEPTH_MAX, Decision, Entity, Rejection};
 pub struct Document;
 
 /// A command that does not change the value writes no event. Putting `null` always does, so that the document exists.
-#[derive(Clone, Debug, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub enum Command {
     /// Replaces the value.
@@ -35,7 +35,7 @@ pub enum Event {
     Patched { ops: Patch },
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Reply {
     /// True if the command wrote an event.
     pub changed: bool,
@@ -76,8 +76,7 @@ pub const COPIED_BYTES_MAX: usize = 1024 * 1024;
 impl Entity for Document {
     const KIND: &'static str = "document";
     const IS_BUILT_IN: bool = true;
-    const REJECTIONS: &'static [&'static str] =
-        &["test-failed", "invalid-path", "too-many-operations", "too-deep", "too-much-copied"];
+    const REJECTIONS: &'static [&'static str] = Refusal::CODES;
     const REFUSES_ALTERED_NUMBERS: bool = true;
     type State = Value;
     type Command = Command;
@@ -217,14 +216,10 @@ fn size(value: &Value) -> usize {
     }
 }
 
-impl Rejection for Refusal {
-    fn code(&self) -> &'static str {
-        match self {
-            Self::TestFailed(_) => "test-failed",
-            Self::InvalidPath(_) => "invalid-path",
-            Self::TooManyOperations => "too-many-operations",
-            Self::TooDeep(_) => "too-deep",
-            Self::TooMuchCopied(_) => "too-much-copied",
-        }
-    }
-}
+rejection_codes!(Refusal {
+    TestFailed => "test-failed",
+    InvalidPath => "invalid-path",
+    TooManyOperations => "too-many-operations",
+    TooDeep => "too-deep",
+    TooMuchCopied => "too-much-copied",
+});

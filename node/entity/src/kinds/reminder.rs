@@ -19,7 +19,7 @@ pub struct State {
     pub due_at: Option<Timestamp>,
 }
 
-#[derive(Clone, Debug, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case", rename_all_fields = "camelCase", deny_unknown_fields)]
 pub enum Command {
     /// Sets the time, in place of any other. It rings at once if the time is over.

@@ -8,7 +8,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::{Context, Decision, Entity, Message, Rejection};
+use crate::{Context, Decision, Entity, Message, rejection_codes};
 
 /// Limit on subscribers, because the state has at most 1 MiB.
 pub const SUBSCRIBERS_MAX: usize = 10_000;
@@ -26,7 +26,7 @@ pub struct State {
     pub subscribers: BTreeMap<String, String>,
 }
 
-#[derive(Clone, Debug, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case", rename_all_fields = "camelCase", deny_unknown_fields)]
 pub enum Command {
     /// Sends `data` to all subscribers.
@@ -75,7 +75,7 @@ pub enum Refusal {
 impl Entity for Topic {
     const KIND: &'static str = "topic";
     const IS_BUILT_IN: bool = true;
-    const REJECTIONS: &'static [&'static str] = &["no-entity", "full"];
+    const REJECTIONS: &'static [&'static str] = Refusal::CODES;
     const REFUSES_ALTERED_NUMBERS: bool = true;
     const INTERNAL: &'static [&'static str] = &["subscribe", "unsubscribe", "forward"];
     type State = State;
@@ -146,11 +146,4 @@ fn send_page(
     }
 }
 
-impl Rejection for Refusal {
-    fn code(&self) -> &'static str {
-        match self {
-            Self::NoEntity => "no-entity",
-            Self::Full => "full",
-        }
-    }
-}
+rejection_codes!(Refusal { NoEntity => "no-entity", Full => "full" });

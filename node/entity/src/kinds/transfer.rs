@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use serde_json::json;
 
-use crate::{Context, Decision, Entity, EntityKey, Message, Outcome, Rejection, Timestamp};
+use super::account::{self, Account};
+use crate::{Context, Decision, Entity, EntityKey, Message, Outcome, rejection_codes};
 
 /// Pause before money is offered again to a sender whose account takes none at the moment.
 const RETURN_PAUSE: Duration = Duration::from_secs(10);
@@ -47,7 +47,7 @@ pub enum Phase {
     Refused,
 }
 
-#[derive(Clone, Debug, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case", rename_all_fields = "camelCase", deny_unknown_fields)]
 pub enum Command {
     /// Begins the transfer. Its end shows in the state, or as the event `completed` or `refused`.
@@ -105,7 +105,7 @@ pub enum Refusal {
 impl Entity for Transfer {
     const KIND: &'static str = "transfer";
     const IS_BUILT_IN: bool = true;
-    const REJECTIONS: &'static [&'static str] = &["already-started", "invalid-account", "same-account", "unexpected"];
+    const REJECTIONS: &'static [&'static str] = Refusal::CODES;
     const INTERNAL: &'static [&'static str] = &["withdrawn", "deposited", "returned"];
     type State = State;
     type Command = Command;
@@ -114,30 +114,30 @@ impl Entity for Transfer {
     type Rejection = Refusal;
 
     fn decide(&self, state: &State, command: &Command, context: &Context<'_>) -> Result<Decision<Event>, Refusal> {
-        let deposit = |account: &str, answer: &str| {
-            let body = json!({ "amountCents": state.amount_cents });
-            Message::new("account", account, "deposit", body).answer(answer)
+        let deposit = |account: &str| {
+            let amount_cents = NonZeroU64::new(state.amount_cents).expect("a started transfer has an amount");
+            Message::to::<Account>(account, account::Command::Deposit { amount_cents })
         };
-        let pay_back = || deposit(&state.from, "returned").if_exists();
+        let pay = || deposit(&state.to).answer_with(|outcome| Command::Deposited { outcome });
+        let pay_back = || deposit(&state.from).answer_with(|outcome| Command::Returned { outcome }).if_exists();
         match (state.phase, command) {
             (Phase::New, Command::Start { from, to, amount_cents }) => {
                 for (account, field) in [(from, "from"), (to, "to")] {
-                    EntityKey::new("account", account).map_err(|_| Refusal::InvalidAccount(field))?;
+                    EntityKey::new(Account::KIND, account).map_err(|_| Refusal::InvalidAccount(field))?;
                 }
                 if from == to {
                     return Err(Refusal::SameAccount);
                 }
-                let amount_cents = amount_cents.get();
-                let withdraw = Message::new("account", from, "withdraw", json!({ "amountCents": amount_cents }));
-                let started = Event::Started { from: from.clone(), to: to.clone(), amount_cents };
-                Ok(Decision::event(started).send(withdraw.answer("withdrawn")))
+                let withdraw = Message::to::<Account>(from, account::Command::Withdraw { amount_cents: *amount_cents });
+                let started = Event::Started { from: from.clone(), to: to.clone(), amount_cents: amount_cents.get() };
+                Ok(Decision::event(started).send(withdraw.answer_with(|outcome| Command::Withdrawn { outcome })))
             }
             (_, Command::Start { from, to, amount_cents }) => {
                 let is_same = (from, to, amount_cents.get()) == (&state.from, &state.to, state.amount_cents);
                 if is_same { Ok(Decision::no_change()) } else { Err(Refusal::AlreadyStarted) }
             }
             (Phase::Withdrawing, Command::Withdrawn { outcome }) => Ok(match outcome {
-                Outcome::Accepted(_) => Decision::event(Event::Withdrawn).send(deposit(&state.to, "deposited")),
+                Outcome::Accepted(_) => Decision::event(Event::Withdrawn).send(pay()),
                 Outcome::Rejected(reason) => Decision::event(Event::Refused { reason: reason.clone() }),
             }),
             (Phase::Depositing, Command::Deposited { outcome }) => Ok(match outcome {
@@ -157,9 +157,8 @@ impl Entity for Transfer {
                     Decision::event(Event::Refused { reason: STILL_OWED.to_owned() })
                 }
                 Outcome::Rejected(reason) => {
-                    let later = Timestamp::from_micros(context.now.as_micros() + RETURN_PAUSE.as_micros() as u64);
                     let delayed = Event::ReturnDelayed { reason: reason.clone() };
-                    Decision::event(delayed).send(pay_back().at(later))
+                    Decision::event(delayed).send(pay_back().at(context.now + RETURN_PAUSE))
                 }
             }),
             _ => Err(Refusal::Unexpected),
@@ -192,13 +191,9 @@ impl Entity for Transfer {
     }
 }
 
-impl Rejection for Refusal {
-    fn code(&self) -> &'static str {
-        match self {
-            Self::AlreadyStarted => "already-started",
-            Self::InvalidAccount(_) => "invalid-account",
-            Self::SameAccount => "same-account",
-            Self::Unexpected => "unexpected",
-        }
-    }
-}
+rejection_codes!(Refusal {
+    AlreadyStarted => "already-started",
+    InvalidAccount => "invalid-account",
+    SameAccount => "same-account",
+    Unexpected => "unexpected",
+});

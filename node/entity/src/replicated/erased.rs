@@ -9,6 +9,7 @@ use smallvec::SmallVec;
 
 use berth_types::event::{EventBody, REPLY_BYTES_MAX};
 use berth_types::replicated::{self, CHANGED, Invalid, MERGED, Operation, Origin};
+use berth_types::running;
 
 use super::{Change, Fields, Replicated};
 use crate::commands::{Commands, Rules};
@@ -78,13 +79,14 @@ impl<R: Replicated> Kind for Erased<R> {
         context: &Context<'_>,
     ) -> Result<Verdict, Error> {
         let (fields, command) = (fields(R::KIND, state)?, command.get::<R::Command>(R::KIND)?);
-        contain(R::KIND, "decide", || match self.kind.decide(fields, command, context) {
+        let decide = || match self.kind.decide(fields, command, context) {
             Ok(change) => {
                 let reply = erased::write(R::KIND, &change.reply)?;
                 accept(R::KIND, state, change.reply(reply), origin, context.now).map(Verdict::Accepted)
             }
             Err(rejection) => erased::reject(R::KIND, &rejection).map(Verdict::Rejected),
-        })?
+        };
+        running::within(context.key, || contain(R::KIND, "decide", decide))?
     }
 
     fn unenforced_formats(&self) -> Vec<[&str; 3]> {

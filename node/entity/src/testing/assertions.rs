@@ -1,4 +1,5 @@
 //! The `then` methods of a scenario. Values are compared and shown as JSON, so a kind's types need neither `PartialEq` nor `Debug`.
+//! The items of a set may come in any order.
 
 use berth_types::event::EventBody;
 use berth_types::ids::Version;
@@ -6,6 +7,7 @@ use serde::Serialize;
 use serde_json::Value;
 
 use super::runner::Refusal;
+use super::sets::{description, sorted};
 use super::{Scenario, or_panic};
 use crate::{Entity, Message, Timestamp, event};
 
@@ -22,14 +24,15 @@ impl<E: Entity> Scenario<E> {
     pub fn then_events(self, expected: impl IntoIterator<Item = E::Event>) -> Self {
         let expected: Result<Vec<_>, _> = expected.into_iter().map(|event| event::encode(&event)).collect();
         let expected = or_panic(expected.map_err(|error| format!("an expected event cannot be stored: {error}")));
-        let show = |events: &[EventBody]| list(events.iter().map(show_event));
-        self.compare("events", &show(&expected), &show(&self.effects.events));
+        self.compare("events", &self.show_events(&expected), &self.show_events(&self.effects.events));
         self
     }
 
     /// Checks the reply of the step's last command. Pass the kind's own type, or `json!(…)`.
     #[track_caller]
     pub fn then_reply(self, expected: impl Serialize) -> Self {
+        let schema = &description(&*self.runner.kind)["reply"];
+        let normalized = |json: &[u8]| normalized(json, schema);
         let actual =
             self.effects.reply.as_deref().map_or_else(|| "none, because no command ran".to_owned(), normalized);
         self.compare("reply", &normalized(&or_panic(serde_json::to_vec(&expected))), &actual);
@@ -39,6 +42,7 @@ impl<E: Entity> Scenario<E> {
     /// Checks the whole state. Pass the kind's own type, or `json!(…)`.
     #[track_caller]
     pub fn then_state(self, expected: impl Serialize) -> Self {
+        let normalized = |json: &[u8]| normalized(json, self.runner.kind.state_schema());
         let actual = normalized(&or_panic(self.runner.state_json()));
         self.compare("state", &normalized(&or_panic(serde_json::to_vec(&expected))), &actual);
         self
@@ -54,8 +58,8 @@ impl<E: Entity> Scenario<E> {
     /// Checks that the step sent exactly these messages, in this order. Pass `[]` for none.
     #[track_caller]
     pub fn then_messages(self, expected: impl IntoIterator<Item = Message>) -> Self {
-        let expected = list(expected.into_iter().map(|message| show_message(&message)));
-        self.compare("messages", &expected, &list(self.effects.messages.iter().map(show_message)));
+        let expected = list(expected.into_iter().map(|message| self.show_message(&message)));
+        self.compare("messages", &expected, &list(self.effects.messages.iter().map(|sent| self.show_message(sent))));
         self
     }
 
@@ -109,7 +113,7 @@ impl<E: Entity> Scenario<E> {
             Some(refusal) if matches(&refusal) => self,
             Some(refusal) => self.fail("outcome", expected, &refusal.to_string()),
             None => {
-                let events = list(self.effects.events.iter().map(show_event));
+                let events = self.show_events(&self.effects.events);
                 self.fail("outcome", expected, &format!("accepted, with the events {events}"))
             }
         }
@@ -128,33 +132,38 @@ impl<E: Entity> Scenario<E> {
         let (key, step) = (self.runner.key.as_str(), &self.step);
         panic!("{key}, {step}: unexpected {subject}\n  expected: {expected}\n    actual: {actual}")
     }
+
+    fn show_events(&self, events: &[EventBody]) -> String {
+        let schemas = &description(&*self.runner.kind)["events"];
+        list(events.iter().map(|event| {
+            let event_type = String::from_utf8_lossy(&event.event_type);
+            format!("{event_type} {}", normalized(&event.data, &schemas[&*event_type]))
+        }))
+    }
+
+    fn show_message(&self, message: &Message) -> String {
+        let Message { kind, id, command, body, answer, at, if_exists, tag, is_checked, .. } = message;
+        let receiver = self.runner.registry.get(kind).or_else(|| self.runner.receivers.as_ref()?.get(kind));
+        let schemas = receiver.map(|receiver| description(&**receiver)).unwrap_or_default();
+
+        let mut parts =
+            vec![format!("{command} {} to {kind}/{id}", sorted(body.clone(), &schemas["commands"][command]))];
+        parts.extend(answer.as_ref().map(|answer| format!("with answer {answer}")));
+        parts.extend(tag.as_ref().map(|tag| format!("with tag {}", sorted(tag.clone(), &Value::Null))));
+        parts.extend(at.map(|time| format!("at {time}")));
+        parts.extend(if_exists.then(|| "if it exists".to_owned()));
+        parts.extend((!is_checked).then(|| "unchecked".to_owned()));
+        parts.join(" ")
+    }
 }
 
-/// JSON with sorted keys, so that equal values have equal texts.
-fn normalized(json: &[u8]) -> String {
-    let mut value: Value = or_panic(serde_json::from_slice(json));
-    // Needed if the user's crate enables serde_json's feature `preserve_order`.
-    value.sort_all_objects();
-    value.to_string()
+/// The same text for all equal values.
+fn normalized(json: &[u8], schema: &Value) -> String {
+    sorted(or_panic(serde_json::from_slice(json)), schema).to_string()
 }
 
 fn list(items: impl Iterator<Item = String>) -> String {
     format!("[{}]", items.collect::<Vec<_>>().join(", "))
-}
-
-fn show_event(event: &EventBody) -> String {
-    format!("{} {}", String::from_utf8_lossy(&event.event_type), normalized(&event.data))
-}
-
-fn show_message(message: &Message) -> String {
-    let Message { kind, id, command, body, answer, at, if_exists, tag, is_checked, .. } = message;
-    let mut parts = vec![format!("{command} {} to {kind}/{id}", normalized(body.to_string().as_bytes()))];
-    parts.extend(answer.as_ref().map(|answer| format!("with answer {answer}")));
-    parts.extend(tag.as_ref().map(|tag| format!("with tag {}", normalized(tag.to_string().as_bytes()))));
-    parts.extend(at.map(|time| format!("at {time}")));
-    parts.extend(if_exists.then(|| "if it exists".to_owned()));
-    parts.extend((!is_checked).then(|| "unchecked".to_owned()));
-    parts.join(" ")
 }
 
 fn show_timer(timer: Option<Timestamp>) -> String {

@@ -5,13 +5,12 @@
 //! # mod berth_node { pub use berth_node_entity as entity; }
 //! use std::time::Duration;
 //!
-//! use berth_node::entity::kinds::reminder::{Event, Reminder};
+//! use berth_node::entity::kinds::reminder::{Command, Event, Reminder};
 //! use berth_node::entity::testing::{Scenario, start};
-//! use serde_json::json;
 //!
 //! let due_at = start() + Duration::from_secs(60);
 //! Scenario::new(Reminder)
-//!     .when("set", json!({ "dueAt": due_at }))
+//!     .when_command(Command::Set { due_at })
 //!     .then_events([Event::Set { due_at }])
 //!     .when_time_passes(Duration::from_secs(90))
 //!     .then_events([Event::Rang { due_at, rang_at: due_at }])
@@ -31,10 +30,12 @@ mod regions;
 mod relatives;
 mod runner;
 mod session;
+mod sets;
 mod source;
 mod step;
 #[cfg(test)]
 mod tests;
+mod typed;
 mod users;
 mod warnings;
 mod watch;
@@ -146,7 +147,7 @@ impl<E: Entity> Scenario<E> {
         self.run(format!("after the given event {event_type} {data}"), |runner, _| runner.replay(&[event]))
     }
 
-    /// Runs a client's command, named as in the URL. As on a node, [internal](Entity::INTERNAL) commands are refused.
+    /// Like [`when_command`](Self::when_command), with the name and the body of a request. It can send what the types cannot express.
     #[must_use = "check the result with a `then` method"]
     #[track_caller]
     pub fn when(self, command: &str, body: Value) -> Self {

@@ -12,6 +12,7 @@ use berth_types::replicated::{self, Origin, Step};
 use serde_json::Value;
 
 use super::runner::Refusal;
+use super::sets::{description, sorted};
 use super::{or_panic, start};
 use crate::ambient::Ambient;
 use crate::erased::{self, CommandError, Kind, State, Verdict};
@@ -74,7 +75,7 @@ impl<R: Replicated> Regions<R> {
         self
     }
 
-    /// Runs a client's command in a region. As on a node, [internal](Replicated::INTERNAL) commands are refused.
+    /// Like [`when_command`](Self::when_command), with the name and the body of a request.
     #[must_use = "check the result with a `then` method"]
     #[track_caller]
     pub fn when(mut self, region: &str, command: &str, body: Value) -> Self {
@@ -135,7 +136,7 @@ impl<R: Replicated> Regions<R> {
     /// Checks the view in one region. A deleted entity has the view of no fields.
     #[track_caller]
     pub fn then_state(self, region: &str, expected: Value) -> Self {
-        assert_eq!(self.state(region), expected, "{self:?}: the state in {region}");
+        self.compare_state(region, expected);
         self
     }
 
@@ -143,7 +144,7 @@ impl<R: Replicated> Regions<R> {
     #[track_caller]
     pub fn then_state_everywhere(self, expected: Value) -> Self {
         for region in self.by_name.keys() {
-            assert_eq!(self.state(region), expected, "{self:?}: the state in {region}");
+            self.compare_state(region, expected.clone());
         }
         self
     }
@@ -152,7 +153,9 @@ impl<R: Replicated> Regions<R> {
     #[track_caller]
     pub fn then_reply(self, expected: Value) -> Self {
         self.assert_not_refused();
-        assert_eq!(self.reply, Some(expected), "{self:?}: the reply");
+        let schema = &description(&*self.kind)["reply"];
+        let actual = self.reply.clone().map(|reply| sorted(reply, schema));
+        assert_eq!(actual, Some(sorted(expected, schema)), "{self:?}: the reply");
         self
     }
 
@@ -184,6 +187,12 @@ impl<R: Replicated> Regions<R> {
         self.assert_not_refused();
         let json = self.checked(self.kind.state_json(&self.region(region).state));
         self.checked(serde_json::from_slice(&json))
+    }
+
+    #[track_caller]
+    fn compare_state(&self, region: &str, expected: Value) {
+        let schema = self.kind.state_schema();
+        assert_eq!(sorted(self.state(region), schema), sorted(expected, schema), "{self:?}: the state in {region}");
     }
 
     #[track_caller]

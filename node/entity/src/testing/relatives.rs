@@ -5,6 +5,7 @@ use serde::Serialize;
 use serde_json::Value;
 
 use super::runner::{Effects, Error, Runner};
+use super::sets::sorted;
 use super::world::parse_key;
 use super::{Scenario, or_panic};
 use crate::{Entity, EntityKey, Registry};
@@ -31,11 +32,9 @@ impl<E: Entity> Scenario<E> {
     /// Checks the state of a relative. Pass `()` for one that does not exist.
     #[track_caller]
     pub fn then_relative(self, entity: &str, expected: impl Serialize) -> Self {
-        let show = |mut state: Value| {
-            state.sort_all_objects();
-            state.to_string()
-        };
-        let actual = or_panic(self.runner.relative_state(entity));
+        let actual = or_panic(self.runner.relative_state(entity)).unwrap_or_default();
+        let schema = self.runner.registry.state_schema(or_panic(parse_key(entity)).kind());
+        let show = |state| sorted(state, schema.unwrap_or(&Value::Null)).to_string();
         self.compare(&format!("state of {entity}"), &show(or_panic(serde_json::to_value(expected))), &show(actual));
         self
     }
@@ -63,9 +62,9 @@ impl Runner {
         self.runner_of(&key).continue_with(json.as_bytes())
     }
 
-    /// `null` if it does not exist.
-    pub(super) fn relative_state(&self, entity: &str) -> Result<Value, Error> {
-        Ok(self.relatives.get(&self.relative_key(entity)?).and_then(Self::state_value).unwrap_or_default())
+    /// `None` if it does not exist.
+    pub(super) fn relative_state(&self, entity: &str) -> Result<Option<Value>, Error> {
+        Ok(self.relatives.get(&self.relative_key(entity)?).and_then(Self::state_value))
     }
 
     fn assume_ancestors_of(&mut self, child: &EntityKey) -> Result<(), Error> {

@@ -71,7 +71,11 @@ impl Session {
     pub fn step(&mut self, step: Value) -> Result<Value, String> {
         let step = serde_json::from_value(step).map_err(|error| format!("the step is invalid: {error}"))?;
         if let Step::LookAt { entity } = &step {
-            return self.runner.relative_state(entity).map_err(|error| error.to_string());
+            return self
+                .runner
+                .relative_state(entity)
+                .map(Option::unwrap_or_default)
+                .map_err(|error| error.to_string());
         }
         let mut effects = Effects::default();
         self.run(step, &mut effects).and_then(|()| self.report(effects)).map_err(|error| error.to_string())

@@ -7,6 +7,7 @@ use serde::Serialize;
 use serde_json::{Map, Value, json};
 
 use super::runner::{Effects, Error, Runner};
+use super::sets::sorted;
 use super::{Scenario, or_panic};
 use crate::access::{Access, Audience, FORBIDDEN_DETAIL, Shown, Standing};
 use crate::{Entity, EntityKey};
@@ -99,8 +100,9 @@ impl<E: Entity> Scenario<E> {
     /// Checks that the caller may read the entity, and sees exactly this state.
     #[track_caller]
     pub fn then_sees(self, expected: impl Serialize) -> Self {
-        let expected = Some(or_panic(serde_json::to_value(expected)));
-        self.compare("state for the caller", &show(expected), &show(self.seen_state()));
+        let sorted = |state| sorted(state, self.runner.kind.state_schema());
+        let expected = sorted(or_panic(serde_json::to_value(expected)));
+        self.compare("state for the caller", &show(Some(expected)), &show(self.seen_state().map(sorted)));
         self
     }
 

@@ -7,6 +7,7 @@ mod indexes;
 mod kinds;
 mod replicated;
 mod schemas;
+mod typed;
 mod values;
 mod violations;
 

@@ -210,8 +210,9 @@ fn types_that_break_the_rules_are_refused() {
     assert_eq!(refusal::<u8, String, Good>(), not_an_enum);
     assert!(refusal::<u8, Good, Untagged>().contains("its events must be an enum"));
     assert!(refusal::<u8, Shouting, Good>().contains("its command 'Do' is not named by"));
+    assert!(refusal::<u8, Shouting, Good>().contains(r#"add #[serde(rename_all = "kebab-case")]"#));
     assert!(refusal::<u8, Positional, Good>().contains("the body of its command 'do' is not a JSON object"));
-    assert!(refusal::<u8, Good, Shouting>().contains("its event 'Do' is not allowed: its type is not a lower-case"));
+    assert!(refusal::<u8, Good, Shouting>().contains("its event 'Do' is not named by"));
     assert!(refusal::<u8, Good, Reserved>().contains("its type starts with 'berth-', which is reserved"));
 }
 

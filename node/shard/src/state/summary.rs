@@ -18,6 +18,7 @@ use berth_shared::ids::Version;
 use berth_shared::key::EntityKey;
 use berth_shared::planted::{self, Bug};
 use berth_shared::replicated::Generation;
+use berth_shared::running;
 
 #[derive(Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -69,7 +70,8 @@ pub(crate) fn state_version(summary: &StoredEvent) -> Option<u32> {
 
 /// Like [`replay`], but logs the error. `None` if this program does not know the kind or cannot read an event.
 pub(crate) fn fold_stored(registry: &Registry, key: &EntityKey, start: State, events: &[StoredEvent]) -> Option<State> {
-    let replayed = replay(&**registry.get(key.kind())?, start, events);
+    let kind = registry.get(key.kind())?;
+    let replayed = running::within(key, || replay(&**kind, start, events));
     replayed.inspect_err(|error| tracing::error!(kind = key.kind(), %error, "cannot read an event")).ok()
 }
 

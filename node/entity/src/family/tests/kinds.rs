@@ -1,6 +1,6 @@
 //! A small tracker. The issue's command `try` does whatever its body lists.
 
-use std::cell::Cell;
+use std::collections::HashMap;
 use std::convert::Infallible;
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -14,11 +14,6 @@ use crate::kinds::Counter;
 use crate::{Allow, Context, Decision, Entity, Message, Ref, Registry, Rejection, Who, name_of};
 
 const MEMBER: Who = In("@org.members");
-
-thread_local! {
-    /// Makes `decide` impure.
-    static IS_REPEATED: Cell<bool> = const { Cell::new(false) };
-}
 
 pub(super) fn all() -> Registry {
     Registry::new().add(Org).unwrap().add(Seat).unwrap().add(Issue).unwrap().add(Comment).unwrap().add(Counter).unwrap()
@@ -49,6 +44,10 @@ fn set<S>(state: S) -> Decision<Event<S>> {
     Decision::event(Event::Set { state })
 }
 
+fn running_entity() -> Value {
+    berth_types::running::current().map(|key| key.to_string()).into()
+}
+
 pub(super) struct Org;
 
 #[derive(Clone, Default, Serialize, Deserialize, JsonSchema)]
@@ -57,7 +56,7 @@ pub(super) struct OrgState {
     credits: u32,
 }
 
-#[derive(Deserialize, JsonSchema)]
+#[derive(Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub(super) enum OrgCommand {
     Found,
@@ -111,7 +110,7 @@ pub(super) struct SeatState {
     email: String,
 }
 
-#[derive(Deserialize, JsonSchema)]
+#[derive(Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub(super) enum SeatCommand {
     Take { email: Option<String> },
@@ -163,6 +162,7 @@ pub(super) enum IssueCommand {
     Open,
     Assign { to: Ref<Seat> },
     Try { steps: Vec<Step> },
+    Name,
 }
 
 #[derive(Deserialize, JsonSchema)]
@@ -170,10 +170,11 @@ pub(super) enum IssueCommand {
 pub(super) enum Step {
     Run(String, String, String, Value),
     Read(String, String),
-    /// Reads another entity when it is repeated.
-    Waver,
-    /// Reads nothing when it is repeated.
-    Forget,
+    /// Gives each a seat and spends a credit, in the order of a hash map.
+    SeatAll(Vec<String>),
+    TakeIfExists(String),
+    /// Answers with the entity that a log line would name.
+    Name,
     Catch,
     Postpone,
     Erase,
@@ -206,15 +207,26 @@ impl Entity for Issue {
                 context.read::<Seat>(to.id()).ok_or(Refusal("no-seat"))?;
                 return Ok(set(IssueState { assignee: Some(to.clone()) }).reply(Vec::new()));
             }
+            IssueCommand::Name => return Ok(Decision::no_change().reply(vec![running_entity()])),
             IssueCommand::Try { steps } => steps,
         };
-        let (mut answers, is_repeated) = (Vec::new(), || IS_REPEATED.replace(!IS_REPEATED.get()));
+        let mut answers = Vec::new();
         for step in steps {
             answers.push(match step {
                 Step::Run(kind, id, command, body) => context.run(Message::new(kind, id, command, body.clone())),
                 Step::Read(kind, id) => context.read_json(kind, id).into(),
-                Step::Waver => context.read_json(Seat::KIND, if is_repeated() { "acme/b" } else { "acme/a" }).into(),
-                Step::Forget => (!is_repeated()).then(|| context.read_json(Org::KIND, "acme")).into(),
+                Step::SeatAll(names) => {
+                    let ids: HashMap<_, _> = names.iter().map(|name| (name, format!("acme/{name}"))).collect();
+                    let seat = |id: String| {
+                        context.run_on::<Seat>(id, SeatCommand::Take { email: None });
+                        context.try_run_on::<Org>("acme", OrgCommand::Spend).map_or_else(Value::from, Value::from)
+                    };
+                    ids.into_values().map(seat).collect()
+                }
+                Step::TakeIfExists(id) => {
+                    context.run(Message::to::<Seat>(id, SeatCommand::Take { email: None }).if_exists())
+                }
+                Step::Name => running_entity(),
                 Step::Catch => catch_unwind(AssertUnwindSafe(|| context.run(spend()))).unwrap_or_default(),
                 Step::Postpone => context.run(spend().at(context.now)),
                 Step::Erase => return Ok(Decision::no_change().erase().reply(answers)),

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use super::*;
 use crate::kinds::{Counter, CrdtSet};
 use crate::testing::{Explore, Scenario, World};
-use kinds::{Comment, Issue, Org, Seat, all};
+use kinds::{Comment, Issue, Org, OrgCommand, Seat, all};
 
 /// The org acme of ann, with two credits.
 fn founded() -> World {
@@ -145,19 +145,9 @@ fn foreign_ids_read_as_absent() {
 
 #[test]
 fn foreign_ids_are_not_found_with_if_exists() {
-    let (registry, key) = (all(), EntityKey::new("org", "acme").unwrap());
-    let kind = registry.get("org").unwrap();
-    let command = kind.decode("spend", b"{}").unwrap();
     for id in ["bob", "other/bob", ""] {
-        let [seat, to, take, body] = ["org.seat", id, "take", "{}"].map(str::to_owned);
-        let ask = Ask::Run(Run { kind: seat, id: to, command: take, body, if_exists: true, is_tried: false });
-        let first = Some(Box::new(Question { ask, waiting: None }));
-        let context = Context { now: crate::testing::start(), key: &key, version: 0, principal: "" };
-        let (own, ambient) = (unused(&registry, &key), Ambient::new(1));
-        let deciding =
-            Deciding { registry: &registry, kind, own, command: &command, context, ambient, first, may_block: false };
-        let verdict = decide(deciding, &mut Members(|_: &EntityKey| None)).unwrap().verdict;
-        assert!(matches!(verdict, Verdict::Rejected(rejected) if rejected.reason == NOT_FOUND), "{id}");
+        let error = outcome(json!([{ "take-if-exists": id }])).unwrap_err();
+        assert!(error.contains("rejected with not-found"), "{id}: {error}");
     }
 }
 
@@ -174,8 +164,6 @@ fn mistakes_fail_the_whole_command() {
         (json!([run("org.seat", "ann", "take")]), "has 2 segments"),
         (json!([run("org", "acme", "spnd")]), "there is no such command"),
         (json!([run("org.issue", "acme/1", "open")]), "in a cycle"),
-        (json!(["waver"]), "asked for something else"),
-        (json!(["forget"]), "asked for something else"),
         (json!(["postpone"]), "cannot have answer, tag, at or unchecked"),
         (json!(["erase"]), "list it in ERASING"),
         (json!([{ "run": ["org", "acme", "admit", { "user": 1 }] }]), "rejected with invalid-message"),
@@ -193,6 +181,40 @@ fn mistakes_fail_the_whole_command() {
 #[test]
 fn a_caught_interruption_still_counts() {
     assert_eq!(outcome(json!(["catch"])), Ok(json!([1])));
+}
+
+#[test]
+fn a_caught_rejection_still_ends_the_command() {
+    let error = outcome(json!(["catch", "catch", "catch", { "read": ["org", "acme"] }])).unwrap_err();
+    assert!(error.contains("rejected with no-credit"), "{error}");
+}
+
+/// Each reply depends on the runs before it, so the replies show that the runs took effect in the order of the loop.
+#[test]
+fn runs_may_follow_a_hash_map() {
+    for _ in 0..20 {
+        let names = ["a", "b", "c", "d"];
+        let world = World::new(all()).when_command::<Org>("acme", OrgCommand::Found);
+        let world = world.when("org.issue/acme/1", "try", json!({ "steps": [{ "seat-all": names }] }));
+        assert_eq!(ids(&world, "org.seat").len(), names.len() + 1);
+
+        assert_eq!(outcome(json!([{ "seat-all": names }])), Ok(json!([[1, 0, "no-credit", "no-credit"]])));
+    }
+}
+
+#[test]
+fn each_decision_knows_its_entity_for_logs() {
+    let replies = outcome(json!(["name", run("org.issue", "acme/2", "name"), "name"]));
+    assert_eq!(replies, Ok(json!(["org.issue/acme/1", ["org.issue/acme/2"], "org.issue/acme/1"])));
+    assert_eq!(berth_types::running::current(), None);
+}
+
+#[test]
+fn scenarios_have_typed_relatives() {
+    let state = serde_json::from_value(json!({ "members": [], "credits": 9 })).unwrap();
+    let issue = Scenario::new(Issue).relatives(&all()).given_state::<Org>("test", state).when("open", json!({}));
+    assert_eq!(json!(issue.relative::<Org>("test"))["credits"], 8);
+    assert!(issue.relative::<Seat>("test/ann").is_none());
 }
 
 #[test]

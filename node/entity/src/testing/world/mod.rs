@@ -83,7 +83,7 @@ impl World {
         self
     }
 
-    /// Runs a client's command. A rejection fails the test, unless [`then_rejected`](Self::then_rejected) follows.
+    /// Like [`when_command`](Self::when_command), with the name and the body of a request.
     #[track_caller]
     pub fn when(self, entity: &str, command: &str, body: Value) -> Self {
         let (to, caller) = (key(entity), self.caller.clone());

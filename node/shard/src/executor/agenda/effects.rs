@@ -9,6 +9,7 @@ use berth_shared::ids::Version;
 use berth_shared::key::EntityKey;
 use berth_shared::planted::{self, Bug};
 use berth_shared::problem::Code;
+use berth_shared::running;
 use bytes::Bytes;
 use serde_json::value::RawValue;
 
@@ -124,7 +125,7 @@ impl Executor {
         command: &mut Command,
         time_micros: u64,
     ) -> Result<(), Undecided> {
-        let due = if view.deleted { Ok(None) } else { command.kind.due(&view.state) };
+        let due = if view.deleted { Ok(None) } else { running::within(&command.key, || command.kind.due(&view.state)) };
         let due = due.map_err(|error| {
             let trace_id = command.answer.trace_id();
             tracing::error!(kind = command.key.kind(), %error, trace_id, "a kind cannot say when it is due");
@@ -261,9 +262,11 @@ impl Executor {
 
 fn timers_of(view: &View, command: &Command, verdict: &Verdict) -> Result<Timers, erased::Error> {
     let due = |is_deleted: bool, state| if is_deleted { Ok(None) } else { command.kind.due(state) };
-    // A failure must not keep the entity from being repaired or deleted. A row that stays is corrected when it is due.
-    let before = due(view.deleted, &view.state).ok().flatten().map(|(at, _)| at);
-    Ok(Timers { before, after: due(verdict.deleted, &verdict.state)?.map(|(at, _)| at) })
+    running::within(&command.key, || {
+        // A failure must not keep the entity from being repaired or deleted. A row that stays is corrected when it is due.
+        let before = due(view.deleted, &view.state).ok().flatten().map(|(at, _)| at);
+        Ok(Timers { before, after: due(verdict.deleted, &verdict.state)?.map(|(at, _)| at) })
+    })
 }
 
 fn move_timer(timers: Timers, key: &EntityKey, has_rung: bool, time_micros: u64, rows: &mut Vec<AgendaChange>) {

@@ -9,6 +9,7 @@ use berth_node_entity::family::{self, ENTITIES_MAX, Life, NOT_DELETABLE};
 use berth_node_storage::record::{CALL_LANE, PARKED_LANE};
 use berth_shared::key::EntityKey;
 use berth_shared::planted::{self, Bug};
+use berth_shared::running;
 
 use super::kin::{Kin, Stop};
 use crate::executor::Executor;
@@ -188,7 +189,7 @@ fn ask(
         }
         Some(_) if !view.is_readable || command.facts().is_unmigrated(key) => unanswered(None),
         Some(script) if Step::of(script, &view.state) == Step::Replay => Err(Stop::GuardOutdated(key.clone())),
-        script => match refuse(kind, view.life, &view.state) {
+        script => match running::within(key, || refuse(kind, view.life, &view.state)) {
             Err(error) if script.is_some() && !error.is_passing() => unanswered(Some(Box::new(error))),
             answer => Ok(answer?.map(|rejected| Objection { rejected, failure: None })),
         },

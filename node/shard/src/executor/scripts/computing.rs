@@ -15,6 +15,7 @@ use berth_node_entity::script::{BATCH_TIME_MAX, Host, Pace, Ran, Request, Script
 use berth_node_storage::record::Outcome;
 use berth_shared::ids::{RequestId, Version};
 use berth_shared::key::EntityKey;
+use berth_shared::running;
 use berth_shared::seam::Clock;
 
 use crate::executor::command::{Action, Command};
@@ -277,22 +278,22 @@ fn prepare(
     mut kin: Kin<'_>,
     time_micros: u64,
 ) -> Prepared {
-    let kind = command.kind.clone();
+    let (key, kind) = (command.key.clone(), command.kind.clone());
     let basis = (kind.clone(), view.clone());
     let request_id = command.request_id;
     let mut prepared = Prepared { request_id, basis, seen: Vec::new(), migration: None, own: None, is_heavy: false };
     if command.needs_migration(view) && !command.is_migration() {
-        let migration = compute(&*kind, view, time_micros, |view| Ok((migrate(view, command, None)?, None)));
+        let migration = compute(&key, &*kind, view, time_micros, |view| Ok((migrate(view, command, None)?, None)));
         if prepared.migration.insert(migration).result.is_err() {
             return prepared;
         }
     }
-    let own = compute(&*kind, view, time_micros, |view| {
+    let own = compute(&key, &*kind, view, time_micros, |view| {
         if !matches!(command.action, Action::Wake) {
             let first = decided.zip(kind.script()).map(|((request, ran), script)| script.verdict(request, ran));
             return Ok((kin.decide(view, command, time_micros, first)?, None));
         }
-        let due = if view.exists() { kind.due(&view.state)? } else { None };
+        let due = if view.exists() { running::within(&command.key, || kind.due(&view.state))? } else { None };
         let Some((_, run)) = due.as_ref().filter(|(at, _)| at.as_micros() <= time_micros) else {
             return Ok((Verdict::without_events(view, Outcome::done()), due));
         };
@@ -305,6 +306,7 @@ fn prepare(
 }
 
 fn compute(
+    key: &EntityKey,
     kind: &dyn Kind,
     view: &mut View,
     time_micros: u64,
@@ -313,9 +315,10 @@ fn compute(
     let with_timers = || -> Result<Scripted, Stop> {
         let (mut verdict, due) = run(view)?;
         for Relative { seen, change, timers } in &mut verdict.relatives {
-            *timers = change.as_ref().map(|change| timers_of(&*seen.kind, &seen.view, change)).transpose()?;
+            *timers =
+                change.as_ref().map(|change| timers_of(&seen.key, &*seen.kind, &seen.view, change)).transpose()?;
         }
-        let timers = if verdict.events.is_empty() { Timers::default() } else { timers_of(kind, view, &verdict)? };
+        let timers = if verdict.events.is_empty() { Timers::default() } else { timers_of(key, kind, view, &verdict)? };
         Ok(Scripted { verdict, due, timers })
     };
     let result = catch_unwind(AssertUnwindSafe(with_timers)).unwrap_or_else(|_| {
@@ -334,10 +337,10 @@ fn after(view: &View, verdict: &Verdict) -> View {
     View::after(view.version + verdict.events.len() as Version, verdict, Life::Erased)
 }
 
-fn timers_of(kind: &dyn Kind, view: &View, verdict: &Verdict) -> Result<Timers, erased::Error> {
+fn timers_of(key: &EntityKey, kind: &dyn Kind, view: &View, verdict: &Verdict) -> Result<Timers, erased::Error> {
     let due = |state| match kind.script() {
         Some(script) => script.due_at(state),
-        None => kind.due(state).map(|due| due.map(|(at, _)| at)),
+        None => running::within(key, || kind.due(state)).map(|due| due.map(|(at, _)| at)),
     };
     let after = if verdict.deleted { None } else { due(&verdict.state)? };
     // A failure must not keep the entity from being repaired or deleted. A row that stays is corrected when it is due.

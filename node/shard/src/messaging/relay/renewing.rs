@@ -14,6 +14,7 @@ use berth_node_storage::record::AgendaChange;
 use berth_node_storage::store;
 use berth_shared::cluster_version::ClusterVersion;
 use berth_shared::key::EntityKey;
+use berth_shared::running;
 use berth_shared::seam::{BootInstant, Clock};
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -225,7 +226,7 @@ impl Step {
             None => kind.due(state).map(|due| due.map(|(at, _)| at)),
         };
         for (key, resident) in entities.iter().filter(|(_, resident)| !resident.deleted && resident.version > 0) {
-            match resident.state.as_ref().map(due) {
+            match running::within(key, || resident.state.as_ref().map(due)) {
                 Some(Ok(None)) => {}
                 Some(Ok(Some(at))) => {
                     step.timers.push(AgendaChange { key: agenda::timer(at.as_micros(), key), row: Some(Bytes::new()) });

@@ -6,6 +6,7 @@ use berth_node_storage::record::{EventBody, Record};
 use berth_node_storage::store::{RowChange, Snapshot, StoredEntity};
 use berth_shared::ids::Version;
 use berth_shared::key::EntityKey;
+use berth_shared::running;
 
 use super::{After, Shapes};
 use crate::state::entities::{Resident, Unsnapshotted};
@@ -67,7 +68,8 @@ pub fn rehydrate(registry: &Registry, key: &EntityKey, stored: Option<&StoredEnt
 /// Returns the state after `events`; `None` if this program does not know the kind or cannot read an event.
 fn fold(registry: &Registry, key: &EntityKey, start: State, events: &[EventBody]) -> Option<State> {
     let kind = registry.get(key.kind())?;
-    let folded = events.iter().try_fold(start, |state, event| fold_event(&**kind, state, event));
+    let folded =
+        running::within(key, || events.iter().try_fold(start, |state, event| fold_event(&**kind, state, event)));
     folded.inspect_err(|error| tracing::error!(kind = key.kind(), %error, "cannot read an event")).ok()
 }
 

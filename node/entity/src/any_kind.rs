@@ -1,0 +1,87 @@
+//! Kinds as their callers see them, and the way from a typed command to the name and the body that are sent. Pure.
+
+use std::marker::PhantomData;
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json::{Map, Value};
+
+use super::{Entity, Replicated};
+
+/// The types that the callers of a kind need. Every [`Entity`] has this trait, and so has [`AsReplicated`].
+#[diagnostic::on_unimplemented(note = "implement `Entity`, or write `AsReplicated<{Self}>` for a replicated kind")]
+pub trait AnyKind: sealed::Sealed + 'static {
+    type Command;
+    type State;
+    type Reply;
+
+    /// The kind's `KIND`. A constant of that name would be ambiguous wherever both traits are imported.
+    fn kind_name() -> &'static str;
+}
+
+/// Names a [`Replicated`] kind where a method expects an [`AnyKind`], as in `Message::to::<AsReplicated<CrdtCounter>>(…)`.
+#[derive(Debug)]
+pub struct AsReplicated<R>(PhantomData<R>);
+
+impl<E: Entity> AnyKind for E {
+    type Command = E::Command;
+    type State = E::State;
+    type Reply = E::Reply;
+
+    fn kind_name() -> &'static str {
+        E::KIND
+    }
+}
+
+impl<R: Replicated> AnyKind for AsReplicated<R> {
+    type Command = R::Command;
+    type State = R::View;
+    type Reply = R::Reply;
+
+    fn kind_name() -> &'static str {
+        R::KIND
+    }
+}
+
+mod sealed {
+    pub trait Sealed {}
+
+    impl<E: crate::Entity> Sealed for E {}
+    impl<R: crate::Replicated> Sealed for super::AsReplicated<R> {}
+}
+
+/// Returns the name and the body of a command, or the reason why it has none.
+pub fn split_command(command: &impl Serialize) -> Result<(String, Value), String> {
+    split_json(serde_json::to_value(command))
+}
+
+fn split_json(json: serde_json::Result<Value>) -> Result<(String, Value), String> {
+    let parts = match json.map_err(|error| format!("the command cannot be written as JSON: {error}"))? {
+        Value::String(name) => Some((name, Map::new().into())),
+        Value::Object(variant) if variant.len() == 1 => variant.into_iter().find(|(_, body)| body.is_object()),
+        _ => None,
+    };
+    let form =
+        "a command must be a variant with named fields or without fields, in an enum without serde's tag or untagged";
+    parts.ok_or_else(|| form.to_owned())
+}
+
+/// Like [`split_command`], for the code of kinds and of tests, where a panic fails only the command or the test.
+#[track_caller]
+pub(crate) fn name_and_body(command: &impl Serialize) -> (String, Value) {
+    match split_command(command) {
+        Ok(parts) => parts,
+        Err(cause) => panic!("{cause}"),
+    }
+}
+
+/// Reads the reply of a kind. It has another type only if that kind has changed between releases, or reads what it writes
+/// differently.
+#[track_caller]
+pub(crate) fn read_reply<K: AnyKind<Reply: DeserializeOwned>>(reply: &Value) -> K::Reply {
+    let Ok(reply) = serde::Deserialize::deserialize(reply) else {
+        // serde's error would quote data, and a node logs this text.
+        panic!("the reply does not have the type that the kind {} declares", K::kind_name())
+    };
+    reply
+}
