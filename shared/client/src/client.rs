@@ -126,7 +126,7 @@ impl Client {
 /// One entity of a cluster. Cheap to make.
 #[derive(Clone, Debug)]
 pub struct Entity {
-    client: Client,
+    pub(crate) client: Client,
     kind: String,
     id: String,
 }
@@ -162,7 +162,7 @@ impl Entity {
         self.follow(after)
     }
 
-    fn call(&self, method: Method, last: Option<&str>) -> Call {
+    pub(crate) fn call(&self, method: Method, last: Option<&str>) -> Call {
         Call::to_entity(method, &self.kind, &self.id, last)
     }
 }

@@ -3,6 +3,7 @@
 
 use std::fmt::Write as _;
 use std::future::{Future, IntoFuture};
+use std::marker::PhantomData;
 use std::pin::Pin;
 use std::time::Duration;
 
@@ -22,10 +23,11 @@ use crate::{sequence, time};
 /// A command that runs when it is awaited.
 #[derive(Clone, Debug)]
 #[must_use = "a command runs when it is awaited"]
-pub struct Execute {
+pub struct Execute<T = Outcome> {
     client: Client,
     /// Or why there is none.
     call: Result<Call, Error>,
+    result: PhantomData<fn() -> T>,
 }
 
 /// A deletion that happens when it is awaited.
@@ -45,7 +47,21 @@ impl Execute {
             }
             Err(error) => Err(Error::Invalid(format!("the arguments cannot be written as JSON: {error}"))),
         };
-        Self { client, call }
+        Self { client, call, result: PhantomData }
+    }
+
+    /// The same command with another type of result.
+    #[cfg(feature = "kinds")]
+    pub(crate) fn typed<T>(self) -> Execute<T> {
+        Execute { client: self.client, call: self.call, result: PhantomData }
+    }
+}
+
+impl<T> Execute<T> {
+    /// A command that fails without being sent.
+    #[cfg(feature = "kinds")]
+    pub(crate) fn invalid(client: Client, cause: String) -> Self {
+        Self { client, call: Err(Error::Invalid(cause)), result: PhantomData }
     }
 
     /// Leaves the state out of the outcome, which saves sending it.
@@ -94,7 +110,7 @@ impl Delete {
 
 /// What both kinds of writes can be told.
 macro_rules! settings {
-    ($($write:ident),*) => { $(impl $write {
+    ($($write:ident $(<$result:ident>)?),*) => { $(impl $(<$result>)? $write $(<$result>)? {
         /// The key under which this is done once, however often it is sent, by this process or another: 1 to 255 visible
         /// ASCII characters. Give one where a crash of the caller must not lead to a second effect. Its outcome is kept for
         /// 24 hours.
@@ -171,14 +187,14 @@ macro_rules! settings {
         }
     })* };
 }
-settings!(Execute, Delete);
+settings!(Execute<T>, Delete);
 
-impl IntoFuture for Execute {
-    type Output = Result<Outcome, Error>;
+impl<T: From<Outcome> + Send + 'static> IntoFuture for Execute<T> {
+    type Output = Result<T, Error>;
     type IntoFuture = Pin<Box<dyn Future<Output = Self::Output> + Send>>;
 
     fn into_future(self) -> Self::IntoFuture {
-        Box::pin(write_in_order(self.client, self.call, answer::outcome))
+        Box::pin(write_in_order(self.client, self.call, |answer, key| answer::outcome(answer, key).map(T::from)))
     }
 }
 

@@ -35,6 +35,7 @@
 //!   Every reader can report its [`Status`].
 //! - **The feed.** [`Client::feed`] reads the events of all entities, and [`Feed::group`] shares that work among processes.
 //! - **Queries.** [`Client::query`] and [`Client::totals`] read a kind's indexes, once or [live](Live).
+//! - **Types.** With the feature `kinds`, `Client::of` takes the commands of a kind in Rust, and gives its replies and states.
 //!
 //! It needs a tokio runtime with I/O and time. It logs nothing.
 
@@ -66,6 +67,8 @@ mod status;
 mod subscription;
 mod time;
 mod transport;
+#[cfg(feature = "kinds")]
+mod typed;
 mod watch;
 
 #[cfg(test)]
@@ -85,6 +88,8 @@ pub use problem::{Code, HistoryChanged, Problem, Violation};
 pub use query::{Included, Match, Matches, Operator, Query, ReadTotals, Total, Totals};
 pub use read::{Consistency, Get, List, ReadHistory};
 pub use status::Status;
+#[cfg(feature = "kinds")]
+pub use typed::{EntityOf, Typed};
 pub use watch::Watch;
 
 /// The events of an entity, from [`Entity::follow`].

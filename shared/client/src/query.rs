@@ -1,6 +1,7 @@
 //! Queries and totals over a kind's indexes: their requests and their results.
 
 use std::future::{Future, IntoFuture};
+use std::marker::PhantomData;
 use std::pin::Pin;
 use std::time::Duration;
 
@@ -32,9 +33,10 @@ use crate::read::Consistency;
 /// ```
 #[derive(Clone, Debug)]
 #[must_use = "a query runs when it is awaited"]
-pub struct Query {
+pub struct Query<T = Matches> {
     client: Client,
     call: Call,
+    result: PhantomData<fn() -> T>,
 }
 
 /// A request for counts, sums, minimums and maximums by group, which runs when it is awaited.
@@ -140,7 +142,7 @@ pub struct Total {
     pub max: Map<String, Value>,
 }
 
-impl Query {
+impl<T> Query<T> {
     /// Adds a condition as the REST API writes it, such as `status:eq:open`. For users' values, take [`Self::filter`].
     pub fn condition(mut self, condition: &str) -> Self {
         self.call.parameter("where", condition);
@@ -148,7 +150,7 @@ impl Query {
     }
 
     pub(crate) fn new(client: Client, kind: &str) -> Self {
-        Self { client, call: Call::new(Method::GET, &["entities", kind]) }
+        Self { client, call: Call::new(Method::GET, &["entities", kind]), result: PhantomData }
     }
 
     /// Sorts by a field, lowest values first.
@@ -220,8 +222,8 @@ impl ReadTotals {
 
 /// The methods that queries and totals share.
 macro_rules! requests {
-    ($($request:ident -> $output:ident),*) => { $(
-        impl $request {
+    ($($request:ident $(<$result:ident>)? => $output:ident),*) => { $(
+        impl $(<$result: DeserializeOwned + Send + 'static>)? $request $(<$result>)? {
             /// Adds a condition; all must hold. A field is a dotted path in the state, `@updated`, `@tenant` or `@parent`.
             /// On an array such as `labels[]`, the condition is about its elements.
             pub fn filter(mut self, field: &str, operator: Operator, value: impl Into<Value>) -> Self {
@@ -246,7 +248,7 @@ macro_rules! requests {
             }
         }
 
-        impl IntoFuture for $request {
+        impl $(<$result: DeserializeOwned + 'static>)? IntoFuture for $request $(<$result>)? {
             type Output = Result<$output, Error>;
             type IntoFuture = Pin<Box<dyn Future<Output = Self::Output> + Send>>;
 
@@ -256,7 +258,7 @@ macro_rules! requests {
         }
     )* };
 }
-requests!(Query -> Matches, ReadTotals -> Totals);
+requests!(Query<T> => T, ReadTotals => Totals);
 
 impl Operator {
     /// The value is written as JSON, so that the text "123" is never taken for a number.

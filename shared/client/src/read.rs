@@ -1,13 +1,14 @@
 //! Calls that read: states, pages of history, and listings.
 
 use std::future::{Future, IntoFuture};
+use std::marker::PhantomData;
 use std::pin::Pin;
 use std::time::Duration;
 
 use http::Method;
 
 use crate::answer::{self, History, Listing, State};
-use crate::call::Call;
+use crate::call::{Answer, Call};
 use crate::client::Client;
 use crate::error::Error;
 use crate::query::Operator;
@@ -41,9 +42,10 @@ impl Consistency {
 /// A read of an entity's state, done when it is awaited.
 #[derive(Clone, Debug)]
 #[must_use = "it is read when it is awaited"]
-pub struct Get {
+pub struct Get<T = State> {
     client: Client,
     call: Call,
+    result: PhantomData<fn() -> T>,
 }
 
 /// A read of a page of an entity's history, done when it is awaited.
@@ -77,9 +79,9 @@ pub struct List {
     call: Call,
 }
 
-impl Get {
+impl<T> Get<T> {
     pub(crate) fn new(client: Client, call: Call) -> Self {
-        Self { client, call }
+        Self { client, call, result: PhantomData }
     }
 
     pub fn consistency(mut self, consistency: Consistency) -> Self {
@@ -189,8 +191,8 @@ impl List {
 }
 
 macro_rules! reads {
-    ($($read:ident -> $output:ident by $parse:path),*) => { $(
-        impl $read {
+    ($($read:ident $(<$result:ident: $from:path>)? => $output:ident by $parse:path),*) => { $(
+        impl $(<$result>)? $read $(<$result>)? {
             /// How long this may take with all its attempts, instead of the client's usual deadline.
             pub fn deadline(mut self, deadline: Duration) -> Self {
                 self.call.deadline = Some(deadline);
@@ -198,7 +200,7 @@ macro_rules! reads {
             }
         }
 
-        impl IntoFuture for $read {
+        impl $(<$result: $from + 'static>)? IntoFuture for $read $(<$result>)? {
             type Output = Result<$output, Error>;
             type IntoFuture = Pin<Box<dyn Future<Output = Self::Output> + Send>>;
 
@@ -208,4 +210,8 @@ macro_rules! reads {
         }
     )* };
 }
-reads!(Get -> State by answer::state, ReadHistory -> History by answer::history, List -> Listing by answer::json);
+reads!(Get<T: From<State> > => T by state, ReadHistory => History by answer::history, List => Listing by answer::json);
+
+fn state<T: From<State>>(answer: &Answer) -> Result<T, Error> {
+    answer::state(answer).map(T::from)
+}

@@ -10,6 +10,8 @@ mod regions;
 mod replication;
 mod sequences;
 mod status;
+#[cfg(feature = "kinds")]
+mod typed;
 mod watching;
 
 use std::sync::Arc;

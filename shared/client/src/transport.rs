@@ -30,7 +30,7 @@ pub(crate) type Sent = Pin<Box<dyn Future<Output = Result<Response<Body>, Failur
 /// Why the rest of a body did not come.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-pub(crate) struct Broken(String);
+pub(crate) struct Broken(pub(crate) String);
 
 pub(crate) trait Transport: Send + Sync + fmt::Debug {
     fn send(&self, request: Request<Bytes>) -> Sent;
