@@ -1,0 +1,105 @@
+//! Adds the entity to the log lines that a kind's code writes. It does its work only when such a line is written.
+
+use std::fmt;
+
+use serde_json::Value;
+use tracing::{Event, Subscriber};
+use tracing_subscriber::fmt::format::Writer;
+use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields};
+use tracing_subscriber::registry::LookupSpan;
+
+use crate::key::EntityKey;
+use crate::running;
+
+/// Wraps a format of `tracing_subscriber`, and adds the fields `entity.kind` and `entity.id` to each line that a kind writes, in
+/// text or in JSON. Berth's own log has it. For yours, write `tracing_subscriber::fmt().map_event_format(NameEntities)`.
+#[derive(Clone, Copy, Debug)]
+pub struct NameEntities<F>(pub F);
+
+impl<S, N, F> FormatEvent<S, N> for NameEntities<F>
+where
+    S: Subscriber + for<'a> LookupSpan<'a>,
+    N: for<'a> FormatFields<'a> + 'static,
+    F: FormatEvent<S, N>,
+{
+    fn format_event(&self, context: &FmtContext<'_, S, N>, mut writer: Writer<'_>, event: &Event<'_>) -> fmt::Result {
+        let Some(entity) = running::current().filter(|_| !is_of_berth(event.metadata().target())) else {
+            return self.0.format_event(context, writer, event);
+        };
+
+        let mut line = String::new();
+        self.0.format_event(context, Writer::new(&mut line), event)?;
+        write_named(&mut writer, line.trim_end(), &entity)
+    }
+}
+
+/// Berth's own lines leave ids out, because those may be personal data.
+fn is_of_berth(target: &str) -> bool {
+    let name = target.split("::").next().unwrap_or(target);
+    matches!(name, "berth" | "berth_shared" | "berth_node") || name.starts_with("berth_node_")
+}
+
+fn write_named(writer: &mut Writer<'_>, line: &str, entity: &EntityKey) -> fmt::Result {
+    let (kind, id) = (entity.kind(), Value::from(entity.id()));
+    match line.strip_suffix('}').filter(|line| line.starts_with("{\"")) {
+        Some(members) => writeln!(writer, r#"{members},"entity.kind":"{kind}","entity.id":{id}}}"#),
+        None => writeln!(writer, r#"{line} entity.kind="{kind}" entity.id={id}"#),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use parking_lot::Mutex;
+
+    use super::*;
+
+    #[derive(Clone, Default)]
+    struct Log(Arc<Mutex<Vec<u8>>>);
+
+    impl std::io::Write for Log {
+        fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
+            self.0.lock().write(bytes)
+        }
+
+        fn flush(&mut self) -> std::io::Result<()> {
+            Ok(())
+        }
+    }
+
+    impl Log {
+        /// A line of a kind, one of Berth during the kind's code, and one of the program afterwards.
+        fn lines(&self, subscriber: impl Subscriber + Send + Sync) -> Vec<String> {
+            tracing::subscriber::with_default(subscriber, || {
+                running::within(&EntityKey::new("cart", "a \"b\"").unwrap(), || {
+                    tracing::info!(target: "shop", "full {{}}");
+                    tracing::info!(target: "berth_node_shard::executor", "own");
+                });
+                tracing::info!(target: "shop", "later");
+            });
+            String::from_utf8_lossy(&self.0.lock()).lines().map(str::to_owned).collect()
+        }
+    }
+
+    #[test]
+    fn only_lines_of_kinds_name_their_entity() {
+        let log = Log::default();
+        let writer = log.clone();
+        let format = tracing_subscriber::fmt().with_writer(move || writer.clone()).with_ansi(false);
+
+        let lines = log.lines(format.map_event_format(NameEntities).finish());
+        assert!(lines[0].ends_with(r#"shop: full {} entity.kind="cart" entity.id="a \"b\"""#), "{lines:?}");
+        assert!(lines[1].ends_with("own") && lines[2].ends_with("later"), "{lines:?}");
+    }
+
+    #[test]
+    fn named_lines_stay_json() {
+        let log = Log::default();
+        let writer = log.clone();
+        let format = tracing_subscriber::fmt().with_writer(move || writer.clone()).json();
+
+        let line: Value = serde_json::from_str(&log.lines(format.map_event_format(NameEntities).finish())[0]).unwrap();
+        assert_eq!([&line["entity.kind"], &line["entity.id"]], ["cart", "a \"b\""]);
+    }
+}
