@@ -66,7 +66,11 @@ async fn a_cold_family_does_not_restart_its_command_for_each_entity() {
     let stage = stage_with(options()).await;
     FILLS.set(0);
     assert_eq!(stage.run(fill("w/a", r#"{"stays":100,"deeds":[]}"#)).await.version(), 2);
-    assert!((101..150).contains(&FILLS.get()), "each run repeats decide once, but there were {}", FILLS.get());
+    assert!(
+        (2..50).contains(&FILLS.get()),
+        "only the first few entities restart decide, but it began {} times",
+        FILLS.get()
+    );
 }
 
 #[tokio::test(start_paused = true)]
