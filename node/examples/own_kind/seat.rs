@@ -5,7 +5,7 @@ use std::time::Duration;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use berth_node::entity::{Context, Decision, Due, Entity, Rejection, Timestamp};
+use berth_node::entity::{Context, Decision, Due, Entity, Timestamp, rejection_codes};
 
 /// Settings for `decide`, which are the same for all seats.
 #[derive(Clone, Copy, Debug)]
@@ -29,7 +29,7 @@ pub struct Hold {
     pub until: Timestamp,
 }
 
-#[derive(Clone, Debug, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case", rename_all_fields = "camelCase", deny_unknown_fields)]
 pub enum Command {
     /// Holds the seat, or holds it longer for the same guest.
@@ -125,12 +125,4 @@ impl Entity for Seat {
     }
 }
 
-impl Rejection for Refusal {
-    fn code(&self) -> &'static str {
-        match self {
-            Self::Sold => "sold",
-            Self::HeldByAnother(_) => "held-by-another",
-            Self::NotHeld => "not-held",
-        }
-    }
-}
+rejection_codes!(Refusal { Sold => "sold", HeldByAnother => "held-by-another", NotHeld => "not-held" });

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use berth_node::entity::Timestamp;
 use berth_node::entity::testing::{Scenario, start};
-use serde_json::{Value, json};
+use serde_json::json;
 
-use crate::seat::{Event, Reply, Seat, State};
+use crate::seat::{Command, Event, Reply, Seat, State};
 
 const MINUTE: Duration = Duration::from_secs(60);
 
@@ -14,8 +14,8 @@ fn minute(number: u32) -> Timestamp {
     start() + number * MINUTE
 }
 
-fn guest(name: &str) -> Value {
-    json!({ "guest": name })
+fn hold(guest: &str) -> Command {
+    Command::Hold { guest: guest.into() }
 }
 
 fn free_seat() -> Scenario<Seat> {
@@ -29,12 +29,12 @@ fn held_by_ann() -> Scenario<Seat> {
 #[test]
 fn a_seat_is_held_and_then_bought() {
     free_seat()
-        .when("hold", guest("ann"))
+        .when_command(hold("ann"))
         .then_events([Event::Held { guest: "ann".into(), until: minute(10) }])
         .then_reply(Reply { held_until: Some(minute(10)) })
         .when_time_passes(9 * MINUTE)
-        .when("buy", guest("ann"))
-        .then_state(json!({ "held": null, "soldTo": "ann" }))
+        .when_command(Command::Buy { guest: "ann".into() })
+        .then_state(State { held: None, sold_to: Some("ann".into()) })
         .then_no_timer();
 }
 
@@ -42,13 +42,13 @@ fn a_seat_is_held_and_then_bought() {
 fn a_hold_keeps_others_away_until_it_expires() {
     held_by_ann()
         .when_time_passes(9 * MINUTE)
-        .when("hold", guest("bob"))
+        .when_command(hold("bob"))
         .then_rejected("held-by-another")
         .when_time_passes(MINUTE)
         .then_events([Event::Expired])
-        .when("buy", guest("ann"))
+        .when_command(Command::Buy { guest: "ann".into() })
         .then_rejected("not-held")
-        .when("hold", guest("bob"))
+        .when_command(hold("bob"))
         .then_timer_at(minute(20));
 }
 
@@ -56,32 +56,32 @@ fn a_hold_keeps_others_away_until_it_expires() {
 fn a_hold_is_over_even_if_its_timer_is_late() {
     free_seat()
         .given([Event::Held { guest: "ann".into(), until: start() }])
-        .when("buy", guest("ann"))
+        .when_command(Command::Buy { guest: "ann".into() })
         .then_rejected("not-held");
 }
 
 #[test]
 fn a_sold_seat_stays_sold() {
-    for command in ["hold", "buy", "release"] {
-        held_by_ann().given([Event::Sold { guest: "ann".into() }]).when(command, guest("ann")).then_rejected("sold");
+    for command in [hold("ann"), Command::Buy { guest: "ann".into() }, Command::Release { guest: "ann".into() }] {
+        held_by_ann().given([Event::Sold { guest: "ann".into() }]).when_command(command).then_rejected("sold");
     }
 }
 
 #[test]
 fn only_the_holder_releases_a_seat() {
     held_by_ann()
-        .when("release", guest("bob"))
+        .when_command(Command::Release { guest: "bob".into() })
         .then_rejected("not-held")
-        .when("release", guest("ann"))
+        .when_command(Command::Release { guest: "ann".into() })
         .then_state(State::default())
-        .when("release", guest("ann"))
+        .when_command(Command::Release { guest: "ann".into() })
         .then_events([]);
 }
 
 #[test]
 fn clients_cannot_expire_a_hold_or_send_unknown_fields() {
     held_by_ann()
-        .when("expire", json!({}))
+        .when_command(Command::Expire)
         .then_unknown_command()
         .when("hold", json!({ "guest": "ann", "minutes": 99 }))
         .then_invalid("/minutes");

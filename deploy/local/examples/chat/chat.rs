@@ -32,7 +32,7 @@ struct Message {
     content: String,
 }
 
-#[derive(Deserialize, JsonSchema)]
+#[derive(Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub(crate) enum Command {
     Ask {
@@ -80,8 +80,9 @@ impl Entity for Chat {
             Command::Ask { text } => {
                 let messages = [&chat.messages[..], &[message("user", text)]].concat();
                 let request = json!({ "model": self.model, "messages": messages, "max_tokens": 256 });
-                let call = Call::post("model", "/chat/completions", request).answer("answered", json!({}));
-                Decision::event(Event::Asked { text: text.clone() }).call(call)
+                let call = Call::post("model", "/chat/completions", request);
+                Decision::event(Event::Asked { text: text.clone() })
+                    .call(call.answer_with(|result| Command::Answered { result }))
             }
             Command::Clear => Decision::event(Event::Cleared),
             Command::Answered { result: CallResult::Response { status, body, .. } } => {
@@ -120,20 +121,21 @@ fn message(role: &str, content: &str) -> Message {
 fn the_model_gets_only_answered_questions() {
     use berth_node::entity::testing::Scenario;
 
+    let ask = |text: &str| Command::Ask { text: text.into() };
     let answer = CallResult::response(200, json!({ "choices": [{ "message": { "content": "Hello." } }] }));
     let messages = [message("user", "Hi."), message("assistant", "Hello."), message("user", "Why?")];
     let request = json!({ "model": "small", "messages": messages, "max_tokens": 256 });
     Scenario::new(Chat { model: "small".to_owned() })
-        .when("ask", json!({ "text": "Hi." }))
-        .when("ask", json!({ "text": "Hurry." }))
+        .when_command(ask("Hi."))
+        .when_command(ask("Hurry."))
         .then_rejected("waiting")
         .when_call_ends("answered", answer)
-        .when("ask", json!({ "text": "A question that the server refuses." }))
+        .when_command(ask("A question that the server refuses."))
         .when_call_ends("answered", CallResult::response(400, json!({ "error": {} })))
         .then_events([Event::Failed { why: "status 400, without an answer".to_owned() }])
-        .when("ask", json!({ "text": "A question during an outage." }))
+        .when_command(ask("A question during an outage."))
         .when_time_passes(std::time::Duration::from_secs(600))
         .then_state(json!({ "messages": messages[..2], "waiting": false, "failure": "no answer in time" }))
-        .when("ask", json!({ "text": "Why?" }))
+        .when_command(ask("Why?"))
         .then_calls([Call::post("model", "/chat/completions", request).answer("answered", json!({}))]);
 }

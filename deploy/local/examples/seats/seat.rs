@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use berth_node::entity::{Context, Decision, Due, Entity, Rejection, Timestamp};
+use berth_node::entity::{Context, Decision, Due, Entity, Timestamp, rejection_codes};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -24,7 +24,7 @@ pub(crate) enum State {
 }
 
 /// Guests name themselves here. A real shop would take `context.principal`, which comes from the caller's credential.
-#[derive(Deserialize, JsonSchema)]
+#[derive(Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub(crate) enum Command {
     /// Holds a free seat for some seconds.
@@ -62,18 +62,11 @@ pub(crate) enum Refusal {
     NotHeld,
 }
 
-impl Rejection for Refusal {
-    fn code(&self) -> &'static str {
-        match self {
-            Self::Taken => "taken",
-            Self::NotHeld => "not-held",
-        }
-    }
-}
+rejection_codes!(Refusal { Taken => "taken", NotHeld => "not-held" });
 
 impl Entity for Seat {
     const KIND: &'static str = "seat";
-    const REJECTIONS: &'static [&'static str] = &["taken", "not-held"];
+    const REJECTIONS: &'static [&'static str] = Refusal::CODES;
     const INTERNAL: &'static [&'static str] = &["expire"];
     type State = State;
     type Command = Command;
@@ -123,22 +116,23 @@ impl Entity for Seat {
 #[test]
 fn a_hold_keeps_others_out_until_it_expires() {
     use berth_node::entity::testing::Scenario;
-    use serde_json::json;
 
+    let hold = |guest: &str| Command::Hold { guest: guest.into(), seconds: 60 };
+    let buy = |guest: &str| Command::Buy { guest: guest.into() };
     Scenario::new(Seat)
-        .when("hold", json!({ "guest": "ann", "seconds": 60 }))
-        .when("hold", json!({ "guest": "bob", "seconds": 60 }))
+        .when_command(hold("ann"))
+        .when_command(hold("bob"))
         .then_rejected("taken")
-        .when("buy", json!({ "guest": "bob" }))
+        .when_command(buy("bob"))
         .then_rejected("not-held")
         .when_time_passes(Duration::from_secs(60))
         .then_events([Event::Expired])
-        .when("buy", json!({ "guest": "ann" }))
+        .when_command(buy("ann"))
         .then_rejected("not-held")
-        .when("hold", json!({ "guest": "bob", "seconds": 60 }))
-        .when("buy", json!({ "guest": "bob" }))
+        .when_command(hold("bob"))
+        .when_command(buy("bob"))
         .then_no_timer()
-        .when("hold", json!({ "guest": "ann", "seconds": 60 }))
+        .when_command(hold("ann"))
         .then_rejected("taken")
-        .then_state(json!({ "status": "sold", "guest": "bob" }));
+        .then_state(State::Sold { guest: "bob".into() });
 }

@@ -3,7 +3,7 @@
 use berth_node::entity::testing::{Entities, Explore, World};
 use berth_node::entity::{Context, Decision, Entity, Message, Outcome, Registry};
 use schemars::JsonSchema;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::kinds::{Refusal, cart::Cart, customer::Customer, order, order::Order, product, product::Product};
@@ -51,7 +51,7 @@ fn the_manual_shows_a_real_gap() {
 /// A product whose `reserve` only looks at the stock, and whose `take` lowers it.
 struct HastyProduct;
 
-#[derive(Deserialize, JsonSchema)]
+#[derive(Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 enum HastyCommand {
     Describe { name: String, cents: u32, tags: Vec<String> },
@@ -117,10 +117,8 @@ impl Entity for HastyOrder {
     ) -> Result<Decision<Self::Event>, Refusal> {
         let decision = self.0.decide(state, command, context)?;
         let order::Command::Reserved { outcome: Outcome::Accepted(_) } = command else { return Ok(decision) };
-        let wanted = json!(state)["wanted"].take();
-        let (product, quantity) =
-            wanted.as_object().and_then(|wanted| wanted.iter().min_by_key(|(id, _)| *id)).unwrap();
-        Ok(decision.send(Message::new("product", product, "take", json!({ "quantity": quantity }))))
+        let (product, &n) = state.wanted.first_key_value().unwrap();
+        Ok(decision.send(Message::to::<HastyProduct>(product, HastyCommand::Take { quantity: n.into() })))
     }
 
     fn evolve(state: &mut Self::State, event: &Self::Event) {

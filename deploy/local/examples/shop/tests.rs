@@ -7,16 +7,19 @@ use berth_node::entity::testing::{Scenario, start};
 use berth_node::entity::{Call, CallResult, Message};
 use serde_json::json;
 
+use super::kinds::product::Command::{Describe, Reserve, Restock};
+use super::kinds::room::Command::{Join, Open, Say};
 use super::kinds::{cart::Cart, customer::Customer, delivery::Delivery, order::Order, product::Product, room::Room};
+use super::kinds::{cart::Command::Set, customer::Command::Verify, order, order::Command::Checkout};
 use super::settings::Settings;
 
 const MINUTE: Duration = Duration::from_secs(60);
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
 /// A customer who has asked for a code, and that code.
-fn registered() -> (Scenario<Customer>, serde_json::Value) {
+fn registered() -> (Scenario<Customer>, String) {
     let ann = Scenario::new(Customer).id("ann").as_user("ann").when("register", json!({ "email": "Ann@example.com" }));
-    let code = json!({ "code": json!(ann.state())["code"] });
+    let code = json!(ann.state())["code"].as_str().unwrap().to_owned();
     (ann, code)
 }
 
@@ -26,13 +29,13 @@ fn only_verified_addresses_are_claimed() {
     ann.then_claimed(json!([]))
         .then_sees(json!({ "status": "pending", "email": null }))
         .then_sees_events(["berth-hidden"])
-        .when("verify", json!({ "code": "guess" }))
+        .when_command(Verify { code: "guess".into() })
         .then_rejected("wrong-code")
-        .when("verify", code.clone())
+        .when_command(Verify { code: code.clone() })
         .then_claimed(json!(["ann@example.com"]))
         .when_answered("claimed", Accepted(json!(null)))
         .then_sees(json!({ "status": "active", "email": "ann@example.com" }))
-        .when("verify", code)
+        .when_command(Verify { code })
         .then_rejected("wrong-code");
 }
 
@@ -42,7 +45,7 @@ fn codes_are_rationed_and_expire() {
     ann.when("register", json!({ "email": "ann@example.org" }))
         .then_rejected("too-soon")
         .when_time_passes(60 * MINUTE)
-        .when("verify", code)
+        .when_command(Verify { code })
         .then_rejected("wrong-code")
         .when("register", json!({ "email": "ann@example.org\nbcc: eve@example.com" }))
         .then_invalid("/email");
@@ -52,25 +55,26 @@ fn codes_are_rationed_and_expire() {
 fn only_staff_change_products() {
     Scenario::new(Product)
         .as_user("ann")
-        .when("restock", json!({ "quantity": 2 }))
+        .when_command(Restock { quantity: 2 })
         .then_forbidden()
         .claim("roles", ["staff"])
-        .when("restock", json!({ "quantity": 2 }))
+        .when_command(Restock { quantity: 2 })
         .then_rejected("no-name")
-        .when("describe", json!({ "name": "Sencha", "cents": 450, "tags": ["tea"] }))
-        .when("restock", json!({ "quantity": 3 }))
-        .when_message("order/a", "reserve", json!({ "quantity": 2 }))
+        .when_command(Describe { name: "Sencha".into(), cents: 450, tags: vec!["tea".into()] })
+        .when_command(Restock { quantity: 3 })
+        .when_command_from("order/a", Reserve { quantity: 2 })
         .then_reply(900)
-        .when_message("order/b", "reserve", json!({ "quantity": 2 }))
+        .when_command_from("order/b", Reserve { quantity: 2 })
         .then_rejected("out-of-stock");
 }
 
 #[test]
 fn carts_expire_after_their_last_change() {
+    let set = |quantity| Set { product: "sencha".into(), quantity };
     Scenario::new(Cart(Settings::default()))
-        .when("set", json!({ "product": "sencha", "quantity": 1 }))
+        .when_command(set(1))
         .when_time_passes(DAY / 2)
-        .when("set", json!({ "product": "sencha", "quantity": 2 }))
+        .when_command(set(2))
         .then_timer_at(start() + DAY / 2 + DAY)
         .when_time_passes(DAY)
         .then_deleted();
@@ -78,32 +82,32 @@ fn carts_expire_after_their_last_change() {
 
 #[test]
 fn carts_refuse_what_orders_cannot_handle() {
-    let set = |cart: Scenario<Cart>, id: &str| cart.when("set", json!({ "product": id, "quantity": 1 }));
-    let cart = set(Scenario::new(Cart(Settings::default())), "").then_rejected("bad-product");
-    let full = (0..20).fold(cart, |cart, number| set(cart, &number.to_string()));
-    set(set(full, "7"), "20").then_rejected("full");
+    let set = |product: &str| Set { product: product.into(), quantity: 1 };
+    let cart = Scenario::new(Cart(Settings::default())).when_command(set("")).then_rejected("bad-product");
+    let full = (0..20).fold(cart, |cart, number| cart.when_command(set(&number.to_string())));
+    full.when_command(set("7")).when_command(set("20")).then_rejected("full");
 }
 
 #[test]
 fn staff_read_a_room_after_joining() {
     Scenario::new(Room(Settings::default()))
         .as_user("ann")
-        .when("open", json!({}))
-        .when("say", json!({ "text": "Where is my tea?" }))
+        .when_command(Open)
+        .when_command(Say { text: "Where is my tea?".into() })
         .as_user("sam")
-        .when("join", json!({}))
+        .when_command(Join)
         .then_forbidden()
         .claim("roles", ["staff"])
         .then_sees_nothing()
-        .when("join", json!({}))
+        .when_command(Join)
         .then_sees_events(["joined", "said", "joined"]);
 }
 
 #[test]
 fn a_room_needs_a_plain_id_and_a_customer() {
     let room = || Scenario::new(Room(Settings::default())).as_user("sam").claim("roles", ["staff"]);
-    room().when("join", json!({})).then_rejected("no-room");
-    room().id("see www.example.com").when("open", json!({})).then_rejected("bad-room");
+    room().when_command(Join).then_rejected("no-room");
+    room().id("see www.example.com").when_command(Open).then_rejected("bad-room");
 }
 
 #[test]
@@ -112,8 +116,8 @@ fn times_that_calls_cannot_have_are_refused() {
     assert!(read(0).is_err() && read(1).is_ok() && read(82_800).is_ok() && read(82_801).is_err());
 }
 
-fn restock(product: &str, quantity: u8) -> Message {
-    Message::new("product", product, "restock", json!({ "quantity": quantity }))
+fn restock(product: &str, quantity: u32) -> Message {
+    Message::to::<Product>(product, Restock { quantity })
 }
 
 #[test]
@@ -130,10 +134,14 @@ fn order() -> Scenario<Order> {
     Scenario::new(Order(Settings::default())).id("17").receivers(Settings::default().kinds().unwrap()).as_user("ann")
 }
 
+fn checkout(card: &str) -> order::Command {
+    Checkout { card: card.into(), customer: None }
+}
+
 /// An order that has reserved a cup, and waits for the tea.
 fn reserving() -> Scenario<Order> {
     order()
-        .when("checkout", json!({ "card": "visa" }))
+        .when_command(checkout("visa"))
         .when_answered("confirmed", Accepted(json!(null)))
         .when_answered("listed", Accepted(json!({ "cup": 1, "sencha": 2 })))
         .when_answered("reserved", Accepted(json!(300)))
@@ -170,14 +178,14 @@ fn an_order_charges_the_reserved_prices() {
 
 #[test]
 fn checkout_refuses_what_could_not_be_paid() {
-    order().when("checkout", json!({ "card": "visa", "customer": "jwt:bob" })).then_rejected("bad-customer");
+    let on_behalf = |customer| Checkout { card: "visa".into(), customer: Some(customer) };
+    order().when_command(on_behalf("jwt:bob".into())).then_rejected("bad-customer");
     for customer in ["ann".to_owned(), format!("jwt:{}", "a".repeat(2000))] {
-        let server = order().principal("key:server");
-        server.when("checkout", json!({ "card": "visa", "customer": customer })).then_rejected("bad-customer");
+        order().principal("key:server").when_command(on_behalf(customer)).then_rejected("bad-customer");
     }
-    order().id("größe").when("checkout", json!({ "card": "visa" })).then_rejected("bad-order");
-    order().when("checkout", json!({ "card": "4".repeat(65) })).then_rejected("bad-order");
-    charging().principal("key:ann").when("checkout", json!({ "card": "visa" })).then_rejected("bad-order");
+    order().id("größe").when_command(checkout("visa")).then_rejected("bad-order");
+    order().when_command(checkout(&"4".repeat(65))).then_rejected("bad-order");
+    charging().principal("key:ann").when_command(checkout("visa")).then_rejected("bad-order");
 }
 
 #[test]

@@ -10,7 +10,7 @@ pub(crate) struct State {
     expires: Option<Timestamp>,
 }
 
-#[derive(Clone, Deserialize, JsonSchema)]
+#[derive(Clone, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub(crate) enum Command {
     /// Sets how many of a product are in the cart; 0 removes it. The id of a cart is the name of its user.

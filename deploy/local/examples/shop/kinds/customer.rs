@@ -14,7 +14,7 @@ pub(crate) struct State {
     mailed: Timestamp,
 }
 
-#[derive(Deserialize, JsonSchema)]
+#[derive(Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub(crate) enum Command {
     /// Registers an address, and mails a code to it. The id of a customer is the name of the user.
@@ -31,7 +31,7 @@ pub(crate) enum Command {
     Confirm,
 }
 
-#[derive(Deserialize, JsonSchema)]
+#[derive(Serialize, Deserialize, JsonSchema)]
 pub(crate) struct Email(#[schemars(length(max = 254), pattern(r"^[!-?A-~]+@[A-Za-z0-9.-]+$"))] String);
 
 #[derive(Serialize, Deserialize, JsonSchema)]

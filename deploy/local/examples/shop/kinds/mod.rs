@@ -8,10 +8,10 @@ pub(crate) mod order;
 pub(crate) mod product;
 pub(crate) mod room;
 
-use super::settings::Settings;
 use berth_node::entity::{CallResult::Response, Outcome::*, Who::*, *};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, time::Duration};
+use {super::settings::Settings, cart::Cart, customer::Customer, product::Product};
 use {schemars::JsonSchema, serde_json::json};
 
 const STAFF: Who = Claim("roles", "staff");
@@ -33,7 +33,7 @@ fn mail(to: &str, subject: &str, text: &str) -> Call {
 }
 
 fn restock<E>(decision: Decision<E>, items: &Items) -> Decision<E> {
-    let message = |(id, quantity)| Message::new("product", id, "restock", json!({ "quantity": quantity }));
+    let message = |(id, &n)| Message::to::<Product>(id, product::Command::Restock { quantity: u32::from(n) });
     items.iter().map(message).fold(decision, Decision::send)
 }
 

@@ -24,12 +24,12 @@ pub(crate) struct State {
     reason: Option<String>,
     customer: String,
     card: String,
-    wanted: Items,
+    pub(crate) wanted: Items,
     items: Items,
     cents: u64,
 }
 
-#[derive(Clone, Deserialize, JsonSchema)]
+#[derive(Clone, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub(crate) enum Command {
     /// Orders and pays what is in the cart. Use a generated id. The status ends as paid, unpaid, refunded or rejected.
@@ -85,27 +85,32 @@ impl Entity for Order {
     fn decide(&self, order: &State, command: &Command, context: &Context<'_>) -> Decided<Event> {
         let (id, later) = (context.key.id(), context.now + Duration::from_secs(self.0.retry_seconds));
         let refund = Call::post("payments", "/refunds", json!({ "order": id })).key(format!("refund-{id}"));
-        let (refund, inquiry) = (self.call(refund, "refunded"), Call::get("payments", "/charges").segment(id));
+        let refund = self.call(refund, |result| Command::Refunded { result });
+        let inquiry = self.call(Call::get("payments", "/charges").segment(id), |result| Command::Inquired { result });
         let release = |to, why: &str| restock(Decision::event(Event::Failed { to, reason: why.into() }), &order.items);
-        let list = Message::new("cart", name_of(&order.customer), "list", json!({}));
+        let list = Message::to::<Cart>(name_of(&order.customer), cart::Command::List);
+        let list = list.answer_with(|outcome| Command::Listed { outcome });
+        let listed = |items: Option<Items>| Event::Listed(items.expect("the reply to `list` has the items"));
+        let proceed = |reply: Result<Event, &str>| match reply {
+            Ok(event) => self.proceed(order, event, id),
+            Err(code) => release(Status::Rejected, code),
+        };
         Ok(match command.clone() {
             Command::Checkout { card, customer } => checkout(card, customer, context)?,
-            Command::Confirmed { outcome: Accepted(_) } => moved(Placed).send(list.answer("listed")),
-            Command::Listed { outcome: Accepted(items) } => self.proceed(order, Event::Listed(reply(items)), id),
-            Command::Reserved { outcome: Accepted(cents) } => self.proceed(order, Event::Reserved(reply(cents)), id),
-            Command::Confirmed { outcome: Rejected(code) }
-            | Command::Listed { outcome: Rejected(code) }
-            | Command::Reserved { outcome: Rejected(code) } => release(Status::Rejected, &code),
+            Command::Confirmed { outcome: Accepted(_) } => moved(Placed).send(list),
+            Command::Confirmed { outcome: Rejected(code) } => release(Status::Rejected, &code),
+            Command::Listed { outcome } => proceed(outcome.reply_of::<Cart>().map(listed)),
+            Command::Reserved { outcome } => proceed(outcome.reply_of::<Product>().map(Event::Reserved)),
             Command::Charged { result: Response { status: 200..300, .. } } => paid(order),
             Command::Charged { result: Response { status: 402, .. } } => release(Unpaid, "declined"),
             Command::Charged { result: CallResult::Unsent } => release(Unpaid, "expired"),
-            Command::Charged { .. } => moved(Charging).call(self.call(inquiry, "inquired")),
+            Command::Charged { .. } => moved(Charging).call(inquiry),
             Command::Inquired { result: Response { body, .. } } if body["status"] == "charged" => paid(order),
             // Even after a 404, a delayed charge may still arrive. A refund makes the provider refuse that too.
             Command::Inquired { .. } => release(Refunding, "expired").call(refund),
             Command::Refunded { result: Response { body, .. } } if body["status"] == "refunded" => moved(Refunded),
             Command::Refunded { result: Response { body, .. } } if body["status"] == "voided" => moved(Unpaid),
-            Command::Refunded { .. } => moved(Refunding).send(Message::new("order", id, "refund", json!({})).at(later)),
+            Command::Refunded { .. } => moved(Refunding).send(Message::to::<Self>(id, Command::Refund).at(later)),
             Command::Refund => moved(Refunding).call(refund),
         })
     }
@@ -133,17 +138,18 @@ impl Order {
     fn proceed(&self, order: &State, event: Event, id: &str) -> Decision<Event> {
         let mut order = order.clone();
         Self::evolve(&mut order, &event);
-        if let Some((product, quantity)) = order.wanted.first_key_value() {
-            let reserve = Message::new("product", product, "reserve", json!({ "quantity": quantity }));
-            return Decision::event(event).send(reserve.answer("reserved"));
+        if let Some((product, &n)) = order.wanted.first_key_value() {
+            let reserve = Message::to::<Product>(product, product::Command::Reserve { quantity: n.into() });
+            return Decision::event(event).send(reserve.answer_with(|outcome| Command::Reserved { outcome }));
         }
         let body = json!({ "order": id, "cents": order.cents, "card": order.card });
         let charge = Call::post("payments", "/charges", body).key(format!("charge-{id}"));
-        Decision::events([event, Event::Moved { to: Charging }]).call(self.call(charge, "charged"))
+        let charge = self.call(charge, |result| Command::Charged { result });
+        Decision::events([event, Event::Moved { to: Charging }]).call(charge)
     }
 
-    fn call(&self, call: Call, answer: &'static str) -> Call {
-        call.within(Duration::from_secs(self.0.payment_seconds)).answer(answer, json!({}))
+    fn call(&self, call: Call, answer: fn(CallResult) -> Command) -> Call {
+        call.within(Duration::from_secs(self.0.payment_seconds)).answer_with(answer)
     }
 }
 
@@ -154,19 +160,16 @@ fn checkout(card: String, customer: Option<String>, context: &Context<'_>) -> De
     } else if context.version > 0 || !is_plain(context.key.id()) || !is_plain(&card) {
         return Err(Refusal("bad-order", "use a new id and a card token, each of up to 64 letters, digits or hyphens"));
     }
-    let confirm = Message::new("customer", name_of(&customer), "confirm", json!({})).answer("confirmed");
+    let confirm = Message::to::<Customer>(name_of(&customer), customer::Command::Confirm);
+    let confirm = confirm.answer_with(|outcome| Command::Confirmed { outcome });
     Ok(Decision::event(Event::Placed { customer, card }).send(confirm))
 }
 
 fn paid(order: &State) -> Decision<Event> {
-    let set = |id| Message::new("cart", name_of(&order.customer), "set", json!({ "product": id, "quantity": 0 }));
-    order.items.keys().map(set).fold(moved(Paid), Decision::send)
+    let set = |product| Message::to::<Cart>(name_of(&order.customer), cart::Command::Set { product, quantity: 0 });
+    order.items.keys().cloned().map(set).fold(moved(Paid), Decision::send)
 }
 
 fn moved(to: Status) -> Decision<Event> {
     Decision::event(Event::Moved { to })
-}
-
-fn reply<T: serde::de::DeserializeOwned>(reply: serde_json::Value) -> T {
-    serde_json::from_value(reply).expect("a reply has the type that its kind declares")
 }

@@ -12,7 +12,7 @@ pub(crate) struct State {
     stock: u32,
 }
 
-#[derive(Clone, Deserialize, JsonSchema)]
+#[derive(Clone, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub(crate) enum Command {
     /// Adds a product, or changes its name, price and tags. For staff.

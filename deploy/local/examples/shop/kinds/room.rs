@@ -10,7 +10,7 @@ pub(crate) struct State {
     members: std::collections::BTreeSet<String>,
 }
 
-#[derive(Deserialize, JsonSchema)]
+#[derive(Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub(crate) enum Command {
     /// Opens a room for a question to the staff. Use a generated id.
