@@ -6,7 +6,7 @@ use std::path::Path;
 use super::fetch::{Fetched, KeyState, Source, Url};
 use super::mismatch::Mismatch;
 use super::token::{self, KeySet, Rules};
-use super::{Error, JwtConfig, Principal, Refusal, grants, signature};
+use super::{Error, JwtConfig, Principal, Refusal, grants};
 use crate::net::outgoing::{self, Proxies};
 use crate::net::tls;
 use crate::process::config::Environment;
@@ -38,7 +38,6 @@ enum Keys {
 
 impl Issuers {
     pub(super) async fn start(config: &JwtConfig, seams: &Seams) -> Result<Self, Error> {
-        signature::install();
         let mut issuers = Vec::new();
         for (name, config) in config.each_issuer() {
             issuers.push(Issuer::start(name, config, seams).await?);

@@ -1,31 +1,20 @@
-//! Verifies token signatures with ring, plugged into the token library. Berth signs nothing. Symmetric keys are refused,
-//! because whoever can verify with them can also sign.
+//! Verifies token signatures with ring. Berth signs nothing. Symmetric keys are refused, because whoever can verify with them can
+//! also sign. The token library's own check is not used: it takes one provider for the whole process, which is a user's to choose.
 
-use jsonwebtoken::crypto::{CryptoProvider, JwtVerifier, KeyUtils};
-use jsonwebtoken::errors::ErrorKind;
-use jsonwebtoken::signature::{Error, Verifier};
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use jsonwebtoken::{Algorithm, DecodingKey, DecodingKeyKind};
 use ring::signature::{self as with, RsaParameters, RsaPublicKeyComponents, UnparsedPublicKey, VerificationAlgorithm};
 
-static PROVIDER: CryptoProvider = CryptoProvider {
-    signer_factory: |_, _| Err(ErrorKind::InvalidAlgorithm.into()),
-    verifier_factory: |algorithm, key| {
-        let key = key_of(*algorithm, key).ok_or(ErrorKind::InvalidKeyFormat)?;
-        Ok(Box::new(Checker { algorithm: *algorithm, key }))
-    },
-    // Needed only for thumbprints and for deriving public keys.
-    key_utils: KeyUtils::new_unimplemented(),
-};
-
-/// Makes ring the token library's verifier in this process.
-pub(super) fn install() {
-    // Fails only if this provider is installed already: nothing else in the program uses the library.
-    let _ = PROVIDER.install_default();
-}
-
-struct Checker {
-    algorithm: Algorithm,
-    key: Key,
+/// True if the last part of `token` is a signature of the parts before it, by this key and algorithm.
+pub(super) fn is_valid(token: &[u8], algorithm: Algorithm, key: &DecodingKey) -> bool {
+    let Some(dot) = token.iter().rposition(|byte| *byte == b'.') else { return false };
+    let (message, Ok(signature)) = (&token[..dot], URL_SAFE_NO_PAD.decode(&token[dot + 1..])) else { return false };
+    match key_of(algorithm, key) {
+        Some(Key::Rsa(parameters, key)) => key.verify(parameters, message, &signature).is_ok(),
+        Some(Key::Other(key)) => key.verify(message, &signature).is_ok(),
+        None => false,
+    }
 }
 
 enum Key {
@@ -61,21 +50,5 @@ fn key_of(algorithm: Algorithm, key: &DecodingKey) -> Option<Key> {
             };
             Some(Key::Other(UnparsedPublicKey::new(checked_with, bytes.clone())))
         }
-    }
-}
-
-impl Verifier<Vec<u8>> for Checker {
-    fn verify(&self, message: &[u8], signature: &Vec<u8>) -> Result<(), Error> {
-        let checked = match &self.key {
-            Key::Rsa(parameters, key) => key.verify(parameters, message, signature),
-            Key::Other(key) => key.verify(message, signature),
-        };
-        checked.map_err(|_| Error::new())
-    }
-}
-
-impl JwtVerifier for Checker {
-    fn algorithm(&self) -> Algorithm {
-        self.algorithm
     }
 }

@@ -5,13 +5,14 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use jsonwebtoken::dangerous::insecure_decode_claims;
-use jsonwebtoken::{Algorithm, AlgorithmFamily, DecodingKey, Validation, decode, decode_header, jwk::Jwk};
+use jsonwebtoken::{Algorithm, AlgorithmFamily, DecodingKey, decode_header, jwk::Jwk};
 use serde::Deserialize;
+use serde::de::IgnoredAny;
 use serde_json::Value;
 
 use self::verified::Verified;
 use super::grants::Grants;
-use super::{Error, JwtConfig, Principal, Refusal};
+use super::{Error, JwtConfig, Principal, Refusal, signature};
 use crate::caller;
 
 /// Algorithms that a configuration may list.
@@ -32,6 +33,17 @@ const KEYS_MAX: usize = 100;
 const TRIES_MAX: usize = 4;
 /// Maximum length of a subject.
 const SUBJECT_BYTES_MAX: usize = 255;
+
+/// The claims that a token must not state twice, because readers would disagree on which value counts.
+#[derive(Deserialize)]
+#[expect(dead_code, reason = "reading it is the check")]
+struct Unrepeated {
+    exp: Option<IgnoredAny>,
+    nbf: Option<IgnoredAny>,
+    sub: Option<IgnoredAny>,
+    iss: Option<IgnoredAny>,
+    aud: Option<IgnoredAny>,
+}
 /// Stands for the claim `tid` in an issuer. Entra ID names the issuers of all its organizations, or tenants, in this way.
 pub(super) const TENANT: &str = "{tenantid}";
 /// Follows the issuer's name and the tenant in a user's name. Neither can contain it, so no two users get the same name. It
@@ -188,22 +200,15 @@ impl Rules {
         if !self.algorithms.contains(&header.alg) {
             return Err(Refusal::WrongAlgorithm);
         }
-        let mut validation = Validation::new(header.alg);
-        // `check_claims` checks these claims, because the library reads a clock of its own and is less strict.
-        validation.required_spec_claims.clear();
-        (validation.validate_exp, validation.validate_nbf, validation.validate_aud) = (false, false, false);
         let mut refusal = Refusal::UnknownSigner;
         for key in keys.candidates(header.kid.as_deref(), header.alg) {
-            match decode::<Claims>(token, &key.public, &validation) {
-                Ok(data) => {
-                    let principal = self.check_claims(&data.claims, key.issuer.as_deref(), resource, now)?;
-                    return Ok((principal, self.end_of(&data.claims)?));
-                }
-                Err(error) if matches!(error.kind(), jsonwebtoken::errors::ErrorKind::Json(_)) => {
-                    return Err(Refusal::BadToken);
-                }
-                Err(_) => refusal = Refusal::WrongSignature,
+            if signature::is_valid(token, header.alg, &key.public) {
+                insecure_decode_claims::<Unrepeated>(token).map_err(|_| Refusal::BadToken)?;
+                let claims: Claims = insecure_decode_claims(token).map_err(|_| Refusal::BadToken)?;
+                let principal = self.check_claims(&claims, key.issuer.as_deref(), resource, now)?;
+                return Ok((principal, self.end_of(&claims)?));
             }
+            refusal = Refusal::WrongSignature;
         }
         Err(refusal)
     }

@@ -6,7 +6,7 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 
 use super::{ALGORITHMS, Claims, KeySet, Rules, SUBJECT_BYTES_MAX, TENANT, choose, explain, text};
-use crate::auth::{Refusal, signature};
+use crate::auth::Refusal;
 
 const NOW: f64 = 1_900_000_000.0;
 /// Example keys of the standards (RFC 8037, A.2, and RFC 7517, A.1).
@@ -19,7 +19,6 @@ const KEYS: &str = r#"{"keys": [
 /// Takes the data as a credential; as header, claims and signature of a token, each on a line; as claims with a valid
 /// signature; and as a key set.
 pub fn token(data: &[u8]) {
-    signature::install();
     let keys = KeySet::parse(KEYS.as_bytes()).expect("these are keys");
     let rules = Rules {
         trusted_tenants: Vec::new(),

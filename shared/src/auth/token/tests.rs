@@ -7,7 +7,7 @@ use ring::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, Ed25519KeyP
 use serde_json::json;
 
 use super::*;
-use crate::auth::{Role, Target, signature};
+use crate::auth::{Role, Target};
 use crate::key::EntityKey;
 
 pub(super) const NOW: f64 = 1_900_000_000.0;
@@ -38,7 +38,6 @@ pub(super) struct Issuer {
 
 impl Issuer {
     pub(super) fn new() -> Self {
-        signature::install();
         let random = SystemRandom::new();
         let ed = Ed25519KeyPair::generate_pkcs8(&random).unwrap();
         let algorithm = &ECDSA_P256_SHA256_FIXED_SIGNING;
@@ -272,6 +271,9 @@ fn nobody_but_the_issuer_makes_tokens() {
     let (header, _) = message.split_once('.').unwrap();
     let changed = with(&json!({"sub": "root", "berth": ["admin"]}));
     assert_eq!(check(&format!("{header}.{}.{signature}", base64(changed.to_string()))), Refusal::WrongSignature);
+    // With a subject that is stated twice.
+    let twice = format!("{header}.{}", base64(claims.to_string().replacen('{', r#"{"sub":"root","#, 1)));
+    assert_eq!(check(&format!("{twice}.{}", base64(issuer.ed.sign(twice.as_bytes())))), Refusal::BadToken);
     // With a critical extension.
     let marked = issuer.sign(&json!({"alg": "EdDSA", "kid": "ed", "crit": ["exp"], "exp": 1}), &claims);
     assert_eq!(check(&marked), Refusal::BadToken);
