@@ -101,4 +101,7 @@ pub enum Error {
     Feed(#[from] crate::shard::derived::Error),
     #[error("the task that runs the node panicked")]
     Panicked,
+    /// A failure that would have ended a process of the node's own.
+    #[error("{0}")]
+    Fatal(String),
 }

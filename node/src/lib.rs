@@ -1,8 +1,9 @@
 //! Berth's node, as a library and a program. It owns shards of event-sourced entities: it decides their commands, and journals
-//! and applies their events. A program with its own kinds passes them to [`main_with`]; see `examples/own_kind`.
+//! and applies their events. A program with its own kinds passes them to [`main_with`]; see `examples/own_kind`. A program
+//! with a `main` of its own starts a [`Node`].
 //!
-//! [`entity`], [`main_with`] and [`main_with_settings`] are the public interface. Everything else is public for this repository
-//! only, and changes freely.
+//! The items that this documentation shows are the public interface. Everything else is public for this repository only, and changes
+//! freely.
 
 #[doc(hidden)]
 pub mod admin;
@@ -16,6 +17,9 @@ pub mod checks;
 pub mod config;
 #[doc(hidden)]
 pub mod deployments;
+mod embedded;
+#[doc(hidden)]
+pub mod enclosure;
 mod error;
 mod health;
 mod lifecycle;
@@ -30,6 +34,7 @@ mod repair;
 mod replicas;
 #[doc(hidden)]
 pub mod report;
+mod running;
 #[doc(hidden)]
 pub mod service;
 mod stored_identity;
@@ -55,8 +60,13 @@ pub use berth_node_shard as shard;
 pub use berth_node_storage::{checked_json, disk, fatal, journal, kept, record, replica_files, store};
 #[doc(hidden)]
 pub use berth_node_transport as transport;
+#[doc(inline)]
+pub use berth_shared::process::embedding::Error;
+#[doc(inline)]
+pub use berth_shared::telemetry::NameEntities;
+pub use embedded::{Builder, Node};
 #[doc(hidden)]
-pub use program::run_rehearsal;
+pub use program::{Kinds, outside_runtime, run_rehearsal};
 pub use program::{main_with, main_with_settings};
 
 #[cfg(fuzzing)]

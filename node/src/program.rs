@@ -3,28 +3,32 @@
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use std::sync::Arc;
+use std::sync::{Arc, mpsc};
+use std::task::Poll;
 
 use anyhow::Context;
 use berth_shared::process::cause::in_one_line;
 use berth_shared::process::config;
 use berth_shared::process::open_files;
-use berth_shared::process::private;
 use berth_shared::seam::Seams;
 use berth_shared::telemetry;
 use clap::{Parser, Subcommand};
+use futures_util::stream::{self, BoxStream};
 use serde::de::DeserializeOwned;
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::app;
-use crate::cluster::membership::Chitchat;
 use crate::config::Config;
 use crate::disk::DirectoryDisk;
 use crate::entity::Registry;
 use crate::entity::registry;
 use crate::entity::script::{Modules, Options};
 use crate::rehearse::{self, Release, Scripts, Verdict};
+use crate::running::{Running, Stop};
 use crate::threads::Threads;
+
+/// The usual stack of a program's main thread.
+const MAIN_STACK_BYTES: usize = 8 << 20;
 
 /// Runs a Berth node, which owns shards of entities and stores them on its disk.
 #[derive(Debug, Default, Parser)]
@@ -64,6 +68,8 @@ enum Command {
 /// ```
 ///
 /// An error, such as an invalid kind, is printed as one line on standard error, and the exit code reports the failure.
+/// A subscriber of `tracing` that the program has installed is kept. Below `#[tokio::main]`, this blocks the calling thread; to run
+/// other code beside the node, start a [`Node`](crate::Node) instead.
 pub fn main_with(kinds: impl FnOnce() -> Result<Registry, registry::Error>) -> ExitCode {
     parse_and_run(Box::new(|_| Ok(kinds()?)))
 }
@@ -124,9 +130,36 @@ fn release(kinds: Registry, mut config: Config, modules: Option<Modules>) -> any
 
 /// Builds the program's kinds from the configuration file, if there is one. It is boxed, because everything behind a generic
 /// function would be compiled again in each user's crate, after every edit.
-type Kinds<'a> = Box<dyn FnOnce(Option<&Path>) -> anyhow::Result<Registry> + 'a>;
+pub type Kinds<'a> = Box<dyn FnOnce(Option<&Path>) -> anyhow::Result<Registry> + 'a>;
+
+/// Runs the `main` of a program, which starts runtimes of its own. Tokio forbids that below `#[tokio::main]`, so `main` gets another
+/// thread there. `kinds` need not be `Send`, and is called on this one.
+#[expect(clippy::disallowed_methods, reason = "there are no seams yet")]
+pub fn outside_runtime(kinds: Kinds<'_>, main: Box<dyn FnOnce(Kinds<'_>) -> ExitCode + Send + '_>) -> ExitCode {
+    if tokio::runtime::Handle::try_current().is_err() {
+        return main(kinds);
+    }
+
+    let ((ask, asked), (answer, answered)) = (mpsc::channel(), mpsc::channel());
+    let ask_for_kinds = move |file: Option<&Path>| -> anyhow::Result<Registry> {
+        ask.send(file.map(Path::to_owned))?;
+        answered.recv()?
+    };
+    std::thread::scope(move |scope| {
+        let thread = std::thread::Builder::new().stack_size(MAIN_STACK_BYTES);
+        let thread = thread.spawn_scoped(scope, move || main(Box::new(ask_for_kinds))).expect("cannot start a thread");
+        if let Ok(file) = asked.recv() {
+            drop(answer.send(kinds(file.as_deref())));
+        }
+        thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    })
+}
 
 fn parse_and_run(kinds: Kinds<'_>) -> ExitCode {
+    outside_runtime(kinds, Box::new(run_command))
+}
+
+fn run_command(kinds: Kinds<'_>) -> ExitCode {
     if let Some(code) = rehearse::export_if_asked() {
         return code;
     }
@@ -174,49 +207,29 @@ fn data_dir(configured: &Path, variable: Option<OsString>) -> PathBuf {
     whole
 }
 
-async fn serve(config: Config, file: Option<PathBuf>, registry: Registry, seams: Seams) -> anyhow::Result<()> {
+async fn serve(mut config: Config, file: Option<PathBuf>, registry: Registry, seams: Seams) -> anyhow::Result<()> {
     let telemetry = telemetry::init(&config.telemetry, "berth-node", config.address(), &seams).await?;
-    config.warnings().iter().for_each(|warning| tracing::warn!("{warning}"));
     open_files::raise();
-    private::warn_if_config_is_open(file, &seams).await;
-    let spawner = seams.spawner;
-    let leaves_when_told = config.cluster.leave_on_sigterm;
-    let data_dir = data_dir(&config.data_dir, std::env::var_os(DATA_DIR_VARIABLE));
-    let disk = Arc::new(DirectoryDisk::open(&data_dir)?);
+    config.data_dir = data_dir(&config.data_dir, std::env::var_os(DATA_DIR_VARIABLE));
+    let disk = Arc::new(DirectoryDisk::open(&config.data_dir)?);
     // Registered before the start, so that a signal during the start is not lost.
-    let mut terminate = signal(SignalKind::terminate()).context("cannot listen for SIGTERM")?;
-    let mut interrupt = signal(SignalKind::interrupt()).context("cannot listen for Ctrl-C")?;
-    let node =
-        app::start(config.with_safe_expect(), registry, disk, Arc::new(Chitchat), seams, telemetry.tracing()).await?;
-    let help = "Bytes that are free on the disk with the data directory.";
-    node.metrics
-        .page
-        .observed_gauge("berth_node_disk_free_bytes", help, &[], move || private::free_bytes(&data_dir) as f64);
-    // SIGTERM drains the node, or prepares its restart. Ctrl-C waits only for running calls. A second signal waits for nothing.
-    let asked = tokio::select! {
-        biased;
-        _ = interrupt.recv() => Some(SignalKind::interrupt()),
-        () = node.ended() => None,
-        () = node.left() => None,
-        _ = terminate.recv() => Some(SignalKind::terminate()),
-    };
-    if let Some(asked) = asked {
-        let is_terminated = asked == SignalKind::terminate();
-        if is_terminated && leaves_when_told {
-            node.drain();
-        }
-        tokio::select! {
-            biased;
-            _ = terminate.recv() => {}
-            _ = interrupt.recv() => {}
-            () = node.ended() => {}
-            () = node.hand_over(), if is_terminated => {}
-            () = node.finish_attempts(), if !is_terminated => {}
-        }
-    }
-    let ended = node.shutdown().await;
+    let (signals, spawner) = (signals()?, seams.spawner);
+
+    let running = Running::start((config, file), registry, disk, seams, telemetry.tracing()).await?;
+    running.follow(signals).await;
+    let ended = running.handle.shutdown().await;
     telemetry.shutdown(spawner).await;
     Ok(ended?)
+}
+
+/// SIGTERM drains the node, or prepares its restart. Ctrl-C waits only for running calls.
+fn signals() -> anyhow::Result<BoxStream<'static, Stop>> {
+    let mut terminate = signal(SignalKind::terminate()).context("cannot listen for SIGTERM")?;
+    let mut interrupt = signal(SignalKind::interrupt()).context("cannot listen for Ctrl-C")?;
+    Ok(Box::pin(stream::poll_fn(move |context| match interrupt.poll_recv(context) {
+        Poll::Ready(_) => Poll::Ready(Some(Stop::Soon)),
+        Poll::Pending => terminate.poll_recv(context).map(|_| Some(Stop::HandOver)),
+    })))
 }
 
 #[cfg(test)]

@@ -19,6 +19,7 @@ use std::path::PathBuf;
 use berth_shared::ids::ClusterId;
 use berth_shared::net::tls::PortConfig;
 use berth_shared::process::config::{self, Validate, allow, nested, within};
+use berth_shared::process::embedding::Host;
 use berth_shared::protocol::peer::security;
 use berth_shared::{auth, telemetry};
 use serde::{Deserialize, Serialize};
@@ -84,6 +85,9 @@ pub struct Config {
     pub telemetry: telemetry::Config,
     /// The program's own settings, which [`crate::main_with_settings`] reads.
     pub app: config::AppTable,
+    /// Not a setting: the code that starts the node says whose process it runs in.
+    #[serde(skip)]
+    pub host: Host,
 }
 
 impl Default for Config {
@@ -114,6 +118,7 @@ impl Default for Config {
             archive: ArchiveConfig::default(),
             telemetry: telemetry::Config::default(),
             app: config::AppTable::default(),
+            host: Host::Berth,
         }
     }
 }

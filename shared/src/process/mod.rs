@@ -2,6 +2,7 @@
 
 pub mod cause;
 pub mod config;
+pub mod embedding;
 pub mod memory;
 pub mod open_files;
 pub mod private;

@@ -15,10 +15,18 @@ pub fn raise() -> usize {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     let wanted = wanted(current, maximum, ASKED_MAX);
     let raised = setrlimit(Resource::Nofile, Rlimit { current: wanted, maximum });
-    let limit = if raised.is_ok() { wanted } else { current };
-    let limit = limit.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(usize::MAX);
+    let limit = count(if raised.is_ok() { wanted } else { current });
     tracing::info!(limit, "limit of open files");
     limit
+}
+
+/// The soft limit as it is.
+pub fn limit() -> usize {
+    count(getrlimit(Resource::Nofile).current)
+}
+
+fn count(limit: Option<u64>) -> usize {
+    limit.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(usize::MAX)
 }
 
 /// The soft limit to ask for, which is never below the current one. `None` is unlimited.

@@ -222,13 +222,25 @@ impl Metrics {
         Self::render_together(std::slice::from_ref(self))
     }
 
-    /// One page for several parts of a process, with every name explained once.
+    /// One page for several parts of a process, with every name explained once. It includes the default registry of `prometheus`,
+    /// where a user's program has its own metrics.
     pub fn render_together(parts: &[Self]) -> Result<String, Error> {
         let mut families: Vec<MetricFamily> = Vec::new();
         for mut family in parts.iter().flat_map(|part| part.inner.registry.gather()) {
             match families.iter_mut().find(|known| known.name() == family.name()) {
                 Some(known) => known.mut_metric().extend(family.take_metric()),
                 None => families.push(family),
+            }
+        }
+        for family in prometheus::gather() {
+            // A name with two types would make Prometheus refuse the whole page.
+            if families.iter().any(|known| known.name() == family.name()) {
+                tracing::warn!(
+                    "the program's metric {} is left out, because Berth has one of that name",
+                    family.name()
+                );
+            } else {
+                families.push(family);
             }
         }
         families.sort_by(|a, b| a.name().cmp(b.name()));

@@ -2,6 +2,7 @@
 //! in one process and still be told apart. Entity ids are never metric labels.
 
 mod command_span;
+mod entity_names;
 mod exporter;
 mod filter;
 mod flood;
@@ -12,6 +13,7 @@ mod tracing_setup;
 mod variables;
 
 pub use command_span::CommandSpan;
+pub use entity_names::NameEntities;
 pub use metrics::{Counter, Gauge, Histogram, LATENCY_SECONDS, Metrics, SIZE_COUNTS};
 pub use trace_context::{TraceContext, Traceparent, TraceparentText};
 pub use tracing_setup::{Config, LogFormat, RequestSpan, Role, Telemetry, Tracing, init, instance_at};
@@ -26,8 +28,6 @@ pub enum Error {
     Filter { filter: String, detail: String },
     #[error("telemetry.otlp_endpoint: {endpoint:?} cannot be used: {detail}")]
     Endpoint { endpoint: String, detail: String },
-    #[error("logs are already set up in this process: {0}")]
-    AlreadySet(String),
     #[error("metrics cannot be registered: {0}")]
     Metrics(String),
 }

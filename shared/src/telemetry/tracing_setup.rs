@@ -17,7 +17,8 @@ use opentelemetry_sdk::error::OTelSdkResult;
 use opentelemetry_sdk::logs::SdkLoggerProvider;
 use opentelemetry_sdk::trace::SdkTracerProvider;
 use serde::{Deserialize, Serialize};
-use tracing::{Span, Subscriber};
+use tracing::subscriber::NoSubscriber;
+use tracing::{Dispatch, Span, Subscriber};
 use tracing_opentelemetry::OpenTelemetrySpanExt;
 use tracing_subscriber::filter::{FilterExt, LevelFilter, Targets};
 use tracing_subscriber::layer::SubscriberExt;
@@ -25,6 +26,7 @@ use tracing_subscriber::registry::LookupSpan;
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{Layer, fmt};
 
+use super::entity_names::NameEntities;
 use super::exporter::{Exporter, Route, Silence};
 use super::filter::Filter;
 use super::flood::FloodLimit;
@@ -66,6 +68,18 @@ impl Default for Config {
     fn default() -> Self {
         let filter = "info,openraft=error,openraft::core::heartbeat=off".to_owned();
         Self { filter, format: LogFormat::Pretty, otlp_endpoint: None, sample_ratio: None }
+    }
+}
+
+impl Config {
+    /// For a program that sets up its log itself: warns if these settings or OpenTelemetry's variables ask for anything.
+    pub fn warn_if_unused(&self) {
+        let variables = Variables(&|name| std::env::var(name).ok());
+        if variables.export(self).is_some() {
+            tracing::warn!("Berth exports no traces and no audit lines, because this program sets up its own log");
+        } else if *self != Self::default() {
+            tracing::warn!("Berth's settings for the log have no effect, because this program sets up its own");
+        }
     }
 }
 
@@ -125,7 +139,8 @@ pub struct RequestSpan {
 const FLUSH_TIMEOUT: Duration = Duration::from_millis(800);
 
 /// Sets up logs for this process, and the export of spans and audit lines if the configuration or OpenTelemetry's own variables
-/// name a collector. `service_name` and `instance` identify them, unless the variables do.
+/// name a collector. `service_name` and `instance` identify them, unless the variables do. A program that has a subscriber already
+/// keeps it, and nothing is exported.
 pub fn init<'a>(
     config: &'a Config,
     service_name: &'a str,
@@ -136,11 +151,17 @@ pub fn init<'a>(
 }
 
 async fn set_up(config: &Config, service_name: &str, instance: &str, seams: &Seams) -> Result<Telemetry, Error> {
+    if !tracing::dispatcher::get_default(Dispatch::is::<NoSubscriber>) {
+        config.warn_if_unused();
+        return Ok(Telemetry { exporting: Exporting::default() });
+    }
+
     let variables = Variables(&|name| std::env::var(name).ok());
     let (exporting, ignored) = exporting(&variables, config, service_name, instance, seams).await?;
     let flood_limit = FloodLimit::default();
     let (subscriber, telemetry) = build(config, exporting, flood_limit.clone())?;
-    subscriber.try_init().map_err(|error| Error::AlreadySet(error.to_string()))?;
+    // This fails if the program has a logger for the crate `log`. The subscriber is installed by then, and both are kept.
+    drop(subscriber.try_init());
     seams.spawner.spawn(flood_limit.run(seams.spawner));
     let of_filter = Filter::parse(&config.filter).ok().and_then(|filter| filter.warning);
     ignored.iter().chain(&of_filter).for_each(|warning| tracing::warn!("{warning}"));
@@ -184,9 +205,11 @@ where
     match format {
         LogFormat::Pretty => {
             let colours = std::io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none_or(|v| v.is_empty());
-            fmt::layer().with_writer(std::io::stderr).with_ansi(colours).boxed()
+            fmt::layer().with_writer(std::io::stderr).with_ansi(colours).map_event_format(NameEntities).boxed()
         }
-        LogFormat::Json => fmt::layer().json().flatten_event(true).with_writer(std::io::stderr).boxed(),
+        LogFormat::Json => {
+            fmt::layer().json().flatten_event(true).with_writer(std::io::stderr).map_event_format(NameEntities).boxed()
+        }
     }
 }
 

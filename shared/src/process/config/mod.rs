@@ -87,7 +87,7 @@ where
 }
 
 /// The name of a file for messages, and its text.
-fn read_named(path: &Path) -> Result<(String, String), Error> {
+pub(super) fn read_named(path: &Path) -> Result<(String, String), Error> {
     paths::path("the configuration file", path)?;
     let text = read(path).map_err(|source| Error::Read { path: path.to_owned(), source })?;
     Ok((path.display().to_string(), text))
