@@ -87,6 +87,13 @@ impl Edge {
         }
     }
 
+    /// The same for a gateway with a program's routes. They may take more methods, and the pages of listed origins may send cookies.
+    pub(crate) fn with_additions(self) -> Self {
+        let methods = [Method::GET, Method::HEAD, Method::POST, Method::PUT, Method::PATCH, Method::DELETE];
+        let cors = self.cors.map(|cors| cors.allow_methods(methods).allow_credentials(self.varies_by_origin));
+        Self { cors, ..self }
+    }
+
     /// Logs the remedy when a page of another origin calls in vain. The browser hides the response from the page and its developer.
     fn note_refused_origin(&self, headers: &HeaderMap) {
         let Some(origin) = headers.get(header::ORIGIN) else { return };

@@ -6,8 +6,10 @@
 //! `router` (key → shard → owner) → `nodes` (peer connections). For agents, `mcp` takes the place of `api`. The admin port is
 //! served by `admin` and `console`.
 //!
-//! [`grpc::protobuf`] is the public interface. Everything else is public for this repository only, and changes freely.
+//! A user's program starts a [`Gateway`] of its own, whose [`Additions`] come after `edge`. These, the items that they name, and
+//! [`grpc::protobuf`] are the public interface. Everything else is public for this repository only, and changes freely.
 
+mod additions;
 mod admin;
 mod admission;
 mod api;
@@ -18,6 +20,7 @@ mod console;
 mod deployments;
 mod diagnosis;
 mod edge;
+mod embedded;
 mod failed_commands;
 mod forward;
 pub mod grpc;
@@ -32,12 +35,16 @@ mod router;
 mod served_by;
 mod traffic;
 
+pub use additions::{Additions, Caller, Next, Refusal, User};
 #[doc(hidden)]
 pub use admin::clock::{ClockRefusal, MovableClock};
 #[doc(hidden)]
-pub use app::{Error, Handle, start};
+pub use app::{Handle, start, start_with};
+#[doc(inline)]
+pub use berth_shared::process::embedding::Error;
 #[doc(hidden)]
 pub use config::Config;
+pub use embedded::{Builder, Gateway};
 #[doc(hidden)]
 pub use local_nodes::{
     LocalNode, LocalNodeList, LocalNodes, LocalState, NodeChange, NodeRefusal, NodeRequest, PATH as LOCAL_NODES_PATH,

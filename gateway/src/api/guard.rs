@@ -13,7 +13,7 @@ use http::request::Parts;
 use super::path::{EVENTS, Replicas, Resource, slash_hint};
 use super::query_string;
 use crate::operations::credential::Credential;
-use crate::operations::guard::{about, authenticate, authorize, authorize_or_use};
+use crate::operations::guard::{about, authenticate, authorize, may_use};
 use crate::operations::problem::Problem;
 
 /// Authenticates the caller, unless the resource is public.
@@ -78,8 +78,12 @@ pub(super) fn authorize_request(
         &Method::DELETE if query_string::deletion(parts.uri.query()).unwrap_or(false) => Role::Erase,
         _ => Role::Write,
     };
-    let authorize = if serves_users(parts, resource) { authorize_or_use } else { authorize };
-    let authorized = authorize(guard, principal, role, target(resource), &about(parts));
+    // The usual case, which needs nothing for the log of refusals.
+    let target = target(resource);
+    if (serves_users(parts, resource) && may_use(principal, role, target)) || principal.grants.allow(role, target) {
+        return Ok(());
+    }
+    let authorized = authorize(guard, principal, role, target, &about(parts));
     authorized.map_err(|problem| match resource {
         // `cart/a/b` may have been meant as the entity `a/b`, on which the caller may have the role.
         Resource::Command(key, _) if !is_history && parts.method != Method::POST => {

@@ -81,9 +81,14 @@ pub(crate) struct Api<N> {
     pub(crate) cloud_events: CloudEventsConfig,
 }
 
-/// An extension of a request, which only the console sets: the end user who takes the place of the authorized caller.
+/// An extension of a request that says who its caller is. No client can set it.
 #[derive(Clone, Debug)]
-pub(crate) struct ViewAs(pub(crate) Principal);
+pub(crate) enum Identity {
+    /// From the console: the end user who takes the place of the caller, once that is authorized.
+    ViewAs(Principal),
+    /// From a layer of the program: the caller, who needs no credential.
+    User(Principal),
+}
 
 impl<N: Nodes> Api<N> {
     pub(crate) async fn answer<B>(&self, request: Request<B>) -> Response<Body>
@@ -209,15 +214,17 @@ impl<N: Nodes> Api<N> {
                 self.operations.guard.note_foreign_page(&operations::guard::about(parts));
                 Err(problem)
             });
-        let caller = match checked {
-            Ok(()) => guard::authenticate_request(&self.operations.guard, parts, resource).await,
-            Err(problem) => Err(problem),
+        let identity = parts.extensions.get::<Identity>();
+        let caller = match (checked, identity) {
+            (Ok(()), Some(Identity::User(user))) => Ok(user.clone()),
+            (Ok(()), _) => guard::authenticate_request(&self.operations.guard, parts, resource).await,
+            (Err(problem), _) => Err(problem),
         };
         let is_free = parts.method == Method::OPTIONS || matches!(resource, Some(Resource::Socket));
         let (caller, quota) = if is_free { (caller, None) } else { self.operations.spend(caller, now) };
         let caller = caller.and_then(|principal| {
             guard::authorize_request(&self.operations.guard, &principal, parts, resource)?;
-            Ok(parts.extensions.get::<ViewAs>().map_or(principal, |ViewAs(user)| user.clone()))
+            Ok(if let Some(Identity::ViewAs(user)) = identity { user.clone() } else { principal })
         });
         (caller, quota)
     }

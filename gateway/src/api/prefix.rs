@@ -55,11 +55,23 @@ impl Prefix {
 
     /// Puts the prefix before the paths in `Location` and `Link`.
     pub(crate) fn add_to_links(&self, headers: &mut HeaderMap) {
+        self.add_where(headers, |_| true);
+    }
+
+    /// The same for the responses of a program's routes and layers, whose links may also be relative, or lead to other hosts.
+    pub(crate) fn add_to_absolute_paths(&self, headers: &mut HeaderMap) {
+        self.add_where(headers, |link| link.starts_with('/') && !link.starts_with("//"));
+    }
+
+    fn add_where(&self, headers: &mut HeaderMap, applies: impl Fn(&str) -> bool) {
         for (name, opening) in [(LOCATION, ""), (LINK, "<")] {
             let Some(value) = headers.get_mut(name) else { continue };
             let Some(path) = value.to_str().ok().and_then(|text| text.strip_prefix(opening)) else { continue };
+            if !applies(path) {
+                continue;
+            }
 
-            // The only relative link is the redirect of the root, which a client may have asked for without a final slash.
+            // Berth's only relative link is the redirect of the root, which a client may have asked for without a final slash.
             let path = path.strip_prefix('/').unwrap_or(path);
             if let Ok(prefixed) = HeaderValue::try_from(format!("{opening}{}/{path}", self.0)) {
                 *value = prefixed;

@@ -17,9 +17,11 @@ use berth_shared::process::watched;
 use berth_shared::protocol::peer::{self, security};
 use berth_shared::round_trip::RoundTrip;
 use berth_shared::seam::Seams;
+use berth_shared::seam::network::Listener;
 use berth_shared::telemetry::{self, Tracing};
 use futures_util::future::{BoxFuture, Either};
 
+use crate::additions::{Additions, Collision};
 use crate::admin::{self, Admin, clock};
 use crate::admission::callers::Callers;
 use crate::admission::{self, Admission};
@@ -42,7 +44,7 @@ use crate::readiness::Readiness;
 use crate::{grpc, local_nodes, served_by};
 
 pub use handle::Handle;
-use ports::{Protocols, answer_admin, answer_public, listen, mcp_url, port_config, url};
+use ports::{Protocols, answer_admin, answer_public, answer_with_additions, listen, mcp_url, port_config, url};
 
 /// Connection limit of the admin port, which only operators and their tools use.
 const ADMIN_CONNECTIONS_MAX: usize = 256;
@@ -68,6 +70,8 @@ pub enum Error {
     Peer(#[from] security::Error),
     #[error("tls: {0}")]
     Tls(#[from] watched::Error),
+    #[error(transparent)]
+    Collision(#[from] Collision),
 }
 
 /// Starts a gateway, which registers its metrics in `metrics`. The admin port shows everything registered there.
@@ -79,11 +83,26 @@ pub fn start(
     tracing: Tracing,
     metrics: telemetry::Metrics,
 ) -> BoxFuture<'static, Result<Handle, Error>> {
-    Box::pin(begin(config, seams, tracing, metrics))
+    start_with(config, None, seams, tracing, metrics)
+}
+
+/// Like [`start`], with a program's own routes and layers, if it has any.
+pub fn start_with(
+    config: Config,
+    additions: Option<Additions>,
+    seams: Seams,
+    tracing: Tracing,
+    metrics: telemetry::Metrics,
+) -> BoxFuture<'static, Result<Handle, Error>> {
+    Box::pin(async move {
+        additions.iter().try_for_each(|additions| additions.check(&config.path_prefix))?;
+        begin(config, additions, seams, tracing, metrics).await
+    })
 }
 
 async fn begin(
     mut config: Config,
+    additions: Option<Additions>,
     seams: Seams,
     tracing: Tracing,
     metrics: telemetry::Metrics,
@@ -121,15 +140,14 @@ async fn begin(
     let (link, local_nodes) =
         (console.local_nodes.clone(), (console.local_nodes.clone(), Arc::downgrade(&connections)));
     let mcp = mcp_url(&config, &*public, tls.is_some());
-    let protocols = Arc::new(Protocols::new(&config, api, mcp.as_deref(), &readiness)?);
-    let answer = move |request| name_node_if_local(&link, answer_public(protocols.clone(), request));
+    let protocols = Protocols::new(&config, api, mcp.as_deref(), &readiness)?;
     let (clock, router) = (admin_state.clock.clone(), admin::router(admin_state));
     let answer_admin = move |request| answer_admin(console.clone(), router.clone(), request);
 
     let listen_error = |address: String| move |source| Error::Listen { address, source };
     let (has_tls, has_admin_tls, limits) = (tls.is_some(), admin_tls.is_some(), port_config(&config, tls));
     let admin_limits = http_port::Config { connections_max: ADMIN_CONNECTIONS_MAX, tls: admin_tls, ..limits.clone() };
-    let public = http_port::serve(public, limits, &seams, metrics.connections.clone(), answer)
+    let public = serve_public((public, limits), (protocols, additions), link, &config, &metrics, &seams)
         .map_err(listen_error(config.listen))?;
     diagnosis.watch_port(&public);
     let admin = http_port::serve(admin, admin_limits, &seams, telemetry::Gauge::default(), answer_admin)
@@ -159,6 +177,27 @@ async fn begin(
         seams,
         leave_delay,
     })
+}
+
+fn serve_public(
+    (listener, limits): (Box<dyn Listener>, http_port::Config),
+    (protocols, additions): (Protocols, Option<Additions>),
+    link: local_nodes::Link,
+    config: &Config,
+    metrics: &Metrics,
+    seams: &Seams,
+) -> std::io::Result<http_port::Handle> {
+    let connections = metrics.connections.clone();
+    let Some(additions) = additions else {
+        let protocols = Arc::new(protocols);
+        let answer = move |request| name_node_if_local(&link, answer_public(protocols.clone(), request));
+        return http_port::serve(listener, limits, seams, connections, answer);
+    };
+
+    let (protocols, front) = protocols.with_additions(additions, config);
+    let answer =
+        move |request| name_node_if_local(&link, answer_with_additions(protocols.clone(), front.clone(), request));
+    http_port::serve(listener, limits, seams, connections, answer)
 }
 
 fn operations(
@@ -217,7 +256,7 @@ fn name_node_if_local<B, F: Future<Output = http::Response<B>>>(
 fn console_access(
     config: &Config,
     guards: &Guards,
-    public: &dyn berth_shared::seam::network::Listener,
+    public: &dyn Listener,
     has_public_tls: bool,
     has_admin_tls: bool,
 ) -> Access {

@@ -1,20 +1,24 @@
 //! Opens the gateway's two ports, and passes each request to the protocol that it speaks. It judges no request.
 
+use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::body::Body;
 use berth_shared::net::http_port;
 use berth_shared::net::tls::PortTls;
 use berth_shared::seam::Seams;
 use berth_shared::seam::network::Listener;
 use futures_util::FutureExt;
-use http::{Request, Response};
+use http::header::LOCATION;
+use http::{HeaderValue, Request, Response};
 use http_body_util::Either;
 use hyper::body::Incoming;
-use tower::ServiceExt;
+use tower::{ServiceExt, service_fn};
 
 use super::Error;
+use crate::additions::{Additions, Front, Next};
 use crate::api::prefix::Prefix;
 use crate::api::{self, Api, health};
 use crate::config::Config;
@@ -50,6 +54,15 @@ impl Protocols {
         let prefix = Prefix::of_setting(&config.path_prefix);
         Ok(Self { edge: Edge::new(&config.origins()), api, grpc, mcp, readiness: readiness.clone(), prefix })
     }
+
+    /// Puts these protocols behind a program's layers, and beside its routes.
+    pub(super) fn with_additions(self, additions: Additions, config: &Config) -> (Arc<Self>, Arc<Front>) {
+        let protocols = Arc::new(Self { edge: self.edge.with_additions(), ..self });
+        let own = protocols.clone();
+        let own = Next::new(service_fn(move |request| answer_own(own.clone(), request).map(Ok::<_, Infallible>)));
+        let front = Front::new(additions, own, protocols.api.clone(), config);
+        (protocols, Arc::new(front))
+    }
 }
 
 /// `None` if MCP is off.
@@ -84,6 +97,51 @@ pub(super) async fn answer_public(
         prefix.add_to_links(response.headers_mut());
     }
     response.map(Either::Left)
+}
+
+/// Takes the place of [`answer_public`] in a gateway with additions, so that other gateways pay nothing for them.
+pub(super) async fn answer_with_additions(
+    protocols: Arc<Protocols>,
+    front: Arc<Front>,
+    request: Request<Incoming>,
+) -> Response<Body> {
+    let Protocols { edge, api, readiness, prefix, .. } = &*protocols;
+    let mut request = request.map(Body::new);
+    if grpc::is_asked(&request) {
+        return Box::pin(front.answer(request)).await;
+    }
+
+    let prefix = Prefix::take(prefix.as_ref(), &mut request);
+    if request.uri().path() == health::PATH {
+        return health::answer(&request.into_parts().0, readiness, &api.operations.seams).map(Body::new);
+    }
+
+    let mut response = edge.answer(request, |request| front.answer(request).boxed()).await;
+    if let Some(prefix) = prefix {
+        prefix.add_to_absolute_paths(response.headers_mut());
+    }
+    response.map(Body::new)
+}
+
+/// Answers a request for one of Berth's protocols that has come through a program's layers.
+async fn answer_own(protocols: Arc<Protocols>, request: Request<Body>) -> Response<Body> {
+    let Protocols { api, grpc, mcp, .. } = &*protocols;
+    if grpc::is_asked(&request) {
+        return Box::pin(grpc.answer(request)).await.map(Body::new);
+    }
+
+    let is_prefixed_root = request.uri().path() == "/" && request.extensions().get::<Prefix>().is_some();
+    let answered = match mcp {
+        Some(mcp) if mcp::is_asked(request.uri().path()) => mcp.clone().answer(request).boxed(),
+        _ if request.uri().path() == api::socket::PATH => api.answer_upgrade(request).boxed(),
+        _ => api.answer(request).boxed(),
+    };
+    let mut response = answered.await;
+    // The root's redirect is relative, and only absolute paths get the prefix here.
+    if let Some(location) = response.headers_mut().get_mut(LOCATION).filter(|_| is_prefixed_root) {
+        *location = HeaderValue::from_static("/docs");
+    }
+    response.map(Body::new)
 }
 
 pub(super) async fn answer_admin(

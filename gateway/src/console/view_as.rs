@@ -9,7 +9,7 @@ use http::request::Parts;
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
-use crate::api::ViewAs;
+use crate::api::Identity;
 use crate::api::path::{Resource, decode};
 use crate::operations::problem::Problem;
 
@@ -53,7 +53,9 @@ pub(super) fn apply(client: &Principal, parts: &mut Parts) -> Result<String, Pro
         )));
     }
     let claims = Claims::new(claims).map_err(|error| Problem::invalid(error.to_string()))?;
-    parts.extensions.insert(ViewAs(Principal { claims, ..Principal::new(&*name, Grants::parse_known(["use"], "")) }));
+    parts
+        .extensions
+        .insert(Identity::ViewAs(Principal { claims, ..Principal::new(&*name, Grants::parse_known(["use"], "")) }));
     // A live query would use up one of the user's streams.
     parts.headers.remove(ACCEPT);
     Ok(name)

@@ -44,7 +44,6 @@ use bytes::Bytes;
 use http::header::{self, HeaderValue};
 use http::request::Parts;
 use http::{Method, Request, Response, StatusCode};
-use hyper::body::{Body as _, Incoming};
 use tracing::Instrument;
 
 pub(crate) use self::address::{PATH, is_asked};
@@ -115,7 +114,10 @@ impl Mcp {
         }
     }
 
-    pub(crate) async fn answer(self: Arc<Self>, request: Request<Incoming>) -> Response<Body> {
+    pub(crate) async fn answer<B>(self: Arc<Self>, request: Request<B>) -> Response<Body>
+    where
+        B: hyper::body::Body<Data = Bytes> + Unpin,
+    {
         let Operations { seams, metrics, rates, .. } = &*self.operations;
         let started = seams.clock.now();
         let (parts, mut body) = request.into_parts();
@@ -160,7 +162,7 @@ impl Mcp {
     async fn receive(
         &self,
         parts: &Parts,
-        body: &mut Incoming,
+        body: &mut (impl hyper::body::Body<Data = Bytes> + Unpin),
         now: BootInstant,
         quota: &mut Option<Quota>,
     ) -> Result<Step, Refused> {

@@ -18,6 +18,8 @@ use super::problem::Problem;
 
 /// Time between two checks. The manual promises that a stream ends within 5 s.
 const CHECK_INTERVAL: Duration = Duration::from_secs(4);
+/// Only a new request passes a program's layers, so a stream of a user whom they have named ends after this time.
+const LAYER_LIFETIME: Duration = Duration::from_mins(5);
 
 /// A credential that a port has accepted. Its `Debug` omits the secret.
 #[derive(Clone)]
@@ -25,6 +27,8 @@ pub(crate) struct Credential {
     guard: Arc<Guard>,
     /// `None` for an anonymous caller, whose roles never change.
     secret: Option<Secret>,
+    /// True if a layer has named the caller, in place of a secret.
+    is_of_layer: bool,
     principal: Principal,
     /// Method, path and sender of the request, for the log of refusals.
     about: [String; 3],
@@ -43,7 +47,12 @@ impl Credential {
         let About { method, path, from } = guard::about(parts);
         let secret = parts.headers.get(AUTHORIZATION).cloned().map(Secret::Header);
         let about = [method, path, from].map(str::to_owned);
-        Self { guard: guard.clone(), secret, principal: principal.clone(), about }
+        Self { guard: guard.clone(), secret, is_of_layer: false, principal: principal.clone(), about }
+    }
+
+    /// The same for a user whom a layer has named.
+    pub(crate) fn of_layer(guard: &Arc<Guard>, parts: &Parts, principal: &Principal) -> Self {
+        Self { secret: None, is_of_layer: true, ..Self::of(guard, parts, principal) }
     }
 
     /// The same for a caller that has shown a token for the history of `key`.
@@ -53,7 +62,13 @@ impl Credential {
 
     /// Completes with the reason once the credential no longer stands for the same caller with the same roles.
     pub(crate) fn lapse(self, spawner: Spawner) -> BoxFuture<'static, Problem> {
-        let Self { guard, secret, principal, about } = self;
+        let Self { guard, secret, is_of_layer, principal, about } = self;
+        if is_of_layer {
+            return Box::pin(async move {
+                spawner.sleep(LAYER_LIFETIME).await;
+                Problem::new(Code::Unavailable, "the session must be checked again; try again")
+            });
+        }
         let Some(secret) = secret.filter(|_| !guard.is_off()) else { return Box::pin(pending()) };
         Box::pin(async move {
             let [method, path, from] = &about;

@@ -35,10 +35,15 @@ pub(crate) fn authorize_or_use(
     target: Target<'_>,
     about: &About<'_>,
 ) -> Result<(), Problem> {
-    if matches!(role, Role::Read | Role::Write) && principal.grants.allow(Role::Use, target) {
+    if may_use(principal, role, target) {
         return Ok(());
     }
     authorize(guard, principal, role, target, about)
+}
+
+/// True if the caller's role `use` stands in for `role`.
+pub(crate) fn may_use(principal: &Principal, role: Role, target: Target<'_>) -> bool {
+    matches!(role, Role::Read | Role::Write) && principal.grants.allow(Role::Use, target)
 }
 
 /// Checks that the caller may force a deletion, and writes that to the audit log.

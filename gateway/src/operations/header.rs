@@ -16,8 +16,8 @@ pub(crate) const BERTH_LAG: HeaderName = HeaderName::from_static("berth-lag");
 /// The history of the versions in a page of events, or in a gRPC call.
 pub(crate) const BERTH_HISTORY: HeaderName = HeaderName::from_static("berth-history");
 pub(crate) const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
-const TRACEPARENT: HeaderName = HeaderName::from_static("traceparent");
-const TRACESTATE: HeaderName = HeaderName::from_static("tracestate");
+pub(crate) const TRACEPARENT: HeaderName = HeaderName::from_static("traceparent");
+pub(crate) const TRACESTATE: HeaderName = HeaderName::from_static("tracestate");
 
 /// Maximum total size of a request's path, query and headers. `Authorization` does not count: a caller cannot shorten its
 /// token, and the guard has a limit for it.

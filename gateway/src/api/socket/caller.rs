@@ -14,6 +14,7 @@ use http::{Request, Uri};
 use serde::Deserialize;
 
 use super::{PATH, message};
+use crate::api::Identity;
 use crate::nodes::Nodes;
 use crate::operations::credential::Credential;
 use crate::operations::problem::Problem;
@@ -26,6 +27,8 @@ pub(super) struct Opening {
     host: Option<HeaderValue>,
     /// Counts while the client names no token. A proxy may add it to all requests of a page.
     authorization: Option<HeaderValue>,
+    /// Likewise, the user whom a layer of the program has named.
+    user: Option<Principal>,
 }
 
 /// An authenticated caller. Cheap to clone.
@@ -35,6 +38,8 @@ pub(super) struct Caller {
     opening: Arc<Opening>,
     /// Marked as sensitive, so `Debug` omits it.
     authorization: Option<HeaderValue>,
+    /// True for the user of the handshake, who has no credential.
+    is_of_layer: bool,
 }
 
 impl Opening {
@@ -44,7 +49,11 @@ impl Opening {
         // Copies, because the values share the buffer of the connection.
         let copy = |name| HeaderValue::from_bytes(parts.headers.get(name)?.as_bytes()).ok();
         let authorization = copy(AUTHORIZATION).filter(|_| is_own).map(sensitive);
-        Self { connection: parts.extensions.get::<Connection>().cloned(), host: copy(HOST), authorization }
+        let user = match parts.extensions.get::<Identity>() {
+            Some(Identity::User(user)) => Some(user.clone()),
+            Some(Identity::ViewAs(_)) | None => None,
+        };
+        Self { connection: parts.extensions.get::<Connection>().cloned(), host: copy(HOST), authorization, user }
     }
 }
 
@@ -55,6 +64,7 @@ impl Caller {
         opening: Arc<Opening>,
         token: Option<String>,
     ) -> Result<Self, Problem> {
+        let user = opening.user.clone().filter(|_| token.is_none());
         let authorization = match token {
             // The guard refuses an empty credential as malformed.
             Some(token) => {
@@ -63,8 +73,12 @@ impl Caller {
             }
             None => opening.authorization.clone(),
         };
-        let caller = Self { principal: Principal::nobody(), opening, authorization: authorization.map(sensitive) };
-        let principal = guard::authenticate(&operations.guard, &caller.parts(HeaderMap::new())).await;
+        let (authorization, is_of_layer) = (authorization.map(sensitive), user.is_some());
+        let caller = Self { principal: Principal::nobody(), opening, authorization, is_of_layer };
+        let principal = match user {
+            Some(user) => Ok(user),
+            None => guard::authenticate(&operations.guard, &caller.parts(HeaderMap::new())).await,
+        };
         let principal = operations.spend(principal, operations.seams.clock.now()).0?;
         Ok(Self { principal, ..caller })
     }
@@ -81,6 +95,9 @@ impl Caller {
         if let Some(connection) = &self.opening.connection {
             request.extensions_mut().insert(connection.clone());
         }
+        if self.is_of_layer {
+            request.extensions_mut().insert(Identity::User(self.principal.clone()));
+        }
     }
 
     /// Stands for the request of a message that is none, such as a watch.
@@ -93,8 +110,8 @@ impl Caller {
 
     /// Completes with the reason once the token no longer holds.
     pub(super) fn lapse<N>(&self, operations: &Operations<N>) -> BoxFuture<'static, Problem> {
-        Credential::of(&operations.guard, &self.parts(HeaderMap::new()), &self.principal)
-            .lapse(operations.seams.spawner)
+        let credential = if self.is_of_layer { Credential::of_layer } else { Credential::of };
+        credential(&operations.guard, &self.parts(HeaderMap::new()), &self.principal).lapse(operations.seams.spawner)
     }
 
     /// The answer to `auth`.

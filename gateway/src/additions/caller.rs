@@ -1,0 +1,189 @@
+//! Lets a handler call entities as the caller of its request. The calls are REST requests that skip only the socket, so no rule or
+//! limit is repeated here.
+
+use std::fmt;
+use std::ops::Deref;
+use std::sync::Arc;
+
+use axum::extract::FromRequestParts;
+use berth_client::{Client, Network};
+use berth_shared::auth::Principal;
+use berth_shared::net::http_port::Connection;
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use http::header::{AUTHORIZATION, HOST, HeaderMap, HeaderName, HeaderValue};
+use http::request::Parts;
+use http::{Request, Response};
+use http_body_util::combinators::BoxBody;
+use http_body_util::{BodyExt, Full};
+use parking_lot::Mutex;
+
+use super::{Refusal, User};
+use crate::api::{Api, Identity};
+use crate::nodes::Connections;
+use crate::operations::credential::Credential;
+use crate::operations::guard;
+use crate::operations::header::{BERTH_SESSION, TRACEPARENT, TRACESTATE};
+use crate::operations::problem::Problem;
+
+/// The headers of a request that its calls repeat.
+const PASSED_ON: [HeaderName; 3] = [AUTHORIZATION, TRACEPARENT, TRACESTATE];
+
+/// An extractor for handlers: the caller of the request, as a [`Client`] that works inside this gateway. The caller is the [`User`]
+/// that a layer has named, or else the owner of the request's credential. Without either, the request gets 401, unless the gateway
+/// lets anonymous callers in.
+///
+/// Each call passes the access rules and limits once, like a request of that caller from outside. The gateway repeats it during a
+/// failover, but a refusal such as 429 is returned at once. Reads see the earlier writes of the request, and those of its header
+/// `Berth-Session`, which the response renews.
+#[derive(Clone, Debug)]
+pub struct Caller {
+    client: Client,
+    principal: Arc<str>,
+}
+
+/// Links a request to its gateway. It is among the extensions of every request that layers and routes see.
+#[derive(Clone)]
+pub(super) struct Link {
+    pub(super) api: Arc<Api<Connections>>,
+    /// False if any web page may have made the user's browser send the request.
+    pub(super) takes_user: bool,
+    /// The client of the newest [`Caller`], for its session.
+    pub(super) client: Arc<Mutex<Option<Client>>>,
+}
+
+/// Hands the requests of one caller to the REST API.
+struct InProcess {
+    api: Arc<Api<Connections>>,
+    user: Option<Principal>,
+    headers: HeaderMap,
+    connection: Option<Connection>,
+}
+
+impl Caller {
+    /// The caller as kinds see it, such as `user:alice`, `jwt:alice` or `key:shop`. It is empty for an anonymous caller.
+    pub fn principal(&self) -> &str {
+        &self.principal
+    }
+
+    /// The name in the principal, such as `alice`. It is the id of the entities that the access rule `Who::Id` gives to the caller.
+    pub fn name(&self) -> &str {
+        self.principal.split_once(':').map_or("", |(_, name)| name)
+    }
+
+    async fn of(parts: &Parts) -> Result<Self, Refusal> {
+        let outside = || Refusal::mistake(&"a Caller exists only in the routes and layers of a gateway's Additions");
+        let link = parts.extensions.get::<Link>().ok_or_else(outside)?;
+        let user = link.user(parts);
+        let principal = match &user {
+            Some(user) => user.name.clone(),
+            None => match guard::authenticate(&link.api.operations.guard, parts).await {
+                Ok(principal) => principal.name,
+                Err(problem) => return Err(link.refuse(problem, parts)),
+            },
+        };
+
+        let (api, connection) = (link.api.clone(), parts.extensions.get::<Connection>().cloned());
+        let network = Arc::new(InProcess { api, user, headers: passed_on(&parts.headers), connection });
+        let mut client = Client::builder("http://localhost").attempts_max(1).unqueued().build_on(network)?;
+        let given = || Some(parts.headers.get(BERTH_SESSION)?.to_str().ok()?.to_owned());
+        if let Some(token) = link.session_token().or_else(given) {
+            client = client.session_from(&token)?;
+        }
+        *link.client.lock() = Some(client.clone());
+        Ok(Self { client, principal })
+    }
+}
+
+impl Deref for Caller {
+    type Target = Client;
+
+    fn deref(&self) -> &Client {
+        &self.client
+    }
+}
+
+impl<S: Sync> FromRequestParts<S> for Caller {
+    type Rejection = Refusal;
+
+    fn from_request_parts(parts: &mut Parts, _: &S) -> impl Future<Output = Result<Self, Refusal>> + Send {
+        Self::of(parts)
+    }
+}
+
+impl Link {
+    /// The user whom a layer has named.
+    pub(super) fn user(&self, parts: &Parts) -> Option<Principal> {
+        parts.extensions.get::<User>().filter(|_| self.takes_user).map(|user| user.0.clone())
+    }
+
+    /// What the request's calls have seen.
+    pub(super) fn session_token(&self) -> Option<String> {
+        self.client.lock().as_ref()?.session_token()
+    }
+
+    /// Refuses a request whose caller is unknown. That costs the quota of anonymous callers, as it does in the REST API.
+    pub(super) fn refuse(&self, problem: Problem, parts: &Parts) -> Refusal {
+        let operations = &self.api.operations;
+        let (charged, _) = operations.spend(Ok(Principal::nobody()), operations.seams.clock.now());
+        self.refusal(charged.err().unwrap_or(problem), parts)
+    }
+
+    pub(super) fn refusal(&self, problem: Problem, parts: &Parts) -> Refusal {
+        let trace_id = self.api.operations.seams.random.next_u128();
+        problem.log(trace_id);
+        Refusal::new(problem, parts.uri.path(), trace_id)
+    }
+}
+
+/// Makes the REST API take a request for one of `user`, whatever credential it has.
+pub(super) fn sign(api: &Api<Connections>, parts: &mut Parts, user: Principal) {
+    parts.headers.remove(AUTHORIZATION);
+    let credential = Credential::of_layer(&api.operations.guard, parts, &user);
+    parts.extensions.insert(credential);
+    parts.extensions.insert(Identity::User(user));
+}
+
+fn passed_on(headers: &HeaderMap) -> HeaderMap {
+    let mut copied = HeaderMap::new();
+    for (name, value) in headers.iter().filter(|(name, _)| PASSED_ON.contains(name)) {
+        copied.append(name, value.clone());
+    }
+    copied
+}
+
+/// Without the credential.
+impl fmt::Debug for InProcess {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("InProcess").finish_non_exhaustive()
+    }
+}
+
+impl Network for InProcess {
+    fn send(&self, request: Request<Bytes>) -> BoxFuture<'static, Result<Response<Bytes>, String>> {
+        let opened = self.open(request);
+        Box::pin(async move {
+            let (parts, body) = opened.await?.into_parts();
+            Ok(Response::from_parts(parts, body.collect().await?.to_bytes()))
+        })
+    }
+
+    fn open(&self, request: Request<Bytes>) -> BoxFuture<'static, Result<Response<BoxBody<Bytes, String>>, String>> {
+        let (mut parts, body) = request.into_parts();
+        parts.headers.extend(self.headers.clone());
+        parts.headers.insert(HOST, HeaderValue::from_static("localhost"));
+        if let Some(connection) = &self.connection {
+            parts.extensions.insert(connection.clone());
+        }
+        if let Some(user) = &self.user {
+            sign(&self.api, &mut parts, user.clone());
+        }
+
+        let (api, request) = (self.api.clone(), Request::from_parts(parts, Full::new(body)));
+        Box::pin(async move { Ok(api.answer(request).await.map(|body| body.map_err(|cut| cut.to_string()).boxed())) })
+    }
+
+    fn random(&self) -> u64 {
+        self.api.operations.seams.random.next_u64()
+    }
+}

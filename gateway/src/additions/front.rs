@@ -1,0 +1,186 @@
+//! Takes a request through a program's layers to its routes or to Berth's protocols, and guards both.
+//!
+//! A browser adds a site's cookies to a request whichever page has made it, and a layer may turn them into a credential. So a change
+//! or a WebSocket that a foreign page asks for is refused before any layer runs. With `cors_origins = ["*"]` every page may ask, but
+//! then only the gateway's own pages and those of listed origins have cookies and a [`User`](super::User).
+
+use std::convert::Infallible;
+use std::net::SocketAddr;
+use std::panic::AssertUnwindSafe;
+use std::sync::Arc;
+
+use axum::Router;
+use axum::body::Body;
+use axum::extract::{ConnectInfo, Request};
+use axum::response::{IntoResponse, Response};
+use berth_shared::net::http_port::Connection;
+use berth_shared::net::http_port::origin::{ANY_ORIGIN, Origins};
+use berth_shared::problem::Code;
+use berth_shared::seam::direct;
+use bytes::Bytes;
+use futures_util::FutureExt;
+use http::HeaderValue;
+use http::header::{CONNECTION, COOKIE, EXPECT, UPGRADE};
+use http::request::Parts;
+use tokio::sync::{Semaphore, SemaphorePermit};
+use tower::{ServiceExt, service_fn};
+
+use super::caller::{self, Link};
+use super::{Additions, Next, Refusal, paths};
+use crate::api::Api;
+use crate::config::Config;
+use crate::metrics::Route;
+use crate::nodes::Connections;
+use crate::operations::body::{self, BODY_BYTES_MAX};
+use crate::operations::guard::{about, check_framing, check_host};
+use crate::operations::header::BERTH_SESSION;
+use crate::operations::problem::Problem;
+use crate::{grpc, mcp};
+
+pub(crate) struct Front {
+    api: Arc<Api<Connections>>,
+    /// The allowed origins without the wildcard.
+    listed: Origins,
+    /// The layers around a [`Dispatcher`].
+    layered: Next,
+}
+
+/// Passes requests on once they have come through the layers.
+struct Dispatcher {
+    own: Next,
+    routes: Router,
+    /// Bounds the requests in the routes, and so their bodies in memory. These are not the permits of admission, which the handlers'
+    /// calls need: handlers that held those could keep each other's calls out.
+    places: Semaphore,
+}
+
+impl Front {
+    /// `own` serves Berth's protocols.
+    pub(crate) fn new(additions: Additions, own: Next, api: Arc<Api<Connections>>, config: &Config) -> Self {
+        let Additions { mut routes, layers } = additions;
+        let own = Next::new(own.map_request(with_user));
+        if paths::lacks_fallback(&routes) {
+            routes = routes.fallback_service(own.clone());
+        }
+        // `with_state` builds the handlers and their layers now, and not for each request.
+        let dispatcher =
+            Arc::new(Dispatcher { own, routes: routes.with_state(()), places: Semaphore::new(config.in_flight_max) });
+        let innermost =
+            Next::new(service_fn(move |request| dispatcher.clone().answer(request).map(Ok::<_, Infallible>)));
+
+        let listed: Vec<String> = config.origins().into_iter().filter(|origin| origin != ANY_ORIGIN).collect();
+        Self { api, listed: Origins::new(&listed), layered: layers.iter().fold(innermost, |next, layer| layer(next)) }
+    }
+
+    pub(crate) async fn answer(&self, request: Request) -> Response {
+        // gRPC has checks and refusals of its own.
+        let is_grpc = grpc::is_asked(&request);
+        let (mut parts, body) = request.into_parts();
+        let link =
+            Link { api: self.api.clone(), takes_user: !is_foreign(&self.listed, &parts), client: Arc::default() };
+        if !is_grpc && let Err(problem) = self.check(&parts) {
+            return refuse(&link, link.refuse(problem, &parts), &parts, body).await;
+        }
+
+        if !link.takes_user {
+            parts.headers.remove(COOKIE);
+        }
+        if let Some(from) = parts.extensions.get::<Connection>().and_then(|connection| connection.from().parse().ok()) {
+            parts.extensions.insert(ConnectInfo::<SocketAddr>(from));
+        }
+        parts.extensions.insert(link.clone());
+
+        let mut response = run(self.layered.clone(), Request::from_parts(parts, body)).await;
+        if let Some(token) = link.session_token().and_then(|token| HeaderValue::try_from(token).ok()) {
+            response.headers_mut().entry(BERTH_SESSION).or_insert(token);
+        }
+        response
+    }
+
+    fn check(&self, parts: &Parts) -> Result<(), Problem> {
+        check_host(parts)?;
+        check_framing(parts)?;
+        let problem = match (self.api.hosts.refuse(parts), is_foreign(&self.api.origins, parts)) {
+            (true, _) => Problem::foreign_host(),
+            (_, true) => Problem::cross_origin(),
+            _ => return Ok(()),
+        };
+        self.api.operations.guard.note_foreign_page(&about(parts));
+        Err(problem)
+    }
+}
+
+impl Dispatcher {
+    async fn answer(self: Arc<Self>, request: Request) -> Response {
+        if grpc::is_asked(&request) || paths::is_own(request.uri().path()) {
+            return infallible(self.own.clone().oneshot(request).await);
+        }
+
+        let (parts, mut body) = request.into_parts();
+        let Some(link) = parts.extensions.get::<Link>().cloned() else {
+            return Refusal::mistake(&"a layer has removed the extensions of a request").into_response();
+        };
+        match self.admit(&link, &mut body).await {
+            Ok((_place, bytes)) => {
+                infallible(self.routes.clone().oneshot(Request::from_parts(parts, Body::from(bytes))).await)
+            }
+            Err(problem) => refuse(&link, link.refusal(problem, &parts), &parts, body).await,
+        }
+    }
+
+    /// Takes a place, and reads the body within the limits of the REST API.
+    async fn admit(&self, link: &Link, body: &mut Body) -> Result<(SemaphorePermit<'_>, Bytes), Problem> {
+        let busy = "this gateway's own routes have reached its limit of requests (in_flight_max); try again later";
+        let place = self.places.try_acquire().map_err(|_| Problem::new(Code::Overloaded, busy))?;
+        let operations = &link.api.operations;
+        let bytes =
+            operations.seams.spawner.timeout(operations.body_timeout, body::collect(body, BODY_BYTES_MAX)).await;
+        Ok((place, bytes.ok_or_else(Problem::request_timeout)??))
+    }
+}
+
+/// Tells the REST API about the user whom a layer has named. gRPC and MCP take only credentials.
+fn with_user(request: Request) -> Request {
+    let is_rest = !grpc::is_asked(&request) && !mcp::is_asked(request.uri().path());
+    let (mut parts, body) = request.into_parts();
+    if let Some(link) = parts.extensions.get::<Link>().filter(|_| is_rest).cloned()
+        && let Some(user) = link.user(&parts)
+    {
+        caller::sign(&link.api, &mut parts, user);
+    }
+    Request::from_parts(parts, body)
+}
+
+/// True for a change or a WebSocket that a page asks for whose origin is neither the gateway's nor `allowed`. CORS keeps such a page
+/// from reading other responses, and a link from another site must arrive with its cookies.
+fn is_foreign(allowed: &Origins, parts: &Parts) -> bool {
+    allowed.refuse(parts) || (parts.headers.contains_key(UPGRADE) && allowed.is_foreign(parts))
+}
+
+/// Runs the program's code. A panic fails only its request.
+async fn run(service: Next, request: Request) -> Response {
+    direct::before_long_work().await;
+    let answered = AssertUnwindSafe(service.oneshot(request)).catch_unwind();
+    answered.await.map_or_else(|_| Refusal::mistake(&"it has panicked").into_response(), infallible)
+}
+
+/// Counts a refusal, and ends its request as the REST API does.
+async fn refuse(link: &Link, refusal: Refusal, parts: &Parts, mut body: Body) -> Response {
+    let (operations, mut response) = (&link.api.operations, refusal.into_response());
+    let now = operations.seams.clock.now();
+    operations.metrics.count_request(Route::Other, response.status(), now, now);
+
+    if check_framing(parts).is_err() {
+        // The rest of this connection may be a part of the refused request.
+        response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+    }
+    // A client that sent `Expect: 100-continue` has not sent its body yet, and reading would ask for it.
+    if !parts.headers.contains_key(EXPECT) {
+        operations.seams.spawner.timeout(operations.body_timeout, body::discard(&mut body)).await;
+    }
+    response
+}
+
+fn infallible(result: Result<Response, Infallible>) -> Response {
+    result.unwrap_or_else(|never| match never {})
+}

@@ -1,0 +1,87 @@
+//! The routes and layers that a user's program adds to the public port. A gateway without them runs none of this code. It knows
+//! Berth's protocols only as one service.
+//!
+//! A request passes the `front`, which refuses foreign hosts and pages, and then the program's layers, which may name a `user`. Then
+//! `paths` decides between Berth's protocols and the program's routes. There, a `caller` sends REST requests to `api` without a
+//! socket, so each of them is authorized, charged and admitted exactly like one from outside. A `refusal` passes their errors on.
+
+mod caller;
+mod front;
+mod paths;
+mod refusal;
+mod user;
+
+use std::convert::Infallible;
+use std::fmt;
+use std::sync::Arc;
+
+use axum::Router;
+use axum::extract::Request;
+use axum::response::{IntoResponse, Response};
+use tower::util::BoxCloneSyncService;
+use tower::{Layer, Service, ServiceExt};
+
+pub use self::caller::Caller;
+pub(crate) use self::front::Front;
+pub(crate) use self::paths::Collision;
+pub use self::refusal::Refusal;
+pub use self::user::User;
+
+/// The service that a layer of [`Additions`] wraps.
+pub type Next = BoxCloneSyncService<Request, Response, Infallible>;
+
+/// A program's own routes and layers, for a gateway or a local cluster. Clones share the state of the routes.
+///
+/// ```
+/// use axum::Router;
+/// use axum::routing::get;
+/// use berth_gateway::{Additions, Caller, Refusal};
+///
+/// async fn visits(caller: Caller) -> Result<String, Refusal> {
+///     Ok(caller.entity("counter", "visits").get().await?.state["value"].to_string())
+/// }
+///
+/// let additions = Additions::new(Router::new().route("/visits", get(visits)));
+/// ```
+#[derive(Clone)]
+#[must_use]
+pub struct Additions {
+    routes: Router,
+    /// From the innermost to the outermost.
+    layers: Vec<Arc<dyn Fn(Next) -> Next + Send + Sync>>,
+}
+
+impl Additions {
+    /// Serves `routes` on all paths but Berth's: `/v1`, `/docs`, `/openapi.json`, `/mcp`, `/readyz`,
+    /// `/.well-known/oauth-protected-resource`, and what is below them. A gateway refuses to start with a route that names one of those.
+    ///
+    /// The routes get Berth's checks of `Host` and `Origin`, and its limits on the size and time of a body. They need no credential
+    /// unless their handler takes a [`Caller`].
+    pub fn new(routes: Router) -> Self {
+        Self { routes, layers: Vec::new() }
+    }
+
+    /// Puts a layer around the routes, around Berth's own API except `/readyz`, and around the layers that were added before. It may
+    /// insert a [`User`] into the request's extensions, or set the header `Authorization`.
+    pub fn layer<L>(mut self, layer: L) -> Self
+    where
+        L: Layer<Next> + Send + Sync + 'static,
+        L::Service: Service<Request, Error = Infallible> + Clone + Send + Sync + 'static,
+        <L::Service as Service<Request>>::Response: IntoResponse + 'static,
+        <L::Service as Service<Request>>::Future: Send + 'static,
+    {
+        self.layers.push(Arc::new(move |next| Next::new(layer.layer(next).map_response(IntoResponse::into_response))));
+        self
+    }
+
+    /// Fails if no request could reach one of the routes.
+    pub(crate) fn check(&self, path_prefix: &str) -> Result<(), Collision> {
+        paths::check(&self.routes, path_prefix)
+    }
+}
+
+impl fmt::Debug for Additions {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Additions").field("layers", &self.layers.len()).finish_non_exhaustive()
+    }
+}
