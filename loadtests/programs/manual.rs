@@ -106,7 +106,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-#[derive(Deserialize, JsonSchema)]
+#[derive(Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 enum Command {
     Pay { cents: u32 },
@@ -158,7 +158,7 @@ impl Entity for Invoice {
             (Status::Open, Command::Pay { cents }) => moved(Status::Charging).call(
                 Call::post("payments", "/charges", json!({ "amount": cents }))
                     .key(format!("invoice-{}", context.key.id()))
-                    .answer("charged", json!({})),
+                    .answer_with(|result| Command::Charged { result }),
             ),
             (_, Command::Pay { .. }) => return Err(NotOpen),
             (_, Command::Charged { result }) => moved(match result {
@@ -220,26 +220,26 @@ pub async fn main() -> Result<(), berth_client::Error> {
 // shared/manual/build/messages-and-timers.md
 #[rustfmt::skip]
 mod build_messages_and_timers {
-enum Event { Redeemed } enum Command { Expire } struct State { until: Option<berth_node::entity::Timestamp> }
+enum Event { Redeemed } #[derive(serde::Serialize)] enum Command { Expire, Paid { outcome: berth_node::entity::Outcome } } struct State { until: Option<berth_node::entity::Timestamp> }
 
+use berth_node::entity::kinds::{Account, account::Command::Deposit};
 use berth_node::entity::{Decision, Due, Message};
-use serde_json::json;
 
-fn redeem(account: &str) -> Decision<Event> {
-    let deposit = Message::new("account", account, "deposit", json!({ "amountCents": 500 }));
-    Decision::event(Event::Redeemed).send(deposit.answer("paid"))
+fn redeem(account: &str, amount_cents: std::num::NonZeroU64) -> Decision<Event> {
+    let deposit = Message::to::<Account>(account, Deposit { amount_cents });
+    Decision::event(Event::Redeemed).send(deposit.answer_with(|outcome| Command::Paid { outcome }))
 }
 
 fn due(state: &State) -> Option<Due<Command>> {
     state.until.map(|until| Due::at(until, Command::Expire))
 }
 
-use berth_node::entity::kinds::cart::{self, Cart};
+use berth_node::entity::kinds::{Cart, Counter, cart, counter::Command::Add};
 use berth_node::entity::{Happened, Registry};
 
 fn kinds() -> Registry {
     Registry::built_in().on::<Cart>(|happened, _cart| match happened {
-        Happened::Event(cart::Event::CheckedOut { .. }) => vec![Message::new("counter", "checkouts", "add", json!({}))],
+        Happened::Event(cart::Event::CheckedOut { .. }) => vec![Message::to::<Counter>("checkouts", Add { by: 1 })],
         _ => Vec::new(),
     })
 }
@@ -248,17 +248,15 @@ fn kinds() -> Registry {
 // shared/manual/build/queries-in-decisions.md
 #[rustfmt::skip]
 mod build_queries_in_decisions {
-use berth_node::entity::{Context, Index, Message, Outcome, Query};
+use berth_node::entity::{Context, Index, Query, kinds::Counter as Visit}; use berth_node::entity::kinds::counter::Command::Reset as Postpone;
 
 const INDEXES: &[Index] = &[Index::on(&["@tenant", "room", "hour"]).named("room")];
 
 /// Postpones the visit in this slot, and returns whether the slot is free then.
 fn make_room(context: &Context<'_>, room: &str, hour: i64) -> bool {
     let query = Query::index("room").eq("room", room).eq("hour", hour);
-    context.query_json("clinic.visit", query).into_iter().all(|row| {
-        let postpone = Message::new("clinic.visit", row.id, "postpone", serde_json::json!({}));
-        matches!(context.try_run(postpone), Outcome::Accepted(_))
-    })
+    let mut visits = context.query::<Visit>(query).into_iter();
+    visits.all(|row| context.try_run_on::<Visit>(row.id, Postpone).is_ok())
 }
 }
 
@@ -295,7 +293,7 @@ use berth_node::entity::{Change, Context, Fields, Registry, Replicated};
 
 struct Auction;
 
-#[derive(serde::Deserialize, schemars::JsonSchema)]
+#[derive(serde::Serialize, serde::Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 enum Command {
     Bid { bidder: String, cents: u64 },
@@ -323,8 +321,8 @@ pub fn the_highest_bid_wins_everywhere() {
     use serde_json::json;
 
     Regions::new(Auction, ["eu", "us"])
-        .when("eu", "bid", json!({ "bidder": "ann", "cents": 700 }))
-        .when("us", "bid", json!({ "bidder": "bob", "cents": 500 }))
+        .when_command("eu", Command::Bid { bidder: "ann".into(), cents: 700 })
+        .when_command("us", Command::Bid { bidder: "bob".into(), cents: 500 })
         .then_state("us", json!(500))
         .when_all_merged()
         .then_state_everywhere(json!(700));
@@ -338,52 +336,54 @@ pub fn main() -> std::process::ExitCode {
 // shared/manual/build/rust-client.md
 #[rustfmt::skip]
 mod build_rust_client {
-use berth_client::{Client, Error};
-use serde_json::json;
+use berth_node::entity as berth_node_entity;
+
+use berth_client::Client;
+use berth_node_entity::kinds::{Counter, counter::Command};
 
 #[tokio::main]
-pub async fn main() -> Result<(), Error> {
+pub async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let client = Client::new("http://127.0.0.1:8080")?;
-    let visits = client.entity("counter", "visits");
+    let visits = client.of::<Counter>("visits");
 
-    let outcome = visits.execute("add", json!({ "by": 2 })).await?;
+    let outcome = visits.send(Command::Add { by: 2 }).await?;
     println!("version {}", outcome.version);
 
-    visits.execute("add", json!({ "by": 3 })).if_version_in(outcome.version, outcome.history.as_deref()).await?;
-    println!("state {}", visits.get().await?.state);
+    visits.send(Command::Add { by: 3 }).if_version_in(outcome.version, outcome.history.as_deref()).await?;
+    println!("value {}", visits.get().await?.state()?.value);
     Ok(())
 }
 
-async fn example_1(client: berth_client::Client) -> Result<(), Box<dyn std::error::Error>> {
+async fn example_2(client: berth_client::Client) -> Result<(), Box<dyn std::error::Error>> {
 let token = std::env::var("BERTH_TOKEN")?;
 let client = Client::builder("https://a.example.com").address("https://b.example.com").bearer(token).build()?;
 Ok(())
 }
 
-async fn example_2(client: berth_client::Client) -> Result<(), Box<dyn std::error::Error>> {
-match client.entity("account", "bob").execute("withdraw", json!({ "amountCents": 500 })).await {
+async fn example_3(client: berth_client::Client) -> Result<(), Box<dyn std::error::Error>> {
+match client.of::<Counter>("visits").send(Command::Add { by: i64::MAX }).await {
     Ok(outcome) => println!("done, at version {}", outcome.version),
-    Err(error) if error.reason() == Some("insufficient-funds") => println!("rejected: {error}"),
-    Err(Error::UnknownOutcome { idempotency_key, .. }) => println!("repeat it with .idempotency_key({idempotency_key:?})"),
+    Err(error) if error.reason() == Some("overflow") => println!("rejected: {error}"),
+    Err(berth_client::Error::UnknownOutcome { idempotency_key, .. }) => println!("repeat it with .idempotency_key({idempotency_key:?})"),
     Err(error) => println!("not applied: {error}"),
 }
 Ok(())
 }
 
-async fn example_3(client: berth_client::Client) -> Result<(), Box<dyn std::error::Error>> {
-let mut events = client.entity("counter", "visits").follow(0);
+async fn example_4(client: berth_client::Client) -> Result<(), Box<dyn std::error::Error>> {
+let mut events = client.of::<Counter>("visits").follow(0);
 loop {
     let event = events.next().await?;
-    println!("{}: {}", event.version, event.data);
+    println!("{}: {:?}", event.version, event.of::<Counter>()?);
 }
 Ok(())
 }
 
-async fn example_4(client: berth_client::Client) -> Result<(), Box<dyn std::error::Error>> {
-use berth_client::Operator::{Eq, Gt};
+async fn example_5(client: berth_client::Client) -> Result<(), Box<dyn std::error::Error>> {
+use berth_client::Operator::Gt;
 
-let large = client.query("cart").filter("status", Eq, "open").filter("totalCents", Gt, 10_000).await?;
-let totals = client.totals("cart").group("status").sum("totalCents").await?;
+let large = client.query_of::<Counter>().filter("value", Gt, 10_000).await?;
+let totals = client.totals("counter").sum("value").await?;
 Ok(())
 }
 }
@@ -391,13 +391,15 @@ Ok(())
 // shared/manual/build/test-a-kind.md
 #[rustfmt::skip]
 mod build_test_a_kind {
-use berth_node::entity::{Message, Outcome, kinds::Transfer, testing::Scenario};
-use serde_json::json;
+use berth_node::entity::kinds::{Account, Transfer, account, transfer::Command};
+use berth_node::entity::{Message, Outcome, testing::Scenario};
 
 pub fn a_refused_withdrawal_deposits_nothing() {
+    let amount_cents = 5.try_into().unwrap();
+    let withdraw = Message::to::<Account>("a", account::Command::Withdraw { amount_cents });
     Scenario::new(Transfer)
-        .when("start", json!({ "from": "a", "to": "b", "amountCents": 5 }))
-        .then_messages([Message::new("account", "a", "withdraw", json!({ "amountCents": 5 })).answer("withdrawn")])
+        .when_command(Command::Start { from: "a".into(), to: "b".into(), amount_cents })
+        .then_messages([withdraw.answer("withdrawn")])
         .when_answered("withdrawn", Outcome::Rejected("insufficient-funds".into()))
         .then_messages([]);
 }
@@ -444,7 +446,7 @@ pub fn main() -> std::process::ExitCode {
 // shared/manual/start/write-a-kind.md
 #[rustfmt::skip]
 mod start_write_a_kind {
-use berth_node::entity::{Context, Decision, Entity, Rejection};
+use berth_node::entity::{Context, Decision, Entity, rejection_codes};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -457,7 +459,7 @@ pub struct State {
 }
 
 /// Each variant is a URL, such as POST /v1/entities/book/{id}/lend. Its fields are the body.
-#[derive(Deserialize, JsonSchema)]
+#[derive(Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case", rename_all_fields = "camelCase", deny_unknown_fields)]
 pub enum Command {
     Lend {
@@ -480,13 +482,7 @@ pub enum Refusal {
     AlreadyLent,
 }
 
-impl Rejection for Refusal {
-    fn code(&self) -> &'static str {
-        match self {
-            Self::AlreadyLent => "already-lent",
-        }
-    }
-}
+rejection_codes!(Refusal { AlreadyLent => "already-lent" });
 
 pub struct Book;
 
@@ -520,15 +516,14 @@ impl Entity for Book {
 
 pub fn a_book_has_one_reader() {
     use berth_node::entity::testing::Scenario;
-    use serde_json::json;
 
     Scenario::new(Book)
-        .when("lend", json!({ "reader": "ann" }))
+        .when_command(Command::Lend { reader: "ann".into() })
         .then_events([Event::Lent { reader: "ann".into() }])
-        .when("lend", json!({ "reader": "bob" }))
+        .when_command(Command::Lend { reader: "bob".into() })
         .then_rejected("already-lent")
-        .when("take-back", json!({}))
-        .then_state(json!({ "lentTo": null, "loans": 1 }));
+        .when_command(Command::TakeBack)
+        .then_state(State { lent_to: None, loans: 1 });
 }
 
 use crate::start_write_a_kind as library;

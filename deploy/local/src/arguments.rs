@@ -8,8 +8,10 @@ use berth_shared::process::config::{ByteSize, Validate};
 use berth_shared::telemetry;
 use clap::Parser;
 
-/// Levels of log lines by default.
-pub(crate) const LOG_FILTER: &str = "warn,openraft=error,openraft::core::heartbeat=off,berth_node_script=info";
+/// Levels of log lines by default: `info` for the user's own crates and scripts, and only warnings from Berth and its libraries. A name
+/// stands for all that begin with it, so `berth` alone would also quieten a crate such as `berth_shop`.
+pub(crate) const LOG_FILTER: &str = "info,berth_gateway=warn,berth_node=warn,berth_node_script=info,berth_shared=warn,chitchat=warn,\
+    hickory=warn,object_store=warn,opentelemetry=warn,openraft=error,openraft::core::heartbeat=off";
 /// Maximum number of nodes in one process. Their peer ports are consecutive, and their admin ports lie above all of them.
 pub(crate) const NODES_MAX: u16 = 64;
 
@@ -111,4 +113,22 @@ fn allowed_host(text: &str) -> Result<String, String> {
 fn log_filter(text: &str) -> Result<String, String> {
     let config = telemetry::Config { filter: text.to_owned(), ..telemetry::Config::default() };
     config.validate().map(|()| config.filter).map_err(|error| error.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use tracing::Level;
+    use tracing_subscriber::filter::Targets;
+
+    use super::*;
+
+    #[test]
+    fn the_default_log_shows_only_the_users_info() {
+        let filter: Targets = LOG_FILTER.parse().unwrap();
+        let shows = |target: &&str| filter.would_enable(target, &Level::INFO);
+        assert!(["shop::cart", "berth_shop", "berth_node_script::log"].iter().all(shows));
+        assert!(
+            !["berth_node::app", "berth_node_raft", "berth_gateway::app", "berth_shared", "chitchat"].iter().any(shows)
+        );
+    }
 }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail};
+use berth_gateway::Additions;
 use berth_node::app;
 use berth_node::entity::Registry;
 use berth_node::entity::erased::Kind;
@@ -13,6 +14,7 @@ use berth_node::shard::kinds::Kinds;
 use berth_shared::ids::ShardId;
 use berth_shared::net::tls::PortConfig;
 use berth_shared::process::cause::in_one_line;
+use berth_shared::process::embedding::Host;
 use berth_shared::process::open_files;
 use berth_shared::seam::Seams;
 use berth_shared::telemetry::{Metrics, Tracing};
@@ -52,13 +54,24 @@ pub(crate) struct Options {
     pub(crate) node_port: u16,
     pub(crate) kinds: Registry,
     pub(crate) settings: Settings,
+    pub(crate) additions: Option<Additions>,
 }
 
 impl Options {
     /// A cluster on free ports of loopback.
     pub(crate) fn private(nodes: u16, kinds: Registry, settings: Settings) -> Self {
         let (nodes, listen) = (Some(nodes), Listen::LOOPBACK);
-        Self { nodes, has_node_routes: false, listen, gateway_port: 0, admin_port: 0, node_port: 0, kinds, settings }
+        Self {
+            nodes,
+            has_node_routes: false,
+            listen,
+            gateway_port: 0,
+            admin_port: 0,
+            node_port: 0,
+            kinds,
+            settings,
+            additions: None,
+        }
     }
 
     pub(crate) fn of(arguments: &Arguments, kinds: Registry, settings: Settings) -> Self {
@@ -73,6 +86,15 @@ impl Options {
             node_port,
             kinds,
             settings,
+            additions: None,
+        }
+    }
+
+    /// Warns on standard error, or in the log if that belongs to a user's program.
+    fn warn(&self, text: &str) {
+        match self.settings.node.host {
+            Host::Berth => eprintln!("berth: {text}"),
+            Host::Embedded => tracing::warn!("{text}"),
         }
     }
 }
@@ -92,7 +114,10 @@ impl Cluster {
         tracing: Tracing,
         given_up: &CancellationToken,
     ) -> anyhow::Result<Option<Self>> {
-        let open_files_max = open_files::raise();
+        let open_files_max = match options.settings.node.host {
+            Host::Berth => open_files::raise(),
+            Host::Embedded => open_files::limit(),
+        };
         let mut nodes = Nodes::new(options, data, seams, tracing);
         let gateway = async {
             nodes.start_all(given_up).await?;
@@ -117,9 +142,9 @@ impl Cluster {
         let wanted = options.nodes.map_or(found, usize::from);
         if wanted < found {
             let data = data.display();
-            eprintln!(
-                "berth: {data} has {found} nodes, so all start despite --nodes {wanted}; `berth node drain` removes one"
-            );
+            options.warn(&format!(
+                "{data} has {found} nodes, so all start despite --nodes {wanted}; `berth node drain` removes one"
+            ));
         }
 
         for _ in found..wanted {
@@ -147,6 +172,11 @@ impl Cluster {
     /// The report of the restore with which the cluster has begun.
     pub(crate) fn later_erasures(&self) -> berth_node::archive::LaterErasures {
         self.nodes.handles().flat_map(|node| node.later_erasures().into_entities()).collect()
+    }
+
+    /// Resolves when an error has stopped a node. [`Self::shutdown`] returns that error.
+    pub(crate) async fn failed(&self) {
+        select_all(self.nodes.handles().map(|node| Box::pin(node.ended()))).await;
     }
 
     /// The address of the REST API.
@@ -263,10 +293,13 @@ async fn start_gateway(
         ..given
     };
     let warnings = config.warnings().into_iter().chain(options.listen.warning(&config));
-    warnings.for_each(|warning| eprintln!("berth: {warning}"));
+    warnings.for_each(|warning| options.warn(&warning));
     let metrics = Metrics::new(&[("role", "gateway")])?;
-    let gateway = berth_gateway::start(config, seams.clone(), tracing, metrics).await;
-    let gateway = gateway.context("cannot start the gateway (see --listen, --gateway-port and --admin-port)")?;
+    let gateway = berth_gateway::start_with(config, options.additions.clone(), seams.clone(), tracing, metrics).await;
+    let gateway = gateway.context(match options.settings.node.host {
+        Host::Berth => "cannot start the gateway (see --listen, --gateway-port and --admin-port)",
+        Host::Embedded => "cannot start the gateway",
+    })?;
     if options.has_node_routes {
         gateway.serve_nodes(nodes.link());
     }
@@ -284,7 +317,7 @@ async fn start_gateway(
     let outcome = async {
         tokio::select! {
             ready = ready => Some(ready.is_some()),
-            () = report_lasting_faults(nodes, seams) => Some(true),
+            () = report_lasting_faults(options, nodes, seams) => Some(true),
             _ = ended => None,
         }
     };
@@ -304,13 +337,13 @@ async fn start_gateway(
 }
 
 /// Returns if nodes still have disk faults after a while. Their sound shards can serve, and a recovery needs the admin ports.
-async fn report_lasting_faults(nodes: &Nodes, seams: &Seams) {
+async fn report_lasting_faults(options: &Options, nodes: &Nodes, seams: &Seams) {
     loop {
         seams.spawner.sleep(REPAIRED_MAX).await;
         let mut has_any = false;
         for (number, node) in nodes.running() {
             for fault in node.disk_faults() {
-                eprintln!("berth: node {}: {fault}", number.get());
+                options.warn(&format!("node {}: {fault}", number.get()));
                 has_any = true;
             }
         }

@@ -9,7 +9,7 @@ use clap_complete::Shell;
 
 use crate::arguments::Arguments;
 use crate::typescript::{deploy, history, project, testing};
-use crate::{archive, calls, entities, k6, nodes, output, recover, secure, split, status, types};
+use crate::{archive, calls, entities, init, k6, nodes, output, recover, secure, split, status, types};
 
 /// The subcommands that call the REST API. All others with `--token-file` call an admin port.
 const PUBLIC: [&str; 6] = ["call", "get", "history", "find", "types", "k6"];
@@ -27,7 +27,7 @@ pub(crate) struct CommandLine {
 /// Subcommands. Without one, the program runs a cluster.
 #[derive(Clone, Debug, Subcommand)]
 pub(crate) enum Command {
-    Init(project::Arguments),
+    Init(init::Arguments),
     Check(project::CheckArguments),
     Test(testing::Arguments),
     Deploy(Box<deploy::Arguments>),

@@ -1,8 +1,8 @@
 //! A whole Berth cluster in one process: some nodes and a gateway, for development and tests. It runs the same code as the
 //! separate programs; only the wiring is here.
 //!
-//! [`main_with`] and its variants with settings and a page are the whole public interface. The program `berth` is the same with the
-//! example kinds and indexes for them.
+//! [`main_with`] and its variants with settings and a page are a program's whole `main`. The program `berth` is the same with the
+//! example kinds and indexes for them. A test, or a program with a `main` of its own, starts a [`Cluster`].
 
 mod admin_port;
 mod archive;
@@ -10,8 +10,10 @@ mod arguments;
 mod calls;
 mod cluster;
 mod command_line;
+mod embedded;
 mod entities;
 mod fixture;
+mod init;
 mod k6;
 mod listen;
 mod names;
@@ -37,6 +39,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::Context;
+use berth_node::Kinds;
 use berth_node::config::IndexConfig;
 use berth_node::entity::{Registry, registry};
 use berth_shared::net::http_port;
@@ -48,7 +51,7 @@ use serde::de::DeserializeOwned;
 use tokio_util::sync::CancellationToken;
 
 use arguments::{Arguments, LOG_FILTER};
-use cluster::{Cluster, Options};
+use cluster::Options;
 use command_line::{Command, CommandLine};
 use settings::Settings;
 use site::{Page, Site};
@@ -57,6 +60,9 @@ use typescript::history;
 use typescript::project::{self, Project};
 use typescript::watch::Watcher;
 
+#[doc(inline)]
+pub use berth_node::Error;
+pub use embedded::{Builder, Cluster};
 #[cfg(fuzzing)]
 pub use typescript::fuzz_source_map;
 #[doc(hidden)]
@@ -70,6 +76,9 @@ const LEFT_OVER_MAX: Duration = Duration::from_secs(5);
 ///
 /// An error, such as an invalid kind, is printed as one line on standard error, and the exit code reports the failure. This
 /// library does not select an allocator, because a program can have only one; the manual's "Go to production" shows Berth's.
+///
+/// A subscriber of `tracing` that the program has installed is kept, and `--log` then has no effect. Below `#[tokio::main]`, this blocks
+/// the calling thread; to run other code beside the cluster, start a [`Cluster`] instead.
 pub fn main_with(kinds: impl FnOnce() -> Result<Registry, registry::Error>) -> ExitCode {
     parse_and_run(Box::new(|_| Ok(kinds()?)), Vec::new(), None)
 }
@@ -105,12 +114,12 @@ pub fn main_with_examples() -> ExitCode {
     parse_and_run(Box::new(|_| Ok(Registry::all_examples())), settings::example_indexes(), None)
 }
 
-/// Builds the program's kinds from the configuration file, if there is one. It is boxed, because everything behind a generic
-/// function would be compiled again in each user's crate, after every edit.
-type Kinds<'a> = Box<dyn FnOnce(Option<&Path>) -> anyhow::Result<Registry> + 'a>;
+fn parse_and_run(kinds: Kinds<'_>, indexes: Vec<IndexConfig>, page: Option<site::Files>) -> ExitCode {
+    berth_node::outside_runtime(kinds, Box::new(move |kinds| run_command(kinds, indexes, page)))
+}
 
 /// Subcommands that need no kinds do not call `kinds`, and so need no settings.
-fn parse_and_run(kinds: Kinds<'_>, indexes: Vec<IndexConfig>, page: Option<site::Files>) -> ExitCode {
+fn run_command(kinds: Kinds<'_>, indexes: Vec<IndexConfig>, page: Option<site::Files>) -> ExitCode {
     if let Some(code) = berth_node::rehearse::export_if_asked() {
         return code;
     }
@@ -137,7 +146,7 @@ fn run(
     if let Some(command) = command {
         let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
         return match command {
-            Command::Init(arguments) => project::init(arguments).map(|()| ExitCode::SUCCESS),
+            Command::Init(arguments) => init::run(arguments).map(|()| ExitCode::SUCCESS),
             Command::Check(arguments) => project::check(arguments, &kinds()?),
             Command::Test(arguments) => {
                 // For the `console.log` of kinds.
@@ -237,7 +246,7 @@ async fn serve(
         gateway.cors_origins.extend(site.origins(&gateway.allowed_hosts)?);
     }
     let given_up = CancellationToken::new();
-    let mut start = Box::pin(Cluster::start(&options, data, &seams, telemetry.tracing(), &given_up));
+    let mut start = Box::pin(cluster::Cluster::start(&options, data, &seams, telemetry.tracing(), &given_up));
     let started = match unless(stop.asked(), &mut start).await {
         Some(started) => Some(started),
         None => {

@@ -55,7 +55,12 @@ impl Settings {
     }
 
     /// The feed and MCP have all kinds, and the indexes are `indexes`, unless the file sets them.
-    fn parse(name: &str, text: &str, arguments: &Arguments, indexes: Vec<IndexConfig>) -> anyhow::Result<Self> {
+    pub(crate) fn parse(
+        name: &str,
+        text: &str,
+        arguments: &Arguments,
+        indexes: Vec<IndexConfig>,
+    ) -> anyhow::Result<Self> {
         // The loader below reports syntax errors, without quoting lines that may hold secrets.
         let document = text.parse::<DocumentMut>().unwrap_or_default();
         check_keys(name, &document, arguments)?;

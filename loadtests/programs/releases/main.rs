@@ -1,6 +1,7 @@
 //! The example shop in releases that each have one ordinary mistake, for `rehearse` to find. `SHOP_MISTAKE` chooses it:
 //! `renamed-field`, `removed-event`, `rounding`, `new-timer`, `message-body` or `shown-secret`. Without it, the release is correct.
-//! With `SHOP_ROLE=node`, the program is one node, like the shop's.
+//! With `SHOP_ROLE=node`, the program is one node, like the shop's. With `SHOP_MAIN=usual`, it begins like most services: below
+//! `#[tokio::main]`, and with a log of its own.
 //!
 //! `loadtests/compatibility/faulty_releases.py` rehearses them all, and `loadtests/measure/rehearsal.py` fills the kind `ledger`.
 
@@ -23,6 +24,16 @@ use settings::Settings;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
+    if std::env::var("SHOP_MAIN").as_deref() == Ok("usual") { usual_main() } else { run() }
+}
+
+#[tokio::main]
+async fn usual_main() -> ExitCode {
+    tracing_subscriber::fmt().json().with_writer(std::io::stderr).init();
+    run()
+}
+
+fn run() -> ExitCode {
     match std::env::var("SHOP_ROLE").as_deref() {
         Ok("node") => berth_node::main_with_settings(release),
         _ => berth_local::main_with_settings(release),

@@ -155,7 +155,7 @@ impl Nodes {
             }
         }
 
-        let ended = numbers.into_iter().zip(Running::shutdown_all(running, self.launcher.seams.spawner).await);
+        let ended = numbers.into_iter().zip(Running::shutdown_all(running).await);
         failures.extend(ended.filter_map(|(number, ended)| Some((number, in_one_line(&ended.err()?)))));
         let failures: Vec<_> =
             failures.iter().map(|(number, error)| format!("node {}: {error}", number.get())).collect();
@@ -260,7 +260,7 @@ impl Nodes {
             let (is_drained, spawner) = (!node.has_failed(), self.launcher.seams.spawner);
             let folders = self.launcher.folders.clone();
             // A node that fails during its drain closes its replicas too, but they are still in its folder.
-            let removed = match node.shutdown(spawner).await {
+            let removed = match node.shutdown().await {
                 Ok(()) if is_drained => spawner.blocking(move || folders.remove(number)).await,
                 Ok(()) => Err(anyhow::anyhow!("it has stopped by itself")),
                 Err(error) => Err(error.into()),

@@ -1,42 +1,31 @@
 //! One running node of a local cluster. It has threads of its own, so that it can be killed while the others go on. It knows
 //! nothing of them.
-//!
-//! A kill drops all tasks of the node where they stand. As after `kill -9`, its connections close, it tells nobody that it stops,
-//! and its next start recovers from the journal.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use anyhow::Context;
 use berth_node::app;
 use berth_node::cluster::membership::Chitchat;
 use berth_node::config::Config;
 use berth_node::disk::DirectoryDisk;
+use berth_node::enclosure::Enclosure;
 use berth_node::entity::Registry;
 use berth_shared::seam::{Seams, Spawner};
 use berth_shared::telemetry::Tracing;
 use berth_shared::views::report::NodeState;
 use futures_util::FutureExt;
 use futures_util::future::join_all;
-use tokio::runtime::{Builder, Runtime};
 
 use super::Number;
-use crate::LEFT_OVER_MAX;
-
-/// Time limit for the disk operations and scripts that still run when a node has ended. They keep its folder locked.
-const ENDING_MAX: Duration = Duration::from_secs(30);
 
 /// Dropping it kills the node.
 pub(super) struct Running {
     /// Declared first, so that the folder, which `handle` locks, stays locked until the tasks have ended.
-    threads: Threads,
+    threads: Enclosure,
     pub(super) handle: app::Handle,
     /// Set before the node itself reports that it leaves.
     is_asked_to_drain: bool,
 }
-
-/// `None` once they have ended.
-struct Threads(Option<Runtime>);
 
 impl Running {
     /// Returns once the node's ports are bound.
@@ -47,16 +36,8 @@ impl Running {
         seams: Seams,
         tracing: Tracing,
     ) -> anyhow::Result<Self> {
-        let runtime = Builder::new_multi_thread().thread_name(number.to_string()).enable_all().build();
-        let runtime = runtime.context("cannot start threads")?;
-
-        let spawner = seams.spawner;
-        let starting = {
-            // Every task that the node starts then runs on the same threads as this one.
-            let _entered = runtime.enter();
-            spawner.spawn(app::start(config, kinds, Arc::new(disk), Arc::new(Chitchat), seams, tracing))
-        };
-        let threads = Threads(Some(runtime));
+        let threads = Enclosure::start(&number.to_string(), 0, config.host).context("cannot start threads")?;
+        let starting = threads.run(app::start(config, kinds, Arc::new(disk), Arc::new(Chitchat), seams, tracing));
         Ok(Self { handle: starting.await??, threads, is_asked_to_drain: false })
     }
 
@@ -87,39 +68,25 @@ impl Running {
     /// Returns once the node's files are closed.
     pub(super) async fn kill(self, spawner: Spawner) {
         let Self { threads, handle, .. } = self;
-        threads.end(spawner).await;
+        threads.end().await;
         spawner.blocking(move || drop(handle)).await;
     }
 
-    pub(super) async fn shutdown(self, spawner: Spawner) -> Result<(), app::Error> {
-        let Self { threads, handle, .. } = self;
-        let ended = handle.shutdown().await;
-        threads.end(spawner).await;
-        ended
+    pub(super) async fn shutdown(self) -> Result<(), app::Error> {
+        Self::end(self.threads, self.handle).await
     }
 
     /// Stops these nodes, once their running calls have ended, and returns their results in the same order.
-    pub(super) async fn shutdown_all(nodes: Vec<Self>, spawner: Spawner) -> Vec<Result<(), app::Error>> {
+    pub(super) async fn shutdown_all(nodes: Vec<Self>) -> Vec<Result<(), app::Error>> {
         let (threads, handles): (Vec<_>, Vec<_>) = nodes.into_iter().map(|node| (node.threads, node.handle)).unzip();
         app::Handle::finish_attempts_of(&handles).await;
-        let ended = join_all(handles.into_iter().map(app::Handle::shutdown)).await;
-        spawner.blocking(move || drop(threads)).await;
-        ended
+        join_all(threads.into_iter().zip(handles).map(|(threads, handle)| Self::end(threads, handle))).await
     }
-}
 
-impl Threads {
-    async fn end(mut self, spawner: Spawner) {
-        spawner.blocking(move || self.0.take().map(|runtime| runtime.shutdown_timeout(ENDING_MAX))).await;
-    }
-}
-
-impl Drop for Threads {
-    /// Waits, because a temporary data folder is removed next. Tokio allows that only on a thread that runs no task.
-    #[expect(clippy::disallowed_methods, reason = "the runtime of the caller may be ending too")]
-    fn drop(&mut self) {
-        if let Some(runtime) = self.0.take() {
-            drop(std::thread::spawn(move || runtime.shutdown_timeout(LEFT_OVER_MAX)).join());
-        }
+    async fn end(threads: Enclosure, handle: app::Handle) -> Result<(), app::Error> {
+        let ended = handle.shutdown().await;
+        let failure = threads.failure();
+        threads.end().await;
+        failure.map_or(ended, Err)
     }
 }

@@ -1,4 +1,4 @@
-//! The files around a folder of kinds: the command `init`, which writes them, and the generated ones that `check` and `--kinds`
+//! The files around a folder of kinds: those that `init` writes, and the generated ones that `check` and `--kinds`
 //! keep up to date.
 #![expect(clippy::disallowed_methods, reason = "the user's files are in no simulation")]
 
@@ -46,14 +46,6 @@ const TEMPLATE: [(&str, &str); 8] = template!(
 const ENTRY: &str = "// The client, and the address of the gateway. `berth --kinds` serves this module with its own address.\n\n\
     export * from \"./berth/index.js\";\nexport const url = \"http://127.0.0.1:8080\";\n";
 
-/// Creates a project with a kind in TypeScript, a test, types, the client and a web page.
-#[derive(Clone, Debug, Args)]
-pub(crate) struct Arguments {
-    /// The project's folder. It may exist, but no file in it is overwritten.
-    #[arg(value_name = "NAME")]
-    folder: PathBuf,
-}
-
 /// Loads kinds in TypeScript without a cluster, and brings their generated types up to date. Run it before `tsc`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct CheckArguments {
@@ -70,7 +62,8 @@ pub(crate) struct Project {
     types: Option<PathBuf>,
 }
 
-pub(crate) fn init(Arguments { folder }: &Arguments) -> anyhow::Result<()> {
+/// Writes a new project in TypeScript.
+pub(crate) fn init(folder: &Path) -> anyhow::Result<()> {
     let written = TEMPLATE.into_iter().chain([("page/berth.js", ENTRY)]);
     let mut files: Vec<_> = written.map(|(name, text)| (folder.join(name), text.to_owned())).collect();
     files.extend(library(&folder.join("kinds"), Some(&folder.join("page"))));
@@ -245,7 +238,7 @@ mod tests {
     #[test]
     fn a_project_installs_no_name_of_ours() {
         let folder = tempfile::tempdir().unwrap();
-        init(&Arguments { folder: folder.path().to_owned() }).unwrap();
+        init(folder.path()).unwrap();
         let parse = |text: &str| serde_json::from_str::<serde_json::Map<_, _>>(text).unwrap();
         let package = parse(&fs::read_to_string(folder.path().join("package.json")).unwrap());
         let checked_with = &parse(include_str!("../../../../loadtests/javascript/package.json"))["devDependencies"];
@@ -264,8 +257,8 @@ mod tests {
         let read = |name: &str| fs::read_to_string(path(name)).unwrap();
         fs::write(path("README.md"), "mine").unwrap();
         fs::write(path("package.json"), "mine").unwrap();
-        init(&Arguments { folder: folder.clone() }).unwrap();
-        let again = init(&Arguments { folder: folder.clone() }).unwrap_err().to_string();
+        init(&folder).unwrap();
+        let again = init(&folder).unwrap_err().to_string();
         assert!(again.contains("seat.ts exists already"), "{again}");
 
         let client = read("page/berth/call.js");

@@ -1,0 +1,197 @@
+//! A program's routes and layers on a gateway that asks for credentials.
+
+use std::sync::Arc;
+
+use axum::Router;
+use axum::extract::{Path, Request};
+use axum::middleware::{self, Next};
+use axum::response::{Redirect, Response};
+use axum::routing::{get, post};
+use berth_gateway::{Additions, Caller, Refusal, User};
+use berth_local::Cluster;
+use berth_shared::seam::Seams;
+use berth_testkit::http::{Connection, channel};
+use berth_testkit::socket::Socket;
+use http::header::{AUTHORIZATION, COOKIE};
+use serde_json::{Value, json};
+use tokio::sync::Barrier;
+use tonic_health::pb::HealthCheckRequest;
+use tonic_health::pb::health_check_response::ServingStatus;
+use tonic_health::pb::health_client::HealthClient;
+
+use super::{FOREIGN, TEA, is_closed, kinds, send};
+use crate::JSON;
+
+const BEARER: &str = "Bearer the-key-of-the-staff-of-this-shop";
+const ANN: (&str, &str) = ("cookie", "user=ann");
+/// The layer makes the API key of it.
+const STAFF: (&str, &str) = ("cookie", "staff");
+
+async fn sign_in(mut request: Request, next: Next) -> Result<Response, Refusal> {
+    let cookie = request.headers().get(COOKIE).map(|cookie| cookie.to_str().unwrap().to_owned()).unwrap_or_default();
+    if let Some(name) = cookie.strip_prefix("user=") {
+        request.extensions_mut().insert(User::new(name)?);
+    } else if cookie == "auditor" {
+        request
+            .extensions_mut()
+            .insert(User::new("eve")?.with_claims(json!({ "team": "audit" }))?.with_roles(["read:cart"])?);
+    } else if cookie == STAFF.1 {
+        request.headers_mut().insert(AUTHORIZATION, BEARER.parse().unwrap());
+    }
+    Ok(next.run(request).await)
+}
+
+async fn add(caller: Caller, Path(id): Path<String>) -> Result<String, Refusal> {
+    caller.entity("cart", id).execute("add", serde_json::from_str::<Value>(TEA).unwrap()).await?;
+    Ok(caller.principal().to_owned())
+}
+
+/// Reads its own write from any replica, and from a stream.
+async fn add_and_read(caller: Caller) -> Result<String, Refusal> {
+    let counter = caller.entity("counter", "a");
+    counter.execute("add", json!({ "by": 1 })).await?;
+    let state = counter.get().consistency(berth_client::Consistency::Session).await?;
+    Ok(format!("{} {}", state.version, counter.follow(0).next().await?.version))
+}
+
+async fn panics() {
+    panic!("on purpose")
+}
+
+fn routes() -> Router {
+    Router::new()
+        .route("/carts/{id}", post(add))
+        .route("/count", post(add_and_read))
+        .route("/to/{*place}", get(async |Path(place): Path<String>| Redirect::to(&place)))
+        .route("/panic", get(panics))
+}
+
+async fn start(routes: Router, settings: &str) -> Cluster {
+    let hash = blake3::hash(BEARER.trim_start_matches("Bearer ").as_bytes());
+    let key = format!("auth.keys = [{{ name = 'staff', hash = 'blake3:{hash}', roles = ['write'] }}]");
+    let builder = Cluster::builder(kinds()).config(format!("node.cluster.shards = 1\n[gateway]\n{key}\n{settings}"));
+    builder.additions(Additions::new(routes).layer(middleware::from_fn(sign_in))).start().await.unwrap()
+}
+
+async fn socket(url: &str, headers: &[(&str, &str)]) -> Result<Socket, u16> {
+    let (seams, address) = (Seams::system(), url.trim_start_matches("http://"));
+    Socket::over(&seams, address, seams.network.connect(address).await.unwrap(), headers).await
+}
+
+#[tokio::test]
+async fn handlers_have_the_rights_of_their_caller() {
+    // With one permit, a handler that held it would have its own call refused.
+    let cluster = start(routes(), "in_flight_max = 1\nin_flight_min = 1").await;
+    let post = async |path, headers: &[(&str, &str)]| send(cluster.url(), "POST", path, headers, "").await;
+
+    assert_eq!(post("/carts/ann", &[ANN]).await.text(), "user:ann");
+    assert_eq!(post("/carts/bob", &[ANN]).await.code(), "forbidden");
+    assert_eq!(post("/carts/ann", &[]).await.code(), "unauthenticated");
+    assert_eq!(post("/carts/ann", &[("cookie", "user=")]).await.status, 500);
+    assert_eq!(post("/carts/bob", &[("authorization", BEARER)]).await.text(), "key:staff");
+    let counted = post("/count", &[STAFF]).await;
+    assert!(counted.text() == "1 1" && !counted.header("berth-session").is_empty(), "{counted:?}");
+
+    let get = async |path| send(cluster.url(), "GET", path, &[ANN], "").await;
+    assert_eq!(get("/v1/entities/cart/ann").await.json()["state"], json!({ "items": { "tea": 2 } }));
+    assert_eq!(get("/v1/entities/cart/bob").await.status, 404);
+    assert_eq!(send(cluster.url(), "GET", "/v1/entities/cart/bob", &[("cookie", "auditor")], "").await.status, 200);
+    let mut socket = socket(cluster.url(), &[ANN]).await.unwrap();
+    assert_eq!(socket.ask(json!({ "auth": null })).await["user"], "user:ann");
+    assert_eq!(socket.ask(json!({ "id": 1, "method": "GET", "path": "/v1/entities/cart/ann" })).await["status"], 200);
+}
+
+#[tokio::test]
+async fn mcp_and_grpc_are_served_behind_layers() {
+    let cluster = start(routes(), "").await;
+    let list = async |cookie| {
+        let headers = [cookie, JSON, ("accept", "application/json, text/event-stream")];
+        send(cluster.url(), "POST", "/mcp", &headers, r#"{"jsonrpc":"2.0","id":1,"method":"tools/list"}"#).await
+    };
+    assert!(list(STAFF).await.json()["result"]["tools"].is_array());
+    assert_eq!(list(ANN).await.status, 401);
+
+    let channel = channel(&Seams::system(), cluster.url().trim_start_matches("http://")).await;
+    let mut health = HealthClient::with_origin(channel, cluster.url().parse().unwrap());
+    let checked = health.check(HealthCheckRequest::default()).await.unwrap();
+    assert_eq!(checked.into_inner().status(), ServingStatus::Serving);
+}
+
+#[tokio::test]
+async fn a_call_is_charged_once() {
+    let cluster = start(routes(), "rate_limit = { requests = 3, window = '1h' }").await;
+    for _ in 0..3 {
+        assert_eq!(send(cluster.url(), "POST", "/carts/ann", &[ANN], "").await.status, 200);
+    }
+    let refused = send(cluster.url(), "POST", "/carts/ann", &[ANN], "").await;
+    assert!(refused.status == 429 && !refused.header("retry-after").is_empty(), "{refused:?}");
+    assert_eq!(send(cluster.url(), "GET", "/v1/entities/cart/ann", &[ANN], "").await.status, 429);
+    assert_eq!(send(cluster.url(), "POST", "/carts/bob", &[("cookie", "user=bob")], "").await.status, 200);
+}
+
+#[tokio::test]
+async fn foreign_pages_cannot_use_a_cookie() {
+    const LISTED: (&str, &str) = ("origin", "https://shop.example");
+    let paths = ["/carts/ann", "/v1/entities/cart/ann/add", "/mcp"];
+    let closed = start(routes(), "cors_origins = ['https://shop.example']").await;
+    let open = start(routes(), "cors_origins = ['https://shop.example', '*']").await;
+
+    for (cluster, code) in [(&closed, "forbidden"), (&open, "unauthenticated")] {
+        for (path, cookie) in paths.into_iter().flat_map(|path| [(path, ANN), (path, STAFF)]) {
+            assert_eq!(send(cluster.url(), "POST", path, &[cookie, FOREIGN, JSON], TEA).await.code(), code, "{path}");
+        }
+        assert_eq!(send(cluster.url(), "POST", paths[0], &[ANN, LISTED], "").await.status, 200);
+    }
+    assert_eq!(socket(closed.url(), &[ANN, FOREIGN]).await.err(), Some(403));
+    let greeting = socket(open.url(), &[ANN, FOREIGN]).await.unwrap().ask(json!({ "auth": null })).await;
+    assert!(greeting.to_string().contains("unauthenticated"), "{greeting}");
+
+    let preflight =
+        send(closed.url(), "OPTIONS", paths[0], &[LISTED, ("access-control-request-method", "PUT")], "").await;
+    assert!(preflight.header("access-control-allow-methods").contains("PUT"));
+    assert_eq!(preflight.header("access-control-allow-credentials"), "true");
+    let rebound = send(closed.url(), "GET", "/to/here", &[("host", "elsewhere.example"), FOREIGN], "").await;
+    assert_eq!(rebound.status, 403);
+}
+
+#[tokio::test]
+async fn routes_get_the_prefix_and_the_limits() {
+    let cluster = start(routes(), "path_prefix = '/shop'").await;
+    let get = async |path| send(cluster.url(), "GET", path, &[], "").await;
+
+    assert_eq!(send(cluster.url(), "POST", "/shop/carts/ann", &[ANN], "").await.status, 200);
+    assert_eq!(get("/shop/to/%2Fcart").await.header("location"), "/shop/cart");
+    assert_eq!(get("/shop/to/https:%2F%2Fpay.example").await.header("location"), "https://pay.example");
+    assert_eq!(get("/shop").await.header("location"), "/shop/docs");
+    assert_eq!(get("/shop/readyz").await.status, 200);
+    assert_eq!(send(cluster.url(), "GET", "/shop/nothing", &[ANN], "").await.code(), "not-found");
+
+    let mut connection = Connection::open(&Seams::system(), cluster.url()).await;
+    assert_eq!(connection.post("/carts/ann", &[ANN], &"x".repeat((1 << 20) + 1)).await.status, 413);
+    assert_eq!(connection.get("/panic").await.status, 500);
+    assert_eq!(connection.post("/carts/ann", &[ANN], "").await.status, 200);
+}
+
+#[tokio::test]
+async fn a_shutdown_waits_for_handlers() {
+    let barrier = Arc::new(Barrier::new(2));
+    let shared = barrier.clone();
+    let slow = move |caller: Caller, id: Path<String>| async move {
+        shared.wait().await;
+        shared.wait().await;
+        add(caller, id).await
+    };
+    let cluster = start(Router::new().route("/carts/{id}", post(slow)), "").await;
+    let url = cluster.url().to_owned();
+
+    let stop = async {
+        barrier.wait().await;
+        let release = async {
+            is_closed(&url).await;
+            barrier.wait().await;
+        };
+        tokio::join!(cluster.shutdown(), release).0.unwrap();
+    };
+    let (answer, ()) = tokio::join!(send(&url, "POST", "/carts/ann", &[ANN], ""), stop);
+    assert_eq!(answer.text(), "user:ann");
+}
