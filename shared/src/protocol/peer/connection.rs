@@ -1,5 +1,8 @@
 //! An established connection: a single future that reads frames, dispatches them, and writes the outbox. Reading and writing
 //! share one task, so that answers produced while reading leave in one write and without a wake-up.
+//!
+//! A request of a hundred bytes can have an answer of a megabyte, and heartbeats may share the task's thread. So the task works in
+//! *turns* of about [`TURN_BYTES`] of output, between which the runtime attends to its timers and its other sockets.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -18,6 +21,8 @@ use crate::seam::{BootInstant, Seams};
 
 /// Size of one read, and the smallest buffer of a connection.
 const READ_BYTES: usize = 64 * 1024;
+/// A turn ends once this much is answered or written.
+pub(super) const TURN_BYTES: u64 = 256 * 1024;
 /// Rounds of reading and writing before the task yields.
 const ROUNDS_MAX: usize = 32;
 /// Resolution of timers. Deadlines are enforced up to this much late, which keeps timers cheap.
@@ -33,7 +38,7 @@ pub(super) struct Patience {
 /// Handles the frames of a connection: the client's or the server's half of the protocol.
 pub(super) trait Side {
     fn with_outbox<R>(&self, look: impl FnOnce(&mut Outbox) -> R) -> R;
-    /// Takes all frames of one read, in order, without pings and pongs.
+    /// Takes the frames of one read at `now`, in order, without pings and pongs. Those that it leaves come again in the next turn.
     fn receive(&mut self, frames: &mut Vec<Frame>, now: BootInstant) -> Result<(), Ended>;
     /// Lower bound of the deadlines that [`Side::expire`] enforces.
     fn earliest_deadline(&self) -> Option<BootInstant>;
@@ -65,6 +70,12 @@ pub(super) enum Ended {
     Outdated,
 }
 
+/// The reason why the task stops polling, other than that it has to wait.
+enum Stop {
+    Ended(Ended),
+    TurnOver,
+}
+
 pub(super) struct Connection<S> {
     side: S,
     stream: Stream,
@@ -72,7 +83,7 @@ pub(super) struct Connection<S> {
     patience: Patience,
     frame_bytes_max: usize,
     input: BytesMut,
-    /// Frames of the read in progress. A field, so that its allocation is reused.
+    /// Frames of the last read that are not handled yet. Nothing more is read while there are any.
     frames: Vec<Frame>,
     pile: Pile,
     /// Bytes of the pile already written.
@@ -126,7 +137,13 @@ impl<S: Side> Connection<S> {
 
     /// Reads and writes until the connection ends. Cancel-safe: may be dropped and called again.
     pub(super) async fn run(&mut self) -> Ended {
-        std::future::poll_fn(|context| self.poll(context)).await
+        loop {
+            match std::future::poll_fn(|context| self.poll(context)).await {
+                Stop::Ended(ended) => return ended,
+                // A task that only wakes itself would run dozens of times before the runtime looks at a timer.
+                Stop::TurnOver => tokio::task::yield_now().await,
+            }
+        }
     }
 
     /// Number of bytes that the stream has accepted.
@@ -146,7 +163,7 @@ impl<S: Side> Connection<S> {
         }
     }
 
-    fn poll(&mut self, context: &mut Context<'_>) -> Poll<Ended> {
+    fn poll(&mut self, context: &mut Context<'_>) -> Poll<Stop> {
         // The runtime runs a woken task next, which would write each frame by itself. One that wakes itself goes to the end of
         // the queue, so the frames of all tasks that are ready now leave in one write.
         self.is_gathering = !self.is_gathering && !self.side.with_outbox(|outbox| outbox.is_empty());
@@ -154,18 +171,23 @@ impl<S: Side> Connection<S> {
             context.waker().wake_by_ref();
             return Poll::Pending;
         }
-        match self.poll_rounds(context) {
-            Ok(Poll::Pending) => Poll::Pending,
-            Ok(Poll::Ready(())) => Poll::Ready(Ended::Drained),
-            Err(ended) => Poll::Ready(ended),
-        }
+        self.poll_rounds(context).unwrap_or_else(|ended| Poll::Ready(Stop::Ended(ended)))
     }
 
-    fn poll_rounds(&mut self, context: &mut Context<'_>) -> Result<Poll<()>, Ended> {
+    fn poll_rounds(&mut self, context: &mut Context<'_>) -> Result<Poll<Stop>, Ended> {
         self.side.with_outbox(Outbox::awake);
+        let turn_end = self.written + TURN_BYTES;
         for _ in 0..ROUNDS_MAX {
-            let read = self.poll_read(context)?;
-            let all_written = self.poll_write(context)?.is_ready();
+            let read = if self.frames.is_empty() { self.poll_read(context)? } else { Poll::Ready(self.resume()?) };
+            let all_written = self.poll_write(context, turn_end)?.is_ready();
+            if !self.frames.is_empty() {
+                return Ok(Poll::Ready(Stop::TurnOver));
+            }
+            if self.written >= turn_end {
+                // A long series of turns must not put off the deadlines.
+                self.poll_timer(context)?;
+                return Ok(Poll::Ready(Stop::TurnOver));
+            }
             if read.is_ready() || !self.side.with_outbox(|outbox| outbox.sleep(context, all_written)) {
                 continue;
             }
@@ -173,7 +195,7 @@ impl<S: Side> Connection<S> {
             if self.poll_timer(context)? {
                 continue;
             }
-            return Ok(if all_written && self.side.is_drained() { Poll::Ready(()) } else { Poll::Pending });
+            return if all_written && self.side.is_drained() { Err(Ended::Drained) } else { Ok(Poll::Pending) };
         }
         context.waker().wake_by_ref();
         Ok(Poll::Pending)
@@ -217,13 +239,19 @@ impl<S: Side> Connection<S> {
         }
         if !self.frames.is_empty() {
             self.side.receive(&mut self.frames, self.heard_at)?;
-            self.frames.clear();
         }
         Ok(Poll::Ready(()))
     }
 
-    /// Ready once everything is written and flushed.
-    fn poll_write(&mut self, context: &mut Context<'_>) -> Result<Poll<()>, Ended> {
+    /// Handles frames that the last turn has left. Nobody waits for the answer to a request that has expired meanwhile.
+    fn resume(&mut self) -> Result<(), Ended> {
+        let waited = self.seams.clock.now().since(self.heard_at);
+        self.frames.retain(|frame| !matches!(frame, Frame::Request { remaining, .. } if *remaining < waited));
+        self.side.receive(&mut self.frames, self.heard_at)
+    }
+
+    /// Ready once everything is written and flushed. Also stops when the bytes written reach `turn_end`, without a wake-up.
+    fn poll_write(&mut self, context: &mut Context<'_>, turn_end: u64) -> Result<Poll<()>, Ended> {
         loop {
             if self.pile.is_empty() {
                 let written = std::mem::take(&mut self.pile_written);
@@ -235,6 +263,9 @@ impl<S: Side> Connection<S> {
                 if !more {
                     return self.poll_flush(context);
                 }
+            }
+            if self.written >= turn_end {
+                return Ok(Poll::Pending);
             }
             let stream = Pin::new(&mut self.stream);
             let polled = match self.pile.single() {

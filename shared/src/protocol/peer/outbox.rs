@@ -71,6 +71,11 @@ impl Outbox {
         self.waker.take()
     }
 
+    /// The number of bytes appended since the connection began.
+    pub(super) fn end(&self) -> u64 {
+        self.end
+    }
+
     pub(super) fn is_closed(&self) -> bool {
         self.closed
     }

@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{Handler, Incoming, host_of};
 use crate::protocol::peer::Identity;
-use crate::protocol::peer::connection::{Ended, Side};
+use crate::protocol::peer::connection::{Ended, Side, TURN_BYTES};
 use crate::protocol::peer::frame::{CorrelationId, Decline, Frame, Header};
 use crate::protocol::peer::outbox::Outbox;
 use crate::seam::BootInstant;
@@ -196,23 +196,39 @@ pub(super) struct Answering<'a> {
     pub(super) in_flight_max: usize,
 }
 
+/// The fate of a request that has arrived.
+enum Admission {
+    Now,
+    Declined,
+    NextTurn,
+}
+
 impl Side for Answering<'_> {
     fn with_outbox<R>(&self, look: impl FnOnce(&mut Outbox) -> R) -> R {
         look(&mut self.link.state.lock().outbox)
     }
 
     fn receive(&mut self, frames: &mut Vec<Frame>, now: BootInstant) -> Result<(), Ended> {
-        let mut given_up = Vec::new();
-        frames.retain(|frame| match frame {
-            Frame::GivenUp { id } => {
-                given_up.push(*id);
-                false
+        let (mut rest, mut turn_end) = (frames.drain(..), None);
+        while let Some(frame) = rest.next() {
+            match frame {
+                Frame::GivenUp { id } => self.give_up(id),
+                Frame::Request { id, remaining, payload } => match self.admit(id, &mut turn_end) {
+                    Admission::Now => {
+                        let reply = Reply { link: self.link.clone(), id, sent: false };
+                        let (deadline, peer) = (now + remaining, self.peer.clone());
+                        self.handler.handle(Incoming { payload, deadline, peer, reply });
+                    }
+                    Admission::Declined => {}
+                    Admission::NextTurn => {
+                        let left = [Frame::Request { id, remaining, payload }].into_iter().chain(rest).collect();
+                        *frames = left;
+                        return Ok(());
+                    }
+                },
+                _ => return Err(Ended::Misplaced),
             }
-            _ => true,
-        });
-        self.begin(frames, now)?;
-        // After the requests, because a request and the notice that gives it up may arrive in one read.
-        self.give_up(&given_up);
+        }
         Ok(())
     }
 
@@ -229,41 +245,31 @@ impl Side for Answering<'_> {
 }
 
 impl Answering<'_> {
-    fn give_up(&self, given_up: &[CorrelationId]) {
-        if given_up.is_empty() {
-            return;
+    fn give_up(&self, id: CorrelationId) {
+        let token = self.link.state.lock().watched.remove(&id.0);
+        if let Some(token) = token {
+            token.cancel();
         }
-        let tokens: Vec<CancellationToken> = {
-            let mut state = self.link.state.lock();
-            given_up.iter().filter_map(|id| state.watched.remove(&id.0)).collect()
-        };
-        tokens.iter().for_each(CancellationToken::cancel);
     }
 
-    fn begin(&self, frames: &mut Vec<Frame>, now: BootInstant) -> Result<(), Ended> {
-        for frame in frames.drain(..) {
-            let Frame::Request { id, remaining, payload } = frame else { return Err(Ended::Misplaced) };
-            if self.admit(id) {
-                let reply = Reply { link: self.link.clone(), id, sent: false };
-                self.handler.handle(Incoming { payload, deadline: now + remaining, peer: self.peer.clone(), reply });
-            }
-        }
-        Ok(())
-    }
-
-    /// Counts a request as in flight, or declines it. A handler may answer at once, so each request finds another write queue.
-    fn admit(&self, id: CorrelationId) -> bool {
+    /// Counts a request as in flight, declines it, or leaves it to the next turn. A handler may answer at once, so each request
+    /// finds another write queue. The first request of a read sets `turn_end`.
+    fn admit(&self, id: CorrelationId, turn_end: &mut Option<u64>) -> Admission {
         let (mut state, queued_bytes_max) = (self.link.state.lock(), self.link.queued_bytes_max);
+        if state.outbox.end() >= *turn_end.get_or_insert(state.outbox.end() + TURN_BYTES) {
+            return Admission::NextTurn;
+        }
+
         let has_room = state.outbox.has_room(queued_bytes_max / RESERVE_PART, queued_bytes_max);
         if has_room && !state.draining && state.in_flight < self.in_flight_max {
             state.in_flight += 1;
-            return true;
+            return Admission::Now;
         }
 
         let why = if state.draining { Decline::ShuttingDown } else { Decline::TooManyInFlight };
         // This is the connection's own task, which needs no waking.
         let _ = state.append_bounded(&Header::declined(id, why), Bytes::new(), queued_bytes_max);
-        false
+        Admission::Declined
     }
 }
 

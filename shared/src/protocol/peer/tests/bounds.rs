@@ -77,11 +77,13 @@ async fn a_peer_that_does_not_read_loses_its_connection() {
     assert!(rest.len() < 1_000_000);
 }
 
-/// Answers each request at once, with 300 kB.
-struct Wordy;
+/// Answers each request at once, with 300 kB, and counts them.
+#[derive(Default)]
+struct Wordy(AtomicUsize);
 
 impl Handler for Wordy {
     fn handle(&self, incoming: Incoming) {
+        self.0.fetch_add(1, Ordering::Relaxed);
         incoming.reply.send(vec![1; 300_000].into());
     }
 }
@@ -90,13 +92,53 @@ impl Handler for Wordy {
 async fn a_full_write_queue_declines_requests() {
     let seams = Seams::simulated(20);
     let config = server::Config { queued_bytes_max: 1_000_000, ..Default::default() };
-    let _server = start(&seams, config, identity(), Arc::new(Wordy)).await;
-    let client = connect_plain(&seams);
-    assert!(client.call("x".into(), in_seconds(&seams, 5)).await.is_ok());
+    let wordy = Arc::new(Wordy::default());
+    let _server = start(&seams, config, identity(), wordy.clone()).await;
+    let mut stream = send_by_hand(&seams, 10).await;
+    seams.spawner.sleep(Duration::from_millis(100)).await;
+    assert_eq!(wordy.0.load(Ordering::Relaxed), 3);
 
-    let answers = join_all((0..10).map(|_| client.call("x".into(), in_seconds(&seams, 5)))).await;
-    assert_eq!(answers.iter().filter(|a| a.is_ok()).count(), 3);
-    assert_eq!(answers.iter().filter(|a| **a == Err(CallError::Overloaded)).count(), 7);
+    let (mut input, mut frames) = (bytes::BytesMut::new(), Vec::new());
+    while frames.len() < 10 {
+        assert_ne!(stream.read_buf(&mut input).await.unwrap(), 0);
+        frames.extend(std::iter::from_fn(|| frame::take(&mut input, 1 << 20).unwrap()));
+    }
+    assert_eq!(frames.iter().filter(|frame| matches!(frame, frame::Frame::Declined { .. })).count(), 7);
+}
+
+/// Sends this many requests in one write.
+async fn send_by_hand(seams: &Seams, count: u64) -> Stream {
+    let mut stream = connect_by_hand(seams).await;
+    stream.write_all(&(0..count).flat_map(|n| request_bytes(n, b"x")).collect::<Vec<u8>>()).await.unwrap();
+    stream
+}
+
+#[tokio::test(start_paused = true)]
+async fn other_tasks_run_between_large_answers() {
+    let (seams, wordy) = (Seams::simulated(22), Arc::new(Wordy::default()));
+    let _server = start_plain(&seams, wordy.clone()).await;
+    let _stream = send_by_hand(&seams, 50).await;
+
+    let mut seen = HashSet::new();
+    for _ in 0..1000 {
+        seen.insert(wordy.0.load(Ordering::Relaxed));
+        tokio::task::yield_now().await;
+    }
+    assert!(seen.contains(&50) && seen.len() >= 25, "{seen:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn requests_that_expire_before_their_turn_are_dropped() {
+    let (seams, wordy) = (Seams::simulated(23), Arc::new(Wordy::default()));
+    let _server = start_plain(&seams, wordy.clone()).await;
+    let _stream = send_by_hand(&seams, 50).await;
+    while wordy.0.load(Ordering::Relaxed) == 0 {
+        tokio::task::yield_now().await;
+    }
+
+    tokio::time::advance(Duration::from_hours(1)).await;
+    seams.spawner.sleep(Duration::from_millis(100)).await;
+    assert!(wordy.0.load(Ordering::Relaxed) < 5);
 }
 
 #[tokio::test(start_paused = true)]

@@ -45,7 +45,8 @@ impl Side for Sender {
         look(&mut self.0.lock())
     }
 
-    fn receive(&mut self, _: &mut Vec<Frame>, _: BootInstant) -> Result<(), Ended> {
+    fn receive(&mut self, frames: &mut Vec<Frame>, _: BootInstant) -> Result<(), Ended> {
+        frames.clear();
         Ok(())
     }
 
