@@ -7,6 +7,7 @@ use parking_lot::Mutex;
 
 use berth_shared::ids::ClusterId;
 use berth_shared::seam::network::Listener;
+use berth_shared::seam::simulation;
 
 use super::node::Node;
 use super::opening::{self, Opened};
@@ -132,6 +133,9 @@ impl NodeContext {
         let readings = readings(node, &identity);
         let standing = standing(node, identity, links.clone());
         let residency = Residency::with_keys(config.shard.resident_bytes_max.as_usize(), config.shard.keys_bytes());
+        // A simulation must not depend on the machine that runs it.
+        let cores = std::thread::available_parallelism().ok().filter(|_| simulation::current().is_none());
+        residency.fit_to_cores(cores.map_or(1, usize::from));
         let (moves, clock) = (Arc::new(Moves::default()), Arc::new(NodeClock::new(seams.clock.clone())));
         let reporter = Arc::new(reporter(node, cluster, &standing, &moves));
         let splits = Arc::new(Splits {

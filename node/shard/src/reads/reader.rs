@@ -215,7 +215,7 @@ impl Reader {
         }
         match self.shard.resident(key) {
             Some(resident) => Ok(resident),
-            None => self.shard.load(vec![key.clone()]).await?.remove(key).ok_or(Error::NotFound),
+            None => Box::pin(self.shard.load_for_client(key)).await?.ok_or(Error::NotFound),
         }
     }
 

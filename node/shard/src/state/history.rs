@@ -74,6 +74,7 @@ impl Shard {
             return Ok(Some(page));
         }
         let (store, id, key) = (self.store.clone(), self.id, key.clone());
+        let _place = self.state.residency.client_reads.acquire().await;
         self.blocking(move || store.events(id, &key, after, limit, bytes_max)).await
     }
 

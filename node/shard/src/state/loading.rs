@@ -56,6 +56,25 @@ impl Shard {
         Box::pin(self.load_here(keys))
     }
 
+    /// Like [`Self::load`] for one entity that a client reads. Such loads take turns, except while they fold a history anew.
+    pub(crate) async fn load_for_client(&self, key: &EntityKey) -> Result<Option<Resident>, store::Error> {
+        let place = self.state.residency.client_reads.acquire().await;
+        // A reader ahead of this one may have loaded it.
+        if let Some(resident) = self.resident(key) {
+            return Ok(Some(resident));
+        }
+
+        let mut loaded = HashMap::new();
+        self.load_once(vec![key.clone()], false, &Allowance::UNLIMITED, &mut loaded).await?;
+        drop(place);
+
+        if loaded.is_empty() {
+            loaded = self.load(vec![key.clone()]).await?;
+        }
+        self.state.residency.enforce();
+        Ok(loaded.remove(key))
+    }
+
     /// Loads as many of the entities as may be held together, and removes them from `keys`. Returns them in that order.
     pub fn load_some<'a>(
         &'a self,

@@ -28,6 +28,8 @@ pub struct Residency {
     reads: Arc<Semaphore>,
     /// Permits for those of the reads that serve the feed, listings, queries, totals and earlier states.
     scans: Arc<Semaphore>,
+    /// Permits for those of the reads that serve a client's read of one state or history.
+    pub(crate) client_reads: Semaphore,
     /// Permits for concurrent reads of the feed.
     pub(crate) feeds: Semaphore,
     /// Permits for concurrent folds of earlier states.
@@ -69,6 +71,9 @@ const KEY_BYTES: usize = 100;
 pub(crate) const READS_MAX: usize = 16;
 /// Limit on the scans among them; more wait. The other reads are left to commands and to reads of single entities.
 const SCANS_MAX: usize = READS_MAX / 2;
+/// Limit on clients' reads of one entity among them. Reading a large one from the cache keeps a thread busy, and many busy threads
+/// would leave the runtime too little of a small processor for its heartbeats.
+const CLIENT_READS_PER_CORE: usize = 4;
 /// Limit on concurrent reads of the feed, which leaves scans to queries; more wait.
 const FEEDS_MAX: usize = SCANS_MAX / 2;
 /// Limit on concurrent folds of earlier states, over all shards of the node; more wait. Each makes one read of the store at a
@@ -102,6 +107,7 @@ impl Residency {
             shards: RwLock::default(),
             reads: Arc::new(Semaphore::new(READS_MAX)),
             scans: Arc::new(Semaphore::new(SCANS_MAX)),
+            client_reads: Semaphore::new(READS_MAX),
             feeds: Semaphore::new(FEEDS_MAX),
             folds: Semaphore::new(FOLDS_MAX),
             timer_renewals: Semaphore::new(1),
@@ -111,6 +117,11 @@ impl Residency {
             fitting_filters: Mutex::default(),
             loading_filters: Mutex::default(),
         })
+    }
+
+    /// Lowers the limit on clients' concurrent reads of the store on a small node. Call it once, before any read.
+    pub fn fit_to_cores(&self, cores: usize) {
+        self.client_reads.forget_permits(READS_MAX.saturating_sub(cores.saturating_mul(CLIENT_READS_PER_CORE)));
     }
 
     pub(crate) fn register(&self, shard: &Arc<Shard>) {
