@@ -22,6 +22,7 @@ CALM_SECONDS = 2
 class Size:
     slow_nodes: Setup  # the nodes are the limit
     slow_gateway: Setup  # the gateway is the limit
+    documents: Setup  # the nodes are the limit for large reads
     rust: Setup
     typescript: Setup
     rust_nodes: tuple[int, ...]
@@ -33,6 +34,7 @@ class Size:
 FULL = Size(
     slow_nodes=Setup(node_cores=0.2, gateway_cores=0.25, steps=10_000, gateways=4),
     slow_gateway=Setup(node_cores=0.4, gateway_cores=0.25),
+    documents=Setup(node_cores=0.12, gateway_cores=0.8, node_settings={"BERTH_SCRIPTS__EXAMPLES": "document"}),
     rust=Setup(node_cores=0.08, gateway_cores=0.7),
     typescript=Setup(node_cores=0.2, gateway_cores=0.5, steps=30_000),
     rust_nodes=(3, 6, 9),
@@ -45,6 +47,7 @@ SMALL = replace(
     FULL,
     slow_nodes=replace(FULL.slow_nodes, gateway_cores=0.4),
     slow_gateway=Setup(node_cores=0.4, gateway_cores=0.15),
+    documents=replace(FULL.documents, node_cores=0.2),
     rust=Setup(node_cores=0.2, gateway_cores=0.7),
     rust_nodes=(3, 4),
     curve=(0.5, 2),

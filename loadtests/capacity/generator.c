@@ -5,7 +5,7 @@
  *     generator PATHS RETRIES ADDRESS PORT [ADDRESS PORT]...
  *
  * Each command goes to a random line of the file PATHS, through a random gateway. If it fails, it is repeated up to RETRIES times
- * under one idempotency key. Each line on standard input changes the load:
+ * under one idempotency key. A path that does not end in /add is read instead. Each line on standard input changes the load:
  *
  *     RATE CLIENTS BURST
  *
@@ -57,7 +57,7 @@ struct connection {
     double since;
     struct gateway *gateway;
     struct command command;
-    size_t received;
+    size_t received, expected; /* bytes of the answer; `expected` is 0 until its head is there */
     char answer[ANSWER_BYTES_MAX];
 };
 
@@ -117,9 +117,11 @@ static void send_request(int descriptor) {
     struct connection *connection = &connections[descriptor];
     char key[64] = "", request[1024];
     if (retry_count > 0) snprintf(key, sizeof key, "Idempotency-Key: %d-%" PRIu32 "\r\n", getpid(), connection->command.number);
-    int size = snprintf(request, sizeof request,
-                        "POST %s HTTP/1.1\r\nHost: localhost\r\n%sContent-Type: application/json\r\nContent-Length: 8\r\n\r\n{\"by\":1}",
-                        paths[connection->command.path], key);
+    const char *path = paths[connection->command.path], *last = strrchr(path, '/');
+    const char *rest = "Content-Type: application/json\r\nContent-Length: 8\r\n\r\n{\"by\":1}";
+    int size = last != NULL && strcmp(last, "/add") == 0
+                   ? snprintf(request, sizeof request, "POST %s HTTP/1.1\r\nHost: localhost\r\n%s%s", path, key, rest)
+                   : snprintf(request, sizeof request, "GET %s HTTP/1.1\r\nHost: localhost\r\n\r\n", path);
     if (size >= (int)sizeof request) errx(1, "a path is too long");
 
     if (send(descriptor, request, size, MSG_NOSIGNAL) == size) connection->state = AWAITING;
@@ -172,32 +174,39 @@ static void start_attempt(struct command command) {
     struct connection *connection = &connections[descriptor];
     connection->command = command;
     connection->since = now();
-    connection->received = 0;
+    connection->received = connection->expected = 0;
     if (connection->state == IDLE) send_request(descriptor);
 }
 
-static bool is_complete(const struct connection *connection) {
+/* Returns 0 until the answer's head is there. */
+static size_t expected_bytes(const struct connection *connection) {
     const char *name = "\r\ncontent-length:", *head_end = strstr(connection->answer, "\r\n\r\n");
-    if (head_end == NULL) return false;
+    if (head_end == NULL) return 0;
     const char *length = strcasestr(connection->answer, name);
     if (length == NULL) errx(1, "an answer has no length: %s", connection->answer);
-    return connection->received >= head_end + 4 - connection->answer + strtoul(length + strlen(name), NULL, 10);
+    return head_end + 4 - connection->answer + strtoul(length + strlen(name), NULL, 10);
 }
 
 static void receive_answer(int descriptor) {
     struct connection *connection = &connections[descriptor];
     do {
-        size_t room = ANSWER_BYTES_MAX - 1 - connection->received;
-        if (room == 0) errx(1, "an answer is too long: %s", connection->answer);
-        ssize_t size = read(descriptor, connection->answer + connection->received, room);
+        bool has_head = connection->expected > 0;
+        if (!has_head && connection->received == ANSWER_BYTES_MAX - 1) errx(1, "an answer's head is too long: %s", connection->answer);
+
+        /* The rest of a body is discarded without a copy. */
+        ssize_t size = has_head ? recv(descriptor, NULL, connection->expected - connection->received, MSG_TRUNC)
+                                : read(descriptor, connection->answer + connection->received, ANSWER_BYTES_MAX - 1 - connection->received);
         if (size < 0 && errno == EAGAIN) return;
         if (size <= 0) {
             give_up(descriptor);
             return;
         }
         connection->received += size;
-        connection->answer[connection->received] = '\0';
-    } while (!is_complete(connection));
+        if (!has_head) {
+            connection->answer[connection->received] = '\0';
+            connection->expected = expected_bytes(connection);
+        }
+    } while (connection->expected == 0 || connection->received < connection->expected);
 
     if (strcasestr(connection->answer, "\r\nconnection: close")) {
         disconnect(descriptor);

@@ -13,7 +13,7 @@ from dataclasses import replace
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
-from capacity import cgroups, failover, lone, machine, overload, patience, scaling, tenants
+from capacity import cgroups, failover, lone, machine, overload, patience, reads, scaling, tenants
 from capacity.bench import FULL, SMALL, Bench
 from capacity.report import Report
 from capacity.rig import Programs
@@ -32,6 +32,7 @@ SCENARIOS: dict[str, Callable[[Bench], None]] = {
     "growth": overload.growth,
     "gateway-curve": overload.gateway_curve,
     "gateway": overload.gateway,
+    "reads": reads.reads,
     "distance": patience.distance,
     "spread": failover.spread,
     "lone": lone.lone,
