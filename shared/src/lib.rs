@@ -17,4 +17,6 @@ pub mod seam;
 pub mod telemetry;
 pub mod views;
 
-pub use berth_types::{BODY_BYTES_MAX, caller, decimal, field_path, ids, key, part, problem, replicated, running, schema};
+pub use berth_types::{
+    BODY_BYTES_MAX, caller, decimal, field_path, ids, key, part, problem, replicated, running, schema,
+};
