@@ -158,7 +158,7 @@ impl Entity for Invoice {
             (Status::Open, Command::Pay { cents }) => moved(Status::Charging).call(
                 Call::post("payments", "/charges", json!({ "amount": cents }))
                     .key(format!("invoice-{}", context.key.id()))
-                    .answer_with(|result| Command::Charged { result }),
+                    .answer_with::<Self>(|result| Command::Charged { result }),
             ),
             (_, Command::Pay { .. }) => return Err(NotOpen),
             (_, Command::Charged { result }) => moved(match result {
@@ -220,14 +220,14 @@ pub async fn main() -> Result<(), berth_client::Error> {
 // shared/manual/build/messages-and-timers.md
 #[rustfmt::skip]
 mod build_messages_and_timers {
-enum Event { Redeemed } #[derive(serde::Serialize)] enum Command { Expire, Paid { outcome: berth_node::entity::Outcome } } struct State { until: Option<berth_node::entity::Timestamp> }
+enum Event { Redeemed } #[derive(serde::Serialize, serde::Deserialize, schemars::JsonSchema)] enum Command { Expire, Paid { outcome: berth_node::entity::Outcome } } struct Voucher; impl berth_node::entity::Entity for Voucher { const KIND: &str = "voucher"; type State = u8; type Command = Command; type Event = Command; type Reply = (); type Rejection = std::convert::Infallible; fn decide(&self, _: &u8, _: &Command, _: &berth_node::entity::Context<'_>) -> Result<Decision<Command>, Self::Rejection> { Ok(Decision::no_change()) } fn evolve(_: &mut u8, _: &Command) {} } struct State { until: Option<berth_node::entity::Timestamp> }
 
 use berth_node::entity::kinds::{Account, account::Command::Deposit};
 use berth_node::entity::{Decision, Due, Message};
 
 fn redeem(account: &str, amount_cents: std::num::NonZeroU64) -> Decision<Event> {
     let deposit = Message::to::<Account>(account, Deposit { amount_cents });
-    Decision::event(Event::Redeemed).send(deposit.answer_with(|outcome| Command::Paid { outcome }))
+    Decision::event(Event::Redeemed).send(deposit.answer_with::<Voucher>(|outcome| Command::Paid { outcome }))
 }
 
 fn due(state: &State) -> Option<Due<Command>> {

@@ -75,6 +75,36 @@ pub(crate) fn name_and_body(command: &impl Serialize) -> (String, Value) {
     }
 }
 
+/// Returns the name of the internal command that `command` makes of any result, and its fields beside `field`, which holds that result.
+/// Only the name and those fields are stored, so the function must not look at its argument. `samples` find out whether it does.
+#[track_caller]
+pub(crate) fn answering_command<E: Entity<Command: Serialize>, R: Serialize>(
+    command: &(impl FnOnce(R) -> E::Command + Clone),
+    field: &str,
+    samples: impl IntoIterator<Item = R>,
+) -> (String, Value) {
+    let mut found: Option<(String, Value)> = None;
+    for sample in samples {
+        let given = serde_json::json!(sample);
+        let (name, mut fields) = name_and_body(&command.clone()(sample));
+        let kept = fields.as_object_mut().and_then(|fields| fields.remove(field));
+        assert!(kept == Some(given), "the answer {name} must have the unchanged {field} in its field `{field}`");
+        assert!(
+            found.as_ref().is_none_or(|(first, others)| (first, others) == (&name, &fields)),
+            "the function of answer_with must give the same command for every {field}; match on the {field} where `decide` gets that command"
+        );
+        found = Some((name, fields));
+    }
+
+    let (name, fields) = found.unwrap_or_default();
+    let kind = E::KIND;
+    assert!(
+        E::INTERNAL.contains(&&*name),
+        "list {name} in INTERNAL of the kind {kind}, or any caller could send that answer"
+    );
+    (name, fields)
+}
+
 /// Reads the reply of a kind. It has another type only if that kind has changed between releases, or reads what it writes
 /// differently.
 #[track_caller]

@@ -14,8 +14,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::Timestamp;
-use crate::any_kind::name_and_body;
+use super::{Entity, Timestamp};
+use crate::any_kind::answering_command;
 use crate::message::Written;
 
 pub(crate) use check::{bytes_of, check_calls};
@@ -245,22 +245,21 @@ impl Call {
         Self { deadline: Deadline::Until(time), ..self }
     }
 
-    /// Runs an [internal](super::Entity::INTERNAL) command when the call ends, as in
-    /// `answer_with(|result| Command::Charged { result, cents })`. Its other fields tell concurrent calls apart. The function is
-    /// called at once with a placeholder. Without an answering command, a call that fails is only logged and counted.
+    /// Runs an [internal](Entity::INTERNAL) command of the caller `E` when the call ends, as in
+    /// `answer_with::<Self>(|result| Command::Charged { result, cents })`. Its other fields tell concurrent calls apart. The function
+    /// is called at once with placeholders. Without an answering command, a call that fails is only logged and counted.
     ///
     /// # Panics
     ///
-    /// If the command does not have the result in its field `result`.
+    /// If the command depends on the result, is not internal, or does not have the result in its field `result`.
     #[track_caller]
-    pub fn answer_with<C: Serialize>(self, command: impl FnOnce(CallResult) -> C) -> Self {
-        let (name, mut fields) = name_and_body(&command(CallResult::Unsent));
-        let result = fields.as_object_mut().and_then(|fields| fields.remove(RESULT));
-        assert!(
-            result == Some(serde_json::json!(CallResult::Unsent)),
-            "the answer {name} must have the call's result in its field `{RESULT}`"
-        );
-        Self { answer: Some((name, fields)), ..self }
+    pub fn answer_with<E: Entity<Command: Serialize>>(
+        self,
+        command: impl FnOnce(CallResult) -> E::Command + Clone,
+    ) -> Self {
+        let responses = [200, 402].map(|status| CallResult::response(status, Value::Null));
+        let samples = responses.into_iter().chain([CallResult::Unsent, CallResult::unknown()]);
+        Self { answer: Some(answering_command::<E, _>(&command, RESULT, samples)), ..self }
     }
 
     /// Like [`Self::answer_with`], with the command's name. Its body is the JSON object `fields`, plus the field `result`.

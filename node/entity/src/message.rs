@@ -7,8 +7,8 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::any_kind::{name_and_body, read_reply};
-use super::{AnyKind, Timestamp};
+use super::any_kind::{answering_command, name_and_body, read_reply};
+use super::{AnyKind, Entity, Timestamp};
 
 /// A command for another entity. It is committed together with the events of the [`Decision`](super::Decision) that sends it, and
 /// has its effect once, whatever fails in between. Messages between two entities arrive in the order in which they were sent.
@@ -19,7 +19,7 @@ use super::{AnyKind, Timestamp};
 /// use berth_node::entity::kinds::{Account, account, transfer};
 ///
 /// let open = Message::to::<Account>("alice", account::Command::Open)
-///     .answer_with(|outcome| transfer::Command::Deposited { outcome });
+///     .answer_with::<transfer::Transfer>(|outcome| transfer::Command::Deposited { outcome });
 /// ```
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -119,18 +119,24 @@ impl Message {
         self.tag.as_ref().map(|tag| self.tag_json.or(tag))
     }
 
-    /// Has a command of the sender called with the outcome, as in `answer_with(|outcome| Command::Paid { outcome })`. The function
-    /// is called at once with a placeholder, only to learn the command's name.
+    /// Has an [internal](Entity::INTERNAL) command of the sender `E` called with the outcome, as in
+    /// `answer_with::<Self>(|outcome| Command::Paid { outcome })`. The function is called at once with placeholders, only to learn the
+    /// command's name.
     ///
     /// # Panics
     ///
-    /// If the command has another field than `outcome`. Pass further values as the [`tag`](Self::tag).
+    /// If the command depends on the outcome, is not internal, or has another field than `outcome`. Pass further values as the
+    /// [`tag`](Self::tag).
     #[must_use]
     #[track_caller]
-    pub fn answer_with<C: Serialize>(self, command: impl FnOnce(Outcome) -> C) -> Self {
-        let (name, body) = name_and_body(&command(Outcome::Accepted(Value::Null)));
+    pub fn answer_with<E: Entity<Command: Serialize>>(
+        self,
+        command: impl FnOnce(Outcome) -> E::Command + Clone,
+    ) -> Self {
+        let samples = [Outcome::Accepted(Value::Null), Outcome::Rejected(String::new())];
+        let (name, fields) = answering_command::<E, _>(&command, "outcome", samples);
         assert!(
-            body == serde_json::json!({ "outcome": Outcome::Accepted(Value::Null) }),
+            fields == serde_json::json!({}),
             "the answer {name} must have the outcome in its only field, `outcome`; pass further values as the message's tag"
         );
         self.answer(name)

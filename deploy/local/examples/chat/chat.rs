@@ -82,7 +82,7 @@ impl Entity for Chat {
                 let request = json!({ "model": self.model, "messages": messages, "max_tokens": 256 });
                 let call = Call::post("model", "/chat/completions", request);
                 Decision::event(Event::Asked { text: text.clone() })
-                    .call(call.answer_with(|result| Command::Answered { result }))
+                    .call(call.answer_with::<Self>(|result| Command::Answered { result }))
             }
             Command::Clear => Decision::event(Event::Cleared),
             Command::Answered { result: CallResult::Response { status, body, .. } } => {

@@ -118,8 +118,8 @@ impl Entity for Transfer {
             let amount_cents = NonZeroU64::new(state.amount_cents).expect("a started transfer has an amount");
             Message::to::<Account>(account, account::Command::Deposit { amount_cents })
         };
-        let pay = || deposit(&state.to).answer_with(|outcome| Command::Deposited { outcome });
-        let pay_back = || deposit(&state.from).answer_with(|outcome| Command::Returned { outcome }).if_exists();
+        let pay = || deposit(&state.to).answer_with::<Self>(|outcome| Command::Deposited { outcome });
+        let pay_back = || deposit(&state.from).answer_with::<Self>(|outcome| Command::Returned { outcome }).if_exists();
         match (state.phase, command) {
             (Phase::New, Command::Start { from, to, amount_cents }) => {
                 for (account, field) in [(from, "from"), (to, "to")] {
@@ -130,7 +130,8 @@ impl Entity for Transfer {
                 }
                 let withdraw = Message::to::<Account>(from, account::Command::Withdraw { amount_cents: *amount_cents });
                 let started = Event::Started { from: from.clone(), to: to.clone(), amount_cents: amount_cents.get() };
-                Ok(Decision::event(started).send(withdraw.answer_with(|outcome| Command::Withdrawn { outcome })))
+                Ok(Decision::event(started)
+                    .send(withdraw.answer_with::<Self>(|outcome| Command::Withdrawn { outcome })))
             }
             (_, Command::Start { from, to, amount_cents }) => {
                 let is_same = (from, to, amount_cents.get()) == (&state.from, &state.to, state.amount_cents);

@@ -24,12 +24,14 @@ struct Lists {
 enum Command {
     Put(Lists),
     Paid { outcome: Outcome },
+    Failed { outcome: Outcome },
     PaidFor { outcome: Outcome, item: u32 },
     Charged { result: CallResult, cents: u32 },
 }
 
 impl Entity for Labels {
     const KIND: &'static str = "labels";
+    const INTERNAL: &'static [&'static str] = &["paid", "paid-for", "charged"];
     type State = Lists;
     type Command = Command;
     type Event = Command;
@@ -62,7 +64,7 @@ fn lists(ordered: [u32; 2]) -> Lists {
 fn typed_messages_equal_named_ones() {
     let deposit = account::Command::Deposit { amount_cents: NonZeroU64::MIN };
     assert_eq!(
-        Message::to::<Account>("a", deposit).answer_with(|outcome| Command::Paid { outcome }),
+        Message::to::<Account>("a", deposit).answer_with::<Labels>(|outcome| Command::Paid { outcome }),
         Message::new("account", "a", "deposit", json!({ "amountCents": 1 })).answer("paid")
     );
     assert_eq!(Message::to::<Account>("a", account::Command::Open), Message::new("account", "a", "open", json!({})));
@@ -72,7 +74,7 @@ fn typed_messages_equal_named_ones() {
     );
 
     let call = || Call::get("payments", "/");
-    let typed = call().answer_with(|result| Command::Charged { result, cents: 5 });
+    let typed = call().answer_with::<Labels>(|result| Command::Charged { result, cents: 5 });
     assert_eq!(typed, call().answer("charged", json!({ "cents": 5 })));
 }
 
@@ -80,7 +82,32 @@ fn typed_messages_equal_named_ones() {
 #[should_panic(expected = "pass further values as the message's tag")]
 fn an_answer_cannot_lose_fields() {
     let _ = Message::to::<Account>("a", account::Command::Open)
-        .answer_with(|outcome| Command::PaidFor { outcome, item: 1 });
+        .answer_with::<Labels>(|outcome| Command::PaidFor { outcome, item: 1 });
+}
+
+#[test]
+#[should_panic(expected = "the same command for every outcome")]
+fn an_answer_cannot_depend_on_its_outcome() {
+    let _ = Message::to::<Account>("a", account::Command::Open).answer_with::<Labels>(|outcome| match outcome {
+        Outcome::Accepted(_) => Command::Paid { outcome },
+        Outcome::Rejected(_) => Command::Failed { outcome },
+    });
+}
+
+#[test]
+#[should_panic(expected = "the same command for every result")]
+fn an_answer_cannot_depend_on_its_result() {
+    let _ = Call::get("payments", "/").answer_with::<Labels>(|result| {
+        let cents = u32::from(matches!(result, CallResult::Response { status: 200, .. }));
+        Command::Charged { result, cents }
+    });
+}
+
+#[test]
+#[should_panic(expected = "list failed in INTERNAL")]
+fn an_answer_must_be_internal() {
+    let _ = Message::to::<Account>("a", account::Command::Open)
+        .answer_with::<Labels>(|outcome| Command::Failed { outcome });
 }
 
 #[test]

@@ -89,7 +89,7 @@ impl Entity for Order {
         let inquiry = self.call(Call::get("payments", "/charges").segment(id), |result| Command::Inquired { result });
         let release = |to, why: &str| restock(Decision::event(Event::Failed { to, reason: why.into() }), &order.items);
         let list = Message::to::<Cart>(name_of(&order.customer), cart::Command::List);
-        let list = list.answer_with(|outcome| Command::Listed { outcome });
+        let list = list.answer_with::<Self>(|outcome| Command::Listed { outcome });
         let listed = |items: Option<Items>| Event::Listed(items.expect("the reply to `list` has the items"));
         let proceed = |reply: Result<Event, &str>| match reply {
             Ok(event) => self.proceed(order, event, id),
@@ -140,7 +140,7 @@ impl Order {
         Self::evolve(&mut order, &event);
         if let Some((product, &n)) = order.wanted.first_key_value() {
             let reserve = Message::to::<Product>(product, product::Command::Reserve { quantity: n.into() });
-            return Decision::event(event).send(reserve.answer_with(|outcome| Command::Reserved { outcome }));
+            return Decision::event(event).send(reserve.answer_with::<Self>(|outcome| Command::Reserved { outcome }));
         }
         let body = json!({ "order": id, "cents": order.cents, "card": order.card });
         let charge = Call::post("payments", "/charges", body).key(format!("charge-{id}"));
@@ -149,7 +149,7 @@ impl Order {
     }
 
     fn call(&self, call: Call, answer: fn(CallResult) -> Command) -> Call {
-        call.within(Duration::from_secs(self.0.payment_seconds)).answer_with(answer)
+        call.within(Duration::from_secs(self.0.payment_seconds)).answer_with::<Self>(answer)
     }
 }
 
@@ -161,7 +161,7 @@ fn checkout(card: String, customer: Option<String>, context: &Context<'_>) -> De
         return Err(Refusal("bad-order", "use a new id and a card token, each of up to 64 letters, digits or hyphens"));
     }
     let confirm = Message::to::<Customer>(name_of(&customer), customer::Command::Confirm);
-    let confirm = confirm.answer_with(|outcome| Command::Confirmed { outcome });
+    let confirm = confirm.answer_with::<Order>(|outcome| Command::Confirmed { outcome });
     Ok(Decision::event(Event::Placed { customer, card }).send(confirm))
 }
 
