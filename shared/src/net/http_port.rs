@@ -30,6 +30,7 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
+use crate::net::seldom::{Seldom, until_cancelled};
 use crate::net::tls::PortTls;
 use crate::seam::network::{Listener, Stream};
 use crate::seam::{Seams, Spawner};
@@ -219,7 +220,7 @@ where
                 match listener.accept().await {
                     Ok((stream, from)) => {
                         let connection = self.connection(stream, from.into(), &builder);
-                        let connection = abort.clone().run_until_cancelled_owned(connection);
+                        let connection = until_cancelled(abort.clone(), Box::pin(connection));
                         let connections = self.connections.clone();
                         spawner.spawn_direct(async move {
                             connections.fetch_add(1, Ordering::Relaxed);
@@ -305,7 +306,7 @@ where
                 successor.await;
             }
         };
-        closing.run_until_cancelled_owned(served).map(drop)
+        until_cancelled(closing, Box::pin(served)).map(drop)
     }
 }
 
@@ -322,8 +323,8 @@ async fn carry(
     tokio::select! {
         biased;
         ended = connection.as_mut() => return log_end(ended),
-        () = stop.cancelled() => {}
-        over = activity.over(config.header_timeout, config.stall_timeout) => {
+        () = Seldom::new(stop.cancelled()) => {}
+        over = Seldom::new(activity.over(config.header_timeout, config.stall_timeout)) => {
             // A client that has sent a request may be about to send another, so it gets a graceful shutdown. The header
             // time-out does not cover idle connections: it starts once the version of HTTP is known, and HTTP/2 has none.
             if over == Over::Stalled || !activity.has_begun() {

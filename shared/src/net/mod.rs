@@ -3,4 +3,5 @@
 pub mod http_port;
 pub mod outgoing;
 pub mod seeds;
+pub(crate) mod seldom;
 pub mod tls;

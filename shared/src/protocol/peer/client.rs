@@ -21,6 +21,7 @@ use super::reconnecting::Reconnecting;
 use super::{Class, HANDSHAKE_TRIPS, Identity};
 use crate::cluster_version::Committed;
 use crate::ids::ClusterId;
+use crate::net::seldom::until_cancelled;
 use crate::seam::{BootInstant, Seams};
 
 /// Limits of one client. Times that contain round trips grow by those of [`Seams::round_trip`].
@@ -211,7 +212,7 @@ impl Client {
         });
         let closing = CancellationToken::new();
         let connection = Reconnecting { shared: shared.clone(), class, identity, pushes };
-        seams.spawner.spawn_direct(closing.clone().run_until_cancelled_owned(connection.run()));
+        seams.spawner.spawn_direct(until_cancelled(closing.clone(), Box::pin(connection.run())));
         Self { handle: Arc::new(Handle { shared, closing }) }
     }
 

@@ -18,6 +18,7 @@ use super::frame::OVERHEAD_BYTES_MAX;
 use super::handshake::{self, Admits, Peer, Refusal, RefusalCode};
 use super::{Class, Identity, NODES_MAX, Role};
 use crate::cluster_version::Committed;
+use crate::net::seldom::until_cancelled;
 use crate::round_trip::TimeLimit;
 use crate::seam::network::{Listener, Stream};
 use crate::seam::{BootInstant, Seams};
@@ -271,8 +272,8 @@ impl Server {
         let patience = Patience { ping_after: self.config.ping_after, silence_max: self.config.silence_max };
         let side = Answering { link: &link, peer: peer.identity, handler: &*self.handler, in_flight_max };
         let mut connection = Connection::new(side, stream, &self.seams, patience, frame_bytes_max);
-        let ended = match self.shutdown.run_until_cancelled(connection.run_while_supported(committed, supported)).await
-        {
+        let running = Box::pin(connection.run_while_supported(committed, supported));
+        let ended = match until_cancelled(self.shutdown.clone(), running).await {
             Some(ended) => Some(ended),
             None => {
                 link.drain();
