@@ -31,13 +31,13 @@ pub struct Gateway(Handle);
 #[must_use]
 pub struct Builder {
     sources: Sources,
-    additions: Option<Additions>,
+    additions: Vec<Additions>,
 }
 
 impl Gateway {
     /// Begins a gateway that is like `berth-gateway`.
     pub fn builder() -> Builder {
-        Builder { sources: Sources::default(), additions: None }
+        Builder { sources: Sources::default(), additions: Vec::new() }
     }
 
     /// `host:port` of the public port.
@@ -88,9 +88,9 @@ impl Builder {
         self
     }
 
-    /// Serves these routes and layers on the public port.
+    /// Serves these routes and layers on the public port. Call it only once.
     pub fn additions(mut self, additions: Additions) -> Self {
-        self.additions = Some(additions);
+        self.additions.push(additions);
         self
     }
 
@@ -100,6 +100,7 @@ impl Builder {
     }
 
     async fn try_start(self) -> anyhow::Result<Gateway> {
+        let additions = Additions::at_most_one(self.additions).map_err(anyhow::Error::msg)?;
         let mut config: Config = self.sources.load()?;
         let seams = Seams::system_with_dns(config.dns_servers());
         config.telemetry.warn_if_unused();
@@ -108,6 +109,6 @@ impl Builder {
         config.connections_max = open_files::connections(config.connections_max, open_files::limit());
 
         let metrics = Metrics::new(&[("role", "gateway")])?;
-        Ok(Gateway(app::start_with(config, self.additions, seams, Tracing::OFF, metrics).await?))
+        Ok(Gateway(app::start_with(config, additions, seams, Tracing::OFF, metrics).await?))
     }
 }

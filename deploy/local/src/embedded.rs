@@ -8,6 +8,7 @@ use berth_client::Client;
 use berth_gateway::Additions;
 use berth_node::config::ClusterConfig;
 use berth_node::entity::Registry;
+use berth_shared::auth::{self, ApiKey};
 use berth_shared::process::embedding::{Error, Host, TEXT_NAME};
 use berth_shared::seam::Seams;
 use berth_shared::telemetry::Tracing;
@@ -51,7 +52,7 @@ pub struct Builder {
     data: Option<PathBuf>,
     ports: (u16, u16),
     config: String,
-    additions: Option<Additions>,
+    additions: Vec<Additions>,
 }
 
 impl Cluster {
@@ -62,10 +63,11 @@ impl Cluster {
 
     /// Begins a cluster with these kinds.
     pub fn builder(kinds: Registry) -> Builder {
-        Builder { kinds, nodes: 1, data: None, ports: (0, 0), config: String::new(), additions: None }
+        Builder { kinds, nodes: 1, data: None, ports: (0, 0), config: String::new(), additions: Vec::new() }
     }
 
-    /// A client without a credential. All clients that this returns share one session.
+    /// A client that may do everything, unless the settings have the table `auth`, or a layer names a user for every request. All
+    /// clients that this returns share one session.
     pub fn client(&self) -> Client {
         self.client.clone()
     }
@@ -120,9 +122,10 @@ impl Builder {
         Self { config: toml.into(), ..self }
     }
 
-    /// Serves these routes and layers on the gateway's public port.
-    pub fn additions(self, additions: Additions) -> Self {
-        Self { additions: Some(additions), ..self }
+    /// Serves these routes and layers on the gateway's public port. Call it only once.
+    pub fn additions(mut self, additions: Additions) -> Self {
+        self.additions.push(additions);
+        self
     }
 
     /// Returns once the cluster serves.
@@ -136,8 +139,12 @@ impl Builder {
             "a local cluster has 1 to {NODES_MAX} nodes, not {}",
             self.nodes
         );
-        let settings = self.settings()?;
-        let ((gateway_port, admin_port), additions) = (self.ports, self.additions);
+        let (mut settings, seams) = (self.settings()?, Seams::system());
+        let additions = Additions::at_most_one(self.additions).map_err(anyhow::Error::msg)?;
+        let auth = &mut settings.gateway.auth;
+        let key = (additions.is_some() && Additions::must_close(auth)).then(|| add_admin_key(auth, &seams));
+
+        let (gateway_port, admin_port) = self.ports;
         let options =
             Options { gateway_port, admin_port, additions, ..Options::private(self.nodes, self.kinds, settings) };
         let (data, temporary) = match self.data {
@@ -149,11 +156,12 @@ impl Builder {
         };
         staging::check_before_start(&data)?;
 
-        let (seams, never) = (Seams::system(), CancellationToken::new());
+        let never = CancellationToken::new();
         let running = Box::pin(cluster::Cluster::start(&options, &data, &seams, Tracing::OFF, &never)).await?;
         let running = running.context("the start was given up")?;
         let (url, admin_url) = (running.url(&options), running.admin_url(&options));
-        Ok(Cluster { client: Client::new(&url)?, running, temporary, url, admin_url })
+        let client = key.into_iter().fold(Client::builder(&url), berth_client::Builder::bearer).build()?;
+        Ok(Cluster { running, temporary, url, admin_url, client })
     }
 
     fn settings(&self) -> anyhow::Result<Settings> {
@@ -168,6 +176,14 @@ impl Builder {
         }
         Ok(settings)
     }
+}
+
+/// Returns a new key for the cluster's own client, which a gateway with additions would not let in without one.
+fn add_admin_key(auth: &mut auth::Config, seams: &Seams) -> String {
+    let key = format!("{:032x}{:032x}", seams.random.next_u128(), seams.random.next_u128());
+    let (name, hash) = ("local".to_owned(), format!("blake3:{}", blake3::hash(key.as_bytes())));
+    auth.keys.push(ApiKey { name, hash, roles: vec!["admin".to_owned()], claims: serde_json::Map::new() });
+    key
 }
 
 impl std::fmt::Debug for Cluster {

@@ -5,6 +5,7 @@ use std::path::Path;
 use anyhow::{Context, bail};
 use berth_node::config::{IndexConfig, Restore};
 use berth_shared::process::config::{self, Validate};
+use berth_shared::process::embedding::TEXT_NAME;
 use serde::{Deserialize, Serialize};
 use toml_edit::DocumentMut;
 
@@ -130,9 +131,22 @@ pub(crate) fn example_indexes() -> Vec<IndexConfig> {
     ]
 }
 
+/// What to do about a reserved key in a program that starts the cluster itself, and so has no options.
+fn remedy_for_builder(key: &str) -> &'static str {
+    match key {
+        "node.data_dir" => "call the builder's method data",
+        "node.cluster.seeds" | "node.cluster.expect" | "gateway.nodes" => "call the builder's method nodes",
+        "gateway.listen" | "gateway.admin_listen" => "call the builder's method ports, or start a Gateway of your own",
+        _ => "remove it",
+    }
+}
+
 /// Refuses keys that would have no effect: those outside the three tables, reserved ones, and those that an option also sets.
 fn check_keys(name: &str, document: &DocumentMut, arguments: &Arguments) -> anyhow::Result<()> {
     if let Some((key, _)) = document.iter().find(|(key, _)| !["node", "gateway", "app"].contains(key)) {
+        if name == TEXT_NAME && ["nodes", "data", "ports"].contains(&key) {
+            bail!("{name} sets {key}, which is no setting; call the builder's method {key}");
+        }
         bail!(
             "{name} has {key} at the top level, where only the tables node, gateway and app are allowed; for example, [shard] of \
              config/node.toml becomes [node.shard]"
@@ -140,6 +154,7 @@ fn check_keys(name: &str, document: &DocumentMut, arguments: &Arguments) -> anyh
     }
     let has = |key: &str| has(document, key);
     if let Some((key, remedy)) = RESERVED.iter().find(|(key, _)| has(key)) {
+        let remedy = if name == TEXT_NAME { remedy_for_builder(key) } else { remedy };
         bail!("{name} sets {key}, which a one-process cluster does not take from a file; {remedy}");
     }
     for (is_given, option, key) in [

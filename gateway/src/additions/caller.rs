@@ -7,25 +7,29 @@ use std::sync::Arc;
 
 use axum::extract::FromRequestParts;
 use berth_client::{Client, Network};
-use berth_shared::auth::Principal;
+use berth_shared::auth::{self, Principal};
 use berth_shared::net::http_port::Connection;
+use berth_shared::seam::BootInstant;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use http::header::{AUTHORIZATION, HOST, HeaderMap, HeaderName, HeaderValue};
 use http::request::Parts;
-use http::{Request, Response};
+use http::{Method, Request, Response, StatusCode};
 use http_body_util::combinators::BoxBody;
 use http_body_util::{BodyExt, Full};
 use parking_lot::Mutex;
 
+use super::writes::Writes;
 use super::{Refusal, User};
-use crate::api::{Api, Identity};
+use crate::api::{self, Api, Identity};
 use crate::nodes::Connections;
-use crate::operations::credential::Credential;
+use crate::operations::credential::{Credential, LAYER_LIFETIME};
 use crate::operations::guard;
 use crate::operations::header::{BERTH_SESSION, TRACEPARENT, TRACESTATE};
 use crate::operations::problem::Problem;
 
+/// Begins the paths of all commands, creations and deletions.
+const ENTITIES: &str = "/v1/entities/";
 /// The headers of a request that its calls repeat.
 const PASSED_ON: [HeaderName; 3] = [AUTHORIZATION, TRACEPARENT, TRACESTATE];
 
@@ -36,6 +40,9 @@ const PASSED_ON: [HeaderName; 3] = [AUTHORIZATION, TRACEPARENT, TRACESTATE];
 /// Each call passes the access rules and limits once, like a request of that caller from outside. The gateway repeats it during a
 /// failover, but a refusal such as 429 is returned at once. Reads see the earlier writes of the request, and those of its header
 /// `Berth-Session`, which the response renews.
+///
+/// A command without a key of its own gets one that follows from the request's `Idempotency-Key` and the command's path. So a
+/// repeated request applies it only once. The caller of a `User` works for five minutes, because only a new request passes the layers.
 #[derive(Clone, Debug)]
 pub struct Caller {
     client: Client,
@@ -50,6 +57,7 @@ pub(super) struct Link {
     pub(super) takes_user: bool,
     /// The client of the newest [`Caller`], for its session.
     pub(super) client: Arc<Mutex<Option<Client>>>,
+    pub(super) writes: Arc<Mutex<Writes>>,
 }
 
 /// Hands the requests of one caller to the REST API.
@@ -58,6 +66,8 @@ struct InProcess {
     user: Option<Principal>,
     headers: HeaderMap,
     connection: Option<Connection>,
+    writes: Arc<Mutex<Writes>>,
+    began: BootInstant,
 }
 
 impl Caller {
@@ -84,7 +94,8 @@ impl Caller {
         };
 
         let (api, connection) = (link.api.clone(), parts.extensions.get::<Connection>().cloned());
-        let network = Arc::new(InProcess { api, user, headers: passed_on(&parts.headers), connection });
+        let (writes, began) = (link.writes.clone(), api.operations.seams.clock.now());
+        let network = Arc::new(InProcess { api, user, headers: passed_on(&parts.headers), connection, writes, began });
         let mut client = Client::builder("http://localhost").attempts_max(1).unqueued().build_on(network)?;
         let given = || Some(parts.headers.get(BERTH_SESSION)?.to_str().ok()?.to_owned());
         if let Some(token) = link.session_token().or_else(given) {
@@ -144,6 +155,15 @@ pub(super) fn sign(api: &Api<Connections>, parts: &mut Parts, user: Principal) {
     parts.extensions.insert(Identity::User(user));
 }
 
+/// A 409 may say that an earlier attempt is still running.
+fn is_unapplied(status: StatusCode) -> bool {
+    (status.is_client_error() && status != StatusCode::CONFLICT) || status == StatusCode::SERVICE_UNAVAILABLE
+}
+
+fn boxed(response: Response<api::Body>) -> Response<BoxBody<Bytes, String>> {
+    response.map(|body| body.map_err(|cut| cut.to_string()).boxed())
+}
+
 fn passed_on(headers: &HeaderMap) -> HeaderMap {
     let mut copied = HeaderMap::new();
     for (name, value) in headers.iter().filter(|(name, _)| PASSED_ON.contains(name)) {
@@ -176,11 +196,28 @@ impl Network for InProcess {
             parts.extensions.insert(connection.clone());
         }
         if let Some(user) = &self.user {
+            if self.api.operations.seams.clock.now().since(self.began) >= LAYER_LIFETIME {
+                let expired = Problem::of_guard(auth::Refusal::Missing).into_response(parts.uri.path(), 0);
+                return Box::pin(async move { Ok(boxed(expired)) });
+            }
             sign(&self.api, &mut parts, user.clone());
         }
 
+        let is_write = parts.method != Method::GET && parts.uri.path().starts_with(ENTITIES);
+        let writes = is_write.then(|| self.writes.clone()).inspect(|writes| writes.lock().note_sent());
         let (api, request) = (self.api.clone(), Request::from_parts(parts, Full::new(body)));
-        Box::pin(async move { Ok(api.answer(request).await.map(|body| body.map_err(|cut| cut.to_string()).boxed())) })
+        Box::pin(async move {
+            let response = api.answer(request).await;
+            if let Some(writes) = writes.filter(|_| is_unapplied(response.status())) {
+                writes.lock().note_refused();
+            }
+            Ok(boxed(response))
+        })
+    }
+
+    fn key_for(&self, path: &str) -> Option<String> {
+        let make = || HeaderValue::from_str(&format!("{:032x}", self.api.operations.seams.random.next_u128()));
+        Some(self.writes.lock().next_key(path, || make().expect("hexadecimal digits are a valid value")))
     }
 
     fn random(&self) -> u64 {

@@ -18,22 +18,25 @@ use berth_shared::net::http_port::origin::{ANY_ORIGIN, Origins};
 use berth_shared::problem::Code;
 use berth_shared::seam::direct;
 use bytes::Bytes;
-use futures_util::FutureExt;
+use futures_util::{FutureExt, StreamExt};
 use http::HeaderValue;
-use http::header::{CONNECTION, COOKIE, EXPECT, UPGRADE};
+use http::header::{CONNECTION, CONTENT_TYPE, COOKIE, EXPECT, UPGRADE};
 use http::request::Parts;
+use parking_lot::Mutex;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tower::{ServiceExt, service_fn};
 
 use super::caller::{self, Link};
+use super::writes::Writes;
 use super::{Additions, Next, Refusal, paths};
-use crate::api::Api;
+use crate::api::{self, Api};
 use crate::config::Config;
 use crate::metrics::Route;
 use crate::nodes::Connections;
 use crate::operations::body::{self, BODY_BYTES_MAX};
+use crate::operations::credential::LAYER_LIFETIME;
 use crate::operations::guard::{about, check_framing, check_host};
-use crate::operations::header::BERTH_SESSION;
+use crate::operations::header::{BERTH_SESSION, IDEMPOTENCY_KEY};
 use crate::operations::problem::Problem;
 use crate::{grpc, mcp};
 
@@ -76,8 +79,9 @@ impl Front {
         // gRPC has checks and refusals of its own.
         let is_grpc = grpc::is_asked(&request);
         let (mut parts, body) = request.into_parts();
-        let link =
-            Link { api: self.api.clone(), takes_user: !is_foreign(&self.listed, &parts), client: Arc::default() };
+        let writes = Arc::new(Mutex::new(Writes::new(parts.headers.get(IDEMPOTENCY_KEY).cloned())));
+        let takes_user = !is_foreign(&self.listed, &parts);
+        let link = Link { api: self.api.clone(), takes_user, client: Arc::default(), writes };
         if !is_grpc && let Err(problem) = self.check(&parts) {
             return refuse(&link, link.refuse(problem, &parts), &parts, body).await;
         }
@@ -93,6 +97,9 @@ impl Front {
         let mut response = run(self.layered.clone(), Request::from_parts(parts, body)).await;
         if let Some(token) = link.session_token().and_then(|token| HeaderValue::try_from(token).ok()) {
             response.headers_mut().entry(BERTH_SESSION).or_insert(token);
+        }
+        if let Some(key) = link.writes.lock().key() {
+            response.headers_mut().entry(IDEMPOTENCY_KEY).or_insert(key);
         }
         response
     }
@@ -120,16 +127,24 @@ impl Dispatcher {
         let Some(link) = parts.extensions.get::<Link>().cloned() else {
             return Refusal::mistake(&"a layer has removed the extensions of a request").into_response();
         };
-        match self.admit(&link, &mut body).await {
+        match self.admit(&link, &parts, &mut body).await {
             Ok((_place, bytes)) => {
-                infallible(self.routes.clone().oneshot(Request::from_parts(parts, Body::from(bytes))).await)
+                let request = Request::from_parts(parts, Body::from(bytes));
+                let response = limit_stream(&link, infallible(self.routes.clone().oneshot(request).await));
+                if link.writes.lock().may_have_applied() { Refusal::after_writes(response) } else { response }
             }
             Err(problem) => refuse(&link, link.refusal(problem, &parts), &parts, body).await,
         }
     }
 
     /// Takes a place, and reads the body within the limits of the REST API.
-    async fn admit(&self, link: &Link, body: &mut Body) -> Result<(SemaphorePermit<'_>, Bytes), Problem> {
+    async fn admit(
+        &self,
+        link: &Link,
+        parts: &Parts,
+        body: &mut Body,
+    ) -> Result<(SemaphorePermit<'_>, Bytes), Problem> {
+        api::header::idempotency_key(&parts.headers)?;
         let busy = "this gateway's own routes have reached its limit of requests (in_flight_max); try again later";
         let place = self.places.try_acquire().map_err(|_| Problem::new(Code::Overloaded, busy))?;
         let operations = &link.api.operations;
@@ -137,6 +152,17 @@ impl Dispatcher {
             operations.seams.spawner.timeout(operations.body_timeout, body::collect(body, BODY_BYTES_MAX)).await;
         Ok((place, bytes.ok_or_else(Problem::request_timeout)??))
     }
+}
+
+/// Ends a route's event stream when Berth ends its own. Its client then reconnects, and passes the layers again.
+fn limit_stream(link: &Link, response: Response) -> Response {
+    if !response.headers().get(CONTENT_TYPE).is_some_and(|value| value.as_bytes().starts_with(b"text/event-stream")) {
+        return response;
+    }
+
+    let (spawner, ending) = (link.api.operations.seams.spawner, link.api.operations.streams.ending().clone());
+    let end = async move { spawner.timeout(LAYER_LIFETIME, ending.cancelled()).await };
+    response.map(|body| Body::from_stream(body.into_data_stream().take_until(end)))
 }
 
 /// Tells the REST API about the user whom a layer has named. gRPC and MCP take only credentials.

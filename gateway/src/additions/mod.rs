@@ -3,13 +3,15 @@
 //!
 //! A request passes the `front`, which refuses foreign hosts and pages, and then the program's layers, which may name a `user`. Then
 //! `paths` decides between Berth's protocols and the program's routes. There, a `caller` sends REST requests to `api` without a
-//! socket, so each of them is authorized, charged and admitted exactly like one from outside. A `refusal` passes their errors on.
+//! socket, so each of them is authorized, charged and admitted exactly like one from outside. `writes` makes them safe to repeat,
+//! and a `refusal` passes their errors on.
 
 mod caller;
 mod front;
 mod paths;
 mod refusal;
 mod user;
+mod writes;
 
 use std::convert::Infallible;
 use std::fmt;
@@ -18,6 +20,8 @@ use std::sync::Arc;
 use axum::Router;
 use axum::extract::Request;
 use axum::response::{IntoResponse, Response};
+use berth_shared::auth::{self, ApiKey, Mode};
+use berth_shared::seam::Seams;
 use tower::util::BoxCloneSyncService;
 use tower::{Layer, Service, ServiceExt};
 
@@ -57,6 +61,9 @@ impl Additions {
     ///
     /// The routes get Berth's checks of `Host` and `Origin`, and its limits on the size and time of a body. They need no credential
     /// unless their handler takes a [`Caller`].
+    ///
+    /// A gateway with additions is not open to everybody, even if its table `auth` is empty: a request without a [`User`] or a
+    /// credential gets 401 from Berth's API and from a `Caller`. `auth.allow_anonymous = true` opens it.
     pub fn new(routes: Router) -> Self {
         Self { routes, layers: Vec::new() }
     }
@@ -72,6 +79,30 @@ impl Additions {
     {
         self.layers.push(Arc::new(move |next| Next::new(layer.layer(next).map_response(IntoResponse::into_response))));
         self
+    }
+
+    /// Refuses several additions, because it would be unclear whose layers wrap whose routes.
+    #[doc(hidden)]
+    pub fn at_most_one(mut all: Vec<Self>) -> Result<Option<Self>, &'static str> {
+        let last = all.pop();
+        let remedy = "additions was called twice; merge the routers, and add all layers to one Additions";
+        if all.is_empty() { Ok(last) } else { Err(remedy) }
+    }
+
+    /// True if these settings would let everybody do everything, although nobody has asked for that. Beside a program's own sign-in,
+    /// a visitor would gain all rights by leaving out the cookie.
+    #[doc(hidden)]
+    pub fn must_close(auth: &auth::Config) -> bool {
+        auth.is_open() && auth.mode == Mode::Auto && !auth.allow_anonymous
+    }
+
+    /// Closes such a port with an API key that nobody has.
+    pub(crate) fn close(auth: &mut auth::Config, seams: &Seams) {
+        if Self::must_close(auth) {
+            let hash = format!("blake3:{:032x}{:032x}", seams.random.next_u128(), seams.random.next_u128());
+            let (name, roles) = ("nobody".to_owned(), vec!["read".to_owned()]);
+            auth.keys.push(ApiKey { name, hash, roles, claims: serde_json::Map::new() });
+        }
     }
 
     /// Fails if no request could reach one of the routes.

@@ -1,14 +1,15 @@
 //! Turns the errors of a handler's calls into responses.
 
 use std::fmt;
+use std::time::Duration;
 
 use axum::body::Body;
 use axum::response::{IntoResponse, Response};
 use berth_client::Error;
 use berth_shared::problem::Code;
-use http::header::{CACHE_CONTROL, CONTENT_TYPE, RETRY_AFTER};
+use http::header::{CACHE_CONTROL, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE, RETRY_AFTER};
 use http::{HeaderValue, StatusCode};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::api;
 use crate::operations::problem::Problem;
@@ -18,6 +19,10 @@ use crate::operations::problem::Problem;
 #[derive(Debug)]
 pub struct Refusal(Box<http::Response<api::Body>>);
 
+/// Marks the response of a refusal which invites the client to try again.
+#[derive(Clone, Copy)]
+struct Retryable;
+
 impl Refusal {
     pub(super) fn new(problem: Problem, path: &str, trace_id: u128) -> Self {
         Self(Box::new(problem.into_response(path, trace_id)))
@@ -26,14 +31,38 @@ impl Refusal {
     /// For a fault of the program, whose cause only the log shows.
     pub(super) fn mistake(cause: &dyn fmt::Display) -> Self {
         tracing::error!("a route or a layer of this program has failed: {cause}");
-        Self::plain(Code::Internal, "the gateway's own code has failed; its log has the cause".to_owned())
+        Self::plain(Code::Internal, "a route or a layer has failed; the gateway's log has the cause")
     }
 
-    fn plain(code: Code, detail: String) -> Self {
-        Self::new(Problem::new(code, detail), "", 0)
+    /// Corrects the response to a request of which some commands may have been applied. 429 and 503 would promise that none was.
+    pub(super) fn after_writes(response: Response) -> Response {
+        if response.extensions().get::<Retryable>().is_none() {
+            return response;
+        }
+
+        let detail =
+            "some commands of this request may have been applied; retry with the same Idempotency-Key to complete it";
+        let mut corrected = Self::plain(Code::UnknownOutcome, detail).into_response();
+        let mut parts = response.into_parts().0;
+        parts.headers.remove(CONTENT_LENGTH);
+        parts.headers.remove(CONTENT_ENCODING);
+        *corrected.headers_mut() = parts.headers;
+        corrected
     }
 
-    /// It leaves out `outcome`, because the handler may have run other commands before this one.
+    fn plain(code: Code, detail: &str) -> Self {
+        let problem = Problem::new(code, detail.to_owned());
+        let document = json!({
+            "type": format!("urn:berth:problem:{}", code.as_str()),
+            "title": problem.title(),
+            "status": problem.status().as_u16(),
+            "detail": detail,
+            "code": code.as_str(),
+            "retry": problem.code().is_retryable(),
+        });
+        Self::of_handler(&document, problem.status(), problem.code().retry_after())
+    }
+
     fn passed_on(problem: &berth_client::Problem) -> Self {
         let mut document = json!({
             "type": format!("urn:berth:problem:{}", problem.code.as_str()),
@@ -55,12 +84,22 @@ impl Refusal {
             document["errors"] = errors.collect();
         }
 
+        let status = StatusCode::from_u16(problem.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+        Self::of_handler(&document, status, problem.retry_after)
+    }
+
+    /// Such a document has no `outcome`, because the handler may have run other commands before it failed.
+    fn of_handler(document: &Value, status: StatusCode, retry_after: Option<Duration>) -> Self {
         let mut response = http::Response::new(api::Body::new(document.to_string().into()));
-        *response.status_mut() = StatusCode::from_u16(problem.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+        *response.status_mut() = status;
+        if document["retry"] == true {
+            response.extensions_mut().insert(Retryable);
+        }
+
         let headers = response.headers_mut();
         headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/problem+json"));
         headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
-        headers.extend(problem.retry_after.map(|time| (RETRY_AFTER, time.as_secs().into())));
+        headers.extend(retry_after.map(|time| (RETRY_AFTER, time.as_secs().into())));
         Self(Box::new(response))
     }
 }
@@ -70,10 +109,10 @@ impl From<Error> for Refusal {
         match error {
             Error::Refused(problem) => Self::passed_on(&problem),
             Error::UnknownOutcome { .. } => {
-                Self::plain(Code::UnknownOutcome, "the command may or may not have been applied".to_owned())
+                Self::plain(Code::UnknownOutcome, "the command may or may not have been applied")
             }
-            Error::Unavailable { .. } => Self::plain(Code::Unavailable, "no answer came in time; try again".to_owned()),
-            Error::Invalid(detail) => Self::plain(Code::InvalidRequest, detail),
+            Error::Unavailable { .. } => Self::plain(Code::Unavailable, "no answer came in time; try again"),
+            Error::Invalid(detail) => Self::plain(Code::InvalidRequest, &detail),
             other => Self::mistake(&other),
         }
     }

@@ -10,7 +10,7 @@ mod feed;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 mod guard;
-mod header;
+pub(crate) mod header;
 pub(crate) mod health;
 mod kinds;
 mod listing;

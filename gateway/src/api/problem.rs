@@ -18,6 +18,10 @@ impl Problem {
         status_and_title(self.code()).0
     }
 
+    pub(crate) fn title(&self) -> &'static str {
+        status_and_title(self.code()).1
+    }
+
     /// Builds the problem document for the request to `instance` in the trace `trace_id`.
     pub(crate) fn into_response(self, instance: &str, trace_id: u128) -> Response<Body> {
         self.into_response_with(instance, trace_id, &[])

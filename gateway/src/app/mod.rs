@@ -88,14 +88,17 @@ pub fn start(
 
 /// Like [`start`], with a program's own routes and layers, if it has any.
 pub fn start_with(
-    config: Config,
+    mut config: Config,
     additions: Option<Additions>,
     seams: Seams,
     tracing: Tracing,
     metrics: telemetry::Metrics,
 ) -> BoxFuture<'static, Result<Handle, Error>> {
     Box::pin(async move {
-        additions.iter().try_for_each(|additions| additions.check(&config.path_prefix))?;
+        if let Some(additions) = &additions {
+            additions.check(&config.path_prefix)?;
+            Additions::close(&mut config.auth, &seams);
+        }
         begin(config, additions, seams, tracing, metrics).await
     })
 }

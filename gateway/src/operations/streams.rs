@@ -103,6 +103,11 @@ impl Streams {
         self.ending.is_cancelled()
     }
 
+    /// Cancelled by [`Self::end`].
+    pub(crate) fn ending(&self) -> &CancellationToken {
+        &self.ending
+    }
+
     /// Ends all long polls and live histories, including later ones.
     pub(crate) fn end(&self) {
         self.ending.cancel();

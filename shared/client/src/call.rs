@@ -41,7 +41,7 @@ const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b
 pub(crate) struct Call {
     pub(crate) method: Method,
     /// Percent-encoded.
-    path: String,
+    pub(crate) path: String,
     /// Percent-encoded, without its question mark.
     query: String,
     pub(crate) headers: HeaderMap,

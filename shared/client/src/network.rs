@@ -24,6 +24,11 @@ pub trait Network: Send + Sync + fmt::Debug {
         Box::pin(async move { Ok(sent.await?.map(|body| Full::new(body).map_err(|never| match never {}).boxed())) })
     }
 
+    /// The idempotency key for a command to `path` that has none, if it is not to be a random one.
+    fn key_for(&self, _path: &str) -> Option<String> {
+        None
+    }
+
     fn random(&self) -> u64;
 }
 
@@ -34,6 +39,10 @@ impl Transport for Arc<dyn Network> {
             let response = sent.await.map_err(Failure::Lost)?;
             Ok(response.map(|body| body.map_err(Broken).boxed()))
         })
+    }
+
+    fn key_for(&self, path: &str) -> Option<String> {
+        Network::key_for(&**self, path)
     }
 
     fn random(&self) -> u64 {

@@ -209,8 +209,17 @@ async fn mistakes_of_builders_name_their_cause() {
         Gateway::builder().config_file("missing.toml").start().await.unwrap_err(),
         Gateway::builder().config(ports).additions(berth_gateway::Additions::new(route)).start().await.unwrap_err(),
         Cluster::builder(kinds()).nodes(0).start().await.unwrap_err(),
+        Cluster::builder(kinds()).config("gateway.listen = ':1'").start().await.unwrap_err(),
+        Gateway::builder().additions(cart::additions()).additions(cart::additions()).start().await.unwrap_err(),
     ];
-    let causes = ["cluster.shard is not a key", "missing.toml", "the route /v1/cart collides", "1 to 64 nodes"];
+    let causes = [
+        "cluster.shard is not a key",
+        "missing.toml",
+        "the route /v1/cart collides",
+        "1 to 64 nodes",
+        "method ports",
+        "called twice",
+    ];
     for (error, cause) in errors.iter().zip(causes) {
         assert!(error.to_string().contains(cause), "{error}");
     }

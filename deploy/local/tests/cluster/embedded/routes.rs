@@ -1,17 +1,20 @@
 //! A program's routes and layers on a gateway that asks for credentials.
 
+use std::convert::Infallible;
 use std::sync::Arc;
 
 use axum::Router;
+use axum::body::Body;
 use axum::extract::{Path, Request};
 use axum::middleware::{self, Next};
-use axum::response::{Redirect, Response};
+use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::{get, post};
 use berth_gateway::{Additions, Caller, Refusal, User};
 use berth_local::Cluster;
 use berth_shared::seam::Seams;
 use berth_testkit::http::{Connection, channel};
 use berth_testkit::socket::Socket;
+use futures_util::{StreamExt, stream};
 use http::header::{AUTHORIZATION, COOKIE};
 use serde_json::{Value, json};
 use tokio::sync::Barrier;
@@ -54,6 +57,19 @@ async fn add_and_read(caller: Caller) -> Result<String, Refusal> {
     Ok(format!("{} {}", state.version, counter.follow(0).next().await?.version))
 }
 
+async fn add_thrice(caller: Caller) -> Result<String, Refusal> {
+    let mut version = 0;
+    for _ in 0..3 {
+        version = caller.entity("counter", "a").execute("add", json!({ "by": 1 })).await?.version;
+    }
+    Ok(version.to_string())
+}
+
+fn endless() -> impl IntoResponse {
+    let chunks = stream::iter([Ok::<_, Infallible>("data: 1\n\n")]).chain(stream::pending());
+    ([("content-type", "text/event-stream")], Body::from_stream(chunks))
+}
+
 async fn panics() {
     panic!("on purpose")
 }
@@ -63,6 +79,7 @@ fn routes() -> Router {
         .route("/carts/{id}", post(add))
         .route("/count", post(add_and_read))
         .route("/to/{*place}", get(async |Path(place): Path<String>| Redirect::to(&place)))
+        .route("/thrice", post(add_thrice))
         .route("/panic", get(panics))
 }
 
@@ -118,6 +135,61 @@ async fn mcp_and_grpc_are_served_behind_layers() {
 }
 
 #[tokio::test]
+async fn leaving_out_the_cookie_gains_no_rights() {
+    let additions = || Additions::new(routes()).layer(middleware::from_fn(sign_in));
+    let cluster = Cluster::builder(kinds()).additions(additions()).start().await.unwrap();
+    assert_eq!(send(cluster.url(), "POST", "/carts/ann", &[ANN], "").await.status, 200);
+    assert_eq!(send(cluster.url(), "POST", "/carts/ann", &[], "").await.status, 401);
+    assert_eq!(send(cluster.url(), "GET", "/v1/entities/cart/ann", &[], "").await.status, 401);
+    cluster.client().entity("counter", "a").execute("add", json!({ "by": 1 })).await.unwrap();
+
+    let data = tempfile::tempdir().unwrap();
+    let node = super::node(data.path(), &super::free_address().await).await;
+    let gateway = super::gateway(&node, berth_gateway::Gateway::builder().additions(additions())).await;
+    assert_eq!(send(gateway.address(), "GET", "/v1/entities/cart/ann", &[], "").await.status, 401);
+}
+
+#[tokio::test]
+async fn a_repeated_request_applies_its_commands_once() {
+    let cluster = start(routes(), "").await;
+    let post = async |headers: &[(&str, &str)]| send(cluster.url(), "POST", "/thrice", headers, "").await;
+
+    let first = post(&[STAFF]).await;
+    assert_eq!(first.text(), "3");
+    assert_eq!(post(&[STAFF, ("idempotency-key", first.header("idempotency-key"))]).await.text(), "3");
+    assert_eq!(post(&[STAFF, ("idempotency-key", "another")]).await.text(), "6");
+    assert_eq!(post(&[STAFF, ("idempotency-key", "two keys")]).await.status, 400);
+}
+
+#[tokio::test]
+async fn a_half_applied_request_is_no_refusal() {
+    let cluster = start(routes(), "rate_limit = { requests = 2, window = '1h' }").await;
+    let half = send(cluster.url(), "POST", "/thrice", &[STAFF], "").await;
+    assert_eq!((half.status, half.code().as_str()), (504, "unknown-outcome"));
+    assert!(!half.header("idempotency-key").is_empty() && !half.header("retry-after").is_empty());
+    assert_eq!(send(cluster.url(), "POST", "/thrice", &[STAFF], "").await.status, 429);
+}
+
+#[tokio::test]
+async fn a_shutdown_ends_event_streams() {
+    let barrier = Arc::new(Barrier::new(2));
+    let shared = barrier.clone();
+    let stream = async move || {
+        shared.wait().await;
+        endless()
+    };
+    let cluster = start(Router::new().route("/stream", get(stream)), "").await;
+    let url = cluster.url().to_owned();
+
+    let stop = async {
+        barrier.wait().await;
+        cluster.shutdown().await.unwrap();
+    };
+    // A stream that is cut off has no complete body.
+    assert_eq!(tokio::join!(send(&url, "GET", "/stream", &[], ""), stop).0.status, 200);
+}
+
+#[tokio::test]
 async fn a_call_is_charged_once() {
     let cluster = start(routes(), "rate_limit = { requests = 3, window = '1h' }").await;
     for _ in 0..3 {
@@ -168,7 +240,8 @@ async fn routes_get_the_prefix_and_the_limits() {
 
     let mut connection = Connection::open(&Seams::system(), cluster.url()).await;
     assert_eq!(connection.post("/carts/ann", &[ANN], &"x".repeat((1 << 20) + 1)).await.status, 413);
-    assert_eq!(connection.get("/panic").await.status, 500);
+    let panicked = connection.get("/panic").await;
+    assert_eq!((panicked.status, panicked.json().get("outcome")), (500, None));
     assert_eq!(connection.post("/carts/ann", &[ANN], "").await.status, 200);
 }
 
