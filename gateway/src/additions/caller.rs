@@ -41,8 +41,8 @@ const PASSED_ON: [HeaderName; 3] = [AUTHORIZATION, TRACEPARENT, TRACESTATE];
 /// failover, but a refusal such as 429 is returned at once. Reads see the earlier writes of the request, and those of its header
 /// `Berth-Session`, which the response renews.
 ///
-/// A command without a key of its own gets one that follows from the request's `Idempotency-Key` and the command's path. So a
-/// repeated request applies it only once. The caller of a `User` works for five minutes, because only a new request passes the layers.
+/// A command without a key of its own gets one that follows from the request's `Idempotency-Key` and from the command's path and
+/// body. So a repeated request applies it only once. The caller of a `User` works for five minutes, because only a new request passes the layers.
 #[derive(Clone, Debug)]
 pub struct Caller {
     client: Client,
@@ -92,6 +92,9 @@ impl Caller {
                 Err(problem) => return Err(link.refuse(problem, parts)),
             },
         };
+
+        let key = api::header::idempotency_key(&parts.headers).map_err(|problem| link.refusal(problem, parts))?;
+        link.writes.lock().adopt(key);
 
         let (api, connection) = (link.api.clone(), parts.extensions.get::<Connection>().cloned());
         let (writes, began) = (link.writes.clone(), api.operations.seams.clock.now());
@@ -215,9 +218,9 @@ impl Network for InProcess {
         })
     }
 
-    fn key_for(&self, path: &str) -> Option<String> {
+    fn key_for(&self, path: &str, body: &[u8]) -> Option<String> {
         let make = || HeaderValue::from_str(&format!("{:032x}", self.api.operations.seams.random.next_u128()));
-        Some(self.writes.lock().next_key(path, || make().expect("hexadecimal digits are a valid value")))
+        Some(self.writes.lock().next_key(path, body, || make().expect("hexadecimal digits are a valid value")))
     }
 
     fn random(&self) -> u64 {

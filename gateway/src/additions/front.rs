@@ -29,7 +29,7 @@ use tower::{ServiceExt, service_fn};
 use super::caller::{self, Link};
 use super::writes::Writes;
 use super::{Additions, Next, Refusal, paths};
-use crate::api::{self, Api};
+use crate::api::Api;
 use crate::config::Config;
 use crate::metrics::Route;
 use crate::nodes::Connections;
@@ -79,7 +79,7 @@ impl Front {
         // gRPC has checks and refusals of its own.
         let is_grpc = grpc::is_asked(&request);
         let (mut parts, body) = request.into_parts();
-        let writes = Arc::new(Mutex::new(Writes::new(parts.headers.get(IDEMPOTENCY_KEY).cloned())));
+        let writes = Arc::new(Mutex::new(Writes::new(format!("{} {}", parts.method, parts.uri.path()))));
         let takes_user = !is_foreign(&self.listed, &parts);
         let link = Link { api: self.api.clone(), takes_user, client: Arc::default(), writes };
         if !is_grpc && let Err(problem) = self.check(&parts) {
@@ -95,6 +95,9 @@ impl Front {
         parts.extensions.insert(link.clone());
 
         let mut response = run(self.layered.clone(), Request::from_parts(parts, body)).await;
+        if link.writes.lock().may_have_applied() {
+            response = Refusal::after_writes(response);
+        }
         if let Some(token) = link.session_token().and_then(|token| HeaderValue::try_from(token).ok()) {
             response.headers_mut().entry(BERTH_SESSION).or_insert(token);
         }
@@ -127,24 +130,17 @@ impl Dispatcher {
         let Some(link) = parts.extensions.get::<Link>().cloned() else {
             return Refusal::mistake(&"a layer has removed the extensions of a request").into_response();
         };
-        match self.admit(&link, &parts, &mut body).await {
+        match self.admit(&link, &mut body).await {
             Ok((_place, bytes)) => {
                 let request = Request::from_parts(parts, Body::from(bytes));
-                let response = limit_stream(&link, infallible(self.routes.clone().oneshot(request).await));
-                if link.writes.lock().may_have_applied() { Refusal::after_writes(response) } else { response }
+                limit_stream(&link, infallible(self.routes.clone().oneshot(request).await))
             }
             Err(problem) => refuse(&link, link.refusal(problem, &parts), &parts, body).await,
         }
     }
 
     /// Takes a place, and reads the body within the limits of the REST API.
-    async fn admit(
-        &self,
-        link: &Link,
-        parts: &Parts,
-        body: &mut Body,
-    ) -> Result<(SemaphorePermit<'_>, Bytes), Problem> {
-        api::header::idempotency_key(&parts.headers)?;
+    async fn admit(&self, link: &Link, body: &mut Body) -> Result<(SemaphorePermit<'_>, Bytes), Problem> {
         let busy = "this gateway's own routes have reached its limit of requests (in_flight_max); try again later";
         let place = self.places.try_acquire().map_err(|_| Problem::new(Code::Overloaded, busy))?;
         let operations = &link.api.operations;

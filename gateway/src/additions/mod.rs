@@ -63,7 +63,7 @@ impl Additions {
     /// unless their handler takes a [`Caller`].
     ///
     /// A gateway with additions is not open to everybody, even if its table `auth` is empty: a request without a [`User`] or a
-    /// credential gets 401 from Berth's API and from a `Caller`. `auth.allow_anonymous = true` opens it.
+    /// credential gets 401 from Berth's API and from a `Caller`. `auth.anonymous_roles` gives such requests some rights.
     pub fn new(routes: Router) -> Self {
         Self { routes, layers: Vec::new() }
     }
@@ -93,7 +93,7 @@ impl Additions {
     /// a visitor would gain all rights by leaving out the cookie.
     #[doc(hidden)]
     pub fn must_close(auth: &auth::Config) -> bool {
-        auth.is_open() && auth.mode == Mode::Auto && !auth.allow_anonymous
+        auth.is_open() && auth.mode == Mode::Auto
     }
 
     /// Closes such a port with an API key that nobody has.
@@ -102,6 +102,7 @@ impl Additions {
             let hash = format!("blake3:{:032x}{:032x}", seams.random.next_u128(), seams.random.next_u128());
             let (name, roles) = ("nobody".to_owned(), vec!["read".to_owned()]);
             auth.keys.push(ApiKey { name, hash, roles, claims: serde_json::Map::new() });
+            auth.allow_anonymous = false;
         }
     }
 

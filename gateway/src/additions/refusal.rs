@@ -19,9 +19,9 @@ use crate::operations::problem::Problem;
 #[derive(Debug)]
 pub struct Refusal(Box<http::Response<api::Body>>);
 
-/// Marks the response of a refusal which invites the client to try again.
-#[derive(Clone, Copy)]
-struct Retryable;
+/// Marks the response of a refusal for which the request is not to blame. It has the refusal's code.
+#[derive(Clone)]
+struct Interrupted(Value);
 
 impl Refusal {
     pub(super) fn new(problem: Problem, path: &str, trace_id: u128) -> Self {
@@ -34,15 +34,15 @@ impl Refusal {
         Self::plain(Code::Internal, "a route or a layer has failed; the gateway's log has the cause")
     }
 
-    /// Corrects the response to a request of which some commands may have been applied. 429 and 503 would promise that none was.
+    /// Corrects the response to a request of which some commands may have been applied. 429, 500 and 503 would promise that none was.
     pub(super) fn after_writes(response: Response) -> Response {
-        if response.extensions().get::<Retryable>().is_none() {
-            return response;
-        }
+        let Some(Interrupted(code)) = response.extensions().get() else { return response };
 
-        let detail =
-            "some commands of this request may have been applied; retry with the same Idempotency-Key to complete it";
-        let mut corrected = Self::plain(Code::UnknownOutcome, detail).into_response();
+        let detail = format!(
+            "this request has ended with the code {code} after some of its commands may have been applied; retry with the same \
+             Idempotency-Key to complete it"
+        );
+        let mut corrected = Self::plain(Code::UnknownOutcome, &detail).into_response();
         let mut parts = response.into_parts().0;
         parts.headers.remove(CONTENT_LENGTH);
         parts.headers.remove(CONTENT_ENCODING);
@@ -92,8 +92,8 @@ impl Refusal {
     fn of_handler(document: &Value, status: StatusCode, retry_after: Option<Duration>) -> Self {
         let mut response = http::Response::new(api::Body::new(document.to_string().into()));
         *response.status_mut() = status;
-        if document["retry"] == true {
-            response.extensions_mut().insert(Retryable);
+        if document["retry"] == true || status.is_server_error() {
+            response.extensions_mut().insert(Interrupted(document["code"].clone()));
         }
 
         let headers = response.headers_mut();

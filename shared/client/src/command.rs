@@ -243,7 +243,7 @@ async fn write<T>(
     read: impl FnOnce(&Answer, &str) -> Result<T, Error>,
 ) -> Result<T, Error> {
     if call.idempotency_key.is_none() && !call.is_sequenced {
-        call.idempotency_key = Some(client.shared.transport.key_for(&call.path).unwrap_or_else(new_key));
+        call.idempotency_key = Some(client.shared.transport.key_for(&call.path, &call.body).unwrap_or_else(new_key));
     }
     let key = call.idempotency_key.clone().unwrap_or_default();
     let answer = client.call(&call).await?;

@@ -24,8 +24,8 @@ pub trait Network: Send + Sync + fmt::Debug {
         Box::pin(async move { Ok(sent.await?.map(|body| Full::new(body).map_err(|never| match never {}).boxed())) })
     }
 
-    /// The idempotency key for a command to `path` that has none, if it is not to be a random one.
-    fn key_for(&self, _path: &str) -> Option<String> {
+    /// The idempotency key for a command that has none, if it is not to be a random one.
+    fn key_for(&self, _path: &str, _body: &[u8]) -> Option<String> {
         None
     }
 
@@ -41,8 +41,8 @@ impl Transport for Arc<dyn Network> {
         })
     }
 
-    fn key_for(&self, path: &str) -> Option<String> {
-        Network::key_for(&**self, path)
+    fn key_for(&self, path: &str, body: &[u8]) -> Option<String> {
+        Network::key_for(&**self, path, body)
     }
 
     fn random(&self) -> u64 {

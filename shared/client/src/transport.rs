@@ -38,8 +38,8 @@ pub(crate) trait Transport: Send + Sync + fmt::Debug {
     /// Makes later requests use new connections. A NAT or load balancer that has forgotten one has usually forgotten the idle ones too.
     fn renew_connections(&self) {}
 
-    /// The idempotency key for a command to `path` that has none, if it is not to be a random one.
-    fn key_for(&self, _path: &str) -> Option<String> {
+    /// The idempotency key for a command that has none, if it is not to be a random one.
+    fn key_for(&self, _path: &str, _body: &[u8]) -> Option<String> {
         None
     }
 

@@ -224,6 +224,34 @@ async fn shed_commands_get_429_within_their_deadline() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_shedding_shard_is_spared_most_refusals() {
+    let api = api(|_, _| reply(&Reply::Shed(Shed::QueueFull)));
+    for _ in 0..400 {
+        assert_eq!(ask(&api, "POST", ADD, &[], "").await.status, 429);
+    }
+    let sent = api.operations.forward.nodes().targets.lock().len();
+    assert!((100..200).contains(&sent), "{sent}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn slow_reads_leave_room_for_commands() {
+    let api = api_with(2048, Box::new(content));
+    takes(&api, 1000);
+    let read = async |number: u64| {
+        api.operations.seams.spawner.sleep(Duration::from_millis(5 * number)).await;
+        ask(&api, "GET", &format!("/v1/entities/counter/{number}"), &[], "").await.status
+    };
+    let command = async {
+        api.operations.seams.spawner.sleep(Duration::from_millis(2300)).await;
+        ask(&api, "POST", ADD, &[], "").await.status
+    };
+
+    let (reads, command) = tokio::join!(join_all((0..600).map(read)), command);
+    assert!(reads[..200].iter().all(|status| *status == 200) && reads[400..].contains(&429), "{reads:?}");
+    assert_eq!(command, 200);
+}
+
+#[tokio::test(start_paused = true)]
 async fn only_settled_commands_to_new_nodes_may_be_shed() {
     let api = api(|question, n| if n == 1 { Err(CallError::MaybeExecuted) } else { content(question, n) });
     let nodes = api.operations.forward.nodes();

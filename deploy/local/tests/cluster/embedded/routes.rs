@@ -41,6 +41,9 @@ async fn sign_in(mut request: Request, next: Next) -> Result<Response, Refusal> 
     } else if cookie == STAFF.1 {
         request.headers_mut().insert(AUTHORIZATION, BEARER.parse().unwrap());
     }
+    if let Some(event) = request.headers().get("event-id").cloned() {
+        request.headers_mut().insert("idempotency-key", event);
+    }
     Ok(next.run(request).await)
 }
 
@@ -65,6 +68,15 @@ async fn add_thrice(caller: Caller) -> Result<String, Refusal> {
     Ok(version.to_string())
 }
 
+/// Adds the numbers in its body, in their order.
+async fn add_each(caller: Caller, body: String) -> Result<String, Refusal> {
+    let counter = caller.entity("counter", "a");
+    for by in body.split(' ') {
+        counter.execute("add", json!({ "by": by.parse::<u32>().unwrap() })).await?;
+    }
+    Ok(counter.get().await?.state["value"].to_string())
+}
+
 fn endless() -> impl IntoResponse {
     let chunks = stream::iter([Ok::<_, Infallible>("data: 1\n\n")]).chain(stream::pending());
     ([("content-type", "text/event-stream")], Body::from_stream(chunks))
@@ -80,6 +92,7 @@ fn routes() -> Router {
         .route("/count", post(add_and_read))
         .route("/to/{*place}", get(async |Path(place): Path<String>| Redirect::to(&place)))
         .route("/thrice", post(add_thrice))
+        .route("/each", post(add_each))
         .route("/panic", get(panics))
 }
 
@@ -159,6 +172,16 @@ async fn a_repeated_request_applies_its_commands_once() {
     assert_eq!(post(&[STAFF, ("idempotency-key", first.header("idempotency-key"))]).await.text(), "3");
     assert_eq!(post(&[STAFF, ("idempotency-key", "another")]).await.text(), "6");
     assert_eq!(post(&[STAFF, ("idempotency-key", "two keys")]).await.status, 400);
+}
+
+#[tokio::test]
+async fn a_repetition_may_reorder_its_commands() {
+    let cluster = start(routes(), "").await;
+    let post = async |body| send(cluster.url(), "POST", "/each", &[STAFF, ("event-id", "one")], body).await;
+
+    assert_eq!(post("700 panic").await.code(), "unknown-outcome");
+    assert_eq!(post("5 700").await.text(), "705");
+    assert_eq!(post("700 5").await.text(), "705");
 }
 
 #[tokio::test]
