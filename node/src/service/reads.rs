@@ -9,6 +9,7 @@ use berth_shared::protocol::message::Consistency;
 use berth_shared::protocol::peer::Reply;
 use berth_shared::round_trip::TimeLimit;
 use berth_shared::seam::BootInstant;
+use futures_util::FutureExt;
 
 use super::answering::Answering;
 use super::{Service, refuse, upcast};
@@ -69,7 +70,12 @@ impl Service {
             let answer = shown(&answering, &key, answer);
             answering.with_lag(consistency, fresh_at, &*clock).current(reply, answer);
         };
-        self.spawn_until(deadline, read);
+
+        // An answer from memory counts towards the connection's turn. As tasks, thousands of them could queue before a heartbeat.
+        let mut read = Box::pin(read);
+        if (&mut read).now_or_never().is_none() {
+            self.spawn_until(deadline, read);
+        }
     }
 
     /// How long a lagging replica may delay a read: at most half of its time, which leaves enough to ask the owner.
