@@ -6,6 +6,7 @@ from capacity.bench import CALM_SECONDS, Bench
 from capacity.meter import measure
 from capacity.outcomes import OK
 from capacity.rig import START_CORES, Rig
+from harness import until
 
 DOCUMENTS, ROWS = 48, 5000
 CLIENTS, COMMANDS_PER_SECOND = 24, 10
@@ -28,11 +29,15 @@ def reads(bench: Bench) -> None:
 
 
 def flood(bench: Bench, rig: Rig, name: str, paths: list[str]) -> None:
-    owners, report = rig.owners(), bench.report
+    report, before = bench.report, rig.owners()
     with rig.load(paths) as load, rig.load() as commands:
         load.offer(clients=CLIENTS)
         # Followers load the documents first.
         time.sleep(bench.seconds(8))
+        until("the shards are placed", rig.is_placed)
+        owners = rig.owners()
+        changed = len(owners.items() - before.items())
+        report.expect(f"shards whose owner or term has changed before the flood of {name}", changed, "at most", 0)
         calm = measure(rig, load, bench.seconds(4))
         capacity = calm.window.served
         print(f"  {name} with {CLIENTS} waiting clients: {calm}")
