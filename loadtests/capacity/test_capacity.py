@@ -114,9 +114,13 @@ def server():
         def do_POST(self):
             self.rfile.read(int(self.headers["content-length"]))
             keys.append(self.headers["idempotency-key"])
-            self.close_connection = self.path == "/0"
+            self.do_GET()
+
+        def do_GET(self):
+            status = self.path.split("/")[1]
+            self.close_connection = status == "0"
             if not self.close_connection:
-                self.wfile.write(f"HTTP/1.1 {self.path[1:]} Status\r\nContent-Length: 2\r\n\r\n".encode())
+                self.wfile.write(f"HTTP/1.1 {status} Status\r\nContent-Length: 2\r\n\r\n".encode())
                 self.wfile.write(b"{}")
 
     class Server(ThreadingHTTPServer):
@@ -134,7 +138,7 @@ def server():
 def test_generator_records_outcomes_and_retries(generator, server, tmp_path):
     address, keys = server
     statuses = [OK, REFUSED, TIMED_OUT, NO_ANSWER]
-    with Load(generator, tmp_path / "load", [f"/{status}" for status in statuses], [address], retries=1) as load:
+    with Load(generator, tmp_path / "load", [f"/{status}/add" for status in statuses], [address], retries=1) as load:
         load.offer(burst=40)
 
     commands = load.commands()
@@ -142,6 +146,15 @@ def test_generator_records_outcomes_and_retries(generator, server, tmp_path):
     seen = {(each.status, each.attempts, each.unknown_attempts) for each in commands}
     assert seen == {(OK, 1, 0), (REFUSED, 2, 0), (TIMED_OUT, 2, 2), (NO_ANSWER, 2, 2)}
     assert sorted(Counter(keys).values()) == sorted(each.attempts for each in commands)
+
+
+def test_other_paths_are_read(generator, server, tmp_path):
+    address, keys = server
+    with Load(generator, tmp_path / "load", ["/200"], [address]) as load:
+        load.offer(burst=3)
+
+    assert [each.status for each in load.commands()] == [OK] * 3
+    assert not keys
 
 
 def test_arrivals_ignore_the_answers(generator, tmp_path):
