@@ -43,6 +43,10 @@ pub enum Bug {
     ReleaseRefusalEarly,
     /// A gateway reports that a command was not applied although one of its attempts may have been.
     DenyUnknownOutcome,
+    /// A relay reports that it has not sent a request whose answer it has lost.
+    RelayDeniesLostAnswer,
+    /// A relay turns all requests and messages away.
+    RelayForwardsNothing,
     /// A replica votes right after its start, regardless of the leases it has granted.
     VoteAfterRestart,
     /// A shard takes a message again that it has received.
@@ -210,7 +214,7 @@ pub enum Bug {
 }
 
 impl Bug {
-    pub const ALL: [Self; 97] = [
+    pub const ALL: [Self; 99] = [
         Self::SkipFsync,
         Self::AcknowledgeBeforeCommit,
         Self::DropBaseVersionCheck,
@@ -227,6 +231,8 @@ impl Bug {
         Self::DecideOnLeftovers,
         Self::ReleaseRefusalEarly,
         Self::DenyUnknownOutcome,
+        Self::RelayDeniesLostAnswer,
+        Self::RelayForwardsNothing,
         Self::VoteAfterRestart,
         Self::ReceiveTwice,
         Self::ForgetSentMessages,
@@ -330,6 +336,8 @@ impl Bug {
             Self::DecideOnLeftovers => "decide-on-leftovers",
             Self::ReleaseRefusalEarly => "release-refusal-early",
             Self::DenyUnknownOutcome => "deny-unknown-outcome",
+            Self::RelayDeniesLostAnswer => "relay-denies-lost-answer",
+            Self::RelayForwardsNothing => "relay-forwards-nothing",
             Self::VoteAfterRestart => "vote-after-restart",
             Self::ReceiveTwice => "receive-twice",
             Self::ForgetSentMessages => "forget-sent-messages",

@@ -12,6 +12,7 @@ use berth_shared::protocol::peer::Client;
 use berth_shared::seam::Seams;
 use berth_shared::views::split_view::{Answer, Ask, Outcome, SplitRequest};
 
+use super::line::Line;
 use super::{Connections, Snapshot};
 
 /// Interval between checks. A request follows the second one in a row that finds a shard without an owner.
@@ -34,7 +35,8 @@ pub(super) async fn remind(connections: Weak<Connections>, seams: Seams) {
         let clients: Vec<&Client> = snapshot.clients.values().filter(is_ours).collect();
         let Some(place) = seams.random.next_u64().checked_rem(clients.len() as u64) else { continue };
         let ask = Ask::Split { request: SplitRequest { to: count.into(), confirm: true }, is_forwarded: false };
-        if let Some(Answer::Split(Ok(view))) = connections.ask_splits(clients[place as usize], ask, LOOK_INTERVAL).await
+        let line = Line::direct(clients[place as usize]);
+        if let Some(Answer::Split(Ok(view))) = connections.ask_splits(&line, ask, LOOK_INTERVAL).await
             && view.outcome == Outcome::Started
         {
             tracing::warn!(
@@ -52,7 +54,7 @@ fn count_in_doubt(snapshot: &Snapshot) -> Option<u16> {
     let is_owned = |part: Part| {
         let Some(owner) = map.owner(part.shard()) else { return false };
         // A new node may have taken over the address.
-        snapshot.clients.get(&owner.address).and_then(Client::peer).is_some_and(|peer| peer.node == Some(owner.node))
+        snapshot.line(&owner.address).is_some_and(|line| line.node() == Some(owner.node))
     };
     (!map.parts().into_iter().all(is_owned)).then(|| map.count())
 }

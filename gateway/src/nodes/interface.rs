@@ -35,7 +35,7 @@ pub(crate) trait Nodes: Send + Sync + 'static {
     /// The address of some node. Every `turn` selects another one, if there are more.
     fn anyone(&self, turn: u32) -> Option<String>;
 
-    /// The addresses of all connected nodes.
+    /// The addresses of all nodes that can be reached, directly or through a relay.
     fn connected(&self) -> Vec<String>;
 
     /// The address of a connected node with a readable replica of `shard`. Every attempt of a request, from 0, and every `start`
@@ -73,8 +73,8 @@ pub(crate) trait Nodes: Send + Sync + 'static {
     /// Counts how often another cluster has replaced the gateway's. What was sent before a change is unknown after it.
     fn replacements(&self) -> u64;
 
-    /// The newest version that both this gateway and the node at `address` support, if they are connected. A node must not be
-    /// sent requests of a later version.
+    /// The newest version that both this gateway and the node at `address` support, if they are connected. Through a relay,
+    /// it is the committed version. A node must not be sent requests of a later version.
     fn version(&self, address: &str) -> Option<ClusterVersion>;
 
     /// Calls the node at `address`, until `deadline` or until `given_up` completes.

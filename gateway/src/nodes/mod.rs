@@ -4,8 +4,10 @@
 //! Of two updates for a shard, the one with the higher term and index wins.
 
 mod count;
+mod detours;
 mod inquiry;
 mod interface;
+mod line;
 mod members;
 mod polls;
 mod pushes;
@@ -39,6 +41,7 @@ use crate::metrics::Metrics;
 use crate::router::Table;
 use inquiry::Inquiry;
 pub(crate) use interface::{CallError, Histories, Nodes};
+use line::{Detour, Line};
 use members::Members;
 use polls::Polls;
 use replicas::Replicas;
@@ -93,6 +96,8 @@ struct Snapshot {
     table: Arc<Table>,
     /// By address; ordered, to keep simulations deterministic.
     clients: Arc<BTreeMap<String, Client>>,
+    /// By the address of the node that they lead to.
+    detours: Arc<BTreeMap<String, Detour>>,
     members: Arc<Members>,
     replicas: Arc<Replicas>,
     cluster: Option<ClusterId>,
@@ -161,6 +166,7 @@ impl Connections {
         seams.spawner.spawn(seeds::follow(Arc::downgrade(&connections), changes));
         seams.spawner.spawn(watch::watch(Arc::downgrade(&connections), seams.clone()));
         seams.spawner.spawn(count::remind(Arc::downgrade(&connections), seams.clone()));
+        seams.spawner.spawn(detours::maintain(Arc::downgrade(&connections), seams.clone()));
         if connections.config.installation.is_some() {
             seams.spawner.spawn(successor::follow(Arc::downgrade(&connections), seams.clone()));
         }
@@ -320,7 +326,8 @@ impl Nodes for Connections {
     }
 
     fn connected(&self) -> Vec<String> {
-        self.connected_clients().iter().map(|client| client.address().to_owned()).collect()
+        let lines = self.snapshot.load().lines();
+        lines.iter().filter(|line| line.version().is_some()).map(|line| line.address().to_owned()).collect()
     }
 
     fn anyone(&self, turn: u32) -> Option<String> {
@@ -368,7 +375,7 @@ impl Nodes for Connections {
     }
 
     fn version(&self, address: &str) -> Option<ClusterVersion> {
-        Some(self.snapshot.load().clients.get(address)?.peer()?.versions.supported())
+        self.snapshot.load().line(address)?.version()
     }
 
     async fn call(
@@ -379,8 +386,8 @@ impl Nodes for Connections {
         given_up: impl Future<Output = ()> + Send,
     ) -> Result<Bytes, CallError> {
         // Every address in the map has a client, except those over `nodes_max`.
-        let client = self.snapshot.load().clients.get(address).cloned().ok_or(CallError::NotExecuted)?;
-        client.call_unless(payload, deadline, given_up).await.map_err(|error| failed(address, &error))
+        let line = self.snapshot.load().line(address).ok_or(CallError::NotExecuted)?;
+        line.call_unless(payload, false, deadline, given_up).await.map_err(|error| failed(address, &error))
     }
 
     async fn poll(
@@ -390,14 +397,13 @@ impl Nodes for Connections {
         deadline: BootInstant,
         given_up: impl Future<Output = ()> + Send,
     ) -> Result<Bytes, CallError> {
-        let client = {
+        let line = {
             let snapshot = self.snapshot.load();
-            if !snapshot.clients.contains_key(address) {
-                return Err(CallError::NotExecuted);
-            }
-            self.polls.client(address, || self.poll_client(address.to_owned(), snapshot.cluster))
+            let Line { client, detour } = snapshot.line(address).ok_or(CallError::NotExecuted)?;
+            let next = client.address();
+            Line { client: self.polls.client(next, || self.poll_client(next.to_owned(), snapshot.cluster)), detour }
         };
-        client.call_unless(payload, deadline, given_up).await.map_err(|error| failed(address, &error))
+        line.call_unless(payload, true, deadline, given_up).await.map_err(|error| failed(address, &error))
     }
 }
 

@@ -10,10 +10,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use berth_shared::cluster_version::{ClusterVersion, VersionReport};
-use berth_shared::protocol::peer::Client;
 use berth_shared::seam::BootInstant;
 use futures_util::future::join_all;
 
+use super::line::Line;
 use super::{Change, Connections, Snapshot};
 
 /// Time without a further owner after which the known ones suffice.
@@ -63,9 +63,9 @@ impl Snapshot {
         true
     }
 
-    fn nodes_behind(&self) -> Vec<&Client> {
+    fn nodes_behind(&self) -> Vec<Line> {
         let clients = self.startup.behind.iter().filter_map(|address| self.clients.get(address));
-        clients.filter(|client| client.peer().is_some()).collect()
+        clients.filter(|client| client.peer().is_some()).map(Line::direct).collect()
     }
 }
 
@@ -79,7 +79,8 @@ impl Patience {
         }
 
         if waited < VERSION_WAIT_MAX {
-            let asked = snapshot.nodes_behind().into_iter().map(|client| connections.version_of(client));
+            let behind = snapshot.nodes_behind();
+            let asked = behind.iter().map(|line| connections.version_of(line));
             if join_all(asked).await.iter().any(|report| report.as_ref().is_none_or(awaits_version)) {
                 return;
             }

@@ -12,6 +12,7 @@ use berth_shared::protocol::message::{
     Event, Execute, Executed, Listed, Push, ReadPosition, Refusal, Request, Response,
 };
 use berth_shared::protocol::peer::{self, Class, Handler, Identity, Incoming, PushSender, Role};
+use berth_shared::protocol::relay::Outcome;
 use berth_shared::protocol::shard_map::ShardOwner;
 use berth_shared::seam::{Clock, Seams, Spawner};
 use berth_shared::telemetry::{Metrics, Tracing};
@@ -289,6 +290,7 @@ impl Handler for Script {
             Request::Report | Request::BriefReport if self.hides.load(Ordering::Relaxed) => {
                 return self.hanging.lock().push(incoming);
             }
+            Request::Via { .. } => return incoming.reply.send(Outcome::NotSent.encode().unwrap()),
             Request::BriefReport => return send_report(incoming, self.report().brief()),
             Request::Report => {
                 self.whole_reports.fetch_add(1, Ordering::Relaxed);
@@ -460,6 +462,7 @@ fn answer(incoming: Incoming) {
         | Request::Origins { .. }
         | Request::As { .. }
         | Request::Sheddable { .. }
+        | Request::Via { .. }
         | Request::Follow { .. }
         | Request::Family { .. }
         | Request::Watched { .. }

@@ -235,6 +235,7 @@ impl NodeContext {
         notices.of_keys(&node.guard);
         notices.of_certificates(&node.certificates);
         notices.of_version(&self.versions);
+        notices.add_source(crate::health::broken_links::source(&self.links, &node.seams));
         notices.of_shortage(&self.standing.shortage);
         notices.of_founding_settings(&config.cluster, &self.links.plans);
         notices.of_snapshots(&self.standing.groups);

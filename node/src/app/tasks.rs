@@ -36,6 +36,7 @@ use crate::maintenance::{
 };
 use crate::repair::mending::Mending;
 use crate::service::backlog::Backlog;
+use crate::service::relay::{self, Relay};
 use crate::service::{self, Service};
 
 /// Starts the tasks of a node that belongs to a cluster, and may not know its plan yet.
@@ -208,6 +209,7 @@ pub(super) fn serve(
         permits: EntityPermits::new(node.config.shard.entity_queue_max),
         refused: context.standing.notices.of_refusals(&node.seams),
         groups: context.standing.groups.clone(),
+        relay: relay(node, context),
         answerer,
         reporter: context.reporter.clone(),
         findings: {
@@ -243,6 +245,20 @@ pub(super) fn serve(
     let speaker = node.speaker(context.cluster);
     let (seams, closing) = (node.seams.clone(), node.closing.clone());
     node.seams.spawner.spawn(peer::serve(seams, config, listener, speaker, Arc::new(service), closing))
+}
+
+fn relay(node: &Node, context: &NodeContext) -> Arc<Relay> {
+    let relay = Arc::new(Relay {
+        identity: node.speaker(context.cluster),
+        peers: context.links.peers.clone(),
+        committed: context.versions.committed.clone(),
+        polls_max: node.config.shard.polls_max,
+        closing: node.closing.clone(),
+        connections: relay::Connections::default(),
+        seams: node.seams.clone(),
+    });
+    node.while_running(relay.clone().close_idle());
+    relay
 }
 
 fn capacity(node: &Node, context: &NodeContext) -> service::Capacity {

@@ -1,4 +1,4 @@
-//! Takes messages between entities to the nodes that own their receivers.
+//! Takes messages between entities to the nodes that own their receivers, through a third node if there is no connection.
 
 use std::fmt;
 use std::sync::Arc;
@@ -7,8 +7,10 @@ use berth_shared::cluster_version::ClusterVersion;
 use berth_shared::ids::{NodeId, ShardId, Term};
 use berth_shared::part::Part;
 use berth_shared::protocol::peer::{self, Class};
+use berth_shared::protocol::relay::{self, RELAY_AFTER, TRIED_MAX};
 use berth_shared::round_trip::TimeLimit;
 use berth_shared::seam::Seams;
+use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use serde::de::DeserializeOwned;
 
@@ -89,6 +91,8 @@ impl PeerTransport {
         let version = self.peers.version(node);
         let (receiver_term, receipt) = if node == self.owners.node() {
             deliveries::receive(&self.shard_table, &self.incarnations, term, delivery).await?
+        } else if self.needs_relay(node) {
+            self.deliver_via_relay(node, to.shard(), term, delivery).await?
         } else if version == Some(ClusterVersion::FIRST) {
             let arrived = self.call(node, &NodeRequest::Deliver(delivery)).await?;
             (deliveries::gossiped_term(&self.gossip.members().borrow(), node, to.shard()), Receipt::Arrived(arrived))
@@ -102,14 +106,40 @@ impl PeerTransport {
         self.incarnations.is_current(to, receiver_term).then_some(receipt)
     }
 
+    fn needs_relay(&self, node: NodeId) -> bool {
+        let is_cut_off = self.peers.unreachable_for(node).is_some_and(|time| time >= self.seams.time(RELAY_AFTER));
+        is_cut_off && self.peers.is_committed(ClusterVersion::RELAYS)
+    }
+
+    /// Tries the shard's other replicas first, because they must reach its owner anyway. A delivery that arrives twice is harmless.
+    async fn deliver_via_relay(
+        &self,
+        node: NodeId,
+        shard: ShardId,
+        term: Term,
+        delivery: Delivery,
+    ) -> Option<(Term, Receipt)> {
+        let (replicas, mut relays) = (self.candidates(shard), self.peers.connected());
+        relays.sort_by_key(|relay| !replicas.contains(relay));
+        relays.truncate(TRIED_MAX);
+
+        let payload = peer::encode(&NodeRequest::DeliverVia { node, term, delivery }).ok()?;
+        for through in relays {
+            if let Some(Ok(relayed)) = self.send(through, payload.clone()).await.as_ref().map(relay::open) {
+                return peer::decode::<Option<(Term, Receipt)>>(&relayed.answer).ok()?;
+            }
+        }
+        None
+    }
+
     async fn call<T: DeserializeOwned>(&self, node: NodeId, request: &NodeRequest<'_>) -> Option<T> {
-        let payload = peer::encode(request).ok()?;
-        let answer = self
-            .peers
-            .call(node, Class::Data, payload, self.seams.clock.now() + self.seams.time(TIMEOUT))
-            .await
-            .ok()?;
+        let answer = self.send(node, peer::encode(request).ok()?).await?;
         peer::decode::<Option<T>>(&answer).ok()?
+    }
+
+    async fn send(&self, node: NodeId, payload: Bytes) -> Option<Bytes> {
+        let deadline = self.seams.clock.now() + self.seams.time(TIMEOUT);
+        self.peers.call(node, Class::Data, payload, deadline).await.ok()
     }
 }
 

@@ -22,7 +22,7 @@ const WARMED_MAX: usize = 1024;
 
 impl Service {
     pub(super) fn handle_node(&self, incoming: Incoming) {
-        let Incoming { payload, peer, reply, .. } = incoming;
+        let Incoming { payload, deadline, peer, reply } = incoming;
         match peer::decode::<NodeRequest<'_>>(&payload) {
             Ok(NodeRequest::Raft { to, shard, message }) => {
                 self.groups.handle(peer.node, to, shard, payload.slice_ref(message), reply);
@@ -50,17 +50,14 @@ impl Service {
             Ok(NodeRequest::FamilyHoldings { shards }) => self.send_later(reply, (self.holdings)(shards)),
             Ok(NodeRequest::FamilyIncarnation { shard }) => send(reply, &self.incarnations.latest_in_family(shard)),
             Ok(NodeRequest::MembersAndPart { shard }) => self.confirm_members_and_part(shard, reply),
-            Ok(NodeRequest::Deliver(delivery)) => {
-                let from = Part::of_id(self.shard_table.founded(), delivery.from);
-                let term = peer.node.zip(from).map_or(0, |(node, from)| {
-                    deliveries::gossiped_term(&self.gossip.members().borrow(), node, from.shard())
-                });
-                self.deliver(term, delivery, reply, |(_, receipt)| receipt.arrived());
-            }
+            Ok(NodeRequest::Deliver(delivery)) => self.deliver_without_term(peer.node, delivery, reply),
             Ok(NodeRequest::DeliverInTerm { term, delivery }) => {
                 self.deliver(term, delivery, reply, |(term, receipt)| Some((term, receipt.arrived()?)));
             }
             Ok(NodeRequest::DeliverToPart { term, delivery }) => self.deliver(term, delivery, reply, Some),
+            Ok(NodeRequest::DeliverVia { node, term, delivery }) => {
+                self.relay.forward_delivery(node, term, delivery, deadline, reply);
+            }
             Ok(NodeRequest::Regions) => send(reply, &self.reporter.regions()),
             Ok(NodeRequest::Clock) => send(reply, &self.seams.clock.wall_micros()),
             Ok(NodeRequest::Clocks) => send(reply, &self.clock.answer()),
@@ -91,6 +88,14 @@ impl Service {
 
     fn send_later<T: Serialize>(&self, reply: Reply, answer: impl Future<Output = T> + Send + 'static) {
         self.seams.spawner.spawn(async move { send(reply, &answer.await) });
+    }
+
+    fn deliver_without_term(&self, sender: Option<NodeId>, delivery: Delivery, reply: Reply) {
+        let from = Part::of_id(self.shard_table.founded(), delivery.from);
+        let term = sender
+            .zip(from)
+            .map_or(0, |(node, from)| deliveries::gossiped_term(&self.gossip.members().borrow(), node, from.shard()));
+        self.deliver(term, delivery, reply, |(_, receipt)| receipt.arrived());
     }
 
     fn deliver<T: Serialize + 'static>(

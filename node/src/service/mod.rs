@@ -17,6 +17,7 @@ mod past;
 pub mod presence;
 mod query;
 mod reads;
+pub mod relay;
 mod replicas;
 mod tags;
 mod upcast;
@@ -74,6 +75,7 @@ use listing::Content;
 use owners::Owners;
 use past::PastRead;
 use presence::Rooms;
+use relay::Relay;
 
 /// Limit on the large bodies that are checked at once, which leaves threads for reads of the store.
 pub const DECODERS_MAX: usize = 16;
@@ -109,6 +111,8 @@ pub struct Service {
     pub findings: Findings,
     /// Passes consensus messages of other nodes to the replicas here.
     pub groups: Groups,
+    /// Forwards requests and messages whose senders cannot connect to another node.
+    pub relay: Arc<Relay>,
     /// Answers nodes that have not found the cluster yet.
     pub answerer: Answerer,
     pub gossip: Arc<dyn Gossip>,
@@ -171,6 +175,10 @@ impl Handler for Service {
             Ok(Request::Sheddable { latency_target_millis, caller, request }) => {
                 time.latency_target = Some(Duration::from_millis(latency_target_millis.into()));
                 (peer::decode::<Request<'_>>(request), Some(caller))
+            }
+            Ok(Request::Via { address, is_poll, request }) => {
+                let via = (address, is_poll, payload.slice_ref(request));
+                return self.relay.forward_request(via, gateway.versions.supported(), deadline, reply);
             }
             request => (request, None),
         };

@@ -32,6 +32,7 @@ mod overload;
 mod placement;
 mod process;
 mod recovery;
+mod relays;
 mod releases;
 mod replicas;
 mod replication;

@@ -158,6 +158,15 @@ impl Peers {
         self.peer(node).is_some_and(|peer| peer.stands(&peer.control))
     }
 
+    /// The time for which `node` has had no control connection; see [`Client::unreachable_for`].
+    pub fn unreachable_for(&self, node: NodeId) -> Option<Duration> {
+        self.peer(node)?.control.unreachable_for()
+    }
+
+    pub fn address_of(&self, node: NodeId) -> Option<String> {
+        Some(self.peer(node)?.address.clone())
+    }
+
     /// The newest version that both `node` and this one support; `None` without a control connection.
     pub fn version(&self, node: NodeId) -> Option<ClusterVersion> {
         let identity = self.peer(node)?.control.peer()?;

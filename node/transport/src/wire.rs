@@ -93,6 +93,8 @@ pub enum NodeRequest<'a> {
     Checks(&'a [u8]),
     /// Like `Notices`, answered with a list of [`berth_shared::views::finding::Finding`]. Since version 20.
     Findings,
+    /// Forward a `DeliverToPart` to `node`. Answered with a [`berth_shared::protocol::relay::Outcome`]. Since version 21.
+    DeliverVia { node: NodeId, term: Term, delivery: Delivery },
 }
 
 /// The newest events of a replica.

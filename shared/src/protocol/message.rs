@@ -161,6 +161,15 @@ pub enum Request<'a> {
         #[serde(serialize_with = "serde_bytes::serialize")]
         request: &'a [u8],
     },
+    /// Has the node forward an encoded request to the member at `address`. Answered with a bare
+    /// [`crate::protocol::relay::Outcome`]. Since version 21.
+    Via {
+        address: &'a str,
+        /// True for a long poll.
+        is_poll: bool,
+        #[serde(serialize_with = "serde_bytes::serialize")]
+        request: &'a [u8],
+    },
 }
 
 impl Request<'_> {

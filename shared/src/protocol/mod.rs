@@ -9,6 +9,7 @@ pub mod message;
 pub mod peer;
 pub mod presence;
 pub mod query;
+pub mod relay;
 pub mod replicas;
 pub mod sequence;
 pub mod session;

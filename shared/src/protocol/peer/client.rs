@@ -15,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::calls::Calls;
 use super::frame::{CorrelationId, Header};
-use super::handshake::{self, Refusal};
+use super::handshake::{self, Refusal, RefusalCode};
 use super::outbox::Outbox;
 use super::reconnecting::Reconnecting;
 use super::{Class, HANDSHAKE_TRIPS, Identity};
@@ -165,6 +165,8 @@ pub(super) struct State {
     /// Cluster of this side, which it may learn during a connection.
     pub(super) cluster: Option<ClusterId>,
     pub(super) link: Link,
+    /// The end of the last connection, or the start of the client.
+    pub(super) lost_at: BootInstant,
     pub(super) outbox: Outbox,
     pub(super) calls: Calls,
     /// Calls that wait for a connection.
@@ -197,6 +199,7 @@ impl Client {
         let state = State {
             cluster: identity.cluster,
             link: Link::Connecting,
+            lost_at: seams.clock.now(),
             outbox: Outbox::default(),
             calls: Calls::new(config.in_flight_max),
             waiting: 0,
@@ -275,6 +278,18 @@ impl Client {
         match &self.handle.shared.state.lock().link {
             Link::Connected { peer, .. } => Some(peer.clone()),
             Link::Connecting | Link::Down(_) => None,
+        }
+    }
+
+    /// The time for which there has been no connection. `None` while there is one, and if the two sides refuse each other for
+    /// who they are, which no detour may get around.
+    pub fn unreachable_for(&self) -> Option<Duration> {
+        let shared = &*self.handle.shared;
+        let state = shared.state.lock();
+        match &state.link {
+            Link::Connected { .. } => None,
+            Link::Down(NotSent::Refused(refusal)) if refusal.code != RefusalCode::TooManyConnections => None,
+            Link::Connecting | Link::Down(_) => Some(shared.seams.clock.now().since(state.lost_at)),
         }
     }
 

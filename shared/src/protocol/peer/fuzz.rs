@@ -6,6 +6,7 @@ use futures_util::FutureExt;
 use super::frame::{self, Frame};
 use super::{Class, Identity, PROTOCOL_VERSION, Role, Versions, decode, encode, handshake};
 use crate::protocol::message::{Push, Request, Response};
+use crate::protocol::relay::Outcome;
 use crate::seam::network::Duplex;
 use crate::seam::random::SeededRandom;
 
@@ -32,6 +33,7 @@ pub fn connection(data: &[u8]) {
     message!(Request<'_>, data);
     message!(Response<'_>, data);
     message!(Push, data);
+    message!(Outcome<'_>, data);
     let (whole, error) = frames(std::iter::once(data));
     let (cut, error_cut) = frames(data.chunks(usize::from(*step).max(1)));
     assert_eq!(whole, cut, "frames are the same however they are cut");

@@ -166,7 +166,7 @@ impl Reconnecting {
         let mut woken = Vec::new();
         {
             let mut state = self.shared.state.lock();
-            state.link = Link::Connecting;
+            (state.link, state.lost_at) = (Link::Connecting, seams.clock.now());
             let _ = state.outbox.close();
             // A peer that says goodbye has not started any request that it has not answered, even if it was written.
             let (begun, reason) = match &ended {

@@ -89,6 +89,8 @@ codes! {
     NodeSilent: "node-silent", Warning, "unreachable.md";
     /// A node reaches no quorum for some of its replicas.
     NodeCutOff: "node-cut-off", Warning, "unreachable.md";
+    /// A gateway or a node cannot connect to a node that runs, so its requests or messages take a detour.
+    LinkBroken: "link-broken", Warning, "unreachable.md";
     /// A gateway and a node refuse each other, or a node has data of another `cluster.id`.
     PeerRefused: "peer-refused", Warning, "unreachable.md";
     /// Shards have fewer replicas than `cluster.replicas`.
