@@ -157,8 +157,8 @@ pub struct Event {
 /// Everything that the checks know about a run.
 #[derive(Clone, Debug, Default)]
 pub struct History {
-    /// True for a plan with damaged files.
-    pub has_incidents: bool,
+    /// True for a plan with damaged files, sessions or gray failures, which has few requests.
+    pub is_short: bool,
     /// In the order of completion.
     pub operations: Vec<Operation>,
     /// Writes that were refused because their sender had passed their sequence number. They are not among the operations.
@@ -179,7 +179,7 @@ pub struct History {
     pub families: families::Families,
     pub sockets: sockets::Sockets,
     pub wards: wards::Wards,
-    /// Spans after steps of wall clocks, since the start.
+    /// The spans in which the cluster must work, since the start.
     pub resumed: Vec<Resumed>,
     /// Timers that were set one after the other, in runs with such spans.
     pub probes: Vec<Probe>,
@@ -216,7 +216,7 @@ impl Splits {
     }
 }
 
-/// A span in which the cluster must work again after a step of wall clocks.
+/// A span in which the cluster must work: after a step of wall clocks, or while a gray failure lasts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Resumed {
     pub from: Duration,

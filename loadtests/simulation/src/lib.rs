@@ -72,6 +72,9 @@
 //! **Damaged files.** With `--damage`, short plans of their own ([`plan::damage`]) aim [`damage`] at the bytes in use of one node after
 //! another. Nodes must repair it by themselves, and in no run may they repair anything else ([`check::repairs`]).
 //!
+//! **Gray failures.** In the plans of [`plan::gray`], partitions last to the end, and nodes start from older disks. Requests,
+//! timers and messages must work while the fault lasts.
+//!
 //! **Directed plans** ([`plan::directed`]) are written by hand, and last a few seconds. [`planted`] uses them to show that the
 //! checks catch every planted bug, and the tests use them to reach the rare [`situation`]s that once revealed a real one.
 //!

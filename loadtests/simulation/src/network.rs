@@ -1,5 +1,5 @@
 //! Implements the network seam with turmoil. Streams record in the trace what arrives, deliver some frames twice, late or
-//! never if the host's network does so, and fall silent when their process has ended.
+//! never if the host's network does so, and fall silent when their process has ended or they are blocked.
 
 use std::io;
 use std::net::SocketAddr;
@@ -40,14 +40,15 @@ impl HostNetwork {
         Self { host }
     }
 
-    fn stream(&self, stream: TcpStream) -> io::Result<Stream> {
+    fn stream(&self, stream: TcpStream, is_outgoing: bool) -> io::Result<Stream> {
         let (ends, is_http) = ([stream.peer_addr()?, stream.local_addr()?], is_http(&stream));
         let from = stream.peer_addr()?.to_string();
         let sender = turmoil::reverse_lookup(stream.peer_addr()?.ip()).unwrap_or_default();
         let socket: Socket = Arc::new(Mutex::new(Some(stream)));
         self.host.keep_socket(&socket);
         let frames = (!is_http).then(Frames::default);
-        Ok(Box::new(Noted { host: self.host.clone(), socket, from, ends, sender, frames, withheld: Mutex::default() }))
+        let (host, withheld) = (self.host.clone(), Mutex::default());
+        Ok(Box::new(Noted { host, socket, from, ends, frames, sender, is_outgoing, withheld }))
     }
 }
 
@@ -59,7 +60,12 @@ pub fn is_http(stream: &TcpStream) -> bool {
 
 impl Network for HostNetwork {
     fn connect<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Stream>> {
-        Box::pin(async move { self.stream(TcpStream::connect(address).await?) })
+        Box::pin(async move {
+            if address.split_once(':').is_some_and(|(host, _)| self.host.is_blocked_from(host)) {
+                return std::future::pending().await;
+            }
+            self.stream(TcpStream::connect(address).await?, true)
+        })
     }
 
     fn listen<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>> {
@@ -83,7 +89,7 @@ impl Listener for Acceptor {
     fn accept(&mut self) -> BoxFuture<'_, io::Result<(Stream, String)>> {
         Box::pin(async move {
             let (stream, from) = self.listener.accept().await?;
-            Ok((self.network.stream(stream)?, from.to_string()))
+            Ok((self.network.stream(stream, false)?, from.to_string()))
         })
     }
 
@@ -102,6 +108,8 @@ struct Noted {
     frames: Option<Frames>,
     /// The host at the other end.
     sender: String,
+    /// True if this host has opened the connection.
+    is_outgoing: bool,
     withheld: Mutex<Vec<Withheld>>,
 }
 
@@ -112,10 +120,11 @@ struct Withheld {
 }
 
 impl Noted {
-    /// Polls the connection, which stays pending for a process that has ended.
+    /// Polls the connection, which stays pending for a process that has ended, and while it is blocked.
     fn poll<T>(&self, poll: impl FnOnce(Pin<&mut TcpStream>) -> Poll<T>) -> Poll<T> {
+        let is_blocked = self.is_outgoing && self.host.is_blocked_from(&self.sender);
         match &mut *self.socket.lock() {
-            Some(stream) if !self.host.is_mute() => poll(Pin::new(stream)),
+            Some(stream) if !self.host.is_mute() && !is_blocked => poll(Pin::new(stream)),
             _ => Poll::Pending,
         }
     }

@@ -10,6 +10,7 @@ pub mod directed;
 mod draw;
 mod elastic;
 mod filter;
+pub mod gray;
 mod hooks;
 pub mod large;
 mod links;
@@ -89,6 +90,8 @@ pub struct Plan {
     pub balances: bool,
     /// True if the machines then take turns at being slow, so that shards shift about once a second.
     pub are_slow_in_turn: bool,
+    /// True for the plans of [`gray`]. They take coarse steps, and may restore a disk while another node lags.
+    pub is_gray: bool,
     /// The feed, the indexes and their users; `None` for a cluster without them.
     pub derived: Option<derived::Derived>,
     /// Slowest delivery of a message; the fastest takes a millisecond.
@@ -118,7 +121,7 @@ pub struct Plan {
     /// Set if several clusters replicate to each other. Of the other fields, only `seed`, `latency_max`, `family_pause` and `bug`
     /// apply then.
     pub replication: Option<replicated::Replication>,
-    /// Spans after steps of wall clocks, since the clients began.
+    /// Spans in which the cluster must work, after steps of wall clocks or during gray failures, since the clients began.
     pub resumed: Vec<Resumed>,
     /// Actions while the cluster forms, since the start; in order of time.
     pub beginnings: Vec<Scheduled>,
@@ -265,6 +268,7 @@ impl Plan {
             wards: None,
             balances: false,
             are_slow_in_turn: false,
+            is_gray: false,
             derived: None,
             latency_max: Duration::from_millis(2 + draw.below(15)),
             machines,

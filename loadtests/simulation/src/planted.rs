@@ -5,6 +5,7 @@ mod calls;
 mod damage;
 mod deployments;
 mod families;
+mod gray;
 mod lifecycle;
 mod overload;
 mod plans;
@@ -32,6 +33,7 @@ use crate::check::repairs::SAME_EVENTS;
 use crate::check::replicated::{DELETED, ECHOES, EQUAL, ERASED, IDLE, KEPT, LOST_TAGS, MERGED};
 use crate::check::wards::SERIAL_ANSWERS;
 use crate::check::{consumed, feed, live, queried, sequences};
+use crate::client::MESSAGES_PASS;
 use crate::history::Violation;
 use crate::plan::{Flaw, Plan};
 use crate::simulate_plan;
@@ -97,6 +99,9 @@ pub fn cases() -> Vec<Case> {
 pub fn directed_plans() -> BTreeMap<&'static str, Directed> {
     let of_load = [plan!(shifts::skewed_load), plan!(shifts::even_load), plan!(shifts::old_plans_are_removed)];
     let plans = cases().into_iter().map(|case| case.plan).chain(splits::plain()).chain(of_load);
+    let of_gray_failures =
+        [plan!(gray::lasting_partitions), plan!(gray::older_disks), plan!(gray::older_disk_beside_a_lagging_voter)];
+    let plans = plans.chain(of_gray_failures);
     let of_families = [
         plan!(families::families_fail_over_and_split),
         plan!(families::families_are_restored),
@@ -131,6 +136,8 @@ fn of_bug(bug: Bug) -> Case {
         Bug::SocketIgnoresBehind => (plan!(sockets::sockets_are_cut), crate::check::sockets::IN_ORDER),
         Bug::RetryWithoutKey => (plan!(failover_before_response), "exactly once"),
         Bug::DenyUnknownOutcome => (plan!(late_responses), "exactly once"),
+        Bug::RelayDeniesLostAnswer => (plan!(gray::relayed_answers_are_lost), "exactly once"),
+        Bug::RelayForwardsNothing => (plan!(gray::one_link_between_owners_breaks), MESSAGES_PASS),
         Bug::ReceiveTwice => (plan!(duplicated_deliveries), "every message has one effect"),
         Bug::SwapMessages => (plan!(duplicated_deliveries), "messages keep their order"),
         Bug::IgnoreMessageTime | Bug::RingAtOnce => (plan!(duplicated_deliveries), "nothing is early"),

@@ -107,7 +107,7 @@ pub fn run(plan: &Plan, keeps_trace: bool) -> Report {
     let mut departures = std::mem::take(&mut run.returned);
     departures.extend(run.departures.borrow().iter().map(|(_, departure)| departure.clone()));
     history.observed = run.observer.finish(departures, run.changes, run.reports);
-    history.has_incidents = plan.has_incidents();
+    history.is_short = plan.has_incidents() || plan.has_sessions || plan.is_gray;
     history.observed.sites = run.stretching.sites;
     history.observed.shards = check::splits::count(&run.parts, history.splits);
     // A recovery may undo a doubling, whose plans the former members still show.
@@ -148,11 +148,12 @@ fn host_names(plan: &Plan) -> Vec<String> {
 }
 
 /// Repairs take seconds, and their faults are aimed at disk operations. So plans with damage can afford coarser, cheaper steps.
-/// So can those with a ward, whose faults are aimed at batches.
+/// So can those with a ward, whose faults are aimed at batches, and those with gray failures, which last for many seconds.
 fn tick(plan: &Plan) -> Duration {
     match plan.large {
         Some(large) => large.tick,
         None if plan.has_incidents() || plan.wards.is_some() => Duration::from_millis(knob("tick", 5)),
+        None if plan.is_gray => Duration::from_millis(knob("tick", 10)),
         None => Duration::from_millis(knob("tick", TICK.as_millis() as u64)),
     }
 }

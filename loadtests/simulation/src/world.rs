@@ -1,6 +1,6 @@
 //! Hosts of a run, and their simulated environment: clocks, randomness, disk latency, and the end of a process.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
@@ -60,6 +60,8 @@ pub struct Reached {
 pub struct Host {
     pub name: String,
     pub trace: Arc<Trace>,
+    /// The hosts to which its own connections are blocked.
+    pub blocked: Mutex<BTreeSet<String>>,
     random: SeededRandom,
     clock: Mutex<Rate>,
     /// Latest time that was read, for destructors that run outside of a host.
@@ -251,6 +253,7 @@ impl Host {
         Self {
             name,
             trace,
+            blocked: Mutex::default(),
             random: SeededRandom::new(seed),
             clock: Mutex::new(rate),
             newest_nanos: AtomicU64::new(0),
@@ -440,6 +443,10 @@ impl Host {
     pub fn peer_connections(&self) -> usize {
         let is_to_a_pod = |socket: &Socket| socket.lock().as_ref().is_some_and(|stream| !network::is_http(stream));
         self.sockets.lock().iter().filter_map(Weak::upgrade).filter(is_to_a_pod).count()
+    }
+
+    pub fn is_blocked_from(&self, other: &str) -> bool {
+        self.blocked.lock().contains(other)
     }
 
     pub fn is_mute(&self) -> bool {

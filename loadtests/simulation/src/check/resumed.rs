@@ -1,5 +1,5 @@
-//! After a step of wall clocks, service and timers resume in time: in each span that the plan names, all requests succeed, and a
-//! timer that is due rings. Times are those of the run, which no host's clock affects.
+//! After a step of wall clocks, and during a gray failure, service and timers resume in time: in each span that the plan names,
+//! all requests succeed, and a timer that is due rings. Times are those of the run, which no host's clock affects.
 
 use std::time::Duration;
 

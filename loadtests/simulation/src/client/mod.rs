@@ -36,6 +36,7 @@ pub use families::Shift;
 pub use http::Answer;
 use http::Connection;
 pub use large::counter_per_shard;
+pub(crate) use transfers::MESSAGES_PASS;
 pub use workload::{Style, entities};
 
 /// Time that a client waits beyond the deadline, for a response in flight.

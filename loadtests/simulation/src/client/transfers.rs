@@ -7,9 +7,15 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use super::Client;
+use crate::history::Violation;
+
+pub(crate) const MESSAGES_PASS: &str = "messages pass while a fault lasts";
 
 pub(super) const ACCOUNTS: u64 = 4;
 const PAID_IN_CENTS: i64 = 10_000;
+/// Enough transfers to cross nearly every link between three shards, and the time limit for all of them.
+const CROSSING: u64 = 12;
+const CROSSING_TIME: Duration = Duration::from_millis(4500);
 
 impl Client {
     /// Opens the accounts and pays money in. A repetition has no effect.
@@ -39,6 +45,28 @@ impl Client {
             self.seams.spawner.sleep(Duration::from_nanos(pause)).await;
         }
         self.check(started, timeout).await
+    }
+
+    /// Starts transfers from accounts that do not exist. Each is refused once a message has gone to its account and back.
+    pub async fn transfer_in_time(mut self) -> Result<(), Violation> {
+        let (spawner, mut ended) = (self.seams.spawner, 0);
+        let transfers = async {
+            for number in 0..CROSSING {
+                let body = json!({ "from": format!("x{number}"), "to": "nobody", "amountCents": 1 });
+                self.tell(&format!("transfer/x{number}/start"), "start", &body).await;
+            }
+            while ended < CROSSING {
+                match self.state(&format!("transfer/x{ended}")).await["phase"] == "refused" {
+                    true => ended += 1,
+                    false => self.sleep(100).await,
+                }
+            }
+        };
+
+        let result = spawner.timeout(CROSSING_TIME, transfers).await;
+        result.ok_or_else(|| {
+            Violation::new(MESSAGES_PASS, format!("transfer x{ended} has not ended in {CROSSING_TIME:?}"))
+        })
     }
 
     /// Repeats a command until it is answered.

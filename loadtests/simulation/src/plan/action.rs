@@ -38,6 +38,11 @@ pub enum Action {
     },
     Cut(Cut),
     Mend(Cut),
+    /// The connections that `from` opens to `to` fall silent until everything is mended. Those that `to` opens still work.
+    Block {
+        from: String,
+        to: String,
+    },
     /// Blocking work takes up to twice this long.
     SlowDisk {
         host: String,
@@ -257,7 +262,9 @@ impl Action {
             | Self::LimitDisk { host, .. } => vec![host],
             Self::On { trigger, .. } => trigger.host.iter_mut().collect(),
             Self::Withhold(Filter { to, from, .. }) => std::iter::once(to).chain(from).collect(),
-            Self::Cut(Cut { from, to, .. }) | Self::Mend(Cut { from, to, .. }) => vec![from, to],
+            Self::Cut(Cut { from, to, .. }) | Self::Mend(Cut { from, to, .. }) | Self::Block { from, to } => {
+                vec![from, to]
+            }
             Self::Split { .. }
             | Self::LimitDisks { .. }
             | Self::Script(_)
@@ -285,6 +292,7 @@ impl Action {
             Self::Cut(Cut { how: How::Both, .. }) => "links cut",
             Self::Cut(Cut { how: How::OneWay, .. }) => "links cut one way",
             Self::Cut(Cut { how: How::Held, .. }) => "links held",
+            Self::Block { .. } => "links blocked for one caller",
             Self::CutGossip { .. } => "nodes cut off from gossip",
             Self::Lose { per_million: 1.. } => "spans of lost messages",
             Self::Repeat { percent: 1.., .. } => "spans of repeated frames",

@@ -42,6 +42,7 @@ impl Plan {
             wards: None,
             balances: false,
             are_slow_in_turn: false,
+            is_gray: false,
             derived: None,
             latency_max: millis(4),
             machines: vec![MACHINE; NODES],

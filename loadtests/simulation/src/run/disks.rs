@@ -35,6 +35,7 @@ impl Run<'_> {
         self.stop(name, Stop::Kill)?;
         // The checks excuse what the disk had, as if it were wiped.
         self.put_disk(number, copy, Stop::Wipe);
+        self.splitting.restored = Some(number).filter(|_| self.plan.is_gray);
         Ok(())
     }
 

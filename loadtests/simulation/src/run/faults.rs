@@ -36,6 +36,7 @@ impl Run<'_> {
             Action::Start { host } => self.start(host),
             Action::Cut(cut) => self.cut(cut),
             Action::Mend(cut) => self.mend(cut),
+            Action::Block { from, to } => self.block(from, to),
             Action::SlowDisk { host, pause_max } => self.world.host(host).set_disk_pause_max(*pause_max),
             Action::Join { host } => self.join(host),
             Action::Leave { host } => self.leave(host)?,
@@ -83,6 +84,7 @@ impl Run<'_> {
         for cut in self.cuts.clone() {
             self.mend(&cut);
         }
+        self.world.hosts().iter().for_each(|host| host.blocked.lock().clear());
         self.sim.set_fail_rate(0.0);
         *self.world.mishaps.lock() = Mishaps::default();
         let happened = std::mem::take(&mut *self.world.happened.lock());
@@ -102,6 +104,7 @@ impl Run<'_> {
             }
             self.declare(&name, self.plan.derived.is_some())?;
             self.cut_gossip(&name, false);
+            self.gossip.borrow().set_deaf(&cluster::peer_address(number), false);
             self.world.host(&name).set_disk_pause_max(self.plan.machines[number].disk_pause_max);
             if self.failing.borrow().contains(&number) || self.disks.borrow()[number].power_is_off() {
                 self.stop(&name, Stop::PowerCut)?;
@@ -167,6 +170,18 @@ impl Run<'_> {
         }
         [from, to].iter().for_each(|host| self.goes_away(host));
         self.cuts.push(cut.clone());
+    }
+
+    /// Real gossip is answered on the connections of the answering node. So a node that no other one can call hears none.
+    fn block(&self, from: &str, to: &str) {
+        self.world.host(from).blocked.lock().insert(to.to_owned());
+
+        let mut others = (0..self.plan.machines.len()).map(cluster::node_name).filter(|other| other != to);
+        if let Some(number) = self.node_number(to)
+            && others.all(|other| self.world.host(&other).is_blocked_from(to))
+        {
+            self.gossip.borrow().set_deaf(&cluster::peer_address(number), true);
+        }
     }
 
     pub(super) fn mend(&mut self, cut: &Cut) {

@@ -26,6 +26,8 @@ pub(super) struct Splitting {
     pub(super) isolating: Vec<Cut>,
     /// The number of the node on whose present disk each identity is.
     pub(super) disks: BTreeMap<NodeId, usize>,
+    /// The node whose disk was replaced by an older copy while another one may lag. It is excused like a lost disk.
+    pub(super) restored: Option<usize>,
     pub(super) majority: Majority,
     openings: Openings,
     proposers: BTreeSet<(NodeId, Part)>,
@@ -59,10 +61,12 @@ impl Run<'_> {
 
     /// Checks a sample. `reports` has no replicas of a lost history.
     pub(super) fn check_splits(&mut self, reports: &[NodeReport]) {
-        let (parts, Splitting { majority, openings, proposers, disks, .. }) = (&self.parts, &mut self.splitting);
+        let (parts, Splitting { majority, openings, proposers, disks, restored, .. }) =
+            (&self.parts, &mut self.splitting);
         majority.look(reports, parts);
+        let disk_of = |node: NodeId| disks.get(&node).copied().filter(|disk| Some(*disk) != *restored);
         let found = [
-            majority.check(|node, part, births| self.watches[*disks.get(&node)?].reach(part, births)),
+            majority.check(|node, part, births| self.watches[disk_of(node)?].reach(part, births)),
             openings.look(reports, parts),
             splits::owned_twice(reports, parts, proposers),
         ];

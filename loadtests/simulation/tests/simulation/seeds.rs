@@ -95,6 +95,20 @@ fn queries_in_decisions_outlast_faults() {
     assert_covers("wards_meet_faults", &covered);
 }
 
+/// The seed cuts a gateway off from one node, and breaks a link between two nodes.
+#[test]
+fn broken_links_cost_one_hop() {
+    let report = simulate_plan(planted::directed_plans()["lasting_partitions"].of_seed(4), false).unwrap();
+    assert_eq!(report.violations, []);
+}
+
+#[test]
+fn relayed_commands_keep_unknown_outcomes() {
+    let plan = "relayed_answers_are_lost";
+    assert_covers(plan, &[]);
+    assert_catches(Bug::RelayDeniesLostAnswer, plan, vec![["exactly once", "503"]]);
+}
+
 #[test]
 fn shed_commands_are_never_applied() {
     let plan = "overload_meets_failovers";

@@ -33,6 +33,8 @@ struct Board {
     notes: BTreeMap<(ClusterId, NodeId), Note>,
     /// Addresses of nodes that are cut off.
     cut: BTreeSet<String>,
+    /// Addresses of nodes that are heard, and hear nothing.
+    deaf: BTreeSet<String>,
 }
 
 /// The last publication of a node.
@@ -51,6 +53,16 @@ impl Simulated {
             cut.insert(address.to_owned());
         } else {
             cut.remove(address);
+        }
+    }
+
+    /// Keeps all gossip from the node at `address`, while its own still reaches the others, or ends that.
+    pub fn set_deaf(&self, address: &str, is_deaf: bool) {
+        let deaf = &mut self.board.lock().deaf;
+        if is_deaf {
+            deaf.insert(address.to_owned());
+        } else {
+            deaf.remove(address);
         }
     }
 }
@@ -142,7 +154,7 @@ impl Meeting {
         let now = self.here.seams.clock.now();
         heard.insert(self.here.node, Heard { note: self.own.lock().clone(), at: now });
         let board = self.world.board.lock();
-        if board.cut.contains(&self.here.address) {
+        if board.cut.contains(&self.here.address) || board.deaf.contains(&self.here.address) {
             return;
         }
         let ours = board.notes.iter().filter(|((cluster, _), _)| *cluster == self.here.cluster);
