@@ -143,14 +143,14 @@ def test_node_cut_off_from_its_peers(cluster: Cluster, observer: Observer) -> No
 @scenario("links")
 def test_one_link_cut(cluster: Cluster, observer: Observer) -> None:
     cluster.cut(*cluster.nodes[:2])
-    observer.expect({"replicas-behind"}, {"BerthWarningFinding:replicas-behind"})
+    observer.expect({"replicas-behind", "link-broken"}, {"BerthWarningFinding:replicas-behind", "BerthWarningFinding:link-broken"})
     cluster.heal(*cluster.nodes[:2])
 
 
 @scenario("links")
 def test_gateway_cut_off_from_an_owner(cluster: Cluster, observer: Observer) -> None:
     cluster.cut(cluster.gateway, cluster.nodes[0])
-    observer.expect({"no-owner"}, UNSERVED)
+    observer.expect({"link-broken"}, {"BerthWarningFinding:link-broken"})
     cluster.heal(cluster.gateway, cluster.nodes[0])
 
 

@@ -4,7 +4,7 @@ import os
 import shutil
 
 from chaos import disks, limits, shim
-from chaos import faults_processes, faults_links  # noqa: F401  pylint: disable=unused-import
+from chaos import faults_processes, faults_kinds, faults_links  # noqa: F401  pylint: disable=unused-import
 from chaos import faults_disks, faults_limits, faults_members, faults_overlaps  # noqa: F401  pylint: disable=unused-import
 from chaos.scene import ROWS
 
@@ -18,12 +18,13 @@ NEEDS = {
     "mount": (disks.can_mount, "root, mkfs.ext4, loop devices"),
     "memory": (lambda: limits.has_controller("memory") > 0, "control groups for memory"),
     "cpu": (lambda: limits.has_controller("cpu") > 0, "control groups for processors"),
+    "traps": (lambda: False, "the kind `trap`, which only `gray` runs"),
 }
 
 
-def lacking(row):
-    """Names the requirements of a row that this machine does not meet."""
-    return [NEEDS[need][1] for need in row.needs if not NEEDS[need][0]()]
+def lacking(row, offered=()):
+    """Names the requirements of a row that neither this machine meets, nor the scenario has `offered`."""
+    return [NEEDS[need][1] for need in row.needs if need not in offered and not NEEDS[need][0]()]
 
 
 def available():

@@ -79,7 +79,7 @@ async def little_time(scene):
     node = await scene.owner()
     scene.begin()
     with limits.Group("cpu", node.child.pid) as group:
-        group.limit_time(scene.chance.uniform(0.05, 0.25))
+        group.limit_time(scene.processor_share())
         await scene.hold(4, 6)
     scene.end()
 

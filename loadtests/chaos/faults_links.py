@@ -95,7 +95,7 @@ async def one_link(scene):
 @row(
     "gateway-from-owner", "links",
     made=f"{CUT}, between a gateway and an owner",
-    outcome="Requests through this gateway to that owner fail or are in doubt; all others are served.",
+    outcome="After about three seconds, its requests go through another node.",
     gateways=1,
 )
 async def gateway_from_owner(scene):
@@ -103,6 +103,27 @@ async def gateway_from_owner(scene):
     gateway, node = scene.gateway(), await scene.owner()
     with cut(scene, both([(gateway, node)])):
         await scene.hold(2, 7)
+
+
+@row(
+    "blocked-port", "links",
+    made="packets to an owner's peer port vanish, for 2 to 7 s; its own connections work",
+    outcome="Its requests wait; if that lasts, it gives way.",
+    nodes=1, least=0.3, mixes=False,
+)
+async def blocked_port(scene):
+    """Nobody can call an owner, which can still call out."""
+    node, network = await scene.owner(), scene.cluster.network
+    callers = [*scene.others(node), *scene.cluster.gateways]
+    scene.begin()
+    for caller in callers:
+        network.block(caller.host, node.host)
+    try:
+        await scene.hold(2, 7)
+    finally:
+        for caller in callers:
+            network.unblock(caller.host, node.host)
+    scene.end()
 
 
 @row(

@@ -87,6 +87,8 @@ violations:
   answer                  a response is not in the API contract, such as 500, or 504 for a read
   failed-request, no-failover, too-slow
                           a deadline or a failover time limit was missed
+  worse, unnamed          gray: a fault failed more requests or transfers than a killed node; no finding named its cause
+  gave-way, unready       gray: a node gave way although a relay sufficed; the gateway was not ready
   grace, detection        a node did not exit in time; a dead node was not suspected in time
   pause, plans            a hand-off took too long; there were more plans than membership changes
   gap, twice, missing, altered

@@ -53,13 +53,13 @@ class Group:
         else:
             write(os.path.join(self.path, "memory.limit_in_bytes"), size)
 
-    def limit_time(self, share):
+    def limit_time(self, share, period_micros=PERIOD_MICROS):
         """Limits CPU time, as a share of one processor."""
-        quota = round(PERIOD_MICROS * share)
+        quota = round(period_micros * share)
         if self.version == 2:
-            write(os.path.join(self.path, "cpu.max"), f"{quota} {PERIOD_MICROS}")
+            write(os.path.join(self.path, "cpu.max"), f"{quota} {period_micros}")
         else:
-            write(os.path.join(self.path, "cpu.cfs_period_us"), PERIOD_MICROS)
+            write(os.path.join(self.path, "cpu.cfs_period_us"), period_micros)
             write(os.path.join(self.path, "cpu.cfs_quota_us"), quota)
 
 

@@ -17,6 +17,8 @@ PEER_PORT, ADMIN_PORT, PUBLIC_PORT = 7400, 7490, 8080
 IN_NAMESPACE = "BERTH_CHAOS_IN_NAMESPACE"
 # An unused hardware address: packets to it vanish silently, as over a cut cable.
 NOWHERE = "02:00:00:00:00:ff"
+# A router with that hardware address, and the routing table that leads only to it.
+LOST_ROUTER, LOST_TABLE = "10.77.255.254", "77"
 
 
 def come_first():
@@ -145,6 +147,18 @@ class Namespaces:
         self.ways[at, to] -= 1
         if self.ways[at, to] == 0:
             run(*self.inside(at), "ip", "neigh", "del", to, "dev", "eth0")
+
+    def block(self, at, to):
+        """Drops what `at` sends to the peer port of `to`, as a firewall would. The connections that `to` opens still work."""
+        run(*self.inside(at), "ip", "neigh", "replace", LOST_ROUTER, "lladdr", NOWHERE, "dev", "eth0", "nud", "permanent")
+        run(*self.inside(at), "ip", "route", "replace", "default", "via", LOST_ROUTER, "table", LOST_TABLE)
+        self.change_rule(at, "add", to)
+
+    def unblock(self, at, to):
+        self.change_rule(at, "delete", to)
+
+    def change_rule(self, at, change, to):
+        run(*self.inside(at), "ip", "rule", change, "to", to, "ipproto", "tcp", "dport", str(PEER_PORT), "table", LOST_TABLE)
 
     def limit(self, host, kilobits):
         """Limits all traffic of `host` to this many kilobits per second in each direction. Packets that wait too long are

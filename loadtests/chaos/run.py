@@ -24,7 +24,7 @@ import sys
 # Imports this package from its parent folder: with this folder on the path, its modules could shadow the standard library.
 sys.path[0] = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
 
-from chaos import archive, bootstraps, campaign, catalogue, elastic, feed, feed_checks, flap, handoffs, isolation, kill9, large, large_join, legend, live, message_failover, message_rate, messages, owners, recover, regions, restarts, returning, splits, steps, strangers, timers, wipes  # noqa: E402  pylint: disable=wrong-import-position
+from chaos import archive, bootstraps, campaign, catalogue, elastic, feed, feed_checks, flap, gray, handoffs, isolation, kill9, large, large_join, legend, live, message_failover, message_rate, messages, owners, recover, regions, restarts, returning, splits, steps, strangers, timers, wipes  # noqa: E402  pylint: disable=wrong-import-position
 from chaos.cluster import START_SECONDS_MAX, Shape  # noqa: E402  pylint: disable=wrong-import-position
 from chaos.network import Loopback, Namespaces  # noqa: E402  pylint: disable=wrong-import-position
 from chaos.places import empty_folder  # noqa: E402  pylint: disable=wrong-import-position
@@ -64,14 +64,15 @@ SCENARIOS = {
     "large": (large.large, 1, False),
     "archive": (archive.archive, 10, False),
     "strangers": (strangers.strangers, 1, True),
+    "gray": (gray.run, 1, True),
     "catalogue": (campaign.run, 1, True),
 }
 # Defaults, and the scenarios with other ones.
 RATE, RATE_OF = 300, dict.fromkeys(("scale", "rolling", "wipe", "hand-offs", "steps", "flap", "split", "split-kill"), 550)
 RATE_OF |= dict.fromkeys(("timers", "timers-outage"), 1000) | {"feed": 100, "grow": 50, "regions": 100}
 NODES, NODES_OF = 3, {"flap": 4}
-GATEWAYS, GATEWAYS_OF = 2, {"catalogue": 3}
-SHARDS, SHARDS_OF = 64, {"catalogue": 16, "split": 6, "split-kill": 6, "regions": 6}
+GATEWAYS, GATEWAYS_OF = 2, {"catalogue": 3, "gray": 1}
+SHARDS, SHARDS_OF = 64, {"catalogue": 16, "split": 6, "split-kill": 6, "regions": 6, "gray": 6}
 
 
 def arguments():
@@ -80,8 +81,8 @@ def arguments():
     parser.add_argument("--repeat", "--rounds", "--count", type=int, help="tries, rounds, or hand-offs")
     add_programs_option(parser)
     parser.add_argument("--nodes", type=int, help=f"that the cluster begins with; {NODES}, 4 in flap, and both 3 and 5 in regions; returning has its own")
-    parser.add_argument("--gateways", type=int, help=f"{GATEWAYS}, and 3 in catalogue")
-    parser.add_argument("--shards", type=int, help=f"at the founding; {SHARDS}, 16 in catalogue, and 6 in split and regions; grow has its own")
+    parser.add_argument("--gateways", type=int, help=f"{GATEWAYS}, 3 in catalogue, and 1 in gray")
+    parser.add_argument("--shards", type=int, help=f"at the founding; {SHARDS}, 16 in catalogue, and 6 in split, regions and gray; grow has its own")
     parser.add_argument("--replicas", type=int, default=3)
     parser.add_argument("--rate", type=float, help=f"requests per second, over all clients; {RATE}, 550 where members change and in split, 50 in grow, 1000 in timers, 100 in regions, 100 transfers in feed")
     parser.add_argument("--strict", type=float, default=0.3, help="the share of reads that are strict")
@@ -115,7 +116,7 @@ def arguments():
     parser.add_argument("--operations", type=int, default=0, help="catalogue: how many are to be checked, at least")
     parser.add_argument("--per-cluster", type=int, default=40, help="catalogue: faults in one cluster, before the next one")
     parser.add_argument("--pairs", type=float, default=0.25, help="catalogue: the share of faults during which a second one begins")
-    parser.add_argument("--row", action="append", default=[], help="catalogue: only this one; may be given again")
+    parser.add_argument("--row", action="append", default=[], help="catalogue and gray: only this one; may be given again")
     parser.add_argument("--results", help="catalogue: the file that gets a line for each fault; catalogue-SEED.jsonl when not given")
     parser.add_argument("--table", action="store_true", help="catalogue: print the table of all faults, and run none")
     parser.add_argument("--feed", action="store_true", help="switch the change feed on, and compare it with the event logs after each load")
@@ -128,6 +129,7 @@ def arguments():
     parser.add_argument("--place", "--data", help="where data and logs go; a new folder when not given")
     parser.add_argument("--keep", action="store_true", help="keep data and logs also when everything held")
     parser.add_argument("--keep-going", action="store_true", help="go on after a violation")
+    gray.add_arguments(parser)
     kill9.add_arguments(parser)
     regions.add_arguments(parser)
     return parser.parse_args()

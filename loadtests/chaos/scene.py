@@ -4,6 +4,7 @@ observed effects. The faults themselves are in `faults_*.py`."""
 import asyncio
 import signal
 import time
+from collections.abc import Callable
 from dataclasses import dataclass
 
 from harness import Stuck
@@ -25,7 +26,7 @@ class Row:
     fault: str
     made: str
     outcome: str
-    run: object
+    run: Callable
     nodes: int = 0
     gateways: int = 0
     least: float = 0.5
@@ -77,6 +78,10 @@ class Scene:
 
     async def hold(self, least, most):
         await asyncio.sleep(self.chance.uniform(least, most))
+
+    def processor_share(self):
+        """The share of one processor that a starved node gets."""
+        return self.chance.uniform(0.05, 0.25)
 
     async def until(self, condition, seconds):
         """Returns whether the condition became true in time."""
