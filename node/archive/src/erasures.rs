@@ -4,7 +4,7 @@
 //! `{"micros":17,"tombstone":"..."}` with the data of the tombstone. That data has the entity's generation, without which a region
 //! that has missed the erasure would refill a restored one.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::{StreamExt, stream};
 use serde::{Deserialize, Serialize};
@@ -21,10 +21,10 @@ use berth_shared::protocol::message::ERASED;
 use berth_shared::seam::Seams;
 
 use super::index::Mentions;
-use super::{Error, Location};
+use super::{Error, Location, names};
 
 /// Markers read at the same time.
-const READ_AHEAD: usize = 16;
+pub(super) const READ_AHEAD: usize = 16;
 
 /// The last erasure of some entities, by `kind/id`. The header of a marker.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -66,6 +66,11 @@ impl Erasures {
         self.0.is_empty()
     }
 
+    /// The number of entities.
+    pub(super) fn len(&self) -> usize {
+        self.0.len()
+    }
+
     /// True if the entity was erased after this time.
     pub(super) fn covers(&self, entity: &str, time_micros: u64) -> bool {
         self.0.get(entity).is_some_and(|erased| time_micros < erased.micros())
@@ -104,7 +109,28 @@ impl Erasures {
         mentions
     }
 
-    /// Adds the markers with these names. Returns those that cannot be read.
+    /// Adds the `listed` markers of a folder whose names come after `after`. Returns those that are there, but cannot be read. One that
+    /// has vanished may have been merged into another, so the folder is then listed again.
+    pub(super) async fn read_all(
+        &mut self,
+        location: &Location,
+        mut listed: Vec<String>,
+        after: &str,
+    ) -> Result<Vec<(String, Error)>, Error> {
+        let (mut tried, mut unreadable) = (BTreeSet::new(), Vec::new());
+        loop {
+            listed.retain(|name| name.as_str() > after && tried.insert(name.clone()));
+            let failed = self.read(location, listed).await?;
+            let has_vanished = failed.iter().any(|(_, error)| error.is_missing());
+            unreadable.extend(failed.into_iter().filter(|(_, error)| !error.is_missing()));
+            if !has_vanished {
+                return Ok(unreadable);
+            }
+            listed = location.list(names::ERASURES).await?;
+        }
+    }
+
+    /// Adds the markers with these names. Returns those that are missing or cannot be read.
     pub(super) async fn read(
         &mut self,
         location: &Location,
@@ -114,8 +140,7 @@ impl Erasures {
         let (mut read, mut unreadable) = (stream::iter(names).map(get).buffered(READ_AHEAD), Vec::new());
         while let Some((marker, name)) = read.next().await {
             match marker {
-                Ok((marker, _)) => marker.0.into_iter().for_each(|(entity, erased)| self.add(&entity, erased)),
-                Err(error) if error.is_missing() => {}
+                Ok((marker, _)) => self.add_all(marker),
                 Err(error) if error.is_unreadable() => unreadable.push((name, error)),
                 Err(error) => return Err(error),
             }
@@ -166,6 +191,10 @@ impl Erasures {
         for event in change.events.iter().filter(|event| event.time_micros >= since_micros && event.is_erasure()) {
             self.add(change.key.as_str(), Erasure::new(event.time_micros, &event.data));
         }
+    }
+
+    pub(super) fn add_all(&mut self, other: Self) {
+        other.0.into_iter().for_each(|(entity, erased)| self.add(&entity, erased));
     }
 
     fn add(&mut self, entity: &str, erased: Erasure) {

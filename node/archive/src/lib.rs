@@ -16,8 +16,8 @@
 //! | `log/TIME-NODE-PART` | entries that one node has applied in some seconds, for each shard that it owns |
 //! | `positions/NODE` | how far the log of each shard is archived and which time it has reached, for the next owner and for restores. Also the cluster's heartbeat |
 //! | `index/TIME-RANDOM` | the entities that some log objects and parts of bases can hold |
-//! | `erasures/TIME-RANDOM` | a marker: erased entities, each with the shard's time of its erasure |
-//! | `rewritten` | how far each marker is carried out |
+//! | `erasures/TIME-RANDOM` | a marker: erased entities, each with the shard's time of its erasure. The maintenance merges each hour's markers into one |
+//! | `rewritten` | how far each marker is carried out, and since when a merged one replaces it |
 //! | `ancestors` | clusters that this one was restored from |
 //!
 //! # Invariants
@@ -29,7 +29,8 @@
 //!    only if they follow a whole base.
 //! 4. Nothing here delays a command. While the storage is away, logs keep what it lacks until the journal is half full.
 //! 5. A marker is written before the entry or base that shows its erasure, and stays while a restore can begin before it. A restore
-//!    redacts what it reads by the markers, so an erased entity stays erased however far the objects are rewritten.
+//!    redacts what it reads by the markers, so an erased entity stays erased however far the objects are rewritten. A marker goes
+//!    earlier only if a merged one has all its erasures (see `merge.rs`).
 //! 6. An owner continues only positions that are encrypted with its own key. So after a change of the key, all shards get new
 //!    bases, and the new key alone restores them.
 //! 7. New fields and objects are only additions, which release 0.1.0 ignores. Nodes of both releases can share one archive until
@@ -53,8 +54,10 @@ pub mod fuzz;
 mod index;
 mod keys;
 mod lag;
+mod ledger;
 mod location;
 mod maintenance;
+mod merge;
 mod names;
 mod objects;
 mod pack;

@@ -86,12 +86,30 @@ impl Location {
         })
     }
 
+    #[cfg(test)]
+    pub(super) fn in_memory(seams: &Seams) -> Self {
+        let objects = Arc::new(object_store::memory::InMemory::new());
+        Self {
+            url: "memory".into(),
+            storage: Storage { objects, folder: path::Path::from("archive"), local: None },
+            keys: Arc::new(Keys { current: None, old: Vec::new() }),
+            requests: None,
+            layout_version: pack::LAYOUT_VERSION,
+            seams: seams.clone(),
+        }
+    }
+
     pub fn counted(self, requests: Arc<Requests>) -> Self {
         Self { requests: Some(requests), ..self }
     }
 
     pub fn url(&self) -> &str {
         &self.url
+    }
+
+    /// A number for the name of a new object.
+    pub(super) fn random(&self) -> u64 {
+        self.seams.random.next_u64()
     }
 
     pub(super) fn is_folder(&self) -> bool {
@@ -282,8 +300,16 @@ impl Location {
     where
         H: DeserializeOwned + Send + 'static,
     {
+        Ok(self.optional(name).await?.map(|(header, _)| header))
+    }
+
+    /// The same with the object's body.
+    pub(super) async fn optional<H>(&self, name: &str) -> Result<Option<(H, Bytes)>, Error>
+    where
+        H: DeserializeOwned + Send + 'static,
+    {
         match self.get(name).await {
-            Ok((header, _)) => Ok(Some(header)),
+            Ok(object) => Ok(Some(object)),
             Err(error) if error.is_missing() => Ok(None),
             Err(error) if error.is_unreadable() => {
                 tracing::warn!("an object is passed over: {error}");

@@ -10,6 +10,7 @@ use berth_shared::part::Part;
 use super::ancestors::Ancestors;
 use super::erasures::Erasures;
 use super::folder::{self, Folder, whole_bases};
+use super::ledger::Ledger;
 use super::names::{self, Base};
 use super::objects::Cluster;
 use super::prune::{self, SKEW_MICROS};
@@ -25,7 +26,7 @@ pub async fn maintain(archive: &Location, cluster: ClusterId, now_micros: u64, k
     // Erasing does not wait for a storage that refuses deletions.
     let pruned = prune::run(&own, now_micros, keep).await;
     let (described, _): (Cluster, _) = own.get(names::CLUSTER).await?;
-    let finished = rewrite::run(&own, &described, now_micros, Messages::Settled(BTreeSet::new())).await?;
+    let ledger = rewrite::run(&own, &described, now_micros, Messages::Settled(BTreeSet::new()), true).await?;
     let listed = own.list(names::BASES).await?;
     let bases: Vec<_> = listed.iter().filter_map(|name| Base::parse(name)).collect();
     let counts = bases.iter().map(|(base, ..)| base.count()).chain([described.count]);
@@ -58,27 +59,27 @@ pub async fn maintain(archive: &Location, cluster: ClusterId, now_micros: u64, k
         if covers_keep && silence_micros > its_micros {
             delete(&location).await?;
         } else if let Some(described) = &folder.cluster {
-            copy_markers(&own, &location).await?;
-            rewrite::run(&location, described, now_micros, Messages::All).await?;
+            copy_markers(&own, &ledger, &location).await?;
+            // Merging would remove the copies, which would then be made again.
+            rewrite::run(&location, described, now_micros, Messages::All, false).await?;
             prune::run(&location, now_micros, keep.max(Duration::from_micros(its_micros))).await?;
         }
     }
 
     // A marker stays as long as a restore can begin before it.
     let first_micros = bases.iter().map(|(base, ..)| base.taken_micros).min().unwrap_or(0).saturating_sub(SKEW_MICROS);
-    let is_needless = |name: &String| !has_ancestors && *name < names::marker(first_micros, 0);
-    own.delete(finished.into_iter().filter(is_needless).collect()).await?;
+    let first_needed = names::marker(if has_ancestors { 0 } else { first_micros }, 0);
+    own.delete(ledger.needless(&first_needed, now_micros)).await?;
     pruned
 }
 
 /// Lets an ancestor's folder be restored alone, also while it is half rewritten.
-async fn copy_markers(from: &Location, to: &Location) -> Result<(), Error> {
+async fn copy_markers(from: &Location, ledger: &Ledger, to: &Location) -> Result<(), Error> {
     let copied = to.list(names::ERASURES).await?;
-    for name in from.list(names::ERASURES).await? {
-        if copied.binary_search(&name).is_err()
-            && let Some(marker) = from.header::<Erasures>(&name).await?
-        {
-            to.put(&name, marker, Vec::new()).await?;
+    let lacking: Vec<&String> = ledger.unreplaced().filter(|name| copied.binary_search(*name).is_err()).collect();
+    for name in lacking {
+        if let Some(marker) = from.header::<Erasures>(name).await? {
+            to.put(name, marker, Vec::new()).await?;
         }
     }
     Ok(())

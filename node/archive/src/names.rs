@@ -117,6 +117,11 @@ pub(super) fn marker(micros: u64, random: u64) -> String {
     format!("{ERASURES}/{micros:016x}-{random:016x}")
 }
 
+pub(super) fn time_of_marker(name: &str) -> Option<u64> {
+    let (micros, _) = name.strip_prefix(ERASURES)?.strip_prefix('/')?.split_once('-')?;
+    u64::from_str_radix(micros, 16).ok()
+}
+
 /// True if a node writes objects of this name into one of a cluster's subfolders.
 pub(super) fn is_ours(name: &str) -> bool {
     let hex = |text| u64::from_str_radix(text, 16).ok();

@@ -2,11 +2,12 @@
 //!
 //! Each marker causes two passes: one at once, and one when the idempotency keys of its time have expired. The second also finds
 //! objects that were on their way during the first. A pass is noted at its end, and can be repeated. An object keeps its key.
+//!
+//! After their first pass, markers are merged, and the merged one causes the second.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use futures_util::StreamExt;
-use serde::{Deserialize, Serialize};
 
 use berth_node_storage::journal::{self, Entry};
 use berth_shared::ids::ShardId;
@@ -14,61 +15,46 @@ use berth_shared::process::cause::in_one_line;
 
 use super::erasures::Erasures;
 use super::index::{self, Mentions};
+use super::ledger::Ledger;
 use super::names::{self, Base, Log};
 use super::objects::{Chunks, Cluster, Content, Stretch, read_logs};
 use super::prune::SKEW_MICROS;
 use super::redact::{Messages, Redactor};
-use super::{Error, Location, coverage};
+use super::{Error, Location, coverage, merge};
 
-/// How far a marker is carried out.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-enum Passes {
-    /// With the time at which the pass began.
-    First(u64),
-    Both,
-}
-
-/// Carries out the markers that are due. Returns those that need no more pass.
+/// Carries out the markers that are due, and returns how far all are.
 pub(super) async fn run(
     location: &Location,
     cluster: &Cluster,
     now_micros: u64,
     messages: Messages,
-) -> Result<Vec<String>, Error> {
-    let markers = location.list(names::ERASURES).await?;
-    if markers.is_empty() {
-        return Ok(markers);
-    }
+    merges: bool,
+) -> Result<Ledger, Error> {
+    let mut ledger = Ledger::read(location).await?;
     let replies_micros = cluster.key_micros_max().saturating_add(SKEW_MICROS);
-    let mut passes: BTreeMap<String, Passes> = location.header(names::REWRITTEN).await?.unwrap_or_default();
-    passes.retain(|name, _| markers.binary_search(name).is_ok());
-    let is_due = |name: &String| match passes.get(name) {
-        None => true,
-        Some(Passes::First(micros)) => now_micros.saturating_sub(*micros) >= replies_micros,
-        Some(Passes::Both) => false,
-    };
-    let due: Vec<String> = markers.into_iter().filter(is_due).collect();
-    if !due.is_empty() {
-        let mut erasures = Erasures::default();
-        for (_, error) in erasures.read(location, due.clone()).await? {
-            pass_over_damage(Err(error))?;
-        }
-        let pass =
-            Pass { location: location.reading_unencrypted(), erasures: &erasures, cluster, replies_micros, now_micros };
-        let skipped = index::without(location, &erasures.mentions(cluster.shards)).await?;
-        pass.run_until_settled(skipped, messages).await?;
-        tracing::info!(
-            cluster = location.cluster(),
-            markers = due.len(),
-            "erased entities are removed from the archive"
-        );
-        for name in due {
-            passes.entry(name).and_modify(|passes| *passes = Passes::Both).or_insert(Passes::First(now_micros));
-        }
-        location.put(names::REWRITTEN, passes.clone(), Vec::new()).await?;
+    let due = ledger.due(now_micros, replies_micros);
+    if due.is_empty() {
+        return Ok(ledger);
     }
-    Ok(passes.into_iter().filter(|(_, passes)| *passes == Passes::Both).map(|(name, _)| name).collect())
+
+    let mut erasures = Erasures::default();
+    for (_, error) in erasures.read(location, due.clone()).await? {
+        pass_over_damage(Err(error))?;
+    }
+    let pass =
+        Pass { location: location.reading_unencrypted(), erasures: &erasures, cluster, replies_micros, now_micros };
+    let skipped = index::without(location, &erasures.mentions(cluster.shards)).await?;
+    pass.run_until_settled(skipped, messages).await?;
+    tracing::info!(cluster = location.cluster(), markers = due.len(), "erased entities are removed from the archive");
+
+    let new = ledger.note_pass(due, now_micros);
+    if merges {
+        for merged in merge::run(location, new).await? {
+            ledger.note_merged(merged, now_micros);
+        }
+    }
+    ledger.write(location).await?;
+    Ok(ledger)
 }
 
 struct Pass<'a> {

@@ -102,7 +102,8 @@ pub(super) async fn erasures(own: &Folder, others: &[Location], until_micros: Op
     let mut erasures = Erasures::default();
     // The restored entries have the erasures up to the wanted time too.
     let last_restored = names::marker(until_micros.unwrap_or(u64::MAX), u64::MAX);
-    for (name, error) in erasures.read(&own.location, own.location.list(names::ERASURES).await?).await? {
+    let markers = own.location.list(names::ERASURES).await?;
+    for (name, error) in erasures.read_all(&own.location, markers, "").await? {
         if name > last_restored {
             return Err(error);
         } else if error.is_damage() {
@@ -110,18 +111,16 @@ pub(super) async fn erasures(own: &Folder, others: &[Location], until_micros: Op
         }
     }
     for other in others {
-        let mut markers = other.list(names::ERASURES).await?;
-        match other.get::<Ancestors>(names::ANCESTORS).await {
-            Ok((ancestors, _)) if ancestors.has_ended(own) => {}
+        let markers = other.list(names::ERASURES).await?;
+        let after = match other.get::<Ancestors>(names::ANCESTORS).await {
+            Ok((ancestors, _)) if ancestors.has_ended(own) => String::new(),
             Ok(_) => continue,
             Err(error) if error.is_missing() => continue,
             // It may be a successor, so its later markers count.
-            Err(error) if error.is_unreadable() => {
-                markers.retain(|name| *name > names::marker(own.last_sign_micros(), u64::MAX));
-            }
+            Err(error) if error.is_unreadable() => names::marker(own.last_sign_micros(), u64::MAX),
             Err(error) => return Err(error),
-        }
-        if let Some((_, error)) = erasures.read(other, markers).await?.pop() {
+        };
+        if let Some((_, error)) = erasures.read_all(other, markers, &after).await?.pop() {
             return Err(error);
         }
     }

@@ -51,8 +51,8 @@ async fn idle(size: u16, seconds: u64) -> f64 {
 }
 
 /// Takes 3 writes a second for this long, and returns the most objects that a node of a new cluster reads. The cluster is lost at
-/// each of `losses` evenly spread times.
-async fn read_after(interval: u64, seconds: u64, losses: u64) -> f64 {
+/// each of `losses` evenly spread times. If it `erases`, each write is followed by the erasure of its entity.
+async fn read_after(interval: u64, seconds: u64, losses: u64, erases: bool) -> f64 {
     let (seams, folder) = (Seams::simulated(61), tempfile::tempdir().unwrap());
     let (nodes, mut most) = (frugal("writing", 3, interval, folder.path(), &seams).await, 0.0_f64);
     let caller = |node: &app::Handle| (node.owned()[0], Caller::at(&seams, node.address(), 3));
@@ -63,13 +63,23 @@ async fn read_after(interval: u64, seconds: u64, losses: u64) -> f64 {
             let caller = &callers[&EntityKey::new("counter", &id).unwrap().shard(3)];
             let answer = caller.execute(&Call::new("counter", &id, "add", "{}", &key)).await.unwrap();
             assert!(matches!(decode(&answer), Response::Executed(_)), "{:?}", decode(&answer));
+            if erases {
+                let answer =
+                    caller.erase(&Call::new("counter", &id, "erase", "", &format!("erase-{key}"))).await.unwrap();
+                assert!(matches!(decode(&answer), Response::Executed(_)), "{:?}", decode(&answer));
+            }
         }
         pass(1, &seams).await;
         if second % (seconds / losses) == 0 {
             let lost = left_by_a_loss(folder.path());
             let restored = frugal("reading", 3, interval, lost.path(), &seams).await;
             let read = metric(&restored, "berth_node_archive_requests_total", "get", &seams).await;
-            println!("after {second} s, with {} log objects, nodes read {read:?}", files(folder.path(), "log").len());
+            let (logs, markers) =
+                (files(folder.path(), "log").len(), erases.then(|| files(folder.path(), "erasures").len()));
+            println!(
+                "after {second} s, with {logs} log objects and {} markers, nodes read {read:?}",
+                markers.unwrap_or(0)
+            );
             most = read.into_iter().fold(most, f64::max);
             end(restored).await;
         }
@@ -192,11 +202,18 @@ async fn idle_requests_grow_linearly_with_the_nodes() {
 #[tokio::test(start_paused = true)]
 #[ignore = "simulates hours"]
 async fn a_restore_reads_few_objects_at_the_shortest_interval() {
-    assert!(read_after(1, 2 * 3600, 7).await < 10_000.0);
+    assert!(read_after(1, 2 * 3600, 7, false).await < 10_000.0);
+}
+
+/// Unmerged, the markers alone would take more requests.
+#[tokio::test(start_paused = true)]
+#[ignore = "simulates hours"]
+async fn a_restore_reads_few_objects_under_steady_erasures() {
+    assert!(read_after(5, 6 * 3600, 3, true).await < 10_000.0);
 }
 
 #[tokio::test(start_paused = true)]
 #[ignore = "simulates a week"]
 async fn a_restore_after_a_week_reads_few_objects() {
-    assert!(read_after(5, 7 * 24 * 3600, 7).await < 10_000.0);
+    assert!(read_after(5, 7 * 24 * 3600, 7, false).await < 10_000.0);
 }

@@ -116,6 +116,38 @@ async fn an_erased_entity_leaves_the_archive_and_no_restore_revives_it() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn merged_markers_keep_erased_entities_out_of_restores() {
+    let (seams, folder) = (Seams::simulated(17), tempfile::tempdir().unwrap());
+    let archive = folder.path();
+    let mut config = config("steady", 1, SHARDS, archive);
+    config.archive.interval.0 = Duration::from_secs(1);
+    let nodes = found(&config, &seams).await;
+    let client = Client { nodes: &nodes, shards: SHARDS, seams: &seams };
+    let before = client.write_secrets().await;
+    client.erase_secrets().await;
+    for id in (0..10).map(|number| format!("visitor-{number}")) {
+        client.add(&id, "1").await;
+        client.run(Call::new("counter", &id, "erase", "", "erase")).await;
+        seams.spawner.sleep(Duration::from_millis(1500)).await;
+    }
+    end(nodes).await;
+    let unredacted: Vec<_> =
+        having(archive, TEXT).into_iter().map(|file| (std::fs::read(&file).unwrap(), file)).collect();
+    assert!(files(archive, "erasures").len() > 10 && !unredacted.is_empty());
+
+    let cluster = clusters(archive)[0];
+    maintain_after(0, archive, cluster, &seams).await;
+    maintain_after(1, archive, cluster, &seams).await;
+    assert_eq!(files(archive, "erasures").len(), 1);
+
+    // As if these objects had been on their way during the first pass, so that only the merged marker hides their data.
+    unredacted.iter().for_each(|(content, file)| std::fs::write(file, content).unwrap());
+    stays_erased(archive, before, SHARDS, &seams).await;
+    maintain_after(25, archive, cluster, &seams).await;
+    assert_eq!((having(archive, TEXT), having(archive, AMOUNT)), (vec![], vec![]));
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_erasure_that_only_a_base_shows_counts_and_late_objects_are_found() {
     let (seams, folder) = (Seams::simulated(9), tempfile::tempdir().unwrap());
     let (archive, disk) = (folder.path(), SimulatedDisk::new());
