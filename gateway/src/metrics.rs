@@ -33,6 +33,8 @@ pub(crate) enum Route {
     Watch,
     /// The upgrade to a socket, and requests that a socket refuses on arrival. Its other requests count under their own routes.
     Socket,
+    /// A batch as a whole. Its items count under their own routes.
+    Batch,
     Kinds,
     /// Everything below `/v1/replicas`.
     Replicas,
@@ -55,7 +57,7 @@ pub(crate) enum CallResult {
     Unknown,
 }
 
-const ROUTES: [Route; 16] = [
+const ROUTES: [Route; 17] = [
     Route::Command,
     Route::Create,
     Route::Delete,
@@ -67,6 +69,7 @@ const ROUTES: [Route; 16] = [
     Route::Feed,
     Route::Watch,
     Route::Socket,
+    Route::Batch,
     Route::Kinds,
     Route::Replicas,
     Route::Description,
@@ -91,9 +94,9 @@ const LIMITS: [(LimitReached, &str); 4] = [
 /// The status by which proxies count a request whose client has left. It is never sent.
 const CLIENT_LEFT: u16 = 499;
 /// Every status that the gateway counts. A missing one would be counted as the last.
-const STATUSES: [u16; 26] = [
-    101, 200, 201, 202, 204, 302, 304, 400, 401, 403, 404, 405, 406, 408, 409, 410, 412, 413, 415, 422, 429, 431, 499,
-    503, 504, 500,
+const STATUSES: [u16; 27] = [
+    101, 200, 201, 202, 204, 302, 304, 400, 401, 403, 404, 405, 406, 408, 409, 410, 412, 413, 415, 422, 424, 429, 431,
+    499, 503, 504, 500,
 ];
 
 #[derive(Debug)]
@@ -142,6 +145,7 @@ impl Route {
             Self::Feed => "GET /v1/feed",
             Self::Watch => "POST /v1/watch",
             Self::Socket => "GET /v1/socket",
+            Self::Batch => "POST /v1/batch/{sort}",
             Self::Kinds => "GET /v1/kinds",
             Self::Replicas => "HTTP /v1/replicas",
             Self::Description => "GET /openapi.json",
@@ -168,6 +172,7 @@ impl Route {
             Self::Feed => "feed",
             Self::Watch => "watch",
             Self::Socket => "socket",
+            Self::Batch => "batch",
             Self::Kinds => "kinds",
             Self::Replicas => "replicas",
             Self::Description => "description",
@@ -258,7 +263,10 @@ impl Metrics {
             _ if status.is_server_error() => Outcome::Failed,
             _ => Outcome::Answered,
         };
-        self.outcomes.count(outcome, now);
+        // A batch is answered even if all its items have failed.
+        if route != Route::Batch || !status.is_success() {
+            self.outcomes.count(outcome, now);
+        }
         match route {
             Route::Command | Route::Create | Route::Delete => self.commands.count(outcome, duration),
             Route::State | Route::Listing | Route::Query | Route::Totals => self.reads.count(outcome, duration),

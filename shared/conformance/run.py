@@ -57,8 +57,9 @@ def scenarios() -> list[Any]:
         found += json.loads(file.read_text(encoding="utf-8").replace("{long}", "x" * 1_500_000))
     for problem in PROBLEMS:
         found += of_problem(problem, False)
-        # By their codes alone, these two cannot be told from a proxy's conflict and from a body that is too large.
-        if problem["code"] != "repeated" and problem["status"] != 431:
+        # By their codes alone, these two cannot be told from a proxy's conflict and from a body that is too large. Older
+        # gateways have no batches.
+        if problem["code"] not in ("repeated", "failed-dependency") and problem["status"] != 431:
             found += of_problem(problem, True)
     return found
 

@@ -4,6 +4,7 @@ package berth
 const (
 	CodeBuilding             = "building"
 	CodeDeleted              = "deleted"
+	CodeFailedDependency     = "failed-dependency"
 	CodeForbidden            = "forbidden"
 	CodeHistoryChanged       = "history-changed"
 	CodeInProgress           = "in-progress"

@@ -1,12 +1,13 @@
 //! Admission control: limits on the requests in flight in total, which bounds memory, per node, adapted to its latency, and per
 //! family; and on what one caller may use. Requests over a limit are refused at once instead of queued, so an overloaded
 //! gateway answers quickly and keeps serving what it has accepted. Only the commands and queries of a hot family, and requests to all shards,
-//! wait for their turn, in bounded queues. So do all requests while the gateway lacks processor time.
+//! wait for their turn, in bounded queues. So do the items of batches, and all requests while the gateway lacks processor time.
 //!
 //! Long polls, while they wait, and live histories are not counted here. They hold no permit, and their latency is no sign of
 //! congestion.
 
 mod adaptive;
+mod batches;
 pub(crate) mod callers;
 mod fair_queue;
 mod nodes;
@@ -25,6 +26,7 @@ use berth_shared::seam::BootInstant;
 use berth_shared::views::finding::{Code, Finding};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
+use batches::Batches;
 use fair_queue::FairQueue;
 use nodes::NodePermits;
 use run_queue::RunQueue;
@@ -71,6 +73,7 @@ pub(crate) struct Admission {
     distant_queue: Option<FairQueue>,
     searches: FairQueue,
     nodes: NodePermits,
+    pub(crate) batches: Batches,
     pub(crate) run_queue: RunQueue,
     pub(crate) throttle: Throttle,
     latency_target: Duration,
@@ -113,6 +116,7 @@ impl Admission {
             distant_queue: config.entity_share.is_none().then(|| FairQueue::new(DISTANT_ENTITY_SHARE)),
             searches: FairQueue::new(SEARCH_SHARE),
             nodes: NodePermits::new(of_node),
+            batches: Batches::new(most),
             throttle: Throttle::default(),
             latency_target: config.latency_target,
         }

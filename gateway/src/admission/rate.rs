@@ -77,6 +77,17 @@ impl Rates {
         let is_exceeded = spent + self.interval > self.window;
         let spent = if is_exceeded { spent } else { spent + self.interval };
         *cell = BootInstant(now.0 + spent);
+        self.quota(spent, is_exceeded)
+    }
+
+    /// The quota of `caller`, without spending any.
+    pub(crate) fn left(&self, caller: &str, now: BootInstant) -> Quota {
+        let full_at = *self.cells.lock().of(caller, now);
+        self.quota(full_at.0.saturating_sub(now.0), false)
+    }
+
+    /// `spent` is the time in nanoseconds until the whole quota is restored.
+    fn quota(&self, spent: u64, is_exceeded: bool) -> Quota {
         let left = self.window.saturating_sub(spent);
         let remaining = left / self.interval;
         let more_in = Duration::from_nanos((remaining + 1) * self.interval - left);

@@ -92,7 +92,7 @@ impl<N: Nodes> Api<N> {
         if matches!(action, Action::Run(_)) {
             accept::check_json(&parts.headers)?;
         }
-        let preferences = Preferences::of(&parts.headers);
+        let preferences = Preferences::of_request(parts);
         // The deadline counts from the request's headers, and not from the end of its body.
         let left = || preferences.deadline().saturating_sub(operations.seams.clock.now().since(began));
         let precondition = condition::precondition(&parts.headers, self.names(key))?;

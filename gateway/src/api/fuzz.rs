@@ -17,6 +17,7 @@ use crate::operations::listing::cursor;
 use crate::operations::query::fuzz as planning;
 use crate::operations::sequence;
 
+pub use super::batch::fuzz::batch;
 pub use super::socket::fuzz::socket;
 pub use crate::mcp::fuzz::mcp;
 
@@ -191,6 +192,7 @@ mod tests {
         replay("cursor", super::cursor);
         replay("headers", super::headers);
         replay("body", super::body);
+        replay("batch", super::batch);
         replay("mcp", super::mcp);
         replay("socket", super::socket);
     }

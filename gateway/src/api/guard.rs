@@ -65,7 +65,8 @@ pub(super) fn authorize_request(
     resource: Option<&Resource<'_>>,
 ) -> Result<(), Problem> {
     let Some(resource) = resource else { return Ok(()) };
-    if is_for_everybody(parts, Some(resource)) {
+    // A batch needs no role, because each of its items is authorized.
+    if is_for_everybody(parts, Some(resource)) || matches!(resource, Resource::Batch(_)) {
         return Ok(());
     }
     let is_history = matches!(resource, Resource::Command(_, command) if command == EVENTS);
@@ -104,6 +105,7 @@ fn serves_users(parts: &Parts, resource: &Resource<'_>) -> bool {
         | Resource::Totals(_)
         | Resource::Watch
         | Resource::Socket
+        | Resource::Batch(_)
         | Resource::Kinds
         | Resource::Kind(_)
         | Resource::OpenApi
@@ -129,7 +131,7 @@ fn target<'a>(resource: &'a Resource<'_>) -> Target<'a> {
         Resource::Feed | Resource::Watch | Resource::Kinds | Resource::OpenApi | Resource::Docs(_) | Resource::Root => {
             Target::Anything
         }
-        Resource::Replicas(Replicas::All) | Resource::Socket => Target::Anything,
+        Resource::Replicas(Replicas::All) | Resource::Socket | Resource::Batch(_) => Target::Anything,
         Resource::Replicas(Replicas::Entity(key)) => Target::Kind(key.kind()),
         Resource::Entity(key) | Resource::Command(key, _) => Target::Entity(key),
         Resource::Listing(kind)

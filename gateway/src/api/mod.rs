@@ -3,9 +3,11 @@
 
 mod accept;
 mod answer;
+pub(crate) mod batch;
 mod command;
 mod condition;
 mod docs;
+mod enclosed;
 mod feed;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
@@ -53,7 +55,7 @@ use self::command::Addressed;
 use self::condition::{Names, Untagged};
 use self::openapi::OpenApi;
 use self::path::{EVENTS, Resource};
-use self::prefer::Preferences;
+use self::prefer::{Preferences, TimeLeft};
 use crate::admission::rate::Quota;
 use crate::config::CloudEventsConfig;
 use crate::forward::{Action, Page};
@@ -86,7 +88,7 @@ pub(crate) struct Api<N> {
 pub(crate) enum Identity {
     /// From the console: the end user who takes the place of the caller, once that is authorized.
     ViewAs(Principal),
-    /// From a layer of the program: the caller, who needs no credential.
+    /// From a layer of the program, or from the request's batch: the caller, who needs no credential.
     User(Principal),
 }
 
@@ -147,7 +149,8 @@ impl<N: Nodes> Api<N> {
             Preferences::of(&parts.headers).tell_applied(response.headers_mut());
         }
         if let (Some(rates), Some(quota)) = (&self.operations.rates, quota) {
-            rates.show(quota, response.headers_mut());
+            // A batch says what its items have left.
+            rates.show(response.extensions().get().copied().unwrap_or(quota), response.headers_mut());
         }
         if parts.method == Method::HEAD {
             strip_body(&mut response);
@@ -186,7 +189,7 @@ impl<N: Nodes> Api<N> {
 
     /// Authenticates, rate-limits and authorizes a request, once the gateway has processor time for it. Returns the caller and its
     /// remaining quota. OPTIONS is free and never waits, because proxies may use it as a health check, which must not fail when others
-    /// have used up the quota. A socket is charged once its caller is known.
+    /// have used up the quota. A socket is charged once its caller is known. The item of a batch has had its turn already.
     async fn check_caller(
         &self,
         parts: &Parts,
@@ -195,6 +198,7 @@ impl<N: Nodes> Api<N> {
     ) -> (Result<Principal, Problem>, Option<Quota>) {
         if self.operations.is_saturated()
             && parts.method != Method::OPTIONS
+            && parts.extensions.get::<TimeLeft>().is_none()
             && let Err(problem) = self.operations.wait_for_processor(Preferences::of(&parts.headers).deadline()).await
         {
             return (Err(problem), None);
@@ -252,6 +256,9 @@ impl<N: Nodes> Api<N> {
             Resource::Root if reads(method) => Ok(uncached(redirect("docs"))),
             Resource::Watch if method == Method::POST => {
                 Box::pin(self.watch(parts, body, principal, traceparent)).await
+            }
+            Resource::Batch(sort) if method == Method::POST => {
+                Box::pin(self.batch(sort, parts, body, principal, traceparent)).await
             }
             Resource::Socket if reads(method) => self.upgrade(parts),
             Resource::Feed if reads(method) || method == Method::POST => {
@@ -324,7 +331,7 @@ impl<N: Nodes> Api<N> {
     ) -> Result<Response<Body>, Problem> {
         let (consistency, until) = query_string::awaited_state(parts.uri.query())?;
         accept::check_json(&parts.headers)?;
-        let preferences = Preferences::of(&parts.headers);
+        let preferences = Preferences::of_request(parts);
         let (if_match, if_none_match) = condition::both(&parts.headers, self.names(key))?;
         let session = header::session(&parts.headers)?;
         let request = StateRequest {
@@ -452,6 +459,7 @@ fn route(parts: &Parts, resource: &Resource<'_>) -> Route {
         Resource::Feed => Route::Feed,
         Resource::Watch => Route::Watch,
         Resource::Socket => Route::Socket,
+        Resource::Batch(_) => Route::Batch,
         Resource::Replicas(_) => Route::Replicas,
         Resource::Command(_, command) if command == EVENTS => Route::Events,
         Resource::Command(..) if method == Method::POST => Route::Command,

@@ -28,7 +28,7 @@ impl<N: Nodes> Api<N> {
     ) -> Result<Response<Body>, Problem> {
         let (moment, consistency) = parse(parts.uri.query(), self.operations.seams.clock.wall_micros())?;
         accept::check_json(&parts.headers)?;
-        let preferences = Preferences::of(&parts.headers);
+        let preferences = Preferences::of_request(parts);
         let (if_match, if_none_match) = condition::both(&parts.headers, self.names(key))?;
         let session = header::session(&parts.headers)?;
         let _permits = self.operations.admit_read(key)?;

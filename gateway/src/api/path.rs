@@ -8,7 +8,7 @@ use std::borrow::Cow;
 use berth_shared::key::{EntityKey, segments_of};
 use berth_shared::problem::Code;
 
-use super::{docs, listing, socket, watch};
+use super::{batch, docs, listing, socket, watch};
 use crate::operations::parse::{check_kind, entity_key, id_form};
 use crate::operations::problem::Problem;
 
@@ -29,6 +29,8 @@ pub(crate) enum Resource<'a> {
     Watch,
     /// `/v1/socket`
     Socket,
+    /// `/v1/batch/reads` and `/v1/batch/commands`
+    Batch(batch::Sort),
     /// `/v1/kinds`
     Kinds,
     /// `/v1/kinds/{kind}`
@@ -76,6 +78,8 @@ impl<'a> Resource<'a> {
             "/v1/feed" => return Ok(Self::Feed),
             watch::PATH => return Ok(Self::Watch),
             socket::PATH => return Ok(Self::Socket),
+            batch::READS_PATH => return Ok(Self::Batch(batch::Sort::Reads)),
+            batch::COMMANDS_PATH => return Ok(Self::Batch(batch::Sort::Commands)),
             "/openapi.json" => return Ok(Self::OpenApi),
             "/console" | "/console/" => return Err(Problem::new(Code::NotFound, CONSOLE_ELSEWHERE)),
             _ => {}
@@ -118,7 +122,7 @@ impl<'a> Resource<'a> {
         match self {
             Self::Command(_, command) if command == EVENTS => "GET, HEAD, OPTIONS, POST",
             Self::Feed | Self::Listing(_) => "GET, HEAD, OPTIONS, POST",
-            Self::Command(..) | Self::Watch => "OPTIONS, POST",
+            Self::Command(..) | Self::Watch | Self::Batch(_) => "OPTIONS, POST",
             Self::Entity(_) => "DELETE, GET, HEAD, OPTIONS",
             Self::Replicas(replicas) => replicas.allow(),
             Self::Totals(_)

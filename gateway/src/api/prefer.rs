@@ -4,11 +4,12 @@
 use std::time::Duration;
 
 use http::header::{HeaderMap, HeaderName, HeaderValue};
+use http::request::Parts;
 
 use crate::operations::{DEADLINE_DEFAULT, DEADLINE_SECONDS_MAX};
 
 pub(crate) const PREFERENCE_APPLIED: HeaderName = HeaderName::from_static("preference-applied");
-const PREFER: HeaderName = HeaderName::from_static("prefer");
+pub(super) const PREFER: HeaderName = HeaderName::from_static("prefer");
 
 /// The supported preferences of a client.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -16,7 +17,12 @@ pub(crate) struct Preferences {
     /// `return=minimal`: a response without the state.
     pub(crate) minimal: bool,
     wait: Option<Wait>,
+    left: Option<TimeLeft>,
 }
+
+/// An extension of a request in a batch: the time from its start until the batch's deadline.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct TimeLeft(pub(super) Duration);
 
 /// `wait=S`: the deadline that the client asks for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,12 +47,21 @@ impl Preferences {
                 }
             }
         }
-        Self { minimal: minimal.unwrap_or(false), wait }
+        Self { minimal: minimal.unwrap_or(false), wait, left: None }
+    }
+
+    /// Like [`Self::of`], for a request that may be in a batch.
+    pub(super) fn of_request(parts: &Parts) -> Self {
+        Self { left: parts.extensions.get().copied(), ..Self::of(&parts.headers) }
     }
 
     /// The deadline, from the beginning of the request.
     pub(crate) fn deadline(&self) -> Duration {
-        self.wait.map_or(DEADLINE_DEFAULT, |wait| Duration::from_secs(wait.seconds))
+        let asked = self.wait.map(|wait| Duration::from_secs(wait.seconds));
+        match self.left {
+            None => asked.unwrap_or(DEADLINE_DEFAULT),
+            Some(TimeLeft(left)) => asked.map_or(left, |asked| asked.min(left)),
+        }
     }
 
     /// The wait and the total time of a long poll that asks for `wait`. A deadline that the client has set limits both. Otherwise

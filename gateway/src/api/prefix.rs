@@ -87,9 +87,14 @@ impl Prefix {
         serde_json::to_vec(&members).map(Bytes::from)
     }
 
+    /// The rest of a path that begins with the prefix.
+    pub(super) fn rest_of<'a>(&self, path: &'a str) -> Option<&'a str> {
+        path.strip_prefix(&*self.0)
+    }
+
     /// `None` unless the path begins with all segments of the prefix.
     fn strip(&self, uri: &Uri) -> Option<Uri> {
-        let rest = uri.path_and_query()?.as_str().strip_prefix(&*self.0)?;
+        let rest = self.rest_of(uri.path_and_query()?.as_str())?;
         let path_and_query = match rest.bytes().next() {
             Some(b'/') => rest.parse(),
             Some(b'?') | None => format!("/{rest}").parse(),

@@ -111,6 +111,7 @@ fn status_and_title(code: ProblemCode) -> (StatusCode, &'static str) {
         ProblemCode::Unauthenticated { .. } => (StatusCode::UNAUTHORIZED, "Unauthenticated"),
         ProblemCode::Forbidden { .. } | ProblemCode::CrossOrigin => (StatusCode::FORBIDDEN, "Forbidden"),
         ProblemCode::NotHandled => (StatusCode::CONFLICT, "Conflict"),
+        ProblemCode::FailedDependency { .. } => (StatusCode::FAILED_DEPENDENCY, "Failed dependency"),
     }
 }
 
@@ -215,6 +216,7 @@ mod tests {
             ProblemCode::RequestTimeout,
             ProblemCode::Unauthenticated { challenge: "" },
             ProblemCode::CrossOrigin,
+            ProblemCode::FailedDependency { is_retryable: true },
         ];
         for code in Code::ALL.map(ProblemCode::Shared).into_iter().chain(own) {
             let row = serde_json::json!({

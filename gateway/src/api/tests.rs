@@ -1,6 +1,7 @@
 //! The contract of the public port, tested by requests to a gateway whose nodes are a script.
 
 mod admission;
+mod batches;
 mod bodies;
 mod deleting;
 mod description;

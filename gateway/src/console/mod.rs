@@ -34,7 +34,7 @@ pub(crate) use self::overview::Overview;
 
 use self::access::Right;
 use crate::api::path::decode;
-use crate::api::{Api, Body, json_response, redirect};
+use crate::api::{Api, Body, batch, json_response, redirect};
 use crate::deployments::{self, Deployments};
 use crate::forward::catalog::{Asked, Subject};
 use crate::local_nodes;
@@ -174,6 +174,10 @@ impl Console {
         let mut uri = parts.uri.clone().into_parts();
         uri.path_and_query = target.and_then(|target| target.parse().ok());
         let uri = Uri::from_parts(uri).map_err(|_| unknown_path())?;
+        // The audit log would not name its items.
+        if batch::is_asked(uri.path()) {
+            return Err(Problem::new(Code::NotFound, "the console takes no batches; send them to the public port"));
+        }
         if !parts.method.is_safe() && !matches!(uri.path(), "/v1/watch" | "/v1/feed") {
             audit(&operator, &parts);
         }

@@ -155,7 +155,7 @@ fn code_of(code: ProblemCode) -> Code {
         ProblemCode::RequestTimeout => Code::Cancelled,
         ProblemCode::Unauthenticated { .. } => Code::Unauthenticated,
         ProblemCode::Forbidden { .. } | ProblemCode::CrossOrigin => Code::PermissionDenied,
-        ProblemCode::NotHandled => Code::FailedPrecondition,
+        ProblemCode::NotHandled | ProblemCode::FailedDependency { .. } => Code::FailedPrecondition,
     }
 }
 

@@ -216,7 +216,7 @@ impl<N: Nodes> Operations<N> {
         self.streams.enter_live_query(name, hold).ok_or_else(|| Problem::new(Code::Overloaded, overloaded))
     }
 
-    fn refuse(&self, limit: LimitReached) -> Problem {
+    pub(crate) fn refuse(&self, limit: LimitReached) -> Problem {
         self.metrics.count_limit_reached(limit);
         Problem::limit_reached(limit)
     }

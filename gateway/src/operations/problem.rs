@@ -75,6 +75,10 @@ pub(crate) enum ProblemCode {
     CrossOrigin,
     /// In the console, a retry or a drop has left a message parked. In a socket, a token is that of another user.
     NotHandled,
+    /// In a batch, an earlier command of the same entity has failed. This one is worth another attempt only if that one is.
+    FailedDependency {
+        is_retryable: bool,
+    },
 }
 
 /// Default delay before a retry.
@@ -146,6 +150,14 @@ impl Problem {
 
     pub(crate) fn not_handled(detail: &'static str) -> Self {
         Self::of(ProblemCode::NotHandled, detail)
+    }
+
+    /// Refuses a command of a batch, because it must not overtake the request at the place `earlier`.
+    pub(crate) fn failed_dependency(earlier: usize, is_retryable: bool) -> Self {
+        let detail = format!(
+            "this request was not run, because the earlier one for the same entity at /requests/{earlier} has failed"
+        );
+        Self::of(ProblemCode::FailedDependency { is_retryable }, detail)
     }
 
     /// The problem for a refusal by the port's guard.
@@ -298,6 +310,14 @@ impl Problem {
         self
     }
 
+    /// Names the part of the body that is at fault, by its JSON Pointer.
+    pub(crate) fn within(mut self, pointer: &str) -> Self {
+        let detail = self.0.detail.to_string();
+        self.0.detail = format!("at {pointer}: {detail}").into();
+        self.0.errors.push(Violation { pointer: pointer.to_owned(), detail });
+        self
+    }
+
     /// Replaces the detail.
     pub(crate) fn with_detail(mut self, detail: impl Into<Cow<'static, str>>) -> Self {
         self.0.detail = detail.into();
@@ -391,6 +411,7 @@ impl ProblemCode {
     pub(crate) fn is_retryable(self) -> bool {
         match self {
             Self::Shared(code) => code.is_retryable(),
+            Self::FailedDependency { is_retryable } => is_retryable,
             code => code == Self::RequestTimeout,
         }
     }
@@ -414,6 +435,7 @@ impl ProblemCode {
             Self::Unauthenticated { .. } => "unauthenticated",
             Self::Forbidden { .. } | Self::CrossOrigin => "forbidden",
             Self::NotHandled => "not-handled",
+            Self::FailedDependency { .. } => "failed-dependency",
         }
     }
 }

@@ -32,6 +32,20 @@ impl Session {
         }
     }
 
+    /// Adds what another session has seen.
+    pub(crate) fn include(&mut self, other: Self) {
+        match (&mut self.0, other.0) {
+            (Some(own), Some(other)) if *own != other => own.merge(&other),
+            (own @ None, other) => *own = other,
+            _ => {}
+        }
+    }
+
+    /// The session token for a response.
+    pub(crate) fn token(&self) -> Option<HeaderValue> {
+        HeaderValue::try_from(self.0.as_ref()?.encode()).ok()
+    }
+
     /// The requirement of the session on a read of `part`. `cluster` is that of this gateway, if it is known.
     pub(crate) fn requirement(&self, cluster: Option<ClusterId>, part: Part) -> Requirement {
         match &self.0 {

@@ -116,6 +116,15 @@ fn parking(id: &'static str) -> Does {
 }
 
 #[tokio::test(start_paused = true)]
+async fn batches_do_not_pass_the_console() {
+    let seams = Seams::simulated(1);
+    let (node, _gateway) = local(&seams, Config::default()).await;
+    let batch = r#"{"requests":[{"method":"DELETE","path":"/v1/entities/counter/alice"}]}"#;
+    let answer = ask(&seams, "POST", LOCAL, "/console/api/v1/batch/commands", &[], batch).await;
+    assert!(answer.status == 404 && answer.text().contains("no batches") && node.asked() == 0, "{answer:?}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn both_ports_lead_to_their_pages_without_a_credential() {
     let seams = Seams::simulated(1);
     let (_node, gateway) = node_and_gateway(&seams, crate::auth::config()).await;

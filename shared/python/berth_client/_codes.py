@@ -8,6 +8,7 @@ class Code(enum.StrEnum):
 
     BUILDING = "building"
     DELETED = "deleted"
+    FAILED_DEPENDENCY = "failed-dependency"
     FORBIDDEN = "forbidden"
     HISTORY_CHANGED = "history-changed"
     IN_PROGRESS = "in-progress"

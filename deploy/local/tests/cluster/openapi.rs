@@ -8,6 +8,8 @@
 
 use std::path::Path;
 
+use berth_node::entity::Registry;
+use berth_testkit::TestCluster;
 use serde_json::Value;
 
 use crate::program::Local;
@@ -25,6 +27,18 @@ async fn the_description_is_the_one_in_the_repository() {
     let mut different = Vec::new();
     compare("", &stored, &served, &mut different);
     assert!(different.is_empty(), "gateway/openapi.json differs from what is served, at:\n{}", different.join("\n"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_examples_of_batches_work() {
+    let cluster = TestCluster::nodes(1).kinds(Registry::all_examples()).with_gateway().start().await;
+    let document = cluster.get("/openapi.json").await.json();
+
+    for path in ["/v1/batch/commands", "/v1/batch/reads"] {
+        let example = &document["paths"][path]["post"]["requestBody"]["content"]["application/json"]["example"];
+        let answer = cluster.ask("POST", path, &[], &example.to_string()).await.json();
+        assert!((0..2).all(|place| answer["responses"][place]["body"]["version"] == 1), "{example}: {answer}");
+    }
 }
 
 /// The places where two documents differ, as JSON Pointers.

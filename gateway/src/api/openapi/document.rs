@@ -76,6 +76,8 @@ pub(super) fn compose(kinds: &[u8]) -> serde_json::Result<Bytes> {
             json!({ "entities": [{ "kind": root.kind, "id": parameter::ID_EXAMPLE }] });
     }
     generators::adapt(&mut document);
+    // Afterwards, because a member of an example might be taken for a schema.
+    operation::batch::add_examples(&kinds, &mut document);
     serde_json::to_vec(&document).map(Bytes::from)
 }
 

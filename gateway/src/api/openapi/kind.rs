@@ -12,8 +12,8 @@ use utoipa::openapi::path::{HttpMethod, PathItem};
 
 use super::document::Paths;
 use super::operation::{command, delete, state};
-use super::parameter;
 use super::schema::IndexDescription;
+use super::{example, parameter};
 
 /// The extension by which `/docs` sorts the operations of a kind.
 pub(super) const ORDER: &str = "x-berth-order";
@@ -49,6 +49,11 @@ impl Description {
         let mut names: Vec<&str> = self.commands.keys().map(String::as_str).collect();
         names.sort_by_key(|name| self.command_order.iter().position(|listed| listed == name));
         names
+    }
+
+    /// A valid body for the first of [`Self::ordered_commands`], if one can be made.
+    pub(super) fn first_body_example(&self) -> Option<Value> {
+        example::of(self.commands.get(*self.ordered_commands().first()?)?)
     }
 
     pub(super) fn number_commands(&self, document: &mut Value) {

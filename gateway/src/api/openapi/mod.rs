@@ -3,6 +3,7 @@
 
 mod collection;
 mod document;
+mod example;
 mod generators;
 mod kind;
 mod operation;

@@ -23,7 +23,7 @@ const fn refusal(status: u16, code: &'static str, when: &'static str) -> Refusal
 }
 
 /// All refusals of the API. A status may have several codes.
-pub(super) const REFUSALS: [Refusal; 27] = [
+pub(super) const REFUSALS: [Refusal; 28] = [
     refusal(400, "invalid-request", "a header, parameter, id or body is malformed; `errors` points into the body"),
     refusal(400, "no-index", "no index fits the query; `detail` has the declaration to add"),
     refusal(400, "no-feed", "the feed is not switched on for this kind"),
@@ -65,6 +65,11 @@ pub(super) const REFUSALS: [Refusal; 27] = [
         "the idempotency key belongs to another request, which may have been applied; a new key would have a second effect",
     ),
     refusal(422, "too-broad", "totals would have too many groups, or they or a live query would read too many rows"),
+    refusal(
+        424,
+        "failed-dependency",
+        "in a batch, an earlier request for the same entity has failed, so this one was not run; `retry` is that of the earlier one",
+    ),
     refusal(429, "overloaded", "a limit is reached; this attempt was not applied, retry after `Retry-After`"),
     refusal(431, "too-large", "the request line and headers together exceed 8 KiB"),
     refusal(500, "internal", "the kind's code failed; nothing was written"),

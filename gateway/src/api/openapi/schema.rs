@@ -239,6 +239,7 @@ pub(super) fn all() -> Map<String, Value> {
     generator.subschema_for::<Kinds>();
     generator.subschema_for::<Listing>();
     generator.subschema_for::<Totals>();
+    super::operation::batch::add_schemas(&mut generator);
     super::operation::feed::add_schemas(&mut generator);
     super::operation::watch::add_schemas(&mut generator);
     super::operation::replicas::add_schemas(&mut generator);

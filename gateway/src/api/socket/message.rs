@@ -1,16 +1,16 @@
 //! Parses the messages of a socket's client, and writes those of the gateway. Pure.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use berth_shared::ids::Version;
 use bytes::{BufMut, Bytes, BytesMut};
-use http::header::{HeaderMap, HeaderName, HeaderValue};
+use http::header::HeaderMap;
 use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
 
 use super::PATH;
 use crate::api::answer::{put_number, put_text};
+use crate::api::enclosed::{self, malformed};
 use crate::api::problem;
 use crate::api::watch::WatchedEntity;
 use crate::operations::problem::Problem;
@@ -20,13 +20,6 @@ pub(super) type Id = u64;
 
 /// The highest integer that JavaScript reads exactly.
 const ID_MAX: Id = (1 << 53) - 1;
-/// Limit on the JSON of the headers, which bounds their number too. Requests have a lower limit of their own.
-const HEADERS_BYTES_MAX: usize = 16 * 1024;
-/// Limit on the part of a parser's error that is repeated, since it may quote the message.
-const ERROR_CHARS_MAX: usize = 300;
-/// These headers belong to the socket's own connection, as do all that begin with `sec-`.
-const RESERVED_HEADERS: [&str; 8] =
-    ["authorization", "host", "origin", "content-length", "transfer-encoding", "connection", "upgrade", "expect"];
 
 /// A message of the client.
 #[derive(Debug)]
@@ -251,33 +244,15 @@ impl WatchMembers {
 
 impl Headers<'_> {
     pub(super) fn parse(self) -> Result<HeaderMap, Problem> {
-        let mut headers = HeaderMap::new();
-        let Some(json) = self.0.map(RawValue::get) else { return Ok(headers) };
-        if json.len() > HEADERS_BYTES_MAX {
-            return Err(Problem::headers_too_large());
-        }
-        let texts: BTreeMap<String, String> =
-            serde_json::from_str(json).map_err(|error| malformed("headers, an object of strings,", &error))?;
-        for (name, value) in texts {
-            let invalid = || Problem::invalid(format!("the header {name:?} has an invalid name or value"));
-            let parsed = HeaderName::try_from(&name).map_err(|_| invalid())?;
-            if RESERVED_HEADERS.contains(&parsed.as_str()) || parsed.as_str().starts_with("sec-") {
-                return Err(Problem::invalid(format!("a message must not set {parsed}, which belongs to its socket")));
-            }
-            headers.append(parsed, HeaderValue::try_from(value).map_err(|_| invalid())?);
-        }
-        Ok(headers)
+        enclosed::headers(self.0.map(RawValue::get), |name| {
+            Problem::invalid(format!("a message must not set {name}, which belongs to its socket"))
+        })
     }
 }
 
 /// Tells a member that is `null` from an absent one.
 fn even_null<'a, D: Deserializer<'a>>(deserializer: D) -> Result<Option<&'a RawValue>, D::Error> {
     <&RawValue>::deserialize(deserializer).map(Some)
-}
-
-fn malformed(what: &str, error: &serde_json::Error) -> Problem {
-    let error: String = error.to_string().chars().take(ERROR_CHARS_MAX).collect();
-    Problem::invalid(format!("{what} cannot be read: {error}"))
 }
 
 /// Begins a message with its id. [`end`] completes it.

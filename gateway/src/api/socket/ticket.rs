@@ -1,5 +1,5 @@
 //! Connects a command of a socket with the code that serves all commands. That gets the permit which the command has had since
-//! its arrival, and tells the outcome before any wait with `until`.
+//! its arrival, and tells the outcome before any wait with `until`. A batch uses it only to learn the outcome.
 
 use std::sync::Arc;
 
@@ -30,6 +30,15 @@ pub(super) enum Stored {
 impl Ticket {
     pub(super) fn new(permit: Permit) -> Self {
         Self(Arc::new(Mutex::new(State { permit: Some(permit), outcome: None })))
+    }
+
+    /// For a command that takes its permit like any other.
+    pub(in crate::api) fn without_permit() -> Self {
+        Self(Arc::new(Mutex::new(State { permit: None, outcome: None })))
+    }
+
+    pub(in crate::api) fn is_stored(&self) -> bool {
+        self.outcome().is_some()
     }
 
     pub(in crate::api) fn take_permit(&self) -> Option<Permit> {

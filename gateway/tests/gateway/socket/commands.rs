@@ -26,6 +26,7 @@ async fn a_request_is_answered_as_in_rest() {
         ("headers", json!({ "a": "x".repeat(9000) }), 431, "8 KiB"),
         ("headers", json!({ "accept": "text/event-stream" }), 406, "no streams"),
         ("path", json!("/v1/watch"), 406, "no streams"),
+        ("path", json!("/v1/batch/commands"), 400, "no batches"),
         ("path", json!("http://elsewhere/v1/kinds"), 400, "begin with /v1/"),
         ("method", json!("PUT"), 405, "POST"),
         ("settle", json!((0..17).collect::<Vec<_>>()), 400, "at most 16"),

@@ -6,6 +6,7 @@
 //! Not covered, because a request alone cannot provoke them: 408, `in-progress`, 429, 500, 503, 504 and the events of streams. The
 //! gateway's own tests cover these with scripted nodes, and 401 and 403 with authentication configured.
 
+mod batches;
 mod calls;
 mod conditions;
 mod deletions;
@@ -87,6 +88,7 @@ async fn every_line_of_the_contract_holds() {
         queries::queries(),
         conditions::headers(),
         refusals::errors(),
+        batches::batches(),
         sequences::numbers(),
         replicas::replicas(),
     ];

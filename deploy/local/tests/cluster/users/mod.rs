@@ -1,6 +1,7 @@
 //! The role `use`, on real nodes and a gateway in this process.
 
 mod advice;
+mod batches;
 mod families;
 mod kinds;
 mod live_queries;

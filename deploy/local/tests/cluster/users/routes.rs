@@ -48,6 +48,8 @@ const LISTS: &[&str] = &[
 const TOTALS: &[&str] =
     &["?group=topic", "?max=doorCode", "?where=owner:eq:key:alice&group=doorCode", "?group=topic STREAM"];
 const WATCH: &str = r#"{"entities":[{"kind":"{kind}","id":"{id}"}],"queries":[{"name":"q","path":"/v1/entities/{kind}?order=topic&include=state"}]}"#;
+const BATCH_OF_READS: &str = r#"{"requests":[{"method":"GET","path":"/v1/entities/{kind}/{id}"},{"method":"GET","path":"/v1/entities/{kind}/{id}?version=3"}]}"#;
+const BATCH_OF_COMMANDS: &str = r#"{"requests":[{"method":"POST","path":"/v1/entities/{kind}/{id}/say","body":{"text":"hi"}},{"method":"POST","path":"/v1/entities/{kind}/{id}/blunder"}]}"#;
 
 /// The route, its rule, the parameters of its requests, and their body. `STREAM` asks for an event stream, and `AGAIN` sends the same
 /// idempotency key each time. `BLUNDER` runs the command whose rejection would quote a hidden field.
@@ -65,6 +67,8 @@ pub(super) const ROUTES: &[(&str, Rule, &[&str], &str)] = &[
     ("POST /v1/entities/{kind}/{id}/{command}", Filtered, &["", " AGAIN", " BLUNDER", "?until=topic:ne:x"], SAY),
     ("GET /v1/entities/{kind}/{id}/events", Filtered, &["", "?upcast=true", "?consistency=stale", " STREAM"], ""),
     ("POST /v1/watch", Filtered, &[""], WATCH),
+    ("POST /v1/batch/reads", Filtered, &[""], BATCH_OF_READS),
+    ("POST /v1/batch/commands", Filtered, &[""], BATCH_OF_COMMANDS),
     ("DELETE /v1/entities/{kind}/{id}", Filtered, &["", "?erase=true", "?force=true"], ""),
     ("POST /v1/entities/{kind}/{id}/events", Refused, &[""], ""),
     ("GET /v1/feed", Refused, &["", "?kind={kind}&view=states", " STREAM"], ""),

@@ -92,7 +92,7 @@ pub(super) async fn request(caller: Caller<'_>, request: String, body: String) -
     (stream.response.status().as_u16(), format!("{:?} {text}", stream.response.headers()))
 }
 
-/// Sends requests as [`request`] would, but through one socket. Watches take the place of event streams. Returns the status and
+/// Sends requests as [`request`] would, but through one socket. Watches take the place of event streams, and batches are taken apart. Returns the status and
 /// the messages of each request or watch that has got any.
 pub(super) async fn through_socket(caller: Caller<'_>, requests: Vec<(String, String)>) -> Vec<(u16, String)> {
     let mut messages = Vec::new();
@@ -111,6 +111,8 @@ pub(super) async fn through_socket(caller: Caller<'_>, requests: Vec<(String, St
                 json!({ "watch": body["entities"][0] }),
                 json!({ "watch": { "path": body["queries"][0]["path"] } }),
             ]);
+        } else if path.starts_with("/v1/batch/") {
+            messages.extend(body["requests"].as_array().unwrap().iter().cloned());
         } else if words.ends_with(&["STREAM"]) && path.contains('?') {
             messages.push(json!({ "watch": { "path": path } }));
         } else if path.starts_with("/v1/") {
@@ -267,7 +269,7 @@ async fn a_reader_finds_the_secret() {
     let findings = sweep(&cluster, "reader", true).await;
     let silent = findings.iter().filter(|found| found.rule == Rule::Filtered && !found.reveal(HIDDEN));
     let has_no_data = |route: &str| {
-        ["openapi", "kinds", "DELETE", "Delete", "POST /v1/entities", "Execute", "Create", "tools/"]
+        ["openapi", "kinds", "DELETE", "Delete", "POST /v1/entities", "batch/commands", "Execute", "Create", "tools/"]
             .iter()
             .any(|part| route.contains(part))
     };

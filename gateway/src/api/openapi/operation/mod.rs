@@ -1,5 +1,6 @@
 //! The operations that exist for any kind, one or a few per file. Pure.
 
+pub(super) mod batch;
 pub(super) mod command;
 mod create;
 pub(super) mod delete;
@@ -30,6 +31,7 @@ pub(super) fn all() -> Paths {
     let paths = listing::add(paths);
     let paths = create::add(paths);
     let paths = totals::add(paths);
+    let paths = batch::add(paths);
     let paths = feed::add(paths);
     let paths = watch::add(paths);
     let paths = socket::add(paths);

@@ -144,8 +144,11 @@ async fn a_tenants_secret_stays_with_its_members() {
     let methods = methods("", "").into_iter().filter(|(name, rule, _)| {
         *rule == Rule::Filtered && !["Execute", "Create", "Delete"].iter().any(|write| name.contains(write))
     });
-    for route in
-        reading.map(|it| it.0).chain(["POST /v1/watch"]).chain(methods.map(|it| it.0)).chain(TOOLS.map(|it| it.0))
+    for route in reading
+        .map(|it| it.0)
+        .chain(["POST /v1/watch", "POST /v1/batch/reads"])
+        .chain(methods.map(|it| it.0))
+        .chain(TOOLS.map(|it| it.0))
     {
         // A route counts once by itself, and once through the socket.
         let ways = if route.contains("/v1/") { 2 } else { 1 };

@@ -1,0 +1,277 @@
+//! `POST /v1/batch/reads` and `POST /v1/batch/commands`: many ordinary requests in one. [`Api::answer`] serves each of the `items`,
+//! so no rule or limit is repeated here. The batch adds only a common caller, session, deadline and trace, and the order of each
+//! entity's commands.
+//!
+//! Once an item may have started, the batch's own status is 200. So a refusal of the batch means that nothing was applied (rule G2).
+
+mod answers;
+#[cfg(any(test, fuzzing))]
+pub(super) mod fuzz;
+mod items;
+
+use std::time::Duration;
+
+use berth_shared::auth::Principal;
+use berth_shared::net::http_port::Connection;
+use berth_shared::problem::Code;
+use berth_shared::seam::BootInstant;
+use berth_shared::telemetry::TraceContext;
+use bytes::Bytes;
+use futures_util::StreamExt;
+use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesUnordered;
+use http::header::{HOST, HeaderValue, IF_MATCH, IF_NONE_MATCH};
+use http::request::Parts;
+use http::{Request, Response};
+use http_body_util::Full;
+use parking_lot::Mutex;
+use serde_json::Value;
+use tokio::sync::SemaphorePermit;
+
+use self::answers::Answers;
+use self::items::{Chain, Item};
+use super::prefer::{PREFER, Preferences, TimeLeft};
+use super::prefix::Prefix;
+use super::socket::Ticket;
+use super::{Api, Body, Identity, accept, header, query_string};
+use crate::admission::LimitReached;
+use crate::nodes::Nodes;
+use crate::operations::body;
+use crate::operations::header::{BERTH_SESSION, IDEMPOTENCY_KEY, TRACEPARENT, TRACESTATE};
+use crate::operations::problem::{Problem, ProblemCode};
+
+pub(crate) const READS_PATH: &str = "/v1/batch/reads";
+pub(crate) const COMMANDS_PATH: &str = "/v1/batch/commands";
+pub(crate) const ITEMS_MAX: usize = 100;
+const BYTES_MAX: usize = 2 * 1024 * 1024;
+
+/// The requests that a batch takes. They have separate paths, so that a proxy or a client can tell which batches change nothing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Sort {
+    Reads,
+    /// Also creations and deletions.
+    Commands,
+}
+
+/// A batch that is being served.
+struct Batch<'a, N> {
+    api: &'a Api<N>,
+    /// The head of the batch's own request.
+    parts: &'a Parts,
+    principal: &'a Principal,
+    trace: Option<TraceContext<'a>>,
+    is_minimal: bool,
+    /// No item starts after this time, because a command with too little time left would end with an unknown outcome.
+    last_start: BootInstant,
+    deadline: BootInstant,
+    answers: Mutex<Answers<'a>>,
+}
+
+/// Returns whether a path is that of a batch.
+pub(crate) fn is_asked(path: &str) -> bool {
+    matches!(path, READS_PATH | COMMANDS_PATH)
+}
+
+impl<N: Nodes> Api<N> {
+    pub(super) async fn batch<B>(
+        &self,
+        sort: Sort,
+        parts: &Parts,
+        body: &mut B,
+        principal: &Principal,
+        traceparent: &str,
+    ) -> Result<Response<Body>, Problem>
+    where
+        B: hyper::body::Body<Data = Bytes> + Unpin,
+    {
+        let (operations, preferences) = (&self.operations, Preferences::of(&parts.headers));
+        let (began, time) = (operations.seams.clock.now(), preferences.deadline());
+        check_head(sort, parts)?;
+
+        let _place = operations.admission.batches.enter().ok_or_else(|| operations.refuse(LimitReached::Gateway))?;
+        let read = body::collect(body, BYTES_MAX);
+        let read = operations.seams.spawner.timeout(operations.body_timeout.min(time), read).await;
+        let text = read.ok_or_else(Problem::request_timeout)?.map_err(with_own_limit)?;
+        let prefix = parts.extensions.get::<Prefix>();
+        let chains = items::parse(sort, &body::without_mark(&text)?, prefix)?;
+
+        let batch = Batch {
+            api: self,
+            parts,
+            principal,
+            trace: TraceContext::parse(traceparent),
+            is_minimal: preferences.minimal,
+            last_start: began + time / 2,
+            deadline: began + time,
+            answers: Mutex::new(Answers::new(chains.iter().map(Vec::len).sum(), prefix)),
+        };
+        Ok(batch.run(chains).await)
+    }
+}
+
+impl<'a, N: Nodes> Batch<'a, N> {
+    /// The future is boxed, because it contains that of [`Api::answer`], which contains this one.
+    fn run(self, chains: Vec<Chain>) -> BoxFuture<'a, Response<Body>> {
+        Box::pin(async move {
+            // The batch has paid like any request, and now its items pay instead.
+            let (rates, caller) = (self.api.operations.rates.as_ref(), &*self.principal.name);
+            if let Some(rates) = rates.filter(|_| !chains.is_empty()) {
+                rates.refund(caller, self.now());
+            }
+
+            let mut running = FuturesUnordered::new();
+            for chain in chains {
+                running.push(self.run_chain(chain));
+            }
+            while running.next().await.is_some() {}
+            drop(running);
+
+            let quota = rates.map(|rates| rates.left(caller, self.now()));
+            let mut response = self.answers.into_inner().into_response();
+            if let Some(quota) = quota {
+                response.extensions_mut().insert(quota);
+            }
+            response
+        })
+    }
+
+    /// Runs items in their order. A client may repeat a command whose outcome is not stored, so none may overtake such a command.
+    async fn run_chain(&self, chain: Chain) {
+        let mut items = chain.into_iter();
+        let refusal = loop {
+            let Some(mut item) = items.next() else { return };
+            let _turn = match self.take_turn().await {
+                Ok(turn) => turn,
+                Err(problem) => {
+                    self.refuse(&item, problem.clone());
+                    break problem;
+                }
+            };
+
+            let ticket = (items.len() > 0).then(Ticket::without_permit);
+            self.complete(&mut item.request, ticket.clone());
+            let response = self.api.answer(item.request).await;
+            let body = self.answers.lock().add(item.place, response);
+            if ticket.is_some_and(|ticket| !ticket.is_stored())
+                && let Some(problem) = obstacle(item.place, &body)
+            {
+                break problem;
+            }
+        };
+
+        for item in items {
+            self.refuse(&item, refusal.clone());
+        }
+    }
+
+    /// Waits until an item may start. Each takes a turn of a saturated gateway, or batches would get a hundred times their share.
+    async fn take_turn(&self) -> Result<SemaphorePermit<'a>, Problem> {
+        let late = || {
+            let detail = "half of the batch's deadline had passed before this request could start, so it was not applied; \
+                          send it again";
+            Problem::new(Code::Overloaded, detail)
+        };
+        let (operations, patience) = (&*self.api.operations, self.last_start.since(self.now()));
+        if patience == Duration::ZERO {
+            return Err(late());
+        }
+        if !operations.is_saturated()
+            && let Some(turn) = operations.admission.batches.try_turn()
+        {
+            return Ok(turn);
+        }
+
+        let waiting = async {
+            let turn = operations.admission.batches.take_turn().await.ok_or_else(late)?;
+            if operations.is_saturated() {
+                operations.wait_for_processor(patience).await?;
+            }
+            Ok::<_, Problem>(turn)
+        };
+        operations.seams.spawner.timeout(patience, waiting).await.unwrap_or_else(|| Err(late()))
+    }
+
+    /// Gives an item what it shares with the others.
+    fn complete(&self, request: &mut Request<Full<Bytes>>, ticket: Option<Ticket>) {
+        let headers = request.headers_mut();
+        // The batch's own host has been checked, and this one is always allowed.
+        headers.insert(HOST, HeaderValue::from_static("localhost"));
+        if let Some(token) = self.parts.headers.get(BERTH_SESSION) {
+            headers.insert(BERTH_SESSION, token.clone());
+        }
+        if self.is_minimal {
+            // After the item's own preferences, which therefore win.
+            headers.append(PREFER, HeaderValue::from_static("return=minimal"));
+        }
+        if let Some(trace) = self.trace.filter(|_| !headers.contains_key(TRACEPARENT)) {
+            for (name, text) in [(TRACEPARENT, trace.parent.text().as_str()), (TRACESTATE, trace.state)] {
+                if let Some(value) = HeaderValue::from_str(text).ok().filter(|value| !value.is_empty()) {
+                    headers.insert(name, value);
+                }
+            }
+        }
+
+        let extensions = request.extensions_mut();
+        extensions.insert(Identity::User(self.principal.clone()));
+        extensions.insert(TimeLeft(self.deadline.since(self.now())));
+        if let Some(connection) = self.parts.extensions.get::<Connection>() {
+            extensions.insert(connection.clone());
+        }
+        if let Some(ticket) = ticket {
+            extensions.insert(ticket);
+        }
+    }
+
+    /// Answers an item that does not run.
+    fn refuse(&self, item: &Item, problem: Problem) {
+        let (trace_id, now) = (self.trace.map_or(0, |trace| trace.parent.trace_id()), self.now());
+        problem.log(trace_id);
+        let response = problem.into_response(item.request.uri().path(), trace_id);
+        self.api.operations.metrics.count_request(item.route, response.status(), now, now);
+        self.answers.lock().add(item.place, response);
+    }
+
+    fn now(&self) -> BootInstant {
+        self.api.operations.seams.clock.now()
+    }
+}
+
+/// Checks the batch's own request. A header that is meant for its items must not pass without effect.
+fn check_head(sort: Sort, parts: &Parts) -> Result<(), Problem> {
+    query_string::none(parts.uri.query())
+        .map_err(|problem| problem.with_hint("put it into the path of each request"))?;
+    accept::check_json(&parts.headers)?;
+    header::check_content(&parts.headers)?;
+    header::session(&parts.headers)?;
+
+    // Keys derived from the batch's key and from positions would repeat commands if only some of them were sent again.
+    let has_key = sort == Sort::Commands && parts.headers.contains_key(IDEMPOTENCY_KEY);
+    let misplaced = [
+        ("Idempotency-Key", has_key),
+        ("Berth-Sequence", parts.headers.contains_key("berth-sequence")),
+        ("If-Match", parts.headers.contains_key(IF_MATCH)),
+        ("If-None-Match", parts.headers.contains_key(IF_NONE_MATCH)),
+    ];
+    match misplaced.into_iter().find(|(_, is_there)| *is_there) {
+        Some((name, _)) => Err(Problem::invalid(format!(
+            "a batch has no {name} of its own; put one into the headers of each of its requests. Nothing was applied"
+        ))),
+        None => Ok(()),
+    }
+}
+
+/// The refusal of the items behind one whose outcome is not stored, and whose problem is `document`. `None` if its sequence number
+/// has been passed, as when a batch is sent again, because it can then never run.
+fn obstacle(place: usize, document: &[u8]) -> Option<Problem> {
+    let document: Value = serde_json::from_slice(document).unwrap_or_default();
+    (document["code"] != Code::Repeated.as_str()).then(|| Problem::failed_dependency(place, document["retry"] == true))
+}
+
+fn with_own_limit(problem: Problem) -> Problem {
+    match problem.code() == ProblemCode::Shared(Code::TooLarge) {
+        true => {
+            problem.with_detail("the batch is larger than 2 MiB; send its requests in several. Nothing was applied")
+        }
+        false => problem,
+    }
+}
