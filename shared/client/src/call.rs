@@ -8,6 +8,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, Status
 use http_body_util::{BodyExt, Limited};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Serialize;
+use serde_json::json;
 
 use crate::client::Client;
 use crate::error::Error;
@@ -46,6 +47,8 @@ pub(crate) struct Call {
     query: String,
     pub(crate) headers: HeaderMap,
     pub(crate) body: Bytes,
+    /// The paths of the reads in a batch. They make its body anew for each attempt, because their consistency may change.
+    batched: Vec<String>,
     /// What a command can be sent again under.
     pub(crate) idempotency_key: Option<String>,
     /// True for a command with a sequence number, which needs no key.
@@ -88,6 +91,7 @@ impl Call {
             query: String::new(),
             headers: HeaderMap::new(),
             body: Bytes::new(),
+            batched: Vec::new(),
             idempotency_key: None,
             is_sequenced: false,
             consistency: Consistency::default(),
@@ -115,6 +119,16 @@ impl Call {
             )
         });
         Self { mistake, ..Self::new(method, &segments) }
+    }
+
+    /// A batch of these reads of entities.
+    pub(crate) fn of_reads<'a>(reads: impl Iterator<Item = &'a Self>) -> Self {
+        let mut batch = Self::new(Method::POST, &["batch", "reads"]);
+        for read in reads {
+            batch.batched.push(read.path.clone());
+            batch.mistake = batch.mistake.or_else(|| read.mistake.clone());
+        }
+        batch
     }
 
     /// The part of the path that names an entity: `/v1/entities/KIND/ID`.
@@ -191,19 +205,24 @@ impl Call {
         };
         let mut target = format!("{address}{}", self.path);
         let consistency = consistency.parameter().map(|value| format!("consistency={value}")).unwrap_or_default();
+        let (body, consistency) = match self.batched.is_empty() {
+            true => (self.body.clone(), consistency),
+            false => (batch_of(&self.batched, &consistency), String::new()),
+        };
+        let has_body = !body.is_empty();
         for (parameters, is_first) in [(&self.query, true), (&consistency, self.query.is_empty())] {
             if !parameters.is_empty() {
                 target.push(if is_first { '?' } else { '&' });
                 target.push_str(parameters);
             }
         }
-        let mut request = Request::new(self.body.clone());
+        let mut request = Request::new(body);
         *request.method_mut() = self.method.clone();
         *request.uri_mut() = target.parse().map_err(|_| Error::Invalid(format!("{target} is too long for a URL")))?;
         *request.headers_mut() = self.headers.clone();
         let headers = request.headers_mut();
         headers.entry(ACCEPT).or_insert(HeaderValue::from_static("application/json"));
-        if !self.body.is_empty() {
+        if has_body {
             headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
         }
         if let Some(bearer) = bearer {
@@ -231,8 +250,7 @@ impl Client {
     pub(crate) async fn call(&self, call: &Call) -> Result<Answer, Error> {
         let shared = &*self.shared;
         let mut deadline = time::now() + call.deadline.unwrap_or(shared.deadline) + call.wait;
-        let attempts_max = shared.attempts_max.or(call.deadline.map(|_| u32::MAX)).unwrap_or(ATTEMPTS_DEFAULT);
-        let mut retry = Retry::new(attempts_max, shared.addresses.len());
+        let mut retry = self.retry(call.deadline);
         let key = call.idempotency_key.as_deref().or(call.is_sequenced.then_some(""));
         let queue = self.queue_of(call);
         loop {
@@ -274,6 +292,12 @@ impl Client {
                 time::sleep(pause).await;
             }
         }
+    }
+
+    /// The attempts of a call, which may have a deadline of its own.
+    pub(crate) fn retry(&self, deadline: Option<Duration>) -> Retry {
+        let attempts_max = self.shared.attempts_max.or(deadline.map(|_| u32::MAX)).unwrap_or(ATTEMPTS_DEFAULT);
+        Retry::new(attempts_max, self.shared.addresses.len())
     }
 
     /// Long polls have no queue, because they would keep their places for ever.
@@ -331,7 +355,14 @@ impl Client {
     }
 }
 
-fn finish(status: StatusCode, headers: HeaderMap, body: Bytes) -> Result<Answer, Failure> {
+/// The body of a batch that reads these paths with these parameters.
+fn batch_of(paths: &[String], parameters: &str) -> Bytes {
+    let mark = if parameters.is_empty() { "" } else { "?" };
+    let read = |path: &String| json!({ "method": "GET", "path": format!("{path}{mark}{parameters}") });
+    json!({ "requests": paths.iter().map(read).collect::<Vec<_>>() }).to_string().into()
+}
+
+pub(crate) fn finish(status: StatusCode, headers: HeaderMap, body: Bytes) -> Result<Answer, Failure> {
     if status.is_success() {
         Ok(Answer { is_pending: status == StatusCode::ACCEPTED, headers, body })
     } else {

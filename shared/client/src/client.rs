@@ -10,6 +10,7 @@ use serde_json::Value;
 
 use crate::address::Addresses;
 use crate::answer;
+use crate::batch::GetMany;
 use crate::builder::Builder;
 use crate::call::Call;
 use crate::command::{Delete, Execute};
@@ -69,6 +70,11 @@ impl Client {
         let mut call = Call::new(Method::POST, &["entities", kind]);
         call.parameter("command", command);
         Execute::new(self.clone(), call, &arguments)
+    }
+
+    /// Reads the states of many entities of a kind, with one request for each 100.
+    pub fn get_many(&self, kind: &str, ids: impl IntoIterator<Item: AsRef<str>>) -> GetMany {
+        GetMany::new(self.clone(), kind, ids)
     }
 
     /// The entities of a kind that exist now, page by page.

@@ -41,6 +41,7 @@
 
 mod address;
 mod answer;
+mod batch;
 mod builder;
 mod call;
 mod client;
@@ -75,6 +76,7 @@ mod watch;
 mod tests;
 
 pub use answer::{Deleted, Event, History, Listed, Listing, Outcome, State};
+pub use batch::GetMany;
 pub use builder::Builder;
 pub use client::{Client, Entity};
 pub use command::{Delete, Execute};

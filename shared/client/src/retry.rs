@@ -51,6 +51,11 @@ impl Retry {
         Self { attempts: 0, attempts_max, unpaused: addresses - 1, addresses, untrusted: 0, is_unknown: false }
     }
 
+    /// True until an attempt has failed.
+    pub(crate) fn is_unused(&self) -> bool {
+        self.attempts == 0
+    }
+
     pub(crate) fn judge(&mut self, failure: &Failure, remaining: Duration, chance: u64) -> Next {
         self.attempts += 1;
         self.is_unknown |= failure.leaves_unknown();

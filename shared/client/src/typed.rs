@@ -10,7 +10,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
 
-use crate::{Client, Entity, Event, Execute, FeedEvent, Get, Matches, Outcome, Query, State};
+use crate::{Client, Entity, Event, Execute, FeedEvent, Get, GetMany, Matches, Outcome, Query, State};
 
 /// One entity of the kind `K`, from [`Client::of`]. It also has the methods of [`Entity`], such as `delete` and `follow`.
 pub type EntityOf<K> = Typed<K, Entity>;
@@ -45,6 +45,11 @@ impl Client {
     /// Like [`create`](Self::create), with a command of the kind `K`.
     pub fn create_of<K: AnyKind<Command: Serialize>>(&self, command: K::Command) -> Execute<Typed<K, Outcome>> {
         execute(self, &command, |name, body| self.create(K::kind_name(), name, body))
+    }
+
+    /// Like [`get_many`](Self::get_many), with the states of the kind `K`.
+    pub fn get_many_of<K: AnyKind>(&self, ids: impl IntoIterator<Item: AsRef<str>>) -> GetMany<Typed<K, State>> {
+        GetMany::new(self.clone(), K::kind_name(), ids)
     }
 
     /// Like [`query`](Self::query), and includes the states.

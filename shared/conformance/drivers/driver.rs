@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use berth_client::{Client, Code, Consistency, Error, Execute, Feed, FeedEvent, Operator, ReadTotals, Totals};
+use berth_client::{Client, Code, Consistency, Error, Execute, Feed, FeedEvent, Operator, ReadTotals, State, Totals};
 use futures_util::future::join_all;
 use serde_json::{Value, json};
 
@@ -62,9 +62,8 @@ async fn perform(client: &Client, call: &Value, emit: &(impl Fn(Value) + Sync)) 
         "create" => execute(client.create(kind, command, &call["body"]).id_prefix(text(&call["prefix"])), call).await,
         "delete" => Ok(json!({ "version": entity.delete().await?.version })),
         "get" => {
-            let level = if call["consistency"] == "session" { Consistency::Session } else { Consistency::Linearizable };
             let until = conditions(&call["until"]);
-            let get = until.fold(entity.get().consistency(level), |get, (field, operator, value)| {
+            let get = until.fold(entity.get().consistency(level(call)), |get, (field, operator, value)| {
                 get.until(field, operator, value)
             });
             match get.await {
@@ -75,6 +74,7 @@ async fn perform(client: &Client, call: &Value, emit: &(impl Fn(Value) + Sync)) 
                 Err(error) => Err(error),
             }
         }
+        "get-many" => get_many(client, call).await,
         "history" => Ok(
             json!({ "types": entity.events().await?.events.iter().map(|event| &event.event_type).collect::<Vec<_>>() }),
         ),
@@ -128,6 +128,16 @@ async fn execute(mut command: Execute, call: &Value) -> Result<Value, Error> {
         "id": done.id, "version": done.version, "history": done.history, "reply": done.reply, "state": done.state,
         "replayed": done.replayed, "pending": done.pending,
     }))
+}
+
+async fn get_many(client: &Client, call: &Value) -> Result<Value, Error> {
+    let read = client.get_many(text(&call["kind"]), list(&call["ids"]).map(text)).consistency(level(call));
+    let describe = |read: State| json!({ "version": read.version, "history": read.history, "state": read.state });
+    Ok(json!({ "entities": read.await?.into_iter().map(|read| read.map(describe)).collect::<Vec<_>>() }))
+}
+
+fn level(call: &Value) -> Consistency {
+    if call["consistency"] == "session" { Consistency::Session } else { Consistency::Linearizable }
 }
 
 async fn query(client: &Client, call: &Value) -> Result<Value, Error> {

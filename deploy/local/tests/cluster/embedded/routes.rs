@@ -132,6 +132,37 @@ async fn handlers_have_the_rights_of_their_caller() {
 }
 
 #[tokio::test]
+async fn batches_have_the_user_of_their_layer() {
+    let versions = async |caller: Caller| {
+        let carts = caller.get_many("cart", ["ann", "bob"]).await?;
+        Ok::<_, Refusal>(
+            json!(carts.iter().map(|cart| cart.as_ref().map(|cart| cart.version)).collect::<Vec<_>>()).to_string(),
+        )
+    };
+    let settings = "path_prefix = '/shop'\nin_flight_max = 1\nin_flight_min = 1";
+    let cluster = start(routes().route("/versions", get(versions)), settings).await;
+    let tea: Value = serde_json::from_str(TEA).unwrap();
+    let add = |path: &str| json!({ "method": "POST", "path": path, "body": tea });
+    let run = async |headers: &[(&str, &str)], requests: Value| {
+        let (url, body) = (cluster.url().trim_end_matches("/shop"), json!({ "requests": requests }).to_string());
+        send(url, "POST", "/shop/v1/batch/commands", &[headers, &[JSON]].concat(), &body).await.json()
+    };
+
+    let carts = json!([add("/v1/entities/cart/ann/add"), add("/shop/v1/entities/cart/bob/add")]);
+    let own = run(&[ANN], carts.clone()).await;
+    assert_eq!([&own["responses"][0]["status"], &own["responses"][1]["status"]], [200, 403], "{own}");
+    assert_eq!(run(&[], carts.clone()).await["code"], "unauthenticated");
+    assert_eq!(run(&[ANN, FOREIGN], carts).await["code"], "forbidden");
+
+    let staff = run(&[STAFF], json!([add("/v1/entities/cart?command=add"), add("/v1/entities/cart/bob/add")])).await;
+    let location = staff["responses"][0]["headers"]["location"].as_str().unwrap_or_default();
+    assert!(location.starts_with("/shop/v1/entities/cart/"), "{staff}");
+    for (cookie, seen) in [(ANN, "[1,null]"), (STAFF, "[1,1]")] {
+        assert_eq!(send(cluster.url().trim_end_matches("/shop"), "GET", "/versions", &[cookie], "").await.text(), seen);
+    }
+}
+
+#[tokio::test]
 async fn mcp_and_grpc_are_served_behind_layers() {
     let cluster = start(routes(), "").await;
     let list = async |cookie| {
