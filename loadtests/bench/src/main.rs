@@ -2,9 +2,10 @@
 //! returns a constant. `wrk` drives reads and durable writes over many counters, and writes to one hot counter. All run on the
 //! same machine, so that the ratios depend little on it. `--cost` counts the work per request instead, `--race` compares with
 //! Apache Pekko, `--families` measures commands that change several entities, `--data` new, many and large entities,
-//! `--sockets` WebSockets, `--orders` a race derived from TPC-C, and `--relatives` the cost of `run` and of development.
+//! `--sockets` WebSockets, `--batches` batches, `--orders` a race derived from TPC-C, and `--relatives` the cost of `run` and of development.
 #![allow(clippy::disallowed_methods, reason = "a tool that measures the real machine; nothing of it is simulated")]
 
+mod batches;
 mod client;
 mod constant;
 mod cost;
@@ -90,6 +91,9 @@ struct Options {
     /// With --sockets: the number of idle sockets.
     #[arg(long, requires = "sockets", default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(1..=25_000))]
     idle: u32,
+    /// Compare batches of 100 with single requests: commands per second over eight connections, and processor time.
+    #[arg(long, conflicts_with_all = ["cost", "race", "families", "data", "sockets", "orders", "relatives", "connections", "threads", "hand_offs", "cases", "profile"])]
+    batches: bool,
     /// Race kinds in TypeScript against two Node.js services on PostgreSQL, with transactions derived from TPC-C. Needs npm.
     #[arg(long, conflicts_with_all = ["cost", "race", "families", "data", "sockets", "connections", "threads", "counters", "hand_offs", "cases", "profile"])]
     orders: bool,
@@ -168,6 +172,7 @@ fn main() -> ExitCode {
         None if options.families => check(&options).and_then(|()| families::measure(&options)),
         None if options.data => check(&options).and_then(|()| data::measure(&options)),
         None if options.sockets => check(&options).and_then(|()| sockets::measure(&options)),
+        None if options.batches => check(&options).and_then(|()| batches::measure(&options)),
         None if options.orders => check(&options).and_then(|()| orders::measure(&options)),
         None if options.relatives => check(&options).and_then(|()| orders::relatives::measure(&options)),
         None => measure(&options),
