@@ -7,6 +7,7 @@ use berth_shared::seam::Seams;
 use parking_lot::Mutex;
 
 use crate::cluster::identity::{Error, Identity};
+use crate::cluster::plans::Plans;
 use crate::disk::Disk;
 
 /// Interval at which the two files are verified, so that they do not both decay while the node runs.
@@ -30,6 +31,22 @@ impl StoredIdentity {
             seams.spawner.sleep(VERIFY_INTERVAL).await;
             let (stored, Some(disk)) = (self.clone(), self.disk.upgrade()) else { return };
             seams.spawner.blocking(move || stored.identity.lock().renew(&*disk)).await;
+        }
+    }
+
+    /// Keeps the stored addresses of other members current. Runs until dropped.
+    pub(crate) async fn follow_members(self: Arc<Self>, plans: Plans, seams: Seams) {
+        let mut plans = plans.watch();
+        loop {
+            let newest = plans.borrow_and_update().clone();
+            if let Some(plan) = newest
+                && let Err(error) = self.mark(&seams, move |identity| identity.note_members(plan.members())).await
+            {
+                tracing::debug!(%error, "cannot store the addresses of other members");
+            }
+            if plans.changed().await.is_err() {
+                return;
+            }
         }
     }
 

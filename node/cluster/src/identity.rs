@@ -27,6 +27,8 @@ pub const COPY: &str = "identity.copy.json";
 const LAYOUT_VERSION: u32 = 2;
 /// Has a cluster version. Release 0.1.0 would ignore that field, but refuses this layout.
 const LAYOUT_VERSION_WITH_CLUSTER_VERSION: u32 = 3;
+/// Limit on the stored addresses of members that are no founders.
+const MEMBER_ADDRESSES_MAX: usize = 8;
 
 /// Content of the identity file, as JSON.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -67,6 +69,16 @@ pub struct Identity {
     /// True if a long opening of the files has begun that is not finished.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_opening: bool,
+    /// The addresses of a few planned members that the founding record lacks. A copy of this directory looks for its cluster
+    /// there. Releases before 0.5.0 drop them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) member_addresses: Vec<String>,
+    /// Rises whenever a peer has shown that the journal has gone back. Releases before 0.5.0 drop this field and the next.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub journal_generation: u64,
+    /// Set after a start from an older copy of the disk. The replicas of all other shards wait for confirmation.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub confirmed_shards: Option<Vec<u16>>,
     /// The cluster's number of shards, once a node without a founding record has seen it in a plan. Release 0.1.0
     /// ignores this field, and drops it when it writes the file.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -237,6 +249,9 @@ impl Identity {
             is_restoring: false,
             beginning: String::new(),
             is_opening: false,
+            member_addresses: Vec::new(),
+            journal_generation: 0,
+            confirmed_shards: None,
             planned_shards: None,
             cluster_version: None,
             election_timeout_millis: None,
@@ -303,6 +318,13 @@ impl Identity {
     /// The number of shards of the cluster that this node has joined, if it is stored here.
     pub fn shards(&self) -> Option<u16> {
         self.record().map(|record| record.shards).or(self.planned_shards)
+    }
+
+    /// Notes where some of the other planned members run.
+    pub fn note_members(&mut self, members: &[berth_shared::views::report::Member]) {
+        let founders = self.record().map(|record| record.members.as_slice()).unwrap_or_default();
+        let others = members.iter().filter(|member| member.node != self.node && !founders.contains(member));
+        self.member_addresses = others.take(MEMBER_ADDRESSES_MAX).map(|member| member.address.clone()).collect();
     }
 
     /// Notes the number of shards in the cluster's plan, unless the founding record has it.

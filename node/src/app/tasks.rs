@@ -117,6 +117,7 @@ pub(super) fn follow_cluster(node: &Node, context: &NodeContext) {
     let is_founding = context.standing.identity.record().is_some() && !context.standing.identity.founded;
     let (versions, identity) = (context.versions.clone(), context.stored_identity.clone());
     node.while_running(version::run(context.links.clone(), versions, identity, is_founding, seams.clone()));
+    node.while_running(context.stored_identity.clone().follow_members(context.links.plans.clone(), seams.clone()));
     let known = &context.incarnations;
     node.while_running(incarnations::follow(context.links.clone(), known.clone(), seams.clone()));
     node.while_running(incarnations::store(known.clone(), Arc::downgrade(&node.disk), seams.clone()));

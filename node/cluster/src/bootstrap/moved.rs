@@ -1,39 +1,73 @@
 //! Checks a node that starts at a new address. Either its pod has moved, or the data directory is a copy of a running node's,
 //! and two nodes with one id would break each other's promises. So the node first asks at its old address, at the seeds and at
-//! the founding addresses whether its id is in use. It then also waits for gossip before it opens any replica.
+//! the stored addresses of members whether its id is in use. It then also waits for gossip before it opens any replica.
+//!
+//! A copy finds no twin while its original is stopped, and would take that one's place. But the seeds of a test cluster name only
+//! other copies. So the node waits while its cluster runs at the stored addresses, and not at its seeds. It answers nobody
+//! meanwhile, so copies cannot vouch for each other. A cluster that has moved as a whole has nobody at the stored addresses.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use berth_shared::net::seeds::Seeds;
-use berth_shared::seam::Seams;
+use berth_shared::seam::{BootInstant, Seams};
 
+use super::Status;
 use super::asking::ask_all;
 use super::decide::answered;
-use super::run::{ANSWER_MAX, Config, Error, REFRESH_MAX};
+use super::run::{ANSWER_MAX, Config, Error, REFRESH_MAX, REPORT_INTERVAL};
 use crate::identity::Identity;
 
-/// Fails if the node runs at another address.
+const ROUND_PAUSE: Duration = Duration::from_millis(500);
+/// Time for which a cluster that was seen at the stored addresses must be silent there. A restart of it is no move.
+const GONE_AFTER: Duration = Duration::from_secs(60);
+
+/// Returns once the node may use its new address. Fails if the node runs at another one.
 pub(super) async fn settle(config: &Config, identity: Identity, seams: &Seams) -> Result<Identity, Error> {
     let Some(before) = &identity.moved_from else { return Ok(identity) };
+    let founders = identity.record().into_iter().flat_map(|record| &record.members);
+    let mut stored: BTreeSet<String> = founders.map(|member| member.address.clone()).collect();
+    stored.extend(identity.member_addresses.iter().chain([before]).cloned());
     let seeds = Seeds::start(&config.seeds, REFRESH_MAX, seams);
     // After a restart of everything, DNS may be late. The addresses known so far must do then.
     seams.spawner.timeout(ANSWER_MAX.local(), seeds.asked()).await;
-    let mut addresses: BTreeSet<String> = seeds.current().addresses().into_iter().collect();
-    addresses
-        .extend(identity.record().into_iter().flat_map(|record| &record.members).map(|member| member.address.clone()));
-    addresses.insert(before.clone());
-    addresses.remove(&identity.address);
-    if let Some(address) = find_twin(config, &identity, addresses, seams).await {
-        return Err(Error::Copied { node: identity.node, address });
+
+    let (mut seen_at, mut report_at): (Option<BootInstant>, _) = (None, seams.clock.now());
+    loop {
+        let at_seeds = seeds.current().addresses();
+        let addresses =
+            stored.iter().chain(&at_seeds).filter(|address| **address != identity.address).cloned().collect();
+        let seen = ask_all(config, &identity, addresses, seams).await;
+
+        // An answer from this node's own address under another name is not a twin.
+        let is_twin = |status: &Status| status.node == identity.node && status.address != identity.address;
+        if let Some((address, _)) = answered(&seen).find(|(_, status)| is_twin(status)) {
+            return Err(Error::Copied { node: identity.node, address: address.clone() });
+        }
+
+        let is_member = |status: &Status| status.cluster == identity.cluster && status.node != identity.node;
+        let members: Vec<&String> = answered(&seen).filter(|(_, status)| is_member(status)).map(|(at, _)| at).collect();
+        let now = seams.clock.now();
+        if !members.is_empty() {
+            seen_at = Some(now);
+        }
+        if members.iter().any(|member| at_seeds.contains(member))
+            || seen_at.is_none_or(|at| now.since(at) >= GONE_AFTER)
+        {
+            break;
+        }
+
+        if let Some(member) = members.first().filter(|_| now >= report_at) {
+            report_at = now + REPORT_INTERVAL;
+            tracing::warn!(
+                "this node waits, because its data directory may be a copy: it was written at {before}, and its cluster runs at \
+                 {member}, but at none of cluster.seeds. If the node has moved, add {member} to cluster.seeds. For a test copy of \
+                 a cluster, restore its archive into empty directories instead"
+            );
+        }
+        seams.spawner.sleep(ROUND_PAUSE).await;
     }
+
     tracing::info!(node = %identity.node, from = before, to = identity.address, "node address changed");
     Ok(identity)
-}
-
-/// Finds an address at which another process claims to be this node.
-async fn find_twin(config: &Config, identity: &Identity, addresses: BTreeSet<String>, seams: &Seams) -> Option<String> {
-    let seen = ask_all(config, identity, addresses, seams).await;
-    // An answer from this node's own address under another name is not a twin.
-    let twin = answered(&seen).find(|(_, status)| status.node == identity.node && status.address != identity.address);
-    twin.map(|(address, _)| address.clone())
 }

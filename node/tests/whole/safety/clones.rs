@@ -1,0 +1,100 @@
+//! Data directories start at new addresses: as a test copy beside their cluster, or because the cluster has moved.
+
+use berth_testkit::Machine;
+
+use super::cluster::{Cluster, IDS};
+
+/// Gives a machine a new address, and as its seeds the new addresses of all three.
+fn move_machine(machine: &mut Machine, place: usize) {
+    (machine.config.listen, machine.config.admin_listen) = (format!("m{place}:7400"), format!("m{place}:7490"));
+    machine.config.cluster.seeds = (0..3).map(|place| format!("m{place}:7400")).collect();
+}
+
+async fn with_writes() -> Cluster {
+    let cluster = Cluster::start(3, |_| {}).await;
+    for id in IDS {
+        cluster.add(id, "first").await.unwrap();
+    }
+    cluster
+}
+
+async fn expect_writes(cluster: &Cluster) {
+    cluster.ready().await;
+    for id in IDS {
+        assert_eq!(cluster.add(id, "second").await, Ok(2));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn test_copies_never_replace_their_stopped_originals() {
+    let mut cluster = with_writes().await;
+    for place in 0..2 {
+        let Machine { config, disk, clock, seams, .. } = &cluster.machines[place];
+        let (config, disk, clock, seams) = (config.clone(), disk.process_killed(), clock.clone(), seams.clone());
+        let mut clone = Machine { config, disk, directory: None, clock, seams, node: None };
+        move_machine(&mut clone, place);
+        cluster.machines.push(clone);
+        cluster.stop(place).await;
+    }
+    for clone in [3, 4] {
+        cluster.run(clone).await.unwrap();
+    }
+
+    // Not even a restart of the last original lets them in.
+    cluster.pass(15).await;
+    cluster.stop(2).await;
+    cluster.pass(15).await;
+    cluster.run(2).await.unwrap();
+    cluster.pass(70).await;
+    assert!([3, 4].iter().all(|clone| cluster.node(*clone).report().is_none()));
+
+    for (original, clone) in [(0, 3), (1, 4)] {
+        cluster.run(original).await.unwrap();
+        let clone = cluster.machines[clone].node.take().unwrap();
+        clone.ended().await;
+        assert!(clone.shutdown().await.unwrap_err().to_string().contains("the data directory is a copy"));
+    }
+    expect_writes(&cluster).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_copy_of_a_later_member_waits_too() {
+    let mut cluster = Cluster::start(1, |_| {}).await;
+    cluster.join().await;
+    cluster.ready().await;
+    cluster.stop(1).await;
+
+    move_machine(&mut cluster.machines[1], 1);
+    cluster.run(1).await.unwrap();
+    cluster.pass(10).await;
+    assert!(cluster.node(1).report().is_none());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_whole_cluster_starts_at_new_addresses() {
+    for is_in_turn in [false, true] {
+        let mut cluster = with_writes().await;
+        if !is_in_turn {
+            cluster.shutdown().await;
+        }
+        for place in 0..3 {
+            if is_in_turn {
+                cluster.pass(3).await;
+                cluster.stop(place).await;
+            }
+            move_machine(&mut cluster.machines[place], place);
+            cluster.run(place).await.unwrap();
+        }
+        expect_writes(&cluster).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_moved_node_joins_through_a_running_seed() {
+    let mut cluster = with_writes().await;
+    cluster.stop(0).await;
+    move_machine(&mut cluster.machines[0], 0);
+    cluster.machines[0].config.cluster.seeds[1] = "n1:7400".to_owned();
+    cluster.run(0).await.unwrap();
+    expect_writes(&cluster).await;
+}
