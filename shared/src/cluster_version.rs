@@ -158,6 +158,9 @@ impl ClusterVersion {
     pub const SHAPES: Self = Self(21);
     /// Nodes forward requests and messages whose senders cannot connect to the owner.
     pub const RELAYS: Self = Self(21);
+    /// Nodes poll each other for their marks and conditions, and report the positions of their replicas. No record depends on
+    /// it, so a node does that with each peer that supports it.
+    pub const POLLS: Self = Self(21);
     /// Nodes continue the trial of a deployment from a cursor, so that it covers all entities.
     pub const FULL_TRIALS: Self = Self(21);
     /// Owners claim the unique values that entities already held when their kind declared them.

@@ -185,6 +185,8 @@ pub enum Bug {
     ForgetAttempt,
     /// A gateway runs a socket's command that is marked `behind`, although the outcome of the one before is not stored.
     SocketIgnoresBehind,
+    /// A node that starts from an older copy of its disk ignores the marks of its peers, and votes.
+    VoteOnOlderDisk,
     /// A journal that has lost its end is opened as if its last write had been torn.
     IgnoreJournalEnd,
     /// The repair of a store keeps the rows of a shard that it could read before it met damage.
@@ -214,7 +216,7 @@ pub enum Bug {
 }
 
 impl Bug {
-    pub const ALL: [Self; 99] = [
+    pub const ALL: [Self; 100] = [
         Self::SkipFsync,
         Self::AcknowledgeBeforeCommit,
         Self::DropBaseVersionCheck,
@@ -301,6 +303,7 @@ impl Bug {
         Self::CallBeforeCommit,
         Self::ForgetAttempt,
         Self::SocketIgnoresBehind,
+        Self::VoteOnOlderDisk,
         Self::IgnoreJournalEnd,
         Self::RescueKeepsPartialShard,
         Self::ComparisonIgnoresEvents,
@@ -406,6 +409,7 @@ impl Bug {
             Self::CallBeforeCommit => "call-before-commit",
             Self::ForgetAttempt => "forget-attempt",
             Self::SocketIgnoresBehind => "socket-ignores-behind",
+            Self::VoteOnOlderDisk => "vote-on-older-disk",
             Self::IgnoreJournalEnd => "ignore-journal-end",
             Self::RescueKeepsPartialShard => "rescue-keeps-partial-shard",
             Self::ComparisonIgnoresEvents => "comparison-ignores-events",

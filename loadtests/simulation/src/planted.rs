@@ -126,6 +126,7 @@ fn of_bug(bug: Bug) -> Case {
         Bug::VoteAfterRestart => (plan!(restarted_voter), "single writer"),
         Bug::ForgetKeysInSnapshots | Bug::ForgetAgendaInSnapshots => (plan!(snapshot), "replicas agree"),
         Bug::PurgePastCheckpoint | Bug::PurgeBeforeCheckpoint => (plan!(interrupted_compactions), DURABLE),
+        Bug::VoteOnOlderDisk => (plan!(gray::older_disk_beside_a_lagging_voter), "replicas agree"),
         Bug::IgnoreJournalEnd => (plan!(damage::lost_end_beside_a_lagging_voter), "replicas agree"),
         Bug::RescueKeepsPartialShard => (plan!(damage::damaged_rows), "replicas agree"),
         Bug::ComparisonIgnoresEvents => (plan!(damage::changed_event), SAME_EVENTS),

@@ -69,10 +69,6 @@ pub struct Identity {
     /// True if a long opening of the files has begun that is not finished.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_opening: bool,
-    /// The addresses of a few planned members that the founding record lacks. A copy of this directory looks for its cluster
-    /// there. Releases before 0.5.0 drop them.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(super) member_addresses: Vec<String>,
     /// Rises whenever a peer has shown that the journal has gone back. Releases before 0.5.0 drop this field and the next.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub journal_generation: u64,
@@ -90,6 +86,11 @@ pub struct Identity {
     /// releases drop it, but no such lease is granted while they can still open the directory.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     election_timeout_millis: Option<u16>,
+}
+
+#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
+fn is_zero(number: &u64) -> bool {
+    *number == 0
 }
 
 /// Role of a node in the cluster that it has joined.
@@ -249,7 +250,6 @@ impl Identity {
             is_restoring: false,
             beginning: String::new(),
             is_opening: false,
-            member_addresses: Vec::new(),
             journal_generation: 0,
             confirmed_shards: None,
             planned_shards: None,
@@ -372,6 +372,18 @@ mod tests {
     fn record(identity: &Identity) -> InitRecord {
         let member = Member { node: identity.node, address: identity.address.clone() };
         InitRecord { cluster: ClusterId(7), members: vec![member], shards: 64, replicas: 3 }
+    }
+
+    #[test]
+    fn the_wait_of_an_older_disk_is_stored() {
+        let disk = SimulatedDisk::new();
+        let mut stored = serde_json::to_value(open(&disk, "a:1").unwrap()).unwrap();
+        assert!(stored.get("journal_generation").is_none() && stored.get("confirmed_shards").is_none());
+
+        (stored["journal_generation"], stored["confirmed_shards"]) = (2.into(), serde_json::json!([0, 65535]));
+        serde_json::from_value::<Identity>(stored).unwrap().write(&disk).unwrap();
+        let identity = open(&disk, "a:1").unwrap();
+        assert_eq!((identity.journal_generation, identity.confirmed_shards), (2, Some(vec![0, u16::MAX])));
     }
 
     #[test]

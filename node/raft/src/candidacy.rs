@@ -11,6 +11,8 @@ use berth_shared::ids::{NodeId, ShardId};
 use berth_shared::regions::Regions;
 use berth_shared::seam::BootInstant;
 
+use super::Gate;
+
 #[derive(Debug, Default)]
 pub(super) struct Candidacy {
     /// Until then, owners may hold leases that this node has granted before it was restarted.
@@ -18,13 +20,20 @@ pub(super) struct Candidacy {
     pub(super) regions: RwLock<Arc<Regions>>,
     /// The node that stands first for each shard, among those of equally preferred regions.
     pub(super) successors: RwLock<BTreeMap<ShardId, NodeId>>,
-    /// Shards that this node leaves to others, because it cannot use its disk.
+    /// Shards that this node leaves to others, because they are better off.
     pub(super) aside: RwLock<BTreeSet<ShardId>>,
+    pub(super) gate: Arc<Gate>,
 }
 
 impl Candidacy {
     pub(super) fn abstain_until(&self, time: BootInstant) {
         self.promised_until.fetch_max(time.0, Ordering::AcqRel);
+    }
+
+    /// Orders the candidates for a shard: preferred regions come first, and then the planned successor.
+    pub(super) fn position(&self, shard: ShardId, node: NodeId) -> (usize, bool) {
+        let is_successor = self.successors.read().get(&shard) == Some(&node);
+        (self.regions.read().rank(node), !is_successor)
     }
 
     pub(super) fn promised_until(&self) -> BootInstant {

@@ -307,8 +307,7 @@ impl<R: Runtime> Paced for RaftGroup<R> {
         let is_connected = leader.is_some_and(|leader| leader != self.node && connected.binary_search(&leader).is_ok());
         let view = View { now, may_stand: !leads, vote, heard: self.heard.at(), is_connected };
         let alive = |node: &NodeId| Some(*node) != leader && connected.binary_search(node).is_ok();
-        let is_successor = |node| self.candidacy.successors.read().get(&self.shard) == Some(&node);
-        let position = |node| (self.candidacy.regions.read().rank(node), !is_successor(node));
+        let position = |node| self.candidacy.position(self.shard, node);
         let rank = || rank(self.shard, self.node, self.voters().into_iter().filter(alive), position);
         if self.campaigner.lock().is_due(&view, rank, || self.seams.random.next_u64()) && self.may_stand() {
             // Begins with a pre-vote, so that an attempt that cannot win disturbs nobody.
@@ -393,8 +392,8 @@ impl<R: Runtime> Group for RaftGroup<R> {
             learners: nodes(false),
             is_joint: membership.get_joint_config().len() > 1,
             last: self.raft.data_metrics().borrow_watched().last_log.as_ref().map(from_raft),
-            // Replicas below their vote floors elect none of themselves, however many are connected.
-            sees_quorum: self.sees_quorum() && self.has_reached_floor(),
+            // Replicas below their vote floors elect none of themselves, however many are connected. Nor do held ones.
+            sees_quorum: self.sees_quorum() && self.has_reached_floor() && !self.candidacy.gate.holds(self.shard),
             outlived_by: self.heard.outlived_by(),
             superseded_by: self.heard.superseded_by(),
             is_contradicted: self.heard.is_contradicted.load(Ordering::Relaxed) || self.last_copy.is_found(),

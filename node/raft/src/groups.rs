@@ -23,12 +23,13 @@ use berth_shared::regions::Regions;
 use berth_shared::seam::simulation::{self, SplitStep};
 use berth_shared::seam::{BootInstant, Seams, Spawner};
 
+use super::campaign::rank;
 use super::candidacy::Candidacy;
 use super::group::{Paced, RaftGroup, Start, Started};
 use super::inbox::{self, Arrived};
 use super::intake::Intake;
 use super::message::Answer;
-use super::{Error, Founder, HEARTBEAT, Halves, NewHalf, Runtime, SystemRuntime, snapshot};
+use super::{Error, Founder, Gate, HEARTBEAT, Halves, NewHalf, Runtime, SystemRuntime, snapshot};
 
 /// Interval at which the groups are driven. Heartbeats and elections are late by this much at most.
 const PULSE: Duration = Duration::from_millis(25);
@@ -115,6 +116,17 @@ impl Groups {
         *self.shared.candidacy.aside.write() = shards;
     }
 
+    /// The one of these voters that would stand first for `shard`.
+    pub fn first_candidate(&self, shard: ShardId, voters: &[NodeId]) -> Option<NodeId> {
+        let position = |node| self.shared.candidacy.position(shard, node);
+        voters.iter().copied().find(|voter| rank(shard, *voter, voters.iter().copied(), position) == 0)
+    }
+
+    /// Decides which messages the groups may send and accept.
+    pub fn gate(&self) -> Arc<Gate> {
+        self.shared.candidacy.gate.clone()
+    }
+
     /// The upper halves that this node has to open.
     pub fn halves(&self) -> &Halves {
         &self.shared.halves
@@ -184,6 +196,10 @@ impl Groups {
         // Under the lock, so that no message starts to wait afterwards, and none overtakes those that have.
         let mut hosted = hosted.write();
         for early in halves.started(shard) {
+            if !self.shared.candidacy.gate.passes(shard, early.from) {
+                inbox::answer(early.reply, &Answer::NotHosted);
+                continue;
+            }
             // The inbox is new, and larger than the number of messages that can wait.
             drop(inbox.try_send(Arrived { is_for_other: group.replica != ReplicaId(node.0), ..early }));
         }
@@ -209,6 +225,8 @@ impl Groups {
         }
         let refused = match hosted {
             None => Some(arrived.reply),
+            // A message for another replica changes nothing here, and may show that this one is outdated.
+            Some(_) if !is_for_other && !self.shared.candidacy.gate.passes(shard, from) => Some(arrived.reply),
             Some(hosted) => match hosted.inbox.try_send(arrived) {
                 Ok(()) => None,
                 Err(TrySendError::Closed(arrived)) => Some(arrived.reply),

@@ -15,6 +15,7 @@ mod founder;
 mod founding;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
+mod gate;
 mod group;
 mod groups;
 mod halves;
@@ -64,6 +65,7 @@ use berth_shared::round_trip::{ELECTION_TIMEOUT, TimeLimit};
 
 pub use founder::Founder;
 pub use founding::check_journal;
+pub use gate::Gate;
 pub use groups::Groups;
 pub use halves::{Halves, NewHalf};
 pub use intake::{Allowance, Intake};

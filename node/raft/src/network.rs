@@ -38,7 +38,7 @@ use super::needed::Needed;
 use super::snapshot::Delivery;
 use super::staleness::BoundSource;
 use super::voter_logs::VoterLogs;
-use super::{Member, RaftLogId, Runtime, SnapshotHandle, Types, VOTE_TIMEOUT, from_raft, lease, to_raft};
+use super::{Gate, Member, RaftLogId, Runtime, SnapshotHandle, Types, VOTE_TIMEOUT, from_raft, lease, to_raft};
 
 /// Appends of one group in flight to one member. They cover the batches decided within one round trip, so that a distant
 /// follower does not hold up the leader.
@@ -71,6 +71,7 @@ pub(super) struct Network<R: Runtime> {
     pub(super) needed: Needed,
     pub(super) log: ShardLog<R>,
     pub(super) bound_source: BoundSource<R>,
+    pub(super) gate: Arc<Gate>,
     /// Cancelled once the group has stopped.
     pub(super) ended: CancellationToken,
     pub(super) runtime: PhantomData<R>,
@@ -376,6 +377,10 @@ impl<R: Runtime> Route<R> {
     }
 
     async fn call(&self, class: Class, payload: Bytes, time: Duration) -> Result<R, Answer> {
+        if !self.network.gate.passes(self.network.shard, Some(self.to)) {
+            return Err(unreachable("this node may have started from an older copy of its disk").into());
+        }
+
         let deadline = self.network.seams.clock.now() + time;
         let answer = self.network.peers.call(self.to, class, payload, deadline).await;
         let answer = answer.map_err(|error| match error {

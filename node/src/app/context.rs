@@ -31,6 +31,7 @@ use crate::error::Error;
 use crate::health::capacity::Findings;
 use crate::health::gather::Gatherer;
 use crate::health::load::LoadReporter;
+use crate::health::notices::Notices;
 use crate::health::thresholds;
 use crate::health::{clocks, disk_space, observe, overload};
 use crate::journal::Journal;
@@ -268,7 +269,7 @@ fn readings(node: &Node, identity: &Identity) -> Readings {
 }
 
 fn standing(node: &Node, identity: Identity, links: Links) -> Arc<Standing> {
-    let config = &node.config;
+    let (config, notices) = (&node.config, Arc::<Notices>::default());
     Arc::new(Standing {
         disk_is_low: Arc::new(AtomicBool::new(node.disk_is_low())),
         groups: Groups::new(links.node, links.peers.clone(), &node.seams.for_consensus()),
@@ -282,10 +283,12 @@ fn standing(node: &Node, identity: Identity, links: Links) -> Arc<Standing> {
         ),
         regions: KnownRegions::default(),
         conflicts: Arc::default(),
+        conditions: Arc::default(),
+        older_copies: notices.of_older_copies(&node.seams),
         faults: Arc::default(),
         shortage: Arc::default(),
         ability: Arc::new(Ability::new(node.program.clone())),
-        notices: Arc::default(),
+        notices,
         new_halves: NewHalves::new(node.seams.clone()),
         is_integrated: AtomicBool::new(false),
         leaves: AtomicBool::new(false),

@@ -10,6 +10,7 @@ mod foreign_files;
 mod founding;
 mod node;
 mod opening;
+mod polling;
 mod shard_count;
 mod stages;
 mod tasks;

@@ -14,7 +14,7 @@ use berth_shared::views::report::{Load, NodeState};
 
 use super::context::NodeContext;
 use super::node::Node;
-use super::{founding, tasks};
+use super::{founding, polling, tasks};
 use crate::backup::archives::Archives;
 use crate::backup::archiving::Archiving;
 use crate::cluster::bootstrap::{self, Joined};
@@ -88,7 +88,8 @@ async fn live(node: &Node, listener: Box<dyn Listener>, shown: &Shown, running: 
     running.recorder = Some(tasks::watch_files(node, &context, &running.files_closed));
     stored_identity.mark(seams, |identity| identity.hosted = true).await?;
     promises::keep(standing, stored_identity.clone(), shutdown.clone(), seams.clone()).await?;
-    running.server = Some(tasks::serve(node, listener, &context, answerer));
+    let poll = polling::prepare(node, &context).await;
+    running.server = Some(tasks::serve(node, listener, &context, answerer, poll.clone()));
     node.while_running(standing.owners.clone().repeat(seams.clone(), shutdown.clone()));
     shown.0.send_replace(Some(context.clone()));
     node.stage.send_replace(Stage::Joined(standing.clone()));
@@ -101,6 +102,7 @@ async fn live(node: &Node, listener: Box<dyn Listener>, shown: &Shown, running: 
         }
         stored_identity.mark(seams, Identity::accept_address).await?;
     }
+    polling::start(node, &context, poll);
     tasks::follow_cluster(node, &context);
     context.replicas.follow_splits();
     founding::take_up(node, &context).await?;

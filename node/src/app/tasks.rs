@@ -23,12 +23,13 @@ use crate::cluster::bootstrap::Answerer;
 use crate::cluster::plans;
 use crate::cluster::reconcile::{Departing, Reconciler};
 use crate::health::capacity::Capacity;
+use crate::health::poll::Poll;
 use crate::health::shortage::Shortage;
 use crate::health::{
-    clocks, conflicts, disk_space, free_pages, journal_marks, observe, open_files, pressure, round_trips, shard_sizes,
-    stored_size,
+    clocks, conflicts, disk_space, free_pages, observe, open_files, pressure, round_trips, shard_sizes, stored_size,
 };
 use crate::lifecycle::announce::{self, Announcer};
+use crate::lifecycle::comparing::Comparison;
 use crate::lifecycle::{drain, giving_way, readiness, regions};
 use crate::maintenance::backfill::Backfill;
 use crate::maintenance::{
@@ -71,7 +72,9 @@ pub(super) fn as_member(node: &Node, context: &NodeContext) {
 /// Starts the tasks that watch the disk and the open files. Returns the one that must be awaited once the files are `closed`.
 pub(super) fn watch_files(node: &Node, context: &NodeContext, closed: &CancellationToken) -> JoinHandle<()> {
     let (disk, standing, seams) = (Arc::downgrade(&node.disk), &context.standing, &node.seams);
-    node.while_running(giving_way::run(standing.clone(), disk.clone(), context.repairs.clone(), seams.clone()));
+    let comparison = Comparison::new(node.stage.subscribe(), context.readings.scripts.clone(), seams.clone());
+    let repairs = context.repairs.clone();
+    node.while_running(giving_way::run(standing.clone(), disk.clone(), repairs, comparison, seams.clone()));
     node.while_running(context.stored_identity.clone().keep_sound(seams.clone()));
     let putting_back = open_files::put_back(disk.clone(), standing.faults.clone(), seams.clone());
     seams.spawner.spawn(closed.clone().run_until_cancelled_owned(putting_back));
@@ -159,7 +162,8 @@ fn measure_links(node: &Node, context: &NodeContext) {
     context.standing.notices.of_round_trips(&found);
     observe::round_trips(&node.metrics, &found);
     let (seeds, address) = (node.config.cluster.seeds.clone(), node.config.address().to_owned());
-    node.while_running(round_trips::watch(found, context.links.peers.clone(), seeds, address, node.seams.clone()));
+    let (peers, conditions) = (context.links.peers.clone(), context.standing.conditions.clone());
+    node.while_running(round_trips::watch(found, peers, conditions, seeds, address, node.seams.clone()));
 }
 
 /// Keeps this node's facts in gossip current, and follows those of the others: their addresses and the plan.
@@ -189,6 +193,7 @@ pub(super) fn serve(
     listener: Box<dyn Listener>,
     context: &NodeContext,
     answerer: Answerer,
+    poll: Arc<Poll>,
 ) -> JoinHandle<()> {
     let (replicas, held) = (context.replicas.clone(), context.replicas.clone());
     let backlog = Backlog::new(node.config.shard.commands_size.as_usize());
@@ -235,7 +240,7 @@ pub(super) fn serve(
         polls: Arc::new(Semaphore::new(node.config.shard.polls_max)),
         rooms: service::presence::Rooms::new(node.seams.clone(), &node.metrics.page),
         client_keys: node.config.shard.client_keys(),
-        start: node.seams.random.next_u64(),
+        poll,
         versions: context.versions.clone(),
         clock: context.clock.clone(),
         incarnations: context.incarnations.clone(),
@@ -301,9 +306,7 @@ fn reconcile(node: &Node, context: &NodeContext) {
     };
     node.while_running(departing.run());
     let (members, moves, metrics) = (context.links.gossip.members(), context.moves.clone(), node.metrics.moves.clone());
-    let older_copies = context.standing.notices.of_older_copies(&seams);
-    let disk = Arc::downgrade(&node.disk);
-    node.while_running(journal_marks::watch(context.links.clone(), older_copies.clone(), disk, seams.clone()));
+    let older_copies = context.standing.older_copies.clone();
     let (incarnations, regions) = (context.incarnations.clone(), context.standing.regions.clone());
     node.while_running(
         Reconciler {

@@ -1,82 +1,230 @@
-//! Finds nodes that have started from an older copy of their disk, also after a restart of the whole cluster, when no owner
-//! remembers what they had acknowledged. Each node notes how far the journals of the others have come, in a small file. A node
-//! that later starts with less than that is reported. Repairs do not depend on this.
+//! Finds out that a node has started from an older copy of its disk, also after a restart of the whole cluster, when no owner
+//! remembers what it had acknowledged. Each node notes in a small file how far the journals of the others have come, and tells them
+//! in each [poll](super::poll). It sends nothing itself.
+//!
+//! A node that learns of a mark beyond its own journal holds its replicas, until [`crate::repair::confirming`] releases them. It
+//! stores that fact together with a new *generation* of its journal. Only a new generation replaces the marks of its peers, so a
+//! crash in between leads to the same finding again.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::{Arc, Weak};
-use std::time::Duration;
 
-use berth_shared::cluster_version::ClusterVersion;
-use berth_shared::ids::NodeId;
-use berth_shared::protocol::peer::{self, Class};
-use berth_shared::round_trip::TimeLimit;
-use berth_shared::seam::Seams;
-use futures_util::future::join_all;
-use serde::{Deserialize, Serialize};
+use berth_shared::ids::{NodeId, ShardId};
+use berth_shared::planted::{self, Bug};
+use parking_lot::Mutex;
+use tokio::sync::Notify;
 
-use crate::cluster::reconcile::OlderCopies;
+use crate::cluster::identity::Identity;
 use crate::disk::Disk;
-use crate::links::Links;
-use crate::transport::wire::{JournalProgress, NodeRequest};
+use crate::journal::Journal;
+use crate::raft::Gate;
+use crate::transport::poll::Mark;
+use crate::transport::wire::JournalProgress;
 
 /// A JSON object with a [`Mark`] for each node id.
 pub(crate) const FILE: &str = "journal-marks.json";
-/// Interval between rounds. A copy that is less than this behind may go unnoticed.
-const INTERVAL: Duration = Duration::from_secs(5);
-/// Time limit for a node's answer.
-const ANSWER_MAX: TimeLimit = TimeLimit::from_secs(1).plus_trips(2);
 
-/// How far another node's journal has come, and in which of its starts.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct Mark {
-    start: u64,
-    reached: u64,
-}
+/// This node's marks of the other nodes' journals. Bounded by the members of the plan and the connected nodes.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Marks(BTreeMap<String, Mark>);
 
-/// Bounded by the members of the plan.
-type Marks = BTreeMap<String, Mark>;
+impl Marks {
+    /// An unreadable file counts as empty. Blocks.
+    pub(crate) fn read(disk: &Weak<dyn Disk>) -> Self {
+        let bytes = disk.upgrade().and_then(|disk| disk.read_small(FILE).ok().flatten());
+        bytes.map(|bytes| Self::decode(&bytes)).unwrap_or_default()
+    }
 
-pub(crate) async fn watch(links: Links, older: Arc<OlderCopies>, disk: Weak<dyn Disk>, seams: Seams) {
-    let reads = disk.clone();
-    let mut marks = seams.spawner.blocking(move || read(&reads)).await;
-    loop {
-        let before = marks.clone();
-        let nodes: Vec<NodeId> =
-            links.plans.newest().iter().flat_map(|plan| plan.members()).map(|member| member.node).collect();
-        let answers = join_all(nodes.iter().map(|node| ask(&links, *node, &seams))).await;
-        for (node, progress) in nodes.iter().zip(answers).filter_map(|(node, answer)| Some((*node, answer?))) {
-            let JournalProgress { start, opened, reached } = progress;
-            let known = marks.insert(node.to_string(), Mark { start, reached });
-            if known.is_some_and(|known| known.start != start && opened < known.reached) {
-                older.note(node, seams.clock.now());
-            }
+    /// Blocks.
+    pub(crate) fn write(&self, disk: &Weak<dyn Disk>) -> io::Result<()> {
+        disk.upgrade().map_or(Ok(()), |disk| disk.write_small(FILE, &serde_json::to_vec(&self.0)?))
+    }
+
+    pub(crate) fn of(&self, node: NodeId) -> Option<Mark> {
+        self.0.get(&node.to_string()).copied()
+    }
+
+    /// Notes what a node says of its journal. Returns true if that journal has gone back.
+    ///
+    /// A release before 0.5.0 has no `generation`. It would never begin a new one, so its mark is replaced at once. It
+    /// also drops the stored one, so the node continues at zero after its upgrade.
+    pub(crate) fn note(&mut self, node: NodeId, progress: JournalProgress, generation: Option<u64>) -> bool {
+        let JournalProgress { start, reached, .. } = progress;
+        let mark = self.0.entry(node.to_string()).or_insert(Mark { start, reached, generation: 0 });
+        if generation.is_none() {
+            mark.generation = 0;
         }
-        marks.retain(|id, _| nodes.iter().any(|node| node.to_string() == *id));
-        if marks != before {
-            let (disk, marks) = (disk.clone(), marks.clone());
-            if let Err(error) = seams.spawner.blocking(move || write(&disk, &marks)).await {
-                tracing::debug!(%error, "cannot store how far the journals of other nodes have come");
-            }
+        let said = Mark { start, reached, generation: generation.unwrap_or(0) };
+
+        let has_gone_back = exceeds(*mark, progress, said.generation);
+        if has_gone_back && generation.is_none() {
+            *mark = said;
+        } else if !has_gone_back {
+            // A node that has not written since its start reports no count.
+            let (generation, reached) = (mark.generation, mark.reached).max((said.generation, reached));
+            *mark = Mark { start, reached, generation };
         }
-        seams.spawner.sleep(INTERVAL).await;
+        has_gone_back
+    }
+
+    pub(crate) fn keep_only(&mut self, nodes: impl Iterator<Item = NodeId>) {
+        let kept: BTreeSet<String> = nodes.map(|node| node.to_string()).collect();
+        self.0.retain(|node, _| kept.contains(node));
+    }
+
+    fn decode(bytes: &[u8]) -> Self {
+        Self(serde_json::from_slice(bytes).unwrap_or_default())
     }
 }
 
-async fn ask(links: &Links, node: NodeId, seams: &Seams) -> Option<JournalProgress> {
-    links.peers.version(node).filter(|version| *version > ClusterVersion::FIRST)?;
-    let payload = peer::encode(&NodeRequest::JournalProgress).ok()?;
-    let answer =
-        links.peers.call(node, Class::Control, payload, seams.clock.now() + seams.time(ANSWER_MAX)).await.ok()?;
-    peer::decode(&answer).ok()
+/// True if a journal had come further in an earlier start than it was at this one.
+fn exceeds(mark: Mark, progress: JournalProgress, generation: u64) -> bool {
+    mark.start != progress.start && (generation, progress.opened) < (mark.generation, mark.reached)
 }
 
-/// An unreadable file costs one notice at most.
-fn read(disk: &Weak<dyn Disk>) -> Marks {
-    let bytes = disk.upgrade().and_then(|disk| disk.read_small(FILE).ok().flatten());
-    bytes.and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default()
+/// This node's own journal, as it compares with the marks of its peers.
+#[derive(Debug)]
+pub(crate) struct OwnJournal {
+    journal: Journal,
+    /// A random number for this start.
+    start: u64,
+    /// True if a repair has replaced the journal. Its replicas then have new ids, which have promised nothing.
+    is_replaced: bool,
+    gate: Arc<Gate>,
+    generations: Mutex<Generations>,
+    /// Notified when a mark has exceeded the journal.
+    pub(crate) has_gone_back: Notify,
 }
 
-fn write(disk: &Weak<dyn Disk>, marks: &Marks) -> io::Result<()> {
-    disk.upgrade().map_or(Ok(()), |disk| disk.write_small(FILE, &serde_json::to_vec(marks)?))
+#[derive(Debug)]
+struct Generations {
+    at_start: u64,
+    /// The one that peers are told.
+    stored: u64,
+    /// Above that of every mark that has exceeded the journal.
+    needed: u64,
+}
+
+/// What the identity has to say about the journal.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Doubt {
+    pub(crate) generation: u64,
+    /// `None` if no replica is held.
+    pub(crate) confirmed: Option<BTreeSet<ShardId>>,
+}
+
+impl OwnJournal {
+    /// Closes the gate as far as the `identity` requires, so it must be called before any replica is opened.
+    pub(crate) fn new(journal: Journal, start: u64, is_replaced: bool, identity: &Identity, gate: Arc<Gate>) -> Self {
+        // A directory that has never had a replica has nothing to forget.
+        if identity.hosted {
+            gate.require_admission();
+        }
+        let confirmed = identity.confirmed_shards.as_ref();
+        gate.hold_all_except(confirmed.map(|shards| shards.iter().copied().map(ShardId).collect()));
+
+        let stored = identity.journal_generation;
+        let generations = Mutex::new(Generations { at_start: stored, stored, needed: stored });
+        Self { journal, start, is_replaced, gate, generations, has_gone_back: Notify::new() }
+    }
+
+    pub(crate) fn progress(&self) -> JournalProgress {
+        let (opened, reached) = self.journal.progress();
+        JournalProgress { start: self.start, opened, reached }
+    }
+
+    pub(crate) fn generation(&self) -> u64 {
+        self.generations.lock().stored
+    }
+
+    /// Takes in a peer's mark of this journal, and admits that peer to the groups.
+    pub(crate) fn compare(&self, peer: NodeId, mark: Option<Mark>) {
+        let (progress, mut generations) = (self.progress(), self.generations.lock());
+        let mark = mark.filter(|_| !planted::is(Bug::VoteOnOlderDisk));
+
+        if let Some(mark) = mark.filter(|mark| exceeds(*mark, progress, generations.needed)) {
+            // What was confirmed after an earlier finding of this start covers this one too.
+            if generations.needed == generations.at_start && !self.is_replaced {
+                tracing::warn!(
+                    %peer,
+                    "this node has started from an older copy of its disk; each replica waits until others have confirmed what \
+                     it lacks"
+                );
+                self.gate.hold_all_except(Some(BTreeSet::new()));
+            }
+            generations.needed = mark.generation.saturating_add(1);
+            self.has_gone_back.notify_one();
+        }
+        self.gate.admit(peer);
+    }
+
+    pub(crate) fn doubt(&self) -> Doubt {
+        let generations = self.generations.lock();
+        Doubt { generation: generations.needed, confirmed: self.gate.confirmed() }
+    }
+
+    /// Notes that the identity on disk has this doubt.
+    pub(crate) fn note_stored(&self, doubt: &Doubt) {
+        self.generations.lock().stored = doubt.generation;
+    }
+
+    /// Stops holding replicas, unless another mark has exceeded the journal since `doubt` was read.
+    pub(crate) fn end(&self, doubt: &Doubt) {
+        let generations = self.generations.lock();
+        if generations.needed == doubt.generation {
+            self.gate.hold_all_except(None);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NODE: NodeId = NodeId(7);
+
+    fn progress(start: u64, opened: u64, reached: u64) -> JournalProgress {
+        JournalProgress { start, opened, reached }
+    }
+
+    #[test]
+    fn a_mark_stays_until_a_new_generation() {
+        let mut marks = Marks::default();
+        assert!(!marks.note(NODE, progress(1, 10, 100), Some(0)));
+        assert!(!marks.note(NODE, progress(2, 101, 0), Some(0)), "an ordinary restart");
+
+        for reached in [60, 500] {
+            assert!(marks.note(NODE, progress(3, 50, reached), Some(0)));
+            assert_eq!(marks.of(NODE), Some(Mark { start: 2, reached: 100, generation: 0 }));
+        }
+
+        assert!(!marks.note(NODE, progress(3, 50, 60), Some(1)));
+        assert!(marks.note(NODE, progress(4, 101, 0), Some(0)), "a copy from before the new generation");
+        assert!(!marks.note(NODE, progress(5, 61, 0), Some(1)));
+    }
+
+    #[test]
+    fn an_earlier_release_is_reported_once() {
+        let mut marks = Marks::default();
+        marks.note(NODE, progress(1, 10, 100), None);
+        assert!(marks.note(NODE, progress(2, 50, 60), None));
+        assert!(!marks.note(NODE, progress(2, 50, 61), None));
+    }
+
+    #[test]
+    fn a_rollback_is_no_older_disk() {
+        let mut marks = Marks::default();
+        marks.note(NODE, progress(1, 10, 100), Some(1));
+        assert!(!marks.note(NODE, progress(2, 101, 110), None));
+        assert!(!marks.note(NODE, progress(3, 111, 0), Some(0)));
+    }
+
+    #[test]
+    fn files_of_all_releases_are_read() {
+        for (rest, generation) in [("", 0), (r#","generation":2"#, 2)] {
+            let file = format!(r#"{{"{NODE}":{{"start":5,"reached":90{rest}}}}}"#);
+            assert_eq!(Marks::decode(file.as_bytes()).of(NODE), Some(Mark { start: 5, reached: 90, generation }));
+        }
+    }
 }

@@ -1,5 +1,6 @@
 //! Measures the round trips to other nodes, and reports links that are slower than `cluster.round_trip`. Only the fastest of many
-//! answers counts, because load delays single answers, and distance delays all of them.
+//! answers counts, because load delays single answers, and distance delays all of them. A node that lacks processor time delays
+//! all of them too, so a slow round is discarded while either end is behind or starved, together with the rounds before it.
 //!
 //! A node that is too far for the greeting's time limit has no connection. It is measured over one of its own with more
 //! patience, so that the report also comes when the distance keeps the cluster from forming.
@@ -15,6 +16,7 @@ use berth_shared::seam::Seams;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 
+use super::conditions::Conditions;
 use crate::transport::peers::Peers;
 use crate::transport::wire::NodeRequest;
 
@@ -107,7 +109,14 @@ fn tolerated(setting: RoundTrip) -> Duration {
 }
 
 /// Measures until it is dropped. While no other node is known, it measures the `seeds` other than `own_address`.
-pub(crate) async fn watch(found: Arc<RoundTrips>, peers: Peers, seeds: Vec<String>, own_address: String, seams: Seams) {
+pub(crate) async fn watch(
+    found: Arc<RoundTrips>,
+    peers: Peers,
+    conditions: Arc<Conditions>,
+    seeds: Vec<String>,
+    own_address: String,
+    seams: Seams,
+) {
     let (mut pause, mut was_slow, mut resolved) = (DOUBT_INTERVAL, false, None);
     loop {
         seams.spawner.sleep(pause).await;
@@ -121,7 +130,9 @@ pub(crate) async fn watch(found: Arc<RoundTrips>, peers: Peers, seeds: Vec<Strin
         let measured = addresses.into_iter().map(async |address| {
             let client = peers.control_at(&address).filter(|client| client.peer().is_some());
             let client = client.unwrap_or_else(|| peers.connect_within(&address, ANSWER_MAX));
-            Some((address, measure(&client, &found, &seams).await?))
+            let time = measure(&client, &found, &seams).await?;
+            let is_strained = conditions.is_either_strained(client.peer().and_then(|peer| peer.node));
+            (found.allows(time) || !is_strained).then_some((address, time))
         });
         let is_in_doubt = found.note(join_all(measured).await.into_iter().flatten());
         pause = if is_in_doubt { DOUBT_INTERVAL } else { INTERVAL };

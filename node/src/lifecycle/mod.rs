@@ -2,6 +2,7 @@
 
 pub(crate) mod announce;
 pub(crate) mod attempts;
+pub(crate) mod comparing;
 pub(crate) mod drain;
 pub(crate) mod giving_way;
 pub(crate) mod hand_over;
@@ -10,3 +11,4 @@ pub(crate) mod readiness;
 pub(crate) mod regions;
 pub(crate) mod stage;
 pub(crate) mod standing;
+mod worse_off;

@@ -11,8 +11,10 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::cluster::identity::Identity;
+use crate::cluster::reconcile::OlderCopies;
 use crate::cluster::regions::KnownRegions;
 use crate::deployments::ability::Ability;
+use crate::health::conditions::Conditions;
 use crate::health::conflicts::Conflicts;
 use crate::health::disk_faults::DiskFaults;
 use crate::health::notices::Notices;
@@ -30,6 +32,8 @@ pub(crate) struct Standing {
     pub(crate) groups: Groups,
     pub(crate) regions: KnownRegions,
     pub(crate) conflicts: Arc<Conflicts>,
+    pub(crate) conditions: Arc<Conditions>,
+    pub(crate) older_copies: Arc<OlderCopies>,
     pub(crate) faults: Arc<DiskFaults>,
     pub(crate) ability: Arc<Ability>,
     pub(crate) notices: Arc<Notices>,

@@ -8,7 +8,11 @@
 //!
 //! The damaged files are kept until [`majority`] shows that the cluster has everything without them. Until then, [`room`] limits
 //! what is replayed.
+//!
+//! The files of an older copy of the disk are whole, and stay. [`confirming`] binds their replicas to what they may have forgotten.
 
+pub(crate) mod confirming;
+mod floor;
 pub(crate) mod gaps;
 pub(crate) mod history;
 mod majority;

@@ -281,6 +281,18 @@ impl Replicas {
         Ok(true)
     }
 
+    /// Restarts a replica from an older copy of the disk with at least this term and this vote floor. False if another operation is
+    /// under way on it.
+    pub(crate) async fn raise_floor(&self, shard: ShardId, term: Term, last: Option<LogId>) -> Result<bool, Error> {
+        let (Some(_claim), Some(hosted)) = (self.claim(shard), self.hosted(shard)) else { return Ok(false) };
+        self.stop(&hosted).await;
+        drop(hosted);
+
+        let raised = self.parts.journal.raise_floor(shard, term, last).await;
+        self.open_claimed(shard, &[], false).await?;
+        raised.map(|()| true).map_err(Error::Repair)
+    }
+
     /// Takes a replica out of service, and stops its group.
     async fn stop(&self, hosted: &Replica) {
         let shard = hosted.shard.id();

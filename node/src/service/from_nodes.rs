@@ -14,8 +14,10 @@ use super::{Service, deliveries};
 use crate::cluster::reconcile::{Admission, prepare_split};
 use crate::record::Delivery;
 use crate::recovery::survey::Holding;
+use crate::repair::confirming;
 use crate::shard::messaging::relay::Receipt;
-use crate::transport::wire::{JournalProgress, NodeRequest};
+use crate::transport::poll::Greeting;
+use crate::transport::wire::NodeRequest;
 
 /// Limit on entities preloaded per request.
 const WARMED_MAX: usize = 1024;
@@ -25,6 +27,7 @@ impl Service {
         let Incoming { payload, deadline, peer, reply } = incoming;
         match peer::decode::<NodeRequest<'_>>(&payload) {
             Ok(NodeRequest::Raft { to, shard, message }) => {
+                self.poll.exempt_if_older(&peer);
                 self.groups.handle(peer.node, to, shard, payload.slice_ref(message), reply);
             }
             Ok(NodeRequest::Bootstrap(ask)) => self.answerer.answer(ask, peer.node, reply),
@@ -63,10 +66,9 @@ impl Service {
             Ok(NodeRequest::Clocks) => send(reply, &self.clock.answer()),
             Ok(NodeRequest::Version) => send(reply, &self.versions.report()),
             Ok(NodeRequest::Incarnation { shard }) => send(reply, &self.incarnations.latest(shard)),
-            Ok(NodeRequest::JournalProgress) => {
-                let (opened, reached) = self.journal.progress();
-                send(reply, &JournalProgress { start: self.start, opened, reached });
-            }
+            Ok(NodeRequest::JournalProgress) => send(reply, &self.poll.own.progress()),
+            Ok(NodeRequest::Poll(greeting)) => self.answer_poll(peer.node, greeting, reply),
+            Ok(NodeRequest::Positions { shards }) => self.report_positions(&shards, reply),
             Ok(NodeRequest::PrepareSplit { part }) => self.prepare_split(part, reply),
             Ok(NodeRequest::Splits(ask)) => self.send_later(reply, (self.splits)(ask)),
             Ok(NodeRequest::Agenda(ask)) => self.send_later(reply, (self.agendas)(ask)),
@@ -84,6 +86,16 @@ impl Service {
             // Left unanswered, because no answer fits every request.
             Err(error) => tracing::warn!(node = ?peer.node, %error, "cannot decode a node's request"),
         }
+    }
+
+    fn answer_poll(&self, from: Option<NodeId>, greeting: Greeting, reply: Reply) {
+        if let Some(answer) = from.and_then(|from| self.poll.answer(from, greeting)) {
+            send(reply, &answer);
+        }
+    }
+
+    fn report_positions(&self, shards: &[ShardId], reply: Reply) {
+        send(reply, &confirming::positions(&self.shard_table, &self.journal, &self.groups.gate(), shards));
     }
 
     fn send_later<T: Serialize>(&self, reply: Reply, answer: impl Future<Output = T> + Send + 'static) {

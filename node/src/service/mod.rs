@@ -132,8 +132,8 @@ pub struct Service {
     pub rooms: Rooms,
     /// The origin of clients' keys, which says how long they are kept.
     pub client_keys: KeyOrigin,
-    /// A random number for this start of the node.
-    pub start: u64,
+    /// Answers the polls of other nodes.
+    pub(crate) poll: Arc<crate::health::poll::Poll>,
     pub versions: Arc<NodeVersions>,
     pub clock: Arc<NodeClock>,
     pub incarnations: Arc<Incarnations>,

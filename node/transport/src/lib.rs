@@ -3,4 +3,5 @@
 
 pub mod hex_ids;
 pub mod peers;
+pub mod poll;
 pub mod wire;

@@ -95,6 +95,10 @@ pub enum NodeRequest<'a> {
     Findings,
     /// Forward a `DeliverToPart` to `node`. Answered with a [`berth_shared::protocol::relay::Outcome`]. Since version 21.
     DeliverVia { node: NodeId, term: Term, delivery: Delivery },
+    /// Answered with the receiver's own greeting. Since version 21, like the next one.
+    Poll(crate::poll::Greeting),
+    /// Answered with a list of shards, each with a [`crate::poll::Position`], for those that have an open replica on the node.
+    Positions { shards: Vec<ShardId> },
 }
 
 /// The newest events of a replica.

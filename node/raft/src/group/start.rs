@@ -167,6 +167,7 @@ impl<R: Runtime> Library<R> {
             bound_source: bound_source.clone(),
             needed: needed.clone(),
             log: log.clone(),
+            gate: start.candidacy.gate.clone(),
             ended: ended.clone(),
             runtime: PhantomData,
         };

@@ -116,7 +116,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore, mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 
-use berth_shared::ids::{LogId, LogIndex, ReplicaId, ShardId};
+use berth_shared::ids::{LogId, LogIndex, ReplicaId, ShardId, Term};
 use berth_shared::seam::Seams;
 
 use crate::disk::{Disk, PlainFile};
@@ -385,6 +385,12 @@ impl Journal {
     /// nobody who lacks an entry that it has acknowledged. The group must not be running.
     pub async fn rewind(&self, shard: ShardId, applied: Option<LogId>) -> io::Result<()> {
         self.queue_and_wait(|state, done| state.rewind(shard, applied, done)).await
+    }
+
+    /// Binds a replica that may have forgotten votes and entries: it gives no further vote up to `term`, and none to a candidate
+    /// whose log ends before `last`. Its log stays. Returns when that is on disk. The group must not be running.
+    pub async fn raise_floor(&self, shard: ShardId, term: Term, last: Option<LogId>) -> io::Result<()> {
+        self.queue_and_wait(|state, done| state.raise_floor(shard, term, last, done)).await
     }
 
     /// True if the shard has a replica here, or ever had one.

@@ -58,19 +58,6 @@ async fn test_copies_never_replace_their_stopped_originals() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_copy_of_a_later_member_waits_too() {
-    let mut cluster = Cluster::start(1, |_| {}).await;
-    cluster.join().await;
-    cluster.ready().await;
-    cluster.stop(1).await;
-
-    move_machine(&mut cluster.machines[1], 1);
-    cluster.run(1).await.unwrap();
-    cluster.pass(10).await;
-    assert!(cluster.node(1).report().is_none());
-}
-
-#[tokio::test(start_paused = true)]
 async fn a_whole_cluster_starts_at_new_addresses() {
     for is_in_turn in [false, true] {
         let mut cluster = with_writes().await;

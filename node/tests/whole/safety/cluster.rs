@@ -148,6 +148,13 @@ impl Cluster {
         if answer.body.is_empty() { Value::Null } else { answer.json() }
     }
 
+    /// The texts of the findings with this code, as the admin port of one node shows them.
+    pub(crate) async fn findings(&self, place: usize, code: &str) -> Vec<String> {
+        let view = self.view(place).await;
+        let findings = view["findings"].as_array().into_iter().flatten().filter(|finding| finding["code"] == code);
+        findings.map(|finding| finding["text"].to_string()).collect()
+    }
+
     pub(crate) async fn view(&self, place: usize) -> Value {
         self.admin(place, "GET", "/v1/cluster", "").await
     }

@@ -97,7 +97,7 @@ async fn until_fault(cluster: &Cluster, place: usize, text: &str) {
     cluster.until(text, async || cluster.node(place).disk_faults().iter().any(|fault| fault.contains(text))).await;
 }
 
-async fn recover_all(cluster: &Cluster, place: usize) {
+pub(super) async fn recover_all(cluster: &Cluster, place: usize) {
     let lost = cluster.admin(place, "GET", "/v1/recovery", "").await;
     for shard in lost["shards"].as_array().unwrap().iter().filter(|shard| shard["confirm"].is_string()) {
         let path = format!("/v1/recovery/{}", shard["shard"].as_str().unwrap());

@@ -5,6 +5,7 @@ use std::time::Duration;
 use berth_shared::process::config::ByteSize;
 
 use super::cluster::{Cluster, IDS};
+use super::damage::recover_all;
 
 async fn write_all(cluster: &Cluster, key: &str) {
     for id in IDS {
@@ -37,6 +38,84 @@ async fn the_copy_is_named_and_an_ordinary_restart_is_not() {
     }
 }
 
+/// Only the stopped second node has the third write to each entity. The first runs on a copy with one write, and the third has two.
+async fn beside_a_lagging_voter() -> Cluster {
+    let mut cluster = Cluster::start(3, |_| {}).await;
+    write_all(&cluster, "copied").await;
+    let copy = cluster.machines[0].disk.process_killed();
+    write_all(&cluster, "marked").await;
+    cluster.stop(2).await;
+    write_all(&cluster, "at risk").await;
+    cluster.shutdown().await;
+
+    cluster.machines[0].disk = copy;
+    for place in [0, 2] {
+        cluster.run(place).await.unwrap();
+    }
+    expect_wait(&cluster).await;
+    cluster
+}
+
+async fn expect_wait(cluster: &Cluster) {
+    cluster.pass(12).await;
+    assert!(cluster.running().all(|node| node.owned().is_empty()), "nobody is elected");
+    assert_eq!(cluster.findings(2, "older-copy-waits").await.len(), 1);
+}
+
+async fn expect_versions(cluster: &Cluster, key: &str, version: u64) {
+    for id in IDS {
+        assert_eq!(cluster.add(id, key).await, Ok(version), "{id}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_copy_votes_only_once_it_is_confirmed() {
+    let mut cluster = beside_a_lagging_voter().await;
+
+    // By now the third node has replaced its mark, so the first must remember.
+    cluster.stop(0).await;
+    cluster.run(0).await.unwrap();
+    expect_wait(&cluster).await;
+
+    cluster.run(1).await.unwrap();
+    cluster.ready().await;
+    expect_versions(&cluster, "confirmed", 4).await;
+    assert!(cluster.findings(2, "older-copy-waits").await.is_empty());
+
+    // Its next start is an ordinary one, and needs no third node.
+    cluster.pass(1).await;
+    cluster.shutdown().await;
+    for place in [0, 2] {
+        cluster.run(place).await.unwrap();
+    }
+    expect_versions(&cluster, "restarted", 5).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_recovery_ends_the_wait_for_a_lost_voter() {
+    let cluster = beside_a_lagging_voter().await;
+    recover_all(&cluster, 2).await;
+    expect_versions(&cluster, "recovered", 3).await;
+    cluster.until("the wait ends", async || cluster.findings(2, "older-copy-waits").await.is_empty()).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn snapshots_of_different_ages_start_from_the_newest() {
+    let (mut cluster, mut snapshots) = (Cluster::start(3, |_| {}).await, Vec::new());
+    for place in 0..3 {
+        write_all(&cluster, &place.to_string()).await;
+        snapshots.push(cluster.machines[place].disk.process_killed());
+        cluster.pass(4).await;
+    }
+    write_all(&cluster, "after the snapshots").await;
+    cluster.shutdown().await;
+
+    cluster.machines.iter_mut().zip(snapshots).for_each(|(machine, snapshot)| machine.disk = snapshot);
+    cluster.start().await;
+    expect_versions(&cluster, "restored", 4).await;
+}
+
+/// The copy is newer than the second node's mark, so it goes unnoticed.
 #[tokio::test(start_paused = true)]
 async fn a_node_that_the_copy_outvotes_says_that_it_has_the_writes() {
     let mut cluster = Cluster::start(3, |_| {}).await;

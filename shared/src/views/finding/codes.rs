@@ -115,6 +115,10 @@ codes! {
     WornOut: "worn-out", Warning, "damaged-disk.md";
     /// A node lacked acknowledged data at its start.
     OlderCopy: "older-copy", Warning, "old-disk-copy.md";
+    /// Replicas on an older copy of a disk do not vote until other nodes have confirmed what they lack.
+    OlderCopyWaits: "older-copy-waits", Warning, "old-disk-copy.md";
+    /// A node leaves its shards to others, because they cannot reach it or it lacks processor time.
+    NodeGivesWay: "node-gives-way", Warning, "unreachable.md#a-node-gives-way";
     /// A disk has less room than `store.reserve`.
     DiskFull: "disk-full", Warning, "full-disk.md";
     /// A disk will soon be full.

@@ -39,6 +39,19 @@ pub struct Arrival<'a> {
     pub latency_target: Option<Duration>,
 }
 
+/// A shard's queue at one moment, from which its node measures the queueing delay.
+#[derive(Clone, Copy, Debug)]
+pub struct QueueReading {
+    /// The commands that wait for their decision. On a saturated node, those in flight count too.
+    pub waiting: usize,
+    /// All commands that have left the queue so far, except by expiring.
+    pub served: u64,
+    /// That of the last command that had one.
+    pub latency_target: Option<Duration>,
+    /// When a command was last shed because the queue was full.
+    pub refused_at: Option<BootInstant>,
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Shedder {
     counts: Arc<Counts>,
@@ -50,6 +63,7 @@ pub(super) struct Shedder {
 struct Policy {
     limit: QueueLimit,
     shares: Shares,
+    latency_target: Option<Duration>,
 }
 
 impl Shard {
@@ -62,6 +76,19 @@ impl Shard {
     pub fn is_overloaded(&self, now: BootInstant) -> bool {
         let refused_at = self.executor.shedder.policy.lock().limit.refused_at();
         refused_at.is_some_and(|at| now.since(at) < REPORTED_FOR)
+    }
+
+    pub fn read_queue(&self) -> QueueReading {
+        let Shedder { counts, is_saturated, policy } = &self.executor.shedder;
+        let in_flight = if is_saturated.load(Ordering::Relaxed) { counts.started() } else { 0 };
+        let policy = policy.lock();
+
+        QueueReading {
+            waiting: counts.waiting() + in_flight,
+            served: counts.served(),
+            latency_target: policy.latency_target,
+            refused_at: policy.limit.refused_at(),
+        }
     }
 }
 
@@ -94,6 +121,7 @@ impl Shedder {
 
 impl Policy {
     fn admits(&mut self, key: &EntityKey, now: BootInstant, target: Duration, queue: Queue) -> bool {
+        self.latency_target = Some(target);
         self.limit.observe(now, target, queue);
         if !self.limit.is_congested() {
             self.shares.clear();

@@ -3,8 +3,9 @@
 
 use std::io;
 
-use berth_shared::ids::{LogId, ReplicaId, ShardId};
+use berth_shared::ids::{LogId, ReplicaId, ShardId, Term};
 
+use super::super::Vote;
 use super::super::layout::Deletion;
 use super::{Callback, Log, State};
 
@@ -55,6 +56,28 @@ impl State {
         log.first = applied.map_or(0, |applied| applied.index + 1);
         (log.state.purged, log.state.committed, log.state.floor) = (applied, applied, log.state.floor.max(last));
         self.cut(shard);
+        self.when_flushed(done)
+    }
+
+    /// Raises the term and the vote floor of a shard to at least these. `done` is called when that is on disk.
+    pub(in super::super) fn raise_floor(
+        &mut self,
+        shard: ShardId,
+        term: Term,
+        last: Option<LogId>,
+        done: Callback,
+    ) -> io::Result<()> {
+        self.check_writable()?;
+        self.begin_replica(shard)?;
+
+        let state = &mut self.shards.entry(shard).or_default().state;
+        state.floor = state.floor.max(last);
+        if state.vote.map_or(0, |vote| vote.term) < term {
+            // The replica may have voted in that term, so it votes for nobody else in it.
+            state.vote = Some(Vote { term, replica: ReplicaId::default(), committed: false });
+        }
+
+        self.changed(shard);
         self.when_flushed(done)
     }
 

@@ -1,0 +1,192 @@
+//! Decides whether a node is so much worse off than its peers that it should leave its shards to them. Pure.
+//!
+//! A remedy must not cause the outage that it is meant to prevent. So each cause must last for [`LASTS`], a shard is left only to
+//! voters that have a majority without this node, and a peer that has not said how it is counts as unfit.
+//!
+//! - A node is *unreachable* if the other voters of a shard reach each other, but none of them reaches it. Its own calls still keep
+//!   them from electing anybody.
+//! - A node is *starved* if it is behind, the other voters are not, and it uses clearly less processor time than they do. A hot
+//!   entity raises the use of its owner, and equally slow nodes are all behind, so neither moves a shard.
+//!
+//! Without shards, a starved node looks healthy. So it returns after a period that doubles with each relapse. It returns early if
+//! its successors cannot carry the load, and then keeps its shards for that period.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use berth_shared::ids::{NodeId, ShardId};
+
+use crate::transport::poll::{Cause, Condition};
+
+/// Time for which a cause must last.
+const LASTS: Duration = Duration::from_secs(10);
+/// The first and the longest period for which a starved node stands aside. After the longest without a relapse, it begins anew.
+const PERIOD_MIN: Duration = Duration::from_mins(5);
+const PERIOD_MAX: Duration = Duration::from_hours(1);
+/// A starved node uses less than this share of each better voter's processor time. Equal quotas never differ by that much.
+const USE_PERCENT_MAX: u64 = 80;
+
+#[derive(Debug)]
+pub(super) struct View<'a> {
+    pub(super) this: NodeId,
+    /// True if most of this node's busy shards are behind.
+    pub(super) is_behind: bool,
+    pub(super) millicores: u32,
+    /// What peers have said within the last few seconds.
+    pub(super) peers: &'a BTreeMap<NodeId, Condition>,
+    /// The lowest id among all other nodes that give way because they are starved.
+    pub(super) starved_peer: Option<NodeId>,
+    /// The groups in which this node votes.
+    pub(super) groups: &'a [Group],
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Group {
+    pub(super) shard: ShardId,
+    pub(super) voters: Vec<NodeId>,
+    pub(super) owner: Option<NodeId>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Verdict {
+    pub(super) cause: Option<Cause>,
+    /// The shards that this node leaves to others, each with the voters that may take it.
+    pub(super) left: BTreeMap<ShardId, Vec<NodeId>>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Policy {
+    unreachable_for: Duration,
+    phase: Phase,
+    /// The length of the last period; zero if there was none recently.
+    period: Duration,
+}
+
+#[derive(Debug)]
+enum Phase {
+    Serving {
+        starved_for: Duration,
+        lasted: Duration,
+    },
+    /// `given` are the shards that the node owned when it gave way.
+    Aside {
+        lasted: Duration,
+        given: BTreeSet<ShardId>,
+        successor_behind_for: Duration,
+    },
+    /// Giving way has not helped, so the node keeps its shards.
+    Barred {
+        lasted: Duration,
+    },
+}
+
+impl Default for Phase {
+    fn default() -> Self {
+        Self::Serving { starved_for: Duration::ZERO, lasted: Duration::ZERO }
+    }
+}
+
+impl Policy {
+    /// Decides anew, after `passed` has gone by.
+    pub(super) fn decide(&mut self, view: &View<'_>, passed: Duration) -> Verdict {
+        let is_unreachable = view.groups.iter().any(|group| view.is_unreachable_in(group));
+        self.unreachable_for = if is_unreachable { self.unreachable_for + passed } else { Duration::ZERO };
+        self.follow_starvation(view, passed);
+
+        let cause = match self.phase {
+            _ if self.unreachable_for >= LASTS => Cause::Unreachable,
+            Phase::Aside { .. } => Cause::Starved,
+            _ => return Verdict::default(),
+        };
+        let concerned = view.groups.iter().filter(|group| cause == Cause::Starved || view.is_unreachable_in(group));
+        let left = concerned.filter_map(|group| Some((group.shard, view.majority(group, |peer| peer.is_fit)?)));
+        Verdict { cause: Some(cause), left: left.collect() }
+    }
+
+    fn follow_starvation(&mut self, view: &View<'_>, passed: Duration) {
+        match &mut self.phase {
+            Phase::Serving { starved_for, lasted } => {
+                *lasted += passed;
+                if *lasted >= PERIOD_MAX {
+                    self.period = Duration::ZERO;
+                }
+
+                // A starved node loses an election now and then, and is briefly not behind. That only delays the verdict.
+                *starved_for = match (view.is_behind, view.has_better_peers()) {
+                    (true, true) => *starved_for + passed,
+                    (true, false) => Duration::ZERO,
+                    (false, _) => starved_for.saturating_sub(passed),
+                };
+                if *starved_for >= LASTS {
+                    self.period = (self.period * 2).clamp(PERIOD_MIN, PERIOD_MAX);
+                    let given = view.owned().map(|group| group.shard).collect();
+                    self.phase = Phase::Aside { lasted: Duration::ZERO, given, successor_behind_for: Duration::ZERO };
+                }
+            }
+            Phase::Aside { lasted, given, successor_behind_for } => {
+                *lasted += passed;
+                let is_behind = view.is_any_owner_behind(given);
+                *successor_behind_for = if is_behind { *successor_behind_for + passed } else { Duration::ZERO };
+
+                if *successor_behind_for >= LASTS {
+                    self.phase = Phase::Barred { lasted: Duration::ZERO };
+                } else if *lasted >= self.period || view.starved_peer.is_some_and(|peer| peer < view.this) {
+                    self.phase = Phase::default();
+                }
+            }
+            Phase::Barred { lasted } => {
+                *lasted += passed;
+                if *lasted >= self.period {
+                    self.phase = Phase::default();
+                }
+            }
+        }
+    }
+}
+
+impl View<'_> {
+    fn owned(&self) -> impl Iterator<Item = &Group> {
+        self.groups.iter().filter(|group| group.owner == Some(self.this))
+    }
+
+    /// The other voters of a group that have said how they are.
+    fn others<'a>(&'a self, group: &'a Group) -> impl Iterator<Item = (NodeId, &'a Condition)> {
+        let others = group.voters.iter().filter(|voter| **voter != self.this);
+        others.filter_map(|voter| Some((*voter, self.peers.get(voter)?)))
+    }
+
+    /// The other voters that meet a condition and reach each other, if they are a majority.
+    fn majority(&self, group: &Group, is_meant: impl Fn(&Condition) -> bool) -> Option<Vec<NodeId>> {
+        let meant: Vec<(NodeId, &Condition)> = self.others(group).filter(|(_, peer)| is_meant(peer)).collect();
+        let reaches_all = |peer: &Condition| !meant.iter().any(|(node, _)| peer.unreached.contains(node));
+        let connected: Vec<NodeId> =
+            meant.iter().filter(|(_, peer)| reaches_all(peer)).map(|(node, _)| *node).collect();
+
+        (connected.len() > group.voters.len() / 2).then_some(connected)
+    }
+
+    fn is_unreachable_in(&self, group: &Group) -> bool {
+        self.others(group).all(|(_, peer)| peer.unreached.contains(&self.this))
+            && self.majority(group, |_| true).is_some()
+    }
+
+    /// True if most of this node's shards have voters that would serve them better, and no other node has given way to them.
+    fn has_better_peers(&self) -> bool {
+        let uses_more =
+            |peer: &Condition| u64::from(self.millicores) * 100 < u64::from(peer.millicores) * USE_PERCENT_MAX;
+        let is_better_served = |group: &&Group| {
+            self.others(group).all(|(_, peer)| !peer.is_behind)
+                && self.majority(group, |peer| peer.is_fit && uses_more(peer)).is_some()
+        };
+
+        self.starved_peer.is_none() && self.owned().filter(is_better_served).count() * 2 > self.owned().count()
+    }
+
+    fn is_any_owner_behind(&self, shards: &BTreeSet<ShardId>) -> bool {
+        let groups = self.groups.iter().filter(|group| shards.contains(&group.shard));
+        groups.filter_map(|group| self.peers.get(&group.owner?)).any(|owner| owner.is_behind)
+    }
+}
+
+#[cfg(test)]
+mod tests;
