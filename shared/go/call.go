@@ -28,6 +28,8 @@ type call struct {
 	body              []byte
 	isCommand         bool
 	consistency       Consistency
+	// reads has the paths in a batch. They make its body anew for each attempt, because their consistency may change.
+	reads []string
 	// These replace the client's.
 	deadline, attempt time.Duration
 	// wait is how long the gateway waits for events, on top of all time limits.

@@ -38,7 +38,7 @@ func (c *Client) exchange(ctx context.Context, call *call, index int32, header h
 		// With the canonical spelling, net/http would silently repeat the request, and a refusal might answer only the second copy.
 		header["idempotency-key"] = []string{call.key}
 	}
-	if call.body != nil {
+	if call.body != nil || call.reads != nil {
 		header.Set("Content-Type", "application/json")
 	}
 	carried, isWhole := c.session.carry()
@@ -49,9 +49,13 @@ func (c *Client) exchange(ctx context.Context, call *call, index int32, header h
 	if call.consistency != "" && (isWhole || call.consistency != Session) {
 		query.Set("consistency", string(call.consistency))
 	}
+	body := call.body
+	if call.reads != nil {
+		body, query = batchBody(call.reads, query), nil
+	}
 	target := strings.TrimSuffix(c.config.URLs[index]+call.path+"?"+query.Encode(), "?")
 	var way route
-	request, err := http.NewRequestWithContext(way.observe(ctx), call.method, target, bytes.NewReader(call.body))
+	request, err := http.NewRequestWithContext(way.observe(ctx), call.method, target, bytes.NewReader(body))
 	if err != nil {
 		return &failure{cause: err}
 	}
@@ -126,6 +130,10 @@ func readRefusal(response *http.Response) *failure {
 	if failed != nil {
 		return failed
 	}
+	return refusalOf(response, body)
+}
+
+func refusalOf(response *http.Response, body []byte) *failure {
 	if !strings.HasPrefix(response.Header.Get("Content-Type"), "application/problem+json") {
 		body = nil
 	}

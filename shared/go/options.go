@@ -75,6 +75,7 @@ const (
 	inCommand use = 1 << iota
 	inDelete
 	inGet
+	inGetMany
 	inHistory
 	inWrite = inCommand | inDelete
 )
@@ -155,7 +156,7 @@ func After(tag Tag) Option { return Option{"After", inHistory, func(c *call) { c
 
 // WithConsistency sets what a read of a state or history includes.
 func WithConsistency(consistency Consistency) Option {
-	return Option{"WithConsistency", inGet | inHistory, func(c *call) { c.consistency = consistency }}
+	return Option{"WithConsistency", inGet | inGetMany | inHistory, func(c *call) { c.consistency = consistency }}
 }
 
 func (c *call) setAfter(tag Tag) {

@@ -56,6 +56,7 @@ pub(crate) const CLIENT: Files = client!(
     "watch",
     "feed",
     "query",
+    "many",
     "batch",
     "claim",
     "delivery",

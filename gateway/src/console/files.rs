@@ -92,6 +92,7 @@ const CLIENT: &[(&str, &str)] = embed!(
         "json.js",
         "lifecycle.js",
         "link.js",
+        "many.js",
         "optimistic.js",
         "outbox.js",
         "pages.js",

@@ -51,6 +51,7 @@ const operations = {
     const read = await berth.entity(kind, id).get(defined({ consistency, until, signal }));
     return read === null ? { absent: true } : { ...read, pending: read.pending === true };
   },
+  "get-many": async (berth, { kind, ids, consistency, signal }) => ({ entities: await berth.getMany(kind, ids, defined({ consistency, signal })) }),
   async history(berth, { kind, id }) {
     return { types: (await berth.entity(kind, id).history()).events.map((event) => event.type) };
   },

@@ -85,6 +85,9 @@ async def perform(berth: Any, call: Any, emit: Callable[[Any], int]) -> Any:
     if operation == "get":
         read = await settled(entity.get(**options_of(call, "consistency", "until")))
         return state_of(read) | {"pending": read.pending}
+    if operation == "get-many":
+        reads = await settled(berth.get_many(kind, call["ids"], **options_of(call, "consistency")))
+        return {"entities": [None if read is None else state_of(read) for read in reads]}
     if operation == "history":
         return {"types": [event["type"] async for event in each(entity.history())]}
     if operation == "query":

@@ -2,15 +2,25 @@
 
 from collections.abc import Iterable
 from contextlib import AbstractAsyncContextManager
-from typing import Any, Generic, Unpack
+from typing import Any, Generic, Unpack, overload
 from uuid import UUID
 
 import httpx
 
-from . import _calls, _live, _options
+from . import _calls, _live, _many, _options
 from ._base import BaseClient, BaseEntity, EventType
 from ._group import AsyncMember
-from ._options import CommandOptions, DeleteOptions, FeedOptions, GetOptions, GroupOptions, HistoryOptions, QueryOptions, TotalsOptions
+from ._options import (
+    CommandOptions,
+    DeleteOptions,
+    FeedOptions,
+    GetOptions,
+    GroupOptions,
+    HistoryOptions,
+    QueryOptions,
+    ReadOptions,
+    TotalsOptions,
+)
 from ._results import Event, FeedPage, Match, Outcome, Page, Reply, Snapshot, State, Totals, Update, Written, page_of, totals_of
 from ._runners import run_async
 from ._streams import AsyncStream, async_stream
@@ -40,6 +50,22 @@ class AsyncClient(BaseClient, AbstractAsyncContextManager["AsyncClient", None]):
     ) -> Outcome[Any, Any]:
         """Creates an entity with a first command. The outcome has the generated id, which begins with `prefix`."""
         return await self.entity(kind, prefix, new=True).execute(command, body, **options)
+
+    @overload
+    async def get_many(self, kind: str, ids: Iterable[str | UUID], **options: Unpack[ReadOptions]) -> list[Snapshot[Any] | None]: ...
+
+    @overload
+    async def get_many(
+        self, kind: "type[AsyncEntity[State, Any, Any]]", ids: Iterable[str | UUID], **options: Unpack[ReadOptions]
+    ) -> list[Snapshot[State] | None]: ...
+
+    async def get_many(self, kind: Any, ids: Iterable[str | UUID], **options: Unpack[ReadOptions]) -> list[Snapshot[Any] | None]:
+        """Reads the states of many entities of a kind, which is a name or a generated class, with one request for each 100.
+
+        The results have the order of the ids, with None for an entity that does not exist or is deleted. Any other refusal of one
+        entity is raised. The states are no common snapshot.
+        """
+        return await run_async(self._resources, _many.get_many(self._session, getattr(kind, "kind", kind), ids, options))
 
     def query(self, kind: str, **options: Unpack[QueryOptions]) -> AsyncStream[Match[Any]]:
         """Yields the entities of all pages. Without `where` and `order`, it is a listing, which needs no index."""

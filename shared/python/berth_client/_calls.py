@@ -104,8 +104,12 @@ def get(session: Session, kind: str, id: str, options: GetOptions) -> Operation[
     options = _options.checked(options, GetOptions)
     at = options.get("at")
     past = [("version", options.get("version")), ("at", time_text(at) if isinstance(at, datetime) else at)]
-    call = _waiting(_read(_options.entity_path(kind, id), past, options), options)
-    return session.send(call, lambda head, answer: Snapshot(**_members(head, answer)))
+    call = _waiting(read_call(_options.entity_path(kind, id), past, options), options)
+    return session.send(call, snapshot_of)
+
+
+def snapshot_of(head: Head, answer: Any) -> Snapshot[Any]:
+    return Snapshot(**_members(head, answer))
 
 
 def events(session: Session, kind: str, id: str, options: HistoryOptions, wait: int = 0) -> Operation[tuple[list[Event], bool]]:
@@ -118,7 +122,7 @@ def events(session: Session, kind: str, id: str, options: HistoryOptions, wait: 
         known = {"kind": kind, "id": id} | ({"history": head.headers["berth-history"]} if "berth-history" in head.headers else {})
         return [event | known for event in answer["events"]], answer["next"] is None
 
-    call = _read(f"{_options.entity_path(kind, id)}/events", parameters, options)
+    call = read_call(f"{_options.entity_path(kind, id)}/events", parameters, options)
     return session.send(replace(call, wait=wait, queue=None) if wait else call, parse)
 
 
@@ -127,7 +131,7 @@ def query_call(kind: str, options: QueryOptions) -> Call:
     included = ["state"] * bool(options.get("states")) + _options.names(options.get("include"))
     parameters: list[tuple[str, object]] = [*_options.conditions("where", options.get("where")), *(("include", name) for name in included)]
     parameters += [(name, options.get(name)) for name in ("order", "prefix", "limit", "cursor")]
-    return _read(f"/v1/entities/{_options.name('kind', kind)}", parameters, options)
+    return read_call(f"/v1/entities/{_options.name('kind', kind)}", parameters, options)
 
 
 def read(session: Session, call: Call, parse: Callable[[Any], T]) -> Operation[T]:
@@ -149,7 +153,7 @@ def query(session: Session, kind: str, options: QueryOptions) -> Emitter[Match[A
 def totals_call(kind: str, options: TotalsOptions) -> Call:
     options = _options.checked(options, TotalsOptions)
     fields = [(name, field) for name in ("group", "sum", "min", "max") for field in _options.names(cast(Any, options.get(name)))]
-    return _read(f"/v1/totals/{_options.name('kind', kind)}", [*_options.conditions("where", options.get("where")), *fields], options)
+    return read_call(f"/v1/totals/{_options.name('kind', kind)}", [*_options.conditions("where", options.get("where")), *fields], options)
 
 
 def feed_request(options: FilterOptions) -> dict[str, Any]:
@@ -173,7 +177,7 @@ def _feed_page_of(answer: Mapping[str, Any]) -> FeedPage:
     return page
 
 
-def _read(path: str, parameters: Any, options: ReadOptions) -> Call:
+def read_call(path: str, parameters: Any, options: ReadOptions) -> Call:
     return Call("GET", path, parameters, _trace_header(options), consistency=options.get("consistency"), deadline=options.get("deadline"))
 
 

@@ -104,6 +104,8 @@ class Call:
     """Those that are None or False are left out."""
     headers: Mapping[str, str] = field(default_factory=dict)
     body: str | None = None
+    reads: Sequence[str] = ()
+    """The paths in a batch. They make its body anew for each attempt, because their consistency may change."""
     is_command: bool = False
     entity: str | None = None
     consistency: str | None = None
@@ -287,13 +289,16 @@ class Session:
                 return token
         with _LOCK:
             carried, is_whole = self.token, self.is_whole
-        content_type = call.body and "application/json"
+        content_type = "application/json" if call.body or call.reads else None
         optional = {"authorization": token and f"Bearer {token}", "berth-session": carried, "content-type": content_type}
         headers |= {name: value for name, value in optional.items() if value}
         parameters = [*call.parameters, ("consistency", None if call.consistency == "session" and not is_whole else call.consistency)]
         given = [(name, "true" if value is True else value) for name, value in parameters if value is not None and value is not False]
-        url = self.gateways.urls[index] + call.path + ("?" + urlencode(given, quote_via=quote) if given else "")
-        head: Head | Failure = yield Open(call.method, url, headers, call.body.encode() if call.body else None, silence_max)
+        query, content = "?" + urlencode(given, quote_via=quote) if given else "", call.body
+        if call.reads:
+            query, content = "", json.dumps({"requests": [{"method": "GET", "path": path + query} for path in call.reads]})
+        url = self.gateways.urls[index] + call.path + query
+        head: Head | Failure = yield Open(call.method, url, headers, content.encode() if content else None, silence_max)
         if isinstance(head, Failure):
             return head
         with _LOCK:
@@ -303,7 +308,7 @@ class Session:
         if 200 <= head.status < 300:
             return head
         body = yield from _read_all(time.monotonic() + silence_max)
-        return body if isinstance(body, Failure) else Failure.of(_problem(head, body))
+        return body if isinstance(body, Failure) else Failure.of(problem_of(head, body))
 
 
 def _read_all(ends: float) -> Operation[bytearray | Failure]:
@@ -319,7 +324,7 @@ def _read_all(ends: float) -> Operation[bytearray | Failure]:
     return body
 
 
-def _problem(head: Head, body: bytearray) -> Problem:
+def problem_of(head: Head, body: bytes | bytearray) -> Problem:
     try:
         document = json.loads(body) if head.headers.get("content-type", "").startswith("application/problem+json") else None
     except MALFORMED:

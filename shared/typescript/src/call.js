@@ -27,6 +27,7 @@ import { HELD } from "./socket.js";
  * @property {Parameter[]} [query]
  * @property {Record<string, string>} [headers]
  * @property {string} [body]
+ * @property {(isSessionWhole: boolean) => string} [batch] Makes the body of a batch, whose reads depend on the session. Sockets carry none.
  * @property {string} [idempotencyKey] Only calls that change something have one.
  * @property {() => boolean} [replaceKey] Gives the call another key, or returns false. Used once, if a 403 is stored under its key.
  * @property {string} [entity] The entity that the call changes.
@@ -274,7 +275,7 @@ export class Transport {
    */
   #socketFor(call, request, grant, turn) {
     const socket = this.link.socketFor(grant);
-    if (!socket?.hasRoomFor(request)) return undefined;
+    if (call.batch || !socket?.hasRoomFor(request)) return undefined;
     const hasPlace = turn !== undefined && !turn.hasLeft;
     // At the gateway, even unordered commands would wait for each other. One that has left its queue would also release those that
     // are held back there.
@@ -315,8 +316,8 @@ export class Transport {
       prefer: call.waitMs ? undefined : `wait=${seconds}`,
       ...call.headers,
     });
-    const { ids } = this.outbox;
-    return { method: call.method, path: ids.resolve(pathOf(call, session.isWhole)), headers, body: call.body && ids.resolve(call.body) };
+    const [{ ids }, body] = [this.outbox, call.batch?.(session.isWhole) ?? call.body];
+    return { method: call.method, path: ids.resolve(pathOf(call, session.isWhole)), headers, body: body && ids.resolve(body) };
   }
 
   /**

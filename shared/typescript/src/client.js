@@ -4,6 +4,7 @@ import { CALL_OPTIONS, TRANSPORT, Transport } from "./call.js";
 import { create, entityOf } from "./entity.js";
 import { checkOptions } from "./errors.js";
 import { followFeed, readFeed } from "./feed.js";
+import { getMany } from "./many.js";
 import { queryAll, queryCall, totalsCall } from "./query.js";
 import { Restorer } from "./restore.js";
 import { CREDENTIALS } from "./session.js";
@@ -43,6 +44,7 @@ export function connect(options) {
     [CREDENTIALS]: transport.credentials,
     entity,
     createEntity: (kind, command, body, how) => create(transport, watches, kind, command, body, how),
+    getMany: (kind, ids, how = {}) => getMany(transport, kind, ids, how),
     async kinds(limits = {}) {
       checkOptions(limits, CALL_OPTIONS);
       return (await transport.call({ method: "GET", path: ["kinds"], member: "kinds" }, limits)).body.kinds;

@@ -279,9 +279,17 @@ async function read(transport, call, options) {
     const answer = await transport.call({ ...call, consistency: options.consistency }, options);
     return Object.assign(answer.body, pendingOf(answer), historyOf(answer.headers));
   } catch (error) {
-    if (error instanceof RefusedError && (error.code === "deleted" || hasNoEvents(error.problem))) return null;
+    if (isAbsent(error)) return null;
     throw error;
   }
+}
+
+/**
+ * Returns true if a read has failed because its entity does not exist, or is deleted.
+ * @param {unknown} error
+ */
+export function isAbsent(error) {
+  return error instanceof RefusedError && (error.code === "deleted" || hasNoEvents(error.problem));
 }
 
 /**
@@ -384,7 +392,7 @@ function isReplayed({ headers }) {
  * @param {string} kind
  * @param {string} id
  */
-function entityPath(kind, id) {
+export function entityPath(kind, id) {
   const [names, segments] = [checkName("kind", kind).split("."), checkId(id).split("/")];
   if (names.length === 1) return ["entities", kind, id];
   if (segments.length !== names.length || segments.some((segment) => ["", ".", ".."].includes(segment))) {

@@ -185,6 +185,11 @@ export interface Client<Kinds extends KindsShape<Kinds> = AnyKinds> {
     body: Kinds[Name]["commands"][Command],
     options?: CreateOptions<FieldOf<Kinds, Name, Until>>,
   ): Promise<(Accepted<Kinds[Name]> & { id: string }) | Rejected<Reason<Kinds[Name]>>>;
+  /**
+   * Reads the states of many entities, with one request for each 100. The results have the order of the ids, with null for an entity that
+   * does not exist or is deleted. Any other refusal of one entity fails the call. The states are no common snapshot.
+   */
+  getMany<Name extends keyof Kinds & string>(kind: Name, ids: Iterable<string>, options?: ReadOptions): Promise<(Snapshot<Kinds[Name]> | null)[]>;
   /** Describes the kinds that the caller may see. */
   kinds(options?: CallOptions): Promise<KindDescription[]>;
   /** Reads one page of a listing, or of a query if there is `where` or `order`. */

@@ -31,7 +31,7 @@ type call struct {
 	IfExists                                                  *bool
 	Consistency                                               berth.Consistency
 	Where, Until                                              [][3]any
-	Group, Include                                            []string
+	IDs, Group, Include                                       []string
 	After                                                     uint64
 	Take, Uncommitted                                         int
 	WorkMs, PageMs, CancelMs, CloseMs, Times                  int
@@ -146,6 +146,15 @@ func (c call) perform(ctx context.Context, client *berth.Client, emit func(any) 
 	case "get":
 		read, err := entity.Get(ctx, berth.WithConsistency(c.Consistency), berth.Until(conditions(c.Until)...))
 		return object{"version": read.Version, "state": read.State, "pending": read.Pending}, err
+	case "get-many":
+		reads, err := berth.GetMany[json.RawMessage](ctx, client, c.Kind, c.IDs, berth.WithConsistency(c.Consistency))
+		entities := make([]object, len(reads))
+		for place, read := range reads {
+			if read.HasState {
+				entities[place] = stateOf(read.Update)
+			}
+		}
+		return object{"entities": entities}, err
 	case "history":
 		types := []string{}
 		_, err := take(entity.History(ctx), 1, func(event berth.Event) int { types = append(types, event.Type); return 0 })

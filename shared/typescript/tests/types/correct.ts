@@ -25,6 +25,7 @@ const inferred = { order: "status", limit: 1 };
 berth.query("cart", query);
 berth.query<"cart">("cart", inferred);
 berth.query("cart");
+berth.getMany("cart", ["a", "b"], { consistency: "stale" }).then(([cart]) => cart?.state.status);
 berth.queryAll("cart", { ...query, where: [...where, ["status", "eq", "open"]] });
 berth.query("cart", { where: [[text, "eq", 1], ["status", "eq", 1]], order: `-${text}` });
 berth.query("cart", { where: [[`items.${text}.quantity`, "eq", 1]], order: text ? "status" : undefined });
