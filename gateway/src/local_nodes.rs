@@ -44,6 +44,9 @@ pub struct LocalNode {
     pub state: LocalState,
     /// True if the node has all its replicas, and they serve.
     pub is_ready: bool,
+    /// True while a command does not return on the node. It is only for `/livez`.
+    #[serde(skip)]
+    pub has_hang: bool,
     /// `None` unless the node runs.
     pub admin_url: Option<String>,
     /// The cause of [`LocalState::Failed`].

@@ -23,6 +23,7 @@ use crate::disk::DirectoryDisk;
 use crate::entity::Registry;
 use crate::entity::registry;
 use crate::entity::script::{Modules, Options};
+use crate::penalties::{aborting, watchdog};
 use crate::rehearse::{self, Release, Scripts, Verdict};
 use crate::running::{Running, Stop};
 use crate::threads::Threads;
@@ -169,6 +170,8 @@ fn run_command(kinds: Kinds<'_>) -> ExitCode {
         let with_config = |kinds| Ok((kinds, config::load(file.as_deref(), config::PREFIX)?));
         return run_rehearsal(arguments, kinds(file.as_deref()).and_then(with_config), None).into();
     }
+    // Before the program's own code, so that a handler which that installs for its own faults comes first.
+    watchdog::install_crash_handler();
     match run(&arguments, kinds) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
@@ -182,14 +185,15 @@ fn run_command(kinds: Kinds<'_>) -> ExitCode {
 fn run(arguments: &Arguments, kinds: impl FnOnce(Option<&Path>) -> anyhow::Result<Registry>) -> anyhow::Result<()> {
     let file = arguments.config.clone().or_else(|| config::file_from_environment(config::PREFIX));
     let registry = kinds(file.as_deref())?;
-    let mut config: Config = config::load(file.as_deref(), config::PREFIX)?;
+    let mut config = Config { owns_process: true, ..config::load(file.as_deref(), config::PREFIX)? };
     if let Some(members) = &arguments.members {
         members.iter().try_for_each(|member| config::address("--members", member, 1))?;
         config.cluster.init = Some(members.clone());
     }
+    let panics_abort = berth_node_crash::panics_abort();
     let threads = Threads::start(config.consensus_threads).context("cannot start threads")?;
     let seams = threads.seams(Seams::system_with_dns(config.dns_servers()));
-    threads.run(serve(config, file, registry, seams))
+    threads.run(serve(config, file, registry, panics_abort, seams))
 }
 
 /// Environment variable of `data_dir`.
@@ -207,8 +211,17 @@ fn data_dir(configured: &Path, variable: Option<OsString>) -> PathBuf {
     whole
 }
 
-async fn serve(mut config: Config, file: Option<PathBuf>, registry: Registry, seams: Seams) -> anyhow::Result<()> {
+async fn serve(
+    mut config: Config,
+    file: Option<PathBuf>,
+    registry: Registry,
+    panics_abort: bool,
+    seams: Seams,
+) -> anyhow::Result<()> {
     let telemetry = telemetry::init(&config.telemetry, "berth-node", config.address(), &seams).await?;
+    if panics_abort {
+        aborting::announce();
+    }
     open_files::raise();
     config.data_dir = data_dir(&config.data_dir, std::env::var_os(DATA_DIR_VARIABLE));
     let disk = Arc::new(DirectoryDisk::open(&config.data_dir)?);

@@ -165,6 +165,9 @@ impl ClusterVersion {
     pub const FULL_TRIALS: Self = Self(21);
     /// Owners claim the unique values that entities already held when their kind declared them.
     pub const CLAIMS_OF_STORED_VALUES: Self = Self(21);
+    /// Nodes tell each other of commands that hang or crash them. No shard stores that, so it is sent to each node that
+    /// supports it, and protects a cluster that holds its version too.
+    pub const PENALTIES: Self = Self(21);
     /// Owners shed the commands that would wait too long. Nothing is stored, so a gateway allows that at each node that
     /// supports it.
     pub const LOAD_SHEDDING: Self = Self(21);

@@ -310,7 +310,8 @@ impl Asking<'_> {
             return Err(Error::Refused { address: address.clone(), path: path.to_owned(), status });
         }
         // Any other port of Berth answers an unknown path with a 404 problem document too, which then means "no admin port".
-        let names_one = ["/v1/recovery/", "/v1/local/nodes/"].iter().any(|start| path.starts_with(start));
+        let names_one =
+            ["/v1/recovery/", "/v1/penalties/", "/v1/local/nodes/"].iter().any(|start| path.starts_with(start));
         match serde_json::from_slice::<Problem>(&body) {
             Ok(problem) if status == StatusCode::SERVICE_UNAVAILABLE => Err(Error::Unavailable(problem.detail)),
             Ok(problem) if problem.reason.as_deref() == Some("invalid-deployment") => {

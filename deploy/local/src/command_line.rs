@@ -9,7 +9,7 @@ use clap_complete::Shell;
 
 use crate::arguments::Arguments;
 use crate::typescript::{deploy, history, project, testing};
-use crate::{archive, calls, entities, init, k6, nodes, output, recover, secure, split, status, types};
+use crate::{archive, calls, entities, init, k6, nodes, output, penalties, recover, secure, split, status, types};
 
 /// The subcommands that call the REST API. All others with `--token-file` call an admin port.
 const PUBLIC: [&str; 6] = ["call", "get", "history", "find", "types", "k6"];
@@ -41,6 +41,7 @@ pub(crate) enum Command {
     Node(nodes::command::Arguments),
     Split(split::Arguments),
     Calls(calls::Arguments),
+    Penalties(penalties::Arguments),
     Recover(recover::Arguments),
     Secure(secure::Arguments),
     Secrets(secure::kubernetes::Arguments),

@@ -19,6 +19,7 @@ mod listen;
 mod names;
 mod nodes;
 mod output;
+mod penalties;
 mod recover;
 mod rehearse;
 mod replay;
@@ -167,6 +168,7 @@ fn run(
             Command::Node(arguments) => runtime.block_on(nodes::command::run(arguments)).map(|()| ExitCode::SUCCESS),
             Command::Split(arguments) => runtime.block_on(split::run(arguments)),
             Command::Calls(arguments) => runtime.block_on(calls::run(arguments)),
+            Command::Penalties(arguments) => runtime.block_on(penalties::run(arguments)).map(|()| ExitCode::SUCCESS),
             Command::Recover(arguments) => runtime.block_on(recover::run(arguments)),
             Command::Types(arguments) => types::run(arguments, kinds, &runtime).map(|()| ExitCode::SUCCESS),
             Command::K6(arguments) => k6::run(arguments, kinds, &runtime).map(|()| ExitCode::SUCCESS),

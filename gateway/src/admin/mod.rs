@@ -4,6 +4,7 @@
 pub(crate) mod clock;
 mod deployment;
 mod local;
+mod penalties;
 
 use std::sync::Arc;
 
@@ -67,7 +68,7 @@ pub(crate) struct Admin {
 pub(crate) fn router(admin: Admin) -> Router {
     let admin = Arc::new(admin);
     Router::new()
-        .route("/livez", get(async || "alive\n"))
+        .route("/livez", get(alive))
         .route("/readyz", get(ready))
         .route("/metrics", get(metrics))
         .route("/v1/cluster", get(cluster))
@@ -78,6 +79,8 @@ pub(crate) fn router(admin: Admin) -> Router {
         .route("/v1/calls", get(survey_calls))
         .route(RELEASE, post(release_calls))
         .route("/v1/calls/endpoints/{name}", delete(end_calls))
+        .route("/v1/penalties", get(penalties::list))
+        .route("/v1/penalties/{id}", delete(penalties::lift))
         .route(
             deployment::PATH,
             get(deployment::show).put(deployment::deploy).layer(DefaultBodyLimit::max(deployment::BODY_BYTES_MAX)),
@@ -115,7 +118,7 @@ async fn check_caller(State(admin): State<Arc<Admin>>, request: Request, next: N
     let is_change = match parts.method {
         Method::POST => [SPLIT, RELEASE, clock::PATH].contains(&path) || path.starts_with(local_nodes::PATH),
         Method::PUT => path == deployment::PATH,
-        Method::DELETE => path.starts_with(ENDPOINTS),
+        Method::DELETE => path.starts_with(ENDPOINTS) || path.starts_with(penalties::ONE),
         _ => false,
     };
     let role = if is_change { Role::Admin } else { Role::Read };
@@ -139,6 +142,15 @@ async fn check_caller(State(admin): State<Arc<Admin>>, request: Request, next: N
         }
         Err(problem) => admin.problem(problem, &parts.uri),
     }
+}
+
+/// In a one-process cluster, this port speaks for the nodes too.
+async fn alive(State(admin): State<Arc<Admin>>, uri: Uri) -> Response {
+    if !admin.local_nodes.get().is_some_and(|nodes| nodes.listed.borrow().iter().any(|node| node.has_hang)) {
+        return "alive\n".into_response();
+    }
+    let why = "a command does not return, so this process needs a restart; its log names the command";
+    admin.problem(Problem::new(Code::Unavailable, why), &uri)
 }
 
 async fn ready(State(admin): State<Arc<Admin>>, uri: Uri) -> Response {
@@ -285,6 +297,9 @@ async fn wrong_method(State(admin): State<Arc<Admin>>, method: Method, uri: Uri)
         deployment::PATH => Problem::method_not_allowed("GET, HEAD, PUT", "kinds are deployed with PUT"),
         RELEASE => Problem::method_not_allowed("POST", "calls are released with POST"),
         path if path.starts_with(ENDPOINTS) => Problem::method_not_allowed("DELETE", "calls are ended with DELETE"),
+        path if path.starts_with(penalties::ONE) => {
+            Problem::method_not_allowed("DELETE", "a penalty is lifted with DELETE")
+        }
         _ => Problem::method_not_allowed("GET, HEAD", "this path supports only GET and HEAD"),
     };
     let mut response = admin.problem(problem, &uri);

@@ -452,6 +452,7 @@ fn answer(incoming: Incoming) {
         | Request::Agenda(_)
         | Request::Regions
         | Request::Deployment(_)
+        | Request::Penalties(_)
         | Request::Capacity
         | Request::Changes(_) => return,
         Request::Report | Request::BriefReport | Request::Owners => panic!("these are answered before"),

@@ -1,5 +1,6 @@
 //! The example shop in releases that each have one ordinary mistake, for `rehearse` to find. `SHOP_MISTAKE` chooses it:
 //! `renamed-field`, `removed-event`, `rounding`, `new-timer`, `message-body` or `shown-secret`. Without it, the release is correct.
+//! With `poison`, it has the example kinds in place of the shop's, and those of `trap.rs`, whose commands hang or crash a node.
 //! With `SHOP_ROLE=node`, the program is one node, like the shop's. With `SHOP_MAIN=usual`, it begins like most services: below
 //! `#[tokio::main]`, and with a log of its own.
 //!
@@ -11,6 +12,7 @@ mod ledger;
 mod mistakes;
 #[path = "../../../deploy/local/examples/shop/settings.rs"]
 mod settings;
+mod trap;
 
 use std::process::ExitCode;
 
@@ -50,6 +52,7 @@ fn release(settings: Settings) -> Result<Registry, registry::Error> {
         "message-body" => shop(settings, Customer, Faulty(MessageBody)),
         "new-timer" => shop(settings, Faulty(NewTimer), order),
         "shown-secret" => shop(settings, Faulty(ShownSecret), order),
+        "poison" => trap::kinds(),
         other => {
             eprintln!("releases: SHOP_MISTAKE is {other:?}; main.rs lists the mistakes");
             std::process::exit(2)

@@ -7,6 +7,7 @@ use serde::de::DeserializeOwned;
 use super::erased::{Command, CommandError, DETAIL_BYTES_MAX, contain};
 use super::json::{self, shorten};
 use super::numbers;
+use super::script::interned;
 use super::variant::{self, UnitContent};
 use super::violations::{BodySchema, Violation};
 
@@ -23,6 +24,8 @@ pub(super) struct Commands<C> {
     rules: Rules,
     /// Schema of each command's body, ordered by name.
     pub(super) schemas: Vec<(String, BodySchema)>,
+    /// The same names, in a form that each parsed command can carry without a copy.
+    names: Vec<&'static str>,
     /// The commands whose bodies are checked before they are parsed, because serde would take too long to refuse them.
     checked_first: Vec<String>,
     command: PhantomData<C>,
@@ -32,14 +35,15 @@ impl<C: DeserializeOwned + Send + Sync + 'static> Commands<C> {
     pub(super) fn new(rules: Rules, schemas: Vec<(String, BodySchema)>) -> Self {
         let checked_first = schemas.iter().filter(|(_, schema)| schema.has_branching_recursion());
         let checked_first = checked_first.map(|(name, _)| name.clone()).collect();
-        Self { rules, schemas, checked_first, command: PhantomData }
+        let names = schemas.iter().map(|(name, _)| interned::text(name)).collect();
+        Self { rules, schemas, names, checked_first, command: PhantomData }
     }
 
     pub(super) fn decode(&self, command: &str, body: &[u8]) -> Result<Command, CommandError> {
-        let Some((_, schema)) = self.schemas.iter().find(|(name, _)| name == command) else {
+        let Some((name, (_, schema))) = self.names.iter().zip(&self.schemas).find(|(name, _)| **name == command) else {
             return Err(self.unknown_command());
         };
-        schema.decode_by_value(body, |body| self.decode_as_spelled(command, schema, body))
+        Ok(schema.decode_by_value(body, |body| self.decode_as_spelled(command, schema, body))?.named(name))
     }
 
     /// See [`Kind::unenforced_formats`](super::erased::Kind::unenforced_formats).

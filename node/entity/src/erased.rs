@@ -25,6 +25,7 @@ use super::memory::Weight;
 use super::script::{Cause, Failure, ScriptKind};
 use super::shape::Shape;
 use super::signals::Signals;
+use super::slots;
 use super::system::unique::UniqueValue;
 use super::violations::Violation;
 use super::{Context, Entity, Message, Rejection, Retention, STORED_DEPTH_MAX, Start, Timestamp, Unique, event};
@@ -210,6 +211,8 @@ pub struct State(pub(super) Arc<dyn Any + Send + Sync>, pub(super) Weight);
 #[derive(Clone)]
 pub struct Command {
     parsed: Arc<dyn Any + Send + Sync>,
+    /// Empty for the command of a timer in Rust.
+    name: &'static str,
     /// True if its kind in Rust has declared that it may erase.
     pub(super) may_erase: bool,
 }
@@ -405,6 +408,7 @@ pub(super) fn check_size(kind: &'static str, what: &'static str, size: usize, si
 /// with a single holder has been moved into the call and is dropped by the unwinding, and so is a half-made decision.
 /// Consistency of anything mutable behind `&self` is up to the entity's author.
 pub(super) fn contain<T>(kind: &'static str, action: &'static str, call: impl FnOnce() -> T) -> Result<T, Error> {
+    let _in_kind = slots::enter_kind();
     catch_unwind(AssertUnwindSafe(call)).map_err(|panic| {
         let message = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
         let message = message.or_else(|| panic.downcast_ref::<String>().cloned()).unwrap_or_default();
@@ -473,7 +477,15 @@ impl State {
 
 impl Command {
     pub(super) fn new<C: Send + Sync + 'static>(command: C) -> Self {
-        Self { parsed: Arc::new(command), may_erase: false }
+        Self { parsed: Arc::new(command), name: "", may_erase: false }
+    }
+
+    pub(super) fn named(self, name: &'static str) -> Self {
+        Self { name, ..self }
+    }
+
+    pub fn name(&self) -> &'static str {
+        self.name
     }
 
     pub(super) fn erasing(self, may_erase: bool) -> Self {

@@ -50,6 +50,8 @@ pub mod script;
 pub mod shape;
 #[doc(hidden)]
 pub mod signals;
+#[doc(hidden)]
+pub mod slots;
 mod start;
 #[doc(hidden)]
 pub mod system;

@@ -6,6 +6,7 @@ pub(crate) mod agendas;
 mod calls;
 mod entity_agenda;
 mod guard;
+mod penalties;
 pub mod recovery;
 pub(crate) mod splits;
 
@@ -57,6 +58,9 @@ pub type Split = Arc<dyn Fn(SplitRequest) -> BoxFuture<'static, Result<SplitView
 /// Returns the node's checks of stored data, once it has joined a cluster.
 pub type CurrentChecks = Arc<dyn Fn() -> Option<Arc<Checks>> + Send + Sync>;
 
+/// Likewise for its penalties.
+pub(crate) type CurrentPenalties = Arc<dyn Fn() -> Option<crate::penalties::Operations> + Send + Sync>;
+
 /// Returns the cluster's founding number of shards, once the node knows it.
 pub type Shards = Arc<dyn Fn() -> Option<u16> + Send + Sync>;
 
@@ -72,6 +76,7 @@ pub struct Admin {
     pub drain: Drain,
     pub split: Split,
     pub checks: CurrentChecks,
+    pub(crate) penalties: CurrentPenalties,
     pub recovery: Arc<dyn recovery::Recovery>,
     pub agendas: Arc<dyn agenda::Agendas>,
     /// Authenticates and authorizes requests.
@@ -127,7 +132,7 @@ pub fn start(
 
 fn router(admin: Admin) -> Router {
     Router::new()
-        .route("/livez", get(|| async { "ok\n" }))
+        .route("/livez", get(livez))
         .route("/readyz", get(readyz))
         .route("/metrics", get(page))
         .route("/drain", post(drain))
@@ -142,6 +147,8 @@ fn router(admin: Admin) -> Router {
         .route("/v1/calls", get(calls::survey))
         .route("/v1/calls/release", post(calls::release))
         .route("/v1/calls/endpoints/{name}", delete(calls::end))
+        .route("/v1/penalties", get(penalties::list))
+        .route("/v1/penalties/{id}", delete(penalties::lift))
         .route("/v1/cluster", get(cluster))
         .route("/v1/cluster/shards", get(shards))
         .route("/v1/cluster/hashes", get(hashes))
@@ -152,6 +159,18 @@ fn router(admin: Admin) -> Router {
         .layer(middleware::from_fn_with_state(admin.clone(), guard::guard))
         .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
         .with_state(admin)
+}
+
+async fn livez(State(admin): State<Admin>, uri: Uri) -> Response {
+    if !(admin.penalties)().is_some_and(|penalties| penalties.keeper.has_hang()) {
+        return "ok\n".into_response();
+    }
+    let refusal = (StatusCode::SERVICE_UNAVAILABLE, Code::Unavailable.as_str(), "Unavailable");
+    admin.problem(
+        refusal,
+        "a command does not return, so this process needs a restart; its log names the command",
+        &uri,
+    )
 }
 
 async fn readyz(State(admin): State<Admin>, uri: Uri) -> Response {
@@ -266,6 +285,7 @@ async fn wrong_method(State(admin): State<Admin>, uri: Uri) -> Response {
         path if path.starts_with("/v1/agenda/") => {
             ("a message is tried again with POST, and dropped with DELETE", "POST, DELETE")
         }
+        path if path.starts_with("/v1/penalties/") => ("a penalty is lifted with DELETE", "DELETE"),
         path if path.starts_with("/v1/recovery/") => ("a shard is recovered with POST", "POST"),
         _ => ("this path supports only GET and HEAD", "GET, HEAD"),
     };

@@ -72,6 +72,8 @@ pub(super) fn access(node: &Node, current: &Current, seams: &Seams) -> Admin {
     let calls = Arc::new(move || Some(of.get()?.calls.clone()));
     let of = current.clone();
     let checks = Arc::new(move || Some(of.get()?.checks.clone()));
+    let (of, stage, asking) = (current.clone(), node.stage.subscribe(), seams.clone());
+    let penalties = Arc::new(move || Some(of.get()?.penalty_operations(stage.clone(), &asking)));
     let (of, configured) = (current.clone(), node.config.cluster.shards);
     Admin {
         ready,
@@ -80,6 +82,7 @@ pub(super) fn access(node: &Node, current: &Current, seams: &Seams) -> Admin {
         drain,
         split,
         checks,
+        penalties,
         recovery: Arc::new(Recovery { current: current.clone(), seams: seams.clone() }),
         agendas: Arc::new(Agendas { calls, seams: seams.clone() }),
         guard: node.guard.clone(),

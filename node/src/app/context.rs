@@ -4,8 +4,10 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use parking_lot::Mutex;
+use tokio::sync::watch;
 
 use berth_shared::ids::ClusterId;
+use berth_shared::seam::Seams;
 use berth_shared::seam::network::Listener;
 use berth_shared::seam::simulation;
 
@@ -36,8 +38,10 @@ use crate::health::thresholds;
 use crate::health::{clocks, disk_space, observe, overload};
 use crate::journal::Journal;
 use crate::lifecycle::announce::{self, Readings};
+use crate::lifecycle::stage::Stage;
 use crate::lifecycle::standing::{NewHalves, Standing};
 use crate::links::Links;
+use crate::penalties::{self, keeper::Keeper};
 use crate::raft::Groups;
 use crate::repair::history::History;
 use crate::replicas::message_transport::PeerTransport;
@@ -70,6 +74,7 @@ pub(super) struct NodeContext {
     pub(super) load: Arc<LoadReporter>,
     pub(super) calls: Operations,
     pub(super) checks: Arc<Checks>,
+    pub(super) penalties: Arc<Keeper>,
     pub(super) deployments: Arc<Deployments>,
     pub(super) clock: Arc<NodeClock>,
     pub(super) versions: Arc<NodeVersions>,
@@ -108,6 +113,7 @@ impl NodeContext {
             shard_table,
         };
         let context = Self::new(node, cluster, opened, links, versions, incarnations)?;
+        context.penalties.load().await;
         context.replicas.set_forgotten_below(context.repairs.forgotten_below);
         // Entries arrive before the disk is watched.
         if let Ok(space) = node.disk.space() {
@@ -176,6 +182,7 @@ impl NodeContext {
             stored_identity: Arc::new(StoredIdentity::new(&node.disk, standing.identity.clone())),
             deployments: deployments(node, &standing, &versions),
             load: load_reporter(node, &links, &store),
+            penalties: Keeper::new(&node.disk, &node.program, clocks::corrected(seams, &clock)),
             calls: Operations::new(links.clone(), node.endpoints.clone(), seams.clone()),
             links,
             standing,
@@ -207,6 +214,10 @@ impl NodeContext {
             incarnations: self.incarnations.clone(),
             version: self.versions.committed.clone(),
         }
+    }
+
+    pub(super) fn penalty_operations(&self, stage: watch::Receiver<Stage>, seams: &Seams) -> penalties::Operations {
+        penalties::Operations { keeper: self.penalties.clone(), links: self.links.clone(), stage, seams: seams.clone() }
     }
 
     fn register_metrics(&self, node: &Node) {
@@ -247,6 +258,8 @@ impl NodeContext {
         notices.add_source(move || survey.findings());
         let deployments = self.deployments.clone();
         notices.add_source(move || deployments.findings());
+        let penalties = self.penalties.clone();
+        notices.add_source(move || penalties.findings());
         notices.of_clock(&self.clock, shard_table);
         notices.of_idempotency_keys(shard_table, &config.shard, &self.versions.committed);
         notices.of_key_filters(&self.residency);
@@ -317,7 +330,7 @@ fn load_reporter(node: &Node, links: &Links, store: &Store) -> Arc<LoadReporter>
         disk: Arc::downgrade(&node.disk),
         store: store.clone(),
         config: node.config.clone(),
-        view: tokio::sync::watch::Sender::default(),
+        view: watch::Sender::default(),
         scripts: node.program.host().cloned(),
         seams: node.seams.clone(),
     })

@@ -54,6 +54,7 @@ fn reserved_names() -> impl Iterator<Item = String> {
         [
             crate::maintenance::renewal::FILE,
             crate::health::journal_marks::FILE,
+            crate::penalties::keeper::FILE,
             crate::cluster::incarnations::FILE,
             journal::END_FILE,
         ]

@@ -88,6 +88,9 @@ pub fn start(
     seams: Seams,
     tracing: Tracing,
 ) -> BoxFuture<'static, Result<Handle, Error>> {
+    if cfg!(panic = "abort") {
+        crate::penalties::aborting::announce();
+    }
     Box::pin(begin(config, registry, disk, membership, seams, tracing))
 }
 
@@ -207,6 +210,11 @@ impl Handle {
     /// Like [`Self::is_ready`], but also true if the node only cannot run the deployed kinds.
     pub fn serves(&self) -> bool {
         self.stage.borrow().state_of_replicas() == NodeState::Ready
+    }
+
+    /// True while a command does not return, so that only a restart of the process helps.
+    pub fn has_hang(&self) -> bool {
+        self.current.get().is_some_and(|context| context.penalties.has_hang())
     }
 
     /// What is wrong with the node's disk or files, in sentences for operators.

@@ -86,6 +86,7 @@ async fn live(node: &Node, listener: Box<dyn Listener>, shown: &Shown, running: 
     let (standing, stored_identity) = (&context.standing, &context.stored_identity);
     running.context = Some(context.clone());
     running.recorder = Some(tasks::watch_files(node, &context, &running.files_closed));
+    tasks::watch_commands(node, &context);
     stored_identity.mark(seams, |identity| identity.hosted = true).await?;
     promises::keep(standing, stored_identity.clone(), shutdown.clone(), seams.clone()).await?;
     let poll = polling::prepare(node, &context).await;

@@ -6,6 +6,7 @@ use berth_shared::cluster_version::ClusterVersion;
 use berth_shared::entity_permits::EntityPermits;
 use berth_shared::ids::ShardId;
 use berth_shared::protocol::peer;
+use berth_shared::seam::Spawner;
 use berth_shared::seam::network::Listener;
 use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
@@ -35,6 +36,7 @@ use crate::maintenance::backfill::Backfill;
 use crate::maintenance::{
     compaction, consumers, incarnations, recounting, renewal, retention, superseded, system_shard, version,
 };
+use crate::penalties::watchdog;
 use crate::repair::mending::Mending;
 use crate::service::backlog::Backlog;
 use crate::service::relay::{self, Relay};
@@ -79,6 +81,29 @@ pub(super) fn watch_files(node: &Node, context: &NodeContext, closed: &Cancellat
     let putting_back = open_files::put_back(disk.clone(), standing.faults.clone(), seams.clone());
     seams.spawner.spawn(closed.clone().run_until_cancelled_owned(putting_back));
     seams.spawner.spawn(open_files::record_journal_end(context.journal.clone(), disk, closed.clone(), seams.clone()))
+}
+
+/// Starts the task that keeps penalties, and the watchdog for commands that hang or crash.
+pub(super) fn watch_commands(node: &Node, context: &NodeContext) {
+    node.while_running(context.penalties.clone().run(context.links.clone()));
+    if matches!(node.seams.spawner, Spawner::Inline) {
+        return;
+    }
+
+    let watched = watchdog::Watched {
+        keeper: context.penalties.clone(),
+        standing: Arc::downgrade(&context.standing),
+        speaker: node.speaker(context.cluster),
+        owns_process: node.config.owns_process,
+        seams: node.seams.clone(),
+    };
+    match watchdog::start(watched) {
+        Ok(thread) => node.while_running(async move {
+            let _thread = thread;
+            std::future::pending::<()>().await;
+        }),
+        Err(error) => tracing::error!(%error, "cannot watch for commands that hang or crash"),
+    }
 }
 
 /// Starts the task that finishes repairs. It needs no plan, because the system shard may be among the damaged ones.
@@ -225,6 +250,7 @@ pub(super) fn serve(
         splits: Arc::new(move |ask| Box::pin(splits.clone().answer(ask))),
         agendas: Arc::new(move |ask| Box::pin(agenda::answer(agendas.clone(), ask))),
         checks: context.checks.clone(),
+        penalties: context.penalty_operations(node.stage.subscribe(), &node.seams),
         capacity: capacity(node, context),
         load: context.load.clone(),
         gossip: context.links.gossip.clone(),

@@ -88,6 +88,9 @@ pub struct Config {
     /// Not a setting: the code that starts the node says whose process it runs in.
     #[serde(skip)]
     pub host: Host,
+    /// Not a setting either: true if the process has nothing but this node, so the node may end it to get rid of a hanging command.
+    #[serde(skip)]
+    pub owns_process: bool,
 }
 
 impl Default for Config {
@@ -119,6 +122,7 @@ impl Default for Config {
             telemetry: telemetry::Config::default(),
             app: config::AppTable::default(),
             host: Host::Berth,
+            owns_process: false,
         }
     }
 }

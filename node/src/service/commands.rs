@@ -304,7 +304,13 @@ impl Submission {
             }
             command.other_fingerprint = Some(other);
         }
-        command.action = match decode(self.write, name, body, &*command.kind) {
+        // A kind's own `Deserialize` may hang or crash too.
+        let read = || decode(self.write, name, body, &*command.kind);
+        let decoded = match self.write {
+            Some(Write::Execute) => hosted.shard.penalties().run(&command.key, name, read),
+            _ => Ok(read()),
+        };
+        command.action = match decoded.unwrap_or_else(|ruling| Ok(Action::Penalized(ruling))) {
             Ok(action) => action,
             Err(CommandError::Invalid { detail, violations }) if self.write.is_some() && self.may_be_repeated => {
                 Action::Invalid { detail, violations }

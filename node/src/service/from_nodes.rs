@@ -82,6 +82,7 @@ impl Service {
                     send(reply, &());
                 });
             }
+            Ok(NodeRequest::Penalties(request)) => self.answer_penalties(peer.node, request, reply),
             Ok(NodeRequest::Checks(request)) => self.answer_checks(payload.slice_ref(request), reply),
             // Left unanswered, because no answer fits every request.
             Err(error) => tracing::warn!(node = ?peer.node, %error, "cannot decode a node's request"),
@@ -149,6 +150,12 @@ impl Service {
                 reply.send(answer);
             }
         });
+    }
+
+    fn answer_penalties(&self, from: Option<NodeId>, request: &[u8], reply: Reply) {
+        if let Some(answer) = from.and_then(|from| self.penalties.answer(from, request)) {
+            reply.send(answer);
+        }
     }
 
     fn report_usage(&self, reply: Reply) {

@@ -124,6 +124,7 @@ pub struct Service {
     pub splits: Splits,
     pub agendas: Agendas,
     pub checks: Arc<crate::checks::Checks>,
+    pub(crate) penalties: crate::penalties::Operations,
     pub capacity: Capacity,
     pub load: Arc<LoadReporter>,
     /// Limits concurrent long polls.
@@ -308,6 +309,7 @@ impl Service {
             Request::Capacity => {
                 self.respond_later(reply, (self.capacity)(), |report| Response::Capacity(Box::new(report)));
             }
+            Request::Penalties(ask) => send(reply, &Response::Penalties(Box::new(self.penalties.keeper.answer(&ask)))),
             Request::Balance => send(reply, &Response::Balance(self.load.view().map(Box::new))),
             Request::Report => send(reply, &Response::Report(Box::new(self.reporter.report()))),
             Request::BriefReport => send(reply, &Response::Report(Box::new(self.reporter.report().brief()))),

@@ -145,6 +145,8 @@ async fn only_an_administrator_changes_something_and_probes_need_no_credential()
         ("POST", "/drain", "reader-key", 403),
         ("POST", "/v1/recovery/0", "reader-key", 403),
         ("DELETE", "/v1/agenda/parked/counter:add", "reader-key", 403),
+        ("GET", "/v1/penalties", "reader-key", 200),
+        ("DELETE", "/v1/penalties/0", "reader-key", 403),
         ("GET", "/v1/cluster", "admin-key", 200),
         ("POST", "/v1/recovery/0", "admin-key", 400),
         ("POST", "/drain", "admin-key", 202),

@@ -29,6 +29,7 @@ mod misfits;
 mod newer_fields;
 mod node;
 mod overload;
+mod penalties;
 mod placement;
 mod process;
 mod recovery;

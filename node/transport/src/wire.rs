@@ -99,6 +99,8 @@ pub enum NodeRequest<'a> {
     Poll(crate::poll::Greeting),
     /// Answered with a list of shards, each with a [`crate::poll::Position`], for those that have an open replica on the node.
     Positions { shards: Vec<ShardId> },
+    /// A request of the node's module `penalties`, about commands that hang or crash a node. Since version 21.
+    Penalties(&'a [u8]),
 }
 
 /// The newest events of a replica.

@@ -34,6 +34,7 @@ use crate::views::balance_view::BalanceView;
 use crate::views::capacity_view::CapacityReport;
 use crate::views::deployment_view;
 use crate::views::finding::Finding;
+use crate::views::penalty_view;
 use crate::views::region_view::RegionReport;
 use crate::views::report::{Member, NodeReport};
 use crate::views::split_view;
@@ -170,6 +171,8 @@ pub enum Request<'a> {
         #[serde(serialize_with = "serde_bytes::serialize")]
         request: &'a [u8],
     },
+    /// Answered with [`Response::Penalties`]. Since version 21.
+    Penalties(penalty_view::Ask),
 }
 
 impl Request<'_> {
@@ -382,6 +385,8 @@ pub enum Response<'a> {
     },
     /// The refusal of a [`Request::Sheddable`] for overload. Since version 21.
     Shed(Shed),
+    /// Since version 21.
+    Penalties(Box<penalty_view::Report>),
 }
 
 /// Response to [`List`].

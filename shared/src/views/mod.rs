@@ -8,6 +8,7 @@ pub mod cluster_view;
 pub mod deployment_view;
 pub mod family_view;
 pub mod finding;
+pub mod penalty_view;
 pub mod recovery_view;
 pub mod region_view;
 pub mod release_view;

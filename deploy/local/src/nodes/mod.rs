@@ -296,6 +296,7 @@ impl Nodes {
             address: number.address(),
             state,
             is_ready: state == LocalState::Running && handle.is_some_and(app::Handle::serves),
+            has_hang: handle.is_some_and(app::Handle::has_hang),
             admin_url: handle.map(|handle| url_of(tls, handle.admin_address())),
             error,
         }

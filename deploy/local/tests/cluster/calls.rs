@@ -111,11 +111,11 @@ impl Chats {
     }
 }
 
-/// Only an admin changes calls, never from a web page, and a wrong method is told the right one.
+/// Only an admin changes calls or penalties, never from a web page, and a wrong method is told the right one.
 async fn assert_refusals(chats: &Chats) {
     let (reader, admin) = (("authorization", "Bearer read"), ("authorization", "Bearer admin"));
     assert_eq!(chats.admin("GET", "/v1/calls", &[]).await.status, 401);
-    for (method, path) in [("POST", RELEASE), ("DELETE", END)] {
+    for (method, path) in [("POST", RELEASE), ("DELETE", END), ("DELETE", "/v1/penalties/0")] {
         let page = [admin, ("origin", "http://elsewhere.example")];
         for (headers, status) in [(&[][..], 401), (&[reader], 403), (&page, 403)] {
             assert_eq!(chats.admin(method, path, headers).await.status, status, "{path} {headers:?}");

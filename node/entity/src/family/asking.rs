@@ -237,13 +237,18 @@ fn answer(ask: Result<Ask, &'static str>) -> Found {
     let Some(is_over) = ambient::current(|ambient| ambient.interruption.is_some()) else { panic!("{UNANSWERED}") };
     let found = match ask {
         _ if is_over => None,
-        Ok(ask) if DRIVER.is_set() => DRIVER.with(|driver| driver(&ask)),
+        Ok(ask) if DRIVER.is_set() => {
+            let _in_node = crate::slots::leave_kind();
+            DRIVER.with(|driver| driver(&ask))
+        }
         ask => {
             let interruption = ask.map_or_else(Interruption::Mistake, Interruption::Unanswered);
             ambient::current(|ambient| ambient.interruption = Some(Box::new(interruption)));
             None
         }
     };
+    // Without unwinding, the process ends here, and only a panic says why.
+    assert!(found.is_some() || cfg!(panic = "unwind"), "run, read and query need panic = \"unwind\"");
     // Unlike a panic, this prints nothing.
     found.unwrap_or_else(|| std::panic::resume_unwind(Box::new(UNANSWERED)))
 }

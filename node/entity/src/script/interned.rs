@@ -1,5 +1,6 @@
 //! Gives the names and declarations of script kinds the lifetime of those of Rust kinds, so that all other code treats both alike.
-//! Each distinct value is stored once, and kept until the process ends. Only deployments add values, apart from rejection codes.
+//! Each distinct value is stored once, and kept until the process ends. Only deployments add values, apart from rejection codes
+//! and the names of commands in Rust.
 
 use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,7 +15,7 @@ static CODES: Mutex<BTreeSet<&'static str>> = Mutex::new(BTreeSet::new());
 /// By the name of their type and their content.
 static LISTS: Mutex<BTreeMap<String, &'static (dyn Any + Send + Sync)>> = Mutex::new(BTreeMap::new());
 
-pub(super) fn text(text: &str) -> &'static str {
+pub(crate) fn text(text: &str) -> &'static str {
     text_in(&TEXTS, text, usize::MAX).unwrap_or_default()
 }
 

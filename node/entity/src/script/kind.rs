@@ -231,7 +231,8 @@ impl ScriptCommand {
     }
 
     pub fn erased(self) -> Command {
-        Command::new(self)
+        let name = self.name;
+        Command::new(self).named(name)
     }
 }
 

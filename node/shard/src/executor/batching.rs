@@ -143,6 +143,10 @@ impl Executor {
         loaded: &Loaded,
     ) -> Result<Decision, Undecided> {
         self.check_internal(command, loaded)?;
+        if computed.is_none() {
+            self.check_penalty(command)?;
+        }
+        let _note = self.shard.penalties().note(&command.key, command.name());
         let origin = self.origin_for(command)?;
         let view =
             self.view(command, loaded).ok_or_else(|| Undecided::Missing(Missing::Entity(command.key.clone())))?;

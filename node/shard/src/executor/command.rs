@@ -26,6 +26,7 @@ use crate::executor::scripts::computing::Prepared;
 use crate::executor::scripts::migrating::Replayed;
 use crate::executor::shedding::Ticket;
 use crate::state::agenda::{Envelope, Sweep};
+use crate::state::kinds::penalties::Ruling;
 
 /// A decoded command. It is kept until it is answered, because it may have to be decided again.
 pub struct Command {
@@ -182,6 +183,8 @@ pub enum Action {
     Migrate(Option<Arc<Replayed>>),
     /// Merges another region's state into an entity of a replicated kind.
     Merge(Arc<replicated::State>),
+    /// A command whose body was not read, because it has hung or crashed a node. Only an earlier attempt can give it an outcome.
+    Penalized(Ruling),
     /// A command whose body does not fit its kind. It gets the outcome of an earlier attempt if there is one, and is never decided.
     Invalid { detail: String, violations: Vec<berth_node_entity::violations::Violation> },
 }

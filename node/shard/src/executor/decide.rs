@@ -181,13 +181,14 @@ pub(super) fn decide_admitted(
         Action::Migrate(replayed) if command.needs_migration(view) => {
             return migrate(view, command, replayed.as_ref().map(|replayed| &replayed.state));
         }
-        // The executor replaces `Wake` by the command that is due, answers `CheckValue`, and refuses `Invalid`.
+        // The executor replaces `Wake` by the command that is due, answers `CheckValue`, and refuses the last two.
         Action::Delete
         | Action::Follow
         | Action::Migrate(_)
         | Action::PassTime(_)
         | Action::Wake
         | Action::CheckValue
+        | Action::Penalized(_)
         | Action::Invalid { .. } => unchanged(view, command),
     };
     limits_as_refusals(view, verdict)

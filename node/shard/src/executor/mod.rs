@@ -7,7 +7,8 @@
 //!    node, [`pacing`] lets it wait for a fuller batch.
 //! 2. [`loading`] reads its entity and its idempotency key from the store, unless they are in memory.
 //! 3. [`admission`] answers it if it is a retry, and refuses it if it has expired. [`invalid`] refuses a wrong body.
-//! 4. [`decide`] runs the kind's code on the newest state, which [`speculation`] has while changes are in flight.
+//! 4. Unless it is [`penalized`], [`decide`] runs the kind's code on the newest state, which [`speculation`] has while changes
+//!    are in flight.
 //! 5. [`batching`] adds its record to the batch, with a time from [`timing`].
 //! 6. [`proposing`] gives the batch to the Raft group, and the [`pipeline`] keeps track of it.
 //! 7. [`in_flight`] answers the command once the batch is applied.
@@ -38,6 +39,7 @@ mod invalid;
 mod loading;
 pub mod pacing;
 pub mod pause;
+mod penalized;
 mod pipeline;
 mod proposing;
 mod queue;

@@ -20,6 +20,8 @@ use berth_shared::planted::{self, Bug};
 use berth_shared::replicated::Generation;
 use berth_shared::running;
 
+use crate::state::kinds::penalties::note_reading;
+
 #[derive(Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Metadata {
@@ -71,6 +73,7 @@ pub(crate) fn state_version(summary: &StoredEvent) -> Option<u32> {
 /// Like [`replay`], but logs the error. `None` if this program does not know the kind or cannot read an event.
 pub(crate) fn fold_stored(registry: &Registry, key: &EntityKey, start: State, events: &[StoredEvent]) -> Option<State> {
     let kind = registry.get(key.kind())?;
+    let _note = note_reading(key);
     let replayed = running::within(key, || replay(&**kind, start, events));
     replayed.inspect_err(|error| tracing::error!(kind = key.kind(), %error, "cannot read an event")).ok()
 }

@@ -30,6 +30,7 @@ mod orphans;
 mod overload;
 mod past;
 mod pauses;
+mod penalties;
 mod pipelining;
 mod polls;
 mod proposing;

@@ -266,12 +266,13 @@ fn emptied() -> io::Error {
 
 /// True if a node creates files of this name. The folder may hold others, such as programs.
 fn is_ours(name: &str) -> bool {
-    const SMALL_FILES: [&str; 8] = [
+    const SMALL_FILES: [&str; 9] = [
         "identity.json",
         "identity.copy.json",
         "repairs.json",
         "incarnations.json",
         "journal-marks.json",
+        "penalties.json",
         "state-versions.json",
         "scrub.json",
         "comparisons.json",

@@ -46,6 +46,10 @@ codes! {
     NoOwner: "no-owner", Critical, "unreachable.md";
     /// More than 1 % of a gateway's requests fail, or hang until their clients give up.
     RequestsFail: "requests-fail", Critical, "failed-requests.md";
+    /// A command of a kind in Rust does not return, and its node cannot exit.
+    CommandHangs: "command-hangs", Critical, "crashing-message.md#a-node-stays-stuck";
+    /// A command has hung or crashed nodes in two families, so it is refused for its whole kind.
+    KindPenalized: "kind-penalized", Critical, "crashing-message.md";
     /// A gateway accepts no more connections.
     ConnectionsWait: "connections-wait", Critical, "unreachable.md";
     /// A gateway has no keys to check the credentials of some clients with.
@@ -141,6 +145,8 @@ codes! {
     NodeOverloaded: "node-overloaded", Warning, "overload.md";
     /// Requests wait for a gateway's processor, so the gateways limit the cluster.
     GatewayOverloaded: "gateway-overloaded", Warning, "overload.md";
+    /// A command has hung or crashed a node, so it is refused for its entity or family.
+    CommandPenalized: "command-penalized", Warning, "crashing-message.md";
     /// A node cannot run the deployed kinds.
     CannotRunKinds: "cannot-run-kinds", Warning, "deploy-kinds.md";
     /// A kind in Rust cannot read the events of some entities, so their states rest on snapshots that may lack values.
@@ -156,7 +162,7 @@ codes! {
     /// A message has been on its way for more than a minute.
     MessagesLate: "messages-late", Warning, "parked-messages.md";
     /// A node runs no messages or timers.
-    AgendaOff: "agenda-off", Warning, "crashing-message.md";
+    AgendaOff: "agenda-off", Warning, "crashing-message.md#nodes-still-crash-in-turn";
     /// Calls wait for an endpoint that fails or is not configured.
     CallsFail: "calls-fail", Warning, "endpoints.md";
     /// An admin port has no keys to check some credentials with.

@@ -33,7 +33,14 @@ pub fn diagnose(evidence: Evidence<'_>) -> Vec<Finding> {
         findings.extend(evidence.incomplete());
         findings.extend(evidence.differing());
     }
-    findings.extend(evidence.reported.into_iter().filter(|finding| !finding.is(Code::ReplicasDiffer)));
+    for finding in evidence.reported.into_iter().filter(|finding| !finding.is(Code::ReplicasDiffer)) {
+        // Every node reports each penalty.
+        let is_penalty = finding.is_any(&[Code::CommandPenalized, Code::KindPenalized]);
+        let finding = if is_penalty { Finding { node: None, ..finding } } else { finding };
+        if !is_penalty || !findings.contains(&finding) {
+            findings.push(finding);
+        }
+    }
     findings.sort_by_cached_key(|finding| (finding.severity, Code::ALL.iter().position(|code| finding.is(*code))));
     findings
 }

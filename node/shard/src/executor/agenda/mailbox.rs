@@ -191,10 +191,15 @@ impl InternalMailbox {
             return Some(Handler { key, kind, action: Action::CheckValue });
         }
         let body = envelope.body.get();
-        let decoded = self.seams.spawner.in_place(body.len(), || match is_result {
+        let decode = || match is_result {
             true => call::decode_result(&*kind, &envelope.command, body),
             false => kind.decode(&envelope.command, body.as_bytes()),
-        });
+        };
+        let watched = || self.shard.penalties().run(&key, &envelope.command, decode);
+        let decoded = match self.seams.spawner.in_place(body.len(), watched) {
+            Ok(decoded) => decoded,
+            Err(ruling) => return Some(Handler { key, kind, action: Action::Penalized(ruling) }),
+        };
         let decoded = decoded.inspect_err(|error| {
             tracing::warn!(id = envelope.id(), to = envelope.to, %error, "a message cannot be read, and is parked");
         });

@@ -23,6 +23,7 @@ use crate::executor::decide::{Verdict, View, migrate, with_context};
 use crate::executor::family::families::Relatives;
 use crate::executor::family::kin::{Kin, Relative, Seen, Stop};
 use crate::executor::family::queried::{Overlay, Place};
+use crate::state::kinds::penalties::Penalties;
 
 /// A batch for the engine is closed once its states and bodies exceed this.
 const BATCH_BYTES_MAX: usize = 128 * 1024;
@@ -116,7 +117,7 @@ impl Job {
     }
 
     /// Blocks. Returns the results of the first commands, at least one.
-    pub(in crate::executor) fn run(mut self) -> Vec<Prepared> {
+    pub(in crate::executor) fn run(mut self, penalties: &Penalties) -> Vec<Prepared> {
         let began = self.clock.now();
         while !self.commands.is_empty() {
             let (requests, versions) = self.next_requests();
@@ -125,10 +126,10 @@ impl Job {
             let is_cut_short = outputs.len() < requests.len() && !is_paused;
             self.has_paused |= is_paused;
             if outputs.is_empty() {
-                self.prepare_next(None);
+                self.prepare_next(None, penalties);
             }
             for ((request, ran), version) in requests.into_iter().zip(outputs).zip(versions) {
-                self.prepare_next(Some((request, ran, version)));
+                self.prepare_next(Some((request, ran, version)), penalties);
             }
             let time_max = if self.results.len() < RESULTS_ENOUGH { JOB_TIME_MAX } else { BATCH_TIME_MAX };
             if is_cut_short || self.work >= BATCH_TIME_MAX || self.clock.now().since(began) >= time_max {
@@ -185,8 +186,9 @@ impl Job {
     }
 
     /// `decided` is set if the next command's script has run already.
-    fn prepare_next(&mut self, decided: Option<(Request, Ran, Version)>) {
+    fn prepare_next(&mut self, decided: Option<(Request, Ran, Version)>, penalties: &Penalties) {
         let Some((mut command, view)) = self.commands.pop_front() else { return };
+        let _note = penalties.note(&command.key, command.name());
         let mut view = for_script(&command, self.changed.get(&command.key).unwrap_or(&view));
         let earlier = decided.as_ref().map_or(Duration::ZERO, |(_, ran, _)| ran.processor_time);
         let decided = decided.filter(|(.., version)| *version == view.version).map(|(request, ran, _)| (request, ran));

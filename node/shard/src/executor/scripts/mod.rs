@@ -147,7 +147,8 @@ impl Executor {
             let commands = Some(self.turns.start(pace)).filter(|commands| !commands.is_empty())?;
             let relatives = self.relatives_for(&commands);
             let job = Job::new(commands, relatives, pace, self.next_time(), self.seams.clock.clone());
-            Some(Box::pin(self.seams.spawner.blocking(move || (pace, job.run()))) as Running)
+            let penalties = self.shard.penalties().clone();
+            Some(Box::pin(self.seams.spawner.blocking(move || (pace, job.run(&penalties)))) as Running)
         })
     }
 
@@ -164,6 +165,7 @@ impl Executor {
         if is_decided_here || !self.families.needs_job(command) || self.shard.has_lost(&command.key) {
             return None;
         }
+        self.check_penalty(command).ok()?;
         let view = self.view(command, loaded)?.ok()?;
         // The command itself may be light, so it does not count towards the work for which others are refused.
         let if_heavy = self.families.is_heavy(&command.key).then_some(Duration::ZERO);

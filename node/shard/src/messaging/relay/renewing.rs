@@ -23,6 +23,7 @@ use super::{OutboxRelay, PAUSE_MAX};
 use crate::state::agenda::{self, RenewalMark, TimerMark};
 use crate::state::entities::Resident;
 use crate::state::kinds::Kinds;
+use crate::state::kinds::penalties::note_reading;
 
 /// Each step is followed by a pause of its own duration, and at least this long.
 const STEP_PAUSE_MIN: Duration = Duration::from_millis(10);
@@ -226,6 +227,7 @@ impl Step {
             None => kind.due(state).map(|due| due.map(|(at, _)| at)),
         };
         for (key, resident) in entities.iter().filter(|(_, resident)| !resident.deleted && resident.version > 0) {
+            let _note = note_reading(key);
             match running::within(key, || resident.state.as_ref().map(due)) {
                 Some(Ok(None)) => {}
                 Some(Ok(Some(at))) => {

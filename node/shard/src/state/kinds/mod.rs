@@ -6,6 +6,7 @@
 //! 2. An owner only ever writes a higher deployment, and decides nothing between proposing and applying it.
 //! 3. [`Program::newest`] is committed on some shard, and is at least as high as the deployment of every replica on this node.
 
+pub mod penalties;
 mod program;
 pub mod stored;
 
@@ -56,6 +57,11 @@ impl Shard {
 
     pub fn registry(&self) -> Arc<Registry> {
         self.state.kinds.load().registry.clone()
+    }
+
+    /// Those of the whole node.
+    pub fn penalties(&self) -> &Arc<penalties::Penalties> {
+        self.state.program.penalties()
     }
 
     /// The feeds and indexes that the node and the shard's deployment declare.

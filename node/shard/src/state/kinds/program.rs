@@ -13,6 +13,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
+use super::penalties::Penalties;
 use super::{Kinds, stored};
 use crate::state::agenda;
 use crate::state::derived::Definitions;
@@ -23,6 +24,7 @@ pub struct Program {
     own: Arc<Kinds>,
     /// `None` if the node runs no scripts. It still replicates and reads their entities.
     host: Option<Arc<Host>>,
+    penalties: Arc<Penalties>,
     indexes: Vec<ConfiguredIndex>,
     /// False for shards that are only restored or repaired.
     derives: bool,
@@ -48,8 +50,8 @@ impl Program {
     pub fn new(registry: Arc<Registry>, definitions: Arc<Definitions>) -> Self {
         let own = Arc::new(Kinds { registry, definitions, ..Kinds::default() });
         let (newest, newest_id) = (ArcSwap::new(own.clone()), watch::Sender::default());
-        let (built, first) = Default::default();
-        Self { own, host: None, indexes: Vec::new(), derives: true, built, newest, newest_id, first }
+        let (penalties, built, first) = Default::default();
+        Self { own, host: None, penalties, indexes: Vec::new(), derives: true, built, newest, newest_id, first }
     }
 
     /// A program whose shards have no feed and no indexes, whatever is deployed.
@@ -104,6 +106,10 @@ impl Program {
     /// The kinds before the first deployment.
     pub fn own(&self) -> &Arc<Kinds> {
         &self.own
+    }
+
+    pub fn penalties(&self) -> &Arc<Penalties> {
+        &self.penalties
     }
 
     pub fn host(&self) -> Option<&Arc<Host>> {

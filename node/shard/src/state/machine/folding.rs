@@ -10,6 +10,7 @@ use berth_shared::running;
 
 use super::{After, Shapes};
 use crate::state::entities::{Resident, Unsnapshotted};
+use crate::state::kinds::penalties::note_reading;
 use crate::state::refold;
 use crate::state::summary::{fold_event, fold_stored};
 
@@ -68,6 +69,7 @@ pub fn rehydrate(registry: &Registry, key: &EntityKey, stored: Option<&StoredEnt
 /// Returns the state after `events`; `None` if this program does not know the kind or cannot read an event.
 fn fold(registry: &Registry, key: &EntityKey, start: State, events: &[EventBody]) -> Option<State> {
     let kind = registry.get(key.kind())?;
+    let _note = note_reading(key);
     let folded =
         running::within(key, || events.iter().try_fold(start, |state, event| fold_event(&**kind, state, event)));
     folded.inspect_err(|error| tracing::error!(kind = key.kind(), %error, "cannot read an event")).ok()
