@@ -16,6 +16,7 @@ use hickory_resolver::net::NetError;
 use hickory_resolver::net::runtime::TokioRuntimeProvider;
 use hickory_resolver::system_conf;
 use parking_lot::Mutex;
+use tokio::runtime;
 
 use super::BootInstant;
 use super::clock::system_now;
@@ -65,7 +66,9 @@ pub struct Dns {
     servers: Vec<SocketAddr>,
     /// /etc/resolv.conf, except in tests.
     file: PathBuf,
-    read: Mutex<Option<Read>>,
+    /// One for each runtime, because a resolver's tasks run on the first that uses it. A node's watchdog must not depend on those
+    /// of the node.
+    read: Mutex<Vec<(Option<runtime::Id>, Read)>>,
 }
 
 /// A resolver with the settings of the files.
@@ -80,17 +83,20 @@ struct Read {
 impl Dns {
     /// Queries `servers`, or those of /etc/resolv.conf if there are none.
     pub fn new(servers: Vec<SocketAddr>) -> Self {
-        Self { servers, file: "/etc/resolv.conf".into(), read: Mutex::new(None) }
+        Self { servers, file: "/etc/resolv.conf".into(), read: Mutex::default() }
     }
 
     fn read(&self) -> io::Result<Read> {
         let mut read = self.read.lock();
         let now = system_now();
-        if let Some(known) = read.as_ref().filter(|known| now.since(known.at) < REREAD_AFTER) {
+        let runtime = runtime::Handle::try_current().ok().map(|own| own.id());
+        read.retain(|(_, known)| now.since(known.at) < REREAD_AFTER);
+        if let Some((_, known)) = read.iter().find(|(user, _)| *user == runtime) {
             return Ok(known.clone());
         }
         let fresh = self.read_files(now).map_err(io::Error::other)?;
-        Ok(read.insert(fresh).clone())
+        read.push((runtime, fresh.clone()));
+        Ok(fresh)
     }
 
     fn read_files(&self, at: BootInstant) -> Result<Read, NetError> {
