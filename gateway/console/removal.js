@@ -4,6 +4,7 @@ import { RefusedError, UnknownOutcomeError } from "./client/index.js";
 import { announce, dialog, h, submitting, withValue } from "./dom.js";
 import { explain, verbatim } from "./notices.js";
 import { attempt } from "./poll.js";
+import { undeleteButton } from "./undeletion.js";
 
 /**
  * @import { Entity, Update } from "./client/index.js"
@@ -17,7 +18,8 @@ const TEXTS = {
     verb: "Delete",
     done: "Deleted",
     role: "write",
-    effect: " leaves listings and queries, and its timer stops. Its history stays, so past states can still be read.",
+    effect:
+      " leaves listings and queries, and its timer stops. Its history stays, so past states can still be read, and an admin can undelete it.",
   },
   erase: {
     verb: "Erase",
@@ -34,7 +36,7 @@ const TEXTS = {
  * @param {May | undefined} may Without it, the gateway's refusal tells the user.
  * @param {boolean} mayHaveChildren
  */
-export function removalButtons(entity, { exists, version }, may, mayHaveChildren) {
+export function removalButtons(entity, head, may, mayHaveChildren) {
   /** @type {(action: Action) => Child} */
   const button = (action) =>
     h(
@@ -42,7 +44,8 @@ export function removalButtons(entity, { exists, version }, may, mayHaveChildren
       { key: action, type: "button", onclick: () => remove(entity, action, may, mayHaveChildren) },
       `${TEXTS[action].verb}…`,
     );
-  return version > 0 && h("div.tools", null, exists && button("delete"), button("erase"));
+  const first = head.exists ? button("delete") : undeleteButton(entity, head);
+  return head.version > 0 && h("div.tools", null, first, button("erase"));
 }
 
 /**

@@ -34,6 +34,7 @@ mod readiness;
 mod router;
 mod served_by;
 mod traffic;
+mod undeletion;
 
 pub use additions::{Additions, Caller, Next, Refusal, User};
 #[doc(hidden)]

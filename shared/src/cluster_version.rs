@@ -161,6 +161,8 @@ impl ClusterVersion {
     /// Nodes poll each other for their marks and conditions, and report the positions of their replicas. No record depends on
     /// it, so a node does that with each peer that supports it.
     pub const POLLS: Self = Self(21);
+    /// Owners bring back deleted entities, with a summary in the middle of their histories.
+    pub const UNDELETION: Self = Self(21);
     /// Nodes continue the trial of a deployment from a cursor, so that it covers all entities.
     pub const FULL_TRIALS: Self = Self(21);
     /// Owners claim the unique values that entities already held when their kind declared them.

@@ -9,7 +9,9 @@ use clap_complete::Shell;
 
 use crate::arguments::Arguments;
 use crate::typescript::{deploy, history, project, testing};
-use crate::{archive, calls, entities, init, k6, nodes, output, penalties, recover, secure, split, status, types};
+use crate::{
+    archive, calls, entities, init, k6, nodes, output, penalties, recover, secure, split, status, types, undelete,
+};
 
 /// The subcommands that call the REST API. All others with `--token-file` call an admin port.
 const PUBLIC: [&str; 6] = ["call", "get", "history", "find", "types", "k6"];
@@ -35,6 +37,7 @@ pub(crate) enum Command {
     Rollback(history::RollbackArguments),
     #[command(flatten)]
     Entities(entities::Command),
+    Undelete(undelete::Arguments),
     Types(types::Arguments),
     K6(k6::Arguments),
     Status(status::Arguments),

@@ -32,6 +32,7 @@ mod status;
 mod stop;
 mod types;
 mod typescript;
+mod undelete;
 
 use std::future::Future;
 use std::io::{self, Write};
@@ -167,6 +168,7 @@ fn run(
             Command::Status(arguments) => runtime.block_on(status::run(arguments)),
             Command::Node(arguments) => runtime.block_on(nodes::command::run(arguments)).map(|()| ExitCode::SUCCESS),
             Command::Split(arguments) => runtime.block_on(split::run(arguments)),
+            Command::Undelete(arguments) => runtime.block_on(undelete::run(arguments)),
             Command::Calls(arguments) => runtime.block_on(calls::run(arguments)),
             Command::Penalties(arguments) => runtime.block_on(penalties::run(arguments)).map(|()| ExitCode::SUCCESS),
             Command::Recover(arguments) => runtime.block_on(recover::run(arguments)),

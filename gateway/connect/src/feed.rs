@@ -77,6 +77,7 @@ struct Head<'a> {
     version: u64,
     time: Cow<'a, str>,
     traceparent: Option<String>,
+    causation: Option<String>,
     #[serde(rename = "type")]
     event_type: Cow<'a, str>,
     #[serde(borrow)]
@@ -204,11 +205,14 @@ impl Reader for FeedReader {
 
 impl FeedSource {
     fn record(&self, event: Json) -> Result<Record, Error> {
-        let Head { kind, id, version, time, traceparent, event_type, data } = serde_json::from_str(event.get())
-            .map_err(|error| Error::Fatal(format!("the feed has returned something that is not an event: {error}")))?;
+        let Head { kind, id, version, time, traceparent, causation, event_type, data } =
+            serde_json::from_str(event.get()).map_err(|error| {
+                Error::Fatal(format!("the feed has returned something that is not an event: {error}"))
+            })?;
         let key = format!("{kind}/{id}");
         let is_summary = match &*event_type {
-            "berth-summary" => true,
+            // One with a cause, such as an undeletion, replaces no event.
+            "berth-summary" => causation.is_none(),
             "berth-deleted" => data.is_some_and(|data| data.get().contains("earlierEventsRemoved")),
             _ => false,
         };
@@ -264,6 +268,10 @@ mod tests {
                     json!({ "kind": "a", "id": "b", "version": 9, "time": "", "type": event_type, "data": data });
                 source.record(serde_json::value::to_raw_value(&event).unwrap()).unwrap();
             }
+            let undeletion = json!({
+                "kind": "a", "id": "b", "version": 10, "time": "", "type": "berth-summary", "causation": "undeleted", "data": 1,
+            });
+            source.record(serde_json::value::to_raw_value(&undeletion).unwrap()).unwrap();
             let (page, ending) = (metrics.render().unwrap(), format!("}} {losses}"));
             let is_counted =
                 |line: &str| line.starts_with("berth_connect_source_losses_total") && line.ends_with(&ending);

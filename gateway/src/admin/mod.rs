@@ -5,6 +5,7 @@ pub(crate) mod clock;
 mod deployment;
 mod local;
 mod penalties;
+mod undelete;
 
 use std::sync::Arc;
 
@@ -27,6 +28,7 @@ use berth_shared::seam::Seams;
 use berth_shared::telemetry::{self, Traceparent};
 use berth_shared::views::calls_view::Ask;
 use berth_shared::views::split_view::{Refusal, SplitRequest};
+use berth_shared::views::undeletion_view;
 use serde::Serialize;
 
 use crate::calls;
@@ -76,6 +78,7 @@ pub(crate) fn router(admin: Admin) -> Router {
         .route("/v1/cluster/hashes", get(hashes))
         .route("/v1/cluster/explain/{kind}/{*id}", get(explain))
         .route(SPLIT, post(split))
+        .route(undeletion_view::PATH, post(undelete::answer).layer(DefaultBodyLimit::max(undelete::BODY_BYTES_MAX)))
         .route("/v1/calls", get(survey_calls))
         .route(RELEASE, post(release_calls))
         .route("/v1/calls/endpoints/{name}", delete(end_calls))
@@ -116,6 +119,7 @@ async fn check_caller(State(admin): State<Arc<Admin>>, request: Request, next: N
         return admin.problem(Problem::foreign_host(), &parts.uri);
     }
     let is_change = match parts.method {
+        Method::POST if path == undeletion_view::PATH => true,
         Method::POST => [SPLIT, RELEASE, clock::PATH].contains(&path) || path.starts_with(local_nodes::PATH),
         Method::PUT => path == deployment::PATH,
         Method::DELETE => path.starts_with(ENDPOINTS) || path.starts_with(penalties::ONE),
@@ -294,6 +298,7 @@ async fn unknown_path(State(admin): State<Arc<Admin>>, uri: Uri) -> Response {
 async fn wrong_method(State(admin): State<Arc<Admin>>, method: Method, uri: Uri) -> Response {
     let problem = match uri.path() {
         SPLIT => Problem::method_not_allowed("POST", "shards are split with POST"),
+        undeletion_view::PATH => Problem::method_not_allowed("POST", "entities are undeleted with POST"),
         deployment::PATH => Problem::method_not_allowed("GET, HEAD, PUT", "kinds are deployed with PUT"),
         RELEASE => Problem::method_not_allowed("POST", "calls are released with POST"),
         path if path.starts_with(ENDPOINTS) => Problem::method_not_allowed("DELETE", "calls are ended with DELETE"),

@@ -43,8 +43,8 @@ pub(crate) struct Access {
 pub(super) enum Right {
     /// Nodes, shards, rates, and the numbers of messages.
     Cluster,
-    /// Parked messages, which name entities, with retry and drop. Also failed commands, the errors and the output of scripts, and
-    /// rollbacks.
+    /// Parked messages, which name entities, with retry and drop. Also failed commands, the errors and the output of scripts,
+    /// rollbacks, and undeletions.
     Messages,
     /// Changes of the nodes of a one-process cluster.
     Nodes,

@@ -66,6 +66,7 @@ const PAGES: &[(&str, &str)] = embed!(
         "sign-in.js",
         "style.css",
         "timeline.js",
+        "undeletion.js",
         "view-as.js"
     ]
 );

@@ -20,7 +20,7 @@ use berth_shared::auth::{AUDIT, About, Principal, Role, Target};
 use berth_shared::net::http_port::origin::Origins;
 use berth_shared::problem::Code;
 use berth_shared::telemetry::Traceparent;
-use berth_shared::views::calls_view;
+use berth_shared::views::{calls_view, undeletion_view};
 use bytes::Bytes;
 use http::header::{self, HeaderName, HeaderValue};
 use http::request::Parts;
@@ -111,6 +111,9 @@ impl Console {
         if let Some(id) = call.strip_prefix("/messages/") {
             return self.settle(id, &parts).await;
         }
+        if let Some(entity) = call.strip_prefix("/undelete/") {
+            return self.undelete(entity, &parts).await;
+        }
         if let Some(number) = call.strip_prefix("/rollback/") {
             return self.roll_back(number, &parts).await;
         }
@@ -118,48 +121,53 @@ impl Console {
             return self.change_nodes(path, &parts).await;
         }
         check_read(&parts)?;
+        self.read(call, &parts).await
+    }
+
+    /// Answers a call that changes nothing.
+    async fn read(&self, call: &str, parts: &Parts) -> Result<Response<Body>, Problem> {
         if let Some(entity) = call.strip_prefix("/placement/") {
-            return self.placement(entity, &parts).await;
+            return self.placement(entity, parts).await;
         }
         if let Some(entity) = call.strip_prefix("/pending/") {
-            return self.pending(entity, &parts).await;
+            return self.pending(entity, parts).await;
         }
         match call {
-            "/access" => Ok(json(&self.access.describe(&parts).await)),
+            "/access" => Ok(json(&self.access.describe(parts).await)),
             "/overview" => {
-                self.access.require(Right::Cluster, &parts).await?;
+                self.access.require(Right::Cluster, parts).await?;
                 Ok(json_response(self.overview.json().await))
             }
             "/capacity" => {
-                self.access.require(Right::Cluster, &parts).await?;
+                self.access.require(Right::Cluster, parts).await?;
                 Ok(json(&capacity::survey(self.connections(), &self.api.operations.seams).await))
             }
             "/calls" => {
-                self.access.require(Right::Cluster, &parts).await?;
+                self.access.require(Right::Cluster, parts).await?;
                 Ok(json(
                     &crate::calls::ask(self.connections(), &self.api.operations.seams, calls_view::Ask::Survey).await,
                 ))
             }
             "/deployment" => {
-                let operator = self.access.require(Right::Cluster, &parts).await?;
+                let operator = self.access.require(Right::Cluster, parts).await?;
                 let view = self.deployments.view().await;
                 Ok(json(&if self.access.allows(Right::Messages, &operator) { view } else { view.without_errors() }))
             }
             "/deployments" => {
-                self.access.require(Right::Cluster, &parts).await?;
+                self.access.require(Right::Cluster, parts).await?;
                 Ok(json(&self.deployments.history().await?))
             }
             "/failures" => {
-                self.access.require(Right::Messages, &parts).await?;
+                self.access.require(Right::Messages, parts).await?;
                 Ok(json(&self.api.operations.metrics.failed_commands.lists()))
             }
-            "/scripts" => self.scripts(&parts).await,
+            "/scripts" => self.scripts(parts).await,
             "/messages" => {
-                let operator = self.access.require(Right::Cluster, &parts).await?;
+                let operator = self.access.require(Right::Cluster, parts).await?;
                 let is_listed = self.access.allows(Right::Messages, &operator);
                 Ok(json(&messages::survey(self.connections(), &self.api.operations.seams, is_listed).await))
             }
-            _ => self.indexes(call.strip_prefix("/indexes/").ok_or_else(unknown_path)?, &parts).await,
+            _ => self.indexes(call.strip_prefix("/indexes/").ok_or_else(unknown_path)?, parts).await,
         }
     }
 
@@ -216,6 +224,22 @@ impl Console {
         }
         audit(&self.access.require(Right::Messages, parts).await?, parts);
         messages::settle(self.connections(), &self.api.operations.seams, id, parts.method == Method::DELETE).await
+    }
+
+    /// Undeletes the entity `{kind}/{id}`. A `GET` only tells what would return.
+    async fn undelete(&self, entity: &str, parts: &Parts) -> Result<Response<Body>, Problem> {
+        if !matches!(parts.method, Method::GET | Method::POST) {
+            return Err(Problem::method_not_allowed("GET, POST", "an entity is undeleted with POST"));
+        }
+        let (operator, confirm) = (self.access.require(Right::Messages, parts).await?, parts.method == Method::POST);
+        if confirm {
+            audit(&operator, parts);
+        }
+
+        let after = (!confirm).then(String::new);
+        let ask = undeletion_view::Ask { entity: decode(entity)?.to_string(), confirm, version: None, after };
+        let view = crate::undeletion::ask(self.connections(), &self.api.operations.seams, ask, &operator.name);
+        Ok(json(&Box::pin(view).await?))
     }
 
     async fn roll_back(&self, number: &str, parts: &Parts) -> Result<Response<Body>, Problem> {

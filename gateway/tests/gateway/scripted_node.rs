@@ -464,6 +464,7 @@ fn answer(incoming: Incoming) {
         | Request::As { .. }
         | Request::Sheddable { .. }
         | Request::Via { .. }
+        | Request::Undelete { .. }
         | Request::Follow { .. }
         | Request::Family { .. }
         | Request::Watched { .. }

@@ -40,6 +40,8 @@ pub mod memory;
 mod message;
 mod misfits;
 mod numbers;
+#[doc(hidden)]
+pub mod reclaiming;
 pub mod registry;
 mod rejection_codes;
 mod replicated;

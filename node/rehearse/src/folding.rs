@@ -29,9 +29,10 @@ pub(crate) struct Fault {
 }
 
 pub(crate) fn fold(kind: &dyn Kind, state: State, events: &[StoredEvent]) -> Result<State, Fault> {
-    events.iter().try_fold(state, |state, event| {
-        let folded = summary::replay(kind, state, std::slice::from_ref(event));
-        folded.map_err(|error| Fault { error, event: Some((event.event_type.clone(), event.version)) })
+    // A tombstone must be folded together with a summary that undoes it.
+    events.chunk_by(|_, next| next.is_undeletion()).try_fold(state, |state, events| {
+        let named = || events.last().map(|event| (event.event_type.clone(), event.version));
+        summary::replay(kind, state, events).map_err(|error| Fault { error, event: named() })
     })
 }
 

@@ -248,7 +248,7 @@ impl Names<'_> {
             let is_stored = self.stored.ok_or_else(|| unavailable(NOT_SURVEYED))?.contains(name);
             let why = match self.own.get(name) {
                 Some(_) if is_stored => {
-                    "the cluster has entities of the example kind with that name. Erase them, or rename yours"
+                    "the cluster has entities of the example kind with that name. Erase them for good, or rename yours"
                 }
                 None if is_stored => "the cluster has entities of a former Rust kind with that name. Rename yours",
                 Some(_) if self.wanted.contains(name) => {

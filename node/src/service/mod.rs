@@ -20,6 +20,7 @@ mod reads;
 pub mod relay;
 mod replicas;
 mod tags;
+mod undeletion;
 mod upcast;
 
 use std::fmt;
@@ -297,7 +298,7 @@ impl Service {
         }
     }
 
-    /// Serves the requests that concern the node or the cluster, and no entity.
+    /// Serves the requests that concern the node or the cluster, and those of operators.
     fn describe(&self, request: Request<'_>, reply: Reply) {
         match request {
             Request::Splits(ask) => self.respond_later(reply, (self.splits)(ask), Response::Splits),
@@ -305,6 +306,7 @@ impl Service {
             Request::Deployment(ask) => {
                 self.respond_later(reply, self.deployments.clone().answer(ask), Response::Deployment);
             }
+            Request::Undelete { shard, principal, ask } => self.undelete(shard, principal, ask, reply),
             Request::Kinds => send(reply, &Response::Kinds { json: &catalog::whole(&self.registry()) }),
             Request::Capacity => {
                 self.respond_later(reply, (self.capacity)(), |report| Response::Capacity(Box::new(report)));

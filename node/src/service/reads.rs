@@ -126,9 +126,10 @@ impl Service {
             };
             let fresh_at = polled.as_ref().map_or(begun_at, |polled| polled.fresh_at);
             let polled = match upcasts {
-                true => polled.and_then(|polled| upcast::page(&answering.reader.shard.registry(), &key, polled)),
+                true => polled
+                    .and_then(|polled| upcast::page(&answering.reader.shard.registry(), &key, polled, user.is_some())),
                 false if user.is_some() => {
-                    polled.map(|polled| upcast::summary_of(&answering.reader.shard.registry(), &key, polled))
+                    polled.map(|polled| upcast::summaries_of(&answering.reader.shard.registry(), &key, polled))
                 }
                 false => polled,
             };

@@ -10,17 +10,23 @@ use crate::shard::reads::reader::Error;
 use crate::shard::state::summary;
 use crate::store::StoredEvent;
 
-pub(super) fn page(registry: &Registry, key: &EntityKey, mut polled: Polled) -> Result<Polled, Error> {
-    if convert(registry, key, &mut polled.page.events) { Ok(polled) } else { Err(Error::Unreadable) }
+/// `is_for_user` is true for an end user.
+pub(super) fn page(
+    registry: &Registry,
+    key: &EntityKey,
+    mut polled: Polled,
+    is_for_user: bool,
+) -> Result<Polled, Error> {
+    if convert(registry, key, &mut polled.page.events, is_for_user) { Ok(polled) } else { Err(Error::Unreadable) }
 }
 
-/// Converts only the summary with which a page may begin, for end users. As it is stored, a field that the kind shows today may
-/// hold a value that an earlier release hid. One that cannot be converted is left empty.
-pub(super) fn summary_of(registry: &Registry, key: &EntityKey, mut polled: Polled) -> Polled {
-    if let Some(first) = polled.page.events.first_mut().filter(|first| first.event_type == SUMMARY)
-        && !convert(registry, key, std::slice::from_mut(first))
-    {
-        first.data = "{}".into();
+/// Converts only the summaries of a page, for end users. As one is stored, a field that the kind shows today may hold a value that
+/// an earlier release hid. One that cannot be converted is left empty.
+pub(super) fn summaries_of(registry: &Registry, key: &EntityKey, mut polled: Polled) -> Polled {
+    for summary in polled.page.events.iter_mut().filter(|event| event.event_type == SUMMARY) {
+        if !convert(registry, key, std::slice::from_mut(summary), true) {
+            summary.data = "{}".into();
+        }
     }
     polled
 }
@@ -29,8 +35,8 @@ pub(super) fn summary_of(registry: &Registry, key: &EntityKey, mut polled: Polle
 pub(super) fn feed(registry: &Registry, parts: &mut [RangeScan]) {
     for part in parts {
         let mut entries = part.entries.iter_mut();
-        let failed =
-            entries.find_map(|entry| (!convert(registry, &entry.key, &mut entry.events)).then(|| entry.key.clone()));
+        let failed = entries
+            .find_map(|entry| (!convert(registry, &entry.key, &mut entry.events, false)).then(|| entry.key.clone()));
         if let Some(key) = failed.filter(|_| part.status != Status::NotOwner) {
             part.status = Status::Unreadable(key);
         }
@@ -38,8 +44,17 @@ pub(super) fn feed(registry: &Registry, parts: &mut [RangeScan]) {
 }
 
 /// Returns false if an event cannot be read. Those of a kind that the program no longer has stay as they are stored.
-fn convert(registry: &Registry, key: &EntityKey, events: &mut [StoredEvent]) -> bool {
+fn convert(registry: &Registry, key: &EntityKey, events: &mut [StoredEvent], is_for_user: bool) -> bool {
     let Some(kind) = registry.get(key.kind()) else { return true };
-    let converted = events.iter_mut().try_for_each(|event| summary::upcast(&**kind, event));
+    let converted = events.iter_mut().try_for_each(|event| match summary::upcast(&**kind, event) {
+        // A kind that keeps all its events need not convert states, so this summary must not stop its readers.
+        Err(_) if event.is_undeletion() => {
+            if is_for_user {
+                event.data = "{}".into();
+            }
+            Ok(())
+        }
+        result => result,
+    });
     converted.inspect_err(|error| tracing::error!(kind = key.kind(), %error, "cannot upcast an event")).is_ok()
 }

@@ -452,7 +452,7 @@ async fn examples_are_served_only_if_wanted_or_stored() {
 
     let own = || order("", "name: 'counter'");
     assert_eq!(shop.0.ask("DELETE", "/v1/entities/counter/a", &[], "").await.status, 204);
-    shop.refuses(own(), "Erase them, or rename yours").await;
+    shop.refuses(own(), "Erase them for good, or rename yours").await;
     assert_eq!(shop.0.ask("DELETE", "/v1/entities/counter/a?erase=true", &[], "").await.status, 204);
     shop.deploy(own()).await;
     assert_eq!(shop.run("counter/a/put", json!({ "n": 3 })).await.status, 200);

@@ -38,6 +38,7 @@ use crate::views::penalty_view;
 use crate::views::region_view::RegionReport;
 use crate::views::report::{Member, NodeReport};
 use crate::views::split_view;
+use crate::views::undeletion_view::{self, UndeletionView};
 
 /// Explains why a [`Request::Upcast`] is not sent to a node.
 pub const UPCAST_NOT_YET: &str = "a node runs a release without upcast=true; try again once all nodes are updated";
@@ -173,6 +174,8 @@ pub enum Request<'a> {
     },
     /// Answered with [`Response::Penalties`]. Since version 21.
     Penalties(penalty_view::Ask),
+    /// Asks the owner about a deleted entity, or has it undo the deletion; answered with [`Response::Undeletion`]. Since version 21.
+    Undelete { shard: ShardId, principal: &'a str, ask: undeletion_view::Ask },
 }
 
 impl Request<'_> {
@@ -387,6 +390,7 @@ pub enum Response<'a> {
     Shed(Shed),
     /// Since version 21.
     Penalties(Box<penalty_view::Report>),
+    Undeletion(Box<UndeletionView>),
 }
 
 /// Response to [`List`].

@@ -17,4 +17,5 @@ pub mod script_view;
 mod shown;
 pub mod split_view;
 pub mod trial_view;
+pub mod undeletion_view;
 pub mod witnesses;

@@ -17,6 +17,7 @@ use berth_types::index::TypedField;
 
 use super::defaults::{self, Filled};
 use super::outline::{LARGE_BYTES, Outline};
+use super::pending::Pending;
 use super::schemas::{self, Schema, Schemas};
 use super::{Code, Definition, Failure, Host, NewerFields, Place, delta, interned};
 use crate::access::{Access, Declared};
@@ -176,7 +177,8 @@ impl ScriptKind {
     }
 
     pub(super) fn stored<'a>(&self, state: &'a State) -> Result<&'a Stored, Error> {
-        state.downcast().ok_or(Error::Foreign(self.name))
+        let of_deleted = || state.downcast::<Pending>()?.initial.downcast();
+        state.downcast().or_else(of_deleted).ok_or(Error::Foreign(self.name))
     }
 
     fn decode_with(&self, name: &'static str, schema: &Schema, body: &[u8]) -> Result<ScriptCommand, CommandError> {

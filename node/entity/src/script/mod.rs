@@ -27,6 +27,7 @@ mod origins;
 pub mod outline;
 pub mod patch;
 mod penalties;
+mod pending;
 mod plain;
 mod refinements;
 mod running;

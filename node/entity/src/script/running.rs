@@ -10,13 +10,14 @@ use serde_json::value::RawValue;
 use smallvec::{SmallVec, smallvec};
 
 use berth_types::caller::Roles;
-use berth_types::event::{EventBody, REPLY_BYTES_MAX, is_tombstone};
+use berth_types::event::{EventBody, REPLY_BYTES_MAX, SUMMARY, is_tombstone};
 use berth_types::key;
 
 use super::decision::{Asks, Called, Head, Sent, Timer};
 use super::kind::Stored;
 use super::manifest::in_script_terms;
 use super::newer::Names;
+use super::pending::Pending;
 use super::{
     Answer, Cause, Failure, Function, Host, Invocation, MIGRATED, Migrate, Pace, Paused, Ran, ScriptCommand,
     ScriptKind, defaults, delta, interned, schemas,
@@ -29,6 +30,7 @@ use crate::erased::{
 };
 use crate::family::Question;
 use crate::json::shorten;
+use crate::reclaiming::reclaim;
 use crate::violations::Violation;
 use crate::{Context, Timestamp, family};
 
@@ -153,7 +155,8 @@ impl ScriptKind {
         if self.definition.migrate != Migrate::Function || before.version > current {
             let (version, request) = (before.version, self.removing_request());
             let message = format!(
-                "no function converts a state of the version {version} to {current}. To start afresh, send {request}"
+                "no function converts a state of the version {version} to {current}. To start afresh, send {request}, which erases \
+                 the entity for good"
             );
             return Err(self.mistake("migrate", message));
         }
@@ -164,12 +167,20 @@ impl ScriptKind {
     /// Folds events with the script's `evolve` instead of their deltas. Begin with [`Kind::initial`]. Each event is a call of
     /// its own, so it has at least the time that it had in its command. The caller [checks](Self::check_state) the last state,
     /// because those on the way need not fit today's schema.
+    ///
+    /// A summary undoes the deletion before it. Its data must be the names of the unique fields that were claimed again.
     pub fn replay(&self, state: &State, events: &[EventBody]) -> Result<State, Error> {
-        let deletion = events.iter().rposition(|event| is_tombstone(&event.event_type));
-        let (state, events) =
-            deletion.map_or_else(|| (state.clone(), events), |last| (self.initial(), &events[last + 1..]));
+        let (state, events) = match Pending::resume(self, state, events)? {
+            pending if pending.may_be_undone() => return Ok(pending.into_state()),
+            pending => pending.into_parts(),
+        };
         let filled: Vec<_> = self.definition.all_defaults().cloned().collect();
-        events.iter().filter(|event| event.event_type != MIGRATED).try_fold(state, |state, event| {
+        let is_folded = |event: &&EventBody| event.event_type != MIGRATED && !is_tombstone(&event.event_type);
+        events.iter().filter(is_folded).try_fold(state, |state, event| {
+            if event.event_type == SUMMARY {
+                let fields: Vec<String> = serde_json::from_slice(&event.data).unwrap_or_default();
+                return reclaim(self, state, &fields);
+            }
             let event_type = String::from_utf8_lossy(&event.event_type);
             self.check_stored_event(event)?;
             let pair = format!("[{},{}]", json!(event_type), String::from_utf8_lossy(delta::shown_slice(&event.data)));

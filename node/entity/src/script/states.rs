@@ -142,8 +142,10 @@ impl ScriptKind {
             && let Err(cause) = schemas::check(&self.schemas.state, &json)
             && !self.fits_with_leftovers(&json)
         {
-            let advice =
-                format!("Send {} to start afresh, or raise stateVersion and add `migrate`", self.removing_request());
+            let advice = format!(
+                "Send {} to erase it for good and start afresh, or raise stateVersion and add `migrate`",
+                self.removing_request()
+            );
             return Err(self.mistake("state", format!("it was stored under another schema, and {cause}. {advice}")));
         }
         Ok(json)

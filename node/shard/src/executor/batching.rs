@@ -162,6 +162,7 @@ impl Executor {
             } else {
                 (self.direct_verdict(&view, command, time_micros, origin, loaded)?, None)
             };
+        self.check_undeletion(&view, command, &verdict)?;
         self.check_family_version(command, &verdict)?;
         self.check_waiting(&view, command, &verdict)?;
         let mut relatives = std::mem::take(&mut verdict.relatives);
@@ -233,7 +234,7 @@ impl Executor {
         // Replicated kinds have neither guards nor erasing commands.
         let may_remove =
             origin.is_none() && (matches!(command.action, Action::Delete | Action::Erase) || command.is_erasing());
-        let mut verdict = match self.families.has(&command.key) || may_remove {
+        let mut verdict = match self.families.has(&command.key) || may_remove || command.revival().is_some() {
             true => self.decide_with_kin(view, command, time_micros, loaded)?,
             false => match decide(view, command, time_micros, origin) {
                 // The family's rules say what is wrong with that.
@@ -354,6 +355,9 @@ impl Executor {
 }
 
 pub(super) fn metadata_of(command: &Command) -> Bytes {
+    if let Some(revival) = command.revival() {
+        return revival.metadata.clone();
+    }
     let cause = command.envelope().map(Envelope::id).unwrap_or_default();
     let traceparent = command.answer.sampled_trace().map(|trace| trace.text().as_str().to_owned()).unwrap_or_default();
     metadata::encode(&metadata::Fields {

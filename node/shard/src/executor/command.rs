@@ -22,6 +22,7 @@ use bytes::Bytes;
 
 use crate::executor::agenda::internal_command::InternalCommand;
 use crate::executor::facts::Facts;
+use crate::executor::family::revival::Revival;
 use crate::executor::scripts::computing::Prepared;
 use crate::executor::scripts::migrating::Replayed;
 use crate::executor::shedding::Ticket;
@@ -151,6 +152,10 @@ impl Command {
         self.internal.is_none() || self.envelope().is_some_and(|envelope| envelope.answer.is_some())
     }
 
+    pub(super) fn revival(&self) -> Option<&Revival> {
+        if let Action::Undelete(revival) = &self.action { Some(revival) } else { None }
+    }
+
     pub(super) fn is_migration(&self) -> bool {
         matches!(self.action, Action::Migrate(_))
     }
@@ -181,6 +186,8 @@ pub enum Action {
     CheckValue,
     /// Converts the state of a script's entity to the version of its kind, if it has an earlier one.
     Migrate(Option<Arc<Replayed>>),
+    /// Undoes the entity's deletion.
+    Undelete(Arc<Revival>),
     /// Merges another region's state into an entity of a replicated kind.
     Merge(Arc<replicated::State>),
     /// A command whose body was not read, because it has hung or crashed a node. Only an earlier attempt can give it an outcome.

@@ -186,6 +186,7 @@ pub(super) fn decide_admitted(
         | Action::Follow
         | Action::Migrate(_)
         | Action::PassTime(_)
+        | Action::Undelete(_)
         | Action::Wake
         | Action::CheckValue
         | Action::Penalized(_)

@@ -8,7 +8,8 @@ use berth_node_storage::record::AgendaChange;
 
 use crate::messaging::calls::sharing::Demand;
 use crate::state::agenda::{
-    Agenda, CallKey, ClaimMark, MigrationMark, Removal, RenewalMark, Request, ShapeList, Sweep, mark, marked_call,
+    Agenda, CallKey, ClaimMark, MigrationMark, Removal, RenewalMark, Request, ShapeList, Sweep, Undeletion, mark,
+    marked_call,
 };
 
 /// Reads a key and a row in every way that the relay does. The first byte is the length of the key.
@@ -33,6 +34,9 @@ pub fn call_rows(data: &[u8]) {
         assert_eq!(mark.row(&kind).row.as_deref(), Some(row));
     }
     if let Some(AgendaChange { key: written, row: content }) = Sweep::read(key, row).map(|sweep| sweep.row()) {
+        assert_eq!((&written[..], content.as_deref()), (key, Some(row)));
+    }
+    if let Some(AgendaChange { key: written, row: content }) = Undeletion::read(key, row).map(|it| it.row()) {
         assert_eq!((&written[..], content.as_deref()), (key, Some(row)));
     }
     let (mut agenda, key) = (Agenda::default(), Bytes::copy_from_slice(key));

@@ -6,6 +6,7 @@ pub mod dropping;
 pub mod fuzz;
 pub mod receiving;
 pub mod relay;
+pub mod undeleting;
 
 pub use crate::executor::agenda::{attempts, chains, internal_command as internal, mailbox};
 pub use crate::state::agenda::{self, pending};

@@ -58,6 +58,7 @@ impl Shard {
             }
         }
         agenda.calls = agenda::CallIndex::load(|scan| store.rows(id, scan))?;
+        agenda.load_undeletions(|scan| store.rows(id, scan))?;
         let kinds = program.kinds_of(agenda.take_deployment());
         program.learn(&kinds);
         if store.shard_head(id).is_some() {

@@ -6,13 +6,17 @@
 //!
 //! If the removed events included an erasure, the metadata also names that: `"erasure":{"version":5,"timeMicros":17}`. The same holds
 //! for a trimmed tombstone. A feed that is rebuilt from the history can thus still tell its readers to erase their copies.
+//!
+//! A summary after a tombstone [undoes that deletion](Undeleted), and replaces no event. Code of another shape therefore ignores both,
+//! and goes on with the state that it has folded itself.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use berth_node_entity::Registry;
 use berth_node_entity::erased::{self, Kind, State};
-use berth_node_storage::record::{EventBody, SUMMARY, is_tombstone};
+use berth_node_entity::reclaiming::reclaim;
+use berth_node_storage::record::{EventBody, SUMMARY, is_tombstone, metadata};
 use berth_node_storage::store::StoredEvent;
 use berth_shared::ids::Version;
 use berth_shared::key::EntityKey;
@@ -37,6 +41,43 @@ struct Metadata {
 pub(crate) struct Erasure {
     pub(crate) version: Version,
     pub(crate) time_micros: u64,
+}
+
+/// The metadata of a summary that undoes a deletion.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct Undeleted {
+    principal: String,
+    cause: String,
+    state_version: u32,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    shape: Option<u32>,
+    /// The unique fields whose values were moved, to be claimed again.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) reclaimed: Vec<String>,
+}
+
+impl Undeleted {
+    pub(crate) fn new(kind: &dyn Kind, principal: &str, reclaimed: Vec<String>) -> Self {
+        let (principal, cause) = (principal.to_owned(), metadata::UNDELETED.to_owned());
+        Self { principal, cause, state_version: kind.state_version(), shape: kind.shape().map(|it| it.0), reclaimed }
+    }
+
+    /// `None` for any other event.
+    pub(crate) fn of(event: &StoredEvent) -> Option<Self> {
+        event.is_undeletion().then(|| serde_json::from_slice(&event.metadata).unwrap_or_default())
+    }
+
+    pub(crate) fn encode(&self) -> Bytes {
+        // Texts and numbers always encode.
+        serde_json::to_vec(self).unwrap_or_default().into()
+    }
+
+    /// True if the kind would fold the same state. That of a script always counts, because later deltas refer to its bytes.
+    pub(crate) fn is_current(&self, kind: &dyn Kind) -> bool {
+        let shape = kind.shape().map(|shape| shape.0);
+        kind.script().is_some() || (self.state_version, self.shape) == (kind.state_version(), shape)
+    }
 }
 
 /// The summary or trimmed tombstone that takes the place of a history's events from its `first` up to `last`.
@@ -78,12 +119,25 @@ pub(crate) fn fold_stored(registry: &Registry, key: &EntityKey, start: State, ev
     replayed.inspect_err(|error| tracing::error!(kind = key.kind(), %error, "cannot read an event")).ok()
 }
 
-/// Folds stored events, of which the first may be a summary.
+/// Folds stored events, with any summaries among them.
 pub fn replay(kind: &dyn Kind, start: State, events: &[StoredEvent]) -> Result<State, erased::Error> {
-    let (start, events) = match events.split_first() {
-        Some((first, rest)) if first.event_type == SUMMARY => (state_of(kind, first)?, rest),
-        _ => (start, events),
-    };
+    let (mut state, mut rest) = (start, events);
+    while let Some(place) = rest.iter().position(|event| event.event_type == SUMMARY) {
+        let summary = &rest[place];
+        let outdated = Undeleted::of(summary).filter(|undeleted| !undeleted.is_current(kind));
+        state = match rest[..place].split_last().zip(outdated) {
+            Some(((tombstone, earlier), undeleted)) if !tombstone.is_beginning() => {
+                reclaim(kind, replay_plain(kind, state, earlier)?, &undeleted.reclaimed)?
+            }
+            _ => state_of(kind, summary)?,
+        };
+        rest = &rest[place + 1..];
+    }
+    replay_plain(kind, state, rest)
+}
+
+/// Folds events among which there is no summary.
+fn replay_plain(kind: &dyn Kind, start: State, events: &[StoredEvent]) -> Result<State, erased::Error> {
     let fold_each = |state, events: &[StoredEvent]| {
         events.iter().try_fold(state, |state, event| fold_event(kind, state, &body_of(event)))
     };

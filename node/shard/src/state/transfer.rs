@@ -43,10 +43,11 @@ impl Shard {
             let segments = Segments::load(|scan| installed.rows(scan), bytes_max)?;
             let derived =
                 Maintained::load(kinds.definitions.clone(), installed.applied(), |scan| installed.rows(scan))?;
-            let calls = agenda::CallIndex::load(|scan| installed.rows(scan))?;
-            Ok::<_, store::Error>((installed, segments, derived, calls, kinds))
+            agenda.calls = agenda::CallIndex::load(|scan| installed.rows(scan))?;
+            agenda.load_undeletions(|scan| installed.rows(scan))?;
+            Ok::<_, store::Error>((installed, segments, derived, agenda, kinds))
         };
-        let (mut installed, segments, derived, calls, kinds) = self.blocking(load).await?;
+        let (mut installed, segments, derived, mut agenda, kinds) = self.blocking(load).await?;
         let mut window: Window = installed.take_outcomes().into_iter().collect();
         window.segments = segments;
         if planted::is(Bug::ForgetKeysInSnapshots) {
@@ -54,7 +55,6 @@ impl Shard {
         }
         {
             let mut machine = self.machine();
-            agenda.calls = calls;
             if planted::is(Bug::ForgetAgendaInSnapshots) {
                 agenda = agenda::Agenda::default();
             }

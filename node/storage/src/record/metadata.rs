@@ -5,6 +5,9 @@ use std::borrow::Cow;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+/// The cause of a summary that undoes the deletion before it. The id of a message always has a slash, and this has none.
+pub const UNDELETED: &str = "undeleted";
+
 /// Fields are empty where there is nothing to say.
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Fields<'a> {

@@ -10,7 +10,7 @@ use berth_shared::key::EntityKey;
 use berth_shared::part::Part;
 
 use super::tables::Table;
-use crate::record::{AgendaChange, Fingerprint, Outcome, Scope};
+use crate::record::{AgendaChange, Fingerprint, Outcome, SUMMARY, Scope, metadata};
 
 /// Changes made by applying log entries of one shard. They become durable atomically.
 #[derive(Clone, Debug)]
@@ -243,7 +243,12 @@ impl FromIterator<HashMark> for HashMarks {
 impl StoredEvent {
     /// True if a history may begin with this event, although it is not the first.
     pub fn is_beginning(&self) -> bool {
-        berth_shared::protocol::message::is_beginning(&self.event_type, &self.data)
+        berth_shared::protocol::message::is_beginning(&self.event_type, &self.data) && !self.is_undeletion()
+    }
+
+    /// True for a summary that undoes the deletion before it. Unlike other summaries, it replaces no event.
+    pub fn is_undeletion(&self) -> bool {
+        self.event_type == SUMMARY && metadata::decode(&self.metadata).cause == metadata::UNDELETED
     }
 
     /// True if it is a tombstone that erases.

@@ -29,7 +29,8 @@ const NO_ROOM_MICROS: u64 = 5 * 1_000_000;
 impl Executor {
     /// Back-pressure holds up new work: clients and timers. Messages always go on, or two full shards would wait for each other.
     pub(in crate::executor) fn check_room(&self, command: &Command, rows: &[AgendaChange]) -> Result<(), Undecided> {
-        if command.envelope().is_some() {
+        // The answers to an undeletion's claims are parked until it ends, so it must not wait for room either.
+        if command.envelope().is_some() || command.revival().is_some() {
             return Ok(());
         }
         let detail = match &self.shard.machine().agenda {

@@ -80,7 +80,8 @@ impl Executor {
         if has_reacted {
             return Ok(());
         }
-        if command.kind.script().is_none() {
+        // A summary is none of the kind's events.
+        if command.kind.script().is_none() && command.revival().is_none() {
             verdict.messages.extend(self.shard.registry().react(&command.key, &verdict.events)?);
         }
         self.follow_change(view, command, verdict)
@@ -95,6 +96,9 @@ impl Executor {
         let after = (!verdict.deleted).then_some(&verdict.state);
         let transition = Transition { key: &command.key, before: existing(view), after, version };
         verdict.messages.extend(registry.react_to_change(transition)?);
+        if let Some(revival) = command.revival() {
+            verdict.messages.retain(|message| !revival.covers(message));
+        }
         let is_skipped = planted::is(Bug::ErasureKeepsClaims) && matches!(command.action, Action::Erase);
         if let Some(fields) = registry.unique_fields(command.key.kind()).filter(|_| !is_skipped) {
             // A migration may move values into a unique field. The relay claims them afterwards.

@@ -16,12 +16,14 @@ use berth_shared::round_trip::TimeLimit;
 use berth_shared::seam::Seams;
 use berth_shared::telemetry::{CommandSpan, Role, Traceparent, Tracing};
 use berth_shared::views::deployment_view::DeploymentId;
+use berth_shared::views::undeletion_view::Reason;
 use bytes::Bytes;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::Shard;
 use crate::executor::agenda::internal_command::InternalCommand;
 use crate::executor::command::{Action, Ahead, Answer, Command};
+use crate::executor::family::revival::{Obstacle, Revival};
 use crate::executor::queued::{AgendaCommand, Queued};
 use crate::state::agenda::{self, Envelope, Sweep};
 
@@ -131,6 +133,34 @@ impl InternalMailbox {
             return false;
         };
         done.await == Ok(true)
+    }
+
+    /// Brings back a deleted entity. It also succeeds if the entity is back already, or must not return any more.
+    pub(crate) async fn revive(&self, key: EntityKey, revival: Revival) -> Result<(), Obstacle> {
+        if !self.runs_kinds {
+            return Err(Obstacle::Passing);
+        }
+        let (sender, done) = oneshot::channel();
+        let answer = Answer::new(move |response| {
+            // The caller may have stopped waiting.
+            let _ = sender.send(match response {
+                Response::Executed(_) => Ok(()),
+                Response::Refused(refusal)
+                    if [Code::Internal, Code::Rejected, Code::TooLarge].contains(&refusal.code) =>
+                {
+                    Err(Obstacle::Lasting(Reason::Failed))
+                }
+                _ => Err(Obstacle::Passing),
+            });
+        });
+
+        let (id, deadline) = (self.seams.random.next_u128(), self.seams.clock.now() + self.seams.time(TIMEOUT));
+        let mut command = Command::migration(key, revival.kind.clone(), deadline, answer);
+        (command.request_id, command.request.scope) = (RequestId(id), Scope(id.to_le_bytes()));
+        command.action = Action::Undelete(Arc::new(revival));
+
+        self.sender.send(command.into()).await.map_err(|_| Obstacle::Passing)?;
+        done.await.unwrap_or(Err(Obstacle::Passing))
     }
 
     /// Claims the unique values of a stored entity. Returns true once the claims are on their way.

@@ -35,7 +35,7 @@ use crate::state::kinds::stored;
 pub(in crate::executor) const NOT_YET: &str = "kinds with a parent, and commands that erase their entity, work once all nodes and gateways run \
                                   release 0.3.0 or later and the cluster version has risen; nothing was written";
 const UNREADABLE: &str = "the owner cannot read the history of a relative, and nothing was written; its log has the cause. Repair \
-                          the kind, or erase that entity";
+                          the kind, or erase that entity for good";
 
 const UNMIGRATED: &str = "the migration of an ancestor or another relative has failed, and nothing was written; repair the migrate of \
                           its kind, which berth status names, and deploy again";
@@ -125,7 +125,8 @@ pub(in crate::executor) fn unindexed_detail(entity: Option<&EntityKey>) -> Strin
     format!(
         "the command queries an index that omits {entity}, and nothing was written. If that entity has an indexed value of the \
          wrong type, or an indexed array with over {ELEMENTS_MAX} distinct elements or too many bytes, correct that with a command \
-         that does not query. If it cannot be migrated or read, repair its kind. Erasing the entity also helps, but destroys its data"
+         that does not query. If it cannot be migrated or read, repair its kind. Erasing the entity also helps, but destroys its data \
+         for good"
     )
 }
 

@@ -200,6 +200,9 @@ impl<'a> Kin<'a> {
         if let Some(sweep) = command.sweep() {
             return Ok(self.is_spared(view, sweep)?.then(|| Verdict::without_events(view, Outcome::done())));
         }
+        if let Some(revival) = command.revival() {
+            return self.revive(view, command, revival).map(Some);
+        }
         let mut is_orphan = false;
         // An entity can be erased whatever has become of its ancestors.
         if matches!(command.action, Action::Run(_) | Action::Delete) {

@@ -35,7 +35,7 @@ const KEPT_TIME: Duration = Duration::from_secs(150);
 
 const LOADING: &str = "the last state of a deleted entity is being read, and nothing was written; try again";
 const UNMIGRATED: &str = "the command may erase a deleted entity, whose last state cannot be migrated, and nothing was written; \
-                          repair the migrate of its kind, or send DELETE with erase=true";
+                          repair the migrate of its kind, or send DELETE with erase=true, which erases it for good";
 
 #[derive(Default)]
 pub(in crate::executor) struct LastStates(BTreeMap<EntityKey, Load>);
@@ -124,7 +124,7 @@ impl Executor {
                 Err(_) => {
                     tracing::warn!(
                         kind = name,
-                        "the last state of a deleted entity cannot be migrated, so no command can erase it"
+                        "the last state of a deleted entity cannot be migrated, so no command can erase it, and it cannot be undeleted"
                     );
                     Found::Unmigrated
                 }
@@ -136,7 +136,7 @@ impl Executor {
 }
 
 /// The state at `version`, migrated for the kind's present code. `None` if it cannot be read now.
-async fn load(
+pub(super) async fn load(
     shard: &Shard,
     seams: &Seams,
     turns: &ReplayTurns,

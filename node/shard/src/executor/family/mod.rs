@@ -17,6 +17,7 @@ pub(super) mod guards;
 pub(super) mod kin;
 pub(super) mod last_states;
 pub(super) mod queried;
+pub mod revival;
 pub(super) mod run_spans;
 pub(super) mod scanning;
 pub(super) mod supplying;

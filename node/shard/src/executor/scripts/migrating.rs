@@ -259,8 +259,10 @@ pub(in crate::executor) async fn replay(
         let count = SLICE_EVENTS.min(usize::try_from(version - folded).unwrap_or(usize::MAX));
         let page = shard.events_within(&key, folded, count, SLICE_BYTES).await;
         let page = page.inspect_err(|error| tracing::error!(%error, "cannot read the store")).ok().flatten();
-        let stored = page.map(|page| page.events).unwrap_or_default();
-        let Some(last) = stored.last().filter(|last| last.version <= version) else { return Ok(None) };
+        let mut stored = page.map(|page| page.events).unwrap_or_default();
+        // A history that begins late has fewer events up to that version.
+        stored.retain(|event| event.version <= version);
+        let Some(last) = stored.last() else { return Ok(None) };
         folded = last.version;
         let events = replayable(&*kind, &stored)?;
         let (kind, key, time_micros) = (kind.clone(), key.clone(), seams.clock.wall_micros());

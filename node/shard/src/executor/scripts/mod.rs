@@ -310,6 +310,7 @@ impl Command {
             Action::Run(own) => Some(Action::Run(own.clone())),
             Action::Delete => Some(Action::Delete),
             Action::Erase => Some(Action::Erase),
+            Action::Undelete(revival) => Some(Action::Undelete(revival.clone())),
             Action::Migrate(replayed) => Some(Action::Migrate(replayed.clone())),
             _ => None,
         };
@@ -333,6 +334,7 @@ impl Command {
             _ if self.is_timer() => "timer",
             Action::Run(own) => ScriptCommand::of(own).map_or("", |own| own.name),
             Action::Migrate(_) => "migrate",
+            Action::Undelete(_) => "undelete",
             _ => "delete",
         };
         Attempt { code: script.code_id(), kind: self.key.kind(), id: self.key.id(), action }

@@ -1,6 +1,6 @@
 //! The outbox relay works off a shard's agenda while this node owns the shard. It delivers messages, runs what is due, retries
-//! parked messages, drops those to erased entities, sweeps the descendants of deleted ones, sets timers anew after a release,
-//! migrates entities after a deployment, claims their unique values, and builds the index rows for which requests wait.
+//! parked messages, drops those to erased entities, sweeps the descendants of deleted ones, undoes deletions, sets timers anew after a
+//! release, migrates entities after a deployment, claims their unique values, and builds the index rows for which requests wait.
 
 mod bugs;
 mod claiming;
@@ -17,6 +17,7 @@ mod retrying;
 mod sharing;
 mod starting;
 mod sweeping;
+mod undeleting;
 
 use std::fmt;
 use std::sync::Arc;
@@ -101,6 +102,7 @@ impl OutboxRelay {
                     self.retry_all(),
                     self.erase_all(),
                     self.sweep_all(),
+                    self.undelete_all(),
                     self.count_postponed(),
                     self.adopt_deployments(),
                     self.follow_deployments(part),

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 
 use super::{OutboxRelay, PAUSE_MAX};
-use crate::state::agenda::{Rows, Sweep};
+use crate::state::agenda::{Rows, Sweep, Undeletion};
 
 /// Sweeps that make a step at the same time.
 const SWEEPS_AT_ONCE: usize = 4;
@@ -64,7 +64,8 @@ impl OutboxRelay {
             let (rows, began) = (self.rows(Rows::sweeps(&after), SWEEPS_AT_ONCE).await, self.seams().clock.now());
             let Some((last, _)) = rows.last() else { return has_advanced };
             after = last.clone();
-            let steps = rows.into_iter().map(|(key, row)| {
+            let sweeps = rows.into_iter().filter(|(key, row)| Undeletion::read(key, row).is_none());
+            let steps = sweeps.map(|(key, row)| {
                 let progress = earlier.remove(&key).unwrap_or_default();
                 self.step(key, row, progress)
             });
@@ -84,7 +85,7 @@ impl OutboxRelay {
         }
     }
 
-    async fn has_changed(&self, rows: Vec<AgendaChange>) -> bool {
+    pub(super) async fn has_changed(&self, rows: Vec<AgendaChange>) -> bool {
         let Some(done) = self.internal.change(rows, 0) else { return false };
         done.await == Ok(true)
     }

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use hashbrown::HashSet;
 
 use berth_node_storage::record::{AgendaChange, BREAK_LANE, CALL_LANE, RECEIVED_LANE, SWEEP_LANE, read_received};
+use berth_node_storage::store::{self, Scan, Table};
 use berth_shared::key::EntityKey;
 use berth_shared::part::{Part, PartId};
 
@@ -19,6 +20,7 @@ use super::received::ReceivedNumbers;
 use super::shape_list::ShapeList;
 use super::tally::Tally;
 use super::timer_mark::TimerMark;
+use super::undeletion::Undeletion;
 use crate::state::agenda::head_cache::HeadCache;
 use crate::state::agenda::pending::Pending;
 use crate::state::extensions::{self, Extensions};
@@ -42,6 +44,8 @@ pub struct Agenda {
     pub(crate) shapes: BTreeMap<String, ShapeList>,
     /// By kind.
     claim_marks: BTreeMap<String, ClaimMark>,
+    /// The undeletions that have not ended, by the keys of their rows. Only operators begin them.
+    pub(crate) undeletions: BTreeMap<Bytes, Undeletion>,
     /// The row of a deployment, until the shard has taken it.
     deployment: Option<Bytes>,
     parked_keys: BTreeSet<Bytes>,
@@ -115,7 +119,11 @@ impl Agenda {
                 }
             }
             (Some(&ERASED), Some(_)) => self.has_new_erasure = true,
-            (Some(&SWEEP_LANE), Some(_)) => self.has_new_sweep = true,
+            (Some(&SWEEP_LANE), Some(row)) => match Undeletion::read(key, row) {
+                Some(undeletion) => drop(self.undeletions.insert(undeletion.key(), undeletion)),
+                None => self.has_new_sweep = true,
+            },
+            (Some(&SWEEP_LANE), None) => drop(self.undeletions.remove(key)),
             (Some(&(BREAK_LANE | CALL_LANE)), _) => self.calls.apply(change),
             _ => {}
         }
@@ -126,7 +134,10 @@ impl Agenda {
     pub fn of_half(&self, half: Part) -> Self {
         let parked_keys: BTreeSet<Bytes> =
             self.parked_keys.iter().filter(|key| !is_foreign(key, half)).cloned().collect();
+        let mut undeletions = self.undeletions.clone();
+        undeletions.retain(|key, _| !is_foreign(key, half));
         Self {
+            undeletions,
             received: self.received.clone(),
             extensions: self.extensions.clone(),
             timer_marks: self.timer_marks.clone(),
@@ -140,6 +151,23 @@ impl Agenda {
             calls: self.calls.of_half(half),
             ..Self::default()
         }
+    }
+
+    /// Adds the undeletions among the stored rows. `read` may block.
+    pub(crate) fn load_undeletions(
+        &mut self,
+        read: impl Fn(Scan<'_>) -> Result<store::Rows, store::Error>,
+    ) -> Result<(), store::Error> {
+        let all =
+            Scan { table: Table::Agenda, prefix: &[SWEEP_LANE], after: &[], limit: usize::MAX, bytes_max: usize::MAX };
+        let found = read(all)?.into_iter().filter_map(|(key, row)| Undeletion::read(&key, &row));
+        self.undeletions.extend(found.map(|undeletion| (undeletion.key(), undeletion)));
+        Ok(())
+    }
+
+    /// True if one of the entity's ancestors is being undeleted.
+    pub(crate) fn is_undeleting_above(&self, key: &EntityKey) -> bool {
+        self.undeletions.values().any(|undeletion| key.ancestors().any(|ancestor| ancestor == undeletion.entity))
     }
 
     /// The head cache of the lane that a key or a prefix belongs to, if that lane has one.

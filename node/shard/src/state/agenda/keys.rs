@@ -18,6 +18,7 @@
 //! | 7 sequences | entity, a zero byte, hash of the sender (16) | a [`berth_node_storage::record::SequenceRow`] |
 //! | 8 calls | entity, a zero byte, and more | see [`super::call_rows`] |
 //! | 9 sweeps | entity, a zero byte, version (8) | a [`Sweep`](super::Sweep) |
+//! | | the same, and `u` | an [`Undeletion`](super::Undeletion) |
 //!
 //! Numbers are big-endian, so that rows are in order. At a split, the rows of lanes 2, 4, 5, 7, 8 and 9 stay with the entity that
 //! their key names first, those of lane 3 go with their sender, and both halves get all others.

@@ -17,6 +17,7 @@ mod shape_list;
 mod sweep;
 mod tally;
 mod timer_mark;
+mod undeletion;
 
 pub use call_index::{Backlog, CallChange, CallIndex};
 pub use call_rows::{CallKey, Removal, Request, calls_of, hold, is_of_call, mark, marked_call};
@@ -37,6 +38,7 @@ pub(crate) use shape_list::ShapeList;
 pub use sweep::Sweep;
 pub use tally::Tally;
 pub use timer_mark::TimerMark;
+pub use undeletion::Undeletion;
 
 /// Limit on the bytes of one read of the agenda, and so of one delivery. A single row may be larger.
 pub(crate) const AGENDA_PAGE_BYTES_MAX: usize = 512 * 1024;

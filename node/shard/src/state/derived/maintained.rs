@@ -277,6 +277,11 @@ impl Maintained {
         for change in changes {
             let (key, Some(first)) = (&change.key, change.events.first()) else { continue };
             let Some(log) = self.recent.families.get_mut(key) else { continue };
+            if first.is_undeletion() {
+                // It shows descendants that have not changed themselves.
+                self.recent.families.forget(key);
+                continue;
+            }
             let has_other_members = match (self.definitions.relations.members(key.kind()), entities.peek(key)) {
                 (None, _) => false,
                 (Some(members), Some(resident)) if !change.deleted => {

@@ -215,7 +215,16 @@ impl<S: Source> History<S> {
         let page = self.source.page(&self.key, folding.folded, wanted, PAGE_BYTES_MAX)?;
         // A history may begin after the wanted version.
         let is_wanted = |events: &Vec<StoredEvent>| events.first().is_some_and(|first| first.version <= folding.until);
-        let events = page.map(|page| page.events).filter(is_wanted);
+        let mut events = page.map(|page| page.events).filter(is_wanted);
+
+        // A tombstone must be folded together with a summary that undoes it.
+        if let Some(events) = &mut events
+            && let Some(last) = events.last().filter(|last| is_tombstone(&last.event_type))
+            && last.version < folding.until
+        {
+            let next = self.event(last.version + 1)?;
+            events.extend(next.filter(StoredEvent::is_undeletion));
+        }
         Ok(events.and_then(|events| self.fold_events(folding, events)))
     }
 

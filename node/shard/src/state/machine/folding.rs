@@ -2,8 +2,8 @@
 
 use berth_node_entity::Registry;
 use berth_node_entity::erased::State;
-use berth_node_storage::record::{EventBody, Record};
-use berth_node_storage::store::{RowChange, Snapshot, StoredEntity};
+use berth_node_storage::record::{EventBody, Record, SUMMARY};
+use berth_node_storage::store::{RowChange, Snapshot, StoredEntity, StoredEvent};
 use berth_shared::ids::Version;
 use berth_shared::key::EntityKey;
 use berth_shared::running;
@@ -12,7 +12,7 @@ use super::{After, Shapes};
 use crate::state::entities::{Resident, Unsnapshotted};
 use crate::state::kinds::penalties::note_reading;
 use crate::state::refold;
-use crate::state::summary::{fold_event, fold_stored};
+use crate::state::summary::{Undeleted, fold_event, fold_stored};
 
 /// A snapshot of an entity is stored when folding would take longer than reading it: after this many events …
 pub(crate) const SNAPSHOT_EVENTS: u32 = 256;
@@ -90,6 +90,10 @@ pub(super) fn advance(
     resident.unsnapshotted.bytes += event_bytes as u64;
     if let Some(After { state, json }) = known {
         (resident.state, resident.json) = (Some(state), Some(json));
+    } else if let [summary] = &record.events[..]
+        && summary.event_type == SUMMARY
+    {
+        undelete(registry, record, summary, resident);
     } else {
         // Nothing before an erasure counts, so it makes an unreadable entity readable.
         let anew = || registry.get(record.key.kind()).filter(|_| record.erases()).map(|kind| kind.initial());
@@ -102,6 +106,25 @@ pub(super) fn advance(
         }
     }
     snapshot_if_due(registry, shapes, &record.key, resident)
+}
+
+/// Gives a resident the state in the summary that undoes its deletion.
+fn undelete(registry: &Registry, record: &Record, summary: &EventBody, resident: &mut Resident) {
+    let Some(kind) = registry.get(record.key.kind()) else { return };
+    let stored = StoredEvent {
+        version: record.version(),
+        time_micros: record.time_micros,
+        event_type: summary.event_type.clone(),
+        data: summary.data.clone(),
+        metadata: record.metadata.clone(),
+    };
+
+    resident.state = fold_stored(registry, &record.key, kind.initial(), std::slice::from_ref(&stored));
+    resident.json = resident.state.as_ref().and_then(State::script_json);
+    // During a rolling update, the owner may have folded it with other code.
+    let is_foreign = Undeleted::of(&stored).is_some_and(|undeleted| !undeleted.is_current(&**kind));
+    resident.is_unverified = resident.state.is_some() && is_foreign && kind.shape().is_some();
+    resident.weigh(&**kind);
 }
 
 /// Returns a snapshot if one is due. Snapshots bound how many events a rehydration folds, and never change what is read.

@@ -1,0 +1,150 @@
+//! The command `undelete`: shows what would return with a deleted entity, or brings it back and waits for that. It asks the admin
+//! port of a gateway. Pure functions write the output.
+
+use std::collections::BTreeMap;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::{Context as _, bail};
+use berth_shared::seam::Seams;
+use berth_shared::views::undeletion_view::{Ask, PATH, Reason, Stage, UndeletionView};
+use clap::Args;
+
+use crate::admin_port::{Access, Address, Asking, Error, ask_within};
+use crate::output;
+
+const HINT: &str = "Give the admin port of a gateway with --url URL";
+/// Exit code: `--confirm` was not given.
+const UNCONFIRMED: u8 = 3;
+/// Exit code: the entity is back, but some descendants that went with it are not.
+const INCOMPLETE: u8 = 4;
+
+/// Time limit of the whole command. The cluster goes on without it.
+const TIME_MAX: Duration = Duration::from_secs(3600);
+/// Pause between two questions about the progress.
+const PAUSE: Duration = Duration::from_millis(250);
+/// Attempts at one request, each of which waits several seconds for an owner.
+const ATTEMPTS_MAX: u32 = 4;
+/// Limit on the entities that are named for each reason.
+const NAMED_MAX: usize = 10;
+
+/// Brings back a deleted entity, and the descendants that its deletion took along. An erased one cannot return.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct Arguments {
+    /// The entity, such as org/acme.
+    #[arg(value_name = "KIND/ID")]
+    entity: String,
+
+    /// Bring it back. Without this, the command lists what would return, and exits with 3. It exits with 4 if a descendant that the
+    /// deletion took along cannot return.
+    #[arg(long)]
+    confirm: bool,
+
+    /// Print JSON instead, which names every descendant that stays deleted.
+    #[arg(long)]
+    json: bool,
+
+    /// The admin port of any gateway of the cluster.
+    #[arg(long = "url", value_name = "URL", default_value = "http://127.0.0.1:8090")]
+    address: Address,
+
+    #[command(flatten)]
+    access: Access,
+}
+
+pub(crate) async fn run(Arguments { entity, confirm, json, address, access }: &Arguments) -> anyhow::Result<ExitCode> {
+    let (seams, mut has_begun) = (Seams::system(), false);
+    let asked = ask_within(TIME_MAX, &seams, address, access, HINT, async |port| {
+        let mut ask = Ask { entity: entity.clone(), ..Ask::default() };
+        let mut view = post(port, &seams, &ask).await?;
+        ask.version = Some(view.version);
+
+        if *confirm {
+            view = post(port, &seams, &Ask { confirm: true, ..ask.clone() }).await?;
+            has_begun = true;
+            while view.stage == Stage::Undeleting {
+                seams.spawner.sleep(PAUSE).await;
+                view = post(port, &seams, &ask).await?;
+            }
+        }
+        with_descendants(port, &seams, ask, view).await
+    });
+    let answer = Box::pin(asked).await;
+    let view = match answer {
+        Err(error) if has_begun => {
+            return Err(error)
+                .context("the undeletion had begun, and does not depend on this command, but its end is not known");
+        }
+        view => view?,
+    };
+
+    if *confirm && view.stage != Stage::Undeleted {
+        bail!("{entity} stays deleted: {}", Reason::Failed.text());
+    }
+    output::line(&if *json { serde_json::to_string(&view)? } else { shown(&view) })?;
+    Ok(match view.stage {
+        Stage::Undeleted if view.descendants.staying.iter().any(|it| it.reason.is_loss()) => INCOMPLETE.into(),
+        Stage::Undeleted => ExitCode::SUCCESS,
+        Stage::Deleted | Stage::Undeleting => UNCONFIRMED.into(),
+    })
+}
+
+/// Adds all pages of descendants to a view.
+async fn with_descendants(
+    port: &mut Asking<'_>,
+    seams: &Seams,
+    mut ask: Ask,
+    mut view: UndeletionView,
+) -> Result<UndeletionView, Error> {
+    ask.after = Some(String::new());
+    while ask.after.is_some() {
+        let page = post(port, seams, &ask).await?.descendants;
+        for (kind, count) in page.returning {
+            *view.descendants.returning.entry(kind).or_default() += count;
+        }
+        view.descendants.staying.extend(page.staying);
+        ask.after = page.next;
+    }
+    Ok(view)
+}
+
+/// Repeats a request while the entity's shard has no owner.
+async fn post(port: &mut Asking<'_>, seams: &Seams, ask: &Ask) -> Result<UndeletionView, Error> {
+    // Texts and numbers always encode.
+    let (body, mut attempts) = (serde_json::to_vec(ask).unwrap_or_default(), 1);
+    loop {
+        match port.post(PATH, body.clone()).await {
+            Err(Error::Unavailable(_)) if attempts < ATTEMPTS_MAX => attempts += 1,
+            result => return result,
+        }
+        seams.spawner.sleep(PAUSE).await;
+    }
+}
+
+fn shown(UndeletionView { entity, deleted_at, stage, descendants, .. }: &UndeletionView) -> String {
+    let when = deleted_at.as_ref().map(|time| format!(" at {time}")).unwrap_or_default();
+    let mut lines = vec![match stage {
+        Stage::Deleted => format!("{entity} was deleted{when}, and can return."),
+        Stage::Undeleting => format!("{entity} is being undeleted."),
+        Stage::Undeleted => format!("{entity} is back."),
+    }];
+    if !descendants.returning.is_empty() {
+        let counts: Vec<_> = descendants.returning.iter().map(|(kind, count)| format!("{count} {kind}")).collect();
+        lines.push(format!("With it: {}.", counts.join(", ")));
+    }
+
+    let mut staying = BTreeMap::<Reason, Vec<&str>>::new();
+    for each in &descendants.staying {
+        staying.entry(each.reason).or_default().push(&each.entity);
+    }
+    for (reason, entities) in staying {
+        lines.push(format!("Stays deleted, because {}:", reason.text()));
+        lines.extend(entities.iter().take(NAMED_MAX).map(|entity| format!("  {entity}")));
+        lines.extend((entities.len() > NAMED_MAX).then(|| format!("  and {} more", entities.len() - NAMED_MAX)));
+    }
+
+    lines.extend(
+        (*stage == Stage::Deleted).then(|| "Nothing was changed. To undelete it, repeat with --confirm.".to_owned()),
+    );
+    lines.join("\n")
+}

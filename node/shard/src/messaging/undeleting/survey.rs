@@ -1,0 +1,86 @@
+//! Tells an operator which descendants return with an entity, one page at a time. It changes nothing.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use berth_shared::key::EntityKey;
+use berth_shared::views::undeletion_view::{Descendants, Reason, Staying};
+
+use super::Error;
+use super::descendants::Standing;
+use crate::Shard;
+use crate::executor::family::revival::{Obstacle, Reviver};
+use crate::state::agenda::Undeletion;
+
+/// A page begins no further read after this time, or with this many entities.
+const PAGE_TIME: Duration = Duration::from_millis(500);
+const PAGE_ENTITIES_MAX: usize = 1000;
+
+pub(super) struct Survey<'a> {
+    shard: &'a Shard,
+    undeletion: &'a Undeletion,
+    /// The time at which the entity has returned, if it has.
+    ended_micros: Option<u64>,
+    /// Why each entity of this page, and each of their ancestors, stays deleted. `None` for those that return.
+    reasons: BTreeMap<EntityKey, Option<Reason>>,
+}
+
+impl<'a> Survey<'a> {
+    pub(super) fn new(shard: &'a Shard, undeletion: &'a Undeletion, ended_micros: Option<u64>) -> Self {
+        Self { shard, undeletion, ended_micros, reasons: BTreeMap::new() }
+    }
+
+    pub(super) async fn page(mut self, mut after: Option<EntityKey>) -> Result<Descendants, Error> {
+        let clock = &self.shard.seams().clock;
+        let (mut page, until) = (Descendants::default(), clock.now() + PAGE_TIME);
+
+        loop {
+            let (keys, next) = self.shard.descendants_after(&self.undeletion.entity, after).await?;
+            for key in keys {
+                match self.reason_of(&key).await? {
+                    Some(reason) => page.staying.push(Staying { entity: key.as_str().to_owned(), reason }),
+                    None => *page.returning.entry(key.kind().to_owned()).or_default() += 1,
+                }
+                if clock.now() >= until || self.reasons.len() >= PAGE_ENTITIES_MAX {
+                    return Ok(Descendants { next: Some(key.as_str().to_owned()), ..page });
+                }
+            }
+            if next.is_none() {
+                return Ok(page);
+            }
+            after = next;
+        }
+    }
+
+    async fn reason_of(&mut self, key: &EntityKey) -> Result<Option<Reason>, Error> {
+        let below: Vec<_> = key.lineage().take_while(|key| *key != self.undeletion.entity).collect();
+        let mut reason = None;
+        for key in below.into_iter().rev() {
+            reason = match self.reasons.get(&key) {
+                Some(known) => *known,
+                None => self.own_reason(&key, reason.is_some()).await?,
+            };
+            self.reasons.insert(key, reason);
+        }
+        Ok(reason)
+    }
+
+    async fn own_reason(&self, key: &EntityKey, has_staying_parent: bool) -> Result<Option<Reason>, Error> {
+        let tombstone = match self.shard.standing(key, self.undeletion.since_micros).await? {
+            Standing::Stays(reason) => return Ok(Some(reason)),
+            // It had returned, and was deleted again.
+            Standing::Taken { time_micros, .. } if self.ended_micros.is_some_and(|ended| ended < time_micros) => {
+                return Ok(None);
+            }
+            _ if has_staying_parent => return Ok(Some(Reason::ParentStays)),
+            Standing::Exists => return Ok(None),
+            Standing::Taken { tombstone, .. } => tombstone,
+        };
+
+        match Reviver::new(self.shard, self.undeletion).load(key, tombstone).await {
+            Ok(_) => Ok(self.ended_micros.map(|_| Reason::Failed)),
+            Err(Obstacle::Lasting(reason)) => Ok(Some(reason)),
+            Err(Obstacle::Passing) => Err(Error::NotNow),
+        }
+    }
+}

@@ -1,0 +1,107 @@
+//! The request and the answer of `POST /v1/undelete`. Gateways and nodes exchange the same types, so a change here is a change of
+//! the wire. Pure.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::ids::Version;
+
+/// The path on a gateway's admin port.
+pub const PATH: &str = "/v1/undelete";
+
+/// Explains the refusal of a cluster whose version is too low.
+pub const NOT_YET: &str =
+    "undeleting works once all nodes and gateways run release 0.5.0 or later and the cluster version has risen";
+
+/// An operator's request about one deleted entity.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Ask {
+    /// As `kind/id`.
+    pub entity: String,
+    /// Without this, nothing changes.
+    #[serde(default)]
+    pub confirm: bool,
+    /// The version of the tombstone, from an earlier answer. With it, the request can be repeated after the entity has returned, and
+    /// never undoes a later deletion.
+    #[serde(default)]
+    pub version: Option<Version>,
+    /// Asks for a page of the descendants: empty for the first, and then the `next` of the page before.
+    #[serde(default)]
+    pub after: Option<String>,
+}
+
+/// How far an undeletion has come, and one page of the entity's descendants.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct UndeletionView {
+    pub entity: String,
+    /// The version of the tombstone.
+    pub version: Version,
+    pub deleted_at: Option<String>,
+    pub stage: Stage,
+    pub descendants: Descendants,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Stage {
+    Deleted,
+    /// The descendants are returning, and the entity follows them.
+    Undeleting,
+    Undeleted,
+}
+
+/// One page of descendants. It is empty unless the request has asked for one.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Descendants {
+    /// The number of those that return or have returned, by kind.
+    pub returning: BTreeMap<String, u64>,
+    pub staying: Vec<Staying>,
+    /// The `after` of the next page, if there is one.
+    pub next: Option<String>,
+}
+
+/// A descendant that stays deleted.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Staying {
+    pub entity: String,
+    pub reason: Reason,
+}
+
+/// Why an entity cannot return.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Reason {
+    Trimmed,
+    Unreadable,
+    UnknownKind,
+    /// Its kind's code has failed while it was brought back.
+    Failed,
+    ParentStays,
+    DeletedEarlier,
+    Erased,
+}
+
+impl Reason {
+    /// Completes a sentence about the entity.
+    pub fn text(self) -> &'static str {
+        match self {
+            Self::Trimmed => "its kind's retention has removed its last state",
+            Self::Unreadable => "its last state cannot be read or migrated; repair its kind, and undelete it then",
+            Self::UnknownKind => "the program has no such kind",
+            Self::Failed => {
+                "its kind's code has failed, as the owner's log says; repair the kind, and undelete it then"
+            }
+            Self::ParentStays => "its parent stays deleted",
+            Self::DeletedEarlier => "it has a deletion of its own, which you can undo separately",
+            Self::Erased => "it was erased, and an erasure is final",
+        }
+    }
+
+    /// True if the deletion took the entity along, and yet it cannot return.
+    pub fn is_loss(self) -> bool {
+        matches!(self, Self::Trimmed | Self::Unreadable | Self::UnknownKind | Self::Failed)
+    }
+}
