@@ -1,6 +1,10 @@
 //! Metrics of a shard's executor. Entity ids are never labels.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
 use berth_shared::telemetry::{self, Counter, Histogram, LATENCY_SECONDS, SIZE_COUNTS};
+use parking_lot::Mutex;
 
 /// Metrics of the batches that executors decide and propose.
 #[derive(Clone, Debug)]
@@ -14,7 +18,14 @@ pub struct Batches {
     pub stopped_messages: Counter,
     pub orphaned_results: Counter,
     pub unheard_rejections: Counter,
+    /// By kind and command.
+    pub(crate) failures: Counts<2>,
 }
+
+/// Counters by the values of `N` labels, each of which begins with its first count. They do not keep the page of metrics alive.
+/// Labels must be declared names, which bounds their number.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Counts<const N: usize>(Arc<Mutex<BTreeMap<[String; N], u64>>>);
 
 impl Batches {
     pub fn new(page: &telemetry::Metrics) -> Self {
@@ -27,6 +38,7 @@ impl Batches {
         let queue =
             "Time for which commands wait for their decisions. Of those that are decided together, the longest counts.";
         Self {
+            failures: command_failures(page),
             queue_seconds: page.histogram("berth_node_queue_seconds", queue, &LATENCY_SECONDS, &[]),
             unheard_rejections: page.counter("berth_node_unheard_rejections_total", unheard, &[]),
             orphaned_results: page.counter("berth_node_orphaned_call_results_total", orphaned, &[]),
@@ -35,5 +47,31 @@ impl Batches {
             records: page.histogram("berth_node_batch_records", "Records per proposed batch.", &SIZE_COUNTS, &[]),
             commit_seconds: page.histogram("berth_node_commit_seconds", help, &LATENCY_SECONDS, &[]),
         }
+    }
+}
+
+fn command_failures(page: &telemetry::Metrics) -> Counts<2> {
+    let failures = Counts::<2>::default();
+    let observed = failures.clone();
+    let help = "Commands, messages and timers for which a kind's code has failed, in either language. Rejections do not count.";
+    page.observed_counters(
+        "berth_node_command_failures_total",
+        help,
+        Box::new(move |report| {
+            for ([kind, command], count) in observed.all() {
+                report(&[("kind", &kind), ("command", &command)], count as f64);
+            }
+        }),
+    );
+    failures
+}
+
+impl<const N: usize> Counts<N> {
+    pub(crate) fn increment(&self, labels: [&str; N]) {
+        *self.0.lock().entry(labels.map(str::to_owned)).or_default() += 1;
+    }
+
+    pub(crate) fn all(&self) -> BTreeMap<[String; N], u64> {
+        self.0.lock().clone()
     }
 }

@@ -160,6 +160,17 @@ impl Command {
         matches!(self.action, Action::Migrate(_))
     }
 
+    /// The name under which its failures are counted. It is the same as in the metrics of scripts.
+    pub(super) fn label(&self) -> &'static str {
+        match &self.action {
+            _ if self.is_timer() => "timer",
+            Action::Run(own) => own.name(),
+            Action::Migrate(_) => "migrate",
+            Action::Delete | Action::Erase => "delete",
+            _ => "other",
+        }
+    }
+
     pub(super) fn is_timer(&self) -> bool {
         matches!(self.internal.as_deref(), Some(InternalCommand::Timer { .. }))
     }

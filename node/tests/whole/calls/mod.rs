@@ -1,5 +1,7 @@
 //! Calls to endpoints, from a client's command through gateway and nodes to an HTTP server.
 
+mod copying;
+mod counting;
 mod deleting;
 mod doubting;
 mod guards;
@@ -57,6 +59,7 @@ enum Command {
     Touch,
     Forget,
     Leave,
+    Crash,
     Ended { result: CallResult },
 }
 
@@ -96,6 +99,7 @@ impl Entity for Order {
             Command::Touch => Decision::event(Event::Called),
             Command::Forget => Decision::event(Event::Forgot),
             Command::Leave => Decision::no_change().delete(),
+            Command::Crash => panic!("this command has a bug"),
             Command::Ended { result } => {
                 assert!(!self.0.load(Ordering::Relaxed), "this release has a bug");
                 Decision::event(Event::Ended { result: result.clone() })

@@ -115,6 +115,10 @@ impl Executor {
         undecided: Undecided,
         draft: &mut Draft,
     ) {
+        if let (Undecided::Failed(Code::Internal, _), Some(command)) = (&undecided, queued.command()) {
+            self.batches.failures.increment([command.key.kind(), command.label()]);
+        }
+
         let (rows, time_micros) = match undecided {
             Undecided::Rows(rows) => (rows, self.next_time()),
             Undecided::Discarded => {

@@ -221,6 +221,7 @@ impl<'a> Attempting<'a> {
 
     async fn conclude(&mut self, endpoint: &Endpoint, envelope: &Envelope, request: &Request, ending: Ending) {
         endpoint.note_result(&ending);
+        endpoint.note_outcome(envelope.from.split('/').next().unwrap_or_default(), &ending);
         let is_new = self.run.relay.internal.version.allows(ClusterVersion::CALL_DETAILS);
         let ending = if is_new { ending } else { ending.without_newer_members() };
         let answer = request.answer(envelope, &ending);

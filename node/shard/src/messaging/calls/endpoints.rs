@@ -18,6 +18,7 @@ use berth_shared::telemetry::{Counter, Gauge, Histogram, Metrics};
 use super::CallTransport;
 use super::pace::{PAUSE_MAX, Pace};
 use super::sharing::{Demand, Others, WHOLE};
+use crate::metrics::Counts;
 
 /// Interval at which a waiting attempt checks whether the node's part of a limit has grown.
 const SHARE_INTERVAL: Duration = Duration::from_millis(250);
@@ -50,6 +51,7 @@ pub struct Endpoints {
     /// The hashes of the shards that this node owns, as a part of [`WHOLE`].
     share: Arc<AtomicU64>,
     has_told_hold: AtomicBool,
+    outcomes: Counts<3>,
     page: Metrics,
     seams: Seams,
 }
@@ -70,6 +72,8 @@ pub struct Endpoint {
     failed: Counter,
     /// Responses, unsent calls and unknown outcomes.
     results: [Counter; 3],
+    /// Ended calls of all endpoints, by endpoint, kind and outcome.
+    outcomes: Counts<3>,
     seams: Seams,
 }
 
@@ -105,6 +109,7 @@ impl Endpoints {
             known: Mutex::default(),
             share: Arc::default(),
             has_told_hold: AtomicBool::new(false),
+            outcomes: observe_outcomes(page),
             page: page.clone(),
             seams: seams.clone(),
         };
@@ -197,6 +202,7 @@ impl Endpoints {
             answered: attempts("answered"),
             failed: attempts("failed"),
             results: ["response", "unsent", "unknown"].map(results),
+            outcomes: self.outcomes.clone(),
             seams: self.seams.clone(),
         })
     }
@@ -207,6 +213,22 @@ impl State {
     fn waiting_since(&self, now: BootInstant) -> Option<BootInstant> {
         self.waiting.filter(|(_, last)| now.since(*last) < WAITING_FOR).map(|(first, _)| first)
     }
+}
+
+fn observe_outcomes(page: &Metrics) -> Counts<3> {
+    let outcomes = Counts::<3>::default();
+    let observed = outcomes.clone();
+    let help = "Calls that have ended, by the kind that made them. They have succeeded with a status of 2xx, and otherwise failed.";
+    page.observed_counters(
+        "berth_node_call_outcomes_total",
+        help,
+        Box::new(move |report| {
+            for ([endpoint, kind, outcome], count) in observed.all() {
+                report(&[("endpoint", &endpoint), ("kind", &kind), ("outcome", &outcome)], count as f64);
+            }
+        }),
+    );
+    outcomes
 }
 
 impl Endpoint {
@@ -294,6 +316,12 @@ impl Endpoint {
             Ending::Unsent => unsent.increment(),
             Ending::Unknown { .. } => unknown.increment(),
         }
+    }
+
+    /// Counts a call of `kind` that has ended by itself.
+    pub(super) fn note_outcome(&self, kind: &str, ending: &Ending) {
+        let has_succeeded = matches!(ending, Ending::Response(received) if (200..300).contains(&received.status));
+        self.outcomes.increment([self.name.as_str(), kind, if has_succeeded { "succeeded" } else { "failed" }]);
     }
 
     /// Counts an attempt towards the limits, or returns how long it must wait.
