@@ -70,6 +70,12 @@ pub enum Error {
         "the archive {0} has another cluster than a moment ago: name the right one's folder in archive.restore_from"
     )]
     ArchiveChanged(String),
+    #[error(
+        "the cluster {cluster} still runs and writes to {url}, so this one must not use that archive.url. For a copy, name it \
+         in archive.restore_from, set archive.copy, and give this cluster another archive.url or none. To replace that cluster, \
+         stop all its nodes first"
+    )]
+    ArchiveInUse { url: String, cluster: String },
     #[error(transparent)]
     Unarchived(#[from] crate::archive::writer::Unarchived),
     #[error(

@@ -163,8 +163,12 @@ impl ClusterVersion {
     pub const POLLS: Self = Self(21);
     /// Owners bring back deleted entities, with a summary in the middle of their histories.
     pub const UNDELETION: Self = Self(21);
+    /// The hold after a restore may be that of a copy, which also stops consumer groups.
+    pub const COPIES: Self = Self(21);
     /// Nodes continue the trial of a deployment from a cursor, so that it covers all entities.
     pub const FULL_TRIALS: Self = Self(21);
+    /// A plan may have more replicas per shard than the one before.
+    pub const MORE_REPLICAS: Self = Self(21);
     /// Owners claim the unique values that entities already held when their kind declared them.
     pub const CLAIMS_OF_STORED_VALUES: Self = Self(21);
     /// Nodes tell each other of commands that hang or crash them. No shard stores that, so it is sent to each node that

@@ -67,6 +67,10 @@ pub(crate) struct RestoreArguments {
     /// Restore even if some writes are lost because objects are damaged or missing.
     #[arg(long)]
     accept_loss: bool,
+    /// Make a copy, which runs no flows or consumer groups until `berth calls release`. Without this, the command first waits to
+    /// see whether the archived cluster still runs, and makes a copy if it does.
+    #[arg(long)]
+    copy: bool,
 }
 
 /// Checks that an archive can be restored and its events replayed, and shows how recent each shard is and what was not checked. Needs
@@ -91,7 +95,7 @@ pub(crate) async fn restore(
     seams: &Seams,
     tracing: Tracing,
 ) -> anyhow::Result<()> {
-    let RestoreArguments { archive, data, nodes, accept_loss } = arguments;
+    let RestoreArguments { archive, data, nodes, accept_loss, copy } = arguments;
     let config = ArchiveConfig {
         key_file: archive.key_file.clone(),
         old_key_files: archive.old_key_file.clone(),
@@ -99,6 +103,7 @@ pub(crate) async fn restore(
         restore: Some(archive.at.map_or(Restore::Latest, Restore::Time)),
         restore_from: Some(archive.from.clone()),
         accept_loss: *accept_loss,
+        copy: *copy,
         ..ArchiveConfig::default()
     };
     ensure!(source(archive, *accept_loss, seams).await?.is_some(), "there is no archive at {}", archive.from);

@@ -34,7 +34,7 @@ pub(crate) struct Arguments {
 
 #[derive(Clone, Debug, Subcommand)]
 enum Change {
-    /// Lets a restored cluster send calls, also those that were waiting.
+    /// Lets a restored cluster send calls, also those that were waiting. A copy also starts its flows and consumer groups.
     Release {
         /// Release them. Without this, the command shows where they would go, and exits with 3.
         #[arg(long)]
@@ -71,7 +71,7 @@ pub(crate) async fn run(Arguments { change, json, address, access }: &Arguments)
             print(
                 &before,
                 &format!(
-                    "{NOT_SENT}\nNothing was released. If this cluster should call these addresses, repeat with --confirm."
+                    "{NOT_SENT}\nNothing was released. If this cluster should act on the outside world, repeat with --confirm."
                 ),
             )?;
             return Ok(UNCONFIRMED.into());
@@ -106,6 +106,7 @@ fn shown(view: &CallsView) -> String {
     }
     if view.held_shards > 0 {
         text += "This cluster was restored, and sends no call until `berth calls release --confirm`.\n";
+        text += "If it is a copy, as `berth status` tells, its flows and consumer groups wait for that too.\n";
     }
     text
 }

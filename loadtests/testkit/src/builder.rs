@@ -26,6 +26,7 @@ impl TestCluster {
                 Config { listen: address(place), admin_listen: format!("n{place}:7490"), ..Config::default() };
             config.cluster.seeds = (0..count).map(address).collect();
             (config.cluster.shards, config.cluster.expect) = (Some(3), Some(count as u16));
+            config.archive.forced_watch_max = Some(std::time::Duration::ZERO);
             config
         };
         Builder { seed: 1, kinds: Registry::built_in(), nodes: (0..count).map(node).collect(), gateways: Vec::new() }

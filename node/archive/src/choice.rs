@@ -41,16 +41,24 @@ impl Life {
         }
     }
 
-    /// True if this cluster may be the real one, although `last` wrote later.
-    fn rivals(&self, last: &Self) -> bool {
-        let silence_micros = last.last_write_micros.saturating_sub(self.last_sign_micros);
+    /// The longest time from the last sign to the next one, if the cluster still runs.
+    pub(super) fn silence_micros_max(&self) -> u64 {
         // A cluster gives a sign in every round shortly after a write, and otherwise with each heartbeat.
         let was_busy =
             self.last_sign_micros.saturating_sub(self.last_write_micros) < self.interval_micros + BUSY_MICROS;
-        let next_sign_micros = 2 * self.interval_micros + if was_busy { 0 } else { HEARTBEAT.as_micros() as u64 };
+        if was_busy { 2 * self.interval_micros } else { self.idle_silence_micros_max() }
+    }
+
+    pub(super) fn idle_silence_micros_max(&self) -> u64 {
+        2 * self.interval_micros + HEARTBEAT.as_micros() as u64
+    }
+
+    /// True if this cluster may be the real one, although `last` wrote later.
+    fn rivals(&self, last: &Self) -> bool {
+        let silence_micros = last.last_write_micros.saturating_sub(self.last_sign_micros);
         let was_trial = self.first_micros > last.first_micros
             && self.last_sign_micros - self.first_micros <= TRIAL_MICROS_MAX
-            && silence_micros > next_sign_micros;
+            && silence_micros > self.silence_micros_max();
         self.last_sign_micros >= last.first_micros && !was_trial && silence_micros <= self.keep_micros
     }
 }

@@ -68,6 +68,7 @@ mod redact;
 mod restore;
 mod rewrite;
 mod search;
+mod signs;
 mod source;
 mod storage;
 pub mod writer;
@@ -83,6 +84,7 @@ pub use lag::Lag;
 pub use location::{Error, Location, Requests};
 pub use maintenance::maintain;
 pub use restore::{Failed, LaterErasures, Lost, Restored, Target, check_whole, restore, restore_aside};
+pub use signs::{WATCH_MAX, running_cluster};
 pub use source::{Incomplete, Request, Source};
 
 /// Default time between two writes to the archive.

@@ -142,7 +142,7 @@ pub(super) async fn parent_of(own: &Folder, others: &[Location]) -> Result<Optio
     Ok(found.into_iter().max_by_key(Folder::last_sign_micros))
 }
 
-async fn clusters_in(archive: &Location, not: Option<ClusterId>) -> Result<Vec<Location>, Error> {
+pub(super) async fn clusters_in(archive: &Location, not: Option<ClusterId>) -> Result<Vec<Location>, Error> {
     let clusters = archive.clusters().await?;
     Ok(clusters.into_iter().filter(|id| Some(*id) != not).map(|id| archive.of_cluster(id)).collect())
 }

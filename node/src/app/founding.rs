@@ -57,7 +57,7 @@ pub(super) async fn found(node: &Node, context: &NodeContext, archives: &Archive
             return Ok(());
         };
         match Box::pin(restore.to_restore(archives)).await? {
-            Some(source) => Box::pin(restore.restore_groups(&first, &source)).await?,
+            Some(original) => Box::pin(restore.restore_groups(&first, &original)).await?,
             // Other nodes may have restored their part already.
             None if context.standing.identity.is_restoring => return Err(Error::Interrupted),
             None => {

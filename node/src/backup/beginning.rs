@@ -24,6 +24,9 @@ pub(crate) struct Beginning {
     /// The number of shards, if the archived cluster has split. All founders must restore the same.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     count: Option<u16>,
+    /// True for a copy of a cluster that goes on. One founder's word is enough, because the others may have missed the last sign.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_copy: bool,
 }
 
 /// What a founder gossips, as JSON.
@@ -47,6 +50,12 @@ pub(crate) struct Founder {
     pub(crate) stance: Option<Stance>,
 }
 
+impl Founder {
+    pub(crate) fn begins_copy(&self) -> bool {
+        matches!(&self.stance, Some(Stance::Found(beginning) | Stance::Decided(beginning)) if beginning.is_copy)
+    }
+}
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Agreement {
     Begin(Beginning),
@@ -62,7 +71,7 @@ impl Beginning {
     pub(crate) fn of(source: Option<&Source>, wanted: Option<u64>) -> Self {
         let cluster = source.map(|source| source.cluster().escape_default().take(NAME_CHARACTERS_MAX).collect());
         let count = source.filter(|source| source.shards() > source.founded()).map(Source::shards);
-        Self { cluster, wanted, until: source.and_then(|source| source.until_micros), count }
+        Self { cluster, wanted, until: source.and_then(|source| source.until_micros), count, is_copy: false }
     }
 
     pub(crate) fn fits(&self, other: &Self) -> bool {
@@ -138,7 +147,7 @@ mod tests {
     use super::*;
 
     fn of(cluster: &str, until: u64) -> Beginning {
-        Beginning { cluster: Some(cluster.to_owned()), wanted: None, until: Some(until), count: None }
+        Beginning { cluster: Some(cluster.to_owned()), wanted: None, until: Some(until), count: None, is_copy: false }
     }
 
     fn founder(node: u64, stance: Option<Stance>) -> Founder {

@@ -4,4 +4,5 @@
 pub(crate) mod archives;
 pub(crate) mod archiving;
 pub(crate) mod beginning;
+mod copies;
 pub(crate) mod restore;

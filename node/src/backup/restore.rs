@@ -11,6 +11,7 @@ use tokio::sync::Notify;
 
 use super::archives::{Archives, find, request};
 use super::beginning::{Agreement, Beginning, Founder, Stance, agree};
+use super::copies;
 use crate::archive::{self, LaterErasures, Restored, Source, Target};
 use crate::cluster::identity::{self, Identity};
 use crate::cluster::membership::ArchiveGossip;
@@ -23,7 +24,7 @@ use crate::error::Error;
 use crate::journal::Journal;
 use crate::links::Links;
 use crate::replicas::Replicas;
-use crate::shard::messaging::agenda;
+use crate::shard::messaging::agenda::{self, Hold};
 use crate::shard::reads::breaks::Break;
 use crate::shard::reads::histories::RestorePoint;
 use crate::shard::reads::survival;
@@ -62,9 +63,16 @@ pub(crate) struct Restore<'a> {
     pub(crate) seams: &'a Seams,
 }
 
+/// The archived cluster that a new one begins with.
+pub(crate) struct Original {
+    source: Source,
+    /// True if that cluster goes on, so that the new one is its copy.
+    goes_on: bool,
+}
+
 impl Restore<'_> {
     /// Finds what a new cluster begins with, together with the other founders; `None` if it begins empty.
-    pub(crate) async fn to_restore(&self, archives: &Archives) -> Result<Option<Source>, Error> {
+    pub(crate) async fn to_restore(&self, archives: &Archives) -> Result<Option<Original>, Error> {
         let config = &self.config.archive;
         let Some(archive) = &archives.restored else { return Ok(None) };
         let request = request(config, Some(self.cluster));
@@ -74,7 +82,10 @@ impl Restore<'_> {
         if source.is_none() && self.identity.is_restoring {
             return Err(Error::Interrupted);
         }
-        let found = Beginning::of(source.as_ref(), until_micros);
+        let mut found = Beginning::of(source.as_ref(), until_micros);
+        if let Some(source) = &source {
+            found.is_copy = Box::pin(copies::is_copy(archives, source, self.cluster, config, self.seams)).await?;
+        }
         let agreed = self.agree_with_founders(&found, archive.url()).await?;
         // After the agreement, which names the cause if a founder does not see the archive.
         let founded = self.links.shard_table.founded();
@@ -99,7 +110,7 @@ impl Restore<'_> {
             (Some(_), None) => {}
             (None, _) => tracing::info!(url = archive.url(), "the archive is empty, and so is the new cluster"),
         }
-        Ok(source)
+        Ok(source.map(|source| Original { source, goes_on: agreed.is_copy }))
     }
 
     async fn agree_with_founders(&self, found: &Beginning, url: &str) -> Result<Beginning, Error> {
@@ -107,8 +118,12 @@ impl Restore<'_> {
         self.facts_changed.notify_one();
         let mut said = self.seams.clock.now();
         loop {
-            match agree(self.links.node, found, &other_founders(self.links, self.identity)) {
-                Agreement::Begin(beginning) => return Ok(beginning),
+            let others = other_founders(self.links, self.identity);
+            match agree(self.links.node, found, &others) {
+                Agreement::Begin(mut beginning) => {
+                    beginning.is_copy = found.is_copy || others.iter().any(Founder::begins_copy);
+                    return Ok(beginning);
+                }
                 Agreement::Differs(node, other) => {
                     let (url, found, other) = (url.to_owned(), found.to_string(), other.to_string());
                     return Err(Error::OtherBeginning { url, found, node, other });
@@ -142,8 +157,8 @@ impl Restore<'_> {
     /// of the halves.
     ///
     /// A crash leaves replicas that are not whole. They are marked as such before, and deleted at the next start.
-    pub(crate) async fn restore_groups(&self, first: &Plan, source: &Source) -> Result<(), Error> {
-        let node = self.links.node;
+    pub(crate) async fn restore_groups(&self, first: &Plan, original: &Original) -> Result<(), Error> {
+        let (node, source) = (self.links.node, &original.source);
         let (founded, keeps_shards) = (first.founded(), source.founded() == first.founded());
         let count = if keeps_shards { source.shards() } else { founded };
         let is_ours = |shard: &ShardId| restorer(first, count, *shard) == Some(node);
@@ -163,9 +178,11 @@ impl Restore<'_> {
             residency: self.residency.clone(),
             seams: self.seams.clone(),
         };
-        let restored = match keeps_shards {
-            true => self.accepted(archive::restore(source, &shards, &target).await?)?,
-            false => self.restore_divided(source, founded, &shards, &target).await?,
+        let (restored, was_copy) = if keeps_shards {
+            let restored = self.accepted(archive::restore(source, &shards, &target).await?)?;
+            (restored, copies::were_held(self.store, &shards, self.seams).await?)
+        } else {
+            self.restore_divided(source, founded, &shards, &target).await?
         };
         let later_erasures = LaterErasures::of(&restored);
         later_erasures.log();
@@ -174,15 +191,22 @@ impl Restore<'_> {
         self.require_version_of_rows(&shards).await?;
         self.require_version_of_kinds(&shards).await?;
         // A hold that the archived cluster had stays in any case.
-        let holds_calls = !(keeps_shards && self.releases_calls(source));
+        let hold = if original.goes_on || was_copy {
+            tracing::warn!(
+                "this cluster is a copy, so it runs no flows, consumer groups or calls until `berth calls release`"
+            );
+            self.require_version(ClusterVersion::COPIES).await?;
+            Some(Hold::Copy)
+        } else {
+            (!(keeps_shards && self.releases_calls(source))).then_some(Hold::Calls)
+        };
         for Restored { shard, last, ended, time_micros, .. } in restored {
             let replica = ReplicaId(self.seams.random.next_u64());
             let only_voter = (replica, node, self.identity.address.as_str());
             let common_micros = ended.first().map_or(time_micros, |ended| ended.time_micros);
             let time = survival::row(self.seams.clock.wall_micros(), common_micros);
             let point = source.restore_point(time_micros).map(RestorePoint::row);
-            let hold = holds_calls.then(|| agenda::hold(true));
-            let rows = ended.iter().map(Break::row).chain([time]).chain(point).chain(hold).collect();
+            let rows = ended.iter().map(Break::row).chain([time]).chain(point).chain(hold.map(Hold::begin)).collect();
             recovery::begin_restored(self.journal, self.store, shard, only_voter, last, rows).await?;
         }
         self.store.checkpoint().await?;
@@ -261,22 +285,24 @@ impl Restore<'_> {
     }
 
     /// Restores all shards of an archive into a file of its own, and takes from there what belongs to `ours`, of `count` shards.
+    /// Also returns whether they were those of a held copy.
     async fn restore_divided(
         &self,
         source: &Source,
         count: u16,
         ours: &[ShardId],
         target: &Target,
-    ) -> Result<Vec<Restored>, Error> {
+    ) -> Result<(Vec<Restored>, bool), Error> {
         self.remove_whole().await?;
         let archived: Vec<ShardId> = (0..source.shards()).map(ShardId).collect();
         let (registry, seams) = (self.registry.clone(), self.seams);
         let (whole, restored) = archive::restore_aside(source, &archived, &**self.disk, WHOLE, registry, seams).await?;
         let restored = self.accepted(restored)?;
         let divided = archive::divide(&whole, &restored, count, ours, target).await?;
+        let was_copy = copies::were_held(&whole, &archived, seams).await?;
         whole.close().await?;
         self.remove_whole().await?;
-        Ok(divided)
+        Ok((divided, was_copy))
     }
 
     /// Refuses shards that lack something, unless the operator accepts that.

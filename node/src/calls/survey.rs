@@ -37,6 +37,12 @@ impl Survey {
     pub(crate) fn findings(&self) -> Vec<Finding> {
         let CallsReport { held_shards, endpoints, .. } = self.report();
         let mut findings = Vec::new();
+        if owned(&self.shard_table).any(|hosted| hosted.shard.machine().agenda.calls.is_held_as_copy()) {
+            let text =
+                "this cluster is a copy, and runs no flows, consumer groups or calls until `berth calls release`";
+            findings.push(Code::CopyHeld.finding(text.to_owned()));
+        }
+
         let mut add =
             |code: Code, text: String| findings.push(code.finding(text + ": see /v1/calls on its admin port"));
         if held_shards > 0 && !endpoints.is_empty() {

@@ -36,6 +36,11 @@ pub struct ArchiveConfig {
     pub accept_loss: bool,
     /// Sends calls without an operator's release, after a restore of the latest state from `url` into the same installation.
     pub release_calls: bool,
+    /// Declares the restored cluster a copy, which runs no flows, consumer groups or calls until an operator releases it.
+    pub copy: bool,
+    /// Limit on the wait for a sign of life of the archived cluster. Set by tests only.
+    #[serde(skip)]
+    pub forced_watch_max: Option<Duration>,
 }
 
 /// The state of an archive that is restored.
@@ -59,6 +64,8 @@ impl Default for ArchiveConfig {
             restore_from: None,
             accept_loss: false,
             release_calls: false,
+            copy: false,
+            forced_watch_max: None,
         }
     }
 }
@@ -70,6 +77,7 @@ impl Validate for ArchiveConfig {
         within("keep", self.keep, seconds(3600)..=seconds(3650 * 24 * 3600))?;
         let has_source = self.url.is_some() || self.restore_from.is_some();
         allow(self.restore.is_none() || has_source, "restore", "a value", "no value without url or restore_from")?;
+        allow(!self.copy || self.restore.is_some(), "copy", "true", "false without restore, which makes the copy")?;
         let is_used = self.restore_from.is_none() || self.restore.is_some();
         allow(is_used, "restore_from", "a value", "no value without restore, which says what to restore")
     }

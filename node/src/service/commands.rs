@@ -20,7 +20,7 @@ use tracing::Span;
 
 use super::backlog::Room;
 use super::callers::Rights;
-use super::{Service, refusal, refuse, send};
+use super::{Service, held_groups, refusal, refuse, send};
 use crate::entity::Entity;
 use crate::entity::erased::{CommandError, Kind};
 use crate::entity::system::consumer::Consumer;
@@ -88,11 +88,17 @@ impl Service {
         if let Some(detail) = self.lack_of_version(execute, sequence.is_some()) {
             return refuse(reply, Code::NeedsUpdate, detail);
         }
-        // Only an owner is sure to know a deployment that has brought the kind or the command, and the shard's last break.
+        // Only an owner is sure to know a deployment that has brought the kind or the command, the shard's last break, and
+        // the end of its hold.
         let has_tags = execute.precondition.has_tags();
-        let needs_owner = has_tags || self.program.host().is_some() || self.program.newest().id.number > 0;
+        let held = held_groups::refusal(execute, &hosted.shard);
+        let needs_owner =
+            has_tags || held.is_some() || self.program.host().is_some() || self.program.newest().id.number > 0;
         if needs_owner && hosted.group.term().is_none() {
             return send(reply, &Response::WrongOwner { owner: self.owners.redirect(execute.shard, key.hash64()) });
+        }
+        if let Some(refusal) = held {
+            return send(reply, &refusal);
         }
         let registry = self.registry();
         let Some(kind) = registry.get(execute.kind) else {

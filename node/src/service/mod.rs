@@ -10,6 +10,7 @@ pub mod deliveries;
 mod feed;
 mod following;
 mod from_nodes;
+mod held_groups;
 mod kinds;
 mod listing;
 pub mod owners;

@@ -45,6 +45,7 @@ impl Chats {
         let seams = Seams { network: Arc::new(names.clone()), ..seams };
         let mut config = Config { listen: FREE_PORT.into(), admin_listen: FREE_PORT.into(), ..Config::default() };
         (config.archive.url, config.archive.restore) = (Some(archive.display().to_string()), Some(Restore::Latest));
+        config.archive.forced_watch_max = Some(std::time::Duration::ZERO);
         (config.advertise, config.cluster.shards) = (Some(NODE.to_owned()), Some(2));
         let endpoint = |address| EndpointConfig { url: format!("http://{address}/v1"), ..EndpointConfig::default() };
         config.endpoints.extend(model.map(|address| ("model".to_owned(), endpoint(address))));

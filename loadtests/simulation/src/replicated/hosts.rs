@@ -220,5 +220,7 @@ fn node_config(stage: &Stage, region: usize, name: &str, setup: &Setup) -> Confi
     config.archive.url = Some(setup.archive.clone());
     config.archive.interval = HumanDuration::from_secs(1);
     config.archive.restore = setup.restore;
+    // The director has ended the archived cluster, and simulated waiting is not free.
+    config.archive.forced_watch_max = Some(Duration::ZERO);
     config
 }

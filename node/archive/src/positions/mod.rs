@@ -64,6 +64,9 @@ pub(super) struct Position {
     /// True if the shard has gone on without some of the archived entries, so that nothing may follow them.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) is_forked: bool,
+    /// True if the node has stored it as it stopped, so that no heartbeat will follow.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_last: bool,
 }
 
 /// Tells an entry from another one at the same index. The term is not enough, because an older copy of a disk repeats terms too.
@@ -382,7 +385,7 @@ impl Progress {
     pub(super) fn stored(&self, shards: u16) -> Stored {
         let places = self.0.lock();
         let based = |place: &Place| place.position.filter(|position| position.base.is_some());
-        let stored = |position: Position| Position { shards, ..position };
+        let stored = |position: Position| Position { shards, is_last: false, ..position };
         places.iter().filter_map(|(shard, place)| Some((shard.0, stored(based(place)?)))).collect()
     }
 

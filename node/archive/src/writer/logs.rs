@@ -117,10 +117,11 @@ impl Writer {
             self.progress.count_round(activity.other_owners().len() + 1);
         }
         whole.retain(|(shard, observed)| self.progress.caught_up(*shard, log.micros, *observed));
-        let positions = self.progress.stored(shard_table.founded());
-        let is_due = |since: BootInstant| is_last || is_busy || when.since(since) >= HEARTBEAT;
+        let mut positions = self.progress.stored(shard_table.founded());
+        positions.values_mut().for_each(|position| position.is_last = is_last);
+        let is_due = |since: BootInstant| is_busy || when.since(since) >= HEARTBEAT;
         let has_news = rounds.stored.as_ref().map_or(!positions.is_empty(), |(stored, since)| {
-            has_moved(&positions, stored) || (!whole.is_empty() && is_due(*since))
+            is_last || has_moved(&positions, stored) || (!whole.is_empty() && is_due(*since))
         });
         if has_news {
             self.put_positions(positions.clone()).await?;

@@ -27,6 +27,7 @@ pub const MOVING_MAX: Duration = Duration::from_secs(30);
 pub fn config() -> Config {
     let mut config = Config { listen: ADDRESS.to_owned(), admin_listen: "127.0.0.1:0".to_owned(), ..Config::default() };
     config.cluster.shards = Some(64);
+    config.archive.forced_watch_max = Some(Duration::ZERO);
     config
 }
 

@@ -99,6 +99,8 @@ codes! {
     PeerRefused: "peer-refused", Warning, "unreachable.md";
     /// Shards have fewer replicas than `cluster.replicas`.
     ReplicasMissing: "replicas-missing", Warning, "unreachable.md";
+    /// A node has a higher `cluster.replicas` than the cluster has adopted.
+    ReplicasNotRaised: "replicas-not-raised", Warning, "scaling.md#adding-replicas";
     /// Replicas on a node do not follow an owner.
     ReplicasBehind: "replicas-behind", Warning, "unreachable.md";
     /// A replica waits for entries that it has lost, or for the quorum of a shard that was split off it.
@@ -139,6 +141,8 @@ codes! {
     ArchiveUnusable: "archive-unusable", Warning, "backup.md#the-lag-is-high";
     /// A restored cluster has replaced the earlier one.
     ClusterRestored: "cluster-restored", Warning, "all-nodes-lost.md";
+    /// A copy of another cluster runs no flows, consumer groups or calls until an operator releases it.
+    CopyHeld: "copy-held", Warning, "copies.md";
     /// A gateway refuses more than 5 % of its requests as overload.
     RequestsRefused: "requests-refused", Warning, "failed-requests.md";
     /// A node gets more requests than it can serve, so the nodes limit the cluster.
@@ -184,7 +188,7 @@ codes! {
     Stopping: "stopping", Info, "stop-a-node.md";
     /// A node has `cluster.hold_version`.
     VersionHeld: "version-held", Info, "upgrades.md";
-    /// A setting differs from the one with which the cluster was founded.
+    /// A node has another `cluster.shards` than the cluster was founded with, or a lower `cluster.replicas` than it has.
     SettingIgnored: "setting-ignored", Info, "configuration.md";
     /// A node's settings do not fit the deployed kinds.
     DeploymentMismatch: "deployment-mismatch", Info, "deploy-kinds.md";

@@ -9,7 +9,7 @@ use berth_node_storage::record::CALL_LANE;
 use super::Endpoint;
 use crate::Shard;
 use crate::executor::agenda::mailbox::InternalMailbox;
-use crate::state::agenda::{CallKey, Envelope, Request, hold};
+use crate::state::agenda::{CallKey, Envelope, Hold, Request};
 
 /// Limit on the calls of a shard that are ended at once.
 const ENDING_MAX: usize = 64;
@@ -17,7 +17,7 @@ const ENDING_MAX: usize = 64;
 /// Ends the hold after a restore. Returns false if the shard is still held.
 pub async fn release(shard: &Shard, internal: &InternalMailbox) -> bool {
     let is_held = || shard.machine().agenda.calls.is_held();
-    if let Some(done) = is_held().then(|| internal.change(vec![hold(false)], 0)).flatten() {
+    if let Some(done) = is_held().then(|| internal.change(vec![Hold::end()], 0)).flatten() {
         // The index tells the outcome.
         let _ = done.await;
     }

@@ -11,7 +11,8 @@ use berth_node_storage::record::{AgendaChange, CALL_LANE};
 use berth_node_storage::store::{self, Scan, Table};
 use berth_shared::part::Part;
 
-use super::call_rows::{CallKey, HOLD, Removal, marked_call};
+use super::call_rows::{CallKey, Removal, marked_call};
+use super::hold::{HOLD, Hold};
 use super::keys::is_foreign;
 
 /// Calls that may wait for one endpoint in a shard, and their bytes, before clients and timers may make no more.
@@ -29,7 +30,7 @@ pub struct CallIndex {
     removals: BTreeSet<Bytes>,
     /// The incarnation of each mark, by the key of its call.
     marks: BTreeMap<Bytes, u32>,
-    is_held: bool,
+    hold: Option<Hold>,
     has_had_calls: bool,
     /// The owner's relay. Its queue is bounded by the rows that are applied before it runs again.
     watcher: Option<mpsc::UnboundedSender<CallChange>>,
@@ -87,8 +88,8 @@ impl CallIndex {
         }
         let change = match row {
             _ if key[..] == HOLD => {
-                self.is_held = row.is_some();
-                Some(CallChange::Held(self.is_held))
+                self.hold = row.as_deref().map(Hold::read);
+                Some(CallChange::Held(self.is_held()))
             }
             _ if key.first() != Some(&CALL_LANE) => None,
             // A copy, because the key may share the memory of a whole batch.
@@ -103,7 +104,7 @@ impl CallIndex {
     }
 
     pub(super) fn of_half(&self, half: Part) -> Self {
-        let mut index = Self { is_held: self.is_held, has_had_calls: self.has_had_calls, ..Self::default() };
+        let mut index = Self { hold: self.hold, has_had_calls: self.has_had_calls, ..Self::default() };
         for (key, bytes) in self.rows.iter().filter(|(key, _)| !is_foreign(key, half)) {
             index.insert(key.clone(), *bytes);
             index.marks.extend(self.marks.get(key).map(|incarnation| (key.clone(), *incarnation)));
@@ -128,7 +129,12 @@ impl CallIndex {
 
     /// True from a restore until an operator releases the calls.
     pub fn is_held(&self) -> bool {
-        self.is_held
+        self.hold.is_some()
+    }
+
+    /// True if the hold is that of a copy, which also stops consumer groups.
+    pub fn is_held_as_copy(&self) -> bool {
+        self.hold == Some(Hold::Copy)
     }
 
     /// True if there has been a call since the replica was opened.

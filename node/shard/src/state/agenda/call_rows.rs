@@ -6,22 +6,20 @@
 //! | entity, a zero byte, the byte 255, and the rest of a call's key | incarnation (4, little-endian): the [mark] of a call that has had no effect |
 //! | entity, two zero bytes, `d` or `e`, time (8) | empty: the entity was deleted or erased while it had earlier calls |
 //!
-//! The whole request is in the envelope's body, which an erasure removes from the archive. The row `h` in the lane of
-//! [breaks](crate::reads::breaks) holds all calls after a restore. Both halves of a split inherit it.
+//! The whole request is in the envelope's body, which an erasure removes from the archive.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use serde_json::value::{RawValue, to_raw_value};
 
 use berth_node_entity::{Call, Timestamp};
-use berth_node_storage::record::{AgendaChange, BREAK_LANE, CALL_LANE, MessageNumber, agenda_entity, digest};
+use berth_node_storage::record::{AgendaChange, CALL_LANE, MessageNumber, agenda_entity, digest};
 use berth_shared::key::EntityKey;
 
 use super::envelope::Envelope;
 use super::keys::{PARKED, number_of};
 use super::sending::Sending;
 
-pub(super) const HOLD: [u8; 2] = [BREAK_LANE, b'h'];
 /// Set in the place of a call's number, which its result keeps when it is parked. No message has it.
 const CALL_PLACE: u32 = 1 << 31;
 /// Also set there if the call's decision erases its entity.
@@ -222,11 +220,6 @@ pub fn marked_call(key: &[u8]) -> Option<Bytes> {
     Some([&key[..key.len() - rest.len() - 1], rest].concat().into())
 }
 
-/// The change that holds a shard's calls, or releases them.
-pub fn hold(is_held: bool) -> AgendaChange {
-    AgendaChange { key: Bytes::from_static(&HOLD), row: is_held.then(Bytes::new) }
-}
-
 fn after_entity(key: &[u8]) -> Option<&[u8]> {
     key.strip_prefix(&[CALL_LANE])?.get(agenda_entity(key)?.len() + 1..)
 }
@@ -273,7 +266,6 @@ mod tests {
         let (entity, erased) = (entity_of(KEY).unwrap(), b"\x08order/17\0\0e\0\0\0\0\0\0\0\x09");
         assert_eq!(&Removal::Erased.row(&entity, 9).key[..], erased);
         assert_eq!((Removal::read(erased), is_of_call(erased)), (Some((Removal::Erased, 9)), false));
-        assert_eq!(&hold(true).key[..], b"\x06h");
         (0..KEY.len()).for_each(|cut| assert_eq!(Removal::read(&KEY[..cut]), None));
     }
 

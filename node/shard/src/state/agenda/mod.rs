@@ -7,6 +7,7 @@ mod deployment;
 mod envelope;
 mod erasure;
 pub(crate) mod head_cache;
+mod hold;
 mod index;
 mod keys;
 pub mod pending;
@@ -20,11 +21,12 @@ mod timer_mark;
 mod undeletion;
 
 pub use call_index::{Backlog, CallChange, CallIndex};
-pub use call_rows::{CallKey, Removal, Request, calls_of, hold, is_of_call, mark, marked_call};
+pub use call_rows::{CallKey, Removal, Request, calls_of, is_of_call, mark, marked_call};
 pub use claim_mark::ClaimMark;
 pub use deployment::{DEPLOYMENT_KEY, MigrationMark, deployment_id, deployment_row, is_deployment};
 pub use envelope::{Envelope, HOPS_MAX, MESSAGES_MAX};
 pub(crate) use erasure::Erasure;
+pub use hold::Hold;
 pub use index::Agenda;
 pub use keys::{
     Rows, entity_of, erasure, is_foreign, is_parked, number_of, park, parked_between, postpone, put_off, read_due,

@@ -1,0 +1,122 @@
+//! Watches an archive for signs of life, which tell a copy of a running cluster from a restore after a loss. It only reads.
+//!
+//! A running cluster stores its positions regularly, also while it is idle. So a cluster counts as lost once its next positions
+//! are overdue, or soon after all its nodes have said that they stop. All clusters of the archive are watched, because a restore to
+//! an earlier time may read the predecessor of the one that runs.
+
+use std::time::Duration;
+
+use berth_shared::ids::ClusterId;
+use berth_shared::seam::{BootInstant, Seams};
+
+use super::choice::Life;
+use super::folder::{Folder, Positions};
+use super::positions::Position;
+use super::{Error, Location, Source, search};
+
+/// Limit on the watch, so that a long `archive.interval` does not prolong an outage by hours.
+pub const WATCH_MAX: Duration = Duration::from_secs(180);
+/// Allows for slow uploads, and for clocks that differ.
+const MARGIN: Duration = Duration::from_secs(10);
+/// Time in which a node that takes over from a stopped one stores its first positions.
+const TAKE_OVER_MAX: Duration = Duration::from_secs(5);
+const LOOK_INTERVAL: Duration = Duration::from_secs(2);
+
+/// A cluster whose next sign is awaited.
+struct Watched {
+    location: Location,
+    heartbeat_micros: u64,
+    overdue_at: BootInstant,
+}
+
+/// Returns the id of a cluster that still writes to `archive`, or `None` once all are overdue. `new` is the cluster that restores
+/// `source`, from this archive or another one.
+pub async fn running_cluster(
+    archive: &Location,
+    source: &Source,
+    new: ClusterId,
+    watch_max: Duration,
+    seams: &Seams,
+) -> Result<Option<String>, Error> {
+    let mut watched = Vec::new();
+    let others = if archive.url() == source.url() {
+        // Its folder is not read again, so that whatever the restore would miss counts as a sign.
+        watched.push(Watched::of(&source.folder, watch_max, seams));
+        search::beside(archive, &source.folder, Some(new)).await?
+    } else {
+        search::clusters_in(archive, Some(new)).await?
+    };
+    for location in others {
+        watched.push(Watched::of(&Folder::read(location).await?, watch_max, seams));
+    }
+
+    let end = watched.iter().map(|cluster| cluster.overdue_at).max();
+    if let Some(end) = end.filter(|end| *end > seams.clock.now()) {
+        let seconds = end.since(seams.clock.now()).as_secs();
+        tracing::info!(url = archive.url(), "waiting up to {seconds} s to see whether the archived cluster still runs");
+    }
+
+    loop {
+        let now = seams.clock.now();
+        for cluster in &watched {
+            if Positions::read(&cluster.location).await?.heartbeat_micros() > cluster.heartbeat_micros {
+                return Ok(Some(cluster.location.cluster()));
+            }
+        }
+
+        watched.retain(|cluster| cluster.overdue_at > now);
+        if watched.is_empty() {
+            return Ok(None);
+        }
+        seams.spawner.sleep(LOOK_INTERVAL).await;
+    }
+}
+
+impl Watched {
+    fn of(folder: &Folder, watch_max: Duration, seams: &Seams) -> Self {
+        let left = folder.life.map_or(Duration::ZERO, |life| {
+            let silence = Duration::from_micros(seams.clock.wall_micros().saturating_sub(life.last_sign_micros));
+            let silence_max = if has_stopped(&folder.positions, &life) {
+                TAKE_OVER_MAX
+            } else {
+                Duration::from_micros(life.silence_micros_max()) + MARGIN
+            };
+            silence_max.saturating_sub(silence)
+        });
+        Self {
+            location: folder.location.clone(),
+            heartbeat_micros: folder.positions.heartbeat_micros(),
+            overdue_at: seams.clock.now() + left.min(watch_max),
+        }
+    }
+}
+
+/// True if every node has stopped in good order, apart from those that had fallen silent long before.
+fn has_stopped(positions: &Positions, life: &Life) -> bool {
+    let long_before = life.last_sign_micros.saturating_sub(life.idle_silence_micros_max());
+    let has_ended = |position: &Position| position.is_last || position.whole_micros < long_before;
+    let mut all = positions.all.iter().map(|(_, position)| position);
+    all.clone().any(|position| position.is_last) && all.all(has_ended)
+}
+
+#[cfg(test)]
+mod tests {
+    use berth_shared::ids::ShardId;
+
+    use super::*;
+
+    #[test]
+    fn one_stopped_node_is_no_stopped_cluster() {
+        let stopped = |stored: &[&str]| {
+            let position =
+                |rest| format!(r#"{{"incarnation":0,"after":0,"index":1,"base":null,"log_bytes":0,{rest}}}"#);
+            let all = stored.iter().map(|rest| (ShardId(0), serde_json::from_str(&position(rest)).unwrap())).collect();
+            has_stopped(&Positions { all, ..Positions::default() }, &Life::new(0, 0, 100_000_000, None))
+        };
+        let last = r#""whole_micros":100000000,"is_last":true"#;
+        assert!(stopped(&[last, last]));
+        assert!(stopped(&[last, r#""whole_micros":30000000"#]), "the other node was lost long ago");
+        assert!(!stopped(&[last, r#""whole_micros":50000000"#]), "the other node may only be idle");
+        assert!(!stopped(&[]));
+    }
+}

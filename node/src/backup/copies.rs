@@ -1,0 +1,49 @@
+//! Tells a copy of a cluster from a restore after a loss, and keeps a copy out of the archive of a cluster that runs. It writes
+//! nothing.
+
+use berth_shared::ids::{ClusterId, ShardId};
+use berth_shared::seam::Seams;
+
+use super::archives::Archives;
+use crate::archive::{Source, WATCH_MAX, running_cluster};
+use crate::config::ArchiveConfig;
+use crate::error::Error;
+use crate::shard::messaging::agenda::Hold;
+use crate::store::{Store, Table};
+
+/// True if the cluster `new` is a copy of `source`. Fails if it would share its archive with a cluster that runs.
+pub(super) async fn is_copy(
+    archives: &Archives,
+    source: &Source,
+    new: ClusterId,
+    config: &ArchiveConfig,
+    seams: &Seams,
+) -> Result<bool, Error> {
+    let watch_max = config.forced_watch_max.unwrap_or(WATCH_MAX);
+    if let Some(written) = &archives.written
+        && let Some(cluster) = running_cluster(written, source, new, watch_max, seams).await?
+    {
+        return Err(Error::ArchiveInUse { url: written.url().to_owned(), cluster });
+    }
+
+    let is_watched = archives.written.as_ref().is_some_and(|written| written.url() == source.url());
+    let Some(restored) = archives.restored.as_ref().filter(|_| !config.copy && !is_watched) else {
+        return Ok(config.copy);
+    };
+    Ok(running_cluster(restored, source, new, watch_max, seams).await?.is_some())
+}
+
+/// True if these restored shards are those of a copy that was not released.
+pub(super) async fn were_held(store: &Store, shards: &[ShardId], seams: &Seams) -> Result<bool, Error> {
+    let (store, shards) = (store.clone(), shards.to_vec());
+    let read = move || -> Result<bool, Error> {
+        for shard in shards {
+            let rows = store.rows_at(shard, Table::Agenda, &[Hold::key()])?;
+            if rows.iter().flatten().any(|row| Hold::read(row) == Hold::Copy) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    };
+    seams.spawner.blocking(read).await
+}
