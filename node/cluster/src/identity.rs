@@ -138,7 +138,7 @@ pub enum Error {
     #[error(
         "the data directory belongs to {what} {stored}, but the configuration says {configured}: this is fixed when a \
          cluster first starts. Put the setting back; cluster.shards can also be removed. For more shards, use `berth split`. \
-         Only a restore into a new cluster gives fewer shards, or another number of replicas"
+         cluster.replicas can be raised once the cluster runs. Only a restore into a new cluster gives fewer shards or replicas"
     )]
     Changed { what: &'static str, stored: String, configured: String },
 }

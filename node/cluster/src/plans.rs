@@ -150,6 +150,7 @@ mod tests {
                 state: NodeState::Ready,
                 plan: *plan,
                 unsettled: 0,
+                replicas: 3,
                 weight: NonZeroU32::MIN,
                 version: "test/1".to_owned(),
                 load: Load::default(),

@@ -250,6 +250,7 @@ impl NodeContext {
         notices.add_source(crate::health::broken_links::source(&self.links, &node.seams));
         notices.of_shortage(&self.standing.shortage);
         notices.of_founding_settings(&config.cluster, &self.links.plans);
+        notices.of_raising(&config.cluster, &self.links, &self.versions.committed, &node.seams);
         notices.of_snapshots(&self.standing.groups);
         notices.of_unique_values(shard_table);
         notices.of_messages(shard_table, &config.shard, &node.seams);

@@ -111,6 +111,7 @@ impl Node {
             plan: 0,
             unsettled: 0,
             weight: self.config.weight(),
+            replicas: self.config.cluster.replicas,
             version: SOFTWARE.to_owned(),
             load: Load::default(),
             disk_is_low: self.disk_is_low(),

@@ -41,7 +41,7 @@ pub struct ClusterConfig {
     pub balance_after: HumanDuration,
     /// Processor use above its share that a hot node has at least, in percent of one core. 1 to 10,000.
     pub balance_cpu_percent: u32,
-    /// Replicas per shard, fixed when the cluster is founded: 1, 3 or 5. A smaller cluster has one on each node.
+    /// Replicas per shard: 1, 3 or 5. It can be raised, but not lowered. A smaller cluster has one on each node.
     pub replicas: u16,
     /// The longest round trip between two regions, up to 400 ms. Every time limit grows by the round trips that it contains.
     pub round_trip: HumanDuration,
@@ -119,7 +119,7 @@ impl ClusterConfig {
         }
     }
 
-    /// Says which settings for founding differ from what the cluster of `plan` was founded with.
+    /// Says which settings the cluster of `plan` cannot follow.
     pub(crate) fn ignored_in(&self, plan: &Plan) -> Option<String> {
         let (founded, replicas) = (plan.founded(), plan.replicas);
         let shards = self.shards.filter(|shards| *shards != founded).map(|shards| {
@@ -128,10 +128,10 @@ impl ClusterConfig {
                  `berth split` for more shards"
             )
         });
-        let replicas = (self.replicas != replicas).then(|| {
+        let replicas = (self.replicas < replicas).then(|| {
             format!(
-                "cluster.replicas = {} has no effect, because the cluster was founded with {replicas}: set it to {replicas}, or \
-                 restore a backup into a new cluster",
+                "cluster.replicas = {} has no effect, because the cluster has {replicas}, and the number cannot be lowered: set \
+                 it to {replicas}, or restore a backup into a new cluster",
                 self.replicas
             )
         });

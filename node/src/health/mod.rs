@@ -19,6 +19,7 @@ pub(crate) mod open_files;
 pub(crate) mod overload;
 pub(crate) mod poll;
 pub(crate) mod pressure;
+mod raising;
 pub(crate) mod refolds;
 pub(crate) mod round_trips;
 pub(crate) mod shard_sizes;

@@ -28,6 +28,7 @@ use crate::cluster::plans::Plans;
 use crate::cluster::reconcile::OlderCopies;
 use crate::cluster::version::NodeVersions;
 use crate::config::{ClusterConfig, ShardConfig};
+use crate::links::Links;
 use crate::raft::Groups;
 use crate::recovery::survey::ShardName;
 use crate::replicas::sees_quorum;
@@ -120,6 +121,15 @@ impl Notices {
     pub(crate) fn of_founding_settings(&self, config: &ClusterConfig, plans: &Plans) {
         let (config, plans) = (config.clone(), plans.clone());
         self.add(Code::SettingIgnored, move || config.ignored_in(&*plans.newest()?));
+    }
+
+    pub(crate) fn of_raising(&self, config: &ClusterConfig, links: &Links, version: &Committed, seams: &Seams) {
+        let (wanted, version, clock) = (config.replicas, version.clone(), seams.clock.clone());
+        let (plans, members) = (links.plans.clone(), links.gossip.members());
+        self.add(Code::ReplicasNotRaised, move || {
+            let (plan, members) = (plans.newest()?, members.borrow().clone());
+            super::raising::notice(wanted, &plan, &members, &version, clock.now())
+        });
     }
 
     pub(crate) fn of_round_trips(&self, found: &Arc<RoundTrips>) {

@@ -133,6 +133,7 @@ pub(crate) fn facts(
         plan: standing.links.plans.epoch(),
         unsettled: unsettled(&standing.links),
         weight: config.weight(),
+        replicas: config.cluster.replicas,
         version: SOFTWARE.to_owned(),
         load,
         disk_is_low: standing.disk_is_low.load(Ordering::Relaxed),

@@ -222,6 +222,7 @@ mod tests {
                 state: NodeState::Ready,
                 plan: 1,
                 unsettled: 0,
+                replicas: 3,
                 weight: NonZeroU32::MIN,
                 version: "test".to_owned(),
                 load: Load::default(),

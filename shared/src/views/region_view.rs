@@ -191,10 +191,7 @@ impl Survey {
         let sizes = list(counts.iter().map(|(place, count)| format!("{count} in {}", self.regions.domains()[*place])))?;
         let (replicas, most) = (self.replicas, Exposure::Safe.most_of(self.replicas));
         let why = match most {
-            0 => format!(
-                "cluster.replicas is {replicas}, and must be at least 3. It is fixed at the first start, so restore an archive \
-                 into a new cluster"
-            ),
+            0 => format!("cluster.replicas is {replicas}, and must be at least 3. Raise it on all nodes"),
             _ => format!(
                 "no region may have more than {most} of a shard's {replicas} replicas, but the nodes are {sizes}. Add nodes \
                  with another `region`, or to the smallest ones"

@@ -169,8 +169,10 @@ fn join(view: &View<'_>) -> Option<Decision> {
         let (first, second) = ((address.clone(), cluster), ((*second_address).clone(), *second));
         return Some(Decision::Wait(vec![Obstacle::SeveralClusters { first, second }]));
     }
-    if let Some(obstacle) = differing(view, address, status, false) {
-        return Some(Decision::Wait(vec![obstacle]));
+    // The plan decides the number of replicas, which may be about to rise, so only founders must agree on it.
+    let (ours, theirs) = (view.settings, Settings { replicas: view.settings.replicas, ..status.settings });
+    if !ours.allow(theirs.shards, theirs.replicas) {
+        return Some(Decision::Wait(vec![Obstacle::Settings { address: address.clone(), ours, theirs }]));
     }
     Some(Decision::JoinLater(cluster))
 }

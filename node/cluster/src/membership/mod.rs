@@ -69,6 +69,8 @@ pub struct GossipState {
     pub unsettled: u32,
     /// Share of the replicas that the node should hold, relative to other nodes.
     pub weight: NonZeroU32,
+    /// The node's `cluster.replicas`. It is 0 for releases before 0.5.0, which neither say nor read it.
+    pub replicas: u16,
     /// Name and version of the program.
     pub version: String,
     pub load: Load,

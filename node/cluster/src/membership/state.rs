@@ -11,6 +11,7 @@
 //! | `plan` | epoch of the newest plan known to the node; 0 for none |
 //! | `unsettled` | number of shards led by the node that are not where the plan wants them |
 //! | `weight` | share of the replicas that the node should hold, relative to other nodes; not 0 |
+//! | `replicas` | its `cluster.replicas`; missing in facts of earlier releases |
 //! | `version` | name and version of the program |
 //! | `load` | hundredths of a processor, bytes of memory, and requests per second, separated by spaces |
 //! | `disk` | `low` if it is nearly full, else empty; missing in facts of earlier releases |
@@ -74,6 +75,7 @@ pub(super) fn write(facts: &GossipState) -> Vec<(String, String)> {
         ("plan".to_owned(), facts.plan.to_string()),
         ("unsettled".to_owned(), facts.unsettled.to_string()),
         ("weight".to_owned(), facts.weight.to_string()),
+        ("replicas".to_owned(), facts.replicas.to_string()),
         ("version".to_owned(), facts.version.clone()),
         ("load".to_owned(), format!("{cpu_percent} {resident_bytes} {requests_per_second}")),
         ("disk".to_owned(), if facts.disk_is_low { "low" } else { "" }.to_owned()),
@@ -144,6 +146,7 @@ pub(super) fn read<'a>(texts: impl Iterator<Item = (&'a str, &'a str)>) -> Optio
         plan: word("plan")?.parse().ok()?,
         unsettled: word("unsettled")?.parse().ok()?,
         weight: word("weight")?.parse().ok()?,
+        replicas: word("replicas").and_then(|replicas| replicas.parse().ok()).unwrap_or(0),
         version: word("version")?.to_owned(),
         load: read_load(word("load")?)?,
         disk_is_low: word("disk") == Some("low"),
@@ -319,6 +322,7 @@ mod tests {
             plan: 12,
             unsettled: 3,
             weight: NonZeroU32::new(2).unwrap(),
+            replicas: 5,
             version: "berth-node/0.1.0".to_owned(),
             load: Load { cpu_percent: 130, resident_bytes: 1 << 40, requests_per_second: 25_000 },
             disk_is_low: true,
@@ -360,6 +364,7 @@ mod tests {
             ("plan", "12"),
             ("unsettled", "3"),
             ("weight", "2"),
+            ("replicas", "5"),
             ("version", "berth-node/0.1.0"),
             ("load", "130 1099511627776 25000"),
             ("disk", "low"),

@@ -245,6 +245,14 @@ impl Plan {
         })
     }
 
+    /// Makes the next plan, with more replicas per shard. `None` unless `replicas` is higher, and there are that many candidates.
+    pub fn raised_to(&self, replicas: u16, candidates: &[Candidate]) -> Option<Self> {
+        if replicas <= self.replicas || candidates.len() < usize::from(replicas) {
+            return None;
+        }
+        Self { replicas, ..self.clone() }.next(candidates)
+    }
+
     /// True if this plan may follow `before`: it is for the same founding, and has no fewer shards.
     pub fn continues(&self, before: &Self) -> bool {
         self.founded() == before.founded() && self.shards() >= before.shards()

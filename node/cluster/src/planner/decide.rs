@@ -193,6 +193,12 @@ impl Decider {
         self.planned = Some(now);
     }
 
+    /// The candidates for which the plan of `epoch` is right, unless they are about to change.
+    pub fn settled(&self, epoch: u64) -> Option<&[Candidate]> {
+        let (placed, candidates) = self.placed.as_ref()?;
+        (*placed == epoch && self.change.is_none()).then_some(candidates.as_slice())
+    }
+
     /// Concerns as of the last decision.
     pub fn concerns(&self) -> &Concerns {
         &self.concerns

@@ -3,7 +3,7 @@
 //! the system shard adopt it. Its inputs are gossip and connections, which are only hints: a plan based on wrong ones moves
 //! shards without need, but every move is safe. [`growth`] decides when the cluster doubles its shards by itself, also
 //! for a [`skew`], and [`command`] judges an operator's request for that. [`load`] shifts shards away from hot nodes, by the
-//! [`usage`] that they report.
+//! [`usage`] that they report. [`raising`] decides when shards get more replicas.
 
 mod balancing;
 pub mod command;
@@ -11,6 +11,7 @@ pub mod decide;
 mod forecast;
 pub mod growth;
 pub mod load;
+pub mod raising;
 mod run;
 mod skew;
 mod skew_watch;

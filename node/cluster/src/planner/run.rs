@@ -18,6 +18,7 @@ use super::balancing::{Balance, Balancing};
 use super::command::is_founding;
 use super::decide::{Concerns, Decider, Proposal, Seen};
 use super::growth::{Growth, Next, Outlook};
+use super::raising;
 use super::skew_watch::SkewWatch;
 use crate::membership::Members;
 use crate::plan::{Candidate, MEMBERS_MAX, Plan};
@@ -105,11 +106,12 @@ impl Planner {
                     let adopted = match (self.count_reached(&plan), proposal) {
                         (Some(count), _) => self.double(&plan, count, "members have more shards than the plan").await,
                         (None, Some(proposal)) => self.adopt(&mut decider, plan, proposal).await,
-                        (None, None) => match outlook {
-                            Some(Outlook { need, count, next: Next::Double }) => {
+                        (None, None) => match (self.replicas_due(&plan), outlook) {
+                            (Some(replicas), _) => self.raise(&mut decider, plan, replicas).await,
+                            (None, Some(Outlook { need, count, next: Next::Double })) => {
                                 self.double(&plan, count, &need.to_string()).await
                             }
-                            _ => self.shift(&mut balancing, &plan, outlook.is_some()).await,
+                            (None, outlook) => self.shift(&mut balancing, &plan, outlook.is_some()).await,
                         },
                     };
                     if let Err(error) = adopted {
@@ -186,6 +188,30 @@ impl Planner {
         system::adopt(&shifted.plan, &shifted.reason, &self.mailbox, &self.registry, &self.seams).await?;
         shifted.kinds.into_iter().for_each(|kind| self.balance.metrics.count_shift(kind));
         tracing::info!(epoch = shifted.plan.epoch, "the plan follows the load: {}", shifted.reason);
+        Ok(())
+    }
+
+    fn replicas_due(&self, plan: &Plan) -> Option<u16> {
+        let members = self.members.borrow().clone();
+        let connected: BTreeSet<NodeId> = (self.connected)().into_iter().collect();
+        let seen = Seen { now: self.seams.clock.now(), plan, members: &members, connected: &connected };
+        raising::due(seen, self.version.allows(ClusterVersion::MORE_REPLICAS))
+    }
+
+    /// Has a plan with more replicas adopted, for the same candidates as `before`.
+    async fn raise(&self, decider: &mut Decider, before: Arc<Plan>, replicas: u16) -> Result<(), system::Error> {
+        let Some(candidates) = decider.settled(before.epoch).map(<[Candidate]>::to_vec) else { return Ok(()) };
+        let (of, from) = (before.clone(), candidates.clone());
+        let Some(next) = self.seams.spawner.blocking(move || of.raised_to(replicas, &from)).await else {
+            return Ok(());
+        };
+
+        let reason = format!("cluster.replicas has risen from {} to {replicas}", before.replicas);
+        system::adopt(&next, &reason, &self.mailbox, &self.registry, &self.seams).await?;
+        warn_of_regions(&next, &candidates);
+        decider.adopted(next.epoch, candidates, self.seams.clock.now());
+        let replicas_to_copy = next.changes_since(&before).replicas;
+        tracing::info!(epoch = next.epoch, replicas_to_copy, "the plan changes: {reason}");
         Ok(())
     }
 

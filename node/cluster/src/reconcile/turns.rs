@@ -126,6 +126,7 @@ mod tests {
                 state: NodeState::Ready,
                 plan: EPOCH,
                 unsettled: 0,
+                replicas: 3,
                 weight: NonZeroU32::MIN,
                 version: "berth-node/0".to_owned(),
                 load: Load::default(),

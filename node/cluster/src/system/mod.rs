@@ -97,7 +97,7 @@ pub enum Refusal {
     NotNext { in_force: u64, given: u64 },
     #[error("the plan names members that it does not have")]
     Unsound,
-    #[error("the plan has fewer shards than the one in force, or is for another cluster")]
+    #[error("the plan has fewer shards or replicas than the one in force, or is for another cluster")]
     OtherCluster,
 }
 
@@ -153,7 +153,12 @@ fn check_next(state: &Plan, plan: &Plan) -> Result<(), Refusal> {
     if state.epoch > 0 && state.epoch.checked_add(1) != Some(plan.epoch) {
         return Err(Refusal::NotNext { in_force: state.epoch, given: plan.epoch });
     }
-    check_later(state, plan)
+    check_later(state, plan)?;
+    // A restored plan is exempt: members follow it already, whatever a recovered system shard has adopted meanwhile.
+    if plan.replicas < state.replicas {
+        return Err(Refusal::OtherCluster);
+    }
+    Ok(())
 }
 
 fn check_later(state: &Plan, plan: &Plan) -> Result<(), Refusal> {
@@ -166,7 +171,7 @@ fn check_later(state: &Plan, plan: &Plan) -> Result<(), Refusal> {
     if !plan.is_sound() {
         return Err(Refusal::Unsound);
     }
-    if !plan.continues(state) || plan.replicas != state.replicas {
+    if !plan.continues(state) {
         return Err(Refusal::OtherCluster);
     }
     Ok(())

@@ -47,12 +47,12 @@ async fn members_ignore_other_numbers_and_say_so() {
     for place in [1, 3] {
         cluster.stop(place).await;
         let config = &mut cluster.machines[place].config.cluster;
-        (config.shards, config.replicas) = (Some(12), 5);
+        (config.shards, config.replicas) = (Some(12), 1);
         cluster.run(place).await.unwrap();
         cluster.until("it is ready", async || cluster.node(place).is_ready()).await;
         let notices = cluster.view(place).await["notices"].to_string();
         assert!(notices.contains("cluster.shards = 12 has no effect"), "{notices}");
-        assert!(notices.contains("cluster.replicas = 5 has no effect"), "{notices}");
+        assert!(notices.contains("cluster.replicas = 1 has no effect"), "{notices}");
     }
     assert_eq!(cluster.add("p", "1").await, Ok(1));
 }

@@ -9,6 +9,7 @@ mod fence;
 mod founding;
 mod giving_way;
 mod older_copies;
+mod raising;
 mod room;
 mod snapshots;
 mod stops;

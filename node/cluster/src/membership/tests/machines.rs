@@ -37,6 +37,7 @@ pub(super) fn facts(number: u64, state: NodeState) -> GossipState {
         state,
         plan: number * 1000,
         unsettled: number as u32,
+        replicas: 3,
         weight: NonZeroU32::new(1 + number as u32).unwrap(),
         version: "test/1".to_owned(),
         load: Load { cpu_percent: 5, resident_bytes: 1000, requests_per_second: number },

@@ -72,6 +72,7 @@ impl Cluster {
             state: NodeState::Ready,
             plan: plan.epoch,
             unsettled: 0,
+            replicas: 3,
             weight: NonZeroU32::MIN,
             version: "test/1".to_owned(),
             load: Load::default(),

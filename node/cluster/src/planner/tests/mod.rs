@@ -5,6 +5,7 @@ mod command;
 mod deciding;
 mod flapping;
 mod growing;
+mod raising;
 mod regions;
 mod running;
 mod shifting;

@@ -39,6 +39,7 @@ impl Seen {
                 state: NodeState::Ready,
                 plan: 0,
                 unsettled: 0,
+                replicas: 3,
                 weight: NonZeroU32::MIN,
                 version: "test/1".to_owned(),
                 load: Load::default(),

@@ -132,6 +132,7 @@ impl World {
                 state: node.state,
                 plan: 0,
                 unsettled: 0,
+                replicas: 3,
                 weight: NonZeroU32::new(node.weight).unwrap(),
                 version: "test/1".to_owned(),
                 load: Load::default(),
