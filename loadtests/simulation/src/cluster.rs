@@ -98,6 +98,8 @@ pub struct Settings {
     pub founders: usize,
     pub replace_after: Duration,
     pub shards: u16,
+    /// Its `cluster.replicas`; `None` for the default.
+    pub replicas: Option<u16>,
     pub journal_bytes: u64,
     pub checkpoint_interval: Duration,
     pub vacuum_interval: Option<Duration>,
@@ -140,6 +142,7 @@ fn node_config(number: usize, settings: Settings) -> berth_node::config::Config 
         ..berth_node::config::Config::default()
     };
     config.cluster.shards = Some(settings.shards);
+    config.cluster.replicas = settings.replicas.unwrap_or(config.cluster.replicas);
     config.cluster.seeds = (0..NODES.max(settings.founders)).map(peer_address).collect();
     // Nodes that join a smaller cluster expect all seeds, or they would found another one while its members are down.
     let expect = if number < settings.founders { settings.founders } else { settings.founders.max(NODES) };

@@ -289,6 +289,8 @@ pub struct Changes {
     pub replaced: u64,
     /// Doublings of the shards.
     pub doubled: u64,
+    /// Rises of the number of replicas.
+    pub raised: u64,
     /// True if regions are preferred. The first plan ignores that for the system shard.
     pub has_preferences: bool,
     pub absences: Vec<Absence>,

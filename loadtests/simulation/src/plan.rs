@@ -14,6 +14,7 @@ pub mod gray;
 mod hooks;
 pub mod large;
 mod links;
+pub mod raising;
 mod recovery;
 pub mod replicated;
 mod returning;

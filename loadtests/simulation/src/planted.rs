@@ -35,7 +35,7 @@ use crate::check::wards::SERIAL_ANSWERS;
 use crate::check::{consumed, feed, live, queried, sequences};
 use crate::client::MESSAGES_PASS;
 use crate::history::Violation;
-use crate::plan::{Flaw, Plan};
+use crate::plan::{Flaw, Plan, raising};
 use crate::simulate_plan;
 use crate::watch::DURABLE;
 
@@ -102,6 +102,7 @@ pub fn directed_plans() -> BTreeMap<&'static str, Directed> {
     let of_gray_failures =
         [plan!(gray::lasting_partitions), plan!(gray::older_disks), plan!(gray::older_disk_beside_a_lagging_voter)];
     let plans = plans.chain(of_gray_failures);
+    let plans = plans.chain([plan!(raising::replicas_rise)]);
     let of_families = [
         plan!(families::families_fail_over_and_split),
         plan!(families::families_are_restored),

@@ -1,6 +1,7 @@
 //! Runs a plan: builds its world, steps it, injects the faults, heals them, and checks the history. `processes` starts and stops
-//! nodes and gateways, `faults` injects and heals, `elastic` changes the membership, `disks` watches and limits disks,
-//! `damage` damages them, `recovery` plays a lost quorum, `derived` switches feeds and indexes, `splits` follows splits, `stretch` has the
+//! nodes and gateways, `faults` injects and heals, `elastic` changes the membership, `raising` the number of replicas,
+//! `disks` watches and limits disks, `damage` damages them, `recovery` plays a lost quorum,
+//! `derived` switches feeds and indexes, `splits` follows splits, `stretch` has the
 //! regions, `calls` the provider, `clients` starts the clients, `scripts` those that actions start, `directing` has what only
 //! directed plans use, and `large` plays the trials of large clusters.
 
@@ -15,6 +16,7 @@ mod elastic;
 mod faults;
 mod large;
 mod processes;
+mod raising;
 mod recovery;
 mod scripts;
 mod shifts;
@@ -148,11 +150,15 @@ fn host_names(plan: &Plan) -> Vec<String> {
 }
 
 /// Repairs take seconds, and their faults are aimed at disk operations. So plans with damage can afford coarser, cheaper steps.
-/// So can those with a ward, whose faults are aimed at batches, and those with gray failures, which last for many seconds.
+/// So can those with a ward, whose faults are aimed at batches, and those with gray failures, which last for many seconds,
+/// and those that raise the number of replicas.
 fn tick(plan: &Plan) -> Duration {
     match plan.large {
         Some(large) => large.tick,
-        None if plan.has_incidents() || plan.wards.is_some() => Duration::from_millis(knob("tick", 5)),
+        None if plan.has_incidents() || plan.wards.is_some() || plan.has_sessions => {
+            Duration::from_millis(knob("tick", 5))
+        }
+        None if plan.raises_replicas() => Duration::from_millis(knob("tick", 20)),
         None if plan.is_gray => Duration::from_millis(knob("tick", 10)),
         None => Duration::from_millis(knob("tick", TICK.as_millis() as u64)),
     }
@@ -235,6 +241,8 @@ struct Run<'a> {
     rotten: Rc<RefCell<BTreeSet<usize>>>,
     /// Whether each node's next process declares the feed and the indexes.
     declares: Slots<bool>,
+    /// The `cluster.replicas` of each node's next process, if the plan has set it.
+    replicas: Slots<Option<u16>>,
     /// Hosts by the roles that stand for them in actions.
     roles: BTreeMap<&'static str, String>,
     /// Actions that wait for a situation.
@@ -295,6 +303,7 @@ impl<'a> Run<'a> {
             failing: Rc::default(),
             rotten: Rc::default(),
             declares: Rc::new(RefCell::new(vec![is_on; nodes])),
+            replicas: Rc::new(RefCell::new(vec![None; nodes])),
             roles: directing::roles((0..cluster::NODES).map(cluster::node_name)),
             awaited: Vec::new(),
             situations: Rc::default(),

@@ -20,6 +20,8 @@ pub enum Situation {
     UnplannedReplica,
     /// A node still hosts a replica that was removed from its group, and the owner knows a plan that places one there again.
     RemovedReplicaPlannedAgain,
+    /// An owner knows a plan that gives its shard more replicas than it has voters.
+    MoreReplicasPlanned,
     /// An owner has added a learner whose node has meanwhile deleted the replica.
     LearnerWithoutReplica,
 }
@@ -43,6 +45,10 @@ impl Situation {
                 }
                 if replica.planned.as_ref().is_some_and(|planned| !planned.replicas.contains(&report.node)) {
                     seen.push(Self::UnplannedReplica);
+                }
+                let planned = replica.planned.as_ref().map_or(0, |planned| planned.replicas.len());
+                if replica.owns && planned > replica.voters.len() {
+                    seen.push(Self::MoreReplicasPlanned);
                 }
                 if replica.voters.contains(&report.node) && is_to_add(&owned, report.node, replica) {
                     seen.push(Self::RemovedReplicaPlannedAgain);

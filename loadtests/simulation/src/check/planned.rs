@@ -1,5 +1,5 @@
-//! A new plan is made only when a node joins, leaves, is replaced or returns, when the shards double, or for shifts. A flapping node
-//! causes none.
+//! A new plan is made only when a node joins, leaves, is replaced or returns, when the shards double or get more replicas, or
+//! for shifts. A flapping node causes none.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -37,6 +37,7 @@ fn explained(changes: &Changes) -> u64 {
     founding
         + changes.shifts.plans
         + 2 * changes.doubled
+        + changes.raised
         + changes.joined
         + changes.left
         + 2 * changes.replaced

@@ -120,6 +120,11 @@ pub enum Action {
         host: String,
         round_trip: Duration,
     },
+    /// Changes the `cluster.replicas` with which a node starts next. The run must end with the highest number.
+    SetReplicas {
+        host: String,
+        replicas: u16,
+    },
     /// Determines the nodes that [`OWNER`] and [`FOLLOWERS`] stand for. They stay the same if the shard has no owner.
     AssignRoles,
     /// The same by another shard than the first.
@@ -255,6 +260,7 @@ impl Action {
             | Self::Strike { host, .. }
             | Self::Declare { host, .. }
             | Self::SetRoundTrip { host, .. }
+            | Self::SetReplicas { host, .. }
             | Self::Isolate { host, .. }
             | Self::Damage(Incident { host, .. })
             | Self::CopyDisk { host }
@@ -303,6 +309,7 @@ impl Action {
             Self::LimitDisk { .. } => "small disks",
             Self::Split { .. } => "requests to split",
             Self::SetRoundTrip { .. } => "changes of round_trip",
+            Self::SetReplicas { .. } => "changes of cluster.replicas",
             Self::RestoreDisk { .. } => "disks replaced by an older copy",
             Self::Isolate { .. } => "nodes isolated",
             Self::Withhold(Filter { is_lost: true, .. }) => "spans of lost frames of one kind",

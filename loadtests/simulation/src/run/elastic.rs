@@ -231,6 +231,7 @@ impl Run<'_> {
             wrong.extend(self.lasting_shifts());
         }
         wrong.extend(crate::check::incomplete(&self.reports));
+        wrong.extend(self.unraised());
         wrong.extend(self.unrepaired());
         wrong
     }

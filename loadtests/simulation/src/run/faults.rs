@@ -59,6 +59,7 @@ impl Run<'_> {
             Action::LimitDisks { room_bytes } => self.limit_disks(*room_bytes),
             Action::Declare { host, is_on } => self.declare(host, *is_on)?,
             Action::SetRoundTrip { host, round_trip } => self.set_round_trip(host, *round_trip),
+            Action::SetReplicas { host, replicas } => self.set_replicas(host, *replicas),
             Action::AssignRoles => self.assign_roles(ShardId(0)),
             Action::AssignRolesOf(shard) => self.assign_roles(*shard),
             Action::PauseClients { lasts } => {

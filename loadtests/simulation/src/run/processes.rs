@@ -31,6 +31,7 @@ impl Run<'_> {
         let (leaving, departures) = (self.leaving.clone(), self.departures.clone());
         let (gossip, settings, situations) = (self.gossip.clone(), self.settings(number), self.situations.clone());
         let (declares, sites) = (self.declares.clone(), self.stretching.next.clone());
+        let replicas = self.replicas.clone();
         self.there.insert(name.clone());
         self.sim.host(name.clone(), move || {
             let site = sites.borrow().get(number).copied();
@@ -38,13 +39,14 @@ impl Run<'_> {
             let (disk, nodes) = (disks.borrow()[number].clone(), nodes.clone());
             let (failing, rotten) = (failing.clone(), rotten.clone());
             let (leaving, departures, situations) = (leaving.clone(), departures.clone(), situations.clone());
-            let declares = declares.clone();
+            let (declares, replicas) = (declares.clone(), replicas.clone());
             async move {
                 world.run_here(&name);
                 let process = async {
                     host.seams().spawner.sleep(machine.starts_at.saturating_sub(host.elapsed())).await;
                     let (seams, has_data) = (host.seams(), disk.used_bytes() > 0);
-                    let settings = Settings { declares: declares.borrow()[number], site, ..settings };
+                    let (declares, replicas) = (declares.borrow()[number], replicas.borrow()[number]);
+                    let settings = Settings { replicas, declares, site, ..settings };
                     let started = cluster::start_node(number, settings, disk.clone(), gossip.clone(), seams).await;
                     let error = match started {
                         Ok(node) => {
@@ -106,6 +108,7 @@ impl Run<'_> {
             founders,
             replace_after,
             shards,
+            replicas: None,
             journal_bytes,
             checkpoint_interval,
             vacuum_interval,

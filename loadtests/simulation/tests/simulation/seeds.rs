@@ -48,6 +48,13 @@ fn replicating_regions_repeat_their_trace() {
 }
 
 #[test]
+fn replicas_rise_amid_faults() {
+    let report = simulate_plan(planted::directed_plans()["replicas_rise"].of_seed(2), false).unwrap();
+    assert_eq!(report.violations, []);
+    assert!(report.situations.contains(&berth_simulation::situation::Situation::MoreReplicasPlanned));
+}
+
+#[test]
 fn live_queries_outlast_a_failover() {
     let report = simulate_plan(planted::directed_plans()["live_failover"].of_seed(1), false).unwrap();
     assert_eq!(report.violations, []);
