@@ -10,7 +10,8 @@ use clap_complete::Shell;
 use crate::arguments::Arguments;
 use crate::typescript::{deploy, history, project, testing};
 use crate::{
-    archive, calls, entities, init, k6, nodes, output, penalties, recover, secure, split, status, types, undelete,
+    archive, calls, entities, init, k6, nodes, output, overview, penalties, recover, secure, split, status, types,
+    undelete,
 };
 
 /// The subcommands that call the REST API. All others with `--token-file` call an admin port.
@@ -18,7 +19,7 @@ const PUBLIC: [&str; 6] = ["call", "get", "history", "find", "types", "k6"];
 
 /// Runs a Berth cluster in one process: some nodes and a gateway.
 #[derive(Clone, Debug, Parser)]
-#[command(name = "berth", version, args_conflicts_with_subcommands = true)]
+#[command(name = "berth", version, args_conflicts_with_subcommands = true, help_template = overview::help_template())]
 pub(crate) struct CommandLine {
     #[command(subcommand)]
     pub(crate) command: Option<Command>,

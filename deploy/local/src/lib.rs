@@ -19,6 +19,7 @@ mod listen;
 mod names;
 mod nodes;
 mod output;
+mod overview;
 mod penalties;
 mod recover;
 mod rehearse;

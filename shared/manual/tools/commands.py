@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator
 from .pages import anchors
 
 OPTION = re.compile(r"^ {2,6}(?:-\w, )?(--[\w-]+).*\n(?:\n* {10}.*\n)*\n*", re.MULTILINE)
-SUBCOMMANDS = re.compile(r"^Commands:\n(?:  .*\n)+\n*", re.MULTILINE)
+SUBCOMMANDS = re.compile(r"^Commands[ \w]*:\n(?:  .*\n)+\n*", re.MULTILINE)
 EVERYWHERE = ("--help", "--version")
 
 

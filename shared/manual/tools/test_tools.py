@@ -79,7 +79,8 @@ class Names(unittest.TestCase):
 class SharedText(unittest.TestCase):
     def test_equal_options_are_printed_once(self):
         helps = {
-            "a": "Usage: a\n\nCommands:\n  b  Runs b\n  help  Helps\n\nOptions:\n      --url <URL>  Where\n      --at  When\n",
+            "a": "Usage: a\n\nCommands:\n  b  Runs b\n\nCommands to learn:\n  help  Helps\n\n"
+            "Options:\n      --url <URL>  Where\n      --at  When\n",
             "a b": "Runs b\n\nOptions:\n      --url <URL>\n          Where\n\n      --at\n          Other\n\n  -h, --help\n",
         }
         text = commands.markdown(["a"], lambda words: helps[" ".join(words)])
