@@ -165,6 +165,8 @@ impl ClusterVersion {
     pub const UNDELETION: Self = Self(21);
     /// The hold after a restore may be that of a copy, which also stops consumer groups.
     pub const COPIES: Self = Self(21);
+    /// Shards forget deleted entities, and begin later ones above the versions of those.
+    pub const FORGETTING: Self = Self(21);
     /// Nodes continue the trial of a deployment from a cursor, so that it covers all entities.
     pub const FULL_TRIALS: Self = Self(21);
     /// A plan may have more replicas per shard than the one before.

@@ -179,6 +179,8 @@ pub enum Bug {
     ErasureKeepsClaims,
     /// A new owner runs the commands of `START` also for entities that exist.
     StartAgain,
+    /// Entities that have been idle for long are forgotten, although they are not deleted.
+    ForgetLiveEntity,
     /// An owner sends a call once it is decided, before it is committed.
     CallBeforeCommit,
     /// A new owner forgets the attempts of earlier ones, and takes every call for unsent.
@@ -216,7 +218,7 @@ pub enum Bug {
 }
 
 impl Bug {
-    pub const ALL: [Self; 100] = [
+    pub const ALL: [Self; 101] = [
         Self::SkipFsync,
         Self::AcknowledgeBeforeCommit,
         Self::DropBaseVersionCheck,
@@ -300,6 +302,7 @@ impl Bug {
         Self::TrustOldGrant,
         Self::ErasureKeepsClaims,
         Self::StartAgain,
+        Self::ForgetLiveEntity,
         Self::CallBeforeCommit,
         Self::ForgetAttempt,
         Self::SocketIgnoresBehind,
@@ -406,6 +409,7 @@ impl Bug {
             Self::TrustOldGrant => "trust-old-grant",
             Self::ErasureKeepsClaims => "erasure-keeps-claims",
             Self::StartAgain => "start-again",
+            Self::ForgetLiveEntity => "forget-live-entity",
             Self::CallBeforeCommit => "call-before-commit",
             Self::ForgetAttempt => "forget-attempt",
             Self::SocketIgnoresBehind => "socket-ignores-behind",

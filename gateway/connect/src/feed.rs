@@ -232,7 +232,9 @@ fn classify(error: &berth_client::Error) -> Error {
     if let Some(changed) = error.history_changed() {
         let cause = match &changed.time {
             Some(time) => format!("history-changed: Berth has lost events after {time}, which the sink may have"),
-            None => "history-changed: the position belongs to another cluster, or to a discarded history".to_owned(),
+            None => "history-changed: the position belongs to another cluster or to a discarded history, or it precedes the \
+                     deletion of an entity that is forgotten"
+                .to_owned(),
         };
         return Error::Gap { cause, resume: changed.resume.clone() };
     }

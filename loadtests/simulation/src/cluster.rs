@@ -202,6 +202,10 @@ pub async fn start_node(
     if settings.has_lifecycle {
         kinds = kinds.add(lifecycle::Member)?.add(lifecycle::Job)?;
     }
+    // The plan that uses sessions asks for their feed.
+    if config.feed.kinds.iter().any(|kind| kind == crate::session::KIND) {
+        kinds = kinds.add(crate::session::Session)?;
+    }
     if settings.has_calls {
         kinds = kinds.add(Payer)?;
     }

@@ -36,6 +36,9 @@
 //! **Unique values and jobs.** In some plans, [`lifecycle::Member`]s compete for names while they are deleted and erased. No
 //! name has two holders, every claim is answered, none leaks, and every job starts once.
 //!
+//! **Forgetting.** In the plan `sessions_are_forgotten`, the ids of [`session`]s are deleted, forgotten and used again. No live one is
+//! forgotten, no version repeats, each mirror is right or gets 410, and no restore brings back what was erased.
+//!
 //! **Calls.** In the same plans, [`payer`]s call an unreliable [`provider`]. Only committed calls arrive, each under one key and
 //! before its deadline, and each gets one result that agrees with what the provider did.
 //!
@@ -108,6 +111,7 @@ pub mod provider;
 pub mod relay;
 pub mod replicated;
 pub mod run;
+pub mod session;
 pub mod situation;
 pub mod summary;
 pub mod ticket;

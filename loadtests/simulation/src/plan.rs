@@ -93,6 +93,8 @@ pub struct Plan {
     pub are_slow_in_turn: bool,
     /// True for the plans of [`gray`]. They take coarse steps, and may restore a disk while another node lags.
     pub is_gray: bool,
+    /// True if a script has sessions forgotten. The usual clients then send few requests.
+    pub has_sessions: bool,
     /// The feed, the indexes and their users; `None` for a cluster without them.
     pub derived: Option<derived::Derived>,
     /// Slowest delivery of a message; the fastest takes a millisecond.
@@ -270,6 +272,7 @@ impl Plan {
             balances: false,
             are_slow_in_turn: false,
             is_gray: false,
+            has_sessions: false,
             derived: None,
             latency_max: Duration::from_millis(2 + draw.below(15)),
             machines,

@@ -5,6 +5,7 @@ mod calls;
 mod damage;
 mod deployments;
 mod families;
+mod forgetting;
 mod gray;
 mod lifecycle;
 mod overload;
@@ -179,6 +180,7 @@ fn of_bug(bug: Bug) -> Case {
         Bug::EraseInOneTransaction => (plan!(erasure_on_small_disks), "processes run"),
         Bug::TrustOldGrant => (plan!(lifecycle::a_withdrawn_claim_is_granted_late), ONE_HOLDER),
         Bug::ErasureKeepsClaims => (plan!(lifecycle::outcomes_of_claims_are_late), NO_LEAK),
+        Bug::ForgetLiveEntity => (plan!(forgetting::sessions_are_forgotten), crate::session::STAYS),
         Bug::StartAgain => (plan!(lifecycle::outcomes_of_claims_are_late), STARTS_ONCE),
         Bug::CallBeforeCommit => (plan!(calls::owner_of_calls_is_cut_off), COMMITTED),
         Bug::ForgetAttempt => (plan!(calls::owner_is_cut_off_during_attempts), UNSENT),

@@ -109,7 +109,7 @@ pub fn run(plan: &Plan, keeps_trace: bool) -> Report {
     let mut departures = std::mem::take(&mut run.returned);
     departures.extend(run.departures.borrow().iter().map(|(_, departure)| departure.clone()));
     history.observed = run.observer.finish(departures, run.changes, run.reports);
-    history.is_short = plan.has_incidents() || plan.has_sessions || plan.is_gray;
+    history.is_short = plan.has_incidents() || plan.has_sessions;
     history.observed.sites = run.stretching.sites;
     history.observed.shards = check::splits::count(&run.parts, history.splits);
     // A recovery may undo a doubling, whose plans the former members still show.
@@ -151,15 +151,14 @@ fn host_names(plan: &Plan) -> Vec<String> {
 
 /// Repairs take seconds, and their faults are aimed at disk operations. So plans with damage can afford coarser, cheaper steps.
 /// So can those with a ward, whose faults are aimed at batches, and those with gray failures, which last for many seconds,
-/// and those that raise the number of replicas.
+/// and those that raise the number of replicas or forget sessions.
 fn tick(plan: &Plan) -> Duration {
     match plan.large {
         Some(large) => large.tick,
         None if plan.has_incidents() || plan.wards.is_some() || plan.has_sessions => {
             Duration::from_millis(knob("tick", 5))
         }
-        None if plan.raises_replicas() => Duration::from_millis(knob("tick", 20)),
-        None if plan.is_gray => Duration::from_millis(knob("tick", 10)),
+        None if plan.is_gray || plan.raises_replicas() => Duration::from_millis(knob("tick", 10)),
         None => Duration::from_millis(knob("tick", TICK.as_millis() as u64)),
     }
 }

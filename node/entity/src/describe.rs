@@ -55,6 +55,8 @@ pub enum Error {
         "its REJECTIONS has '{0}', which is not a lower-case letter followed by up to 63 lower-case letters, digits or hyphens"
     )]
     RejectionCode(&'static str),
+    #[error("its FORGET_AFTER {0}")]
+    ForgetAfter(&'static str),
     #[error("it has a reaction, but is not added to the registry as {0} kind; add it, or remove the reaction")]
     Reaction(&'static str),
     #[error("its START cannot create the entity {id:?}: {cause}")]

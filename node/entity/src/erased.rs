@@ -78,6 +78,11 @@ pub trait Kind: fmt::Debug + Send + Sync {
     /// [`Entity::RETENTION`].
     fn retention(&self) -> Retention;
 
+    /// [`Entity::FORGET_AFTER`].
+    fn forget_after(&self) -> Option<Duration> {
+        None
+    }
+
     /// [`Entity::UNIQUE`].
     fn unique(&self) -> &'static [Unique] {
         &[]

@@ -72,6 +72,10 @@ impl<E: Entity> Kind for Erased<E> {
         self.shape
     }
 
+    fn forget_after(&self) -> Option<std::time::Duration> {
+        E::FORGET_AFTER
+    }
+
     fn retention(&self) -> Retention {
         E::RETENTION
     }

@@ -34,6 +34,9 @@ pub(crate) struct Outline {
     pub(crate) keeps_seconds: Option<u64>,
     /// Retention by number.
     pub(crate) keeps_events: Option<u64>,
+    /// The time after which deleted entities are forgotten; `None` if they never are.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) forgets_after_seconds: Option<u64>,
 }
 
 impl Outline {
@@ -50,6 +53,7 @@ impl Outline {
         outline.indexes = indexes().map(|index| index.definition.clone()).collect();
         outline.named_indexes = indexes().filter_map(|it| Some((it.name.clone()?, it.definition.clone()))).collect();
         outline.unique = Some(kind.unique().iter().map(|unique| unique.path().to_owned()).collect());
+        outline.forgets_after_seconds = kind.forget_after().map(|time| time.as_secs());
         match kind.retention() {
             Retention::Forever => {}
             Retention::For(time) => outline.keeps_seconds = Some(time.as_secs()),

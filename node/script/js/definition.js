@@ -8,7 +8,7 @@ const FUNCTIONS = ["decide", "evolve", "due", "deletable", "migrate"];
 const OPTIONAL = [
   ...["internal", "reply", "rejections", "due", "deletable", "stateVersion", "migrate", "retention", "indexes"],
   ...["unique", "start", "endpoints", "access", "shownState", "shownEvents", "erasing"],
-  ...["presence", "broadcasts"],
+  ...["presence", "broadcasts", "forgetAfter"],
 ];
 /** The members of the elements of lists. */
 const ELEMENTS = {
@@ -72,6 +72,7 @@ function add(definition, place) {
   Object.assign(data, {
     name: undefined,
     reply: definition.reply ?? {},
+    forgetAfter: forgetAfterOf(definition),
     migrate: migrate === "replay" ? migrate : migrate === undefined ? "none" : "function",
     migrateSource: typeof migrate === "function" ? String(migrate) : undefined,
     functions: placesOfFunctions(definition),
@@ -88,6 +89,19 @@ function add(definition, place) {
   described.push(`[${write(name, "the name")},${write(data, `the kind ${name}`)}]`);
   kinds.set(name, definition);
   return definition;
+}
+
+/** The milliseconds in each unit of a duration. */
+const UNITS = { s: 1000, m: 60_000, h: 3_600_000, d: 86_400_000 };
+
+/** @type {(definition: any) => number | undefined} */
+function forgetAfterOf({ name, forgetAfter }) {
+  if (forgetAfter === undefined || (Number.isSafeInteger(forgetAfter) && forgetAfter >= 0)) return forgetAfter;
+  const parts = typeof forgetAfter === "string" ? /^(\d{1,7})([smhd])$/.exec(forgetAfter) : null;
+  if (parts) return Number(parts[1]) * UNITS[parts[2]];
+  throw new Mistake(
+    `forgetAfter of the kind ${name} must be like "90s", "30m", "12h" or "2d", or be whole milliseconds`,
+  );
 }
 
 /**

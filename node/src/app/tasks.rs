@@ -33,6 +33,7 @@ use crate::lifecycle::announce::{self, Announcer};
 use crate::lifecycle::comparing::Comparison;
 use crate::lifecycle::{drain, giving_way, readiness, regions};
 use crate::maintenance::backfill::Backfill;
+use crate::maintenance::forgetting::Forgetting;
 use crate::maintenance::{
     compaction, consumers, incarnations, recounting, renewal, retention, superseded, system_shard, version,
 };
@@ -131,6 +132,16 @@ pub(super) fn as_host(node: &Node, context: &NodeContext, archives: &Archives) -
     node.while_running(recounting::run(shard_table.clone(), seams.clone()));
     maintain_derived(node, context);
     let archiving = archive(node, context, archives);
+    let forgetting = Forgetting {
+        program: node.program.clone(),
+        shard_table: shard_table.clone(),
+        trust: context.clock.trust.clone(),
+        lag: context.capacity.lag.get().cloned(),
+        key_lifetime: if interval.is_some() { std::time::Duration::ZERO } else { node.config.shard.key_lifetime.0 },
+        forced_interval: interval,
+        seams: seams.clone(),
+    };
+    node.while_running(forgetting.run());
     watch_health(node, context);
     node.while_running(context.checks.clone().run());
     reconcile(node, context);

@@ -65,7 +65,7 @@ pub struct StoreConfig {
     /// Compares replicas at this interval, without pauses. Set by the simulation only.
     #[serde(skip)]
     pub forced_comparison_interval: Option<Duration>,
-    /// Trims histories at this interval. Set by the simulation only.
+    /// Trims histories and forgets entities at this interval, without waiting for idempotency keys. Set by the simulation only.
     #[serde(skip)]
     pub forced_trim_interval: Option<Duration>,
     /// Entities per step of a backfill. Set by the simulation only.

@@ -146,6 +146,7 @@ fn convert<'a>(part: &'a RangeScan, texts: &'a Texts<'_>, gateway: ClusterVersio
         (Status::Unreadable(key), _) => feed::RangeAnswer::Unreadable { kind: key.kind(), id: key.id() },
         (Status::ChangedAfter(time_micros), _) => feed::RangeAnswer::ChangedAfter(*time_micros),
         (Status::UnknownOrigin, _) => feed::RangeAnswer::UnknownOrigin,
+        (Status::Forgotten, _) => feed::RangeAnswer::Forgotten,
     }
 }
 

@@ -67,6 +67,13 @@ pub enum View {
 /// owner has applied to it.
 pub type Horizons = BTreeMap<String, u64>;
 
+/// Before the name of a kind that forgets entities, this marks a reader's *exemption* among its [`Horizons`]: a time up to which the
+/// reader needs no tombstones, because it has had a horizon there from its start. So it holds no entity that was deleted by then.
+///
+/// By itself, it tells a node that the reader has read nothing yet. A node that misses an exemption then proposes one in place of
+/// reading. The first proposal counts, and never changes.
+pub const EXEMPTION: &str = "+";
+
 /// Some hashes of one shard, and the reader's place in them. If any has left the shard in a split, the result is [`RangeAnswer::NotOwner`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Range {
@@ -151,6 +158,8 @@ pub enum RangeAnswer<'a> {
         /// Set if the request's position was one of an earlier history, whose events after this time may be lost.
         restored_micros: Option<u64>,
     },
+    /// The reader may hold an entity whose deletion it can no longer get. Since [`crate::cluster_version::ClusterVersion::FORGETTING`].
+    Forgotten,
 }
 
 /// The events of one command, or one summary or tombstone. The fields are as in [`crate::protocol::message::Event`].
@@ -235,6 +244,23 @@ impl Position {
 /// Approximate size in a page of an event whose names, data and causes have `content_bytes`.
 pub fn event_bytes(content_bytes: usize) -> usize {
     content_bytes + EVENT_OVERHEAD_BYTES
+}
+
+/// The name under which [`Horizons`] have the [`EXEMPTION`] for a kind.
+pub fn exemption_of(kind: &str) -> String {
+    format!("{EXEMPTION}{kind}")
+}
+
+/// Adds the horizons and the exemptions of a node's answer to those of its reader.
+pub fn merge_horizons(horizons: &mut Horizons, answered: &Horizons) {
+    for (name, time_micros) in answered {
+        match name.strip_prefix(EXEMPTION) {
+            None => raise_horizon(horizons, name, *time_micros),
+            // A node of release 0.4.0 returns all that it has got.
+            Some("") => {}
+            Some(_) => _ = horizons.entry(name.clone()).or_insert(*time_micros),
+        }
+    }
 }
 
 /// Raises the horizon of `kind` to `time_micros`, unless it is later already.

@@ -145,6 +145,7 @@ fn outcome(frame: &Bytes, part: RangeAnswer<'_>, range: &Range) -> Option<Outcom
         RangeAnswer::Unreadable { kind, id } => Outcome::Delayed(Delay::Unreadable(EntityKey::new(kind, id).ok()?)),
         RangeAnswer::ChangedAfter(time_micros) => Outcome::ChangedAfter(time_micros),
         RangeAnswer::UnknownOrigin => Outcome::UnknownOrigin,
+        RangeAnswer::Forgotten => Outcome::Forgotten,
     })
 }
 

@@ -8,7 +8,7 @@
 //! | 1 | layout version, 1 |
 //! | 4 | CRC32C of all later bytes |
 //! | 4 | [`Filter`] |
-//! | var | number of horizons; for each, the kind's length (var), the kind, and the time (var) |
+//! | var | number of horizons; for each, the kind's length (var), the kind, and the time (var); an exemption has `+` before its kind |
 //! | var | number of origins; for each, the cluster (16) and the incarnation (var) |
 //! | 8 | first hash of the first range |
 //! | var | base time: the earliest of all ranges |
@@ -23,7 +23,7 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use berth_shared::ids::ClusterId;
 use berth_shared::key;
-use berth_shared::protocol::feed::{Hashes, Horizons, Origin, Position, View};
+use berth_shared::protocol::feed::{EXEMPTION, Hashes, Horizons, Origin, Position, View};
 
 const LAYOUT_VERSION: u8 = 1;
 /// Bytes before those that the checksum covers.
@@ -200,10 +200,11 @@ impl Input<'_> {
     }
 
     fn horizon(&mut self) -> Option<(String, u64)> {
-        let length = self.count(key::KIND_BYTES_MAX)?;
+        let length = self.count(EXEMPTION.len() + key::KIND_BYTES_MAX)?;
         let (kind, rest) = self.0.split_at_checked(length)?;
         self.0 = rest;
-        let kind = std::str::from_utf8(kind).ok().filter(|kind| key::check_kind(kind).is_ok())?;
+        let is_valid = |name: &&str| key::check_kind(name.strip_prefix(EXEMPTION).unwrap_or(name)).is_ok();
+        let kind = std::str::from_utf8(kind).ok().filter(is_valid)?;
         Some((kind.to_owned(), self.var()?))
     }
 

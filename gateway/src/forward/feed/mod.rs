@@ -261,7 +261,7 @@ impl<N: Nodes> Reading<N> {
             cluster,
             selection: self.wanted.selection.clone(),
             view: self.wanted.view,
-            horizons: self.progress.horizons.clone(),
+            horizons: self.progress.horizons_to_send(),
             ranges: tracks.iter().map(|track| self.progress.tracks[*track].range).collect(),
             limit: draft.events_left.div_ceil(shares) as u32,
             bytes_max: draft.bytes_left.div_ceil(shares) as u32,
@@ -311,9 +311,7 @@ impl<N: Nodes> Reading<N> {
             tracks.iter().for_each(|track| self.turns[*track].is_in_call = false);
             match called {
                 Called::Answered { outcomes: answered, horizons } => {
-                    horizons
-                        .iter()
-                        .for_each(|(kind, time)| feed::raise_horizon(&mut self.progress.horizons, kind, *time));
+                    feed::merge_horizons(&mut self.progress.horizons, &horizons);
                     outcomes.extend(tracks.into_iter().zip(answered));
                 }
                 Called::Failed(delay) => {

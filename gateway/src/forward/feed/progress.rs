@@ -71,6 +71,7 @@ pub(super) enum Outcome {
     Delayed(Delay),
     ChangedAfter(u64),
     UnknownOrigin,
+    Forgotten,
 }
 
 /// The next events of a range, ascending by time, and the position after all of them.
@@ -117,6 +118,8 @@ pub(crate) enum Break {
         resume: Option<Cursor>,
     },
     UnknownOrigin,
+    /// The reader may have missed the deletion of an entity that is forgotten.
+    Forgotten,
 }
 
 impl Progress {
@@ -232,11 +235,20 @@ impl Progress {
         Ok(())
     }
 
+    /// The horizons for a request. They also say whether the reader is still at its very start.
+    pub(super) fn horizons_to_send(&self) -> Horizons {
+        let is_at_start = self.tracks.iter().all(|track| track.range.after.is_some_and(|after| after.time_micros == 0));
+        let mut horizons = self.horizons.clone();
+        horizons.extend(is_at_start.then(|| (berth_shared::protocol::feed::EXEMPTION.to_owned(), 0)));
+        horizons
+    }
+
     fn find_break(&self, outcomes: &[(usize, Outcome)], view: View) -> Option<Break> {
         let mut changed = BTreeMap::new();
         for (track, outcome) in outcomes {
             match outcome {
                 Outcome::UnknownOrigin => return Some(Break::UnknownOrigin),
+                Outcome::Forgotten => return Some(Break::Forgotten),
                 Outcome::ChangedAfter(time_micros) => _ = changed.insert(*track, *time_micros),
                 _ => {}
             }

@@ -180,6 +180,11 @@ impl<N: Nodes> Follower<N> {
                 Code::HistoryChanged,
                 "the cursor comes from another cluster, or from a history that a recovery has discarded; begin again without a cursor",
             ),
+            Failure::Broken(Break::Forgotten) => Problem::new(
+                Code::HistoryChanged,
+                "entities that were deleted after this position are forgotten by now, because their kind has forgetAfter; drop \
+                 what the feed has given you, and begin again without a cursor or a time",
+            ),
             Failure::Broken(Break::After { time_micros, resume }) => {
                 let detail = format!(
                     "a recovery or restore has lost events after {}, and the cursor has passed some of them; drop what this \

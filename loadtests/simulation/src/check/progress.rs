@@ -9,14 +9,14 @@ const SUCCESSES_PERCENT_MIN: usize = 20;
 const OPERATIONS_MIN: usize = 100;
 /// The same over regions. A request takes up to 300 ms there, so three clients may not reach more in the time after the faults.
 const STRETCHED_OPERATIONS_MIN: usize = 50;
-/// The same in the short plans with damage or a ward, whose few clients may wait for a quorum most of the time.
+/// The same in the short plans with damage, a ward or sessions, whose few clients may wait for a quorum most of the time.
 const SHORT_OPERATIONS_MIN: usize = 20;
 
 pub(super) fn check(history: &History) -> Vec<Violation> {
     let mut violations = Vec::new();
     let total = history.operations.len();
     let successes = history.operations.iter().filter(|operation| succeeded(operation)).count();
-    let least = if history.has_incidents || !history.wards.commands.is_empty() {
+    let least = if history.is_short || !history.wards.commands.is_empty() {
         SHORT_OPERATIONS_MIN
     } else if history.observed.sites.is_empty() {
         OPERATIONS_MIN

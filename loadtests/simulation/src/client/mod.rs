@@ -14,6 +14,7 @@ mod probe;
 mod recovery;
 mod replicas;
 mod script;
+pub(crate) mod sessions;
 mod socket;
 mod strangers;
 mod transfers;

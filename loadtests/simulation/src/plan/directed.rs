@@ -43,6 +43,7 @@ impl Plan {
             balances: false,
             are_slow_in_turn: false,
             is_gray: false,
+            has_sessions: false,
             derived: None,
             latency_max: millis(4),
             machines: vec![MACHINE; NODES],

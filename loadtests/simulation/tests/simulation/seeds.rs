@@ -97,6 +97,11 @@ fn shared_answers_reach_only_members() {
 }
 
 #[test]
+fn forgotten_ids_begin_anew() {
+    assert_covers("sessions_are_forgotten", &["seeds with a failover"]);
+}
+
+#[test]
 fn queries_in_decisions_outlast_faults() {
     let covered = ["committed queries with rows", "tried commands that were rejected", "seeds with a failover"];
     assert_covers("wards_meet_faults", &covered);

@@ -1,5 +1,8 @@
 //! Checks what a kind declares about its family, once all kinds are known. Pure.
 
+use std::ops::RangeInclusive;
+use std::time::Duration;
+
 use serde_json::Value;
 
 use berth_types::index::{Definition, PARENT, TENANT, UPDATED};
@@ -22,12 +25,16 @@ pub(crate) fn check_kind(registry: &Registry, kind: &dyn Kind) -> Result<(), des
             None => Some("there is no such kind; add it, or name this one without a dot"),
             Some(parent) if parent.is_replicated() => Some("a replicated kind has no children"),
             Some(parent) if is_removed(&**parent) => Some("that kind is removed; remove both, or neither"),
+            Some(parent) if parent.forget_after().is_some() => {
+                Some("that kind forgets its deleted entities, and a kind with children cannot, because its ids retire")
+            }
             Some(_) => None,
         };
         if let Some(cause) = cause {
             return Err(describe::Error::Family(format!("its name makes it a child of the kind {name}, but {cause}")));
         }
     }
+    check_forgetting(registry, kind).map_err(describe::Error::ForgetAfter)?;
     if let Some(access) = kind.access() {
         access.check_ancestors(|name| registry.get(name).map(|ancestor| ancestor.state_schema()))?;
     }
@@ -37,6 +44,25 @@ pub(crate) fn check_kind(registry: &Registry, kind: &dyn Kind) -> Result<(), des
             "its state has a reference to {name:?}, which is no kind of its family; use a plain string for other families"
         ))),
         None => Ok(()),
+    }
+}
+
+fn check_forgetting(registry: &Registry, kind: &dyn Kind) -> Result<(), &'static str> {
+    const TIMES: RangeInclusive<Duration> = Duration::from_secs(1)..=Duration::from_secs(100 * 365 * 24 * 3600);
+
+    match kind.forget_after() {
+        Some(time) if !TIMES.contains(&time) => Err("must be between a second and 100 years"),
+        Some(_) if kind.name().contains('.') || registry.serves_children(kind.name()) => Err(
+            "is not possible in a family, whose deleted ids retire; remove it, or use a kind without parent and children",
+        ),
+        Some(_) if super::retires_ids(registry, kind) => Err(
+            "is not possible, because a rule for reading names a field, so that deleted ids retire; remove it, or grant reading \
+             by the id or by a claim",
+        ),
+        Some(_) if !kind.start().is_empty() => {
+            Err("is not possible for a kind that starts entities, because a forgotten one would start again")
+        }
+        _ => Ok(()),
     }
 }
 

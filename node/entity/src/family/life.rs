@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use berth_types::event::is_tombstone;
+use berth_types::event::{EventBody, is_tombstone};
 
 use crate::Registry;
 use crate::access::{RETIRED, RETIRED_DETAIL};
@@ -47,7 +47,10 @@ pub fn retired_alone(kind: &dyn Kind, life: Life) -> Option<Rejected> {
 /// Completes a decision on an entity that had this life, and returns the JSON of the state after it. `json` is that of the state
 /// before, if the caller has it. Fails if the state is too large.
 pub fn settle(kind: &dyn Kind, life: Life, accepted: &mut Accepted, json: Option<Bytes>) -> Result<Bytes, Error> {
-    if !kind.is_replicated() {
+    // The archive and mirrors may still have the data of a forgotten entity.
+    let erases = || accepted.events.first().is_some_and(EventBody::is_erasure);
+    let may_erase_forgotten = life == Life::Unused && erases() && kind.forget_after().is_some();
+    if !kind.is_replicated() && !may_erase_forgotten {
         drop_idle_tombstone(life, accepted);
     }
     let json = match json {

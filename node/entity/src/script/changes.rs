@@ -112,7 +112,19 @@ pub(super) fn between(
 ) -> Result<Vec<Change>, Failure> {
     let refused = |cause| Failure::invalid(format!("the kind {kind} {cause}")).at(after.place.clone());
     let of_fields = field_types::check(kind, before, after, terms).map_err(refused)?;
-    Ok([of_members(kind, before, after, terms), of_fields].concat())
+    let of_forgetting = Vec::from_iter(before.and_then(|before| of_forgetting(kind, before, after, terms)));
+    Ok([of_members(kind, before, after, terms), of_fields, of_forgetting].concat())
+}
+
+/// A new or shorter `forgetAfter` also applies to the entities that are deleted already.
+fn of_forgetting(kind: &str, before: &Definition, after: &Definition, terms: &Terms) -> Option<Change> {
+    let millis = after.forget_after.filter(|new| before.forget_after.is_none_or(|old| *new < old))?;
+    let text = format!(
+        "`forgetAfter` removes the ids and histories of entities {} s after their deletion, for good, also of those that are \
+         deleted already",
+        millis / 1000
+    );
+    terms.may_have_entities(kind).then(|| Change::to_accept(kind, "forget", text))
 }
 
 fn of_members(kind: &str, before: Option<&Definition>, after: &Definition, terms: &Terms) -> Vec<Change> {
@@ -238,6 +250,7 @@ fn notes(before: &Definition, after: &Definition) -> Vec<String> {
         ("reply", before.reply != after.reply),
         ("rejections", before.rejections != after.rejections),
         ("retention", before.retention != after.retention),
+        ("forgetAfter", before.forget_after != after.forget_after),
         ("indexes", before.indexes != after.indexes),
         ("unique", before.unique != after.unique),
         ("start", before.start != after.start),

@@ -27,7 +27,7 @@ pub struct Terms {
     pub is_development: bool,
     /// True while the cluster may have nodes of release 0.2.0, which ignore a [`Lineage`].
     pub has_older_nodes: bool,
-    /// True before cluster version 21, when a node may ignore the bounds of decimals, and lack their division.
+    /// True before cluster version 21, when a node may ignore the bounds of decimals, and lack their division and `forgetAfter`.
     pub lacks_decimal_bounds: bool,
     /// True before cluster version 20, when nodes neither try a deployment nor set timers anew after it.
     pub lacks_trials: bool,

@@ -7,6 +7,7 @@ use std::fmt;
 use std::num::NonZeroU64;
 use std::ops::Range;
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use bytes::Bytes;
 use serde_json::Value;
@@ -265,6 +266,10 @@ impl Kind for ScriptKind {
 
     fn retention(&self) -> Retention {
         self.definition.retention()
+    }
+
+    fn forget_after(&self) -> Option<Duration> {
+        self.definition.forget_after.map(Duration::from_millis)
     }
 
     fn unique(&self) -> &'static [Unique] {

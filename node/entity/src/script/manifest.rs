@@ -67,6 +67,9 @@ pub struct Definition {
     pub(super) reply: Value,
     pub(super) rejections: Option<Vec<String>>,
     pub(super) retention: Option<Kept>,
+    /// In milliseconds.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) forget_after: Option<u64>,
     pub(super) indexes: Vec<Indexed>,
     pub(super) unique: Vec<UniqueField>,
     pub(super) start: Vec<Started>,
@@ -205,6 +208,7 @@ impl Manifest {
         }
         if terms.lacks_decimal_bounds {
             older_nodes::refuse_new_decimals(&manifest, modules)?;
+            older_nodes::refuse_forgetting(&manifest)?;
         }
         if terms.has_older_nodes {
             older_nodes::refuse_new_features(&manifest)?;
@@ -478,7 +482,7 @@ fn check_size(bytes: usize) -> Result<(), Failure> {
 
 /// Script kinds pass the checks of Rust kinds, whose messages use the names of Rust.
 pub(super) fn in_script_terms(message: &str) -> String {
-    const TERMS: [(&str, &str); 17] = [
+    const TERMS: [(&str, &str); 18] = [
         ("its ACCESS", "its `access`"),
         ("its SHOWN_STATE", "its `shownState`"),
         ("its SHOWN_EVENTS", "its `shownEvents`"),
@@ -487,6 +491,7 @@ pub(super) fn in_script_terms(message: &str) -> String {
         ("its ERASING", "its `erasing`"),
         ("in ERASING", "in `erasing`"),
         ("its ENDPOINTS", "its `endpoints`"),
+        ("its FORGET_AFTER", "its `forgetAfter`"),
         ("its START", "its `start`"),
         ("its UNIQUE", "its unique"),
         ("Allow::run", "allow.run"),

@@ -141,7 +141,7 @@ impl Runner {
     pub(super) fn remove(&mut self, tombstone: EventBody, effects: &mut Effects) -> Result<(), Error> {
         if self.is_orphan() && !tombstone.is_erasure() {
             effects.reject(NOT_FOUND, NO_PARENT_DETAIL.to_owned());
-        } else if self.version == 0 {
+        } else if self.version == 0 && !(tombstone.is_erasure() && self.kind.forget_after().is_some()) {
             effects.reject(NOT_FOUND, "the entity has no events".to_owned());
         } else if let Some(rejected) = family::refuse_deletion(&*self.kind, self.life(), &self.state)? {
             effects.reject(rejected.reason, rejected.detail);

@@ -46,6 +46,8 @@ pub(super) struct Runner {
     /// The state before the last deletion.
     pub(super) last_state: Option<State>,
     pub(super) erased_at: Option<Timestamp>,
+    /// Set while the entity is deleted, if its kind forgets.
+    forgotten_at: Option<Timestamp>,
     /// True if the last command has used `run` or `read`, and changed nothing.
     pub(super) waits_for_relative: bool,
     /// All events since the last erasure, including tombstones.
@@ -145,6 +147,7 @@ impl Runner {
             exists: false,
             last_state: None,
             erased_at: None,
+            forgotten_at: None,
             waits_for_relative: false,
             history: Vec::new(),
             client: None,
@@ -261,6 +264,7 @@ impl Runner {
         let end = self.now + duration;
         while self.retry_result(effects)? {}
         for _ in 0..=COMMANDS_MAX {
+            self.forget_by(self.next_due().map_or(end, |next| next.min(end)));
             let message_at = self.own.keys().next().copied();
             let deadline = self.next_deadline();
             let Some(next) = self.next_due().filter(|next| *next <= end) else {
@@ -278,6 +282,18 @@ impl Runner {
             }
         }
         Err(Error::Loop)
+    }
+
+    /// Forgets the entity if that is due by `time`, with all that is meant for it. Unlike on a node, its versions then begin at 1.
+    fn forget_by(&mut self, time: Timestamp) {
+        if self.forgotten_at.is_none_or(|at| at > time) || !self.calls.is_empty() {
+            return;
+        }
+        (self.version, self.forgotten_at, self.erased_at, self.last_state) = (0, None, None, None);
+        self.history.clear();
+        self.own.clear();
+        self.unanswered.clear();
+        self.watch.iter_mut().for_each(Watch::forget_history);
     }
 
     /// The earliest time of the entity's own messages, its timer and its calls' deadlines.
@@ -346,6 +362,7 @@ impl Runner {
         }
         self.history.extend_from_slice(events);
         self.exists = events.last().is_some_and(|last| !is_tombstone(&last.event_type));
+        self.forgotten_at = self.kind.forget_after().filter(|_| !self.exists).map(|time| self.now + time);
         self.timer = if self.exists { self.kind.due(&self.state)?.map(|(at, _)| at) } else { None };
         self.check_watched(&again)
     }

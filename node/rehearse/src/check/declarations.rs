@@ -18,6 +18,9 @@ impl Plan {
             findings.add_to_kind(kind, finding.clone());
             self.trimming = Some(finding);
         }
+        if let Some(text) = self.before.as_ref().and_then(|before| earlier_forgetting(before, &self.outline)) {
+            findings.add_to_kind(kind, to_review(Check::History, &text, &format!("{kind}/forget"), arguments));
+        }
         for exposure in exposure::between(self.before.as_ref().unwrap_or(&nothing), &self.outline) {
             let mut finding = to_review(Check::Access, &exposure.text, &format!("{kind}/{}", exposure.name), arguments);
             finding.pointer = exposure.pointer();
@@ -90,6 +93,14 @@ fn notes(before: &Outline, after: &Outline, is_script: bool) -> Vec<String> {
 fn stored_fields(outline: &Outline, index: &Definition) -> Option<Definition> {
     let layout = Layout::new(index, &|field| TypedField::new(&outline.description["state"], field));
     layout.ok().map(|layout| layout.stored().clone())
+}
+
+fn earlier_forgetting(before: &Outline, after: &Outline) -> Option<String> {
+    let seconds =
+        after.forgets_after_seconds.filter(|new| before.forgets_after_seconds.is_none_or(|old| *new < old))?;
+    Some(format!(
+        "entities are forgotten {seconds} s after their deletion, for good, also those that are deleted already"
+    ))
 }
 
 fn shorter_retention(before: &Outline, after: &Outline) -> Option<String> {

@@ -54,7 +54,7 @@ impl Walk<'_> {
                 Ok(events) => events,
                 Err(error) => return Ok(Err(error.into())),
             };
-            for (event, stored) in events.iter().zip(page.events) {
+            for (event, stored) in events.iter().zip(page.events.into_iter().filter(|event| !event.is_creation())) {
                 if let Err(error) = script.check_stored_event(event) {
                     return Ok(Err(Fault::of_stored_event(error, stored.event_type, stored.version)));
                 }

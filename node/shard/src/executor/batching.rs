@@ -35,7 +35,10 @@ pub(super) const KIND_FAILED: &str = "the entity's code failed; nothing was writ
 /// The decision of an entity, with all that its record needs.
 pub(super) struct Decision {
     verdict: Verdict,
+    /// The version that the verdict's events follow.
     base_version: Version,
+    /// Set if the entity begins above a floor: the event that leads to `base_version`.
+    opening: Option<EventBody>,
     time_micros: u64,
     agenda: Option<Box<Agenda>>,
     group: RecordGroup,
@@ -162,6 +165,7 @@ impl Executor {
             } else {
                 (self.direct_verdict(&view, command, time_micros, origin, loaded)?, None)
             };
+        self.erase_forgotten(&view, command, &mut verdict)?;
         self.check_undeletion(&view, command, &verdict)?;
         self.check_family_version(command, &verdict)?;
         self.check_waiting(&view, command, &verdict)?;
@@ -196,7 +200,10 @@ impl Executor {
         self.check_limit(command, &verdict)?;
         self.report_unheard(command, &verdict);
         report_start(&view, command, &verdict);
-        Ok(Decision { verdict, base_version: view.version, time_micros, agenda, group, place, has_queried })
+
+        let base_version = self.version_before(&view, &command.key, &verdict);
+        let opening = self.opening((&view, command, &verdict), base_version)?;
+        Ok(Decision { verdict, base_version, opening, time_micros, agenda, group, place, has_queried })
     }
 
     /// The verdict of a kind whose code runs on the executor's task.
@@ -256,7 +263,8 @@ impl Executor {
         decision: Decision,
         draft: &mut Draft,
     ) {
-        let Decision { verdict, base_version, time_micros, agenda, mut group, place, has_queried } = decision;
+        let Decision { verdict, mut base_version, opening, time_micros, agenda, mut group, place, has_queried } =
+            decision;
         let (version, changed) = (base_version + verdict.events.len() as Version, !verdict.events.is_empty());
         let stored = changed
             || !matches!(command.request.origin, KeyOrigin::Gateway { .. } | KeyOrigin::Internal)
@@ -285,7 +293,12 @@ impl Executor {
         }
         let is_erased = verdict.deleted && command.is_run() && verdict.erases();
         let (outcome, json) = (verdict.outcome.clone(), if is_erased { None } else { verdict.served_json(&command) });
-        let events = self.note_effects(batch, &command, verdict, agenda.as_deref(), draft);
+        let mut events = self.note_effects(batch, &command, verdict, agenda.as_deref(), draft);
+        if let Some(opening) = opening {
+            draft.bytes += opening.data.len();
+            events.insert(0, opening);
+            base_version -= 1;
+        }
         let metadata = if changed { metadata_of(&command) } else { Bytes::new() };
         draft.bytes += outcome.reply.len() + metadata.len();
         draft.records.push(Record {

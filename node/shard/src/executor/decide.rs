@@ -313,7 +313,7 @@ pub(super) fn migrate(view: &View, command: &Command, replayed: Option<&State>) 
 }
 
 /// Decides a tombstone. Later events start from the initial state, or from the next generation of a replicated one.
-fn delete(view: &View, command: &Command, event: EventBody) -> Result<Verdict, erased::Error> {
+pub(super) fn delete(view: &View, command: &Command, event: EventBody) -> Result<Verdict, erased::Error> {
     if let Some(state) = view.state.replicated() {
         return Ok(replicated::verdict_of(if event.is_erasure() { state.erase()? } else { state.delete()? }));
     }

@@ -144,7 +144,11 @@ impl Executor {
         }
         let mut erased = HashMap::new();
         for key in receivers.into_iter().filter(|key| !self.shard.has_lost(key)) {
-            erased.extend(self.shard.last_erasure(&key).await?.map(|erasure| (key, erasure)));
+            let erasure = match self.shard.last_erasure(&key).await? {
+                None => self.shard.last_forgetting(&key).await?,
+                erasure => erasure,
+            };
+            erased.extend(erasure.map(|erasure| (key, erasure)));
         }
         Ok(erased)
     }

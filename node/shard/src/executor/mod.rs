@@ -34,6 +34,7 @@ mod config;
 pub mod decide;
 mod facts;
 pub mod family;
+mod forgetting;
 pub mod in_flight;
 mod invalid;
 mod loading;

@@ -2,7 +2,7 @@
 //! which changes nothing and leaves the entities in memory alone.
 //!
 //! Replicas are never at the same entry for long. So a digest covers a range of an entity's versions, which later entries leave as
-//! it is. Only retention and erasure remove events, and a replica then says where its history begins.
+//! it is. Only retention, erasure and forgetting remove events, and a replica then says where its history begins.
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
@@ -187,6 +187,10 @@ impl Reader<'_> {
             0 => None,
             limit => self.view.store().events(key, range.after, limit as usize, EVENT_BYTES_MAX)?,
         };
+        let may_be_forgotten = || self.shard.floor(key.kind()).is_some_and(|floor| floor.version >= range.until);
+        if page.is_none() && may_be_forgotten() {
+            return Ok(Digest { events: Events::Removed(range.until), derived: Vec::new() });
+        }
         let stored = page.map(|page| page.events).unwrap_or_default();
         self.bytes += stored.iter().map(|event| event.stored_bytes() as usize).sum::<usize>();
         let (events, mut derived) = (hash_events(range.after, &stored), Vec::new());

@@ -117,6 +117,10 @@ impl Shard {
         if machine.entities.head(key).is_none() || machine.derived.is_closed || machine.has_lost(key) {
             return Ok(None);
         }
+        // The summary may be of an entity that was forgotten meanwhile.
+        if moment(&machine) != began && machine.agenda.floors.contains_key(key.kind()) {
+            return Ok(None);
+        }
         if let Some(commands) = &commands {
             if moment(&machine) != began || machine.derived.horizon_micros(key.kind()).is_none() {
                 return Ok(None);

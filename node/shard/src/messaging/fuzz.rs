@@ -8,8 +8,8 @@ use berth_node_storage::record::AgendaChange;
 
 use crate::messaging::calls::sharing::Demand;
 use crate::state::agenda::{
-    Agenda, CallKey, ClaimMark, MigrationMark, Removal, RenewalMark, Request, ShapeList, Sweep, Undeletion, mark,
-    marked_call,
+    Agenda, CallKey, ClaimMark, Floor, MigrationMark, Removal, RenewalMark, Request, ShapeList, Sweep, Undeletion,
+    forgotten, mark, marked_call, read_forgotten,
 };
 
 /// Reads a key and a row in every way that the relay does. The first byte is the length of the key.
@@ -38,6 +38,12 @@ pub fn call_rows(data: &[u8]) {
     }
     if let Some(AgendaChange { key: written, row: content }) = Undeletion::read(key, row).map(|it| it.row()) {
         assert_eq!((&written[..], content.as_deref()), (key, Some(row)));
+    }
+    if let Some((kind, floor)) = Floor::read(b"\x01forgotten/a", row) {
+        assert_eq!(floor.row(&kind).row.as_deref(), Some(row));
+    }
+    if let Some((entity, version)) = read_forgotten(key, row) {
+        assert_eq!(forgotten(&entity, version).key, key);
     }
     let (mut agenda, key) = (Agenda::default(), Bytes::copy_from_slice(key));
     agenda.apply(&AgendaChange { key: key.clone(), row: Some(Bytes::copy_from_slice(row)) });

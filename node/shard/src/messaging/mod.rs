@@ -2,6 +2,7 @@
 
 pub mod calls;
 pub mod dropping;
+pub mod forgetting;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 pub mod receiving;

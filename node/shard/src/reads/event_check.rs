@@ -3,12 +3,15 @@
 //! Log ids cannot do that: the log may be purged, and a node that starts from an older copy of its disk may elect a second leader
 //! in a term. An event's time is unique in its shard, so it tells two histories apart.
 
+use std::collections::BTreeMap;
+
 use berth_node_storage::record::SUMMARY;
 use berth_node_storage::store::{self, ShardView, StoredEvent};
 use berth_shared::ids::Version;
 use berth_shared::key::EntityKey;
 
 use crate::Shard;
+use crate::state::agenda::Floor;
 
 /// Identifies an event by kind, id, version and time.
 pub type EventStamp = (String, String, Version, u64);
@@ -29,15 +32,20 @@ impl Shard {
         self.blocking(read).await
     }
 
-    /// True if this replica has never had one of the events. Those that were trimmed, erased or split off count as present.
+    /// True if this replica has never had one of the events. Those that were trimmed, erased, forgotten or split off count as present.
     pub async fn lacks_any(&self, stamps: Vec<EventStamp>) -> Result<bool, store::Error> {
-        let (store, id) = (self.store.clone(), self.id);
+        let (store, shard) = (self.store.clone(), self.id);
         let read = move || {
-            let view = store.shard_view(id)?;
+            let view = store.shard_view(shard)?;
+            // Read after the view was taken, so that they cover all that it lacks.
+            let floors = store.agenda(shard, Floor::PREFIX, &[], usize::MAX)?;
+            let floors: BTreeMap<_, _> = floors.iter().filter_map(|(key, row)| Floor::read(key, row)).collect();
+
             for (kind, id, version, time_micros) in stamps {
                 let is_held = |key: &EntityKey| view.head().part.is_none_or(|part| part.holds(key));
                 let Some(key) = EntityKey::new(&kind, &id).ok().filter(is_held) else { continue };
-                if view.version(&key)?.is_none_or(|(ours, _)| ours < version)
+                let is_covered = |floor: &Floor| version <= floor.version && time_micros <= floor.time_micros;
+                if view.version(&key)?.map_or(!floors.get(&kind).is_some_and(is_covered), |(ours, _)| ours < version)
                     || event(&view, &key, version)?.is_some_and(|event| event.time_micros != time_micros)
                 {
                     return Ok(true);

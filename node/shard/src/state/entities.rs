@@ -211,6 +211,15 @@ impl Entities {
         self.add_head(key, slot.resident.head(), tick);
     }
 
+    /// Drops an entity that the store no longer has. Loads of it in progress become outdated.
+    pub(crate) fn remove(&mut self, key: &EntityKey) {
+        if let Some(loads) = self.loads.get_mut(key) {
+            loads.changes += 1;
+        }
+        self.remove_head(key);
+        self.bytes -= self.residents.pop(key).map_or(0, |slot| slot.weight);
+    }
+
     /// Returns the bytes freed.
     fn remove_head(&mut self, key: &EntityKey) -> usize {
         let bytes = self.heads.pop(key).map_or(0, |_| HEAD_BYTES + key.as_str().len());

@@ -6,9 +6,10 @@ use berth_node_storage::store::{self, StoredEvent};
 use berth_shared::ids::Version;
 use berth_shared::key::EntityKey;
 
-use super::agenda::{Erasure, Sweep};
+use super::agenda::{Erasure, Floor, Sweep};
 use super::entities::Resident;
 use super::refold::{self, Read};
+use super::summary;
 use crate::Shard;
 use crate::state::allowance::Allowance;
 
@@ -59,6 +60,19 @@ impl Shard {
             version: first.version,
             cause: metadata::decode(&first.metadata).cause.into_owned(),
         }))
+    }
+
+    /// `None` unless the shard has forgotten an entity of this kind.
+    pub(crate) fn floor(&self, kind: &str) -> Option<Floor> {
+        self.machine().agenda.floors.get(kind).copied()
+    }
+
+    /// Stands for an erasure of any forgotten entity with this id, so that late answers to it are dropped. It covers no other message.
+    pub(crate) async fn last_forgetting(&self, key: &EntityKey) -> Result<Option<Erasure>, store::Error> {
+        let Some(floor) = self.floor(key.kind()) else { return Ok(None) };
+        let first = self.events_within(key, 0, 1, 0).await?.and_then(|page| page.events.into_iter().next());
+        let version = first.map_or(Some(floor.version), |first| summary::created_at(&first));
+        Ok(version.map(|version| Erasure { entity: key.clone(), time_micros: 0, version, cause: String::new() }))
     }
 
     /// An entity as it is applied, without loading it into memory. `None` if that takes more than one read of the store. Blocks.

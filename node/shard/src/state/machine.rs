@@ -2,6 +2,7 @@
 //! tasks. Time comes from the records, and the caller loads missing entities and keys first.
 
 mod folding;
+mod forgetting;
 mod hash;
 mod needs;
 mod shapes;
@@ -18,7 +19,9 @@ use xxhash_rust::xxh3::xxh3_128_with_seed;
 
 use berth_node_entity::Registry;
 use berth_node_entity::erased::State;
-use berth_node_storage::record::{AgendaChange, Batch, Keys, Record, Scope, received_row};
+use berth_node_storage::record::{
+    AgendaChange, Batch, FORGOTTEN_LANE, Keys, Record, SUMMARY, Scope, metadata, received_row,
+};
 use berth_node_storage::store::keys::KeyRow;
 use berth_node_storage::store::{
     Changes, EntityChange, HashMark, Membership, OutcomeRow, RowBounds, RowChange, ShardHead, StoredEvent,
@@ -249,22 +252,16 @@ impl Machine {
                     self.remember_on_disk(record, time, &mut key_rows);
                 }
             }
-            if let Some(agenda) = &record.agenda {
-                let received = agenda.received.map(|received| received_row(received.from, received.number));
-                for change in agenda.rows.iter().cloned().chain(received) {
-                    if self.head.part.is_some_and(|part| is_foreign(&change.key, part)) {
-                        continue;
-                    }
-                    self.agenda.apply(&change);
-                    rows.push(change);
-                }
-            }
+            self.change_agenda(record, &mut rows);
             self.head.content_hash = self.head.content_hash.wrapping_add(content_hash(record));
         }
         if let Some(incarnation) = batch.incarnation() {
             self.begin_incarnation(log_id, batch.decision_term(), incarnation);
         }
         self.head.shard_time_micros = time;
+        if verdict == Verdict::Applied {
+            self.forget(batch, &mut entities);
+        }
         let expired = self.window.expire(time);
         self.window.segments.finish(time, &mut key_rows);
         self.advance(log_id);
@@ -273,6 +270,20 @@ impl Machine {
         let mut changes = self.changes(entities, outcomes, expired);
         key_rows.append(&mut changes.rows);
         (applied, Changes { agenda: rows, rows: key_rows, ..changes })
+    }
+
+    /// Applies a record's changes of the agenda, and adds those to `rows` that the store must have.
+    #[inline]
+    fn change_agenda(&mut self, record: &Record, rows: &mut Vec<AgendaChange>) {
+        let Some(agenda) = &record.agenda else { return };
+        let received = agenda.received.map(|received| received_row(received.from, received.number));
+        for change in agenda.rows.iter().cloned().chain(received) {
+            let is_of_other_half = self.head.part.is_some_and(|part| is_foreign(&change.key, part));
+            if !is_of_other_half && change.key.first() != Some(&FORGOTTEN_LANE) {
+                self.agenda.apply(&change);
+                rows.push(change);
+            }
+        }
     }
 
     /// Moves the shard's time over the batch's gap without ageing any key, and returns the row of the agenda that stores
@@ -330,7 +341,9 @@ impl Machine {
             return Verdict::Applied;
         }
         let version = self.entities.head(&record.key).map(|head| head.version);
-        let is_as_decided_on = version == Some(record.base_version) || planted::is(Bug::DropBaseVersionCheck);
+        let is_as_decided_on = version == Some(record.base_version)
+            || (version == Some(0) && self.begins_at_floor(record))
+            || planted::is(Bug::DropBaseVersionCheck);
         if is_as_decided_on { Verdict::Applied } else { Verdict::WrongBase }
     }
 
@@ -371,6 +384,11 @@ impl Machine {
                 data: event.data.clone(),
                 metadata: record.metadata.clone(),
             });
+        }
+        if let [first, _, ..] = &mut events[..]
+            && first.event_type == SUMMARY
+        {
+            first.metadata = metadata::OF_CREATION.into();
         }
         Some(EntityChange {
             key: record.key.clone(),

@@ -33,6 +33,9 @@ struct Metadata {
     state_version: Option<u32>,
     #[serde(skip_serializing_if = "Option::is_none")]
     erasure: Option<Erasure>,
+    /// The version of the summary with which the entity began above a floor.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    created: Option<Version>,
 }
 
 /// The place of a tombstone that erases.
@@ -87,7 +90,8 @@ pub(crate) fn of(first: &StoredEvent, last: &StoredEvent, state: Bytes, state_ve
         true => (trimmed_tombstone(last), None),
         false => (EventBody { event_type: SUMMARY.into(), data: state }, Some(state_version)),
     };
-    let metadata = Metadata { state_version, erasure: own.or_else(|| removed_erasure(first)) };
+    let metadata =
+        Metadata { state_version, erasure: own.or_else(|| removed_erasure(first)), created: created_at(first) };
     // Numbers always encode.
     let metadata = (metadata != Metadata::default()).then(|| serde_json::to_vec(&metadata).unwrap_or_default());
     StoredEvent { event_type, data, metadata: metadata.unwrap_or_default().into(), ..*last }
@@ -104,6 +108,15 @@ fn trimmed_tombstone(tombstone: &StoredEvent) -> EventBody {
 /// The erasure among the events that a summary or trimmed tombstone stands for.
 pub(crate) fn removed_erasure(beginning: &StoredEvent) -> Option<Erasure> {
     serde_json::from_slice::<Metadata>(&beginning.metadata).ok()?.erasure
+}
+
+/// The version at which an entity began above a floor, if its first event tells that.
+pub(crate) fn created_at(first: &StoredEvent) -> Option<Version> {
+    if first.is_creation() {
+        Some(first.version)
+    } else {
+        serde_json::from_slice::<Metadata>(&first.metadata).ok()?.created
+    }
 }
 
 /// The state version of the state in a summary, if it names one.
@@ -177,6 +190,7 @@ fn body_of(event: &StoredEvent) -> EventBody {
 
 fn state_of(kind: &dyn Kind, summary: &StoredEvent) -> Result<State, erased::Error> {
     match serde_json::from_slice(&summary.metadata) {
+        _ if summary.is_creation() => Ok(kind.initial()),
         Ok(Metadata { state_version: Some(state_version), .. }) if state_version != kind.state_version() => {
             kind.upcast_state(state_version, &summary.data)
         }

@@ -71,6 +71,8 @@ pub const CALL_LANE: u8 = 8;
 /// The lane of deleted and erased entities whose descendants must follow them. The entity follows the lane in their keys.
 pub const SWEEP_LANE: u8 = 9;
 
+/// The lane of the entities that a record forgets. Its rows are only in the log, and are never stored.
+pub const FORGOTTEN_LANE: u8 = 10;
 /// Rows in lanes up to this one are also kept in memory.
 pub const MEMORY_LANE_MAX: u8 = 2;
 

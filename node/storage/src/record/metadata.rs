@@ -8,6 +8,12 @@ use serde::{Deserialize, Serialize};
 /// The cause of a summary that undoes the deletion before it. The id of a message always has a slash, and this has none.
 pub const UNDELETED: &str = "undeleted";
 
+/// The cause of the summary with which an entity begins above the versions of forgotten ones.
+pub const CREATED: &str = "created";
+
+/// The whole metadata of that summary.
+pub const OF_CREATION: &str = r#"{"cause":"created"}"#;
+
 /// Fields are empty where there is nothing to say.
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Fields<'a> {

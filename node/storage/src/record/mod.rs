@@ -61,9 +61,9 @@ use berth_shared::key::EntityKey;
 use berth_shared::telemetry::Traceparent;
 
 pub use agenda::{
-    Agenda, AgendaChange, BREAK_LANE, CALL_LANE, DUE_LANE, Delivery, ERASED_LANE, MEMORY_LANE_MAX, MessageNumber,
-    PARKED_LANE, RECEIVED_LANE, Received, SENT_LANE, SEQUENCE_LANE, SWEEP_LANE, agenda_entity, agenda_entity_hash,
-    is_shared_lane, read_received, received_row,
+    Agenda, AgendaChange, BREAK_LANE, CALL_LANE, DUE_LANE, Delivery, ERASED_LANE, FORGOTTEN_LANE, MEMORY_LANE_MAX,
+    MessageNumber, PARKED_LANE, RECEIVED_LANE, Received, SENT_LANE, SEQUENCE_LANE, SWEEP_LANE, agenda_entity,
+    agenda_entity_hash, is_shared_lane, read_received, received_row,
 };
 pub use berth_shared::protocol::message::KeyOrigin;
 pub use berth_types::event::{EventBody, REPLY_BYTES_MAX, SUMMARY, is_tombstone};

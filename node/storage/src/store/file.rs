@@ -368,8 +368,15 @@ impl Writer<'_> {
     }
 
     fn entity(&mut self, entity_key: &[u8], key: &EntityKey, entity: &PendingEntity) -> Result<(), Error> {
+        if entity.is_anew {
+            self.forget(entity_key)?;
+            if entity.version == 0 {
+                return Ok(());
+            }
+        }
+
         let before = self.tables.head(entity_key)?.unwrap_or_default();
-        // Another shard's entity comes with the history that it has there.
+        // Another shard's entity comes with the history that it has there, and a new one may begin above forgotten ones.
         let is_moved = before.version == 0 && entity.events.first().is_some_and(StoredEvent::is_beginning);
         if before.version != entity.base_version() && !is_moved {
             let (before, after) = (before.version, entity.version);
@@ -410,6 +417,33 @@ impl Writer<'_> {
             remove(other, self.written, entity_key)?;
         }
         insert(own, self.written, entity_key, &layout::encode_entity(entity_key, &head))
+    }
+
+    /// Removes an entity. A long history is left to a mark, which also spares the higher versions of a later entity with this id.
+    fn forget(&mut self, entity_key: &[u8]) -> Result<(), Error> {
+        const ROWS_AT_ONCE_MAX: usize = 8;
+
+        let Some(head) = self.tables.head(entity_key)? else { return Ok(()) };
+        let EntityTables { entities, deleted, snapshots, events, removals } = &mut self.tables;
+        for table in [entities, deleted, snapshots] {
+            remove(table, self.written, entity_key)?;
+        }
+
+        let events_before = head.version + 1;
+        let [first, end] = [0, events_before].map(|version| layout::events_key(entity_key, version));
+        let is_long = events.range::<&[u8]>(first.as_slice()..end.as_slice())?.nth(ROWS_AT_ONCE_MAX).is_some();
+        if is_long && self.formats.may_mark {
+            return Mark { events_before, ..Mark::read(removals, entity_key)? }.write(
+                removals,
+                self.written,
+                entity_key,
+            );
+        }
+
+        remove_range(events, self.written, first.as_slice()..end.as_slice())?;
+        let mut table = self.transaction.open_table(Table::Earlier.definition()).map_err(redb::Error::from)?;
+        let keys = earlier::before(entity_key, events_before);
+        remove_range(&mut table, self.written, keys.start.as_slice()..keys.end.as_slice())
     }
 
     /// Replaces all events up to that of `beginning` by it.

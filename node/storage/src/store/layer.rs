@@ -81,7 +81,7 @@ pub(super) struct ShardLayer {
     pub(super) plain: BTreeMap<Table, BTreeMap<Bytes, Option<Bytes>>>,
     /// Entities whose replies in earlier layers and in the file are erased, each with the version of its last erasure.
     pub(super) erased: BTreeMap<EntityKey, Version>,
-    /// True if one of the entities has a new beginning.
+    /// True if one of the entities has a new beginning, or is forgotten.
     pub(super) begins_histories: bool,
 }
 
@@ -94,6 +94,9 @@ pub(super) struct PendingEntity {
     pub(super) snapshot: Option<Snapshot>,
     /// Boxed, because it is rare.
     pub(super) beginning: Option<Box<StoredEvent>>,
+    /// True if the entity was forgotten, which voids all that earlier layers and the file have of it. The version is 0 unless it has
+    /// begun again.
+    pub(super) is_anew: bool,
 }
 
 /// The cost of keeping some changes in memory.
@@ -148,9 +151,11 @@ pub(super) fn check(changes: &Changes, pending: impl Fn(&EntityKey) -> Option<Ve
     // An entity may occur more than once; each change must follow the one before.
     let mut versions: HashMap<&EntityKey, Version> = HashMap::with_capacity(changes.entities.len());
     for change in &changes.entities {
-        change.check()?;
         let before = versions.insert(&change.key, change.version).or_else(|| pending(&change.key));
-        change.check_follows(before)?;
+        if !change.is_forgetting() {
+            change.check()?;
+            change.check_follows(before)?;
+        }
     }
     Ok(())
 }
@@ -161,7 +166,10 @@ impl ShardLayer {
         self.head = changes.head;
         for EntityChange { key, version, deleted, events, snapshot, beginning } in changes.entities {
             let beginning = beginning.map(Box::new);
-            self.add_entity(key, PendingEntity { version, deleted, events, snapshot, beginning });
+            self.add_entity(
+                key,
+                PendingEntity { version, deleted, events, snapshot, beginning, is_anew: version == 0 },
+            );
         }
         self.expired = self.expired.max(changes.expired);
         for AgendaChange { key, row } in changes.agenda {
@@ -239,8 +247,9 @@ impl ShardLayer {
     }
 
     fn add_entity(&mut self, key: EntityKey, next: PendingEntity) {
-        self.begins_histories |= next.beginning.is_some();
+        self.begins_histories |= next.beginning.is_some() || next.is_anew;
         match self.entities.entry(key) {
+            Entry::Occupied(mut pending) if next.is_anew => drop(pending.insert(next)),
             Entry::Occupied(pending) => {
                 let pending = pending.into_mut();
                 pending.version = next.version;
@@ -298,6 +307,7 @@ impl EntityChange {
 
     fn check_follows(&self, before: Option<Version>) -> Result<(), SequenceError> {
         match before {
+            Some(0) if self.events.first().is_some_and(StoredEvent::is_beginning) => Ok(()),
             Some(before) if before != self.version - self.events.len() as Version => {
                 Err(SequenceError::Version { key: self.key.clone(), before, after: self.version })
             }

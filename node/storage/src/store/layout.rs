@@ -33,7 +33,7 @@ pub enum RowError {
 pub struct EntityHead {
     pub version: Version,
     pub deleted: bool,
-    pub(super) last_event_time_micros: u64,
+    pub last_event_time_micros: u64,
     /// 0 when there is no snapshot.
     pub snapshot_version: Version,
 }

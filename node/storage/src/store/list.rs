@@ -39,6 +39,8 @@ pub struct Stretch {
 #[derive(Debug, Default)]
 struct Listed {
     entities: Vec<(String, Version, bool)>,
+    /// The ids that a layer has forgotten, which voids the findings before it.
+    forgotten: Vec<String>,
     /// Rows read, including those of other shards.
     rows: usize,
     /// The id of the last row read, if more follow.
@@ -93,9 +95,9 @@ impl Store {
                         if stored.mixed.take().is_some_and(|mixed| self.shared.queue.lock().mark_mixed(mixed)) {
                             self.shared.work.notify_one();
                         }
-                        found.push(stored);
+                        found.insert(0, stored);
                         if let Some(deleted) = &deleted {
-                            found.push(transaction.checked(in_file(deleted, place, span, after, rows_max))?);
+                            found.insert(0, transaction.checked(in_file(deleted, place, span, after, rows_max))?);
                         }
                         together(found, with_deleted)
                     }
@@ -123,11 +125,13 @@ fn in_layer(layer: &ShardLayer, span: &Span, after: &str, rows_max: usize) -> Li
     let start = start.as_ref().map(String::as_str);
     let following = layer.entities.range::<str, _>((start, Bound::Unbounded));
     let mut wanted = following.take_while(|(key, _)| key.kind() == span.kind && key.id().starts_with(&span.prefix));
+    let mut forgotten = Vec::new();
     let taken = wanted.by_ref().take(rows_max);
+    let taken = taken.inspect(|(key, pending)| forgotten.extend(pending.is_anew.then(|| key.id().to_owned())));
     let entities: Vec<_> =
         taken.map(|(key, pending)| (key.id().to_owned(), pending.version, pending.deleted)).collect();
     let cut_after = wanted.next().and(entities.last()).map(|(id, ..)| id.clone());
-    Listed { rows: entities.len(), entities, cut_after, mixed: None }
+    Listed { rows: entities.len(), entities, forgotten, cut_after, mixed: None }
 }
 
 fn in_file(
@@ -167,18 +171,23 @@ fn in_file(
     Ok(found)
 }
 
-/// Merges the findings: the highest version of an entity wins. The result ends where the first of them was cut off.
+/// Merges the findings, oldest first: the highest version of an entity wins. The result ends where the first of them was cut off.
 fn together(found: Vec<Listed>, with_deleted: bool) -> Stretch {
     let more_after = found.iter().filter_map(|found| found.cut_after.clone()).min();
     let rows = found.iter().map(|found| found.rows).sum();
     let mut newest: BTreeMap<String, (Version, bool)> = BTreeMap::new();
-    for (id, version, deleted) in found.into_iter().flat_map(|found| found.entities) {
-        if more_after.as_ref().is_some_and(|end| id > *end) {
-            continue;
+    for Listed { entities, forgotten, .. } in found {
+        for id in &forgotten {
+            newest.remove(id);
         }
-        let known = newest.entry(id).or_insert((version, deleted));
-        if version > known.0 {
-            *known = (version, deleted);
+        for (id, version, deleted) in entities {
+            if version == 0 || more_after.as_ref().is_some_and(|end| id > *end) {
+                continue;
+            }
+            let known = newest.entry(id).or_insert((version, deleted));
+            if version > known.0 {
+                *known = (version, deleted);
+            }
         }
     }
     let live = newest.into_iter().filter(|(_, (_, deleted))| with_deleted || !deleted);

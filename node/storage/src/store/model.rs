@@ -240,6 +240,21 @@ impl FromIterator<HashMark> for HashMarks {
     }
 }
 
+impl EntityChange {
+    /// Removes all that is stored of an entity. It may begin again later, with higher versions than it has had.
+    pub fn forgetting(key: EntityKey) -> Self {
+        Self { key, version: 0, deleted: true, events: Vec::new(), snapshot: None, beginning: None }
+    }
+
+    pub fn is_forgetting(&self) -> bool {
+        self.version == 0
+            && self.deleted
+            && self.events.is_empty()
+            && self.snapshot.is_none()
+            && self.beginning.is_none()
+    }
+}
+
 impl StoredEvent {
     /// True if a history may begin with this event, although it is not the first.
     pub fn is_beginning(&self) -> bool {
@@ -249,6 +264,11 @@ impl StoredEvent {
     /// True for a summary that undoes the deletion before it. Unlike other summaries, it replaces no event.
     pub fn is_undeletion(&self) -> bool {
         self.event_type == SUMMARY && metadata::decode(&self.metadata).cause == metadata::UNDELETED
+    }
+
+    /// True for the summary with which an entity begins above the versions of forgotten ones. It stands for the initial state.
+    pub fn is_creation(&self) -> bool {
+        self.event_type == SUMMARY && metadata::decode(&self.metadata).cause == metadata::CREATED
     }
 
     /// True if it is a tombstone that erases.

@@ -4,6 +4,9 @@
 //! its transaction. So everything that has left the layers is in the transaction. Changes that are in both count once:
 //! versions only grow. If a snapshot or a split has replaced the shard's content in between, the read starts over, because rows of the
 //! former content may be missing in the transaction.
+//!
+//! Forgetting an entity is the only change that lowers its version. So a read also starts over if one has come in between, and
+//! a layer that has one voids the file and the layers below it for that entity.
 
 use std::ops::ControlFlow;
 
@@ -54,8 +57,11 @@ impl Store {
     /// Like [`Self::entities`], without their states and events.
     pub fn entity_heads(&self, shard: ShardId, keys: &[EntityKey]) -> Result<Vec<Option<EntityHead>>, Error> {
         let look = |stack: &Stack| {
-            let head =
-                |key| stack.layers().filter_map(|layer| layer.entities.get(key)).map(head_of).reduce(merge_heads);
+            let head = |key| {
+                let pending = stack.layers().filter_map(|layer| layer.entities.get(key));
+                let heads = pending.map(|pending| (head_of(pending), pending.is_anew));
+                heads.reduce(|older, newer| if newer.1 { newer } else { (merge_heads(older.0, newer.0), older.1) })
+            };
             keys.iter().map(head).collect::<Vec<_>>()
         };
         let Some(View { place, pending, transaction }) = self.view(shard, look)? else {
@@ -63,12 +69,15 @@ impl Store {
         };
         let open = |table: Table| transaction.open_table(table.definition()).map_err(redb::Error::from);
         let tables = [open(Table::Entity)?, open(Table::Deleted)?];
-        let read = |(key, pending): (&EntityKey, Option<EntityHead>)| {
+        let read = |(key, pending): (&EntityKey, Option<(EntityHead, bool)>)| {
             if !place.holds(key) {
                 return Ok(None);
             }
+            if let Some((head, true)) = pending {
+                return Ok((head.version > 0).then_some(head));
+            }
             let stored = deleted::head(tables.each_ref(), &place.entity_key(key))?;
-            Ok(stored.into_iter().chain(pending).reduce(merge_heads))
+            Ok(stored.into_iter().chain(pending.map(|(head, _)| head)).reduce(merge_heads))
         };
         transaction.checked(keys.iter().zip(pending).map(read).collect())
     }
@@ -104,7 +113,7 @@ impl Store {
         let stack = self.shared.stacks.of(shard);
         let stack = stack.lock();
         let pending = || stack.layers().filter_map(|layer| layer.entities.get(key));
-        if pending().any(|pending| pending.beginning.is_some()) {
+        if pending().any(|pending| pending.beginning.is_some() || pending.is_anew) {
             return None;
         }
         let mut page =
@@ -169,10 +178,11 @@ impl Store {
     /// nothing of the shard was ever written.
     pub(super) fn view<T>(&self, shard: ShardId, look: impl Fn(&Stack) -> T) -> Result<Option<View<T>>, Error> {
         loop {
-            let Some((place, pending)) = self.look(shard, &look) else { return Ok(None) };
+            let counted = |stack: &Stack| (look(stack), stack.forgettings());
+            let Some((place, (pending, forgettings))) = self.look(shard, counted) else { return Ok(None) };
             let transaction = self.shared.begin_read()?;
             // Rows are cleared, swept or changed by another shard only after the head has left them.
-            if self.shared.queue.lock().place(shard) == Some(place) {
+            if self.look(shard, Stack::forgettings) == Some((place, forgettings)) {
                 return Ok(Some(View { place, pending, transaction }));
             }
         }
@@ -244,13 +254,28 @@ fn pending_in<'a>(
     after: Version,
     last: Version,
 ) -> Vec<PendingEntity> {
-    let copy = |pending: &PendingEntity| PendingEntity {
-        events: pending.events_between(after, last).to_vec(),
-        snapshot: pending.snapshot.clone(),
-        beginning: pending.beginning.clone(),
-        ..*pending
-    };
-    layers.filter_map(|layer| layer.entities.get(key)).map(copy).collect()
+    let mut copies = Vec::new();
+    for pending in layers.filter_map(|layer| layer.entities.get(key)) {
+        if pending.is_anew {
+            copies.clear();
+        }
+        // A history that begins late must still fill its page.
+        let begins_here =
+            pending.base_version() > after && pending.events.first().is_some_and(StoredEvent::is_beginning);
+        let last = if begins_here { last.saturating_add(pending.base_version() - after) } else { last };
+        copies.push(PendingEntity {
+            events: pending.events_between(after, last).to_vec(),
+            snapshot: pending.snapshot.clone(),
+            beginning: pending.beginning.clone(),
+            ..*pending
+        });
+    }
+    copies
+}
+
+/// The entity's head in the file, unless the pending changes have voided it.
+fn stored_head(tables: &Tables, entity_key: &[u8], pending: &[PendingEntity]) -> Result<Option<EntityHead>, Error> {
+    if pending.first().is_some_and(|pending| pending.is_anew) { Ok(None) } else { tables.head(entity_key) }
 }
 
 pub(super) fn read_events(
@@ -259,9 +284,9 @@ pub(super) fn read_events(
     pending: Vec<PendingEntity>,
     PageLimits { after, limit, bytes_max }: PageLimits,
 ) -> Result<Option<EventsPage>, Error> {
-    let head = tables.head(entity_key)?;
+    let head = stored_head(tables, entity_key, &pending)?;
     let newest = pending.iter().map(|pending| pending.version).chain(head.map(|head| head.version)).max();
-    let Some(newest) = newest else { return Ok(None) };
+    let Some(newest) = newest.filter(|newest| *newest > 0) else { return Ok(None) };
 
     let mut page = Page { events: Vec::new(), next: after.saturating_add(1), limit, bytes_left: bytes_max };
     let beginning = pending.iter().filter_map(|pending| pending.beginning.as_deref()).max_by_key(|event| event.version);
@@ -293,8 +318,8 @@ pub(super) fn read_entity(
     entity_key: &[u8],
     pending: Vec<PendingEntity>,
 ) -> Result<Option<StoredEntity>, Error> {
-    let head = tables.head(entity_key)?;
-    if head.is_none() && pending.is_empty() {
+    let head = stored_head(tables, entity_key, &pending)?;
+    if head.is_none() && pending.iter().all(|pending| pending.version == 0) {
         return Ok(None);
     }
     let head = head.unwrap_or_default();

@@ -32,6 +32,8 @@ pub(super) struct Stack {
     parts: Vec<Part>,
     /// The last round that has left, because it is in the file.
     written: u64,
+    /// Counts the changes that have forgotten entities.
+    forgettings: u64,
 }
 
 #[derive(Clone, Debug)]
@@ -92,6 +94,11 @@ impl Stack {
         self.written
     }
 
+    /// Changes whenever the file may lose an entity.
+    pub(super) fn forgettings(&self) -> u64 {
+        self.forgettings
+    }
+
     pub(super) fn version(&self, key: &EntityKey) -> Option<Version> {
         self.layers().rev().find_map(|layer| layer.entities.get(key)).map(|entity| entity.version)
     }
@@ -103,6 +110,8 @@ impl Stack {
 
     /// Merges `changes`, which have passed [`super::layer::check`].
     pub(super) fn add(&mut self, round: u64, changes: Changes) {
+        self.forgettings += u64::from(changes.entities.iter().any(|change| change.version == 0));
+
         let is_open = |part: &Part| part.round == round && Arc::strong_count(&part.layer) == 1;
         while self.parts.last_chunk::<2>().is_some_and(|top| top.iter().all(is_open)) {
             self.join_top();

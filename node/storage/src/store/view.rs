@@ -108,7 +108,7 @@ impl ShardView {
             return Ok(None);
         }
         if let Some(pending) = self.layers().rev().find_map(|layer| layer.entities.get(key)) {
-            return Ok(Some((pending.version, pending.deleted)));
+            return Ok((pending.version > 0).then_some((pending.version, pending.deleted)));
         }
         Ok(self
             .transaction
@@ -124,7 +124,8 @@ impl ShardView {
         let (tables, entity_key) = (self.entity_tables()?, self.place.entity_key(key));
         let stored = tables.head(&entity_key).and_then(|head| tables.snapshot(&entity_key, &head.unwrap_or_default()));
         let stored = self.transaction.checked(stored)?;
-        Ok(self.layers().map(|layer| layer.entities.get(key)?.snapshot.clone()).fold(stored, newer))
+        let pending = self.layers().filter_map(|layer| layer.entities.get(key));
+        Ok(pending.fold(stored, |older, pending| newer(older.filter(|_| !pending.is_anew), pending.snapshot.clone())))
     }
 
     /// Reads the time of an entity's last event, without the event; `None` if it never had one.
@@ -132,8 +133,9 @@ impl ShardView {
         if !self.place.holds(key) {
             return Ok(None);
         }
-        if let Some(event) = self.layers().rev().find_map(|layer| layer.entities.get(key)?.events.last()) {
-            return Ok(Some(event.time_micros));
+        let mut newest_first = self.layers().rev().filter_map(|layer| layer.entities.get(key));
+        if let Some(pending) = newest_first.find(|pending| pending.is_anew || !pending.events.is_empty()) {
+            return Ok(pending.events.last().map(|event| event.time_micros));
         }
         Ok(self
             .transaction

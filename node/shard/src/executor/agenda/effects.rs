@@ -201,7 +201,7 @@ impl Executor {
         cause: &Command,
         loaded: &Loaded,
     ) -> Result<Option<Box<Agenda>>, Undecided> {
-        let version = view.version + verdict.events.len() as Version;
+        let version = self.version_before(view, &command.key, verdict) + verdict.events.len() as Version;
         let envelope = command.envelope();
         let incarnation = self.shard.machine().head().incarnation;
         let sending = Sending {

@@ -64,6 +64,7 @@ impl Executor {
             }
             InternalCommand::MarkCall { key, is_marked, term } => self.decide_mark(key, *is_marked, *term),
             InternalCommand::Deploy { row, replaces_max } => self.decide_deployment(row, *replaces_max),
+            InternalCommand::Forget(tombstones) => self.decide_forgetting(tombstones),
             InternalCommand::Discard { .. } => Undecided::Discarded,
             InternalCommand::Receive { .. }
             | InternalCommand::Retry { .. }

@@ -6,7 +6,7 @@ use berth_shared::key::EntityKey;
 use berth_shared::views::deployment_view::DeploymentId;
 use bytes::Bytes;
 
-use crate::state::agenda::{self, Envelope, Sweep};
+use crate::state::agenda::{self, Envelope, Floor, Sweep};
 
 /// `key` is that of the agenda's row which the command settles.
 #[derive(Clone, Debug)]
@@ -27,6 +27,8 @@ pub enum InternalCommand {
     Claim,
     /// Deletes or erases a descendant of an entity that is gone.
     Sweep(Sweep),
+    /// Forgets deleted entities of one kind, each with the version and time of its tombstone.
+    Forget(Vec<(EntityKey, Floor)>),
     /// Writes and removes rows, in a record that is later than `after_micros`.
     ChangeRows { rows: Vec<AgendaChange>, after_micros: u64 },
     /// Writes or removes the mark of a call, if the call still exists and its owner still leads in `term`.
@@ -48,6 +50,7 @@ impl InternalCommand {
             | Self::Sweep(_)
             | Self::ChangeRows { .. }
             | Self::MarkCall { .. }
+            | Self::Forget(_)
             | Self::Deploy { .. } => None,
         }
     }
@@ -100,6 +103,7 @@ impl InternalCommand {
             | Self::Sweep(_)
             | Self::ChangeRows { .. }
             | Self::MarkCall { .. }
+            | Self::Forget(_)
             | Self::Deploy { .. } => MessageNumber::default(),
         }
     }

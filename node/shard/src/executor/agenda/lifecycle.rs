@@ -74,7 +74,7 @@ impl Executor {
             // In the region that decided the command.
             Action::Merge(_) => !planted::is(Bug::MergeRunsReactions),
             Action::Erase => view.deleted,
-            Action::Run(_) | Action::Follow => view.deleted && verdict.erases(),
+            Action::Run(_) | Action::Follow => (view.deleted || view.version == 0) && verdict.erases(),
             _ => false,
         };
         if has_reacted {
@@ -92,7 +92,8 @@ impl Executor {
         if verdict.events.is_empty() {
             return Ok(());
         }
-        let (registry, version) = (self.shard.registry(), view.version + verdict.events.len() as Version);
+        let registry = self.shard.registry();
+        let version = self.version_before(view, &command.key, verdict) + verdict.events.len() as Version;
         let after = (!verdict.deleted).then_some(&verdict.state);
         let transition = Transition { key: &command.key, before: existing(view), after, version };
         verdict.messages.extend(registry.react_to_change(transition)?);

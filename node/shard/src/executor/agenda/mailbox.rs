@@ -25,7 +25,7 @@ use crate::executor::agenda::internal_command::InternalCommand;
 use crate::executor::command::{Action, Ahead, Answer, Command};
 use crate::executor::family::revival::{Obstacle, Revival};
 use crate::executor::queued::{AgendaCommand, Queued};
-use crate::state::agenda::{self, Envelope, Sweep};
+use crate::state::agenda::{self, Envelope, Floor, Sweep};
 
 /// Time limit for a decision.
 const TIMEOUT: TimeLimit = TimeLimit::from_secs(5).plus_trips(2);
@@ -168,6 +168,12 @@ impl InternalMailbox {
         let Some(kind) = self.kind(key) else { return false };
         let handler = Handler { key: key.clone(), kind, action: Action::CheckValue };
         let Some(done) = self.submit_when_free(Some(handler), InternalCommand::Claim).await else { return false };
+        done.await == Ok(true)
+    }
+
+    /// Forgets those of these entities that are still at their tombstones. Returns true once that is applied.
+    pub(crate) async fn forget(&self, tombstones: Vec<(EntityKey, Floor)>) -> bool {
+        let Some(done) = self.submit_when_free(None, InternalCommand::Forget(tombstones)).await else { return false };
         done.await == Ok(true)
     }
 

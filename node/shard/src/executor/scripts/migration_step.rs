@@ -34,6 +34,7 @@ impl Step {
 
 /// One slice of a history as a replay folds it. Fails if the history is incomplete.
 pub fn replayable(kind: &dyn Kind, stored: &[StoredEvent]) -> Result<Vec<EventBody>, erased::Error> {
+    let stored = &stored[usize::from(stored.first().is_some_and(StoredEvent::is_creation))..];
     if stored.iter().any(|event| event.event_type == SUMMARY && !event.is_undeletion()) {
         let message = "a retention has removed some of its events, so they cannot be replayed".to_owned();
         return Err(erased::Error::StateUnreadable { kind: kind.name(), message });

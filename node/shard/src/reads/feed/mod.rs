@@ -1,6 +1,7 @@
 //! Reads the change feed in the shards that this node owns, and waits for new events. This module shares a request's limits among
 //! its ranges and checks the leases; `scan` reads one range.
 
+mod exemptions;
 mod scan;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -83,6 +84,8 @@ pub enum Status {
     /// The position rests on events after this time, which were lost.
     ChangedAfter(u64),
     UnknownOrigin,
+    /// The reader may hold an entity whose tombstone is forgotten.
+    Forgotten,
 }
 
 /// A request in progress.
@@ -124,6 +127,14 @@ impl Request {
 
     /// Reads the parts. While all are caught up without an event, waits for one, but no longer than `wait`.
     pub async fn read(&mut self, wait: Duration) -> Result<(), store::Error> {
+        if self.horizons.remove(feed::EXEMPTION).is_some() {
+            let shards: Vec<_> = self.parts.iter().filter_map(|part| Some(&*part.reader.as_ref()?.shard)).collect();
+            // Nothing is read yet, because the proposal of another node may be the one that counts.
+            if exemptions::propose(&shards, &self.wanted.selection, &mut self.horizons) {
+                return Ok(());
+            }
+        }
+
         if wait.is_zero() {
             return self.pass().await;
         }

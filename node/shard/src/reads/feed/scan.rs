@@ -173,6 +173,15 @@ impl Scan {
 
     /// Checks that the rows of `kinds` are complete, and raises the reader's horizons to those of this replica that lie ahead.
     fn apply_horizons(&mut self, view: &View, kinds: &[String]) -> Result<Option<Status>, store::Error> {
+        // A kind whose last entity is forgotten is not among the stored ones.
+        let mut with_floors: Vec<String> = self.shard.machine().agenda.floors.keys().cloned().collect();
+        with_floors.retain(|kind| {
+            self.shard.definitions().is_in_feed(kind) && !self.wanted.selection.prefixes(kind).is_empty()
+        });
+        if kinds.iter().chain(&with_floors).any(|kind| self.misses_tombstones(kind)) {
+            return Ok(Some(Status::Forgotten));
+        }
+
         for kind in kinds {
             match view.feed_progress(kind)? {
                 Progress::Building { entities_done } => {
@@ -189,6 +198,17 @@ impl Scan {
             }
         }
         Ok(None)
+    }
+
+    /// True if a tombstone that the reader may need is forgotten. It also applies the horizon on which the reader's exemption rests.
+    fn misses_tombstones(&mut self, kind: &str) -> bool {
+        let exemption = (!self.horizons.is_empty()).then(|| self.horizons.get(&feed::exemption_of(kind)).copied());
+        let exempt_micros = exemption.flatten().unwrap_or(0);
+        if self.wanted.view == feed::View::Events && exempt_micros > 0 {
+            feed::raise_horizon(&mut self.horizons, kind, exempt_micros);
+        }
+        // The floor is read after the view was taken, so it covers all that the view lacks.
+        self.shard.floor(kind).is_some_and(|floor| floor.time_micros > self.position.time_micros.max(exempt_micros))
     }
 
     /// Advances until the view's time or the end of the budget or the time. It stops only between rows of different times.
@@ -262,11 +282,12 @@ impl Scan {
         for row in rows {
             match self.yield_of(view, row, caller)? {
                 Yield::Events(events) if events.is_empty() => {}
-                Yield::Events(events) => {
-                    let entry = Entry { key: row.key.clone(), events, history: None };
-                    self.spent.events += entry.events.len();
-                    self.spent.bytes += entry.bytes();
-                    self.entries.push(entry);
+                Yield::Events(mut events) => {
+                    // It has other metadata than the events of its command.
+                    if events.len() > 1 && events[0].is_creation() {
+                        self.add(&row.key, vec![events.remove(0)]);
+                    }
+                    self.add(&row.key, events);
                 }
                 Yield::Superseded(time_micros) => {
                     self.position.promised_micros = self.position.promised_micros.max(time_micros);
@@ -278,6 +299,13 @@ impl Scan {
             }
         }
         Ok(None)
+    }
+
+    fn add(&mut self, key: &EntityKey, events: Vec<StoredEvent>) {
+        let entry = Entry { key: key.clone(), events, history: None };
+        self.spent.events += entry.events.len();
+        self.spent.bytes += entry.bytes();
+        self.entries.push(entry);
     }
 
     fn yield_of(&mut self, view: &View, row: &Row, caller: &Caller) -> Result<Yield, store::Error> {

@@ -15,6 +15,7 @@ use super::call_index::CallIndex;
 use super::call_rows::is_of_call;
 use super::claim_mark::ClaimMark;
 use super::deployment::{MigrationMark, is_deployment};
+use super::floor::Floor;
 use super::keys::{DUE, ERASED, PARKED, SENT, is_foreign, parked_between, read_due, read_sent};
 use super::received::ReceivedNumbers;
 use super::shape_list::ShapeList;
@@ -44,6 +45,8 @@ pub struct Agenda {
     pub(crate) shapes: BTreeMap<String, ShapeList>,
     /// By kind.
     claim_marks: BTreeMap<String, ClaimMark>,
+    /// By kind.
+    pub(crate) floors: BTreeMap<String, Floor>,
     /// The undeletions that have not ended, by the keys of their rows. Only operators begin them.
     pub(crate) undeletions: BTreeMap<Bytes, Undeletion>,
     /// The row of a deployment, until the shard has taken it.
@@ -94,6 +97,7 @@ impl Agenda {
                 self.migrations.extend(MigrationMark::read(key, row));
                 self.shapes.extend(ShapeList::read(key, row));
                 self.claim_marks.extend(ClaimMark::read(key, row));
+                self.floors.extend(Floor::read(key, row));
             }
             (Some(&PARKED), Some(row)) => {
                 // A copy, because the key may share the memory of a whole batch.
@@ -144,6 +148,7 @@ impl Agenda {
             migrations: self.migrations.clone(),
             shapes: self.shapes.clone(),
             claim_marks: self.claim_marks.clone(),
+            floors: self.floors.clone(),
             parked: self.parked.of_keys(parked_keys.iter().map(|key| &key[..])),
             parked_keys,
             is_congested: self.is_congested,

@@ -8,6 +8,7 @@
 //! | | `shapes/`, kind | see [`super::shape_list`] |
 //! | | `renewal/`, kind | see [`super::renewal_mark`] |
 //! | | `claims/`, kind | a [`ClaimMark`](super::ClaimMark) |
+//! | | `forgotten/`, kind | a [`Floor`](super::Floor) |
 //! | | `deployment`, or `migration/` and a kind | see [`super::deployment`] |
 //! | 2 parked | receiver, a zero byte, sender, a zero byte, number (16) | an [`Envelope`] that the receiver could not handle |
 //! | 3 sent | part of the receiver at the sender's count (2), number (16) | an [`Envelope`] to deliver |

@@ -6,6 +6,7 @@ mod claim_mark;
 mod deployment;
 mod envelope;
 mod erasure;
+mod floor;
 pub(crate) mod head_cache;
 mod hold;
 mod index;
@@ -26,6 +27,7 @@ pub use claim_mark::ClaimMark;
 pub use deployment::{DEPLOYMENT_KEY, MigrationMark, deployment_id, deployment_row, is_deployment};
 pub use envelope::{Envelope, HOPS_MAX, MESSAGES_MAX};
 pub(crate) use erasure::Erasure;
+pub use floor::{Floor, forgotten, forgotten_by, read_forgotten};
 pub use hold::Hold;
 pub use index::Agenda;
 pub use keys::{

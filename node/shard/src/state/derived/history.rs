@@ -10,6 +10,7 @@ use berth_shared::key::EntityKey;
 
 use super::layout::{self, FeedRow};
 use crate::Shard;
+use crate::state::agenda::forgotten_by;
 use crate::state::summary::{self, Erasure};
 
 /// Limits on one read. It may exceed each by a page, and has at least two commands, so that trimming advances.
@@ -33,7 +34,7 @@ pub(crate) struct Commands {
 }
 
 impl Shard {
-    /// Keeps the background work from writing until the result is dropped, and reads the histories that `batch` may erase. Their
+    /// Keeps the background work from writing until the result is dropped, and reads the histories that `batch` may erase or forget. Their
     /// times are the keys of the feed rows that must go.
     pub(crate) async fn prepare_derived(&self, batch: &Batch) -> Result<Option<MutexGuard<'_, ()>>, store::Error> {
         if self.definitions().is_empty() {
@@ -42,9 +43,9 @@ impl Shard {
         let turn = self.state.deriving.lock().await;
         let erasing = batch.records().iter().filter(|record| record.erases());
         let keys: Vec<EntityKey> = erasing
-            .map(|record| &record.key)
+            .map(|record| record.key.clone())
+            .chain(forgotten_by(batch).map(|(key, _)| key))
             .filter(|key| self.definitions().is_in_feed(key.kind()))
-            .cloned()
             .collect();
         if !keys.is_empty() {
             let (store, id) = (self.store.clone(), self.id);
@@ -85,7 +86,7 @@ impl Commands {
 
     fn add(&mut self, event: &StoredEvent) {
         self.bytes += event.stored_bytes() as usize;
-        if event.is_beginning() && !event.is_erasure() {
+        if event.is_beginning() && !event.is_erasure() && !event.is_creation() {
             self.horizon_micros = event.time_micros;
             if let Some(Erasure { version, time_micros }) = summary::removed_erasure(event) {
                 self.rows.push(FeedRow { time_micros, id: "", first: version, count: 1, is_erasure: true });

@@ -45,7 +45,7 @@ pub(crate) struct Maintained {
     pub(crate) purges_due: u64,
     /// The entities that the backfill is reading, and what has happened to them since it began.
     pub(crate) watched: HashMap<EntityKey, Since>,
-    /// The number of erasures so far. While it stays the same, no history in the feed has lost events to one.
+    /// The number of erasures and forgotten entities so far. While it stays the same, no history in the feed has lost events to one.
     pub(crate) erasures: u64,
     /// The histories of entities that the next batch may erase.
     pub(crate) erasable: HashMap<EntityKey, Commands>,
@@ -365,11 +365,24 @@ impl Maintained {
 
     /// Replaces an entity's feed rows by that of the tombstone. `earlier` are the changes before it in the same batch.
     fn erase(&mut self, key: &EntityKey, erasure: &StoredEvent, earlier: &[EntityChange]) {
+        self.remove_feed_rows(key, erasure.time_micros, earlier);
+        self.unwritten.push(history::put(key, &history::row_of(erasure, 1)));
+    }
+
+    /// Removes all that is derived from a deleted entity, which is forgotten at this time.
+    pub(crate) fn forget(&mut self, key: &EntityKey, time_micros: u64) {
+        if let Some(since) = self.watched.get_mut(key) {
+            *since = Since::Erased;
+        }
+        self.remove_feed_rows(key, time_micros, &[]);
+    }
+
+    fn remove_feed_rows(&mut self, key: &EntityKey, before_micros: u64, earlier: &[EntityChange]) {
         self.erasures += 1;
-        let stored = self.erasable.remove(key).unwrap_or_default();
+        let stored = self.erasable.remove(key).filter(|_| self.feed(key.kind()).is_some()).unwrap_or_default();
         if let Some(first) = stored.rows.first().filter(|_| stored.is_cut) {
             // Removing millions of rows in one step would stall every replica, or exhaust its memory.
-            let purge = layout::purge_key(key.kind(), erasure.time_micros, key.id());
+            let purge = layout::purge_key(key.kind(), before_micros, key.id());
             self.unwritten.push(layout::put(purge, layout::encode_purge(first.time_micros)));
             self.purges_due += 1;
             self.definitions.activity.work.notify_one();
@@ -377,7 +390,6 @@ impl Maintained {
         let in_batch = earlier.iter().filter(|change| change.key == *key).filter_map(|change| change.events.first());
         let times = stored.rows.iter().map(|row| row.time_micros).chain(in_batch.map(|event| event.time_micros));
         self.unwritten.extend(times.map(|time_micros| history::remove(key, time_micros)));
-        self.unwritten.push(history::put(key, &history::row_of(erasure, 1)));
     }
 
     /// True for a replicated kind whose feed has not begun, because the replica has no entity of it. A finished sweep has found

@@ -98,7 +98,10 @@ pub(super) fn advance(
         // Nothing before an erasure counts, so it makes an unreadable entity readable.
         let anew = || registry.get(record.key.kind()).filter(|_| record.erases()).map(|kind| kind.initial());
         let start = resident.state.take().or_else(anew);
-        resident.state = start.and_then(|state| fold(registry, &record.key, state, &record.events));
+        // A summary before other events stands for the initial state.
+        let events =
+            &record.events[usize::from(record.events.first().is_some_and(|first| first.event_type == SUMMARY))..];
+        resident.state = start.and_then(|state| fold(registry, &record.key, state, events));
         resident.json = resident.state.as_ref().and_then(State::script_json);
         resident.is_unverified &= resident.state.is_some();
         if let Some(kind) = registry.get(record.key.kind()) {

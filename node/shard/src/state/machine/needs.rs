@@ -9,6 +9,7 @@ use berth_node_storage::store::EntityHead;
 use berth_shared::key::EntityKey;
 
 use super::{Machine, SNAPSHOT_EVENTS};
+use crate::state::agenda::forgotten_by;
 use crate::state::entities::{Head, Resident, Unsnapshotted};
 
 /// An entity that is not resident is loaded for a snapshot after the usual number of events, or after this many bytes of them. That
@@ -42,6 +43,8 @@ impl Machine {
                 missing.heads.push(record.key.clone());
             }
         }
+        let forgotten = forgotten_by(batch).map(|(key, _)| key);
+        missing.heads.extend(forgotten.filter(|key| !self.has_lost(key) && self.entities.head(key).is_none()));
         for keys in [&mut missing.states, &mut missing.heads] {
             keys.sort_unstable();
             keys.dedup();

@@ -35,7 +35,8 @@ impl Machine {
 
     /// Lets the history of an entity whose head is in memory begin with this event.
     pub fn begin_history(&mut self, key: &EntityKey, beginning: StoredEvent) -> Option<Changes> {
-        let Head { version, deleted, .. } = self.entities.head(key).filter(|_| !self.has_lost(key))?;
+        let Head { version, deleted, .. } =
+            self.entities.head(key).filter(|head| head.version > 0 && !self.has_lost(key))?;
         let (events, snapshot, beginning) = (Vec::new(), None, Some(beginning));
         let change = EntityChange { key: key.clone(), version, deleted, events, snapshot, beginning };
         Some(self.changes(vec![change], Vec::new(), RowBounds::default()))

@@ -5,6 +5,7 @@ mod damage;
 mod deleting;
 mod erasing;
 mod flushing;
+mod forgetting;
 mod halves;
 mod holding;
 mod installing;

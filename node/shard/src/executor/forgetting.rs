@@ -1,0 +1,71 @@
+//! The executor's part in forgetting: the record that forgets deleted entities, and the versions of the entities that begin later.
+//!
+//! A kind's code sees a forgotten id as unused, at version 0. Only the records, and the messages and calls that name a version, are
+//! moved above the kind's [`Floor`].
+
+use berth_node_storage::record::{EventBody, SUMMARY, Status};
+use berth_shared::ids::Version;
+use berth_shared::key::EntityKey;
+use berth_shared::protocol::message::Precondition;
+
+use super::Executor;
+use super::batching::Undecided;
+use super::command::{Action, Command};
+use super::decide::{self, Verdict, View};
+use crate::state::agenda::{Floor, forgotten};
+
+impl Executor {
+    /// The entities must be of one kind, and each comes with its own tombstone. The record ends its batch, and nothing is decided until
+    /// it is applied. So no decision rests on an entity that is gone, or on a floor that has risen.
+    pub(super) fn decide_forgetting(&mut self, tombstones: &[(EntityKey, Floor)]) -> Undecided {
+        let Some((first, _)) = tombstones.first() else { return Undecided::Rows(Vec::new()) };
+        let before = self.shard.floor(first.kind()).unwrap_or_default();
+        let floor = tombstones.iter().map(|(_, own)| *own).fold(before, Floor::covering);
+
+        self.pipeline.begin_settling();
+        let rows = tombstones.iter().map(|(key, own)| forgotten(key, own.version));
+        Undecided::Rows(rows.chain([floor.row(first.kind())]).collect())
+    }
+
+    /// The version that the events of a verdict follow.
+    pub(super) fn version_before(&self, view: &View, key: &EntityKey, verdict: &Verdict) -> Version {
+        if view.version > 0 || verdict.events.is_empty() {
+            return view.version;
+        }
+        // A history may begin with an erasure. Any other event needs a summary before it.
+        self.shard.floor(key.kind()).map_or(0, |floor| floor.version + Version::from(!verdict.erases()))
+    }
+
+    /// The summary that must precede the events of a verdict, if those follow the version `before`.
+    pub(super) fn opening(
+        &mut self,
+        (view, command, verdict): (&View, &Command, &Verdict),
+        before: Version,
+    ) -> Result<Option<EventBody>, Undecided> {
+        if before == view.version || verdict.erases() {
+            return Ok(None);
+        }
+        let data =
+            command.kind.state_json(&command.kind.initial()).map_err(|error| self.stopped(command, error.into()))?;
+        Ok(Some(EventBody { event_type: SUMMARY.into(), data }))
+    }
+
+    /// Lets the erasure of an unused id write its tombstone, if the id may be forgotten. The archive and mirrors may still have its data.
+    pub(super) fn erase_forgotten(
+        &mut self,
+        view: &View,
+        command: &Command,
+        verdict: &mut Verdict,
+    ) -> Result<(), Undecided> {
+        if verdict.outcome.status == Status::NotFound
+            && view.version == 0
+            && matches!(command.action, Action::Erase)
+            && command.precondition == Precondition::None
+            && (command.kind.forget_after().is_some() || self.shard.floor(command.key.kind()).is_some())
+        {
+            let erasure = decide::delete(view, command, EventBody::erasure());
+            *verdict = erasure.map_err(|error| self.stopped(command, error.into()))?;
+        }
+        Ok(())
+    }
+}
