@@ -108,7 +108,7 @@ def histogram_totals(rig: Rig) -> Counter[str]:
     return totals
 
 
-def print_findings(rig: Rig, limit: str) -> list[str]:
+def print_findings(rig: Rig, limit: str | None = None) -> list[str]:
     """Prints what `berth status` finds through the first gateway, and whether it names this limit. Returns the codes."""
     words = [os.path.join(rig.shape.programs, "berth"), "status", "--json", "--url", "http://{}:{}".format(*rig.gateway.admin)]
     try:
@@ -120,6 +120,6 @@ def print_findings(rig: Rig, limit: str) -> list[str]:
     texts = {finding["code"]: finding["text"] for finding in json.loads(done.stdout)["findings"]}
     for code, text in texts.items():
         print(f"  berth status finds {code}: {text}")
-    if FINDINGS[limit] not in texts:
+    if limit and FINDINGS[limit] not in texts:
         print(f"  berth status does not find {FINDINGS[limit]}")
     return list(texts)

@@ -13,7 +13,7 @@ from dataclasses import replace
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
-from capacity import cgroups, failover, lone, machine, overload, patience, reads, scaling, tenants
+from capacity import cgroups, failover, lone, machine, overload, patience, reads, scaling, starvation, tenants
 from capacity.bench import FULL, SMALL, Bench
 from capacity.report import Report
 from capacity.rig import Programs
@@ -29,6 +29,10 @@ SCENARIOS: dict[str, Callable[[Bench], None]] = {
     "nodes": overload.nodes,
     "node-curve": overload.node_curve,
     "recovery": overload.recovery,
+    "twice": starvation.twice,
+    "hot-entity": starvation.hot_entity,
+    "all-starved": starvation.all_starved,
+    "starved": starvation.starved,
     "growth": overload.growth,
     "gateway-curve": overload.gateway_curve,
     "gateway": overload.gateway,

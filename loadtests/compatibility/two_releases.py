@@ -421,6 +421,7 @@ def run(scenario: Callable[[Cluster], None], earlier: str, now: str) -> None:
         for step, moment in ((scenario, "after the update"), (restore, "after the restore")):
             step(cluster)
             transfers.finish()
+            check(f"{moment}, the nodes that have given way", [node.name for node in cluster.gave_way()], [])
             if cluster.more:
                 compare_with_histories(cluster, transfers, moment)
 

@@ -238,6 +238,10 @@ class Cluster(Client):
         shards, copies = self.view("/v1/cluster/shards")["shards"], self.shape.copies
         return bool(shards) and all(shard["owner"] and len(shard["replicas"]) >= copies and not shard["move"] for shard in shards)
 
+    def gave_way(self) -> list[Node]:
+        """The nodes that have ever left their shards to others, because they were starved or unreachable."""
+        return [node for node in self.nodes if os.path.exists(node.log_path) and "this node gives way" in node.log()]
+
     def by_id(self) -> dict[str, Node]:
         """The nodes by their displayed ids."""
         return {shown_id(identity["node"]): node for node in self.nodes if (identity := node.identity())}

@@ -1,0 +1,86 @@
+"""Scenarios in which one node should give way to the others, and similar ones in which none may."""
+
+import time
+
+from capacity.bench import Bench
+from capacity.load import Load
+from capacity.meter import print_findings
+from capacity.outcomes import OK
+from capacity.overload import audited_load
+from capacity.rig import Rig
+from capacity.tenants import entity
+from harness import Node, ask
+
+# A cause must last ten seconds, at any size of this benchmark. This leaves time to measure it, and to move the shards.
+DECIDED_SECONDS = 25
+LOAD_SHARE = 0.35
+# This leaves a node one millisecond in each period, which is the least that the kernel accepts.
+STARVED_SHARE = 0.25
+
+
+def starved(bench: Bench) -> None:
+    """One node gets a quarter of its processor time, at 35 % of the capacity."""
+    rig, capacity = bench.shared(bench.size.slow_nodes, measures_anew=True)
+    slow = rig.nodes[-1]
+    with audited_load(bench, rig) as load:
+        load.offer(rate=LOAD_SHARE * capacity)
+        starve(rig, [slow], STARVED_SHARE)
+        time.sleep(DECIDED_SECONDS + 5)
+        window = load.watch(5)
+        print(f"  with a starved node: {window}")
+        findings, owned = print_findings(rig), rig.owned()
+
+    report = bench.report
+    report.step(capacity=capacity, p90_ms=window.latency_ms(0.9), failures=window.failures(), findings=findings)
+    report.require("other nodes that have given way", len(set(rig.gave_way()) - {slow}), "at most", 0)
+    report.expect("findings that name the cause", findings.count("node-gives-way"), "at least", 1)
+    report.expect("findings that blame a link", findings.count("slow-link"), "at most", 0)
+    kept = sum(owned[name] for name, node in rig.by_id().items() if node is slow)
+    report.expect("shards that the starved node owns", kept, "at most", 0)
+    report.expect("share of the commands that fail", window.failed / len(window.commands), "at most", 0.01)
+    report.expect("p90 in ms", window.latency_ms(0.9), "below", 500)
+    bench.discard_shared()
+
+
+def all_starved(bench: Bench) -> None:
+    """All nodes get half of their processor time, at their former capacity. With less, debug builds would elect nobody."""
+    rig, capacity = bench.shared(bench.size.slow_nodes)
+    with rig.load() as load:
+        starve(rig, rig.nodes, 0.5)
+        expect_no_change(bench, rig, load, capacity)
+        rig.apply_quotas()
+
+
+def hot_entity(bench: Bench) -> None:
+    """One entity gets 1.5 times the cluster's capacity, beside a light load on all others."""
+    rig, capacity = bench.shared(bench.size.slow_nodes)
+    with rig.load() as light, rig.load(entity(rig, "hot")) as load:
+        light.offer(rate=0.1 * capacity)
+        expect_no_change(bench, rig, load, 1.5 * capacity)
+
+
+def twice(bench: Bench) -> None:
+    """The nodes get twice their capacity, for longer than a node takes to give way."""
+    rig, capacity = bench.shared(bench.size.slow_nodes)
+    with audited_load(bench, rig) as load:
+        expect_no_change(bench, rig, load, 2 * capacity)
+
+
+def starve(rig: Rig, nodes: list[Node], share: float) -> None:
+    assert rig.setup.node_cores
+    rig.limit(nodes, share * rig.setup.node_cores)
+
+
+def expect_no_change(bench: Bench, rig: Rig, load: Load, rate: float) -> None:
+    load.offer(rate=rate)
+    window = load.watch(DECIDED_SECONDS)
+    print(f"  at {rate:.0f}/s: {window}")
+    findings = print_findings(rig)
+
+    report = bench.report
+    report.step(offered=rate, failures=window.failures(), findings=findings)
+    report.expect("served ÷ offered, which shows the overload", window.served / rate, "below", 0.9)
+    report.require("nodes that have given way", len(rig.gave_way()), "at most", 0)
+    unready = sum(ask(gateway.admin, "GET", "/readyz").status != OK for gateway in rig.gateways)
+    report.expect("gateways that are not ready", unready, "at most", 0)
+    report.expect("findings that blame a link", findings.count("slow-link"), "at most", 0)
