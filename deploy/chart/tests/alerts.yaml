@@ -161,6 +161,16 @@ tests:
       - expr: count(ALERTS{alertname="BerthDiskWillFill", pod="b"})
         eval_time: 800m
 
+  - name: a node that gives way again raises one alert, and a single period none
+    interval: 1m
+    input_series:
+      - {series: 'berth_gateway_findings{namespace="default", service="berth-admin", code="node-gives-way", severity="warning", node="a"}', values: 1x4 0 1x10}
+      - {series: 'berth_gateway_findings{namespace="default", service="berth-admin", code="node-gives-way", severity="warning", node="b"}', values: 1x4 0x11}
+    promql_expr_test:
+      - expr: count by (alertname, node) (ALERTS{alertname=~"BerthNodeGivesWay|BerthWarningFinding", alertstate="firing"})
+        eval_time: 16m
+        exp_samples: [{labels: '{alertname="BerthNodeGivesWay", node="a"}', value: 1}]
+
   - name: parked messages and stopped timers raise their alerts
     interval: 1m
     input_series:
