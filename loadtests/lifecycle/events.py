@@ -46,6 +46,14 @@ class DeleteParent(RemovalEvent):
         self.population.for_families(lambda family: family.remove(family.org, erases=False))
 
 
+class Undelete(DeleteParent):
+    """Deletes each family, and brings it back."""
+
+    def apply(self) -> None:
+        super().apply()
+        self.population.for_families(lambda family: family.undelete())
+
+
 class Recreate(RemovalEvent):
     """Erases each family, and uses its ids again at once."""
 
@@ -188,6 +196,7 @@ EVENTS: dict[str, type[Event]] = {
     "erase": Erase,
     "delete-parent": DeleteParent,
     "recreate": Recreate,
+    "undelete": Undelete,
     "deploy": Deploy,
     "migrate": Migrate,
     "roll-back": RollBack,

@@ -12,6 +12,8 @@ from lifecycle.world import Entity, World
 Route = Literal["user", "server", "message", "run", "force"]
 Life = Literal["exists", "deleted", "erased"]
 ACCEPTED = "accepted"
+# A column of the manual's table.
+UNDONE = "deletion that is undone"
 FOUNDING = {"members": ["key:member"]}
 
 
@@ -36,6 +38,8 @@ class Family:
         self.org, self.order, self.ledger = Entity("org", name), Entity("org.order", f"{name}/1"), Entity("org.ledger", f"{name}/1")
         # An unused id behaves like an erased one.
         self.lives: dict[Entity, Life] = {self.org: "erased", self.order: "erased"}
+        # True if the deletion of the org has taken the order along.
+        self.is_order_taken = False
         self.things: list[Thing] = []
         self.numbers = itertools.count(1)
 
@@ -117,7 +121,28 @@ class Family:
             status, answer = client.call("DELETE", entity.path + f"?erase={erases}&force={route == 'force'}".lower())
         return [ACCEPTED if status < 300 else answer.get("reason") or str(answer)]
 
+    def undelete(self) -> None:
+        """Brings back a deleted org. Its order returns if it went with the org, and if its state can be migrated."""
+        if self.lives[self.org] != "deleted":
+            return
+        request = {"entity": str(self.org), "confirm": True}
+        status, answer = self.world.admin("POST", "/v1/undelete", request)
+        assert status == 200, f"Value: {self.org} cannot be undeleted: {answer}"
+        request["version"] = answer["version"]
+        self.world.wait(f"{self.org} is back", lambda: self.world.admin("POST", "/v1/undelete", request)[1].get("stage") == "undeleted")
+
+        self.lives[self.org] = "exists"
+        if self.is_order_taken:
+            for thing in self.things:
+                thing.suffered = {UNDONE if cause == "deletion" else cause for cause in thing.suffered}
+            is_unmigrated = self.world.release.migration == "fails-for-funds" and any(each.breaks_migration() for each in self.things)
+            self.lives[self.order] = "deleted" if is_unmigrated else "exists"
+            for thing in self.things:
+                if UNDONE in thing.suffered and (is_unmigrated or thing.has_met_deletion()):
+                    thing.suffered.add("deletion")
+
     def note_removal(self, removal: Removal) -> None:
+        self.is_order_taken = removal.entity == self.org and not removal.erases and self.lives[self.order] == "exists"
         for entity in (removal.entity, self.order):
             self.lives[entity] = "erased" if removal.erases or self.lives[entity] == "erased" else "deleted"
         for thing in self.things:
@@ -158,6 +183,10 @@ class Thing(Case):
         return False
 
     def breaks_migration(self) -> bool:
+        return False
+
+    def has_met_deletion(self) -> bool:
+        """True if it was tried between a deletion and its undoing, which is a matter of chance."""
         return False
 
     def expected_effects(self) -> int:

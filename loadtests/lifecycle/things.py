@@ -38,6 +38,11 @@ class ParkedMessage(PostponedMessage):
     def message(self) -> dict[str, Any]:
         return self.target.message("note", {"token": self.token, "failsBefore": self.world.due_millis()})
 
+    def has_met_deletion(self) -> bool:
+        # Its sender has the rejection, or will get it.
+        pending = self.world.agenda_of(self.target)["pending"]
+        return all(each["from"] != str(self.clerk) for each in pending)
+
 
 class SentMessage(Thing):
     row = "messages that it has sent"

@@ -203,6 +203,32 @@ mod tests {
     use super::*;
 
     #[test]
+    fn other_code_folds_past_undeletions() {
+        let registry = Registry::built_in();
+        let kind = &**registry.get("counter").unwrap();
+        let event = |event_type: &'static str, data: &'static str, metadata: &'static str| StoredEvent {
+            version: 1,
+            time_micros: 1,
+            event_type: event_type.into(),
+            data: data.into(),
+            metadata: metadata.into(),
+        };
+        let fold = |tombstone, metadata| {
+            let (added, summary) = (event("added", r#"{"by":2}"#, ""), event(SUMMARY, r#"{"value":7}"#, metadata));
+            assert!(summary.is_undeletion() && !summary.is_beginning());
+            let events = [added.clone(), event("berth-deleted", tombstone, ""), summary, added];
+            kind.state_json(&replay(kind, kind.initial(), &events).unwrap()).unwrap()
+        };
+
+        let current = r#"{"principal":"key:ann","cause":"undeleted","stateVersion":0}"#;
+        let reshaped = r#"{"principal":"","cause":"undeleted","stateVersion":0,"shape":5,"reclaimed":["mail"]}"#;
+        assert_eq!(Undeleted::new(kind, "key:ann", Vec::new()).encode(), current);
+        assert_eq!(fold("{}", current), r#"{"value":9}"#);
+        assert_eq!(fold("{}", reshaped), r#"{"value":4}"#);
+        assert_eq!(fold(r#"{"earlierEventsRemoved":true}"#, reshaped), r#"{"value":9}"#);
+    }
+
+    #[test]
     fn summaries_are_read_as_each_release_stored_them() {
         let (registry, key) = (Registry::built_in(), EntityKey::new("counter", "c").unwrap());
         let stored = |metadata: &'static str| StoredEvent {

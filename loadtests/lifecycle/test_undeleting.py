@@ -1,0 +1,276 @@
+"""`berth undelete` on real programs: what returns, what stays deleted, and what is refused."""
+
+import json
+import sqlite3
+import subprocess
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+
+import pytest
+
+from harness import ROOT, Client, Cluster, Process, Shape, shown_id, until
+
+SETTINGS = {"BERTH_SCRIPTS__ENABLED": "true", "BERTH_SCRIPTS__TIME_MAX": "5s", "BERTH_FEED__KINDS": "*"}
+LAST_RELEASE = "146c3e3b"
+KINDS = """
+import { kind, t } from "berth";
+const [anything, text] = [t.record(t.any()), t.nullable(t.string())];
+const set = (_, data) => ({ events: [{ type: "set", data }] });
+const failing = (state) => {
+  if (state.name === "unforeseen") throw new Error("this state was not foreseen");
+  return state;
+};
+
+function define(name, { state, commands, decide, ...rest }) {
+  kind({
+    name,
+    state: t.object({ name: t.string(), sets: t.integer(), mail: text, wanted: text, at: t.integer() }),
+    initial: { name: "", sets: 0, mail: null, wanted: null, at: 0 },
+    commands: { set: anything, spawn: anything, ...commands },
+    events: { set: anything },
+    decide: {
+      set,
+      spawn(_, { kind, ids }, { run }) {
+        for (const id of ids) run({ kind, id, command: "set", body: { name: id } });
+        return {};
+      },
+      ...decide,
+    },
+    evolve: { set: (old, data) => ({ ...old, ...data, sets: old.sets + (name === "org.issue" ? STEP : 1) }) },
+    ...rest,
+  });
+}
+
+define("org", {});
+define("org.project", STEP > 1 ? { stateVersion: 1, migrate: failing } : {});
+define("org.project.task", { indexes: [{ on: ["name"] }] });
+define("org.issue", {
+  commands: { claimed: t.object({ outcome: t.outcome() }) },
+  internal: ["claimed"],
+  decide: { claimed: (old, { outcome }) => set(old, outcome.rejected ? { wanted: null } : { mail: old.wanted, wanted: null }) },
+  unique: [{ field: "mail", claimedFrom: "wanted", answer: "claimed" }],
+  due: ({ at }) => (at ? { at, command: "set", body: { at: 0, name: "rung" } } : null),
+  ...(STEP > 1 && { stateVersion: 1, migrate: "replay" }),
+});
+define("user", {
+  commands: { claimed: t.object({ outcome: t.outcome() }) },
+  internal: ["claimed"],
+  decide: { claimed: (old, { outcome }) => set(old, outcome.rejected ? { wanted: null } : { mail: old.wanted, wanted: null }) },
+  unique: [{ field: "mail", claimedFrom: "wanted", answer: "claimed" }],
+});
+"""
+# It watches an entity and follows its history, and prints what it has once the entity is back.
+EARLIER_CLIENT = """
+import { connect } from "./shared/typescript/src/index.js";
+const org = connect({ url: process.argv[2] }).entity("org", "acme");
+const watched = new Promise((resolve) => {
+  org.watch((update) => (update.version === 1 ? console.log("watching") : update.exists && resolve(update.state)));
+});
+let followed;
+for await (const event of org.follow()) if ((followed = event).version === 3) break;
+console.log(JSON.stringify([await watched, followed.data, (await org.get()).state]));
+process.exit();
+"""
+
+
+def deploy(cluster, step=1):
+    """The second release counts the events of issues by tens, and has a migration of projects that may fail."""
+    body = {"modules": {"kinds.js": f"const STEP = {step};{KINDS}"}, "accept": ["org.project", "org.issue"]}
+    admin = Client(cluster.gateway.admin)
+
+    def attempt():
+        status, answer = admin.call("PUT", "/v1/deployment", body)
+        assert status == 200, answer
+        return True
+
+    until("the kinds are accepted", attempt)
+    until("all nodes have the kinds", lambda: admin.get("/v1/deployment")["complete"])
+
+
+def undelete_words(cluster, *arguments):
+    return [f"{cluster.shape.programs}/berth", "undelete", *arguments, "--url", Client(cluster.gateway.admin).url]
+
+
+def undelete(cluster, *arguments):
+    """The exit code and the output of the command."""
+    done = subprocess.run(undelete_words(cluster, *arguments), stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
+    return done.returncode, done.stdout
+
+
+def mirror(cluster, programs, folder):
+    """A connector that copies all states, and a function that reads its copy of a kind."""
+    database, config = folder / "mirror.db", folder / "flows.toml"
+    flow = f'from = [{{ feed = "*", view = "states" }}]\nto = {{ sqlite = "{database}", table = "states" }}\n'
+    config.write_text(f'url = ["{cluster.url}"]\nadmin_listen = ""\n[flows.mirror]\n{flow}')
+
+    def copy_of(kind):
+        try:
+            with closing(sqlite3.connect(f"file:{database}?mode=rw", 60, uri=True)) as connection:
+                rows = connection.execute("select id, state from states where kind = ?", [kind])
+                return {name: json.loads(state) for name, state in rows}
+        except sqlite3.OperationalError:
+            return None
+
+    return Process("mirror", [f"{programs}/berth-connect", "--config", str(config), "run"], {}, folder / "mirror.log"), copy_of
+
+
+def states_of(cluster, kind):
+    return {each["id"]: each["state"] for each in cluster.entities(kind)}
+
+
+@pytest.fixture(scope="module")
+def cluster(programs):
+    with Cluster(Shape(programs, nodes=1, shards=2, node_settings=dict(SETTINGS))) as cluster:
+        deploy(cluster)
+        yield cluster
+
+
+def test_a_customer_returns_alone(cluster):
+    for entity in [("org", "acme"), ("org.issue", "acme/1"), ("org.issue", "acme/2"), ("org.issue", "acme/3")]:
+        cluster.command(*entity, "set", {"name": "kept"})
+    cluster.delete("org.issue", "acme/2")
+    cluster.delete("org.issue", "acme/3", erase=True)
+    cluster.delete("org", "acme")
+    cluster.command("org", "other", "set", {"name": "later"})
+    advice = cluster.call("POST", "/v1/entities/org/acme/set", {})[1]["detail"]
+    assert "berth undelete" in advice and "for good" in advice
+
+    code, said = undelete(cluster, "org/acme")
+    assert (code, cluster.state("org", "acme")) == (3, None), said
+    assert "1 org.issue" in said and "org.issue/acme/2" in said and "org.issue/acme/3" in said
+    assert "its ancestor org/acme is deleted" in undelete(cluster, "org.issue/acme/1", "--confirm")[1]
+
+    code, said = undelete(cluster, "org/acme", "--confirm")
+    assert code == 0, said
+    assert {name: state["name"] for name, state in states_of(cluster, "org").items()}.items() >= {("acme", "kept"), ("other", "later")}
+    assert [each["id"] for each in cluster.entities("org.issue", "acme/")] == ["acme/1"]
+    history = [(event["version"], event["type"], event.get("causation")) for event in cluster.history("org", "acme")]
+    assert history == [(1, "set", None), (2, "berth-deleted", None), (3, "berth-summary", "undeleted")]
+    assert cluster.get("/v1/entities/org/acme?version=1")["state"]["name"] == "kept"
+    assert "undeletion requested" in cluster.gateway.log()
+
+    assert undelete(cluster, "org.issue/acme/2", "--confirm")[0] == 0
+    assert cluster.command("org.issue", "acme/2", "set", {})["state"]["sets"] == 2
+
+
+def test_refusals_name_their_cause(cluster):
+    for name in ("erased", "reused"):
+        cluster.command("user", name, "set", {})
+        cluster.delete("user", name, erase=name == "erased")
+    cluster.command("user", "reused", "set", {})
+
+    causes = {"user/erased": "an erasure is final", "user/reused": "it exists", "user/nobody": "no history", "user": "KIND/ID"}
+    for entity, cause in causes.items():
+        code, said = undelete(cluster, entity, "--confirm")
+        assert code == 1 and cause in said, said
+
+    admin = Client(cluster.gateway.admin)
+    assert "used again" in admin.call("POST", "/v1/undelete", {"entity": "user/reused", "version": 2, "confirm": True})[1]["detail"]
+    assert admin.call("POST", "/v1/undelete", {"entity": "user/reused", "confirmed": True})[0] == 400
+
+
+def test_newer_holders_keep_their_values(cluster):
+    def settled(name):
+        return until(f"{name} has its answer", lambda: (state := cluster.state("user", name))["wanted"] is None and state)["mail"]
+
+    for name in ("ann", "bob"):
+        cluster.command("user", name, "set", {"wanted": f"{name}@example.com"})
+        assert settled(name)
+        cluster.delete("user", name)
+    until("the value is free", lambda: cluster.command("user", "eve", "set", {"wanted": "bob@example.com"}) and settled("eve"))
+
+    assert [undelete(cluster, f"user/{name}", "--confirm")[0] for name in ("ann", "bob")] == [0, 0]
+    assert [settled(name) for name in ("ann", "bob", "eve")] == ["ann@example.com", None, "bob@example.com"]
+
+
+def test_migrations_cross_undeletions(cluster):
+    """It comes last of those that share the cluster, because it deploys the second release."""
+    cluster.command("org", "old", "set", {})
+    cluster.command("org.project", "old/1", "set", {"name": "unforeseen"})
+    cluster.command("org.project.task", "old/1/1", "set", {})
+    # A replay folds 32 events at a time, so one slice ends between the tombstone and the summary.
+    for number in range(31):
+        cluster.command("org.issue", "old/1", "set", {"name": str(number)})
+    cluster.delete("org", "old")
+    assert undelete(cluster, "org/old", "--confirm")[0] == 0
+    cluster.delete("org", "old")
+    until("the sweep has ended", lambda: not list(cluster.entities("org.project", "old/")))
+    deploy(cluster, step=10)
+
+    code, said = undelete(cluster, "org/old", "--confirm", "--json")
+    staying = {each["entity"]: each["reason"] for each in json.loads(said)["descendants"]["staying"]}
+    assert (code, staying) == (4, {"org.project/old/1": "unreadable", "org.project.task/old/1/1": "parent-stays"})
+    assert cluster.state("org.issue", "old/1").items() >= {("name", "30"), ("sets", 310)}
+
+
+@pytest.mark.parametrize("replicas", [1, 3, 5])
+def test_a_large_family_outlasts_its_owner(start_cluster, programs, tmp_path, full, replicas):
+    cluster = start_cluster(nodes=replicas, replicas=replicas, shards=1, node_settings=dict(SETTINGS))
+    deploy(cluster)
+    cluster.command("org", "big", "set", {"name": "big"})
+
+    def fill(project):
+        cluster.command("org.project", project, "set", {})
+        for half in (range(50), range(50, 99)):
+            cluster.command("org.project", project, "spawn", {"kind": "org.project.task", "ids": [f"{project}/{it}" for it in half]})
+
+    with ThreadPoolExecutor(4) as pool:
+        list(pool.map(fill, [f"big/{number}" for number in range(100 if full else 10)]))
+    cluster.delete("org.project", "big/0")
+    cluster.delete("org.project.task", "big/1/0", erase=True)
+    cluster.command("org.issue", "big/1", "set", {"wanted": "big@example.com"})
+    until("the value is granted", lambda: cluster.state("org.issue", "big/1")["mail"])
+    until("the earlier deletion has ended", lambda: not list(cluster.entities("org.project.task", "big/0/")))
+
+    def found(name):
+        return [each["id"] for each in cluster.get(f"/v1/entities/org.project.task?where.name={name}")["entities"]]
+
+    before = {kind: states_of(cluster, kind) for kind in ("org", "org.project", "org.project.task")}
+    flow, copy_of = mirror(cluster, programs, tmp_path)
+    with flow:
+        until("the mirror has the family", lambda: copy_of("org.project.task") == before["org.project.task"], 600)
+        cluster.delete("org", "big")
+        until("the mirror has the deletion", lambda: copy_of("org.project.task") == copy_of("org.project") == {}, 600)
+        assert found("big/2/7") == []
+
+        command = subprocess.Popen(undelete_words(cluster, "org/big", "--confirm"), stdout=subprocess.PIPE, text=True)
+        owner = cluster.by_id()[shown_id(cluster.view("/v1/cluster/explain/org/big")["owner"])]
+        until("a project has returned", lambda: copy_of("org.project"))
+        is_unfinished = cluster.state("org", "big") is None
+        owner.kill()
+        assert is_unfinished or not full
+        cluster.start()
+        said = command.communicate(timeout=900)[0]
+        assert command.returncode == 0, said
+
+        for kind, states in before.items():
+            assert states_of(cluster, kind) == states
+            until(f"the mirror has each {kind}", lambda kind=kind, states=states: copy_of(kind) == states, 600)
+    assert [found(name) for name in ("big/2/7", "big/0/7", "big/1/0")] == [["big/2/7"], [], []]
+    assert [event["type"] for event in cluster.history("org.project.task", "big/2/7")] == ["set", "berth-deleted", "berth-summary"]
+    until("the value is granted again", lambda: cluster.state("org.issue", "big/1")["mail"] == "big@example.com")
+
+
+def test_earlier_clients_get_the_state(start_cluster, earlier, tmp_path):
+    """The last release's TypeScript client and connector, which know of no undeletion."""
+    packed = subprocess.run(["git", "archive", LAST_RELEASE, "shared/typescript"], cwd=ROOT, check=True, stdout=subprocess.PIPE).stdout
+    subprocess.run(["tar", "--extract"], cwd=tmp_path, check=True, input=packed)
+    (tmp_path / "client.mjs").write_text(EARLIER_CLIENT)
+    cluster = start_cluster(nodes=1, shards=1, node_settings=dict(SETTINGS))
+    deploy(cluster)
+    state = cluster.command("org", "acme", "set", {"name": "kept"})["state"]
+
+    flow, copy_of = mirror(cluster, earlier, tmp_path)
+    client = subprocess.Popen(["node", str(tmp_path / "client.mjs"), cluster.url], stdout=subprocess.PIPE, text=True)
+    try:
+        with flow:
+            assert client.stdout.readline() == "watching\n"
+            until("the mirror has the entity", lambda: copy_of("org") == {"acme": state})
+            cluster.delete("org", "acme")
+            until("the mirror has the deletion", lambda: copy_of("org") == {})
+
+            assert undelete(cluster, "org/acme", "--confirm")[0] == 0
+            until("the mirror has the entity again", lambda: copy_of("org") == {"acme": state})
+        assert json.loads(client.communicate(timeout=120)[0].splitlines()[-1]) == [state] * 3
+    finally:
+        client.kill()
