@@ -6,7 +6,7 @@ from typing import Any
 
 from lifecycle.world import Entity, World
 
-LISTED_KINDS = ("org", "org.ledger", "org.memo", "org.order", "org.order.item", "clerk", "berth-unique")
+LISTED_KINDS = ("org", "org.ledger", "org.memo", "org.order", "org.order.item", "clerk", "session", "berth-unique")
 
 
 class Snapshot:
@@ -47,6 +47,9 @@ class Case:
 
     def after_restore(self) -> None:
         """Runs once the restored cluster serves."""
+
+    def catch_up(self) -> None:
+        """Reads the feed up to now. Runs after the deletion of an entity that will be forgotten."""
 
     def probe(self) -> None:
         """Asserts what must hold after each event, before that is healed."""

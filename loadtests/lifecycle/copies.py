@@ -10,7 +10,10 @@ from typing import Any
 
 from harness import Process
 from lifecycle.case import Case, Snapshot
-from lifecycle.world import Entity
+from lifecycle.world import CursorLost, Entity
+
+# So many entities have ids in all of the mirror's 16 partitions.
+PACERS = 128
 
 
 def identity(event: Any) -> tuple[Any, ...]:
@@ -47,10 +50,21 @@ class Group(Case):
         partitions = group["state"]["partitions"]
         for held in group["reply"]["held"]:
             number = held["partition"]
-            for page in self.world.pages(partition=f"{number}/{len(partitions)}", cursor=partitions[number]["cursor"] or ""):
-                self.store(number, page)
-            reports.append({"partition": number, "epoch": held["epoch"], "cursor": page["cursor"]})
+            try:
+                cursor = self.read(number, len(partitions), partitions[number]["cursor"] or "")
+            except CursorLost:
+                # The erasures that outlast a restore take readers back, possibly to before a deletion that is forgotten.
+                if not {"restore", "forgetting"} <= self.suffered:
+                    raise
+                self.events = {key: event for key, event in self.events.items() if event["partition"] != number}
+                cursor = self.read(number, len(partitions), "")
+            reports.append({"partition": number, "epoch": held["epoch"], "cursor": cursor})
         self.sync(reports)
+
+    def read(self, partition: int, count: int, cursor: str) -> str:
+        for page in self.world.pages(partition=f"{partition}/{count}", cursor=cursor):
+            self.store(partition, page)
+        return page["cursor"]
 
     def store(self, partition: int, page: Any) -> None:
         if restored := page.get("restoredTo"):
@@ -61,6 +75,10 @@ class Group(Case):
             if event["type"] == "berth-deleted" and event["data"].get("erased"):
                 self.events = {key: kept for key, kept in self.events.items() if key[:2] != (event["kind"], event["id"])}
             self.events.setdefault(identity(event), event | {"partition": partition})
+
+    def catch_up(self) -> None:
+        self.work()
+        self.suffered.add("forgetting")
 
     def before_loss(self) -> None:
         self.write()
@@ -73,6 +91,8 @@ class Group(Case):
     def faults(self, snapshot: Snapshot) -> Iterator[str]:
         self.work()
         copy, source = ({(*identity(event), event["time"]) for event in events} for events in (self.events.values(), snapshot.events))
+        # It keeps the events that the cluster has forgotten.
+        copy = {event for event in copy if event[0] != "session" or event in source}
         if copy != source:
             yield f"Copies: it lacks {list(source - copy)[:3]}, and wrongly has {list(copy - source)[:3]}"
 
@@ -139,6 +159,17 @@ class Mirror(Case):
             self.move_money()
             self.world.wait("Copies: the mirror has the transfer that will be lost", self.has_all_transfers)
 
+    def catch_up(self) -> None:
+        self.flow.resume()
+        if "restore" in self.suffered:
+            return
+        # An idle partition renews its cursor only every few minutes of real time, so each gets an event.
+        name = f"pacer-{self.world.skipped_seconds}"
+        messages = [Entity("clerk", f"{name}-{number}").message("set") for number in range(PACERS)]
+        self.world.command("clerk", name, "send", {"messages": messages})
+        count = f"select count(*) from states where kind = 'clerk' and id like '{name}-%'"
+        self.world.wait("Copies: it has caught up", lambda: self.query(count) == [(PACERS,)])
+
     def probe(self) -> None:
         self.flow.resume()
 
@@ -149,9 +180,9 @@ class Mirror(Case):
             if "history-changed" not in self.flow.log():
                 yield "Copies: it has a lost transfer, and was not told"
             return
-        rows = self.query("select kind, id, state from states where kind like 'org%'")
+        rows = self.query("select kind, id, state from states where kind like 'org%' or kind = 'session'")
         copy = {Entity(kind, name): json.loads(state) for kind, name, state in rows}
-        source = {entity: state for entity, state in snapshot.states.items() if entity.kind.startswith("org")}
+        source = {entity: state for entity, state in snapshot.states.items() if entity.kind.startswith(("org", "session"))}
         copy, source = without_defaults(copy), without_defaults(source)
         if wrong := [str(entity) for entity in copy | source if copy.get(entity) != source.get(entity)]:
             yield f"Copies: it differs in {wrong}"

@@ -7,6 +7,7 @@ from datetime import UTC, datetime
 
 from harness import Node, Shape, metric, shown_id, until
 from lifecycle.population import Population
+from lifecycle.session import Session
 from lifecycle.world import Release
 
 FIRST_RELEASE = Release(is_extended=False)
@@ -19,6 +20,9 @@ class Event:
     @staticmethod
     def prepare(shape: Shape, place: str) -> None:
         """Adds what it needs to the cluster, which otherwise has one node and no archive."""
+
+    def arm(self) -> None:
+        """Arms the cases that only it needs, before the first event."""
 
     def apply(self) -> None:
         raise NotImplementedError
@@ -59,6 +63,28 @@ class Recreate(RemovalEvent):
 
     def apply(self) -> None:
         self.population.for_families(lambda family: family.remove(family.org, erases=True, recreates=True))
+
+
+class Forget(Event):
+    """Deletes a session, moves the clock until it is forgotten, and uses its id again. No kind of a family can forget."""
+
+    @staticmethod
+    def prepare(shape: Shape, place: str) -> None:
+        shape.node_settings |= {"BERTH_SHARD__KEY_LIFETIME": "1min", "BERTH_FEED__KEEP": "1min"}
+
+    def sessions(self) -> list[Session]:
+        return [case for case in self.population.others if isinstance(case, Session)]
+
+    def arm(self) -> None:
+        if not self.sessions():
+            self.population.arm([Session(self.world, "Session")])
+
+    def apply(self) -> None:
+        [session] = self.sessions()
+        session.delete()
+        self.population.for_cases(lambda case: case.catch_up())
+        self.world.advance(90)
+        session.reuse()
 
 
 class ReleaseEvent(Event):
@@ -197,6 +223,7 @@ EVENTS: dict[str, type[Event]] = {
     "delete-parent": DeleteParent,
     "recreate": Recreate,
     "undelete": Undelete,
+    "forget": Forget,
     "deploy": Deploy,
     "migrate": Migrate,
     "roll-back": RollBack,

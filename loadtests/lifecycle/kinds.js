@@ -200,7 +200,7 @@ if (release.has_orders) {
 }
 
 // It exchanges messages with a family from outside, and keeps their answers.
-define("clerk", {
+const clerk = {
   state: { answers: texts },
   initial: { answers: [] },
   commands: { answered: t.object({ outcome: t.outcome() }), label: t.object({ address }) },
@@ -209,7 +209,9 @@ define("clerk", {
     answered: ({ answers }, { outcome }) => change({ answers: [...answers, outcome.rejected ?? "accepted"] }),
     label: () => ({}),
   },
-});
+};
+define("clerk", clerk);
+define("session", { ...clerk, forgetAfter: "1m" });
 
 define("cart", {});
 

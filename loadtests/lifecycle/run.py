@@ -43,6 +43,8 @@ def cross(population: Population, events: list[Event]) -> None:
         moves_shards=any(isinstance(event, ShardEvent) for event in events),
     )
     for event in events:
+        event.arm()
+    for event in events:
         event.apply()
         population.for_cases(lambda case: case.probe())
         population.arm_late()

@@ -62,10 +62,10 @@ class Sessions(Cluster):
     def status_of(self, name, kind="session"):
         return self.call("GET", f"/v1/entities/{kind}/{name}")[0]
 
-    def forget(self, *names, kind="session"):
+    def forget(self, *names):
         self.skipped += 2 * PERIOD
         self.clock.jump(self.skipped)
-        until(f"{names} are forgotten", lambda: all(self.status_of(name, kind) == 404 for name in names))
+        until(f"{names} are forgotten", lambda: all(self.status_of(name) == 404 for name in names))
 
     def feed(self, cursor=""):
         """The events up to now, and the cursor after them."""
@@ -156,6 +156,8 @@ def test_a_reader_is_told_when_a_kind_has_no_entity_left(cluster):
     behind = cluster.feed()[1]
     cluster.delete("ticket", "only")
     cluster.forget("only", kind="ticket")
+    # Until a checkpoint, the store still lists the kind.
+    cluster.restart(*cluster.nodes)
 
     assert cluster.call("POST", "/v1/feed", {"cursor": behind})[0] == 410
     assert "ticket" not in [event["kind"] for event in cluster.feed()[0]]
@@ -197,7 +199,9 @@ def test_no_restore_undoes_the_erasure_of_a_forgotten_id(start_cluster, shim_lib
 def test_steady_sessions_need_no_more_room(start_cluster, shim_library):
     """It takes ten periods of real time, because idempotency keys do not age when the clock jumps."""
     rate = 100
-    cluster = start_cluster(Sessions, shim_library, nodes=1, shards=2)
+    # Caches that are still filling would look like growth.
+    caches = {"BERTH_STORE__CACHE_SIZE": "1MiB", "BERTH_JOURNAL__LIVE_SIZE": "8MiB", "BERTH_STORE__CHECKPOINT_INTERVAL": "2s"}
+    cluster = start_cluster(Sessions, shim_library, nodes=1, shards=2, node_settings=caches)
     cluster.deploy(SESSION)
     node, began, sizes = cluster.nodes[0], time.monotonic(), []
 

@@ -223,7 +223,7 @@ def test_a_large_family_outlasts_its_owner(start_cluster, programs, tmp_path, fu
     until("the earlier deletion has ended", lambda: not list(cluster.entities("org.project.task", "big/0/")))
 
     def found(name):
-        return [each["id"] for each in cluster.get(f"/v1/entities/org.project.task?where.name={name}")["entities"]]
+        return [each["id"] for each in cluster.get(f"/v1/entities/org.project.task?where=name:eq:{name}")["entities"]]
 
     before = {kind: states_of(cluster, kind) for kind in ("org", "org.project", "org.project.task")}
     flow, copy_of = mirror(cluster, programs, tmp_path)

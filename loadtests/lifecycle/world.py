@@ -23,6 +23,10 @@ STEP_SECONDS = 20 * 60
 Value = TypeVar("Value")
 
 
+class CursorLost(AssertionError):
+    """The feed cannot go on from a cursor, so its reader must begin again."""
+
+
 class Entity(NamedTuple):
     kind: str
     id: str
@@ -82,7 +86,7 @@ class World(Cluster):
 
     def __init__(self, shape: Shape, place: Path, shim_library: str, service: Service, patience: float) -> None:
         self.service, self.patience = service, patience
-        self.clock, self.steps = shim.Control(str(place / "clock")), 0
+        self.clock, self.skipped_seconds = shim.Control(str(place / "clock")), 0
         self.release, self.are_calls_held = Release(), False
         self.shard_count = shape.shards
         self.faults: list[str] = []
@@ -113,15 +117,15 @@ class World(Cluster):
         return Client(self.gateway.admin).call(method, path, body)
 
     def now(self) -> float:
-        return time.time() + self.steps * STEP_SECONDS
+        return time.time() + self.skipped_seconds
 
     def due_millis(self, steps: int = 1) -> int:
         """A time that has passed after so many further steps of the clock."""
         return int((self.now() + steps * STEP_SECONDS - 60) * 1000)
 
-    def advance(self) -> None:
-        self.steps += 1
-        self.clock.jump(self.steps * STEP_SECONDS)
+    def advance(self, seconds: int = STEP_SECONDS) -> None:
+        self.skipped_seconds += seconds
+        self.clock.jump(self.skipped_seconds)
 
     def deploy(self, release: Release, accept: tuple[str, ...] = ()) -> None:
         """Deploys a release. Berth takes it as a rollback if it has served before."""
@@ -162,6 +166,8 @@ class World(Cluster):
             status, page = self.call("POST", "/v1/feed", {"limit": 1000, **request})
             if status == 410 and "resume" in page:
                 status, page = 200, {"events": [], "restoredTo": page["time"], "cursor": page["resume"], "caughtUp": False}
+            if status == 410:
+                raise CursorLost(f"the feed answers {page}")
             assert status == 200, f"the feed answers {page}"
             yield page
             if page["caughtUp"]:

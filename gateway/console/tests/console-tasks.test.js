@@ -179,6 +179,17 @@ function withEntities() {
     assert.deepEqual(await types(), ["berth-deleted"]);
   });
 
+  it("a deletion can be undone", async ({ page, visit }) => {
+    const [counter, dialog] = [berth.entity("counter", "missed"), page.getByRole("dialog")];
+    await counter.execute("add", { by: 3 });
+    await counter.delete();
+    await visit(["entities", "counter", "missed"]);
+    await button(page, "Undelete…").click();
+    await dialog.locator("button:not([aria-disabled])", { hasText: "Undelete it" }).click();
+    await sees(card(page, "Timeline"), "Undeleted");
+    assert.deepEqual((await counter.get()).state, { value: 3 });
+  });
+
   it("the state at a time is that of the end of its second", async ({ page, visit }) => {
     const counter = berth.entity("counter", "timed");
     await counter.execute("add", { by: 1 });

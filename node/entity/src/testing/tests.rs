@@ -135,6 +135,38 @@ fn a_failed_check_shows_step_expected_and_actual() {
     assert_fails(|| transfer().then_messages([withdraw]), &["account/a]", "account/a with answer withdrawn"]);
 }
 
+/// Accepts every command, and is forgotten this many milliseconds after its deletion.
+struct Fleeting<const MILLIS: u64>;
+
+impl<const MILLIS: u64> Entity for Fleeting<MILLIS> {
+    const KIND: &'static str = "fleeting";
+    const FORGET_AFTER: Option<Duration> = Some(Duration::from_millis(MILLIS));
+    type State = State;
+    type Command = Command;
+    type Event = Event;
+    type Reply = ();
+    type Rejection = No;
+
+    fn decide(&self, _: &State, _: &Command, _: &Context<'_>) -> Result<Decision<Event>, No> {
+        Ok(Decision::event(armed("ignore")))
+    }
+
+    fn evolve(state: &mut State, event: &Event) {
+        Probe::evolve(state, event);
+    }
+}
+
+#[test]
+fn only_a_deleted_entity_is_forgotten() {
+    let living = Scenario::new(Fleeting::<2000>).when("note", json!({})).when_time_passes(SECOND * 3).then_version(1);
+    let reused = living.when_deleted().when_time_passes(SECOND).when("note", json!({}));
+    let deleted = reused.when_time_passes(SECOND * 3).when_deleted().when_time_passes(SECOND).then_version(4);
+    deleted.when_time_passes(SECOND).then_version(0).when("note", json!({})).then_version(1);
+
+    let refusal = crate::Registry::new().add(Fleeting::<999>).unwrap().check_complete().unwrap_err().to_string();
+    assert!(refusal.contains("FORGET_AFTER must be between a second and 100 years"), "{refusal}");
+}
+
 #[test]
 fn a_rejection_must_be_listed() {
     let mut full = add(i64::MAX);
