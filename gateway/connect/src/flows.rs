@@ -163,6 +163,11 @@ impl Definition {
 
 /// Asks all servers of a flow at once. Returns a line for each that did not answer.
 pub(crate) async fn check(flow: &Flow, client: &Client) -> Result<Vec<String>, Invalid> {
+    // Some checks create tables or register an outbox, which the flow of a copy must not do.
+    if let Some(cause) = run::obstacle_to_leases(client, &flow.name, &flow.sources).await {
+        return Ok(vec![format!("flows.{} cannot be checked: {}", flow.name, presentable(&cause))]);
+    }
+
     let mut checks: Vec<(String, BoxFuture<'_, Result<(), Unfit>>)> = Vec::new();
     for (index, source) in flow.sources.iter().enumerate() {
         let both = async {

@@ -1,7 +1,10 @@
 //! Maps a source to the consumer group that shares it among processes. The feed's partitions are the group's own. Any other source
 //! uses a group only for its leases: each of its partitions belongs to one of the group's, and no cursor is reported.
 
+use std::time::Duration;
+
 use berth_client::{Client, Code, Group};
+use serde_json::json;
 
 use super::position::PARTITIONS_FIRST;
 use crate::driver::{Invalid, Sharing, Source, Unfit};
@@ -9,6 +12,9 @@ use crate::driver::{Invalid, Sharing, Source, Unfit};
 pub(super) const KIND: &str = "berth-consumer";
 /// Longer names of sources are hashed, because ids are limited.
 const NAME_BYTES_MAX: usize = 128;
+/// No group ever reaches this version, so a command that requires it changes nothing.
+const UNREACHED_VERSION: u64 = 1 << 52;
+const PROBE_DEADLINE: Duration = Duration::from_secs(5);
 
 pub(super) fn group_name(flow: &str, source: &dyn Source) -> String {
     let name = source.name();
@@ -45,6 +51,16 @@ pub(crate) async fn check(client: &Client, flow: &str, source: &dyn Source) -> R
         _ => return Err(crate::feed::unfit("", &error)),
     };
     Err(Invalid::new("", cause).into())
+}
+
+/// Says why Berth would grant none of these sources a lease now: it does not answer, or it is a copy whose flows are held.
+pub(crate) async fn obstacle(client: &Client, flow: &str, sources: &[Box<dyn Source>]) -> Option<String> {
+    let source = sources.iter().find(|source| source.sharing() == Sharing::Leased)?;
+    let name = group_name(flow, &**source);
+    let body = json!({ "member": "check", "filter": { "kinds": [KIND], "prefix": name }, "leave": true });
+    let probe = client.entity(KIND, &name).execute("sync", body).if_version(UNREACHED_VERSION);
+    let error = probe.deadline(PROBE_DEADLINE).await.err()?;
+    error.is_outage().then(|| format!("Berth: {error}"))
 }
 
 #[cfg(test)]

@@ -28,7 +28,7 @@ mod worker;
 
 pub(crate) use binding::Binding;
 pub(crate) use guard::Guard;
-pub(crate) use leases::check as check_leases;
+pub(crate) use leases::{check as check_leases, obstacle as obstacle_to_leases};
 pub(crate) use operator::{Repair, repair};
 pub(crate) use runtime::{Runtime, is_due, presentable};
 pub(crate) use status::Progress;
