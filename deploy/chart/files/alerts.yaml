@@ -1,6 +1,7 @@
 # Alerts for a release "berth" with default values in the namespace "default". The chart puts its own names and numbers in their place
 # (templates/monitoring.yaml): the texts namespace="default", service="berth-nodes", service="berth-admin", vector(3) nodes, the
 # factor 3 for the copies of each shard, and `< 1 # gateways`. The labels are those that the Prometheus operator sets.
+# The chart also adds the labels `namespace` and `release` to every alert, in this file and the others.
 #
 # The annotation `findings` lists the findings of `berth status` that an alert stands for. BerthCriticalFinding and BerthWarningFinding
 # fire for all others. `shared/manual/check generated` fails if a finding has no alert of its severity.
@@ -344,6 +345,38 @@ groups:
           runbook: >-
             `berth status` names the node and the cause. Check its processor limit, its machine and the firewall, or replace it. See
             shared/manual/operate/unreachable.md.
+      - alert: BerthCallsKeepFailing
+        # The second part is for rare calls: one has failed again, and none has succeeded for a day.
+        expr: |
+          sum by (endpoint, kind) (increase(berth_node_call_outcomes_total{namespace="default", service="berth-nodes", outcome="failed"}[10m]))
+              / sum by (endpoint, kind) (increase(berth_node_call_outcomes_total{namespace="default", service="berth-nodes"}[10m])) > 0.5
+            or (sum by (endpoint, kind) (increase(berth_node_call_outcomes_total{namespace="default", service="berth-nodes", outcome="failed"}[20m])) > 0
+              and sum by (endpoint, kind) (increase(berth_node_call_outcomes_total{namespace="default", service="berth-nodes", outcome="failed"}[1d] offset 20m)) > 0
+              unless sum by (endpoint, kind) (increase(berth_node_call_outcomes_total{namespace="default", service="berth-nodes", outcome="succeeded"}[1d])) > 0)
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: Most calls of a kind to an endpoint fail.
+          description: "The calls of {{ $labels.kind }} to {{ $labels.endpoint }} keep ending without a status of 2xx."
+          runbook: >-
+            `berth calls` shows the endpoint's last failure, and the nodes' logs or the calls' results have the statuses. Check the credentials and the
+            provider's account. Calls that have ended are not sent again, so their kind must repeat them.
+      - alert: BerthCommandKeepsFailing
+        # The second part adds the failures of scripts that no command has. The third is for rare commands, and fires when one fails
+        # again within a day.
+        expr: |
+          sum by (kind, command) (increase(berth_node_command_failures_total{namespace="default", service="berth-nodes"}[10m])) > 0
+            or sum by (kind, command) (increase(berth_node_script_failures_total{namespace="default", service="berth-nodes"}[10m])) > 0
+            or (sum by (kind, command) (increase(berth_node_command_failures_total{namespace="default", service="berth-nodes"}[20m])) > 0
+              and sum by (kind, command) (increase(berth_node_command_failures_total{namespace="default", service="berth-nodes"}[1d] offset 20m)) > 0)
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: A kind's code keeps failing for one command.
+          description: "The command {{ $labels.command }} of {{ $labels.kind }} keeps failing, so its clients get 500, or its messages and timers wait."
+          runbook: >-
+            The nodes' logs have the cause and the trace id, and the console lists the failures of scripts. Repair the kind, or roll it back.
+            See shared/manual/operate/failed-requests.md.
       - alert: BerthTimersOrMessagesStopped
         expr: |
           sum by (pod) (increase(berth_node_stopped_timers_total{namespace="default", service="berth-nodes"}[15m]))

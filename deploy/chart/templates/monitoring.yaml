@@ -70,6 +70,11 @@ spec:
 {{- $rules = $rules | replace "vector(3)" (printf "vector(%d)" (int .Values.nodes.replicas)) }}
 {{- $rules = $rules | replace ">= vector(12)" (printf ">= vector(%d)" (int $scaling.maxReplicas)) }}
 {{- $rules = $rules | replace "3 * max(berth_node_cluster_shards" (printf "%d * max(berth_node_cluster_shards" $copies) }}
+{{- /* Most rules aggregate their labels away, and Alertmanager would take the alerts of two releases for one. */}}
+{{- if ne (len (regexFindAll "- alert: " $rules -1)) (len (regexFindAll "labels: \\{severity: " $rules -1)) }}
+{{- fail "each alert in the chart's files needs a line that begins with `labels: {severity: `" }}
+{{- end }}
+{{- $rules = $rules | replace "labels: {severity: " (printf "labels: {namespace: %q, release: %q, severity: " .Release.Namespace .Release.Name) }}
 ---
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule

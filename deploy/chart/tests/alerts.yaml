@@ -184,6 +184,42 @@ tests:
         eval_time: 35m
         exp_samples: [{labels: "{}", value: 2}]
 
+  - name: a command that keeps failing raises an alert, however rare it is
+    interval: 1m
+    input_series:
+      - {series: 'berth_node_command_failures_total{namespace="default", service="berth-nodes", pod="a", kind="cart", command="pay"}', values: 0+1x30 30x170}
+      - {series: 'berth_node_script_failures_total{namespace="default", service="berth-nodes", pod="a", kind="cart", command="pay", cause="thrown"}', values: 0+1x30 30x170}
+      - {series: 'berth_node_script_failures_total{namespace="default", service="berth-nodes", pod="a", kind="cart", command="timer", cause="time"}', values: 0+1x30 30x170}
+      - {series: 'berth_node_command_failures_total{namespace="default", service="berth-nodes", pod="a", kind="cart", command="once"}', values: 1x5 9x195}
+      - {series: 'berth_node_command_failures_total{namespace="default", service="berth-nodes", pod="a", kind="report", command="hourly"}', values: 1x59 2x59 3x80}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="BerthCommandKeepsFailing", alertstate="firing"})
+        eval_time: 14m
+      - expr: count by (command) (max_over_time(ALERTS{alertname="BerthCommandKeepsFailing", alertstate="firing"}[200m]))
+        eval_time: 200m
+        exp_samples:
+          - {labels: '{command="pay"}', value: 1}
+          - {labels: '{command="timer"}', value: 1}
+          - {labels: '{command="hourly"}', value: 1}
+      - expr: count(max_over_time(ALERTS{alertname="BerthCommandKeepsFailing", alertstate="firing"}[60m]))
+        eval_time: 115m
+
+  - name: calls that keep failing raise an alert, however few they are
+    interval: 1m
+    input_series:
+      - {series: 'berth_node_call_outcomes_total{namespace="default", service="berth-nodes", pod="a", endpoint="mail", kind="order", outcome="succeeded"}', values: 0+1000x200}
+      - {series: 'berth_node_call_outcomes_total{namespace="default", service="berth-nodes", pod="a", endpoint="mail", kind="order", outcome="failed"}', values: 0+100x200}
+      - {series: 'berth_node_call_outcomes_total{namespace="default", service="berth-nodes", pod="a", endpoint="mail", kind="user", outcome="succeeded"}', values: 50x200}
+      - {series: 'berth_node_call_outcomes_total{namespace="default", service="berth-nodes", pod="a", endpoint="mail", kind="user", outcome="failed"}', values: 0+1x30 30x170}
+      - {series: 'berth_node_call_outcomes_total{namespace="default", service="berth-nodes", pod="a", endpoint="mail", kind="once", outcome="failed"}', values: 1x5 9x195}
+      - {series: 'berth_node_call_outcomes_total{namespace="default", service="berth-nodes", pod="a", endpoint="tax", kind="hourly", outcome="failed"}', values: 1x59 2x59 3x80}
+    promql_expr_test:
+      - expr: count by (kind) (max_over_time(ALERTS{alertname="BerthCallsKeepFailing", alertstate="firing"}[200m]))
+        eval_time: 200m
+        exp_samples:
+          - {labels: '{kind="user"}', value: 1}
+          - {labels: '{kind="hourly"}', value: 1}
+
   - name: held and late calls raise one alert each
     interval: 1m
     input_series:

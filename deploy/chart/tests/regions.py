@@ -95,6 +95,18 @@ def alerts_of_one_release_need_no_others(helm: str) -> None:
     assert panel["targets"][0]["expr"] == 'max(berth_node_ownerless_shards{namespace="$namespace", service="$release-nodes"})'
 
 
+def every_alert_names_its_release(helm: str) -> None:
+    named: set[str] = set()
+    scaled = {"nodes": {"autoscaling": {"enabled": True}}}
+    for values, more in (("linkerd", {}), ("connect", {}), ("default", STRETCHED), ("default", scaled)):
+        arguments = ("--values", str(TESTS / "values" / f"{values}.yaml"), "--namespace", "007", "--set", "prometheusRule.enabled=true")
+        for rule in rules_of(Rendered(helm, json.dumps(more), *arguments, release="1234")):
+            assert (rule["labels"]["namespace"], rule["labels"]["release"]) == ("007", "1234"), rule
+            named.add(rule["alert"])
+    files = "".join(file.read_text() for file in (TESTS.parent / "files").glob("*alerts.yaml"))
+    assert named == {line.split()[-1] for line in files.splitlines() if "- alert: " in line}
+
+
 # ---- Replicated kinds
 
 
@@ -211,6 +223,7 @@ CHECKS = [
     releases_of_one_cluster_reach_each_other,
     releases_that_would_stay_apart_are_refused,
     alerts_of_one_release_need_no_others,
+    every_alert_names_its_release,
     each_peer_gets_a_connector_with_its_files,
     a_connector_needs_a_credential_with_its_role,
     istio_gets_what_it_needs,

@@ -929,7 +929,7 @@ spec:
               or ((sum(berth_node_owned_shards{namespace="default", service="berth-nodes"}) or vector(0)) < (max(berth_node_cluster_shards{namespace="default", service="berth-nodes"}) or vector(1))
                 unless on () berth_gateway_findings{namespace="default", service="berth-admin"})
           for: 1m
-          labels: {severity: critical}
+          labels: {namespace: "default", release: "berth", severity: critical}
           annotations:
             summary: Some entities cannot be read or written.
             description: For a minute, some shards have had no owner, or a gateway has not reached theirs. Requests to them are answered with 503.
@@ -941,7 +941,7 @@ spec:
         - alert: BerthDrainCannotFinish
           expr: max by (pod) (berth_node_drain_blocked{namespace="default", service="berth-nodes"}) > 0
           for: 1m
-          labels: {severity: critical}
+          labels: {namespace: "default", release: "berth", severity: critical}
           annotations:
             summary: A node that is stopping cannot hand over its shards.
             description: "{{ $labels.pod }} still holds copies that the shards need. Kubernetes kills it when its grace period ends, and shards may then lose their quorum."
@@ -952,7 +952,7 @@ spec:
               finishes by itself. `helm test --logs` shows what it waits for. If it is too late, see BerthShardsWithoutOwner.
         - alert: BerthClusterReplacedEmpty
           expr: max(berth_gateway_cluster_replaced{namespace="default", service="berth-admin", data="empty"}) > 0
-          labels: {severity: critical}
+          labels: {namespace: "default", release: "berth", severity: critical}
           annotations:
             summary: An empty cluster has replaced the one that had the data.
             description: All nodes were lost with their data, and new nodes have founded a cluster without restoring an archive. Earlier entities answer 404.
@@ -963,7 +963,7 @@ spec:
               The alert ends when the gateways are restarted.
         - alert: BerthClusterRestored
           expr: max(berth_gateway_cluster_replaced{namespace="default", service="berth-admin", data="restored"}) > 0
-          labels: {severity: warning}
+          labels: {namespace: "default", release: "berth", severity: warning}
           annotations:
             summary: A cluster that was restored from the archive has replaced the earlier one.
             description: All nodes were lost with their data. The new cluster serves what the archive had, which may lack the last acknowledged writes.
@@ -974,7 +974,7 @@ spec:
         - alert: BerthDiskFault
           expr: max by (pod, fault) (berth_node_disk_faults{namespace="default", service="berth-nodes", fault!~"repairing|no-sound-copy|no-room-for-repair|files-missing"}) > 0
           for: 30s
-          labels: {severity: warning}
+          labels: {namespace: "default", release: "berth", severity: warning}
           annotations:
             summary: A node has a fault of its disk or its files.
             description: "{{ $labels.pod }} has the fault {{ $labels.fault }}."
@@ -983,7 +983,7 @@ spec:
         - alert: BerthLastCopyAtRisk
           expr: max by (pod, fault) (berth_node_disk_faults{namespace="default", service="berth-nodes", fault=~"no-sound-copy|no-room-for-repair|files-missing"}) > 0
           for: 2m
-          labels: {severity: critical}
+          labels: {namespace: "default", release: "berth", severity: critical}
           annotations:
             summary: A node cannot repair its files, and may have the last copy of some data.
             description: "{{ $labels.pod }} has had the fault {{ $labels.fault }} for two minutes."
@@ -991,7 +991,7 @@ spec:
             runbook: Delete neither the pod nor its volume. Run `berth status`, and follow the runbook "A damaged disk" in the manual.
         - alert: BerthDiskRepaired
           expr: max by (pod) (berth_node_recent_repairs{namespace="default", service="berth-nodes"}) > 0
-          labels: {severity: warning}
+          labels: {namespace: "default", release: "berth", severity: warning}
           annotations:
             summary: A node has found damaged files.
             description: "{{ $labels.pod }} has replaced damaged files {{ $value }} times within the last day."
@@ -1002,7 +1002,7 @@ spec:
         - alert: BerthCheckOverdue
           expr: max by (pod) (berth_node_scrub_age_seconds{namespace="default", service="berth-nodes"} > 604800 or berth_node_comparison_age_seconds{namespace="default", service="berth-nodes"} > 604800)
           for: 1h
-          labels: {severity: warning}
+          labels: {namespace: "default", release: "berth", severity: warning}
           annotations:
             summary: Stored data has not been checked for a week.
             description: "{{ $labels.pod }} has not finished verifying its files, or comparing the replicas of a shard, for more than a week."
@@ -1011,7 +1011,7 @@ spec:
         - alert: BerthCopiesContradict
           expr: sum by (pod) (berth_node_conflicting_shards{namespace="default", service="berth-nodes"}) > 0
           for: 1m
-          labels: {severity: critical}
+          labels: {namespace: "default", release: "berth", severity: critical}
           annotations:
             summary: Copies of a shard differ.
             description: "{{ $labels.pod }} has {{ $value }} shards whose copies differ or have two owners. This must never be, and does not heal."
@@ -1022,7 +1022,7 @@ spec:
         - alert: BerthNodesMissing
           expr: (count(berth_node_owned_shards{namespace="default", service="berth-nodes"}) or vector(0)) < vector(5)
           for: 10m
-          labels: {severity: warning}
+          labels: {namespace: "default", release: "berth", severity: warning}
           annotations:
             summary: Nodes are missing.
             description: Only {{ $value }} nodes have answered Prometheus for 10 minutes.
@@ -1032,7 +1032,7 @@ spec:
         - alert: BerthCopiesMissing
           expr: sum(berth_node_hosted_shards{namespace="default", service="berth-nodes"}) < 3 * max(berth_node_cluster_shards{namespace="default", service="berth-nodes"})
           for: 15m
-          labels: {severity: warning}
+          labels: {namespace: "default", release: "berth", severity: warning}
           annotations:
             summary: Some shards have fewer copies than they should.
             description: There are {{ $value }} copies of shards, fewer than configured, for 15 minutes. Another loss could make data unavailable.
@@ -1043,7 +1043,7 @@ spec:
         - alert: BerthSplitStuck
           expr: max(berth_node_cluster_shards{namespace="default", service="berth-nodes"}) < max(berth_node_planned_shards{namespace="default", service="berth-nodes"}) and changes(max(berth_node_cluster_shards{namespace="default", service="berth-nodes"})[30m:1m]) == 0
           for: 30m
-          labels: {severity: warning}
+          labels: {namespace: "default", release: "berth", severity: warning}
           annotations:
             summary: Some shards cannot split.
             description: The cluster has stayed at {{ $value }} shards for 30 minutes or more, fewer than planned. The shards that wait go on serving.
@@ -1053,7 +1053,7 @@ spec:
         - alert: BerthSplitOverdue
           expr: max(berth_node_split_wanted{namespace="default", service="berth-nodes"}) > 0
           for: 6h
-          labels: {severity: warning}
+          labels: {namespace: "default", release: "berth", severity: warning}
           annotations:
             summary: The cluster needs more shards, and does not split by itself.
             description: For 6 hours the cluster has needed more shards. It splits only after it has been healthy and unchanged for cluster.split_after.
@@ -1064,7 +1064,7 @@ spec:
         - alert: BerthDiskFills
           expr: berth_node_disk_free_bytes{namespace="default", service="berth-nodes"} < 2e9
           for: 5m
-          labels: {severity: warning}
+          labels: {namespace: "default", release: "berth", severity: warning}
           annotations:
             summary: The disk of a node is nearly full.
             description: "{{ $labels.pod }} has {{ $value | humanize1024 }}B left. A node without room stores no more writes."
@@ -1078,7 +1078,7 @@ spec:
             predict_linear(berth_node_disk_free_bytes{namespace="default", service="berth-nodes"}[6h], 3 * 86400) < 0
             and berth_node_disk_free_bytes{namespace="default", service="berth-nodes"} offset 12h
           for: 1h
-          labels: {severity: warning}
+          labels: {namespace: "default", release: "berth", severity: warning}
           annotations:
             summary: The disk of a node will be full within three days.
             description: "{{ $labels.pod }} loses free space so fast that none is left in three days."
@@ -1088,7 +1088,7 @@ spec:
         - alert: BerthErasureLate
           expr: berth_node_erasure_age_seconds{namespace="default", service="berth-nodes"} > 18 * 3600
           for: 30m
-          labels: {severity: warning}
+          labels: {namespace: "default", release: "berth", severity: warning}
           annotations:
             summary: Erased data may stay in a node's files for more than a day.
             description: "{{ $labels.pod }} may still have data that was erased {{ $value | humanizeDuration }} ago."
@@ -1099,7 +1099,7 @@ spec:
         - alert: BerthErasureBlocked
           expr: berth_node_erasure_blocked{namespace="default", service="berth-nodes"} > 0
           for: 1h
-          labels: {severity: warning}
+          labels: {namespace: "default", release: "berth", severity: warning}
           annotations:
             summary: A node cannot take erased data out of its files.
             description: "{{ $labels.pod }} may keep erased data, for the cause {{ $labels.cause }}."
@@ -1110,7 +1110,7 @@ spec:
         - alert: BerthArchiveBehind
           expr: berth_node_archive_lag_seconds{namespace="default", service="berth-nodes"} > 60
           for: 5m
-          labels: {severity: warning}
+          labels: {namespace: "default", release: "berth", severity: warning}
           annotations:
             summary: New writes are not archived.
             description: "{{ $labels.pod }} has not archived the writes of the last {{ $value | humanizeDuration }}. They would be lost with all disks."
@@ -1121,7 +1121,7 @@ spec:
         - alert: BerthGatewayWithoutNodes
           expr: berth_gateway_nodes_connected{namespace="default", service="berth-admin"} == 0
           for: 1m
-          labels: {severity: critical}
+          labels: {namespace: "default", release: "berth", severity: critical}
           annotations:
             summary: A gateway reaches no node.
             description: "{{ $labels.pod }} has been connected to no node for a minute, and is not ready."
@@ -1149,7 +1149,7 @@ spec:
                 / sum(irate(berth_gateway_requests_total{namespace="default", service="berth-admin"}[5m])) > 0.01
               or count(ALERTS{alertname="BerthRequestsFail", alertstate="firing"})
             )
-          labels: {severity: critical}
+          labels: {namespace: "default", release: "berth", severity: critical}
           annotations:
             summary: Requests fail.
             description: "{{ $value | humanizePercentage }} of the requests of the last 5 minutes have failed, or hung until their clients gave up."
@@ -1165,7 +1165,7 @@ spec:
             or histogram_quantile(0.99, sum by (le) (
               rate(berth_gateway_grpc_call_seconds_bucket{namespace="default", service="berth-admin", method="berth.v1.Entities/Execute"}[2m]))) > 1
           for: 10m
-          labels: {severity: warning}
+          labels: {namespace: "default", release: "berth", severity: warning}
           annotations:
             summary: Commands are slow.
             description: One in a hundred commands has taken more than {{ $value | humanizeDuration }} for 10 minutes.
@@ -1181,7 +1181,7 @@ spec:
             or sum(rate(berth_gateway_requests_total{namespace="default", service="berth-admin", status="429"}[2m]))
               / sum(rate(berth_gateway_requests_total{namespace="default", service="berth-admin"}[2m])) > 0.05
           for: 10m
-          labels: {severity: warning}
+          labels: {namespace: "default", release: "berth", severity: warning}
           annotations:
             summary: There is more load than the cluster takes on.
             description: "{{ $value | humanizePercentage }} of all requests have been refused with 429 for 10 minutes. Nothing of them was applied."
@@ -1196,7 +1196,7 @@ spec:
               and max by (pod) (changes(berth_node_backfilled_entities{namespace="default", service="berth-nodes"}[15m])) == 0
               and max by (pod) (changes(berth_node_derived_rows_removed{namespace="default", service="berth-nodes"}[15m])) == 0
           for: 5m
-          labels: {severity: warning}
+          labels: {namespace: "default", release: "berth", severity: warning}
           annotations:
             summary: The feed or an index is not being built.
             description: "{{ $labels.pod }} has made no progress with {{ $value }} replicas for 15 minutes."
@@ -1206,7 +1206,7 @@ spec:
         - alert: BerthConsumersLag
           expr: max(berth_node_consumer_lag_seconds{namespace="default", service="berth-nodes"}) > 300
           for: 5m
-          labels: {severity: warning}
+          labels: {namespace: "default", release: "berth", severity: warning}
           annotations:
             summary: A consumer group is behind the feed.
             description: "A consumer group is {{ $value | humanizeDuration }} behind."
@@ -1216,7 +1216,7 @@ spec:
         - alert: BerthMessagesParked
           expr: sum(berth_node_parked_messages{namespace="default", service="berth-nodes"}) > 0
           for: 10m
-          labels: {severity: warning}
+          labels: {namespace: "default", release: "berth", severity: warning}
           annotations:
             summary: Messages between entities cannot be handled.
             description: "{{ $value }} messages are parked. Later ones between the same entities wait behind them."
@@ -1227,7 +1227,7 @@ spec:
         - alert: BerthCallsHeld
           expr: sum by (endpoint) (berth_node_calls_held{namespace="default", service="berth-nodes"}) > 0
           for: 1m
-          labels: {severity: critical}
+          labels: {namespace: "default", release: "berth", severity: critical}
           annotations:
             summary: A restored cluster sends no calls to endpoints.
             description: "{{ $value }} calls to {{ $labels.endpoint }} wait for an operator."
@@ -1240,17 +1240,49 @@ spec:
             max by (endpoint) (berth_node_call_oldest_seconds{namespace="default", service="berth-nodes"}) > 300
               unless sum by (endpoint) (berth_node_calls_held{namespace="default", service="berth-nodes"}) > 0
           for: 1m
-          labels: {severity: warning}
+          labels: {namespace: "default", release: "berth", severity: warning}
           annotations:
             summary: An endpoint does not answer calls.
             description: "The oldest call to {{ $labels.endpoint }} has waited for {{ $value | humanizeDuration }}."
             findings: calls-fail
             runbook: "`berth calls` shows the last failure. Calls end at their deadlines, or at once with `berth calls end ENDPOINT --confirm`."
+        - alert: BerthCallsKeepFailing
+          # The second part is for rare calls: one has failed again, and none has succeeded for a day.
+          expr: |
+            sum by (endpoint, kind) (increase(berth_node_call_outcomes_total{namespace="default", service="berth-nodes", outcome="failed"}[10m]))
+                / sum by (endpoint, kind) (increase(berth_node_call_outcomes_total{namespace="default", service="berth-nodes"}[10m])) > 0.5
+              or (sum by (endpoint, kind) (increase(berth_node_call_outcomes_total{namespace="default", service="berth-nodes", outcome="failed"}[20m])) > 0
+                and sum by (endpoint, kind) (increase(berth_node_call_outcomes_total{namespace="default", service="berth-nodes", outcome="failed"}[1d] offset 20m)) > 0
+                unless sum by (endpoint, kind) (increase(berth_node_call_outcomes_total{namespace="default", service="berth-nodes", outcome="succeeded"}[1d])) > 0)
+          for: 15m
+          labels: {namespace: "default", release: "berth", severity: warning}
+          annotations:
+            summary: Most calls of a kind to an endpoint fail.
+            description: "The calls of {{ $labels.kind }} to {{ $labels.endpoint }} keep ending without a status of 2xx."
+            runbook: >-
+              `berth calls` shows the endpoint's last failure, and the nodes' logs or the calls' results have the statuses. Check the credentials and the
+              provider's account. Calls that have ended are not sent again, so their kind must repeat them.
+        - alert: BerthCommandKeepsFailing
+          # The second part adds the failures of scripts that no command has. The third is for rare commands, and fires when one fails
+          # again within a day.
+          expr: |
+            sum by (kind, command) (increase(berth_node_command_failures_total{namespace="default", service="berth-nodes"}[10m])) > 0
+              or sum by (kind, command) (increase(berth_node_script_failures_total{namespace="default", service="berth-nodes"}[10m])) > 0
+              or (sum by (kind, command) (increase(berth_node_command_failures_total{namespace="default", service="berth-nodes"}[20m])) > 0
+                and sum by (kind, command) (increase(berth_node_command_failures_total{namespace="default", service="berth-nodes"}[1d] offset 20m)) > 0)
+          for: 15m
+          labels: {namespace: "default", release: "berth", severity: warning}
+          annotations:
+            summary: A kind's code keeps failing for one command.
+            description: "The command {{ $labels.command }} of {{ $labels.kind }} keeps failing, so its clients get 500, or its messages and timers wait."
+            runbook: >-
+              The nodes' logs have the cause and the trace id, and the console lists the failures of scripts. Repair the kind, or roll it back.
+              See shared/manual/operate/failed-requests.md.
         - alert: BerthTimersOrMessagesStopped
           expr: |
             sum by (pod) (increase(berth_node_stopped_timers_total{namespace="default", service="berth-nodes"}[15m]))
               + sum by (pod) (increase(berth_node_stopped_messages_total{namespace="default", service="berth-nodes"}[15m])) > 0
-          labels: {severity: warning}
+          labels: {namespace: "default", release: "berth", severity: warning}
           annotations:
             summary: A timer has failed, or a limit has stopped a timer or message.
             description: "On {{ $labels.pod }}, that happened about {{ $value | humanize }} times in 15 minutes."
@@ -1263,7 +1295,7 @@ spec:
             sum(rate(berth_gateway_auth_refusals_total{namespace="default", service="berth-admin"}[2m]))
               + (sum(rate(berth_node_auth_refusals_total{namespace="default", service="berth-nodes"}[2m])) or vector(0)) > 1
           for: 15m
-          labels: {severity: warning}
+          labels: {namespace: "default", release: "berth", severity: warning}
           annotations:
             summary: Many requests have no valid credential.
             description: "{{ $value | humanize }} requests per second have been refused for 15 minutes."
@@ -1275,7 +1307,7 @@ spec:
             max by (code, node) (berth_gateway_findings{namespace="default", service="berth-admin", severity="critical",
               code!~"no-cluster|quorum-lost|no-owner|drain-blocked|cluster-replaced|no-sound-copy|no-room-for-repair|files-missing|contradiction|requests-fail|calls-held|keys-missing|certificate-expired"}) > 0
           for: 1m
-          labels: {severity: critical}
+          labels: {namespace: "default", release: "berth", severity: critical}
           annotations:
             summary: Requests fail, or data may be lost.
             description: "The finding {{ $labels.code }}{{ with $labels.node }} on {{ . }}{{ end }} has lasted for a minute."
@@ -1287,7 +1319,7 @@ spec:
             max by (code, node) (berth_gateway_findings{namespace="default", service="berth-admin", severity="warning",
               code!~"cluster-restored|disk-hangs|files-put-back|worn-out|replicas-differ|disk-repaired|repairing|check-overdue|replicas-missing|erasure-late|erasure-blocked|archive-behind|requests-refused|messages-parked|messages-dropped|timers-fail|calls-fail|certificate-expiring"}) > 0
           for: 10m
-          labels: {severity: warning}
+          labels: {namespace: "default", release: "berth", severity: warning}
           annotations:
             summary: The cluster has lost redundancy, or needs attention.
             description: "The finding {{ $labels.code }}{{ with $labels.node }} on {{ . }}{{ end }} has lasted for 10 minutes."
@@ -1298,7 +1330,7 @@ spec:
           expr: |
             absent(berth_gateway_nodes_connected{namespace="default", service="berth-admin"})
           for: 1m
-          labels: {severity: critical}
+          labels: {namespace: "default", release: "berth", severity: critical}
           annotations:
             summary: No gateway answers.
             description: "Prometheus has had no metrics of any gateway for a minute, so probably all requests fail."
@@ -1310,7 +1342,7 @@ spec:
             max by (pod) (up{namespace="default", service="berth-admin"}) == 0
               or count(berth_gateway_nodes_connected{namespace="default", service="berth-admin"}) < 2
           for: 10m
-          labels: {severity: warning}
+          labels: {namespace: "default", release: "berth", severity: warning}
           annotations:
             summary: A gateway is missing.
             description: "{{ or $labels.pod \"A gateway\" }} has not answered Prometheus for 10 minutes."
@@ -1320,7 +1352,7 @@ spec:
           expr: |
             max by (pod) (berth_gateway_findings{namespace="default", service="berth-admin", code="keys-missing"}) > 0
           for: 1m
-          labels: {severity: critical}
+          labels: {namespace: "default", release: "berth", severity: critical}
           annotations:
             summary: A gateway cannot check some credentials.
             description: "{{ $labels.pod }} has had no keys of an issuer for a minute, so its tokens are answered with 503."
@@ -1331,7 +1363,7 @@ spec:
           expr: |
             max by (node) (berth_gateway_findings{namespace="default", service="berth-admin", code="certificate-expiring"}) > 0
           for: 10m
-          labels: {severity: warning}
+          labels: {namespace: "default", release: "berth", severity: warning}
           annotations:
             summary: A certificate will soon expire.
             description: "{{ or $labels.node \"A gateway\" }} has a certificate that has not been renewed."
@@ -1342,7 +1374,7 @@ spec:
           expr: |
             max by (node) (berth_gateway_findings{namespace="default", service="berth-admin", code="certificate-expired"}) > 0
           for: 1m
-          labels: {severity: critical}
+          labels: {namespace: "default", release: "berth", severity: critical}
           annotations:
             summary: A certificate has expired.
             description: "{{ or $labels.node \"A gateway\" }} has an expired certificate, so new connections fail."
