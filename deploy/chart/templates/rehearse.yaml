@@ -12,6 +12,14 @@
 {{- if eq .name "node" }}{{ $running = . }}{{ end }}
 {{- end }}
 {{- end }}
+{{- /* While volumes are being enlarged, the pods run without their StatefulSet. */}}
+{{- range $number := until (ternary (include "berth.nodeCount" . | int) 0 .Values.nodes.persistence.enabled) }}
+{{- if not $running }}
+{{- range dig "spec" "containers" list (lookup "v1" "Pod" $.Release.Namespace (printf "%s-nodes-%d" $full $number)) }}
+{{- if eq .name "node" }}{{ $running = . }}{{ end }}
+{{- end }}
+{{- end }}
+{{- end }}
 {{- $previous := $running }}
 {{- with $rehearse.previousImage }}{{ $previous = merge (dict "image" .) ($running | default $new) }}{{ end }}
 {{- /* An upgrade that keeps the program, such as one that adds nodes, must not wait. */}}

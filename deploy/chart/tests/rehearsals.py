@@ -3,7 +3,7 @@
 import kubernetes_validate
 from inputs import Rendered, refused
 from support import Object, cluster
-from upgrades import VOLUMES, installed
+from upgrades import VOLUMES, installed, one, path
 
 SHOP = "archive.url=s3://backups/berth,archive.keySecret=key,archive.credentialsSecret=s3,nodes.image.repository=shop"
 OLD = f"{SHOP},nodes.image.tag=v1,app.old_key=1"
@@ -44,6 +44,18 @@ def only_a_new_program_is_rehearsed(helm: str) -> None:
         assert jobs(helm, f"{OLD},rehearse.enabled=true,nodes.command={{/shop}}", *online)
 
 
+def enlarging_volumes_is_not_rehearsed(helm: str) -> None:
+    """The procedure deletes the StatefulSet, and leaves its pods running."""
+    objects = installed(helm, f"{OLD},{VOLUMES}")
+    spec = objects.pop(path(one(objects, "StatefulSet")))["spec"]["template"]["spec"]
+    pod = {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "berth-nodes-1"}, "spec": spec}
+    larger = f"{VOLUMES},nodes.persistence.size=20Gi"
+    with cluster({**objects, path(pod): pod}) as online:
+        assert not jobs(helm, f"{OLD},{larger},rehearse.enabled=true", *online)
+        [job] = jobs(helm, f"{NEW},{larger}", *online)
+    assert job["spec"]["template"]["spec"]["initContainers"][0]["image"] == "shop:v1"
+
+
 def without_a_cluster_the_previous_image_is_named(helm: str) -> None:
     [alone] = jobs(helm, f"{NEW},rehearse.ephemeralSize=100Gi")
     pod = alone["spec"]["template"]["spec"]
@@ -73,6 +85,7 @@ def a_rehearsal_needs_a_written_archive(helm: str) -> None:
 CHECKS = [
     each_program_gets_its_own_settings,
     only_a_new_program_is_rehearsed,
+    enlarging_volumes_is_not_rehearsed,
     without_a_cluster_the_previous_image_is_named,
     an_archive_in_a_folder_is_only_read,
     a_rehearsal_needs_a_written_archive,
