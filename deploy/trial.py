@@ -29,13 +29,14 @@ These install their own:
 | notes | the commands that Helm prints work when they are pasted at once |
 | rollout-volumes | nodes with volumes are restarted three times under load: no request fails, and no replica is copied |
 | shrink-volumes | from 5 nodes with volumes to 3, one after the other, under load: no request fails |
+| raise-replicas | one node with one copy becomes three with three under load, with and without volumes: no write is lost |
 | switch-on-mtls | Helm refuses mTLS in one step. The two steps fail no request |
 | rotate-secret | the same for the three steps to another peer secret |
 | wrong-issuer | a wrong jwks_url stops the rollout, and fails no request. An outage stops no rollout, and fails `helm test` |
 | production | the page "Go to production" gives a secured, backed-up tracker, on which the commands of other pages work |
 | status-after-rollout | `berth status` lists no node that has left |
 | too-few-nodes | Helm refuses one node. After `kubectl scale` the blocked drain is reported, and finishes when nodes return |
-| fixed-values | Helm refuses other numbers of shards and copies, and another name |
+| fixed-values | Helm refuses another number of shards, fewer copies, and another name |
 | node-away | with volumes, a node cannot start: Helm refuses to stop another, a repair fails no write, and a stopping node waits |
 | wrong-flow | after upgrades with a wrong flow, setting or Secret, old pods can be replaced and the flow runs on |
 | wrong-install | a first install has a wrong setting: the corrected upgrade and the command in its notes repair it |
@@ -93,6 +94,7 @@ STEPS = {
         (losses.kept_volumes, losses.old_volumes, losses.lost_quorum, grpc.grpc_ingress, grpc.grpc_routes),
         (mistakes.node_away, mistakes.wrong_flow, mistakes.wrong_install, shop.shop, shop.rehearse),
         (load.shrink_volumes, security.switch_on_mtls, security.rotate_secret, security.wrong_issuer, production.production),
+        (load.raise_replicas,),
         (kinds.sync_kinds, kinds.upgrade_kinds, kinds.restore_kinds, kinds.sync_twice),
         (autoscaling.autoscale, autoscaling.autoscale_enable, autoscaling.autoscale_blocked),
     )

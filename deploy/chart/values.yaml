@@ -40,7 +40,7 @@ regionFromLabel: false
 # "istio" or "linkerd", if the release runs beside that service mesh: see shared/manual/operate/service-meshes.md.
 mesh: ""
 
-# Settings that are the same on all nodes. `shards` and `replicas` are fixed at the first start, and the chart refuses to change them.
+# Settings that are the same on all nodes. `shards` is fixed at the first start, and the chart refuses to change it.
 # config/node.toml explains each.
 cluster:
   # The number of shards at the first start; splits add more without changing it. Without a value, a new cluster gets two for each
@@ -54,7 +54,7 @@ cluster:
   shardsPerNode: null
   # The cluster splits its shards when their mean size exceeds this. Without a value, 4GiB.
   shardSize: null
-  # Replicas of every shard, on different nodes: 1, 3 or 5.
+  # Replicas of every shard, on different nodes: 1, 3 or 5. You can raise it later, but not lower it.
   replicas: 3
   # How long a node may be away before its replicas are rebuilt on other nodes. The default is 30s, or 5min with persistence, which leaves
   # time to pull an image and to attach a volume.
@@ -200,6 +200,9 @@ archive:
   restore: latest
   # The archive to restore, if it is another one than url.
   restoreFrom: ""
+  # Declares the restored cluster a copy, as for staging or a drill. It runs no flows, consumer groups or calls until `berth calls release`.
+  # See shared/manual/operate/copies.md.
+  copy: false
   # A restored cluster sends no call to an endpoint until `berth calls release`. With true, it sends them at once if it has restored
   # the latest state of its own installation from url. It may then repeat calls that it has forgotten.
   releaseCalls: false

@@ -62,7 +62,7 @@ def fixed_values(release: Release) -> None:
     release.install_anew()
     pods = release.pods("nodes")
     release.refuses("upgrade", ["cluster.shards=1023"], "fixed at the first start")
-    release.refuses("upgrade", ["cluster.replicas=5"], "fixed at the first start")
+    release.refuses("upgrade", ["cluster.replicas=1"], "cannot be lowered")
     release.refuses("upgrade", ["fullnameOverride=renamed"], "start an empty one")
     release.upgrade()
     require(release.pods("nodes") == pods, "an upgrade without a change has replaced nodes")

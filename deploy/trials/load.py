@@ -145,6 +145,27 @@ def shrink_volumes(release: Release) -> None:
     counters.require_all()
 
 
+def raise_replicas(release: Release) -> None:
+    def has_all_copies() -> bool:
+        shards = release.metric("nodes", "berth_node_cluster_shards")
+        is_placed = len(shards) == 3 and release.metric("nodes", "berth_node_hosted_shards") == shards
+        return is_placed and not any(release.metric("nodes", "berth_node_degraded_shards"))
+
+    for persistence in (VOLUMES, NO_VOLUMES):
+        release.install_anew(persistence, "nodes.replicas=1", "cluster.replicas=1")
+        counters = Counters(release).write()
+        # With a volume, the first node keeps the only copies of its shards while it restarts, so requests wait or are sent again.
+        with load(release, more_settings={"ALLOW_RETRIES": "true", "P95_MS": "30000"} if persistence == VOLUMES else None):
+            began = time.monotonic()
+            release.upgrade(persistence, "nodes.replicas=3", "cluster.replicas=3")
+            wait_for("three copies of each shard", has_all_copies)
+            print(f"with {persistence}, each shard has three copies after {time.monotonic() - began:.0f} s")
+        release.refuses("upgrade", [persistence, "nodes.replicas=3", "cluster.replicas=1"], "cannot be lowered")
+        # Without a volume, this loses the node's data, which only real copies make up for.
+        release.kubectl("delete", "pod", "--grace-period=1", release.pods("nodes")[0])
+        counters.require_all()
+
+
 def upgrade_from_old(release: Release, persistence: str) -> Counters:
     release.install_anew(persistence, old=True)
     counters = Counters(release).write()

@@ -51,7 +51,8 @@ replaces the others from the highest number down, each once the previous one is 
 {{- $name := printf "%s-nodes" (include "berth.fullname" .) -}}
 {{- $wanted := include "berth.nodeCount" . | int -}}
 {{- $count := add (len ($pods.ready | default list)) (len ($pods.away | default list)) -}}
-{{- $copies := ternary (min .Values.cluster.replicas $count) .Values.cluster.replicas (empty .Values.cluster.extraSeeds) | int -}}
+{{- $present := include "berth.presentCopies" . | int -}}
+{{- $copies := ternary (min $present $count) $present (empty .Values.cluster.extraSeeds) | int -}}
 {{- /* With fewer than three copies, every restart interrupts the shards. */ -}}
 {{- if and $pods.ready (ge $copies 3) -}}
 {{- $spare := div (sub $copies 1) 2 -}}

@@ -165,6 +165,12 @@ Raise the limit, or lower nodes.settings.shard.resident_bytes_max.
 - name: BERTH_ARCHIVE__RESTORE_FROM
   value: {{ . | quote }}
 {{- end }}
+{{- if $archive.copy }}
+- name: BERTH_ARCHIVE__COPY
+  value: "true"
+{{- end }}
+{{- else if $archive.copy }}
+{{- fail "archive.copy: a copy is made by a restore, so set archive.restoreFrom and archive.restore" }}
 {{- end }}
 {{- if $archive.keySecret }}
 - name: BERTH_ARCHIVE__KEY_FILE

@@ -85,12 +85,18 @@ kubectl --namespace {{ .Release.Namespace }} delete pvc,secret,configmap --selec
 {{- if and $installed.shardsChosen $shards (ne $shards (int .Values.force.shards)) -}}
 {{- fail (printf "cluster.shards: %s has chosen its founding number of shards itself. That number is fixed at the first start, so nodes would ignore another one. Leave cluster.shards unset. For more shards, run `berth split --to N --confirm`; for fewer, install a second release that restores this one's archive (archive.restoreFrom). %s. If /v1/cluster shows %d under splits.founded, set force.shards=%d" $subject $anew $shards $shards) -}}
 {{- end -}}
-{{- range $key, $noun := dict "shards" "shards" "replicas" "copies of each shard" -}}
-{{- $was := get $installed $key | int -}}
-{{- $wanted := get $.Values.cluster $key | int -}}
-{{- if and $was $wanted (ne $was $wanted) (ne $wanted (get $.Values.force $key | int)) -}}
-{{- $change := ternary "Splits do not change it. For more shards, run `berth split --to N --confirm`; for fewer" "To change it" (eq $key "shards") -}}
-{{- fail (printf "cluster.%s: %s was founded with %d %s. That number is fixed at the first start, so nodes would ignore %d. Set cluster.%s=%d. %s, install a second release that restores this one's archive (archive.restoreFrom). %s. If it really was founded with %d, because an earlier change was a mistake, set force.%s=%d" $key $subject $was $noun $wanted $key $was $change $anew $wanted $key $wanted) -}}
+{{- if and $installed.shards $shards (ne (int $installed.shards) $shards) (ne $shards (int .Values.force.shards)) -}}
+{{- $was := int $installed.shards -}}
+{{- fail (printf "cluster.shards: %s was founded with %d shards. That number is fixed at the first start, so nodes would ignore %d. Set cluster.shards=%d. Splits do not change it. For more shards, run `berth split --to N --confirm`; for fewer, install a second release that restores this one's archive (archive.restoreFrom). %s. If it really was founded with %d, because an earlier change was a mistake, set force.shards=%d" $subject $was $shards $was $anew $shards $shards) -}}
+{{- end -}}
+{{- $copies := int .Values.cluster.replicas -}}
+{{- if and $installed.replicas (ne $copies (int .Values.force.replicas)) -}}
+{{- $was := int $installed.replicas -}}
+{{- if lt $copies $was -}}
+{{- fail (printf "cluster.replicas: %s has %d copies of each shard. That number cannot be lowered, so nodes would ignore %d. Set cluster.replicas=%d. For fewer, install a second release that restores this one's archive (archive.restoreFrom). %s. If it really has %d, because an earlier change never took effect, set force.replicas=%d" $subject $was $copies $was $anew $copies $copies) -}}
+{{- end -}}
+{{- if and (gt $copies $was) (lt (int .Values.nodes.replicas) $copies) (not .Values.cluster.extraSeeds) -}}
+{{- fail (printf "cluster.replicas: shards get %d copies only once there are that many nodes. Set nodes.replicas=%d too" $copies $copies) -}}
 {{- end -}}
 {{- end -}}
 {{- include "berth.checkNodeCount" . -}}
@@ -136,12 +142,19 @@ be made anew, which its pods survive. Merely keeping the old template would give
 {{- end -}}
 {{- end -}}
 
+{{/* The number of copies on which an upgrade can rely. A higher cluster.replicas takes effect only after it. */}}
+{{- define "berth.presentCopies" -}}
+{{- include "berth.findInstalled" . -}}
+{{- min .Values.cluster.replicas (.berthInstalled.replicas | default .Values.cluster.replicas) -}}
+{{- end -}}
+
 {{- define "berth.checkNodeCount" -}}
 {{- $installed := .berthInstalled -}}
 {{- $wanted := include "berth.nodeCount" . | int -}}
-{{- $copies := min .Values.cluster.replicas (max $installed.nodes $installed.nodesRecorded) | int -}}
+{{- $present := include "berth.presentCopies" . | int -}}
+{{- $copies := min $present (max $installed.nodes $installed.nodesRecorded) | int -}}
 {{- /* Other releases have nodes too, so this one may have fewer nodes than the shards have copies. */ -}}
-{{- if .Values.cluster.extraSeeds }}{{ $copies = int .Values.cluster.replicas }}{{ end -}}
+{{- if .Values.cluster.extraSeeds }}{{ $copies = $present }}{{ end -}}
 {{- $force := printf "If you accept that, or the nodes to be removed have never run, set force.nodes=%d" $wanted -}}
 {{- if ne $wanted (int .Values.force.nodes) -}}
 {{- if and (lt $wanted $copies) (not .Values.cluster.extraSeeds) -}}

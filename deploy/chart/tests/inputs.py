@@ -144,6 +144,13 @@ def endpoints_sign_in_with_mounted_secrets(helm: str) -> None:
     assert [source["secret"]["items"][0]["path"] for source in volume["projected"]["sources"]] == paths
 
 
+def a_copy_is_declared_to_the_nodes(helm: str) -> None:
+    values = "archive: {restoreFrom: 's3://backups/shop', copy: true}"
+    assert Rendered(helm, values).variables("nodes")["BERTH_ARCHIVE__COPY"] == "true"
+    assert "This cluster is a copy" in notes(helm, values)
+    refused(helm, "archive: {copy: true}", "set archive.restoreFrom")
+
+
 def only_nodes_get_the_secrets_of_endpoints(helm: str) -> None:
     headers = "{x-key: {secret: pay, key: token, prefix: 'Bearer '}, x-note: {value: '\"$(HOME)'}}"
     endpoint = f"{{url: 'https://pay.test/v1', rate: 0.5, concurrency: 8, retryOn: [503], headers: {headers}}}"
@@ -439,6 +446,7 @@ CHECKS = [
     keys_may_have_every_role,
     numbers_keep_their_digits,
     endpoints_sign_in_with_mounted_secrets,
+    a_copy_is_declared_to_the_nodes,
     only_nodes_get_the_secrets_of_endpoints,
     applications_get_settings_and_claims,
     tokens_need_no_mode,

@@ -80,17 +80,29 @@ def one_release_of_several_may_have_fewer_nodes_than_copies(helm: str) -> None:
     expect(helm, installed(helm, part), {f"{part},nodes.replicas=2": None, f"{part},nodes.replicas=1": "Set nodes.replicas=2"})
 
 
-def shards_and_copies_never_change(helm: str) -> None:
+def the_founding_shards_never_change(helm: str) -> None:
     objects = installed(helm, "cluster.shards=8")
     # Release 0.1.0 has recorded nothing else.
     one(objects, "ConfigMap")["data"] = {"expect": "3"}
     outcomes = {
         "cluster.shards=8": None,
         "cluster.shards=16": "this cluster was founded with 8 shards",
-        "cluster.shards=8,cluster.replicas=5": "Set cluster.replicas=3",
         "cluster.shards=16,force.shards=16": None,
     }
     expect(helm, objects, outcomes)
+
+
+def copies_rise_and_never_fall(helm: str) -> None:
+    outcomes = {
+        "cluster.replicas=5,nodes.replicas=5": None,
+        "cluster.replicas=5": "Set nodes.replicas=5 too",
+        "cluster.replicas=1": "cannot be lowered",
+        "cluster.replicas=1,force.replicas=1": None,
+    }
+    expect(helm, installed(helm, "nodes.replicas=3"), outcomes)
+    # The only copies are still on the node that would go.
+    single = installed(helm, f"{VOLUMES},cluster.replicas=1,nodes.replicas=4")
+    expect(helm, single, {f"{VOLUMES},nodes.replicas=3": "from 4 nodes to 3", f"{VOLUMES},nodes.replicas=4": None})
 
 
 def shards_given(rendered: Rendered, kind: str) -> str | None:
@@ -194,7 +206,8 @@ CHECKS = [
     too_few_nodes_are_refused,
     nodes_with_volumes_leave_one_by_one,
     one_release_of_several_may_have_fewer_nodes_than_copies,
-    shards_and_copies_never_change,
+    the_founding_shards_never_change,
+    copies_rise_and_never_fall,
     a_number_of_shards_stays_set,
     a_chosen_number_of_shards_is_not_overridden,
     a_cluster_is_not_renamed,
