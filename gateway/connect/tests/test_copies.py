@@ -1,0 +1,61 @@
+"""The flows of a cluster that was restored from the backup of a running one."""
+
+import sqlite3
+import unittest
+from contextlib import closing
+
+import test_flows
+from cluster import Berth
+from support import EARLIER, PROGRAMS, folder
+
+from harness import Cluster, Shape, ask, until
+
+
+class Copy(unittest.TestCase):
+    def test_flows_touch_nothing_until_the_release(self):
+        archive, outbox = folder("archive"), folder("outbox") / "shop.db"
+        backup = {"BERTH_ARCHIVE__RESTORE": "latest", "BERTH_ARCHIVE__INTERVAL": "1s"}
+        with (
+            Berth(shards=1, node_settings={"BERTH_ARCHIVE__URL": str(archive), **backup}) as production,
+            closing(sqlite3.connect(outbox, 30, isolation_level=None)) as database,
+        ):
+            database.execute("create table outbox (id integer primary key, key text, payload text, berth_number bigint unique)")
+            database.execute("insert into outbox (key, payload) values ('a', '5')")
+            before = list(database.iterdump())
+            until("production is archived", lambda: any(archive.glob("*/positions/*")))
+
+            # Nobody declares this copy, so production's signs of life must give it away.
+            staging = Berth(shards=1, node_settings={"BERTH_ARCHIVE__RESTORE_FROM": str(archive), **backup}, waits=False)
+            until("the copy serves", lambda: production.command("counter", "busy", "add", {"by": 1}) and staging.is_settled())
+            flow = test_flows.Flow(staging)
+            flow.add(7)
+            steps = """[{ jq = '{kind: "counter", id: "rows", command: "add", body: {by: .}}' }]"""
+            rows = f'[flows.rows]\nfrom = [{{ sqlite = "{outbox}", outbox = "outbox" }}]\nsteps = {steps}\nto = {{ commands = true }}'
+
+            with staging, flow.connector(".data.by", more=rows) as connector:
+                refusals = "the consumer group of"
+                until("both flows were refused", lambda: connector.log().count(refusals) >= 2)
+                self.assertIn("berth calls release", connector.log())
+                self.assertEqual(list(database.iterdump()), before)
+                self.assertEqual((flow.results(), flow.query("select name from sqlite_master")), ([], [("results",)]))
+
+                self.assertEqual(ask(staging.gateway.admin, "POST", "/v1/calls/release").status, 200)
+                flow.expect([7])
+                until("the outbox is sent", lambda: staging.state("counter", "rows") == {"value": 5})
+
+    @unittest.skipUnless(EARLIER, "needs --earlier")
+    def test_an_upgrade_of_a_restored_cluster_holds_no_flow(self):
+        settings = {"BERTH_ARCHIVE__URL": str(folder("archive")), "BERTH_ARCHIVE__RESTORE": "latest", "BERTH_FEED__KINDS": "*"}
+        with Cluster(Shape(EARLIER, nodes=1, shards=1, replicas=1, node_settings=settings), folder("berth")) as berth:
+            flow, [node] = test_flows.Flow(berth), berth.nodes
+            flow.add(1)
+            self.assertEqual(node.stop(), 0)
+            node.wipe()
+            berth.kill_all()
+            berth.start()
+
+            berth.restart(*berth.processes, programs=str(PROGRAMS))
+            self.assertEqual(berth.view("/v1/calls")["heldShards"], 1)
+            flow.add(2)
+            with flow.connector(".data.by"):
+                flow.expect([1, 2])
