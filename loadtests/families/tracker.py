@@ -119,9 +119,10 @@ class Tracker(Cluster):
         until("the archive has caught up", lambda: all(map(has_all, self.nodes)))
 
     def restored(self, at: str) -> "Tracker":
-        """A new cluster of one node, which begins with this one's archive up to a time, or "latest"."""
+        """A copy with one node, which begins with this one's archive up to a time, or "latest"."""
         source = self.shape.node_settings["BERTH_ARCHIVE__URL"]
-        return Tracker(self.shape.programs, self.folder, (), 1, BERTH_ARCHIVE__RESTORE_FROM=source, BERTH_ARCHIVE__RESTORE=at)
+        settings = {"BERTH_ARCHIVE__RESTORE_FROM": source, "BERTH_ARCHIVE__RESTORE": at, "BERTH_ARCHIVE__COPY": "true"}
+        return Tracker(self.shape.programs, self.folder, (), 1, **settings)
 
 
 @contextlib.contextmanager
