@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use hashbrown::{HashMap, HashSet};
 
-use berth_node_shard::messaging::agenda::{self, Envelope, Floor, ReceivedNumbers};
+use berth_node_shard::messaging::agenda::{self, Envelope, Floor, ReceivedNumbers, Undeletion};
 use berth_node_shard::reads::breaks::{self, Break};
 use berth_node_shard::state::extensions::{self, Extensions};
 use berth_node_shard::state::segments::{self, Segments};
@@ -91,12 +91,12 @@ pub async fn divide(
         }
     }
     let deployment = highest_deployment(from, shards)?;
-    let floors = highest_floors(from, shards)?;
+    let shared_rows = shared_rows(from, shards)?;
     let mut divided = Vec::with_capacity(filling.len());
     for (shard, mut filling) in filling {
         let part = part::Part::new(count, count, shard).ok_or(Failed::NoSuchShard(shard))?;
         filling.agenda.extend(filling.breaks.values().map(Break::row).chain(deployment.clone()));
-        filling.agenda.extend(floors.iter().map(|(kind, floor)| floor.row(kind)));
+        filling.agenda.extend(shared_rows.iter().cloned());
         let mut outcomes = in_order_of_expiry(std::mem::take(&mut filling.outcomes));
         outcomes.iter_mut().zip(1..).for_each(|(outcome, row)| outcome.row = row);
         // Later rows are numbered after the log's entries, and must follow these.
@@ -212,17 +212,19 @@ fn highest_deployment(from: &Store, shards: &[Restored]) -> Result<Option<Agenda
     Ok(highest.map(agenda::deployment_row))
 }
 
-/// A forgotten id may belong to any of the new shards, so each gets the highest floor of each kind.
-fn highest_floors(from: &Store, shards: &[Restored]) -> Result<BTreeMap<String, Floor>, Failed> {
-    let mut floors = BTreeMap::<String, Floor>::new();
+/// A forgotten or undeleted id may belong to any of the new shards. So each gets the highest floor of each kind, and the mark of
+/// undeletions.
+fn shared_rows(from: &Store, shards: &[Restored]) -> Result<Vec<AgendaChange>, Failed> {
+    let (mut floors, mut has_undeleted) = (BTreeMap::<String, Floor>::new(), false);
     for restored in shards {
+        has_undeleted |= !from.agenda(restored.shard, Undeletion::MARK_KEY, &[], 1)?.is_empty();
         let rows = from.agenda(restored.shard, Floor::PREFIX, &[], usize::MAX)?;
         for (kind, floor) in rows.iter().filter_map(|(key, row)| Floor::read(key, row)) {
             let highest = floors.entry(kind).or_default();
             *highest = highest.covering(floor);
         }
     }
-    Ok(floors)
+    Ok(floors.iter().map(|(kind, floor)| floor.row(kind)).chain(has_undeleted.then(Undeletion::mark)).collect())
 }
 
 fn received_by(from: &Store, shard: ShardId) -> Result<ReceivedNumbers, Failed> {

@@ -233,11 +233,12 @@ impl Restore<'_> {
     /// Otherwise a rollback would
     /// be allowed while an older program holds the version back, and that program would not see them and would run retries again.
     async fn require_version_of_rows(&self, shards: &[ShardId]) -> Result<(), Error> {
-        let formats: [(store::Table, &'static [u8], ClusterVersion); 6] = [
+        let formats: [(store::Table, &'static [u8], ClusterVersion); 7] = [
             (store::Table::Segment, &store::keys::Segment::PREFIX, ClusterVersion::KEYS_ON_DISK),
             (store::Table::Agenda, &[crate::record::SEQUENCE_LANE], ClusterVersion::SEQUENCES),
             (store::Table::Agenda, &[crate::record::CALL_LANE], ClusterVersion::CALLS),
             (store::Table::Agenda, agenda::Floor::PREFIX, ClusterVersion::FORGETTING),
+            (store::Table::Agenda, agenda::Undeletion::MARK_KEY, ClusterVersion::UNDELETION),
             (store::Table::Agenda, agenda::DEPLOYMENT_KEY, ClusterVersion::SCRIPTS),
             (store::Table::Agenda, &[crate::record::SWEEP_LANE], ClusterVersion::FAMILIES),
         ];

@@ -71,7 +71,7 @@ async fn answer_as_owner(
     }
     if ask.confirm && stage != Stage::Undeleted {
         if stage == Stage::Deleted {
-            let done = replica.internal.change(vec![undeletion.row()], 0).ok_or(Error::NotNow)?;
+            let done = replica.internal.change(vec![Undeletion::mark(), undeletion.row()], 0).ok_or(Error::NotNow)?;
             if done.await != Ok(true) {
                 return Err(Error::NotNow);
             }

@@ -9,6 +9,7 @@
 //! | | `renewal/`, kind | see [`super::renewal_mark`] |
 //! | | `claims/`, kind | a [`ClaimMark`](super::ClaimMark) |
 //! | | `forgotten/`, kind | a [`Floor`](super::Floor) |
+//! | | `undeleted` | see [`super::undeletion`] |
 //! | | `deployment`, or `migration/` and a kind | see [`super::deployment`] |
 //! | 2 parked | receiver, a zero byte, sender, a zero byte, number (16) | an [`Envelope`] that the receiver could not handle |
 //! | 3 sent | part of the receiver at the sender's count (2), number (16) | an [`Envelope`] to deliver |

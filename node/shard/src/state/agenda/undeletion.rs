@@ -4,6 +4,7 @@
 //! | key | row |
 //! | --- | --- |
 //! | lane, entity, a zero byte, version of the tombstone (8), `u` | time of the deletion (8), the operator's name |
+//! | lane 1, `undeleted` | 1; the [mark](Undeletion::mark) |
 
 use bytes::Bytes;
 
@@ -25,6 +26,13 @@ pub struct Undeletion {
 }
 
 impl Undeletion {
+    pub const MARK_KEY: &'static [u8] = b"\x01undeleted";
+
+    /// The row that stays for ever, and tells a restore that earlier releases would misread a history of this shard.
+    pub fn mark() -> AgendaChange {
+        AgendaChange { key: Self::MARK_KEY.into(), row: Some(Bytes::from_static(&[1])) }
+    }
+
     pub fn key(&self) -> Bytes {
         [&Sweep::prefix_of(&self.entity)[..], &self.version.to_be_bytes(), b"u"].concat().into()
     }
