@@ -9,6 +9,7 @@ use berth_shared::seam::BootInstant;
 use berth_shared::views::finding::{Code, Finding};
 use parking_lot::Mutex;
 
+use super::strain::THROTTLED_FROM;
 use crate::transport::poll::{Cause, Condition};
 
 /// Time for which a peer's condition is remembered. It covers two rounds of polls.
@@ -54,7 +55,7 @@ impl Conditions {
 
     /// True if this node or `peer` is so busy that the time of an answer says nothing about the link between them.
     pub(crate) fn is_either_strained(&self, peer: Option<NodeId>) -> bool {
-        let is_strained = |condition: &Condition| condition.is_behind || condition.gives_way == Some(Cause::Starved);
+        let is_strained = |condition: &Condition| condition.is_behind || condition.lateness >= THROTTLED_FROM;
         let known = self.0.lock();
 
         is_strained(&known.own)
@@ -90,7 +91,7 @@ pub(crate) fn explained(cause: Cause) -> &'static str {
              them. Check firewalls and network policies, or replace the node"
         }
         Cause::Starved => {
-            "is starved: its commands waited while it used less processor time than other nodes, so it leaves its shards to \
+            "is starved: it could not keep up, while it used less processor time than other nodes, so it leaves its shards to \
              them for a while. Check its processor limit, and what else runs on its machine"
         }
     }

@@ -15,6 +15,10 @@ use crate::shard::executor::shedding::QueueReading;
 const INTERVALS: usize = 3;
 /// Fewer waiting commands than this are no backlog, however slow each of them is.
 const WAITING_MIN: usize = 4;
+/// A node whose timers usually wake this late waits for the processor. Timers themselves are up to 2 ms late.
+pub(crate) const THROTTLED_FROM: Duration = Duration::from_millis(8);
+/// The lateness is the median of this many timers, so that a pause does not count.
+const TIMERS: usize = 12;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Sample {
@@ -37,6 +41,7 @@ pub(crate) struct Strain {
 pub(crate) struct Meter {
     /// Oldest first.
     samples: VecDeque<Sample>,
+    latenesses: VecDeque<Duration>,
 }
 
 /// What has happened in one or more queues since the oldest sample.
@@ -50,6 +55,20 @@ struct Flow {
 }
 
 impl Meter {
+    pub(crate) fn add_timer(&mut self, lateness: Duration) {
+        self.latenesses.push_back(lateness);
+        if self.latenesses.len() > TIMERS {
+            self.latenesses.pop_front();
+        }
+    }
+
+    /// How late the recent timers have usually woken.
+    pub(crate) fn lateness(&self) -> Duration {
+        let mut sorted = Vec::from(self.latenesses.clone());
+        sorted.sort_unstable();
+        sorted.get(sorted.len() / 2).copied().unwrap_or_default()
+    }
+
     pub(crate) fn add(&mut self, sample: Sample) -> Strain {
         self.samples.push_back(sample);
         if self.samples.len() > INTERVALS + 1 {
@@ -135,6 +154,13 @@ mod tests {
             strain(&[(6, 10), (6, 0), (0, 0)]),
             Strain { is_behind: true, is_widespread: true, millicores: 250 }
         );
+    }
+
+    #[test]
+    fn a_pause_is_no_lateness() {
+        let mut meter = Meter::default();
+        [1, 1, 9000, 1, 1].into_iter().for_each(|millis| meter.add_timer(Duration::from_millis(millis)));
+        assert_eq!(meter.lateness(), Duration::from_millis(1));
     }
 
     #[test]

@@ -19,7 +19,7 @@ use crate::cluster::membership::DiskHealth;
 use crate::entity::script::Host;
 use crate::health::conditions::{REMEMBERED_FOR, explained};
 use crate::health::load::processor_time;
-use crate::health::strain::{Meter, Sample};
+use crate::health::strain::{Meter, Sample, THROTTLED_FROM};
 use crate::links::Links;
 use crate::shard::table::Replica;
 use crate::transport::poll::{Cause, Condition};
@@ -47,6 +47,11 @@ impl Comparison {
         Self { stage, scripts, meter, policy, checked_at: seams.clock.now(), verdict, seams }
     }
 
+    /// Notes that a timer has woken this late.
+    pub(super) fn note_timer(&mut self, lateness: Duration) {
+        self.meter.add_timer(lateness);
+    }
+
     /// The current verdict, which is renewed if that is due.
     pub(super) fn verdict(&mut self, standing: &Standing) -> &Verdict {
         let now = self.seams.clock.now();
@@ -66,10 +71,13 @@ impl Comparison {
         let strain = self.meter.add(Sample { at: now, processor, queues });
 
         let (groups, recent) = (groups(links), conditions.peers(REMEMBERED_FOR, now));
+        let lateness = self.meter.lateness();
         let view = View {
             this: links.node,
             is_behind: strain.is_widespread,
             millicores: strain.millicores,
+            // A node that is starting has yet to get its shards.
+            lateness: if standing.is_integrated.load(Ordering::Relaxed) { lateness } else { Duration::ZERO },
             peers: &conditions.peers(self.seams.time(CURRENT_FOR), now),
             starved_peer: recent.iter().find(|(_, peer)| peer.gives_way == Some(Cause::Starved)).map(|(node, _)| *node),
             groups: &groups,
@@ -88,11 +96,12 @@ impl Comparison {
             is_fit: self.is_fit(standing),
             is_behind: strain.is_behind,
             millicores: strain.millicores,
+            lateness,
             unreached: voters.iter().copied().filter(|voter| !links.peers.is_connected(*voter)).collect(),
             gives_way: self.verdict.cause,
         };
         let is_missed = recent.values().any(|peer| peer.unreached.contains(&links.node));
-        let is_in_doubt = is_missed || own.is_behind || own.gives_way.is_some();
+        let is_in_doubt = is_missed || own.is_behind || lateness >= THROTTLED_FROM || own.gives_way.is_some();
         conditions.publish(own, if is_in_doubt { voters } else { BTreeSet::new() }, now);
     }
 
@@ -106,9 +115,11 @@ impl Comparison {
 
 /// The groups in which this node votes.
 fn groups(links: &Links) -> Vec<Group> {
+    let plan = links.plans.newest();
     let group = |hosted: Arc<Replica>| {
-        let status = hosted.group.status();
-        Group { shard: hosted.shard.id(), voters: status.voters, owner: status.leader }
+        let (shard, status) = (hosted.shard.id(), hosted.group.status());
+        let planned_owner = plan.as_ref().and_then(|plan| plan.owner_of(shard)).map(|owner| owner.node);
+        Group { shard, voters: status.voters, owner: status.leader, planned_owner }
     };
     links.hosted().map(group).filter(|group| group.voters.contains(&links.node)).collect()
 }

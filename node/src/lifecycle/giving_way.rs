@@ -76,7 +76,10 @@ pub(crate) async fn run(
             left = follow(verdict, &standing, &seams);
         }
         standing.groups.stand_aside(left);
+
+        let due = seams.clock.now() + INTERVAL;
         seams.spawner.sleep(INTERVAL).await;
+        comparison.note_timer(seams.clock.now().since(due));
     }
 }
 

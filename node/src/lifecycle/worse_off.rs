@@ -7,6 +7,9 @@
 //!   them from electing anybody.
 //! - A node is *starved* if it is behind, the other voters are not, and it uses clearly less processor time than they do. A hot
 //!   entity raises the use of its owner, and equally slow nodes are all behind, so neither moves a shard.
+//! - A node may be too starved to fall behind, because it loses each shard in an election before a queue can form. It would be handed
+//!   its shards again and again. So it also counts as behind while it lacks a planned shard, and its timers wake much later than
+//!   those of the others.
 //!
 //! Without shards, a starved node looks healthy. So it returns after a period that doubles with each relapse. It returns early if
 //! its successors cannot carry the load, and then keeps its shards for that period.
@@ -16,6 +19,7 @@ use std::time::Duration;
 
 use berth_shared::ids::{NodeId, ShardId};
 
+use crate::health::strain::THROTTLED_FROM;
 use crate::transport::poll::{Cause, Condition};
 
 /// Time for which a cause must last.
@@ -25,6 +29,8 @@ const PERIOD_MIN: Duration = Duration::from_mins(5);
 const PERIOD_MAX: Duration = Duration::from_hours(1);
 /// A starved node uses less than this share of each better voter's processor time. Equal quotas never differ by that much.
 const USE_PERCENT_MAX: u64 = 80;
+/// Its timers wake at least this many times as late as those of each other voter, if they are the only sign.
+const LATENESS_FACTOR: u32 = 3;
 
 #[derive(Debug)]
 pub(super) struct View<'a> {
@@ -32,6 +38,7 @@ pub(super) struct View<'a> {
     /// True if most of this node's busy shards are behind.
     pub(super) is_behind: bool,
     pub(super) millicores: u32,
+    pub(super) lateness: Duration,
     /// What peers have said within the last few seconds.
     pub(super) peers: &'a BTreeMap<NodeId, Condition>,
     /// The lowest id among all other nodes that give way because they are starved.
@@ -45,6 +52,7 @@ pub(super) struct Group {
     pub(super) shard: ShardId,
     pub(super) voters: Vec<NodeId>,
     pub(super) owner: Option<NodeId>,
+    pub(super) planned_owner: Option<NodeId>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -68,7 +76,7 @@ enum Phase {
         starved_for: Duration,
         lasted: Duration,
     },
-    /// `given` are the shards that the node owned when it gave way.
+    /// `given` are the shards that were this node's when it gave way.
     Aside {
         lasted: Duration,
         given: BTreeSet<ShardId>,
@@ -112,7 +120,7 @@ impl Policy {
                 }
 
                 // A starved node loses an election now and then, and is briefly not behind. That only delays the verdict.
-                *starved_for = match (view.is_behind, view.has_better_peers()) {
+                *starved_for = match (view.is_behind || view.is_too_slow_to_own(), view.has_better_peers()) {
                     (true, true) => *starved_for + passed,
                     (true, false) => Duration::ZERO,
                     (false, _) => starved_for.saturating_sub(passed),
@@ -145,8 +153,16 @@ impl Policy {
 }
 
 impl View<'_> {
+    /// The shards that this node owns, or should own.
     fn owned(&self) -> impl Iterator<Item = &Group> {
-        self.groups.iter().filter(|group| group.owner == Some(self.this))
+        self.groups.iter().filter(|group| [group.owner, group.planned_owner].contains(&Some(self.this)))
+    }
+
+    fn is_too_slow_to_own(&self) -> bool {
+        let is_prompt = |peer: &Condition| peer.lateness.saturating_mul(LATENESS_FACTOR) <= self.lateness;
+        let is_lost = |group: &Group| group.owner != Some(self.this) && self.majority(group, is_prompt).is_some();
+
+        self.lateness >= THROTTLED_FROM && self.owned().any(is_lost)
     }
 
     /// The other voters of a group that have said how they are.

@@ -1,6 +1,8 @@
 //! What nodes regularly tell each other about themselves, and what a node on an older disk asks about shards. These types are part
 //! of the format in [`crate::wire`].
 
+use std::time::Duration;
+
 use berth_shared::ids::{LogId, NodeId, Term};
 use serde::{Deserialize, Serialize};
 
@@ -37,6 +39,8 @@ pub struct Condition {
     pub is_behind: bool,
     /// Its recent use of the processor, in thousandths of a core.
     pub millicores: u32,
+    /// How late its timers usually wake. That shows a lack of processor time even on a node without shards.
+    pub lateness: Duration,
     /// The other voters of its shards to which it has no connection; ascending.
     pub unreached: Vec<NodeId>,
     pub gives_way: Option<Cause>,

@@ -13,6 +13,9 @@ struct World {
     /// True if this node is behind while it owns the shard.
     is_slow: bool,
     millicores: u32,
+    lateness: Duration,
+    /// True if this node has lost the shard in an election.
+    is_deposed: bool,
     peers: BTreeMap<NodeId, Condition>,
     /// True if the first node is behind while it owns the shard.
     is_successor_slow: bool,
@@ -29,6 +32,8 @@ impl World {
         Self {
             policy: Policy::default(),
             is_slow: false,
+            lateness: Duration::ZERO,
+            is_deposed: false,
             millicores: 400,
             peers: BTreeMap::from([(FIRST, peer.clone()), (THIRD, peer)]),
             is_successor_slow: false,
@@ -41,6 +46,10 @@ impl World {
 
     fn starved() -> Self {
         Self { is_slow: true, millicores: 200, ..Self::healthy() }
+    }
+
+    fn deposed() -> Self {
+        Self { is_deposed: true, lateness: Duration::from_millis(40), millicores: 200, ..Self::healthy() }
     }
 
     fn unreachable() -> Self {
@@ -62,14 +71,15 @@ impl World {
             let owns = self.verdict.left.is_empty();
             let mut peers = self.peers.clone();
             peers.entry(FIRST).and_modify(|first| first.is_behind |= self.is_successor_slow && !owns);
-            let owner = Some(if owns { THIS } else { FIRST });
+            let owner = Some(if owns && !self.is_deposed { THIS } else { FIRST });
             let view = View {
                 this: THIS,
                 is_behind: self.is_slow && owns,
                 millicores: self.millicores,
+                lateness: self.lateness,
                 peers: &peers,
                 starved_peer: self.starved_peer,
-                groups: &[Group { shard: SHARD, voters: vec![FIRST, THIS, THIRD], owner }],
+                groups: &[Group { shard: SHARD, voters: vec![FIRST, THIS, THIRD], owner, planned_owner: Some(THIS) }],
             };
 
             self.verdict = self.policy.decide(&view, Duration::from_secs(1));
@@ -84,7 +94,11 @@ impl World {
 
 #[test]
 fn both_causes_must_last_ten_seconds() {
-    for (world, cause) in [(World::starved(), Cause::Starved), (World::unreachable(), Cause::Unreachable)] {
+    for (world, cause) in [
+        (World::starved(), Cause::Starved),
+        (World::deposed(), Cause::Starved),
+        (World::unreachable(), Cause::Unreachable),
+    ] {
         let world = world.after(9);
         assert_eq!(world.verdict, Verdict::default());
 
@@ -103,6 +117,9 @@ fn nothing_moves_without_better_peers() {
         ("one more node is behind", World::starved().with(THIRD, is_behind)),
         ("a hot entity", World { millicores: 900, ..World::starved() }),
         ("nearly equal use", World { millicores: 350, ..World::starved() }),
+        ("late timers alone", World { is_deposed: false, ..World::deposed() }),
+        ("a lost election alone", World { lateness: Duration::from_millis(2), ..World::deposed() }),
+        ("a crowded machine", World::deposed().with(THIRD, |peer| peer.lateness = Duration::from_millis(20))),
         ("a peer restarts", World::starved().with(THIRD, |peer| peer.is_fit = false)),
         ("a peer is silent", World::starved().without(THIRD)),
         ("the peers miss each other", World::starved().with(FIRST, |peer| peer.unreached = vec![THIRD])),
