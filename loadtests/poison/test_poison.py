@@ -218,6 +218,7 @@ def test_a_shared_process_stays_and_forgives_a_late_decision(start_cluster):
     send_once(cluster, "trap/ann/wait", {"millis": (LONG_SECONDS + 10) * 1000})
     until("/livez fails", lambda: not is_alive())
     assert_named(cluster.gateway.log(), "trap", "ann", "wait")
+    assert "has been running for 3 seconds" in cluster.gateway.log()
     assert len(penalties(cluster)) == 1
 
     until("the penalty ends", lambda: is_alive() and not penalties(cluster))

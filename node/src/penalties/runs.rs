@@ -9,6 +9,8 @@ use std::time::Duration;
 pub(super) const INTERVAL: Duration = Duration::from_millis(100);
 /// Checks after which the other replicas hold a command. The earliest election comes after 600 ms.
 const LONG_CHECKS: u32 = 3;
+/// Checks after which the log names a run.
+const SLOW_CHECKS: u32 = 30;
 /// Checks after which a run may count as endless.
 const ENDLESS_CHECKS: u32 = 200;
 const OWN_TIME_MIN: Duration = Duration::from_secs(5);
@@ -40,6 +42,11 @@ impl Age {
 
     pub(super) fn is_long(&self) -> bool {
         self.checks >= LONG_CHECKS
+    }
+
+    /// True at one check only.
+    pub(super) fn has_become_slow(&self) -> bool {
+        self.checks == SLOW_CHECKS
     }
 
     pub(super) fn is_endless(&self) -> bool {

@@ -117,6 +117,10 @@ impl Watchdog {
             if run.age.is_long() && run.subject.is_none() {
                 run.subject = Some(slot.subject()).filter(|subject| self.is_own(subject) && slot.run() == Some(number));
             }
+            if let Some(subject) = run.subject.as_ref().filter(|_| run.age.has_become_slow()) {
+                let (subject, spawner) = (subject.clone(), self.watched.seams.spawner);
+                spawner.spawn(spawner.blocking(move || log_slow(&subject)));
+            }
             self.runs.insert((place, number), run);
         }
 
@@ -230,6 +234,12 @@ impl Watchdog {
         let commands = long.filter(|subject| subject.node != NO_COMMAND);
         commands.map(|subject| Hold { entity: subject.entity.clone(), command: subject.command.clone() }).collect()
     }
+}
+
+/// With few threads, the node may have fallen silent by now, and this line is the only sign of the cause.
+fn log_slow(Subject { node, entity, command }: &Subject) {
+    let (kind, command) = (entity.split('/').next(), Some(command).filter(|_| *node != NO_COMMAND));
+    tracing::warn!(kind, command, "a kind's code has been running for 3 seconds, and blocks a thread of this node");
 }
 
 /// Unlike Berth's other lines, these name the id, because nobody could find the cause without it.
