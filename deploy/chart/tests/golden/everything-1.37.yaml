@@ -1246,6 +1246,19 @@ spec:
             description: "The oldest call to {{ $labels.endpoint }} has waited for {{ $value | humanizeDuration }}."
             findings: calls-fail
             runbook: "`berth calls` shows the last failure. Calls end at their deadlines, or at once with `berth calls end ENDPOINT --confirm`."
+        - alert: BerthNodeGivesWay
+          # A starved node takes its shards back now and then, to see whether it has recovered. That must not end the alert.
+          expr: |
+            max by (node) (max_over_time(berth_gateway_findings{namespace="default", service="berth-admin", code="node-gives-way"}[2m])) > 0
+          for: 10m
+          labels: {namespace: "default", release: "berth", severity: warning}
+          annotations:
+            summary: A node is starved or unreachable, and leaves its shards to the others.
+            description: "{{ $labels.node }} has reported that for 10 minutes."
+            findings: node-gives-way
+            runbook: >-
+              `berth status` names the node and the cause. Check its processor limit, its machine and the firewall, or replace it. See
+              shared/manual/operate/unreachable.md.
         - alert: BerthCallsKeepFailing
           # The second part is for rare calls: one has failed again, and none has succeeded for a day.
           expr: |
@@ -1317,7 +1330,7 @@ spec:
         - alert: BerthWarningFinding
           expr: |
             max by (code, node) (berth_gateway_findings{namespace="default", service="berth-admin", severity="warning",
-              code!~"cluster-restored|disk-hangs|files-put-back|worn-out|replicas-differ|disk-repaired|repairing|check-overdue|replicas-missing|erasure-late|erasure-blocked|archive-behind|requests-refused|messages-parked|messages-dropped|timers-fail|calls-fail|certificate-expiring"}) > 0
+              code!~"cluster-restored|disk-hangs|files-put-back|worn-out|node-gives-way|replicas-differ|disk-repaired|repairing|check-overdue|replicas-missing|erasure-late|erasure-blocked|archive-behind|requests-refused|messages-parked|messages-dropped|timers-fail|calls-fail|certificate-expiring"}) > 0
           for: 10m
           labels: {namespace: "default", release: "berth", severity: warning}
           annotations:
