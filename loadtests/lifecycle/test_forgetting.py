@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from chaos import shim
-from harness import Client, Cluster, Shape, metric, until
+from harness import Client, Cluster, Shape, ask, metric, until
 
 PERIOD = 60
 SETTINGS = {"BERTH_SCRIPTS__ENABLED": "true", "BERTH_SCRIPTS__TIME_MAX": "5s", "BERTH_FEED__KINDS": "*"}
@@ -147,6 +147,22 @@ def test_a_forgotten_id_begins_anew(cluster):
     assert (status, problem["code"], problem.get("resume")) == (410, "history-changed", None)
     users = [event["data"].get("user") for event in cluster.feed()[0] if (event["kind"], event["id"]) == ("session", "gone")]
     assert users == ["", "bob"]
+
+
+def test_a_replay_does_not_reach_the_next_entity(cluster):
+    def send(number):
+        return cluster.call("POST", "/v1/entities/session/numbered/open", {"user": "ann"}, {"berth-sequence": f"file;n={number}"})[0]
+
+    def send_once(number):
+        headers = {"berth-sequence": f"file;n={number}"}
+        return ask(cluster.address, "POST", "/v1/entities/session/numbered/open", {"user": "ann"}, headers).status
+
+    assert [send(5), send_once(5)] == [200, 200]
+    cluster.delete("session", "numbered")
+    cluster.forget("numbered")
+    assert [send_once(1), send_once(5), cluster.status_of("numbered")] == [409, 409, 404]
+    cluster.open("numbered", "bob")
+    assert [send_once(5), send(6), send_once(6)] == [409, 200, 200]
 
 
 def test_a_reader_is_told_when_a_kind_has_no_entity_left(cluster):

@@ -192,6 +192,9 @@ async fn reset(
         // The records of replayed letters come again.
         binding.replays.take_lost(runtime).await?;
     }
+    if source.feed().is_some() {
+        say("a reset removes no rows: empty a table of states now, or it keeps the entities that Berth has forgotten");
+    }
     say(&format!("{} begins again", source.name()));
     Ok(())
 }

@@ -47,7 +47,9 @@ impl Executor {
         };
         match SequenceRow::decode(stored.clone()) {
             Some(row) if sequence.number > row.number => return Some(command),
-            Some(SequenceRow { number, version, status, reason }) if sequence.number == number => {
+            Some(SequenceRow { number, version, status, reason })
+                if sequence.number == number && !self.may_be_forgotten(&command, version, loaded) =>
+            {
                 let reply = if status == Status::Accepted { "null" } else { REFUSED_BEFORE };
                 self.answer_again(term, command, Outcome { status, reply: reply.into(), reason }, version, None);
             }
@@ -58,6 +60,12 @@ impl Executor {
             }
         }
         None
+    }
+
+    /// True if this version of the command's entity may be that of a forgotten one, whose outcome must not pass for the next one's.
+    fn may_be_forgotten(&self, command: &Command, version: Version, loaded: &Loaded) -> bool {
+        self.shard.floor(command.key.kind()).is_some_and(|floor| version <= floor.version)
+            && self.applied_view(&command.key, &*command.kind, loaded).is_none_or(|view| view.version != version)
     }
 
     /// The outcome of a lower number is not kept, and a success in its place could hide a rejection.
