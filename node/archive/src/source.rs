@@ -145,6 +145,12 @@ impl Source {
         self.folder.location.cluster()
     }
 
+    /// True if this cluster has a folder in `archive`, whichever URL or copied bucket it is read from.
+    pub async fn is_archived_in(&self, archive: &Location) -> Result<bool, Error> {
+        let (clusters, own) = (archive.clusters().await?, self.cluster());
+        Ok(archive.url() == self.url() || clusters.iter().any(|cluster| cluster.to_string() == own))
+    }
+
     /// The break of a shard that is restored up to `time_micros`. `None` if the cluster's folder was renamed, because only
     /// its name tells the cluster's id.
     pub(super) fn break_of(&self, part: Part, incarnation: u32, time_micros: u64) -> Option<Break> {

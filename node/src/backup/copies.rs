@@ -11,7 +11,8 @@ use crate::error::Error;
 use crate::shard::messaging::agenda::Hold;
 use crate::store::{Store, Table};
 
-/// True if the cluster `new` is a copy of `source`. Fails if it would share its archive with a cluster that runs.
+/// True if the cluster `new` is a copy of `source`. Fails if it would share its archive with a cluster that runs, or
+/// as a declared copy with its original.
 pub(super) async fn is_copy(
     archives: &Archives,
     source: &Source,
@@ -19,6 +20,14 @@ pub(super) async fn is_copy(
     config: &ArchiveConfig,
     seams: &Seams,
 ) -> Result<bool, Error> {
+    // The original may merely be stopped, and a later restore would then take the copy for its successor.
+    if config.copy
+        && let Some(written) = &archives.written
+        && source.is_archived_in(written).await?
+    {
+        return Err(Error::CopyInArchive(written.url().to_owned()));
+    }
+
     let watch_max = config.forced_watch_max.unwrap_or(WATCH_MAX);
     if let Some(written) = &archives.written
         && let Some(cluster) = running_cluster(written, source, new, watch_max, seams).await?

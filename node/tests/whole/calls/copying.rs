@@ -126,11 +126,29 @@ async fn a_copy_never_shares_a_running_archive() {
     running.begin().await;
 
     // The second reads a cluster that has ended, but would write beside its successor.
-    earlier.configure(|config| (config.archive.restore, config.archive.copy) = (Some(Restore::Time(then)), true));
+    earlier.configure(|config| config.archive.restore = Some(Restore::Time(then)));
     for copy in [&mut drill, &mut earlier] {
         let error = copy.refusal().await;
         assert!(error.contains("still runs") && error.contains("archive.restore_from"), "{error}");
         assert_eq!(folders(archive.path()), 2);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_declared_copy_never_shares_a_stopped_archive() {
+    let (archive, bucket) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let url = Some(archive.path());
+    let mut stopped = prepared(1, 1, None, url).await;
+    stopped.begin().await;
+    stopped.cluster.shutdown().await;
+    copy_folder(archive.path(), bucket.path());
+
+    for from in [None, url, Some(bucket.path())] {
+        let mut copy = prepared(2, 1, from, url).await;
+        copy.configure(|config| config.archive.copy = true);
+        let error = copy.refusal().await;
+        assert!(error.contains("archive.copy is set"), "{error}");
+        assert_eq!(folders(archive.path()), 1);
     }
 }
 
