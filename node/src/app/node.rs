@@ -79,7 +79,8 @@ impl Node {
         self.disk.space().is_ok_and(|space| disk_space::is_low_on(space, self.config.store.reserve.0, false))
     }
 
-    /// Joins gossip. First contacts are the seeds and the founding members.
+    /// Joins gossip. First contacts are the seeds, and the other founders while this one is at its first address. A node that has
+    /// moved may be a copy that started while its cluster was down, and must not find that cluster when it returns.
     pub(crate) fn gossip(
         &self,
         identity: &Identity,
@@ -87,9 +88,11 @@ impl Node {
         peers: &Peers,
         state: NodeState,
     ) -> Arc<dyn Gossip> {
-        let founders = identity.record().into_iter().flat_map(|record| &record.members);
+        let founders = identity.record().map(|record| record.members.as_slice()).unwrap_or_default();
         let mut seeds = self.config.bootstrap().seeds;
-        seeds.extend(founders.map(|member| member.address.clone()));
+        if founders.iter().any(|founder| founder.node == identity.node && founder.address == identity.address) {
+            seeds.extend(founders.iter().map(|founder| founder.address.clone()));
+        }
         seeds.sort();
         seeds.dedup();
         let (node, address, has_moved) = (identity.node, identity.address.clone(), identity.has_moved());

@@ -10,6 +10,15 @@ fn move_machine(machine: &mut Machine, place: usize) {
     machine.config.cluster.seeds = (0..3).map(|place| format!("m{place}:7400")).collect();
 }
 
+/// Adds a stopped machine with a copy of that one's disk.
+fn add_clone(cluster: &mut Cluster, place: usize) {
+    let Machine { config, disk, clock, seams, .. } = &cluster.machines[place];
+    let (config, disk, clock, seams) = (config.clone(), disk.process_killed(), clock.clone(), seams.clone());
+    let mut clone = Machine { config, disk, directory: None, clock, seams, node: None };
+    move_machine(&mut clone, place);
+    cluster.machines.push(clone);
+}
+
 async fn with_writes() -> Cluster {
     let cluster = Cluster::start(3, |_| {}).await;
     for id in IDS {
@@ -29,11 +38,7 @@ async fn expect_writes(cluster: &Cluster) {
 async fn test_copies_never_replace_their_stopped_originals() {
     let mut cluster = with_writes().await;
     for place in 0..2 {
-        let Machine { config, disk, clock, seams, .. } = &cluster.machines[place];
-        let (config, disk, clock, seams) = (config.clone(), disk.process_killed(), clock.clone(), seams.clone());
-        let mut clone = Machine { config, disk, directory: None, clock, seams, node: None };
-        move_machine(&mut clone, place);
-        cluster.machines.push(clone);
+        add_clone(&mut cluster, place);
         cluster.stop(place).await;
     }
     for clone in [3, 4] {
@@ -55,6 +60,46 @@ async fn test_copies_never_replace_their_stopped_originals() {
         assert!(clone.shutdown().await.unwrap_err().to_string().contains("the data directory is a copy"));
     }
     expect_writes(&cluster).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn unnoticed_copies_stay_apart_from_their_originals() {
+    let mut cluster = with_writes().await;
+    for place in 0..3 {
+        add_clone(&mut cluster, place);
+    }
+    for original in 0..3 {
+        cluster.stop(original).await;
+    }
+    for clone in 3..6 {
+        cluster.run(clone).await.unwrap();
+    }
+    cluster.pass(10).await;
+
+    for original in 0..3 {
+        cluster.run(original).await.unwrap();
+        cluster.pass(10).await;
+        let members = cluster.node(original).report().unwrap().members;
+        assert!(members.iter().all(|member| member.address.starts_with('n')), "{members:?}");
+    }
+
+    for clone in 3..6 {
+        cluster.stop(clone).await;
+    }
+    expect_writes(&cluster).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_copy_of_a_later_member_waits_too() {
+    let mut cluster = Cluster::start(1, |_| {}).await;
+    cluster.join().await;
+    cluster.ready().await;
+    cluster.stop(1).await;
+
+    move_machine(&mut cluster.machines[1], 1);
+    cluster.run(1).await.unwrap();
+    cluster.pass(10).await;
+    assert!(cluster.node(1).report().is_none());
 }
 
 #[tokio::test(start_paused = true)]
