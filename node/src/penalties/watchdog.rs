@@ -259,7 +259,9 @@ fn log(Subject { node, entity, command }: &Subject, cause: Cause) {
 }
 
 fn describe_hang(Subject { entity, command, .. }: &Subject) -> String {
-    format!("the command {command} of {entity} does not return, and blocks a thread. Restart this node's process")
+    format!(
+        "the command {command} of {entity} does not return, and blocks a thread. Start any node that is down, and then restart this one"
+    )
 }
 
 /// The time for which a thread has been ready to run, but has had no processor. Only Linux tells it.
