@@ -166,21 +166,24 @@ impl Follower {
         let spawner = self.here.seams.spawner;
         let seeds = Seeds::start(&self.here.seeds, SEEDS_REFRESH_MAX, &self.here.seams);
         while !stop.is_cancelled() {
+            let mut failure = None;
             match self.start().await {
                 Ok(handle) => {
                     tokio::select! {
                         biased;
                         () = stop.cancelled() => {}
                         () = self.follow(&handle, &seeds) => {}
-                        ended = handle.termination_watcher() => {
-                            tracing::error!(?ended, "gossip ended; restarting it");
-                        }
+                        ended = handle.termination_watcher() => failure = Some(ended),
                     }
                     end(handle, &self.here).await;
                 }
                 Err(error) => tracing::error!("cannot start gossip: {error}"),
             }
             stop.run_until_cancelled(spawner.sleep(RESTART_PAUSE)).await;
+            // The library also reports a panic when its runtime shuts down. This task does not outlive the pause then.
+            if let Some(ended) = failure {
+                tracing::error!(?ended, "gossip ended; restarting it");
+            }
         }
     }
 
