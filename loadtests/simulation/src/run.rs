@@ -109,7 +109,7 @@ pub fn run(plan: &Plan, keeps_trace: bool) -> Report {
     let mut departures = std::mem::take(&mut run.returned);
     departures.extend(run.departures.borrow().iter().map(|(_, departure)| departure.clone()));
     history.observed = run.observer.finish(departures, run.changes, run.reports);
-    history.is_short = plan.has_incidents() || plan.has_sessions;
+    history.is_short = plan.has_incidents() || plan.has_sessions || plan.is_gray || plan.raises_replicas();
     history.observed.sites = run.stretching.sites;
     history.observed.shards = check::splits::count(&run.parts, history.splits);
     // A recovery may undo a doubling, whose plans the former members still show.
