@@ -137,6 +137,7 @@ def test_a_customer_returns_alone(cluster):
 
     code, said = undelete(cluster, "org/acme")
     assert (code, cluster.state("org", "acme")) == (3, None), said
+    assert "Unique values that others have taken" in said
     assert "1 org.issue" in said and "org.issue/acme/2" in said and "org.issue/acme/3" in said
     assert "its ancestor org/acme is deleted" in undelete(cluster, "org.issue/acme/1", "--confirm")[1]
 

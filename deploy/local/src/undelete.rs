@@ -14,6 +14,9 @@ use crate::admin_port::{Access, Address, Asking, Error, ask_within};
 use crate::output;
 
 const HINT: &str = "Give the admin port of a gateway with --url URL";
+/// What an operator must check afterwards.
+const NOT_UNDONE: &str = "Unique values that others have taken meanwhile stay with them, and the results of calls that \
+                          were under way at the deletion are lost.";
 /// Exit code: `--confirm` was not given.
 const UNCONFIRMED: u8 = 3;
 /// Exit code: the entity is back, but some descendants that went with it are not.
@@ -143,8 +146,9 @@ fn shown(UndeletionView { entity, deleted_at, stage, descendants, .. }: &Undelet
         lines.extend((entities.len() > NAMED_MAX).then(|| format!("  and {} more", entities.len() - NAMED_MAX)));
     }
 
-    lines.extend(
-        (*stage == Stage::Deleted).then(|| "Nothing was changed. To undelete it, repeat with --confirm.".to_owned()),
-    );
+    if *stage == Stage::Deleted {
+        lines.push(NOT_UNDONE.to_owned());
+        lines.push("Nothing was changed. To undelete it, repeat with --confirm.".to_owned());
+    }
     lines.join("\n")
 }
