@@ -62,10 +62,10 @@ class Sessions(Cluster):
     def status_of(self, name, kind="session"):
         return self.call("GET", f"/v1/entities/{kind}/{name}")[0]
 
-    def forget(self, *names):
+    def forget(self, *names, kind="session"):
         self.skipped += 2 * PERIOD
         self.clock.jump(self.skipped)
-        until(f"{names} are forgotten", lambda: all(self.status_of(name) == 404 for name in names))
+        until(f"{names} are forgotten", lambda: all(self.status_of(name, kind) == 404 for name in names))
 
     def feed(self, cursor=""):
         """The events up to now, and the cursor after them."""

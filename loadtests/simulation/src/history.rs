@@ -157,7 +157,7 @@ pub struct Event {
 /// Everything that the checks know about a run.
 #[derive(Clone, Debug, Default)]
 pub struct History {
-    /// True for a plan with damaged files or with sessions, which has few requests.
+    /// True for a plan with damaged files, sessions or gray failures, which has few requests.
     pub is_short: bool,
     /// In the order of completion.
     pub operations: Vec<Operation>,

@@ -158,7 +158,8 @@ fn tick(plan: &Plan) -> Duration {
         None if plan.has_incidents() || plan.wards.is_some() || plan.has_sessions => {
             Duration::from_millis(knob("tick", 5))
         }
-        None if plan.is_gray || plan.raises_replicas() => Duration::from_millis(knob("tick", 10)),
+        None if plan.raises_replicas() => Duration::from_millis(knob("tick", 20)),
+        None if plan.is_gray => Duration::from_millis(knob("tick", 10)),
         None => Duration::from_millis(knob("tick", TICK.as_millis() as u64)),
     }
 }

@@ -69,6 +69,10 @@ pub struct Identity {
     /// True if a long opening of the files has begun that is not finished.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_opening: bool,
+    /// The addresses of a few planned members that the founding record lacks. A copy of this directory looks for its cluster
+    /// there. Releases before 0.5.0 drop them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) member_addresses: Vec<String>,
     /// Rises whenever a peer has shown that the journal has gone back. Releases before 0.5.0 drop this field and the next.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub journal_generation: u64,
@@ -250,6 +254,7 @@ impl Identity {
             is_restoring: false,
             beginning: String::new(),
             is_opening: false,
+            member_addresses: Vec::new(),
             journal_generation: 0,
             confirmed_shards: None,
             planned_shards: None,
