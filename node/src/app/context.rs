@@ -266,7 +266,7 @@ impl NodeContext {
         notices.of_key_filters(&self.residency);
         notices.of_too_few_shards(self.links.node, &self.links.plans);
         notices.add_source(overload::source(shard_table, &node.seams));
-        notices.of_stuck_replicas(shard_table);
+        notices.of_stuck_replicas(&self.links, &node.seams);
         notices.of_held_replicas(shard_table);
         notices.of_incarnations(&self.incarnations);
         notices.of_lost_quorums(shard_table, &node.admin_url);

@@ -7,6 +7,7 @@ use parking_lot::Mutex;
 
 use super::context::NodeContext;
 use super::node::Node;
+use crate::health::advice::Advice;
 use crate::health::journal_marks::{Marks, OwnJournal};
 use crate::health::poll::Poll;
 use crate::repair::confirming::{self, Confirming};
@@ -19,8 +20,8 @@ pub(super) async fn prepare(node: &Node, context: &NodeContext) -> Arc<Poll> {
     let start = seams.random.next_u64();
     let own = OwnJournal::new(context.journal.clone(), start, is_replaced, &standing.identity, gate.clone());
 
-    let table = context.links.shard_table.clone();
-    standing.notices.add_source(move || confirming::finding(&table, &gate));
+    let (table, advice) = (context.links.shard_table.clone(), Advice::new(&context.links.peers, seams));
+    standing.notices.add_source(move || confirming::finding(&table, &gate, &advice));
     let (conditions, plans) = (standing.conditions.clone(), context.links.plans.clone());
     standing.notices.add_source(move || {
         let address_of =

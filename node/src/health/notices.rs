@@ -14,6 +14,7 @@ use berth_shared::seam::Seams;
 use berth_shared::views::finding::{Code, Finding};
 use parking_lot::Mutex;
 
+use super::advice::Advice;
 use super::clocks;
 use super::disk_faults::DiskFaults;
 use super::disk_space;
@@ -159,32 +160,22 @@ impl Notices {
         self.add(Code::ClockWrong, move || clocks::ahead_notice(&table, &clock));
     }
 
-    pub(crate) fn of_stuck_replicas(&self, shard_table: &Arc<ShardTable>) {
-        type IsStuck = fn(&Status) -> bool;
-        let causes: [(Code, IsStuck, &str); 2] = [
-            (
-                Code::OwnerLacksWrites,
-                |status| status.is_contradicted,
-                "has acknowledged writes that the owner lacks, because a node has started from an older copy of its disk. Copy \
-                 this node's data directory, which may have the only copy of them, before you empty it",
-            ),
-            (
-                Code::ReplicaStuck,
-                |status| status.is_below_floor && status.leader.is_none() && !status.voters.is_empty(),
-                "has lost entries, and waits for a node that has them. If there is none, run `berth recover`",
-            ),
-        ];
-        for (code, is_stuck, consequence) in causes {
-            let table = shard_table.clone();
-            self.add(code, move || {
-                let mut stuck =
-                    table.all().into_iter().chain(table.system()).filter(|hosted| is_stuck(&hosted.group.status()));
-                let first = ShardName(stuck.next()?.shard.id());
-                let others =
-                    Some(stuck.count()).filter(|count| *count > 0).map(|count| format!(" (like {count} more)"));
-                Some(format!("its replica of {first}{} {consequence}", others.unwrap_or_default()))
-            });
-        }
+    pub(crate) fn of_stuck_replicas(&self, links: &Links, seams: &Seams) {
+        let table = links.shard_table.clone();
+        self.add(Code::OwnerLacksWrites, move || {
+            let replica = name_replicas(&table, |status| status.is_contradicted)?;
+            Some(format!(
+                "{replica} has acknowledged writes that the owner lacks, because a node has started from an older copy of its \
+                 disk. Copy this node's data directory, which may have the only copy of them, before you empty it"
+            ))
+        });
+
+        let (table, advice) = (links.shard_table.clone(), Advice::new(&links.peers, seams));
+        self.add(Code::ReplicaStuck, move || {
+            let waits = |status: &Status| status.is_below_floor && status.leader.is_none() && !status.voters.is_empty();
+            let describe = |replica: String| format!("{replica} has lost entries, and waits for a node that has them");
+            advice.append_to(name_replicas(&table, waits).map(describe))
+        });
     }
 
     pub(crate) fn of_held_replicas(&self, shard_table: &Arc<ShardTable>) {
@@ -359,6 +350,14 @@ impl Notices {
         });
         self.add_source(move || [of_lag(lag.known(), lag.failure())]);
     }
+}
+
+/// Names the first replica that meets a condition, and counts the others.
+fn name_replicas(table: &ShardTable, is_meant: impl Fn(&Status) -> bool) -> Option<String> {
+    let mut meant = table.all().into_iter().chain(table.system()).filter(|hosted| is_meant(&hosted.group.status()));
+    let first = ShardName(meant.next()?.shard.id());
+    let others = Some(meant.count()).filter(|count| *count > 0).map(|count| format!(" (like {count} more)"));
+    Some(format!("its replica of {first}{}", others.unwrap_or_default()))
 }
 
 /// A refusal is critical at once, whatever the lag. Any other failure may pass, so it only explains the lag.

@@ -16,6 +16,7 @@ use futures_util::future::join_all;
 
 use super::floor::{self, Floor};
 use crate::cluster::identity::Identity;
+use crate::health::advice::Advice;
 use crate::health::journal_marks::Doubt;
 use crate::health::poll::Poll;
 use crate::journal::Journal;
@@ -161,13 +162,17 @@ pub(crate) fn positions(
 }
 
 /// The node's finding while replicas wait.
-pub(crate) fn finding(table: &ShardTable, gate: &Gate) -> Option<Finding> {
-    let shards = Some(held(table, gate)).filter(|shards| !shards.is_empty())?;
-    let text = format!(
-        "it has started from an older copy of its disk, so {} of its replicas do not vote until an owner or the other voters have \
-         confirmed what they lack. Start any missing nodes. If one is lost for good, `berth recover` continues without its writes",
-        shards.len()
-    );
+pub(crate) fn finding(table: &ShardTable, gate: &Gate, advice: &Advice) -> Option<Finding> {
+    let shards = held(table, gate);
+    let wait = (!shards.is_empty()).then(|| {
+        format!(
+            "it has started from an older copy of its disk, so {} of its replicas do not vote until an owner or the other voters \
+             have confirmed what they lack",
+            shards.len()
+        )
+    });
+
+    let text = advice.append_to(wait)?;
     Some(Code::OlderCopyWaits.finding(text).with_shards(shards.iter().map(|shard| shard.0).collect()))
 }
 

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use berth_node::app::Handle;
 use berth_shared::process::config::ByteSize;
 
 use super::cluster::{Cluster, IDS};
@@ -62,6 +63,10 @@ async fn expect_wait(cluster: &Cluster) {
     assert_eq!(cluster.findings(2, "older-copy-waits").await.len(), 1);
 }
 
+async fn names_a_recovery(cluster: &Cluster, place: usize) -> bool {
+    cluster.view(place).await["findings"].to_string().contains("berth recover")
+}
+
 async fn expect_versions(cluster: &Cluster, key: &str, version: u64) {
     for id in IDS {
         assert_eq!(cluster.add(id, key).await, Ok(version), "{id}");
@@ -94,6 +99,10 @@ async fn the_copy_votes_only_once_it_is_confirmed() {
 #[tokio::test(start_paused = true)]
 async fn a_recovery_ends_the_wait_for_a_lost_voter() {
     let cluster = beside_a_lagging_voter().await;
+    cluster.pass(100).await;
+    assert!(!names_a_recovery(&cluster, 2).await, "the voter may only be late");
+    cluster.until("the lasting wait names a recovery", async || names_a_recovery(&cluster, 2).await).await;
+
     recover_all(&cluster, 2).await;
     expect_versions(&cluster, "recovered", 3).await;
     cluster.until("the wait ends", async || cluster.findings(2, "older-copy-waits").await.is_empty()).await;
@@ -111,7 +120,20 @@ async fn snapshots_of_different_ages_start_from_the_newest() {
     cluster.shutdown().await;
 
     cluster.machines.iter_mut().zip(snapshots).for_each(|(machine, snapshot)| machine.disk = snapshot);
-    cluster.start().await;
+    for place in [0, 1] {
+        cluster.run(place).await.unwrap();
+    }
+    cluster.until("the oldest waits", async || !cluster.findings(0, "older-copy-waits").await.is_empty()).await;
+    assert!(!names_a_recovery(&cluster, 0).await, "the newest snapshot is only late");
+
+    // The other two now learn what they lack, and wait for the election of the third.
+    cluster.run(2).await.unwrap();
+    cluster
+        .until("all nodes are ready", async || {
+            assert!(!names_a_recovery(&cluster, 0).await);
+            cluster.running().all(Handle::is_ready)
+        })
+        .await;
     expect_versions(&cluster, "restored", 4).await;
 }
 
