@@ -5,6 +5,7 @@ use std::sync::Arc;
 use berth_shared::ids::ShardId;
 use berth_shared::seam::Seams;
 use berth_shared::views::cluster_view::Gathered;
+use berth_shared::views::finding::Code;
 use berth_shared::views::recovery_view::{RecoveredView, RecoveryView};
 use berth_shared::views::report::NodeState;
 use berth_shared::views::split_view;
@@ -16,6 +17,8 @@ use super::node::Node;
 use crate::admin::agendas::Agendas;
 use crate::admin::recovery::Refusal;
 use crate::admin::{self, Admin};
+use crate::cluster::bootstrap::CopyWait;
+use crate::lifecycle::stage::Stage;
 use crate::replicas::recover;
 
 /// The node's context, while it has one.
@@ -36,27 +39,10 @@ impl std::fmt::Debug for Current {
 
 /// `seams` are the plain ones, without the TLS between pods.
 pub(super) fn access(node: &Node, current: &Current, seams: &Seams) -> Admin {
-    let stage = node.stage.subscribe();
-    let ready: admin::Readiness = Arc::new(move || {
-        let stage = stage.borrow();
-        let conflicts = stage.standing().map_or(0, |standing| standing.conflicts.len());
-        match stage.state() {
-            NodeState::Ready => Ok(()),
-            _ if stage.standing().is_none() => Err("not ready: this node has not joined a cluster; its log says why"),
-            _ if conflicts > 0 => {
-                Err("not ready: the replicas of a shard contradict each other, see /v1/cluster/hashes")
-            }
-            _ if stage.standing().is_some_and(|standing| !standing.faults.sentences().is_empty()) => {
-                Err("not ready: this node has a fault of its disk or its files; `berth status` and its log name it")
-            }
-            _ if stage.standing().is_some_and(|standing| standing.ability.obstacle().is_some()) => {
-                Err("not ready: this node cannot run the deployed kinds; check scripts.enabled, or see `berth status`")
-            }
-            _ => Err("not ready: some shards that this node should serve are not served yet"),
-        }
-    });
-    let (of, asking) = (current.clone(), seams.clone());
-    let gather: admin::Gather = Arc::new(move || Box::pin(gather(of.get(), asking.clone())));
+    let (stage, copy_wait) = (node.stage.subscribe(), node.copy_wait.clone());
+    let ready: admin::Readiness = Arc::new(move || readiness(&stage.borrow(), &copy_wait));
+    let (of, copy_wait, asking) = (current.clone(), node.copy_wait.clone(), seams.clone());
+    let gather: admin::Gather = Arc::new(move || Box::pin(gather(of.get(), copy_wait.clone(), asking.clone())));
     let of = current.clone();
     let split: admin::Split = Arc::new(move |request| {
         let alone = || split_view::Refusal::Unavailable("the node has not found its cluster yet".to_owned());
@@ -92,8 +78,37 @@ pub(super) fn access(node: &Node, current: &Current, seams: &Seams) -> Admin {
     }
 }
 
-async fn gather(context: Option<Arc<NodeContext>>, seams: Seams) -> Gathered {
-    let Some(context) = context else { return Gathered::default() };
+/// `/readyz` needs no credentials, so its answer names no address.
+fn readiness(stage: &Stage, copy_wait: &CopyWait) -> Result<(), &'static str> {
+    if stage.state() == NodeState::Ready {
+        return Ok(());
+    }
+
+    Err(match stage.standing() {
+        None if copy_wait.text().is_some() => {
+            "not ready: this node waits, because its data directory may be a copy; its log and `berth status` on this port say \
+             what to do"
+        }
+        None => "not ready: this node has not joined a cluster; its log says why",
+        Some(standing) if standing.conflicts.len() > 0 => {
+            "not ready: the replicas of a shard contradict each other, see /v1/cluster/hashes"
+        }
+        Some(standing) if !standing.faults.sentences().is_empty() => {
+            "not ready: this node has a fault of its disk or its files; `berth status` and its log name it"
+        }
+        Some(standing) if standing.ability.obstacle().is_some() => {
+            "not ready: this node cannot run the deployed kinds; check scripts.enabled, or see `berth status`"
+        }
+        Some(_) => "not ready: some shards that this node should serve are not served yet",
+    })
+}
+
+async fn gather(context: Option<Arc<NodeContext>>, copy_wait: CopyWait, seams: Seams) -> Gathered {
+    let Some(context) = context else {
+        // A node that may be a copy answers no other program, so only its own port can show this.
+        let findings = copy_wait.text().map(|text| Code::NoCluster.finding(text)).into_iter().collect();
+        return Gathered { findings, ..Gathered::default() };
+    };
     let (splits, limit) = (&context.splits, seams.time(admin::GATHER_MAX));
     let mut gathered = splits.gatherer.gather(&context.standing.notices, &context.versions, limit).await;
     gathered.splits.push(splits.report());

@@ -31,6 +31,7 @@ use berth_shared::telemetry::Tracing;
 use berth_shared::views::report::{NodeReport, NodeState};
 
 use crate::archive::LaterErasures;
+use crate::cluster::bootstrap::CopyWait;
 use crate::cluster::identity::{self, Identity};
 use crate::cluster::membership;
 use crate::cluster::plan::Plan;
@@ -139,6 +140,7 @@ async fn begin(
         certificates,
         admin_url,
         identity,
+        copy_wait: CopyWait::default(),
         metrics: metrics.clone(),
         later_erasures: Arc::default(),
         stage: stage_sender,

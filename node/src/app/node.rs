@@ -14,6 +14,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::archive::LaterErasures;
 use crate::backup::beginning::Stance;
+use crate::cluster::bootstrap::CopyWait;
 use crate::cluster::identity::Identity;
 use crate::cluster::membership::{self, Gossip, GossipState, Here};
 use crate::config::{Config, SOFTWARE};
@@ -46,6 +47,7 @@ pub(crate) struct Node {
     /// URL at which operators reach the admin port.
     pub(crate) admin_url: String,
     pub(crate) identity: Identity,
+    pub(crate) copy_wait: CopyWait,
     pub(crate) metrics: Metrics,
     /// Set by a restore.
     pub(crate) later_erasures: Arc<parking_lot::Mutex<LaterErasures>>,

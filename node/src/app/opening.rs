@@ -150,7 +150,7 @@ mod tests {
     use tokio::sync::watch;
 
     use super::*;
-    use crate::cluster::bootstrap::{self, Ask, Joined, Status};
+    use crate::cluster::bootstrap::{self, Ask, CopyWait, Joined, Status};
     use crate::cluster::membership::{GossipState, Members};
     use crate::config::Config;
     use crate::disk::SimulatedDisk;
@@ -192,7 +192,15 @@ mod tests {
         let (disk, config) = (SimulatedDisk::new(), Config { listen: ADDRESS.to_owned(), ..Config::default() });
         let identity = Identity::open(&disk, &*seams.random, ADDRESS, &[]).unwrap();
         let listener = seams.network.listen(ADDRESS).await.unwrap();
-        let joined = bootstrap::run(config.bootstrap(), identity, Arc::new(disk), listener, None, seams.clone());
+        let joined = bootstrap::run(
+            config.bootstrap(),
+            identity,
+            Arc::new(disk),
+            listener,
+            None,
+            CopyWait::default(),
+            seams.clone(),
+        );
         let Joined { mut listener, answerer, .. } = joined.await.unwrap();
 
         let heard = Arc::new(Heard::default());

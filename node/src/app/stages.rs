@@ -79,7 +79,8 @@ async fn live(node: &Node, listener: Box<dyn Listener>, shown: &Shown, running: 
     let (config, seams, shutdown) = (&node.config, &node.seams, &node.shutdown);
     let archives = Archives::open(&config.archive, &node.identity, &node.metrics, &node.outside_seams).await?;
     let (identity, disk, archived) = (node.identity.clone(), node.disk.clone(), archives.shards(&config.archive));
-    let joining = bootstrap::run(config.bootstrap(), identity, disk, listener, archived, seams.clone());
+    let joining =
+        bootstrap::run(config.bootstrap(), identity, disk, listener, archived, node.copy_wait.clone(), seams.clone());
     let Some(joined) = shutdown.run_until_cancelled(joining).await.transpose()? else { return Ok(()) };
     let Joined { identity, cluster, role, mut listener, answerer } = joined;
     let context = Arc::new(NodeContext::open(node, identity, cluster, &mut *listener, &answerer).await?);

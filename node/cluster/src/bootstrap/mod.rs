@@ -83,6 +83,7 @@ pub use answerer::Answerer;
 pub use asking::ask_shards;
 pub use berth_node_transport::wire::{Ask, InitRecord};
 pub use decide::Obstacle;
+pub use moved::CopyWait;
 pub use run::{ArchivedShards, Config, Error, Joined, run};
 
 /// Bootstrap state of a node.

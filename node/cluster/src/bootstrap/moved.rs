@@ -7,10 +7,12 @@
 //! meanwhile, so copies cannot vouch for each other. A cluster that has moved as a whole has nobody at the stored addresses.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use berth_shared::net::seeds::Seeds;
 use berth_shared::seam::{BootInstant, Seams};
+use parking_lot::Mutex;
 
 use super::Status;
 use super::asking::ask_all;
@@ -22,8 +24,28 @@ const ROUND_PAUSE: Duration = Duration::from_millis(500);
 /// Time for which a cluster that was seen at the stored addresses must be silent there. A restart of it is no move.
 const GONE_AFTER: Duration = Duration::from_secs(60);
 
+/// Tells the admin port that the node waits, because its data directory may be a copy. Clones share it.
+#[derive(Clone, Debug, Default)]
+pub struct CopyWait(Arc<Mutex<Option<String>>>);
+
+impl CopyWait {
+    /// The cause and the remedies, while the node waits.
+    pub fn text(&self) -> Option<String> {
+        self.0.lock().clone()
+    }
+
+    fn set(&self, text: Option<String>) {
+        *self.0.lock() = text;
+    }
+}
+
 /// Returns once the node may use its new address. Fails if the node runs at another one.
-pub(super) async fn settle(config: &Config, identity: Identity, seams: &Seams) -> Result<Identity, Error> {
+pub(super) async fn settle(
+    config: &Config,
+    identity: Identity,
+    wait: &CopyWait,
+    seams: &Seams,
+) -> Result<Identity, Error> {
     let Some(before) = &identity.moved_from else { return Ok(identity) };
     let founders = identity.record().into_iter().flat_map(|record| &record.members);
     let mut stored: BTreeSet<String> = founders.map(|member| member.address.clone()).collect();
@@ -59,15 +81,18 @@ pub(super) async fn settle(config: &Config, identity: Identity, seams: &Seams) -
 
         if let Some(member) = members.first().filter(|_| now >= report_at) {
             report_at = now + REPORT_INTERVAL;
-            tracing::warn!(
+            let text = format!(
                 "this node waits, because its data directory may be a copy: it was written at {before}, and its cluster runs at \
                  {member}, but at none of cluster.seeds. If the node has moved, add {member} to cluster.seeds. For a test copy of \
                  a cluster, restore its archive into empty directories instead"
             );
+            tracing::warn!("{text}");
+            wait.set(Some(text));
         }
         seams.spawner.sleep(ROUND_PAUSE).await;
     }
 
+    wait.set(None);
     tracing::info!(node = %identity.node, from = before, to = identity.address, "node address changed");
     Ok(identity)
 }

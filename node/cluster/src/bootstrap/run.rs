@@ -21,7 +21,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::answerer::{Proposal, Service};
 use super::decide::{Decision, Seen, View, are_at, decide, may_accept};
-use super::{Answerer, Ask, InitRecord, Obstacle, Settings, Status, moved, room, shards};
+use super::{Answerer, Ask, CopyWait, InitRecord, Obstacle, Settings, Status, moved, room, shards};
 use crate::identity::{self, Identity, Role};
 use berth_node_storage::disk::Disk;
 use berth_node_transport::wire::NodeRequest;
@@ -101,9 +101,10 @@ pub fn run(
     disk: Arc<dyn Disk>,
     listener: Box<dyn Listener>,
     archived: Option<ArchivedShards>,
+    copy_wait: CopyWait,
     seams: Seams,
 ) -> BoxFuture<'static, Result<Joined, Error>> {
-    Box::pin(find_cluster(config, identity, disk, listener, archived, seams))
+    Box::pin(find_cluster(config, identity, disk, listener, archived, copy_wait, seams))
 }
 
 async fn find_cluster(
@@ -112,6 +113,7 @@ async fn find_cluster(
     disk: Arc<dyn Disk>,
     mut listener: Box<dyn Listener>,
     archived: Option<ArchivedShards>,
+    copy_wait: CopyWait,
     seams: Seams,
 ) -> Result<Joined, Error> {
     // With `--init`, a record that was accepted but not joined may be replaced as a whole.
@@ -130,7 +132,7 @@ async fn find_cluster(
                  gateways with this value are refused. Put the former value back, or remove the setting everywhere"
             );
         }
-        let identity = moved::settle(&config, identity, &seams).await?;
+        let identity = moved::settle(&config, identity, &copy_wait, &seams).await?;
         return Ok(Joined { identity, cluster, role, listener, answerer });
     }
     let speaker = peer::Identity {
