@@ -124,8 +124,7 @@ async fn begin(
     let ports = [("peer", peer_expiry), ("admin", tls.as_ref().map(|tls| tls.expiry(&seams)))];
     let certificates = Certificates::watch(&ports, &seams);
     certificates.observe(&metrics.page);
-    let is_encrypted = tls.is_some();
-    let admin_url = notices::admin_url(&admin_address, config.address(), is_encrypted);
+    let admin_url = notices::admin_url(&admin_address, config.address(), tls.is_some());
     let running = Node {
         config,
         registry,
@@ -141,6 +140,7 @@ async fn begin(
         admin_url,
         identity,
         copy_wait: CopyWait::default(),
+        if_copy: membership::IfCopy::new(shutdown.clone()),
         metrics: metrics.clone(),
         later_erasures: Arc::default(),
         stage: stage_sender,

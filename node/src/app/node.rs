@@ -16,7 +16,7 @@ use crate::archive::LaterErasures;
 use crate::backup::beginning::Stance;
 use crate::cluster::bootstrap::CopyWait;
 use crate::cluster::identity::Identity;
-use crate::cluster::membership::{self, Gossip, GossipState, Here};
+use crate::cluster::membership::{self, Gossip, GossipState, Here, IfCopy};
 use crate::config::{Config, SOFTWARE};
 use crate::disk::Disk;
 use crate::entity::Registry;
@@ -48,6 +48,7 @@ pub(crate) struct Node {
     pub(crate) admin_url: String,
     pub(crate) identity: Identity,
     pub(crate) copy_wait: CopyWait,
+    pub(crate) if_copy: IfCopy,
     pub(crate) metrics: Metrics,
     /// Set by a restore.
     pub(crate) later_erasures: Arc<parking_lot::Mutex<LaterErasures>>,
@@ -97,14 +98,14 @@ impl Node {
         }
         seeds.sort();
         seeds.dedup();
-        let (node, address, has_moved) = (identity.node, identity.address.clone(), identity.has_moved());
+        let (node, address) = (identity.node, identity.address.clone());
         let here = Here {
             node,
             cluster,
             address: address.clone(),
             seeds,
             peers: peers.clone(),
-            has_moved,
+            if_copy: identity.has_moved().then(|| self.if_copy.clone()),
             seams: self.seams.clone(),
         };
         let facts = GossipState {

@@ -62,7 +62,10 @@ pub(super) async fn run(node: Node, listener: Box<dyn Listener>, shown: Shown) -
     }
     node.closing.cancel();
     let stopped = running.stop(&node).await;
-    lived.and(stopped)
+    match node.if_copy.original() {
+        Some(address) => Err(bootstrap::Error::Copied { node: node.identity.node, address: address.to_owned() }.into()),
+        None => lived.and(stopped),
+    }
 }
 
 /// The state in the node's last facts. `Leaving` costs the node its place in the plan at once, so an ordinary stop does not
@@ -98,7 +101,7 @@ async fn live(node: &Node, listener: Box<dyn Listener>, shown: &Shown, running: 
     tasks::as_member(node, &context);
     tracing::info!(node = %context.links.node, %cluster, ?role, "node belongs to a cluster");
     if standing.identity.has_moved() {
-        // If the data directory is a copy of a running node's, gossip ends this process within that time.
+        // If the data directory is a copy of a running node's, gossip shuts this node down within that time.
         if shutdown.run_until_cancelled(seams.spawner.sleep(seams.time(membership::TWIN_FOUND))).await.is_none() {
             return Ok(());
         }

@@ -18,6 +18,7 @@
 
 use std::collections::{HashMap, HashSet};
 use std::net::SocketAddr;
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -172,7 +173,7 @@ impl Follower {
                     tokio::select! {
                         biased;
                         () = stop.cancelled() => {}
-                        () = self.follow(&handle, &seeds) => {}
+                        () = self.follow(&handle, &seeds) => stop.cancel(),
                         ended = handle.termination_watcher() => failure = Some(ended),
                     }
                     end(handle, &self.here).await;
@@ -216,7 +217,8 @@ impl Follower {
         spawn_chitchat(config, Vec::new(), &Line { wire: self.wire.clone(), cluster: cluster.to_string() }).await
     }
 
-    /// Exchanges facts and members with the library. Never returns.
+    /// Exchanges facts and members with the library. Returns only if this node is a copy. Its gossip must end then, because others
+    /// would take the facts of its shutdown for those of the original.
     async fn follow(&mut self, handle: &ChitchatHandle, seeds: &Seeds) {
         let (mut told, mut seek_at): (Option<(NodeState, bool)>, _) = (None, self.here.seams.clock.now());
         loop {
@@ -233,7 +235,9 @@ impl Follower {
                 seek_at = self.here.seams.clock.now() + SEEK;
                 self.strangers(seeds, &others).for_each(|address| drop(handle.gossip(self.wire.names.learn(&address))));
             }
-            self.look_for_twin(&observed);
+            if self.look_for_twin(&observed).is_break() {
+                return;
+            }
             self.show(&observed);
             let pause = self.here.seams.spawner.sleep(LOOK);
             tokio::select! {
@@ -258,25 +262,25 @@ impl Follower {
 
     /// Detects a second process with this node's id, which means that one data directory is a copy of the other. The one at a
     /// new address ends; the other logs an error.
-    fn look_for_twin(&mut self, observed: &[Observed]) {
-        let Here { node, address, has_moved, seams, .. } = &self.here;
+    fn look_for_twin(&mut self, observed: &[Observed]) -> ControlFlow<()> {
+        let Here { node, address, if_copy, seams, .. } = &self.here;
         let is_twin = |seen: &&Observed| seen.node == *node && seen.is_live && seen.facts.address != *address;
         let Some(twin) = observed.iter().find(is_twin) else {
             self.twin_since = None;
-            return;
+            return ControlFlow::Continue(());
         };
         let now = seams.clock.now();
         if now.since(*self.twin_since.get_or_insert(now)) < seams.time(TWIN_MAX) {
-            return;
+            return ControlFlow::Continue(());
         }
         let other = &twin.facts.address;
-        if *has_moved {
-            berth_node_storage::fatal::end(&format!(
-                "the data directory is a copy: its node {node} runs at {other} already"
-            ));
+        if let Some(if_copy) = if_copy {
+            if_copy.shut_down(other);
+            return ControlFlow::Break(());
         }
         self.twin_since = None;
         tracing::error!(%node, "a copy of this node's data directory runs at {other}: stop it");
+        ControlFlow::Continue(())
     }
 
     /// Returns the library's view of all nodes, and the socket addresses of live ones.

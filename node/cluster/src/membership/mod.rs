@@ -19,7 +19,7 @@ mod view;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::num::NonZeroU32;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use berth_shared::ids::{ClusterId, NodeId, ShardId, Term};
@@ -32,6 +32,7 @@ use berth_shared::views::split_view::Existing;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
 
 use berth_node_transport::peers::Peers;
 
@@ -198,9 +199,32 @@ pub struct Here {
     /// Peer addresses to contact first.
     pub seeds: Vec<String>,
     pub peers: Peers,
-    /// True if the node had another address at its previous start.
-    pub has_moved: bool,
+    /// Set if the node had another address at its previous start, so that its data directory may be a copy.
+    pub if_copy: Option<IfCopy>,
     pub seams: Seams,
+}
+
+/// Shuts a node down when gossip finds another process with its id. Clones share the finding.
+#[derive(Clone, Debug)]
+pub struct IfCopy {
+    original: Arc<OnceLock<String>>,
+    shutdown: CancellationToken,
+}
+
+impl IfCopy {
+    pub fn new(shutdown: CancellationToken) -> Self {
+        Self { original: Arc::default(), shutdown }
+    }
+
+    /// The address of the other process, once it is found.
+    pub fn original(&self) -> Option<&str> {
+        self.original.get().map(String::as_str)
+    }
+
+    fn shut_down(&self, original: &str) {
+        self.original.get_or_init(|| original.to_owned());
+        self.shutdown.cancel();
+    }
 }
 
 impl Member {

@@ -1,5 +1,7 @@
 //! Data directories start at new addresses: as a test copy beside their cluster, or because the cluster has moved.
 
+use std::time::Duration;
+
 use berth_testkit::Machine;
 
 use super::cluster::{Cluster, IDS};
@@ -86,6 +88,23 @@ async fn unnoticed_copies_stay_apart_from_their_originals() {
     for clone in 3..6 {
         cluster.stop(clone).await;
     }
+    expect_writes(&cluster).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_running_copy_ends_when_its_original_returns() {
+    let mut cluster = with_writes().await;
+    cluster.stop(0).await;
+    add_clone(&mut cluster, 0);
+    cluster.machines[3].config.cluster.seeds[1] = "n1:7400".to_owned();
+    cluster.run(3).await.unwrap();
+    cluster.ready().await;
+
+    cluster.run(0).await.unwrap();
+    let copy = cluster.machines[3].node.take().unwrap();
+    assert!(cluster.seams.spawner.timeout(Duration::from_secs(20), copy.ended()).await.is_some());
+    let error = copy.shutdown().await.unwrap_err().to_string();
+    assert!(error.contains("the data directory is a copy") && error.contains("n0:7400"), "{error}");
     expect_writes(&cluster).await;
 }
 

@@ -119,7 +119,7 @@ impl Machine {
         let serving = peer::serve(seams.clone(), config, listener, speaker.clone(), door.clone(), server.clone());
         seams.spawner.spawn(serving);
         let here = Here {
-            has_moved: false,
+            if_copy: None,
             node: id(number),
             cluster,
             address: address(number),
