@@ -18,6 +18,7 @@ use crate::admin::agendas::Agendas;
 use crate::admin::recovery::Refusal;
 use crate::admin::{self, Admin};
 use crate::cluster::bootstrap::CopyWait;
+use crate::health::broken_links;
 use crate::lifecycle::stage::Stage;
 use crate::replicas::recover;
 
@@ -39,8 +40,8 @@ impl std::fmt::Debug for Current {
 
 /// `seams` are the plain ones, without the TLS between pods.
 pub(super) fn access(node: &Node, current: &Current, seams: &Seams) -> Admin {
-    let (stage, copy_wait) = (node.stage.subscribe(), node.copy_wait.clone());
-    let ready: admin::Readiness = Arc::new(move || readiness(&stage.borrow(), &copy_wait));
+    let (stage, copy_wait, asking) = (node.stage.subscribe(), node.copy_wait.clone(), seams.clone());
+    let ready: admin::Readiness = Arc::new(move || readiness(&stage.borrow(), &copy_wait, &asking));
     let (of, copy_wait, asking) = (current.clone(), node.copy_wait.clone(), seams.clone());
     let gather: admin::Gather = Arc::new(move || Box::pin(gather(of.get(), copy_wait.clone(), asking.clone())));
     let of = current.clone();
@@ -79,7 +80,7 @@ pub(super) fn access(node: &Node, current: &Current, seams: &Seams) -> Admin {
 }
 
 /// `/readyz` needs no credentials, so its answer names no address.
-fn readiness(stage: &Stage, copy_wait: &CopyWait) -> Result<(), &'static str> {
+fn readiness(stage: &Stage, copy_wait: &CopyWait, seams: &Seams) -> Result<(), &'static str> {
     if stage.state() == NodeState::Ready {
         return Ok(());
     }
@@ -98,6 +99,10 @@ fn readiness(stage: &Stage, copy_wait: &CopyWait) -> Result<(), &'static str> {
         }
         Some(standing) if standing.ability.obstacle().is_some() => {
             "not ready: this node cannot run the deployed kinds; check scripts.enabled, or see `berth status`"
+        }
+        Some(standing) if broken_links::source(&standing.links, seams)().is_some() => {
+            "not ready: this node cannot connect to another one that runs, so it cannot follow that one's shards; `berth status` \
+             names the link"
         }
         Some(_) => "not ready: some shards that this node should serve are not served yet",
     })

@@ -62,6 +62,16 @@ impl Conditions {
             || peer.and_then(|peer| known.peers.get(&peer)).is_some_and(|(_, said)| is_strained(said))
     }
 
+    /// True if each of two peers has said that it cannot connect to the other. After a restart of one, the other alone may say so
+    /// until its next poll.
+    pub(crate) fn are_apart(&self, one: NodeId, other: NodeId) -> bool {
+        let known = self.0.lock();
+        let misses =
+            |from: NodeId, to: NodeId| known.peers.get(&from).is_some_and(|(_, said)| said.unreached.contains(&to));
+
+        misses(one, other) && misses(other, one)
+    }
+
     /// Nobody can ask an unreachable node for its findings, so its peers report it too.
     pub(crate) fn findings(&self, address_of: impl Fn(NodeId) -> Option<String>) -> Vec<Finding> {
         let (own, unreachable) = {

@@ -54,8 +54,8 @@ pub(crate) async fn until_spared(standing: &Standing, seams: &Seams) -> Then {
             tracing::warn!(
                 %node,
                 absent,
-                "shards need this node while another one is away: waiting for that one or its replacement. A second signal stops \
-                 this node at once"
+                "shards need this node while another one is away or cut off: waiting for that one or its replacement. A second \
+                 signal stops this node at once"
             );
         }
         seams.spawner.sleep(LOOK_INTERVAL).await;
@@ -125,10 +125,18 @@ fn holds_a_quorum(standing: &Standing) -> bool {
     let is_refilled = links.plans.newest().is_some_and(|plan| plan.replicas > 2) && enough_stay(standing);
     links.hosted().any(|hosted| {
         let voters = hosted.group.status().voters;
-        let among = |nodes: &BTreeSet<NodeId>| voters.iter().filter(|voter| nodes.contains(voter)).count();
-        let is_decisive = among(&present) >= voters.len() / 2 && among(&dependable) <= voters.len() / 2;
+        let has_quorum = voters.iter().filter(|voter| present.contains(voter)).count() >= voters.len() / 2;
+        let is_decisive = has_quorum && together(standing, &voters, &dependable) <= voters.len() / 2;
         voters.contains(&links.node) && is_decisive && (voters.len() > 2 || is_refilled)
     })
+}
+
+/// The most voters among `nodes` that one of them could lead. Both ends of a broken link are ready while a third node owns their
+/// shards, but they form no quorum without it.
+fn together(standing: &Standing, voters: &[NodeId], nodes: &BTreeSet<NodeId>) -> usize {
+    let among = || voters.iter().copied().filter(|voter| nodes.contains(voter));
+    let followers = |owner: NodeId| among().filter(|voter| !standing.conditions.are_apart(owner, *voter)).count();
+    among().map(followers).max().unwrap_or(0)
 }
 
 /// True if a shard would have no majority among the nodes that `remain`.

@@ -1,60 +1,17 @@
 //! A firewall keeps the other nodes from connecting to one node, whose own connections work.
 
-use std::io;
-use std::sync::Arc;
 use std::time::Duration;
 
-use berth_shared::seam::network::{Listener, Stream};
-use berth_shared::seam::{Network, Seams};
-use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 
 use super::cluster::{Cluster, IDS};
-
-const BLOCKED: &str = "n0:7400";
-
-/// Refuses and ends the connections to [`BLOCKED`] while it is closed.
-#[derive(Debug)]
-struct Firewall {
-    seams: Seams,
-    is_closed: watch::Receiver<bool>,
-}
-
-impl Network for Firewall {
-    fn connect<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Stream>> {
-        Box::pin(async move {
-            if address != BLOCKED {
-                return self.seams.network.connect(address).await;
-            }
-            if *self.is_closed.borrow() {
-                return Err(io::ErrorKind::TimedOut.into());
-            }
-
-            let (mut server, mut is_closed) = (self.seams.network.connect(address).await?, self.is_closed.clone());
-            is_closed.mark_unchanged();
-            let (client, mut relay) = tokio::io::duplex(64 << 10);
-            self.seams.spawner.spawn(async move {
-                tokio::select! {
-                    biased;
-                    _ = is_closed.changed() => {}
-                    _ = tokio::io::copy_bidirectional(&mut relay, &mut server) => {}
-                }
-            });
-            Ok(Box::new(client) as Stream)
-        })
-    }
-
-    fn listen<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>> {
-        self.seams.network.listen(address)
-    }
-}
+use super::firewall::install;
 
 /// Three nodes that own a shard each, and the switch of a firewall in front of the `callers`.
 async fn start(callers: &[usize]) -> (Cluster, watch::Sender<bool>) {
     let (mut cluster, firewall) = (Cluster::stopped(3, Duration::ZERO, |_| {}), watch::Sender::new(false));
     for place in callers {
-        let seams = &mut cluster.machines[*place].seams;
-        seams.network = Arc::new(Firewall { seams: seams.clone(), is_closed: firewall.subscribe() });
+        install(&mut cluster, *place, 0, &firewall);
     }
 
     cluster.start().await;

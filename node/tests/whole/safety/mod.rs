@@ -1,11 +1,13 @@
 //! Whole nodes under wrong clocks, in updates between releases, in restarts and drains, after recoveries, and on damaged disks or older copies of them.
 
+mod broken_links;
 mod clocks;
 mod clones;
 pub(crate) mod cluster;
 mod damage;
 mod distance;
 mod fence;
+mod firewall;
 mod founding;
 mod giving_way;
 mod older_copies;
