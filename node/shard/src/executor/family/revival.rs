@@ -13,6 +13,7 @@ use berth_node_entity::reclaiming::reclaim;
 use berth_node_storage::record::{EventBody, Outcome, SUMMARY, Status};
 use berth_shared::ids::Version;
 use berth_shared::key::EntityKey;
+use berth_shared::protocol::access::FORBIDDEN;
 use berth_shared::views::undeletion_view::Reason;
 
 use super::kin::{Kin, Stop};
@@ -20,11 +21,13 @@ use super::last_states;
 use crate::Shard;
 use crate::executor::Executor;
 use crate::executor::batching::Undecided;
-use crate::executor::command::Command;
+use crate::executor::command::{Action, Command};
 use crate::executor::decide::{Verdict, View};
 use crate::executor::scripts::replay_turns::ReplayTurns;
-use crate::state::agenda::Undeletion;
+use crate::state::agenda::{Envelope, Undeletion};
 use crate::state::summary::Undeleted;
+
+const UNDELETING: &str = "the entity or a relative is being undeleted, and nothing was written; try again";
 
 /// The return of one entity: of the one that an operator has named, or of a descendant.
 #[derive(Debug)]
@@ -140,17 +143,38 @@ impl Kin<'_> {
 }
 
 impl Executor {
-    /// Keeps the timers and messages of an entity that has returned, until its ancestors have too.
+    /// Holds up a command whose outcome rests on a deletion that is being undone. A refusal would be stored for its retries, a
+    /// deletion would be acknowledged and then overridden, and a new entity would take the id for good.
+    ///
+    /// Erasures and the deletions of ancestors go on, and end the undeletion.
     pub(in crate::executor) fn check_undeletion(
         &self,
         view: &View,
         command: &Command,
         verdict: &Verdict,
     ) -> Result<(), Undecided> {
-        let is_orphan = verdict.outcome.status == Status::NotFound && view.exists();
-        if is_orphan && command.internal.is_some() && self.shard.machine().agenda.is_undeleting_above(&command.key) {
-            return Err(Undecided::Delayed("an ancestor is being undeleted"));
+        let may_wait = matches!(command.action, Action::Run(_) | Action::Delete) && command.sweep().is_none();
+        // A stranger learns nothing about the entity.
+        if !may_wait || verdict.erases() || verdict.outcome.reason == FORBIDDEN {
+            return Ok(());
         }
-        Ok(())
+
+        // The command's entity comes first, and then its ancestors.
+        let relatives = verdict.relatives.iter().map(|relative| (&relative.seen.key, &relative.seen.view));
+        let mut seen = [(&command.key, view)].into_iter().chain(relatives);
+        let found = seen.find(|(key, it)| it.deleted && self.shard.machine().agenda.is_undeleting(key, it.version));
+        let Some((returning, _)) = found else { return Ok(()) };
+
+        let is_within = |key: &EntityKey| key.lineage().any(|it| it == *returning);
+        let is_refused = verdict.outcome.status != Status::Accepted;
+        if command.internal.is_none() {
+            return if is_refused || is_within(&command.key) { Err(Undecided::Penalized(UNDELETING)) } else { Ok(()) };
+        }
+
+        // It may be a reaction to the deletion, which must stay rejected, as `Revival::covers` assumes.
+        let sender = command.envelope().and_then(Envelope::sender);
+        let may_be_reaction = view.deleted && sender.is_some_and(|sender| is_within(&sender));
+        let creates = view.deleted && !verdict.events.is_empty();
+        if creates || (is_refused && !may_be_reaction) { Err(Undecided::Delayed(UNDELETING)) } else { Ok(()) }
     }
 }

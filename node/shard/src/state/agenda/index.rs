@@ -8,6 +8,7 @@ use hashbrown::HashSet;
 
 use berth_node_storage::record::{AgendaChange, BREAK_LANE, CALL_LANE, RECEIVED_LANE, SWEEP_LANE, read_received};
 use berth_node_storage::store::{self, Scan, Table};
+use berth_shared::ids::Version;
 use berth_shared::key::EntityKey;
 use berth_shared::part::{Part, PartId};
 
@@ -170,9 +171,9 @@ impl Agenda {
         Ok(())
     }
 
-    /// True if one of the entity's ancestors is being undeleted.
-    pub(crate) fn is_undeleting_above(&self, key: &EntityKey) -> bool {
-        self.undeletions.values().any(|undeletion| key.ancestors().any(|ancestor| ancestor == undeletion.entity))
+    /// True if an operator has named this entity, and its tombstone with this version is being undone.
+    pub(crate) fn is_undeleting(&self, key: &EntityKey, tombstone: Version) -> bool {
+        self.undeletions.values().any(|undeletion| undeletion.entity == *key && undeletion.version == tombstone)
     }
 
     /// The head cache of the lane that a key or a prefix belongs to, if that lane has one.
