@@ -85,7 +85,9 @@ impl OutboxRelay {
 
         Ok(match self.revive(&reviver, entity, undeletion).await {
             Ok(()) => {
-                tracing::info!(target: AUDIT, principal, entity = entity.as_str(), "undeletion ended");
+                // A removal may have come first.
+                let is_back = self.shard.standing(entity, undeletion.since_micros).await? == Standing::Exists;
+                tracing::info!(target: AUDIT, principal, entity = entity.as_str(), is_back, "undeletion ended");
                 Pass::Ended
             }
             Err(Obstacle::Lasting(reason)) => {

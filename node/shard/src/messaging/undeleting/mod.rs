@@ -48,7 +48,12 @@ pub async fn answer(replica: &Replica, key: &EntityKey, ask: &Ask, principal: &s
         return Err(Error::NotYet);
     }
 
-    let view = answer_as_owner(replica, key, ask, principal).await;
+    let mut view = answer_as_owner(replica, key, ask, principal).await;
+    // An erasure may come between any two reads, and what they then miss would suggest another cause.
+    if matches!(view, Err(Error::Refused { .. })) && is_erased(&replica.shard, key, ask.version).await? {
+        view = Err(refused(key, Reason::Erased.text()));
+    }
+
     let is_still_owner = replica.reader.owned_in() == Some(term) && replica.shard.holds(key);
     if is_still_owner { view } else { Err(Error::NotOwner) }
 }
@@ -78,6 +83,9 @@ async fn answer_as_owner(
         }
         shard.seams().spawner.timeout(WAIT_MAX, end_of(shard, &undeletion)).await;
         (stage, ended_micros) = stage_of(shard, &undeletion).await?;
+        if stage == Stage::Deleted {
+            check_ancestors(shard, key).await?;
+        }
     }
 
     let descendants = match ask.after.as_deref() {
@@ -107,6 +115,14 @@ async fn tombstone_of(shard: &Shard, key: &EntityKey, version: Option<Version>) 
     }
     check_ancestors(shard, key).await?;
     Err(refused(key, "it exists. If its id was used again after a deletion, read the earlier state with ?version="))
+}
+
+/// True if an erasure has removed the tombstone with this version. Without a version, true if the last event is an erasure.
+async fn is_erased(shard: &Shard, key: &EntityKey, version: Option<Version>) -> Result<bool, store::Error> {
+    Ok(match version {
+        Some(version) => shard.last_erasure(key).await?.is_some_and(|erasure| erasure.version >= version),
+        None => shard.last_event(key).await?.is_some_and(|last| last.is_erasure()),
+    })
 }
 
 /// Checks that the entity itself can return.
