@@ -95,7 +95,7 @@ impl Reason {
                 "its kind's code has failed, as the owner's log says; repair the kind, and undelete it then"
             }
             Self::ParentStays => "its parent stays deleted",
-            Self::DeletedEarlier => "it has a deletion of its own, which you can undo separately",
+            Self::DeletedEarlier => "it was already deleted; you can undelete it separately",
             Self::Erased => "it was erased, and an erasure is final",
         }
     }

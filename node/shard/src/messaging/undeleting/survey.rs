@@ -67,6 +67,8 @@ impl<'a> Survey<'a> {
 
     async fn own_reason(&self, key: &EntityKey, has_staying_parent: bool) -> Result<Option<Reason>, Error> {
         let tombstone = match self.shard.standing(key, self.undeletion.since_micros).await? {
+            // Its tombstone does not tell whether it went with its parent, and it cannot return before that one anyway.
+            Standing::Stays(Reason::DeletedEarlier) if has_staying_parent => return Ok(Some(Reason::ParentStays)),
             Standing::Stays(reason) => return Ok(Some(reason)),
             // It had returned, and was deleted again.
             Standing::Taken { time_micros, .. } if self.ended_micros.is_some_and(|ended| ended < time_micros) => {
