@@ -22,8 +22,8 @@ use crate::state::agenda::{self, Envelope, Sending};
 
 /// Interval at which a timer is retried that its entity cannot handle.
 const FAILED_TIMER_MICROS: u64 = 60 * 1_000_000;
-/// The same while a sweep or a replay is in its way.
-const DELAYED_TIMER_MICROS: u64 = 5 * 1_000_000;
+/// The same while a sweep, an undeletion or a replay is in its way.
+pub(crate) const DELAYED_TIMER_MICROS: u64 = 5 * 1_000_000;
 /// Limit on the unknown kinds that the log names for one shard.
 const UNKNOWN_KINDS_MAX: usize = 64;
 pub(in crate::executor) const OUT_OF_ORDER: &str = "the message does not follow the last one";

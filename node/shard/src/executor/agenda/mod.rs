@@ -13,7 +13,7 @@ pub(crate) mod awaited_claims;
 pub(super) mod calls;
 pub mod chains;
 pub(super) mod effects;
-pub(super) mod internal;
+pub(crate) mod internal;
 pub mod internal_command;
 pub(super) mod lifecycle;
 pub(super) mod limits;

@@ -11,15 +11,18 @@ use berth_shared::key::EntityKey;
 use berth_shared::telemetry::AUDIT;
 use futures_util::future::join_all;
 
-use super::OutboxRelay;
+use super::{CALLS_MAX, OutboxRelay};
+use crate::executor::agenda::internal::DELAYED_TIMER_MICROS;
 use crate::executor::family::revival::{Obstacle, Reviver};
 use crate::messaging::undeleting::descendants::Standing;
-use crate::state::agenda::Undeletion;
+use crate::state::agenda::{Rows, Undeletion, entity_of, read_due};
 
 /// Pause before an undeletion is tried again.
 const PAUSE: Duration = Duration::from_millis(250);
 /// Pages are followed by a pause of their own duration, and at most this long.
 const PAGE_PAUSE_MAX: Duration = Duration::from_millis(100);
+/// Rows per read of the due lane.
+const DUE_PAGE_ROWS: usize = 512;
 
 /// The result of one attempt at an undeletion.
 enum Pass {
@@ -44,7 +47,10 @@ impl OutboxRelay {
                 });
                 let end = AgendaChange { key: undeletion.key(), row: None };
                 has_ended_all &= match pass {
-                    Pass::Ended => self.has_changed(vec![end]).await,
+                    Pass::Ended => {
+                        Box::pin(self.wake_descendants(&undeletion.entity)).await;
+                        self.has_changed(vec![end]).await
+                    }
                     Pass::Failed => self.has_changed(vec![end, undeletion.deletion().row()]).await,
                     Pass::Repeat => false,
                 };
@@ -97,6 +103,33 @@ impl OutboxRelay {
             }
             Err(Obstacle::Passing) => Pass::Repeat,
         })
+    }
+
+    /// Runs the overdue timers of the descendants. Those that were tried before the entity returned have been put off, by up to two
+    /// intervals. The executor leaves a timer alone that is not due yet.
+    async fn wake_descendants(&self, entity: &EntityKey) {
+        let has_descendants = self.shard.registry().descendant_kinds(entity).next().is_some();
+        if !has_descendants || !self.internal.runs_kinds || self.shard.lacks_room() {
+            return;
+        }
+
+        // All are listed first, so that a recurring timer rings only once.
+        let until_micros = self.seams().clock.wall_micros() + 2 * DELAYED_TIMER_MICROS;
+        let is_below = |key: &[u8]| entity_of(key).is_some_and(|owner| owner.ancestors().any(|it| it == *entity));
+        let (mut lane, mut timers) = (Rows::due(), Vec::new());
+        loop {
+            let mut page = self.rows(lane.clone(), DUE_PAGE_ROWS).await;
+            page.retain(|(key, _)| read_due(key).is_some_and(|at| at <= until_micros));
+            let Some((last, _)) = page.last() else { break };
+            lane.after = last.to_vec();
+            timers.extend(page.into_iter().filter(|(key, row)| row.is_empty() && is_below(key)).map(|(key, _)| key));
+        }
+
+        // One that fails here still has its row.
+        for some in timers.chunks(CALLS_MAX) {
+            let calls: Vec<_> = some.iter().filter_map(|key| self.internal.wake(key)).collect();
+            join_all(calls).await;
+        }
     }
 
     async fn revive(&self, reviver: &Reviver<'_>, key: &EntityKey, undeletion: &Undeletion) -> Result<(), Obstacle> {

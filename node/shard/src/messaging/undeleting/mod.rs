@@ -168,11 +168,13 @@ async fn deletion_micros(shard: &Shard, key: &EntityKey, tombstone_micros: u64) 
 
 /// The stage, with the time at which the entity has returned.
 async fn stage_of(shard: &Shard, undeletion: &Undeletion) -> Result<(Stage, Option<u64>), Error> {
-    // Asked first, because the row is removed after the entity has returned.
+    // Asked first, because the row is removed after the entity has returned and overdue timers have rung.
     let is_running = is_running(shard, undeletion);
     let page = shard.events_within(&undeletion.entity, undeletion.version, 1, 0).await?;
     match page.and_then(|page| page.events.into_iter().next()) {
-        Some(next) if next.is_undeletion() => Ok((Stage::Undeleted, Some(next.time_micros))),
+        Some(next) if next.is_undeletion() => {
+            Ok((if is_running { Stage::Undeleting } else { Stage::Undeleted }, Some(next.time_micros)))
+        }
         Some(_) => Err(refused(&undeletion.entity, "its id was used again after that deletion")),
         None => Ok((if is_running { Stage::Undeleting } else { Stage::Deleted }, None)),
     }
