@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use berth_shared::seam::Seams;
-use berth_shared::views::undeletion_view::{Ask, PATH, Reason, Stage, UndeletionView};
+use berth_shared::views::undeletion_view::{Ask, Loss, PATH, Reason, Stage, UndeletionView};
 use clap::Args;
 
 use crate::admin_port::{Access, Address, Asking, Error, ask_within};
@@ -26,6 +26,8 @@ const INCOMPLETE: u8 = 4;
 const TIME_MAX: Duration = Duration::from_secs(3600);
 /// Pause between two questions about the progress.
 const PAUSE: Duration = Duration::from_millis(250);
+/// Time for which the report waits for the answers to claims of unique values.
+const CLAIMS_TIME_MAX: Duration = Duration::from_secs(30);
 /// Attempts at one request, each of which waits several seconds for an owner.
 const ATTEMPTS_MAX: u32 = 4;
 /// Limit on the entities that are named for each reason.
@@ -99,9 +101,16 @@ async fn with_descendants(
     mut ask: Ask,
     mut view: UndeletionView,
 ) -> Result<UndeletionView, Error> {
+    let until = seams.clock.now() + CLAIMS_TIME_MAX;
     ask.after = Some(String::new());
     while ask.after.is_some() {
-        let page = post(port, seams, &ask).await?.descendants;
+        let UndeletionView { descendants: page, affected, .. } = post(port, seams, &ask).await?;
+        if seams.clock.now() < until && affected.iter().any(|it| it.loss == Loss::UnansweredClaim) {
+            seams.spawner.sleep(PAUSE).await;
+            continue;
+        }
+
+        view.affected.extend(affected);
         for (kind, count) in page.returning {
             *view.descendants.returning.entry(kind).or_default() += count;
         }
@@ -124,7 +133,7 @@ async fn post(port: &mut Asking<'_>, seams: &Seams, ask: &Ask) -> Result<Undelet
     }
 }
 
-fn shown(UndeletionView { entity, deleted_at, stage, descendants, .. }: &UndeletionView) -> String {
+fn shown(UndeletionView { entity, deleted_at, stage, descendants, affected, .. }: &UndeletionView) -> String {
     let when = deleted_at.as_ref().map(|time| format!(" at {time}")).unwrap_or_default();
     let mut lines = vec![match stage {
         Stage::Deleted => format!("{entity} was deleted{when}, and can return."),
@@ -146,9 +155,30 @@ fn shown(UndeletionView { entity, deleted_at, stage, descendants, .. }: &Undelet
         lines.extend((entities.len() > NAMED_MAX).then(|| format!("  and {} more", entities.len() - NAMED_MAX)));
     }
 
+    // All are named, because each needs attention, and the command cannot be repeated once the entity is back.
+    let mut losses = BTreeMap::<Loss, Vec<String>>::new();
+    for each in affected {
+        losses.entry(each.loss).or_default().push(format!("  {}", each.entity));
+    }
+    for (loss, entities) in losses {
+        lines.push(heading_of(loss).to_owned());
+        lines.extend(entities);
+    }
+
     if *stage == Stage::Deleted {
         lines.push(NOT_UNDONE.to_owned());
         lines.push("Nothing was changed. To undelete it, repeat with --confirm.".to_owned());
     }
     lines.join("\n")
+}
+
+fn heading_of(loss: Loss) -> &'static str {
+    match loss {
+        Loss::CallResult => {
+            "These had a call under way at the deletion, and never get its result. Ask the provider what became of it, and correct \
+             each entity that waits for it:"
+        }
+        Loss::UniqueValue => "These have lost a unique value, because another entity has taken it meanwhile:",
+        Loss::UnansweredClaim => "These have claimed a unique value again, and have not got it yet:",
+    }
 }

@@ -226,7 +226,8 @@ impl Console {
         messages::settle(self.connections(), &self.api.operations.seams, id, parts.method == Method::DELETE).await
     }
 
-    /// Undeletes the entity `{kind}/{id}`. A `GET` only tells what would return.
+    /// Undeletes the entity `{kind}/{id}`. A `GET` only tells what returns. The query may have the `version` and the `after`
+    /// of an [`undeletion_view::Ask`].
     async fn undelete(&self, entity: &str, parts: &Parts) -> Result<Response<Body>, Problem> {
         if !matches!(parts.method, Method::GET | Method::POST) {
             return Err(Problem::method_not_allowed("GET, POST", "an entity is undeleted with POST"));
@@ -236,8 +237,13 @@ impl Console {
             audit(&operator, parts);
         }
 
-        let after = (!confirm).then(String::new);
-        let ask = undeletion_view::Ask { entity: decode(entity)?.to_string(), confirm, version: None, after };
+        let query = parts.uri.query().unwrap_or_default();
+        let parameter = |name: &'static str| query.split('&').find_map(|pair| pair.strip_prefix(name));
+        let version = parameter("version=").map(str::parse::<u64>).transpose();
+        let version = version.map_err(|_| Problem::invalid("version must be that of the entity's tombstone"))?;
+        let after = parameter("after=").map(decode).transpose()?.as_deref().map(str::to_owned);
+
+        let ask = undeletion_view::Ask { entity: decode(entity)?.to_string(), confirm, version, after };
         let view = crate::undeletion::ask(self.connections(), &self.api.operations.seams, ask, &operator.name);
         Ok(json(&Box::pin(view).await?))
     }

@@ -42,6 +42,8 @@ pub struct UndeletionView {
     pub deleted_at: Option<String>,
     pub stage: Stage,
     pub descendants: Descendants,
+    /// Those of that page that lack something when they return. The first page also covers the entity itself.
+    pub affected: Vec<Affected>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -68,6 +70,25 @@ pub struct Descendants {
 pub struct Staying {
     pub entity: String,
     pub reason: Reason,
+}
+
+/// An entity that returns, but not quite as it was.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Affected {
+    pub entity: String,
+    pub loss: Loss,
+}
+
+/// Something that an entity lacks after its return.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Loss {
+    /// A call was under way at its deletion, and the result is dropped.
+    CallResult,
+    /// Its claim of a value that it had held is rejected.
+    UniqueValue,
+    /// It still wants such a value. That usually ends within a second.
+    UnansweredClaim,
 }
 
 /// Why an entity cannot return.

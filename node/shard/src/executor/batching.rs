@@ -27,6 +27,7 @@ use crate::executor::decide::{Verdict, View, decide};
 use crate::executor::in_flight::{Decided, Recorded};
 use crate::executor::speculation::BatchNumber;
 use crate::state::agenda::Envelope;
+use crate::state::dropped_results;
 use crate::state::machine::After;
 use berth_node_storage::record::{Agenda, AgendaChange, EventBody, KeyOrigin, Record, metadata};
 
@@ -167,6 +168,7 @@ impl Executor {
             };
         self.erase_forgotten(&view, command, &mut verdict)?;
         self.check_undeletion(&view, command, &verdict)?;
+        self.check_unswept_result(&view, command, &verdict)?;
         self.check_family_version(command, &verdict)?;
         self.check_waiting(&view, command, &verdict)?;
         let mut relatives = std::mem::take(&mut verdict.relatives);
@@ -293,13 +295,13 @@ impl Executor {
         }
         let is_erased = verdict.deleted && command.is_run() && verdict.erases();
         let (outcome, json) = (verdict.outcome.clone(), if is_erased { None } else { verdict.served_json(&command) });
+        let metadata = if changed { self.own_metadata(&command) } else { Bytes::new() };
         let mut events = self.note_effects(batch, &command, verdict, agenda.as_deref(), draft);
         if let Some(opening) = opening {
             draft.bytes += opening.data.len();
             events.insert(0, opening);
             base_version -= 1;
         }
-        let metadata = if changed { metadata_of(&command) } else { Bytes::new() };
         draft.bytes += outcome.reply.len() + metadata.len();
         draft.records.push(Record {
             key: command.key.clone(),
@@ -319,6 +321,12 @@ impl Executor {
         self.record_group(batch, &command, rest, draft);
         draft.decided.insert(own, Recorded::Entity(Decided { command, outcome, version, json }));
         draft.records[first + 1..].iter_mut().for_each(|record| record.is_joined = true);
+    }
+
+    /// The metadata of the events of the command's own entity. The command's rows must not be noted yet.
+    fn own_metadata(&self, command: &Command) -> Bytes {
+        let metadata = metadata_of(command);
+        if self.drops_result(command) { dropped_results::mark(&metadata) } else { metadata }
     }
 
     /// The entity after a verdict with events, which leads to `version`.

@@ -7,6 +7,7 @@ pub(crate) mod allowance;
 pub(crate) mod announced;
 mod applying;
 pub mod derived;
+pub(crate) mod dropped_results;
 pub mod entities;
 pub mod extensions;
 pub mod filter;

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
+use berth_node_entity::family::Life;
 use berth_node_entity::{Call, call};
 use berth_node_storage::record::{AgendaChange, Status};
 use berth_shared::cluster_version::ClusterVersion;
@@ -15,7 +16,7 @@ use berth_shared::problem::Code;
 use crate::executor::Executor;
 use crate::executor::agenda::internal_command::InternalCommand;
 use crate::executor::batching::Undecided;
-use crate::executor::command::Command;
+use crate::executor::command::{Action, Command};
 use crate::executor::decide::{Verdict, View};
 use crate::state::agenda::{self, CallKey, Envelope, Removal, calls_of};
 
@@ -82,6 +83,41 @@ impl Executor {
         let (cause, by) = (&*String::from_utf8_lossy(cause), verdict.refuser.as_ref().map(EntityKey::as_str));
         tracing::warn!(id = result.id(), cause, by, "the result of a call is parked, because of a relative");
         Err(Undecided::Failed(Code::Unavailable, "a relative refuses it"))
+    }
+
+    /// Parks the result of a call whose entity has a deleted ancestor, until the sweep reaches that entity. Its tombstone then says
+    /// that it [drops a result](Self::drops_result).
+    pub(in crate::executor) fn check_unswept_result(
+        &self,
+        view: &View,
+        command: &Command,
+        verdict: &Verdict,
+    ) -> Result<(), Undecided> {
+        let key = command.internal.as_ref().and_then(|internal| internal.settles());
+        let is_unswept = verdict.outcome.status == Status::NotFound
+            && view.exists()
+            && key.is_some_and(|key| agenda::is_of_call(key))
+            && verdict.relatives.iter().all(|it| matches!(it.seen.view.life, Life::Exists | Life::Deleted))
+            && self.config.version.allows(ClusterVersion::UNDELETION);
+        if is_unswept { Err(Undecided::Delayed("an ancestor is deleted")) } else { Ok(()) }
+    }
+
+    /// True if the command deletes an entity that has a pending call or a parked result, and its tombstone may say so.
+    pub(in crate::executor) fn drops_result(&self, command: &Command) -> bool {
+        if !matches!(command.action, Action::Delete) || !self.config.version.allows(ClusterVersion::UNDELETION) {
+            return false;
+        }
+
+        let keys = self.call_keys(&command.key, usize::MAX);
+        // An earlier entity with this id may have left some.
+        let is_awaited = |key: &Bytes| {
+            let number = agenda::number_of(key).filter(|_| agenda::is_of_call(key));
+            number.is_some_and(|number| Removal::since(number.time_micros(), keys.iter()).is_none())
+        };
+        let (prefix, machine) =
+            (agenda::parked_between(command.key.as_str(), command.key.as_str()), self.shard.machine());
+        let parked = machine.agenda.parked_under(&prefix).filter(|key| self.speculation.has_row(key) != Some(false));
+        keys.iter().chain(parked).chain(self.speculation.rows_under(&prefix)).any(is_awaited)
     }
 
     /// The marks that are committed together with these calls, whose rows are `rows`. Other calls get theirs from the relay, which

@@ -2,6 +2,7 @@
 //! an undeletion goes on whatever becomes of the request or of the owner.
 
 pub(crate) mod descendants;
+mod losses;
 mod survey;
 
 use std::time::Duration;
@@ -88,12 +89,12 @@ async fn answer_as_owner(
         }
     }
 
-    let descendants = match ask.after.as_deref() {
-        None => Descendants::default(),
-        Some(after) => Survey::new(shard, &undeletion, ended_micros).page(cursor_of(after)?).await?,
+    let (descendants, affected) = match ask.after.as_deref() {
+        None => (Descendants::default(), Vec::new()),
+        Some(after) => Box::pin(Survey::new(shard, &undeletion, ended_micros).page(cursor_of(after)?)).await?,
     };
     let (entity, deleted_at) = (key.as_str().to_owned(), time_of(tombstone.time_micros));
-    Ok(UndeletionView { entity, version: tombstone.version, deleted_at, stage, descendants })
+    Ok(UndeletionView { entity, version: tombstone.version, deleted_at, stage, descendants, affected })
 }
 
 /// The tombstone with this version, or else the entity's last event if that is one.
@@ -170,8 +171,7 @@ async fn deletion_micros(shard: &Shard, key: &EntityKey, tombstone_micros: u64) 
 async fn stage_of(shard: &Shard, undeletion: &Undeletion) -> Result<(Stage, Option<u64>), Error> {
     // Asked first, because the row is removed after the entity has returned and overdue timers have rung.
     let is_running = is_running(shard, undeletion);
-    let page = shard.events_within(&undeletion.entity, undeletion.version, 1, 0).await?;
-    match page.and_then(|page| page.events.into_iter().next()) {
+    match event_after(shard, &undeletion.entity, undeletion.version).await? {
         Some(next) if next.is_undeletion() => {
             Ok((if is_running { Stage::Undeleting } else { Stage::Undeleted }, Some(next.time_micros)))
         }
@@ -196,8 +196,11 @@ async fn end_of(shard: &Shard, undeletion: &Undeletion) {
 }
 
 async fn event_at(shard: &Shard, key: &EntityKey, version: Version) -> Result<Option<StoredEvent>, store::Error> {
-    let page = shard.events_within(key, version.saturating_sub(1), 1, 0).await?;
-    Ok(page.and_then(|page| page.events.into_iter().next()).filter(|event| event.version == version))
+    Ok(event_after(shard, key, version.saturating_sub(1)).await?.filter(|event| event.version == version))
+}
+
+async fn event_after(shard: &Shard, key: &EntityKey, version: Version) -> Result<Option<StoredEvent>, store::Error> {
+    Ok(shard.events_within(key, version, 1, 0).await?.and_then(|page| page.events.into_iter().next()))
 }
 
 fn cursor_of(after: &str) -> Result<Option<EntityKey>, Error> {

@@ -1,13 +1,13 @@
-//! Tells an operator which descendants return with an entity, one page at a time. It changes nothing.
+//! Tells an operator which descendants return with an entity and what they lack, one page at a time. It changes nothing.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use berth_shared::key::EntityKey;
-use berth_shared::views::undeletion_view::{Descendants, Reason, Staying};
+use berth_shared::views::undeletion_view::{Affected, Descendants, Reason, Staying};
 
-use super::Error;
 use super::descendants::Standing;
+use super::{Error, losses};
 use crate::Shard;
 use crate::executor::family::revival::{Obstacle, Reviver};
 use crate::state::agenda::Undeletion;
@@ -30,26 +30,34 @@ impl<'a> Survey<'a> {
         Self { shard, undeletion, ended_micros, reasons: BTreeMap::new() }
     }
 
-    pub(super) async fn page(mut self, mut after: Option<EntityKey>) -> Result<Descendants, Error> {
+    /// The first page also has the losses of the named entity.
+    pub(super) async fn page(mut self, mut after: Option<EntityKey>) -> Result<(Descendants, Vec<Affected>), Error> {
         let clock = &self.shard.seams().clock;
         let (mut page, until) = (Descendants::default(), clock.now() + PAGE_TIME);
+        let mut affected = if after.is_none() { self.losses_of(&self.undeletion.entity).await? } else { Vec::new() };
 
         loop {
             let (keys, next) = self.shard.descendants_after(&self.undeletion.entity, after).await?;
             for key in keys {
-                match self.reason_of(&key).await? {
-                    Some(reason) => page.staying.push(Staying { entity: key.as_str().to_owned(), reason }),
-                    None => *page.returning.entry(key.kind().to_owned()).or_default() += 1,
+                if let Some(reason) = self.reason_of(&key).await? {
+                    page.staying.push(Staying { entity: key.as_str().to_owned(), reason });
+                } else {
+                    *page.returning.entry(key.kind().to_owned()).or_default() += 1;
+                    affected.extend(self.losses_of(&key).await?);
                 }
                 if clock.now() >= until || self.reasons.len() >= PAGE_ENTITIES_MAX {
-                    return Ok(Descendants { next: Some(key.as_str().to_owned()), ..page });
+                    return Ok((Descendants { next: Some(key.as_str().to_owned()), ..page }, affected));
                 }
             }
             if next.is_none() {
-                return Ok(page);
+                return Ok((page, affected));
             }
             after = next;
         }
+    }
+
+    async fn losses_of(&self, key: &EntityKey) -> Result<Vec<Affected>, Error> {
+        Ok(losses::of(self.shard, key, self.undeletion.since_micros, self.ended_micros).await?)
     }
 
     async fn reason_of(&mut self, key: &EntityKey) -> Result<Option<Reason>, Error> {
