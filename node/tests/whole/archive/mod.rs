@@ -14,6 +14,7 @@ mod replicas;
 mod routed;
 mod sequences;
 mod splitting;
+mod undeleting;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
