@@ -3,12 +3,15 @@
 import json
 import sqlite3
 import subprocess
+import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 
 import pytest
 
-from harness import ROOT, Client, Cluster, Process, Shape, shown_id, until
+from calls.provider import Provider
+from harness import ROOT, Client, Cluster, Process, Shape, ask, metric, shown_id, until
 
 SETTINGS = {"BERTH_SCRIPTS__ENABLED": "true", "BERTH_SCRIPTS__TIME_MAX": "5s", "BERTH_FEED__KINDS": "*"}
 LAST_RELEASE = "146c3e3b"
@@ -59,6 +62,17 @@ define("user", {
   unique: [{ field: "mail", claimedFrom: "wanted", answer: "claimed" }],
 });
 """
+INVOICES = """
+define("org.invoice", {
+  endpoints: ["payments"],
+  commands: { pay: anything, paid: t.object({ result: t.callResult() }) },
+  internal: ["paid"],
+  decide: {
+    pay: (old, { path }) => ({ ...set(old, { name: "paying" }), calls: [{ endpoint: "payments", path, body: {}, answer: "paid" }] }),
+    paid: (old) => set(old, { name: "paid" }),
+  },
+});
+"""
 # It watches an entity and follows its history, and prints what it has once the entity is back.
 EARLIER_CLIENT = """
 import { connect } from "./shared/typescript/src/index.js";
@@ -73,9 +87,9 @@ process.exit();
 """
 
 
-def deploy(cluster, step=1):
+def deploy(cluster, step=1, more=""):
     """The second release counts the events of issues by tens, and has a migration of projects that may fail."""
-    body = {"modules": {"kinds.js": f"const STEP = {step};{KINDS}"}, "accept": ["org.project", "org.issue"]}
+    body = {"modules": {"kinds.js": f"const STEP = {step};{KINDS}{more}"}, "accept": ["org.project", "org.issue"]}
     admin = Client(cluster.gateway.admin)
 
     def attempt():
@@ -118,9 +132,43 @@ def states_of(cluster, kind):
     return {each["id"]: each["state"] for each in cluster.entities(kind)}
 
 
+def fill_org(cluster, name):
+    """Gives an org so many tasks that its sweep and its undeletion take a while. The tests also hold if they come too late for that."""
+    cluster.command("org", name, "set", {})
+    cluster.command("org.project", f"{name}/1", "set", {})
+    for start in range(0, 200, 50):
+        ids = [f"{name}/1/{number}" for number in range(start, start + 50)]
+        cluster.command("org.project", f"{name}/1", "spawn", {"kind": "org.project.task", "ids": ids})
+
+
+def delete_and_sweep(cluster, kind, name):
+    """Returns the request that names the tombstone. Of all descendants, tasks are swept first."""
+    cluster.delete(kind, name)
+    until("the tasks are swept", lambda: not list(cluster.entities("org.project.task", f"{name}/")))
+    return {"entity": f"{kind}/{name}", "version": cluster.history(kind, name)[-1]["version"]}
+
+
+def progress(cluster, request):
+    """The stage of an undeletion, or the reason for its refusal."""
+    answer = Client(cluster.gateway.admin).call("POST", "/v1/undelete", request)[1]
+    return answer.get("stage") or answer["detail"]
+
+
+def begin_undeletion(cluster, pool, request):
+    """Returns as soon as it has begun, with the future answer to its confirmation."""
+    answer = pool.submit(progress, cluster, request | {"confirm": True})
+    while progress(cluster, request) == "deleted":
+        assert not answer.done() or answer.result() != "deleted"
+    return answer
+
+
+def end_of(cluster, request):
+    return until("the undeletion has ended", lambda: (stage := progress(cluster, request)) != "undeleting" and stage)
+
+
 @pytest.fixture(scope="module")
 def cluster(programs):
-    with Cluster(Shape(programs, nodes=1, shards=2, node_settings=dict(SETTINGS))) as cluster:
+    with Cluster(Shape(programs, nodes=1, shards=1, node_settings=dict(SETTINGS))) as cluster:
         deploy(cluster)
         yield cluster
 
@@ -180,8 +228,117 @@ def test_newer_holders_keep_their_values(cluster):
         cluster.delete("user", name)
     until("the value is free", lambda: cluster.command("user", "eve", "set", {"wanted": "bob@example.com"}) and settled("eve"))
 
-    assert [undelete(cluster, f"user/{name}", "--confirm")[0] for name in ("ann", "bob")] == [0, 0]
+    assert undelete(cluster, "user/ann", "--confirm") == (0, "user/ann is back.\n")
+    code, said = undelete(cluster, "user/bob", "--confirm")
+    assert code == 0 and said.endswith("another entity has taken it meanwhile:\n  user/bob\n"), said
     assert [settled(name) for name in ("ann", "bob", "eve")] == ["ann@example.com", None, "bob@example.com"]
+
+
+def test_an_acknowledged_deletion_stands(cluster):
+    fill_org(cluster, "twice")
+    request = delete_and_sweep(cluster, "org", "twice")
+    with ThreadPoolExecutor() as pool:
+        begin_undeletion(cluster, pool, request)
+        cluster.delete("org", "twice")
+
+    assert (end_of(cluster, request), cluster.state("org", "twice")) == ("undeleted", None)
+
+
+def test_requests_wait_for_an_undeletion(cluster):
+    fill_org(cluster, "busy")
+    cluster.command("user", "queued", "set", {})
+    requests = [delete_and_sweep(cluster, "org", "busy"), delete_and_sweep(cluster, "user", "queued")]
+    # A command to a child that has returned and to one that has not, a new child, a deletion, and the reuse of an id.
+    commands = ["org/busy", "org.project/busy%2F1", "org.project.task/busy%2F1%2F99", "org.issue/busy%2Fnew", "user/queued"]
+    sent = [("POST", f"/v1/entities/{entity}/set", {}) for entity in commands]
+    sent.append(("DELETE", "/v1/entities/org.project.task/busy%2F1%2F98", None))
+
+    with ThreadPoolExecutor() as pool:
+        # The undeletions of a shard take turns, so the second lasts as long as the first.
+        for request in requests:
+            begin_undeletion(cluster, pool, request)
+        answers = [ask(cluster.address, *each, {"idempotency-key": "waiting"}) for each in sent]
+
+    for answer in answers:
+        assert answer.status < 300 or (answer.status == 503 and "being undeleted" in answer.json()["detail"]), answer
+    assert [cluster.call(*each, {"idempotency-key": "waiting"})[0] for each in sent] == [200] * 5 + [204]
+    assert [end_of(cluster, request) for request in requests] == ["undeleted"] * 2
+    assert (cluster.state("user", "queued")["sets"], cluster.state("org.project.task", "busy/1/98")) == (2, None)
+
+
+@pytest.mark.parametrize(("name", "cause"), [("erased", "an erasure is final"), ("orphaned", "its ancestor org/orphaned is deleted")])
+def test_a_removal_ends_an_undeletion(cluster, name, cause):
+    fill_org(cluster, name)
+    request = delete_and_sweep(cluster, "org.project", f"{name}/1")
+    with ThreadPoolExecutor() as pool:
+        answer = begin_undeletion(cluster, pool, request)
+        if name == "erased":
+            cluster.delete("org.project", f"{name}/1", erase=True)
+        else:
+            cluster.delete("org", name)
+
+    for said in (answer.result(), end_of(cluster, request)):
+        assert said in ("undeleting", "undeleted") or cause in said
+    until("no task is left", lambda: not list(cluster.entities("org.project.task", f"{name}/")))
+    assert cluster.state("org.project", f"{name}/1") is None
+
+
+def test_an_erasure_is_named_after_reuse(cluster):
+    cluster.command("user", "gone", "set", {})
+    request = delete_and_sweep(cluster, "user", "gone")
+    cluster.delete("user", "gone", erase=True)
+    cluster.command("user", "gone", "set", {})
+    assert "an erasure is final" in progress(cluster, request | {"confirm": True})
+
+
+def test_children_stay_with_their_parent(cluster):
+    for entity in [("org", "nested"), ("org.project", "nested/1"), ("org.project.task", "nested/1/1")]:
+        cluster.command(*entity, "set", {})
+    delete_and_sweep(cluster, "org.project", "nested/1")
+    cluster.delete("org", "nested")
+
+    staying = json.loads(undelete(cluster, "org/nested", "--json")[1])["descendants"]["staying"]
+    reasons = {each["entity"]: each["reason"] for each in staying}
+    assert reasons == {"org.project/nested/1": "deleted-earlier", "org.project.task/nested/1/1": "parent-stays"}
+
+
+def test_only_overdue_timers_ring(cluster):
+    fill_org(cluster, "timed")
+    soon = int(time.time()) + 2
+    times = {"timed/overdue": soon, "timed/later": soon + 8}
+    for name, seconds in times.items():
+        cluster.command("org.issue", name, "set", {"at": seconds * 1000})
+    cluster.delete("org", "timed")
+    time.sleep(max(0, soon - time.time()))
+
+    assert undelete(cluster, "org/timed", "--confirm")[0] == 0
+    assert cluster.state("org.issue", "timed/overdue")["name"] == "rung"
+    is_set = (Client(cluster.gateway.admin).get("/console/api/pending/org.issue/timed%2Flater")["timer"] or {}).get("next")
+    assert (is_set and cluster.state("org.issue", "timed/later")["name"] == "") or time.time() >= times["timed/later"]
+
+
+def test_the_report_names_dropped_results(start_cluster):
+    """One result comes before the sweep has reached its entity, and one afterwards."""
+    released = {f"/payments/{name}": threading.Event() for name in ("paid", "early", "late")}
+    with Provider(lambda request: released[request.path].wait(120) and (200, {})) as provider:
+        cluster = start_cluster(nodes=1, shards=1, node_settings=SETTINGS | provider.as_endpoints("payments"))
+        deploy(cluster, more=INVOICES)
+        fill_org(cluster, "acme")
+        for name in ("paid", "early", "late"):
+            cluster.command("org.invoice", f"acme/{name}", "pay", {"path": f"/{name}"})
+        released["/payments/paid"].set()
+        until("one is paid", lambda: cluster.state("org.invoice", "acme/paid")["name"] == "paid")
+
+        cluster.delete("org", "acme")
+        released["/payments/early"].set()
+        until("the invoices are swept", lambda: not list(cluster.entities("org.invoice")))
+        released["/payments/late"].set()
+        until("both are dropped", lambda: metric(cluster.nodes[0].admin, "berth_node_orphaned_call_results_total") == 2)
+
+    for arguments in ([], ["--confirm"]):
+        said = undelete(cluster, "org/acme", *arguments)[1]
+        assert "never get its result" in said, said
+        assert [line.strip() for line in said.splitlines() if line.startswith("  ")] == ["org.invoice/acme/early", "org.invoice/acme/late"]
 
 
 def test_migrations_cross_undeletions(cluster):

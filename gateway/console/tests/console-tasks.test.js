@@ -190,6 +190,24 @@ function withEntities() {
     assert.deepEqual((await counter.get()).state, { value: 3 });
   });
 
+  it("a deletion can be undone, but not the loss of a result", async ({ page, visit }) => {
+    const [entity, dialog] = [turnstile("interrupted"), page.getByRole("dialog")];
+    await entity.execute("alarm");
+    const response = await until("the call", () => alarms.pop());
+    await entity.delete();
+    response.end("{}");
+    await visit(["entities", "turnstile", "interrupted"]);
+    await button(page, "Undelete…").click();
+    await sees(dialog, "Unique values that others have taken");
+    await shows(dialog.getByRole("listitem"), ["turnstile/interrupted"]);
+    await button(dialog, "Undelete it").click();
+    await sees(dialog, "is back");
+    await shows(dialog.getByRole("listitem"), ["turnstile/interrupted"]);
+    await isAccessible(page);
+    await page.keyboard.press("Enter");
+    await dialog.waitFor({ state: "detached" });
+  });
+
   it("the state at a time is that of the end of its second", async ({ page, visit }) => {
     const counter = berth.entity("counter", "timed");
     await counter.execute("add", { by: 1 });
