@@ -102,6 +102,16 @@ fn a_held_version_takes_one_line() {
 }
 
 #[test]
+fn replicas_that_are_not_raised_are_waited_for() {
+    let finding = berth_shared::views::finding::Code::ReplicasNotRaised.finding("that needs 5 nodes");
+    let mut seen = settled();
+    seen.cluster.findings = Some(vec![finding.clone().at("n1:7400"), finding.at("n2:7400")]);
+    let shown = show(&seen, PLAIN);
+    assert!(shown.contains("Waiting for\n  - a higher number of replicas: "), "{shown}");
+    assert!(!shown.contains("waits for nothing"), "{shown}");
+}
+
+#[test]
 fn a_cluster_at_rest_is_a_table_and_one_line() {
     let expected = "\
 Cluster 00000000000000000000000000000007: 3 members, 3 shards, plan 8

@@ -48,6 +48,9 @@ pub(super) fn waiting(seen: &Seen) -> Vec<String> {
         found.extend(split_reasons(splits));
     }
     found.extend(placement(seen));
+    if seen.findings().iter().any(|finding| finding.is(Code::ReplicasNotRaised)) {
+        found.push("a higher number of replicas: the finding replicas-not-raised names the obstacle".to_owned());
+    }
     found
 }
 
