@@ -14,7 +14,7 @@ use berth_node::entity::system::import::Import;
 use berth_node::entity::system::replication::Replication;
 use berth_node::entity::{Entity, EntityKey, Registry, Timestamp};
 use berth_node::store::{Store, StoredEvent};
-use berth_shared::ids::ShardId;
+use berth_shared::ids::{ClusterId, ShardId};
 use berth_shared::seam::Seams;
 use berth_shared::telemetry::Tracing;
 use clap::Args;
@@ -106,7 +106,8 @@ pub(crate) async fn restore(
         copy: *copy,
         ..ArchiveConfig::default()
     };
-    ensure!(source(archive, *accept_loss, seams).await?.is_some(), "there is no archive at {}", archive.from);
+    let archived = source(archive, *accept_loss, seams).await?.map(|source| source.cluster());
+    let archived = archived.with_context(|| format!("there is no archive at {}", archive.from))?;
     let mut settings = Settings::default();
     settings.node.archive = config;
     // This cluster runs no scripts, so their overdue timers would fail here, and be put off.
@@ -116,10 +117,10 @@ pub(crate) async fn restore(
     let restored = async {
         let started = Cluster::start(&options, &staging.folder(), seams, tracing, &CancellationToken::new()).await?;
         let cluster = started.context("the cluster did not start")?;
-        let found = (cluster.kinds(), cluster.later_erasures());
+        let found = (cluster.kinds(), cluster.later_erasures(), cluster.is_held_copy());
         cluster.shutdown().await.map(|()| found)
     };
-    let (kinds, later_erasures) = match restored.await {
+    let (kinds, later_erasures, is_copy) = match restored.await {
         Ok(found) => found,
         Err(error) => {
             if let Err(left) = staging.abandon() {
@@ -140,11 +141,37 @@ pub(crate) async fn restore(
         text +=
             "\nAdd your --config with its endpoints. The cluster sends no call until `berth calls release --confirm`.";
     }
+    let _ = write!(text, "\n{}", role(archive, &archived, is_copy));
     if !later_erasures.is_empty() {
         let _ = write!(text, "\n{later_erasures}");
     }
     output::line(&text).context("the cluster is restored")?;
     Ok(())
+}
+
+/// Says whether the cluster that was restored from the cluster `archived` is a copy, and which archive it should write to.
+fn role(archive: &Archive, archived: &str, is_copy: bool) -> String {
+    if is_copy {
+        return "This is a copy. It runs no flows or consumer groups until `berth calls release --confirm`.\n\
+                It never writes to its original's archive, so give it another --archive or none."
+            .to_owned();
+    }
+
+    let around = archive.from.trim_end_matches('/').strip_suffix(archived);
+    let url = match around.filter(|_| archived.parse::<ClusterId>().is_ok()) {
+        Some("") => ".",
+        Some(around) => around,
+        None => archive.from.as_str(),
+    };
+    let setting = match archive.key_file {
+        Some(_) => format!("set url = {url:?} and your key_file in [node.archive] of your --config"),
+        None => format!("add --archive {url}"),
+    };
+    format!(
+        "This is no copy: it replaces the archived cluster, which showed no sign of life, and its flows run at once.\n\
+         To continue the backup, keep that cluster stopped, and {setting}\n\
+         For a drill or for staging, restore with --copy instead."
+    )
 }
 
 /// Unreadable entities of kinds in Rust are a failure only with `has_own_kinds`. The cluster's kinds may merely have the names of the

@@ -174,6 +174,11 @@ impl Cluster {
         self.nodes.handles().flat_map(|node| node.later_erasures().into_entities()).collect()
     }
 
+    /// True if the cluster is a copy that was not released.
+    pub(crate) fn is_held_copy(&self) -> bool {
+        self.nodes.handles().any(app::Handle::is_held_copy)
+    }
+
     /// Resolves when an error has stopped a node. [`Self::shutdown`] returns that error.
     pub(crate) async fn failed(&self) {
         select_all(self.nodes.handles().map(|node| Box::pin(node.ended()))).await;

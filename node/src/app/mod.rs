@@ -193,6 +193,13 @@ impl Handle {
         self.later_erasures.lock().clone()
     }
 
+    /// True if a replica of this node belongs to a copy that was not released.
+    #[doc(hidden)]
+    pub fn is_held_copy(&self) -> bool {
+        let hosted = self.current.get().map(|context| context.links.shard_table.all()).unwrap_or_default();
+        hosted.iter().any(|hosted| hosted.shard.machine().agenda.calls.is_held_as_copy())
+    }
+
     /// The kinds that clients can use.
     #[doc(hidden)]
     pub fn served(&self) -> Arc<Registry> {

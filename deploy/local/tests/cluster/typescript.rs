@@ -80,7 +80,7 @@ async fn verifies_and_restores(archive: &str, data: &str) {
         (["verify", "--from", archive], ["restore", "--from", archive, "--data", data, "--nodes", "1"]);
     let (verified, restored) = tokio::join!(printed(&verify), printed(&restore));
     assert!(verified.contains("seat  1         all replayed") && !verified.contains("run verify with"), "{verified}");
-    assert!(restored.ends_with("--nodes 1 --scripts"), "{restored}");
+    assert!(restored.contains("--nodes 1 --scripts\n"), "{restored}");
     let local = Local::start(&["--data", data, "--nodes", "1", "--scripts"]).await;
     let output = local.process.output();
     assert!(output.contains("  kinds     chair\n") && !output.contains("counter"), "{output}");
