@@ -164,21 +164,29 @@ impl Definition {
 /// Asks all servers of a flow at once. Returns a line for each that did not answer.
 pub(crate) async fn check(flow: &Flow, client: &Client) -> Result<Vec<String>, Invalid> {
     // Some checks create tables or register an outbox, which the flow of a copy must not do.
-    if let Some(cause) = run::obstacle_to_leases(client, &flow.name, &flow.sources).await {
+    let obstacle = run::obstacle_to_leases(client, &flow.name, &flow.sources).await;
+    if let Some(error) = obstacle.as_ref().filter(|error| error.is_outage()) {
+        let cause = format!("Berth: {error}");
         return Ok(vec![format!("flows.{} cannot be checked: {}", flow.name, presentable(&cause))]);
     }
+    // A cluster that refuses this process may be a copy too. Then only Berth is asked, which names the cause.
+    let asks_all = obstacle.is_none();
 
     let mut checks: Vec<(String, BoxFuture<'_, Result<(), Unfit>>)> = Vec::new();
     for (index, source) in flow.sources.iter().enumerate() {
         let both = async {
-            source.check().await?;
+            if asks_all || source.feed().is_some() {
+                source.check().await?;
+            }
             run::check_leases(client, &flow.name, &**source).await
         };
         checks.push((format!("from[{index}]"), both.boxed()));
     }
     checks.push(("steps".to_owned(), flow.steps.check().boxed()));
-    checks.push(("to".to_owned(), flow.sink.check()));
-    checks.extend(flow.dead_letters.as_ref().map(|letters| ("dead_letters".to_owned(), letters.check())));
+    if asks_all {
+        checks.push(("to".to_owned(), flow.sink.check()));
+        checks.extend(flow.dead_letters.as_ref().map(|letters| ("dead_letters".to_owned(), letters.check())));
+    }
     let checks = checks.into_iter().map(|(key, check)| async move {
         let path = format!("flows.{}.{key}", flow.name);
         match tokio::time::timeout(CHECK_MAX, check).await {

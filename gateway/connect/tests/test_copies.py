@@ -5,7 +5,11 @@ import unittest
 from contextlib import closing
 
 import test_flows
+from broker_cases import TO_COMMANDS, added, additions
 from cluster import Berth
+from connector import Connector
+from nats_broker import JetStream
+from servers import Nats
 from support import EARLIER, PROGRAMS, folder
 
 from harness import Cluster, Shape, ask, until
@@ -42,6 +46,43 @@ class Copy(unittest.TestCase):
                 self.assertEqual(ask(staging.gateway.admin, "POST", "/v1/calls/release").status, 200)
                 flow.expect([7])
                 until("the outbox is sent", lambda: staging.state("counter", "rows") == {"value": 5})
+
+    def test_flows_leave_nats_alone_until_the_release(self):
+        archive, broker = folder("archive"), JetStream(Nats())
+        with Berth(shards=1, node_settings={"BERTH_ARCHIVE__URL": str(archive)}) as production:
+            production.command("counter", "sent", "add", {"by": 7})
+            self.assertEqual(production.nodes[0].stop(), 0)
+        incoming, outgoing = broker.create(), broker.create()
+        broker.publish(incoming, additions("received", 5))
+
+        def streams():
+            """Positions would be in a further stream, and a reader would count among the consumers."""
+            return {stream["config"]["name"]: stream["state"] for stream in broker.ask("STREAM.LIST", {})["streams"]}
+
+        before = streams()
+        copy = {"BERTH_ARCHIVE__RESTORE_FROM": str(archive), "BERTH_ARCHIVE__RESTORE": "latest", "BERTH_ARCHIVE__COPY": "true"}
+        reading = f"[flows.reading]\nfrom = [{broker.source(incoming)}]\n{TO_COMMANDS}"
+        writing = f'[flows.writing]\nfrom = [{{ feed = "counter", prefix = "sent" }}]\nto = {broker.sink(outgoing)}'
+        with Berth(shards=1, node_settings=copy) as staging, Connector(staging, f"{reading}\n{writing}") as connector:
+            for flow in ("reading", "writing"):
+                until(f"{flow} was refused twice", lambda flow=flow: connector.metric("berth_connect_retries_total", flow=flow) >= 2)
+            self.assertIn("berth calls release", connector.log())
+            self.assertEqual((streams(), staging.state("counter", "received")), (before, None))
+
+            self.assertEqual(ask(staging.gateway.admin, "POST", "/v1/calls/release").status, 200)
+            until("the stream is read", lambda: staging.state("counter", "received"))
+            until("the event is published", lambda: broker.read(outgoing))
+            self.assertEqual((added(staging, "received"), [event["data"] for _, event in broker.read(outgoing)]), ([5], [{"by": 7}]))
+
+    def test_a_flow_that_berth_refuses_creates_no_table(self):
+        """Such a cluster does not tell whether it is a copy."""
+        outbox = folder("outbox") / "shop.db"
+        with Berth(shards=1, node_settings={"BERTH_FEED__KINDS": ""}) as berth, closing(sqlite3.connect(outbox)) as database:
+            database.execute("create table outbox (id integer primary key, key text, payload text, berth_number bigint unique)")
+            rows = f'[flows.rows]\nfrom = [{{ sqlite = "{outbox}", outbox = "outbox" }}]\nto = {{ sqlite = "{outbox}", sql = "select $1" }}'
+            before = list(database.iterdump())
+            self.assertIn("switch on `[feed]`", Connector(berth, rows).refusal())
+            self.assertEqual(list(database.iterdump()), before)
 
     @unittest.skipUnless(EARLIER, "needs --earlier")
     def test_an_upgrade_of_a_restored_cluster_holds_no_flow(self):

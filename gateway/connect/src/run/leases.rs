@@ -53,14 +53,16 @@ pub(crate) async fn check(client: &Client, flow: &str, source: &dyn Source) -> R
     Err(Invalid::new("", cause).into())
 }
 
-/// Says why Berth would grant none of these sources a lease now: it does not answer, or it is a copy whose flows are held.
-pub(crate) async fn obstacle(client: &Client, flow: &str, sources: &[Box<dyn Source>]) -> Option<String> {
+/// Says why Berth would grant none of these sources a lease now: it does not answer, it is a copy whose flows are held, or it
+/// refuses this process.
+pub(crate) async fn obstacle(client: &Client, flow: &str, sources: &[Box<dyn Source>]) -> Option<berth_client::Error> {
     let source = sources.iter().find(|source| source.sharing() == Sharing::Leased)?;
     let name = group_name(flow, &**source);
     let body = json!({ "member": "check", "filter": { "kinds": [KIND], "prefix": name }, "leave": true });
     let probe = client.entity(KIND, &name).execute("sync", body).if_version(UNREACHED_VERSION);
     let error = probe.deadline(PROBE_DEADLINE).await.err()?;
-    error.is_outage().then(|| format!("Berth: {error}"))
+    let is_refused = matches!(error.code(), Some(Code::Unauthenticated | Code::Forbidden | Code::UnknownKind));
+    (is_refused || error.is_outage()).then_some(error)
 }
 
 #[cfg(test)]
