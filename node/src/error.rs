@@ -77,7 +77,7 @@ pub enum Error {
     )]
     ArchiveInUse { url: String, cluster: String },
     #[error(
-        "archive.copy is set, so this cluster must not write to {0}, where its original is archived. Name that archive in \
+        "this cluster is a copy, so it must not write to {0}, where its original is archived. Name that archive in \
          archive.restore_from, and give the copy another archive.url or none. If a copy has lost its disks and this is its own \
          archive, remove archive.copy; a hold that it had stays"
     )]

@@ -23,6 +23,10 @@ pub enum Cause {
     WrongRegion,
     Denied,
     FolderDenied,
+    /// The cluster is a copy, and the archive has its original.
+    Copy,
+    /// Another cluster has held this one's place in the archive since the restore.
+    Overtaken,
     /// The storage has answered with this HTTP status, which may pass.
     Status(u16),
     Unreachable,
@@ -31,9 +35,12 @@ pub enum Cause {
 }
 
 impl Cause {
-    /// True if the storage answers and refuses, so that waiting does not help.
+    /// True if the storage refuses, or the archive belongs to another cluster, so that waiting does not help.
     pub fn is_refusal(self) -> bool {
-        matches!(self, Self::NoBucket | Self::WrongRegion | Self::Denied | Self::FolderDenied)
+        matches!(
+            self,
+            Self::NoBucket | Self::WrongRegion | Self::Denied | Self::FolderDenied | Self::Copy | Self::Overtaken
+        )
     }
 
     pub(super) fn of(error: &Error, is_folder: bool) -> Self {
@@ -73,6 +80,8 @@ impl fmt::Display for Cause {
             Self::WrongRegion => "the bucket is not in the configured region",
             Self::Denied => "the storage refuses the credentials, or denies them access to archive.url",
             Self::FolderDenied => "the node may not write to the folder that archive.url names",
+            Self::Copy => "this cluster is a copy, and archive.url names the archive of its original",
+            Self::Overtaken => "another cluster has written to archive.url since this one was restored",
             Self::Status(status) => return write!(f, "the storage answers with the status {status}"),
             Self::Unreachable => "the storage cannot be reached, or gives no valid answer",
             Self::Folder => "a folder cannot be used, or its disk is full",

@@ -18,7 +18,7 @@
 //! | `index/TIME-RANDOM` | the entities that some log objects and parts of bases can hold |
 //! | `erasures/TIME-RANDOM` | a marker: erased entities, each with the shard's time of its erasure. The maintenance merges each hour's markers into one |
 //! | `rewritten` | how far each marker is carried out, and since when a merged one replaces it |
-//! | `ancestors` | clusters that this one was restored from |
+//! | `ancestors` | clusters that this one was restored from, and which of them it is a copy of |
 //!
 //! # Invariants
 //!
@@ -40,6 +40,8 @@
 //! 9. A restore yields the highest count that the archive names, whatever the wanted time, and makes the later splits itself.
 //! 10. A restore skips the log objects of other nodes only if its shards reach their positions without them (see
 //!     `restore/selection.rs`). So it yields the same as one that reads all objects.
+//! 11. A restored cluster notes its ancestors before it writes anything else, and a copy writes nothing to an archive that has its
+//!     original (see `writer/admission.rs`).
 
 mod activity;
 mod ancestors;
@@ -76,7 +78,7 @@ pub mod writer;
 use std::time::Duration;
 
 pub use activity::Activity;
-pub use ancestors::note_ancestors;
+pub use ancestors::Ancestors;
 pub use cause::Cause;
 pub use divide::divide;
 pub use keys::KeyFiles;

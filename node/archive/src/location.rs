@@ -357,7 +357,7 @@ impl Location {
     }
 }
 
-fn cluster_id(name: &str) -> Option<ClusterId> {
+pub(super) fn cluster_id(name: &str) -> Option<ClusterId> {
     name.parse().ok().filter(|_| name.len() == 32)
 }
 

@@ -45,23 +45,42 @@ pub(super) async fn chosen(
     if let Some(until) = until_micros.max(until_micros.and(folders.iter().map(first_micros).min())) {
         folders.retain(|folder| first_micros(folder) <= until);
     }
-    let mut folders = without_ancestors(folders).await?;
-    let lives: Vec<Life> = folders.iter().filter_map(|folder| folder.life).collect();
-    match choose(&lives) {
-        None => Ok(None),
+    last_writer(archive, without_ancestors(folders).await?)
+}
+
+/// Chooses among folders that all have a life. A copy is never preferred to its original, beside which somebody may have moved it.
+fn last_writer(archive: &Location, mut folders: Vec<(Folder, Ancestors)>) -> Result<Option<Folder>, Incomplete> {
+    folders.sort_by_key(|(folder, _)| folder.life.map(|life| life.first_micros));
+    let lives: Vec<Life> = folders.iter().filter_map(|(folder, _)| folder.life).collect();
+    let id = |place: usize| folders[place].0.location.cluster();
+    let original_of =
+        |place: usize| folders.iter().position(|(other, theirs)| folders[place].1.is_copy_of(&other.location, theirs));
+
+    let places = match choose(&lives) {
+        None => return Ok(None),
+        Some(Err(places)) => places,
         Some(Ok(place)) => {
-            for other in (0..lives.len()).filter(|other| *other != place) {
-                let cluster = folders[other].location.cluster();
-                tracing::warn!(cluster, "another cluster in the archive is passed over: {}", lives[other]);
-            }
-            Ok(Some(folders.swap_remove(place)))
+            let Some(original) = original_of(place) else {
+                for other in (0..lives.len()).filter(|other| *other != place) {
+                    let cluster = id(other);
+                    tracing::warn!(cluster, "another cluster in the archive is passed over: {}", lives[other]);
+                }
+                return Ok(Some(folders.swap_remove(place).0));
+            };
+            vec![original, place]
         }
-        Some(Err(places)) => {
-            let line = |place: &usize| format!("{} ({})", folders[*place].location.cluster(), lives[*place]);
-            let clusters = places.iter().map(line).collect::<Vec<_>>().join("; ");
-            Err(Incomplete::SideBySide { url: archive.url().to_owned(), clusters })
-        }
-    }
+    };
+
+    let line = |place: usize| {
+        let origin = match (original_of(place), folders[place].1.parent()) {
+            (Some(original), _) => format!("a copy of {}, ", id(original)),
+            (None, Some((parent, _))) => format!("restored from {parent}, "),
+            (None, None) => String::new(),
+        };
+        format!("{} ({origin}{})", id(place), lives[place])
+    };
+    let clusters = places.into_iter().map(line).collect::<Vec<_>>().join("; ");
+    Err(Incomplete::SideBySide { url: archive.url().to_owned(), clusters })
 }
 
 /// Says why a restore of `archive` would not bring back `cluster`, if it would not.
@@ -112,10 +131,12 @@ pub(super) async fn erasures(own: &Folder, others: &[Location], until_micros: Op
     }
     for other in others {
         let markers = other.list(names::ERASURES).await?;
-        let after = match other.get::<Ancestors>(names::ANCESTORS).await {
-            Ok((ancestors, _)) if ancestors.has_ended(own) => String::new(),
-            Ok(_) => continue,
-            Err(error) if error.is_missing() => continue,
+        if markers.is_empty() {
+            continue;
+        }
+        let after = match has_succeeded(other, own).await {
+            Ok(true) => String::new(),
+            Ok(false) => continue,
             // It may be a successor, so its later markers count.
             Err(error) if error.is_unreadable() => names::marker(own.last_sign_micros(), u64::MAX),
             Err(error) => return Err(error),
@@ -125,6 +146,31 @@ pub(super) async fn erasures(own: &Folder, others: &[Location], until_micros: Op
         }
     }
     Ok(erasures)
+}
+
+/// True if `other` has taken the place of `own`. It may also have begun with an earlier state of `own`, or with an ancestor of it.
+async fn has_succeeded(other: &Location, own: &Folder) -> Result<bool, Error> {
+    let noted = match other.get::<Ancestors>(names::ANCESTORS).await {
+        Ok((ancestors, _)) if ancestors.has_ended(own) => return Ok(true),
+        Ok((ancestors, _)) => Some(ancestors),
+        Err(error) if error.is_missing() => None,
+        Err(error) => return Err(error),
+    };
+
+    let of_own = Ancestors::read(&own.location).await?;
+    if of_own.names(other) {
+        return Ok(false);
+    }
+    let folder = Folder::read(other.clone()).await?;
+    if folder.life.is_none_or(|life| life.first_micros <= own.last_sign_micros()) {
+        return Ok(false);
+    }
+
+    let ancestors = match noted {
+        Some(ancestors) => ancestors,
+        None => Ancestors::of_base(&folder).await?,
+    };
+    Ok(ancestors.has_place_of(&own.location, &of_own))
 }
 
 /// The cluster that `own` was restored from, if it is among `others` and its shards can be split into those of `own`.
@@ -147,14 +193,14 @@ pub(super) async fn clusters_in(archive: &Location, not: Option<ClusterId>) -> R
     Ok(clusters.into_iter().filter(|id| Some(*id) != not).map(|id| archive.of_cluster(id)).collect())
 }
 
-/// Leaves out the clusters that another one has succeeded, whatever their clocks said.
-async fn without_ancestors(mut folders: Vec<Folder>) -> Result<Vec<Folder>, Error> {
+/// Leaves out the clusters that another one has succeeded, whatever their clocks said. Returns the rest with their ancestors.
+async fn without_ancestors(folders: Vec<Folder>) -> Result<Vec<(Folder, Ancestors)>, Error> {
     let mut lists = Vec::new();
     for folder in &folders {
         lists.push(Ancestors::read(&folder.location).await?);
     }
-    folders.retain(|folder| !lists.iter().any(|ancestors| ancestors.has_ended(folder)));
-    Ok(folders)
+    let is_succeeded = |folder: &Folder| lists.iter().any(|ancestors| ancestors.has_ended(folder));
+    Ok(folders.into_iter().zip(lists.iter().cloned()).filter(|(folder, _)| !is_succeeded(folder)).collect())
 }
 
 /// True if a cluster ended while it wrote its first bases. A position shows that a shard once had a base.

@@ -1,11 +1,11 @@
-//! Tells a copy of a cluster from a restore after a loss, and keeps a copy out of the archive of a cluster that runs. It writes
-//! nothing.
+//! Tells a copy of a cluster from a restore after a loss, and keeps a copy out of its original's archive during the restore. From
+//! then on, the archive's writer does that.
 
 use berth_shared::ids::{ClusterId, ShardId};
 use berth_shared::seam::Seams;
 
 use super::archives::Archives;
-use crate::archive::{Source, WATCH_MAX, running_cluster};
+use crate::archive::{Ancestors, Source, WATCH_MAX, running_cluster};
 use crate::config::ArchiveConfig;
 use crate::error::Error;
 use crate::shard::messaging::agenda::Hold;
@@ -42,17 +42,41 @@ pub(super) async fn is_copy(
     Ok(running_cluster(restored, source, new, watch_max, seams).await?.is_some())
 }
 
-/// True if these restored shards are those of a copy that was not released.
-pub(super) async fn were_held(store: &Store, shards: &[ShardId], seams: &Seams) -> Result<bool, Error> {
-    let (store, shards) = (store.clone(), shards.to_vec());
-    let read = move || -> Result<bool, Error> {
-        for shard in shards {
-            let rows = store.rows_at(shard, Table::Agenda, &[Hold::key()])?;
-            if rows.iter().flatten().any(|row| Hold::read(row) == Hold::Copy) {
-                return Ok(true);
-            }
+/// Returns the ancestors of the cluster `new`, and notes them in its archive. Fails if that has one of its originals.
+pub(super) async fn note_ancestors(
+    archives: &Archives,
+    source: &Source,
+    new: ClusterId,
+    is_copy: bool,
+) -> Result<Ancestors, Error> {
+    let ancestors = Ancestors::of_restore(source, is_copy).await?;
+    if let Some(written) = &archives.written {
+        if ancestors.original_in(written, new).await?.is_some() {
+            return Err(Error::CopyInArchive(written.url().to_owned()));
         }
-        Ok(false)
-    };
-    seams.spawner.blocking(read).await
+        ancestors.note(written, new).await?;
+    }
+    Ok(ancestors)
+}
+
+/// What restored shards tell of the cluster that they come from.
+pub(super) struct Past {
+    /// True for a copy that was not released.
+    pub(super) was_held: bool,
+    pub(super) ancestors: Ancestors,
+}
+
+impl Past {
+    pub(super) async fn of(source: &Source, store: &Store, shards: &[ShardId], seams: &Seams) -> Result<Self, Error> {
+        let (cluster, store, shards) = (source.cluster(), store.clone(), shards.to_vec());
+        let read = move || -> Result<Self, Error> {
+            let mut was_held = false;
+            for shard in &shards {
+                let rows = store.rows_at(*shard, Table::Agenda, &[Hold::key()])?;
+                was_held |= rows.iter().flatten().any(|row| Hold::read(row) == Hold::Copy);
+            }
+            Ok(Self { was_held, ancestors: Ancestors::of_shards(&store, &shards, &cluster)? })
+        };
+        seams.spawner.blocking(read).await
+    }
 }

@@ -11,8 +11,8 @@ use tokio::sync::Notify;
 
 use super::archives::{Archives, find, request};
 use super::beginning::{Agreement, Beginning, Founder, Stance, agree};
-use super::copies;
-use crate::archive::{self, LaterErasures, Restored, Source, Target};
+use super::copies::{self, Past};
+use crate::archive::{self, Ancestors, LaterErasures, Restored, Source, Target};
 use crate::cluster::identity::{self, Identity};
 use crate::cluster::membership::ArchiveGossip;
 use crate::cluster::plan::Plan;
@@ -68,6 +68,8 @@ pub(crate) struct Original {
     source: Source,
     /// True if that cluster goes on, so that the new one is its copy.
     goes_on: bool,
+    /// The ancestors of the new cluster, as far as the archive names them.
+    ancestors: Ancestors,
 }
 
 impl Restore<'_> {
@@ -105,12 +107,12 @@ impl Restore<'_> {
             }
             source.iter_mut().for_each(|source| source.until_micros = agreed.until);
         }
-        match (&source, &archives.written) {
-            (Some(source), Some(written)) => archive::note_ancestors(written, self.cluster, source).await?,
-            (Some(_), None) => {}
-            (None, _) => tracing::info!(url = archive.url(), "the archive is empty, and so is the new cluster"),
-        }
-        Ok(source.map(|source| Original { source, goes_on: agreed.is_copy }))
+        let Some(source) = source else {
+            tracing::info!(url = archive.url(), "the archive is empty, and so is the new cluster");
+            return Ok(None);
+        };
+        let ancestors = Box::pin(copies::note_ancestors(archives, &source, self.cluster, agreed.is_copy)).await?;
+        Ok(Some(Original { source, goes_on: agreed.is_copy, ancestors }))
     }
 
     async fn agree_with_founders(&self, found: &Beginning, url: &str) -> Result<Beginning, Error> {
@@ -178,9 +180,9 @@ impl Restore<'_> {
             residency: self.residency.clone(),
             seams: self.seams.clone(),
         };
-        let (restored, was_copy) = if keeps_shards {
+        let (restored, past) = if keeps_shards {
             let restored = self.accepted(archive::restore(source, &shards, &target).await?)?;
-            (restored, copies::were_held(self.store, &shards, self.seams).await?)
+            (restored, Past::of(source, self.store, &shards, self.seams).await?)
         } else {
             self.restore_divided(source, founded, &shards, &target).await?
         };
@@ -191,7 +193,7 @@ impl Restore<'_> {
         self.require_version_of_rows(&shards).await?;
         self.require_version_of_kinds(&shards).await?;
         // A hold that the archived cluster had stays in any case.
-        let hold = if original.goes_on || was_copy {
+        let hold = if original.goes_on || past.was_held {
             tracing::warn!(
                 "this cluster is a copy, so it runs no flows, consumer groups or calls until `berth calls release`"
             );
@@ -200,13 +202,16 @@ impl Restore<'_> {
         } else {
             (!(keeps_shards && self.releases_calls(source))).then_some(Hold::Calls)
         };
+        let mut ancestors = original.ancestors.clone();
+        ancestors.add_older(past.ancestors);
         for Restored { shard, last, ended, time_micros, .. } in restored {
             let replica = ReplicaId(self.seams.random.next_u64());
             let only_voter = (replica, node, self.identity.address.as_str());
             let common_micros = ended.first().map_or(time_micros, |ended| ended.time_micros);
             let time = survival::row(self.seams.clock.wall_micros(), common_micros);
             let point = source.restore_point(time_micros).map(RestorePoint::row);
-            let rows = ended.iter().map(Break::row).chain([time]).chain(point).chain(hold.map(Hold::begin)).collect();
+            let rows = ended.iter().map(Break::row).chain([time, ancestors.row()]);
+            let rows = rows.chain(point).chain(hold.map(Hold::begin)).collect();
             recovery::begin_restored(self.journal, self.store, shard, only_voter, last, rows).await?;
         }
         self.store.checkpoint().await?;
@@ -287,24 +292,23 @@ impl Restore<'_> {
     }
 
     /// Restores all shards of an archive into a file of its own, and takes from there what belongs to `ours`, of `count` shards.
-    /// Also returns whether they were those of a held copy.
     async fn restore_divided(
         &self,
         source: &Source,
         count: u16,
         ours: &[ShardId],
         target: &Target,
-    ) -> Result<(Vec<Restored>, bool), Error> {
+    ) -> Result<(Vec<Restored>, Past), Error> {
         self.remove_whole().await?;
         let archived: Vec<ShardId> = (0..source.shards()).map(ShardId).collect();
         let (registry, seams) = (self.registry.clone(), self.seams);
         let (whole, restored) = archive::restore_aside(source, &archived, &**self.disk, WHOLE, registry, seams).await?;
         let restored = self.accepted(restored)?;
         let divided = archive::divide(&whole, &restored, count, ours, target).await?;
-        let was_copy = copies::were_held(&whole, &archived, seams).await?;
+        let past = Past::of(source, &whole, &archived, seams).await?;
         whole.close().await?;
         self.remove_whole().await?;
-        Ok((divided, was_copy))
+        Ok((divided, past))
     }
 
     /// Refuses shards that lack something, unless the operator accepts that.

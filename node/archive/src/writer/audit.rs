@@ -106,6 +106,10 @@ impl Writer {
         };
         cluster.key_micros.insert(key_lifetime.as_micros() as u64);
         if !is_current || cluster != stored {
+            // The whole folder may have vanished.
+            if let Some(ancestors) = self.ancestors.get() {
+                ancestors.note(archive, self.parts.cluster).await?;
+            }
             self.location.for_cluster(&cluster).put(names::CLUSTER, cluster, Vec::new()).await?;
         }
         self.described_count.fetch_max(count, Ordering::Relaxed);

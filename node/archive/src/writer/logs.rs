@@ -85,6 +85,10 @@ impl Writer {
     pub(super) async fn round(&self, rounds: &mut Rounds, is_last: bool) -> Result<(), Failed> {
         let Parts { seams, activity, lag, node, shard_table, .. } = &self.parts;
         self.look();
+        // Bases wait for this too, because they are taken only of shards that a round has taken over.
+        if !self.is_admitted().await? {
+            return Ok(());
+        }
         if self.take_over(rounds).await? {
             rounds.audits.demand();
         }

@@ -1,6 +1,7 @@
 //! Archives the shards that this node owns: their entries in a round every few seconds, and beside that one base after the other.
 //! It checks that the archive still has what it wrote, and ends with a last round.
 
+mod admission;
 mod audit;
 mod bases;
 mod forks;
@@ -8,8 +9,8 @@ mod halves;
 mod logs;
 mod rivals;
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU16};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -27,7 +28,7 @@ use berth_shared::seam::Seams;
 use super::erasures::Erasures;
 use super::index::{Mentions, Unindexed};
 use super::positions::Progress;
-use super::{Activity, Cause, Error, Lag, Location, maintain, names};
+use super::{Activity, Ancestors, Cause, Error, Lag, Location, maintain, names};
 use logs::Rounds;
 
 /// Size at which an object is closed, before compression.
@@ -68,6 +69,8 @@ pub struct Writer {
     /// The cluster's folder, with the current key only. So each key has whole bases and logs of its own, and earlier keys can be
     /// given up.
     location: Location,
+    /// Set once it is known that this cluster may write to the archive.
+    ancestors: OnceLock<Ancestors>,
     progress: Progress,
     unindexed: Mutex<Unindexed>,
     /// The count that the object `cluster` had when this node last looked.
@@ -102,6 +105,16 @@ enum Failed {
          archive.url to keep the present data and repeat the erasures"
     )]
     Forked(ShardId),
+    #[error(
+        "this cluster is a copy, so it never writes to {url}, where its original {original} is archived. Give it another archive.url \
+         or none, also if it has replaced its original"
+    )]
+    Copy { url: String, original: String },
+    #[error(
+        "the cluster {other} has written to {url} since this one was restored, so this one does not take its place there. Give this \
+         one another archive.url or none. To replace that cluster, stop it and restore again"
+    )]
+    Overtaken { url: String, other: String },
 }
 
 impl Writer {
@@ -110,6 +123,7 @@ impl Writer {
         Self {
             parts,
             location,
+            ancestors: OnceLock::new(),
             progress: Progress::default(),
             unindexed: Mutex::default(),
             described_count: AtomicU16::new(0),
@@ -147,6 +161,9 @@ impl Writer {
 
     async fn last_round(&self, rounds: &mut Rounds) -> Result<(), Failed> {
         let duties = self.duties();
+        if !self.is_admitted().await? {
+            return Ok(());
+        }
         self.round(rounds, true).await?;
         let lacks_base = |hosted: &&Arc<Replica>| {
             hosted.group.term().is_some() && self.progress.get(hosted.shard.id()).is_none_or(|at| at.base.is_none())
@@ -283,6 +300,8 @@ impl Writer {
             Failed::Archive(error) => Some(Cause::of(error, self.location.is_folder())),
             Failed::Disk(error) if self.location.is_folder() => Some(Cause::of_folder(error)),
             Failed::Disk(_) | Failed::Store(_) => Some(Cause::Other),
+            Failed::Copy { .. } => Some(Cause::Copy),
+            Failed::Overtaken { .. } => Some(Cause::Overtaken),
             Failed::Forked(_) => None,
         }
     }

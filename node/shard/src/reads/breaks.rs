@@ -102,7 +102,7 @@ impl Break {
         AgendaChange { key: key.into(), row: Some(row.into()) }
     }
 
-    fn decode(key: &[u8], row: &[u8]) -> Option<Self> {
+    pub(super) fn decode(key: &[u8], row: &[u8]) -> Option<Self> {
         let (cluster, key) = key.strip_prefix(&[LANE])?.split_first_chunk()?;
         let (incarnation, first) = key.split_first_chunk()?;
         let (last, time) = row.split_first_chunk()?;

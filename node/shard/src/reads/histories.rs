@@ -43,7 +43,7 @@ impl RestorePoint {
         AgendaChange { key: key.into(), row: Some(row.into()) }
     }
 
-    fn decode(key: &[u8], row: &[u8]) -> Option<Self> {
+    pub(super) fn decode(key: &[u8], row: &[u8]) -> Option<Self> {
         let (restored, shard) = row.split_first_chunk()?;
         Some(Self {
             archived: ClusterId(u128::from_be_bytes(key.strip_prefix(&PREFIX)?.try_into().ok()?)),

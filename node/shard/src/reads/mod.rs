@@ -16,6 +16,7 @@ mod presence;
 pub mod query;
 pub mod reader;
 mod replicas;
+pub mod restores;
 mod states;
 pub mod survival;
 pub mod views;

@@ -51,7 +51,7 @@ pub fn row(wall_micros: u64, common_micros: u64) -> AgendaChange {
     AgendaChange { key: key.into(), row: Some(common_micros.to_be_bytes().to_vec().into()) }
 }
 
-fn decode(key: &[u8], row: &[u8]) -> Option<(u64, u64)> {
+pub(super) fn decode(key: &[u8], row: &[u8]) -> Option<(u64, u64)> {
     Some((u64::from_be_bytes(key.strip_prefix(&PREFIX)?.try_into().ok()?), u64::from_be_bytes(row.try_into().ok()?)))
 }
 

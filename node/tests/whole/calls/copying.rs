@@ -147,7 +147,7 @@ async fn a_declared_copy_never_shares_a_stopped_archive() {
         let mut copy = prepared(2, 1, from, url).await;
         copy.configure(|config| config.archive.copy = true);
         let error = copy.refusal().await;
-        assert!(error.contains("archive.copy is set"), "{error}");
+        assert!(error.contains("is a copy, so it must not write"), "{error}");
         assert_eq!(folders(archive.path()), 1);
     }
 }
