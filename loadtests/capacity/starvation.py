@@ -9,13 +9,15 @@ from capacity.outcomes import OK
 from capacity.overload import audited_load
 from capacity.rig import Rig
 from capacity.tenants import entity
-from harness import Node, ask
+from harness import Node, ask, metric, until
 
 # A cause must last ten seconds, at any size of this benchmark. This leaves time to measure it, and to move the shards.
 DECIDED_SECONDS = 25
 LOAD_SHARE = 0.35
 # This leaves a node one millisecond in each period, which is the least that the kernel accepts.
 STARVED_SHARE = 0.25
+# Each failure of a script with one of these causes earns a penalty.
+PENALIZED_CAUSES = ("time", "memory", "crash")
 
 
 def starved(bench: Bench) -> None:
@@ -71,6 +73,15 @@ def starve(rig: Rig, nodes: list[Node], share: float) -> None:
     rig.limit(nodes, share * rig.setup.node_cores)
 
 
+def script_penalties(node: Node) -> float:
+    """An overloaded node may answer late."""
+
+    def counts() -> list[float]:
+        return [metric(node.admin, "berth_node_script_failures_total", cause=cause) for cause in PENALIZED_CAUSES]
+
+    return sum(until(f"{node.name} shows the failures of its scripts", counts))
+
+
 def expect_no_change(bench: Bench, rig: Rig, load: Load, rate: float) -> None:
     load.offer(rate=rate)
     window = load.watch(DECIDED_SECONDS)
@@ -81,6 +92,9 @@ def expect_no_change(bench: Bench, rig: Rig, load: Load, rate: float) -> None:
     report.step(offered=rate, failures=window.failures(), findings=findings)
     report.expect("served ÷ offered, which shows the overload", window.served / rate, "below", 0.9)
     report.require("nodes that have given way", len(rig.gave_way()), "at most", 0)
+    report.require("penalties in force", len(until("they are listed", lambda: rig.view("/v1/penalties"))["penalties"]), "at most", 0)
+    report.require("nodes that have logged a penalty", len(rig.penalized()), "at most", 0)
+    report.require("penalties of scripts since the start", sum(map(script_penalties, rig.nodes)), "at most", 0)
     unready = sum(ask(gateway.admin, "GET", "/readyz").status != OK for gateway in rig.gateways)
     report.expect("gateways that are not ready", unready, "at most", 0)
     report.expect("findings that blame a link", findings.count("slow-link"), "at most", 0)

@@ -20,7 +20,7 @@ The runs `users`, `calls` and `scripts` need an earlier release that lacks these
 Releases are told apart by their cluster versions, because the programs of 0.3.0 report 0.2.0.
 
 Each folder has `berth-node` and `berth-gateway`; the second is target/release by default. Ends with 0 if every write counted
-once and every answer was right. Needs only Python's standard library.
+once, every answer was right, no node gave way and no command was penalized. Needs only Python's standard library.
 """
 
 import argparse
@@ -422,6 +422,9 @@ def run(scenario: Callable[[Cluster], None], earlier: str, now: str) -> None:
             step(cluster)
             transfers.finish()
             check(f"{moment}, the nodes that have given way", [node.name for node in cluster.gave_way()], [])
+            check(f"{moment}, the nodes that have logged a penalty", [node.name for node in cluster.penalized()], [])
+            if all(node.programs == now for node in cluster.nodes):
+                check(f"{moment}, the penalties", cluster.once(cluster.nodes[0].admin, "GET", "/v1/penalties")["penalties"], [])
             if cluster.more:
                 compare_with_histories(cluster, transfers, moment)
 

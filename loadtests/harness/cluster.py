@@ -242,6 +242,11 @@ class Cluster(Client):
         """The nodes that have ever left their shards to others, because they were starved or unreachable."""
         return [node for node in self.nodes if os.path.exists(node.log_path) and "this node gives way" in node.log()]
 
+    def penalized(self) -> list[Node]:
+        """The nodes that have ever penalized a command in Rust, or heard of that. `/v1/penalties` lacks those that have ended."""
+        signs = ("so it is refused on that entity", "another node reports that a command")
+        return [node for node in self.nodes if os.path.exists(node.log_path) and any(sign in node.log() for sign in signs)]
+
     def by_id(self) -> dict[str, Node]:
         """The nodes by their displayed ids."""
         return {shown_id(identity["node"]): node for node in self.nodes if (identity := node.identity())}

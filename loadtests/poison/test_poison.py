@@ -91,6 +91,7 @@ def test_a_penalty_outlasts_a_restart_until_it_is_lifted(start):
     until("the command is refused", lambda: send_once(cluster, "trap/ann/parse", {"overflows": False}) == 503)
     cluster.command("trap", "ann", "wait", {"millis": 0})
     cluster.command("trap", "bob", "parse", {"overflows": False})
+    assert cluster.penalized() == cluster.nodes, "other suites rely on this to prove that there was no penalty"
     (penalty,) = penalties(cluster)
     assert penalty | {"scope": "entity", "kind": "trap", "entity": "ann", "command": "parse", "cause": "stack-overflow"} == penalty
     for words in (["status"], ["penalties"]):
