@@ -3,6 +3,8 @@
 Such a command ends at most one process, and the log and `berth status` name it. A slow command ends none, and earns no penalty.
 """
 
+import contextlib
+import fcntl
 import resource
 import shutil
 import subprocess
@@ -36,6 +38,14 @@ def start(start_cluster, full):
         return cluster
 
     return start
+
+
+@contextlib.contextmanager
+def own_turn():
+    """Tests that run side by side start their clusters in turn. Many starts at once would delay a watchdog beyond an election."""
+    with open(__file__) as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        yield
 
 
 def send_once(cluster, path, body=None):
@@ -117,12 +127,14 @@ def test_a_penalty_outlasts_a_restart_until_it_is_lifted(start):
     ids=["overflow-4", "overflow-1", "parsing-1", "timer-1", "message-1", "hang-4", "hang-1"],
 )
 def test_repeated_poison_ends_one_process(start, full, path, body, command, threads):
-    cluster = start(threads=threads)
-
     def repeat():
         send_once(cluster, path, body)
         time.sleep(0.5)
         return ended(cluster)
+
+    with own_turn():
+        cluster = start(threads=threads)
+        repeat()
 
     until("a node ends", repeat)
     assert_counters_work(cluster)
