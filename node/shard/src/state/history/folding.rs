@@ -129,6 +129,10 @@ impl<S: Source> History<S> {
         };
         // The first event stands for all that were removed.
         let Some(last) = self.event(version.max(1))? else { return Ok(Lookup::NotYet) };
+        // The summary above a floor only carries the version. The entity did not exist before the event that follows it.
+        if last.is_creation() {
+            return Ok(Lookup::NotYet);
+        }
         if last.version > version {
             return Ok(if last.version > 1 { Lookup::Removed(last) } else { Lookup::NotYet });
         }
