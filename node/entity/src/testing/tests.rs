@@ -9,7 +9,7 @@ use serde_json::json;
 
 use super::*;
 use crate::kinds::{Cart, Counter, Document, Reminder, Transfer, counter};
-use crate::{Context, Decision, Due, Rejection};
+use crate::{Allow, Context, Decision, Due, Rejection, Who};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -165,6 +165,37 @@ fn only_a_deleted_entity_is_forgotten() {
 
     let refusal = crate::Registry::new().add(Fleeting::<999>).unwrap().check_complete().unwrap_err().to_string();
     assert!(refusal.contains("FORGET_AFTER must be between a second and 100 years"), "{refusal}");
+}
+
+const CALLERS_READ: &[Allow] = &[Allow::read(Who::In("callers"))];
+
+/// Is forgotten although its ids retire, because it is a child, or else because a rule for reading names a field.
+struct Retiring<const IS_CHILD: bool>;
+
+impl<const IS_CHILD: bool> Entity for Retiring<IS_CHILD> {
+    const KIND: &'static str = if IS_CHILD { "counter.tab" } else { "room" };
+    const FORGET_AFTER: Option<Duration> = Some(SECOND);
+    const ACCESS: &'static [Allow] = if IS_CHILD { &[] } else { CALLERS_READ };
+    type State = State;
+    type Command = Command;
+    type Event = Event;
+    type Reply = ();
+    type Rejection = No;
+
+    fn decide(&self, _: &State, _: &Command, _: &Context<'_>) -> Result<Decision<Event>, No> {
+        Err(No)
+    }
+
+    fn evolve(_: &mut State, _: &Event) {}
+}
+
+#[test]
+fn kinds_whose_ids_retire_cannot_forget() {
+    let with_counter = || crate::Registry::new().add(Counter).unwrap();
+    for kinds in [with_counter().add(Retiring::<true>), with_counter().add(Retiring::<false>)] {
+        let refusal = kinds.unwrap().check_complete().unwrap_err().to_string();
+        assert!(refusal.contains("FORGET_AFTER is not possible") && refusal.contains("ids retire"), "{refusal}");
+    }
 }
 
 #[test]
