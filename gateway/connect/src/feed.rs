@@ -233,8 +233,8 @@ fn classify(error: &berth_client::Error) -> Error {
         let cause = match &changed.time {
             Some(time) => format!("history-changed: Berth has lost events after {time}, which the sink may have"),
             None => "history-changed: the position belongs to another cluster or to a discarded history, or it precedes the \
-                     deletion of an entity that is forgotten. A reset removes nothing from the sink, so empty a table of states first, \
-                     or deleted entities stay in it"
+                     deletion of an entity that is forgotten. A reset empties a table of states; from any other sink, remove the \
+                     flow's records yourself"
                 .to_owned(),
         };
         return Error::Gap { cause, resume: changed.resume.clone() };

@@ -31,6 +31,12 @@ pub trait Sink: Send + Sync {
         Box::pin(async { Ok(None) })
     }
 
+    /// For `berth-connect reset` after a gap, if receipts are [needless](Receipts::Needless): removes the flow's results, because
+    /// the records that come again would not replace them all. Returns a line for the operator, if there is anything to say.
+    fn clear(&self) -> Reply<'_, Option<String>> {
+        Box::pin(async { Ok(None) })
+    }
+
     /// Opens a partition, whose name is any text that is unique within the flow. Many partitions are open and write at once.
     ///
     /// A sink that stores positions must **fence**: once this returns, no earlier writer of the partition, in any process, can

@@ -179,7 +179,16 @@ async fn reset(
     assignment: &Assignment,
     say: &(dyn Fn(&str) + Sync),
 ) -> Result<(), Error> {
-    for partition in partitions(source, assignment).await? {
+    let partitions = partitions(source, assignment).await?;
+    // This comes first, so that a reset that fails leaves no wrong rows in a sink whose flow can run again.
+    if runtime.flow.sink.receipts() == Receipts::Needless
+        && has_gap(runtime, source, &partitions).await?
+        && let Some(line) = runtime.flow.sink.clear().await?
+    {
+        say(&line);
+    }
+
+    for partition in partitions {
         if source.feed().is_none() {
             source.reposition(&partition, None).await?;
         }
@@ -192,11 +201,24 @@ async fn reset(
         // The records of replayed letters come again.
         binding.replays.take_lost(runtime).await?;
     }
-    if source.feed().is_some() {
-        say("a reset removes no rows: empty a table of states now, or it keeps the entities that Berth has forgotten");
-    }
     say(&format!("{} begins again", source.name()));
     Ok(())
+}
+
+/// True if the source refuses a position that the sink has stored. The sink may then hold entities that no longer exist.
+async fn has_gap(runtime: &Runtime, source: &dyn Source, partitions: &[String]) -> Result<bool, Error> {
+    for partition in partitions {
+        let stored = runtime.flow.sink.position(&position::name(source, partition)).await?;
+        let Some(stored) = stored.filter(|stored| !position::is_mark(stored)) else { continue };
+        let pulled = async { source.open(partition, Some(stored.as_str())).await?.pull(1).await }.await;
+        match pulled {
+            Err(Error::Gap { .. }) => return Ok(true),
+            Err(outage @ Error::Outage(_)) => return Err(outage),
+            // A reset must also repair a position that is damaged.
+            _ => {}
+        }
+    }
+    Ok(false)
 }
 
 async fn resume(

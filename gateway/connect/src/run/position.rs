@@ -15,6 +15,11 @@ const UNUSED: &str = "!unused";
 pub(super) const PARTITIONS_FIRST: u16 = 16;
 const PARTITIONS_MAX: u16 = 64;
 
+/// True for a mark, which a source must never get as its position.
+pub(super) fn is_mark(stored: &str) -> bool {
+    stored.starts_with('!')
+}
+
 /// Opens a partition at the sink. The position is `None` if the partition begins where its source says.
 pub(super) async fn open(runtime: &Runtime, source: &dyn Source, partition: &str) -> Result<Opened, Error> {
     let mut opened = open_stored(runtime, source, partition).await?;

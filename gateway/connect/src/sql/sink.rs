@@ -135,6 +135,15 @@ impl Sink for SqlSink {
         })
     }
 
+    fn clear(&self) -> Reply<'_, Option<String>> {
+        Box::pin(async move {
+            let sink = &self.0;
+            let Some(states) = &sink.states else { return Ok(None) };
+            sink.is_checked.get_or_try_init(|| sink.check_statements()).await?;
+            Ok(Some(states.clear(&*sink.database, &sink.flow).await.map_err(explain)?))
+        })
+    }
+
     fn open<'a>(&'a self, partition: &'a str) -> Reply<'a, Opened> {
         Box::pin(async move {
             let (sink, holder) = (&self.0, random_name());

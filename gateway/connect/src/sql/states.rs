@@ -69,6 +69,24 @@ impl States {
         database.run(&[Step(&rewind, &[&self.prefix()])]).await.map(drop)
     }
 
+    /// Empties the table, because the feed cannot name the entities that Berth has forgotten or lost. A table that another flow has
+    /// written to is left as it is, since that flow may never write its rows again. Returns a line for the operator.
+    pub(super) async fn clear(&self, database: &dyn Database, flow: &str) -> Result<String, Failure> {
+        let (prefix, name) = (self.prefix(), self.table.name());
+        let others = "select flow from berth_positions where substr(partition, 1, length($1)) = $1 and flow <> $2 \
+                      order by flow limit 1";
+        if let Some(other) = database.run(&[Step(others, &[&prefix, flow])]).await?.concat().first() {
+            return Ok(format!(
+                "the table {name} is not emptied, because the flow {other} has written to it too; remove this flow's rows before \
+                 you start it, or those of entities that no longer exist may stay"
+            ));
+        }
+
+        let delete = format!("delete from {}", self.table);
+        database.run(&[Step(REWIND, &[&prefix]), Step(&delete, &[])]).await?;
+        Ok(format!("the table {name} is emptied, and the flow fills it again"))
+    }
+
     /// Selects a row if the sample of flow `$1` and partition `$2` has vanished from the table.
     pub(super) fn lost_sample(&self) -> String {
         format!(
