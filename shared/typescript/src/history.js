@@ -111,7 +111,9 @@ class Tail {
     const after = version > length ? { version: version - length, history } : 0;
     for await (const event of this.#entity.follow({ after, upcast, signal, onStatus })) {
       const { erased, earlierEventsRemoved } = event.type === "berth-deleted" ? /** @type {any} */ (event.data) : {};
-      if (erased || earlierEventsRemoved) [this.#events, this.#hasOlder] = [[], false];
+      // A summary after a gap follows events that retention has removed, or an entity with this id that is forgotten.
+      const skips = event.type === "berth-summary" && event.version > (this.#events.at(-1)?.version ?? Infinity) + 1;
+      if (erased || earlierEventsRemoved || skips) [this.#events, this.#hasOlder] = [[], false];
       if (this.#events.push(event) > this.#lengthMax) [this.#events, this.#hasOlder] = [this.#events.slice(1), true];
       // The events of one answer are shown together.
       if (event.version >= version) this.#timer ??= setTimeout(() => this.#show());

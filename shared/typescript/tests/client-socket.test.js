@@ -135,6 +135,18 @@ test("other claims reach an idle socket, and a history comes back with its lengt
   assert.match((await polled()).path, /after=497&/);
 });
 
+test("a history drops the events of a forgotten entity whose deletion it has missed", async (context) => {
+  const { seat, say, sockets } = await opened(context);
+  let shown;
+  context.after(watchHistory(seat, {}, ({ events }) => (shown = events.map(({ version }) => version).join())).stop);
+  const pollAfter = (version) => until("a poll", () => sockets[0].sent.find(({ path }) => path?.includes(`after=${version}&`)));
+  await say({ id: (await pollAfter(0)).id, status: 200, body: { events: [{ version: 1 }, { version: 2 }] } });
+  await until("the first entity's events", () => shown === "1,2");
+  await say({ id: (await pollAfter(2)).id, status: 200, body: { events: [{ version: 7, type: "berth-summary" }, { version: 8 }] } });
+  await until("the next entity's events", () => shown.endsWith("8"));
+  assert.equal(shown, "7,8");
+});
+
 test("a command that waits for until is out of the way once it is stored", async (context) => {
   const { seat, say, taken } = await opened(context);
   void caught(seat.add({ by: 1 }, { until: [["value", "gt", 5]] }));
