@@ -1,14 +1,22 @@
 """`forgetAfter` on real programs. The chaos tests' shim moves the clock past the time for which tombstones stay."""
 
+import hashlib
+import json
+import re
+import sqlite3
+import statistics
+import subprocess
 import time
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from datetime import UTC, datetime
 from pathlib import Path
+from urllib.request import Request, urlopen
 
 import pytest
 
 from chaos import shim
-from harness import Client, Cluster, Shape, ask, metric, until
+from harness import Client, Cluster, Process, Shape, ask, metric, until
 
 PERIOD = 60
 SETTINGS = {"BERTH_SCRIPTS__ENABLED": "true", "BERTH_SCRIPTS__TIME_MAX": "5s", "BERTH_FEED__KINDS": "*"}
@@ -62,9 +70,12 @@ class Sessions(Cluster):
     def status_of(self, name, kind="session"):
         return self.call("GET", f"/v1/entities/{kind}/{name}")[0]
 
-    def forget(self, *names, kind="session"):
-        self.skipped += 2 * PERIOD
+    def skip(self, seconds):
+        self.skipped += seconds
         self.clock.jump(self.skipped)
+
+    def forget(self, *names, kind="session"):
+        self.skip(2 * PERIOD)
         until(f"{names} are forgotten", lambda: all(self.status_of(name, kind) == 404 for name in names))
 
     def feed(self, cursor=""):
@@ -81,6 +92,24 @@ class Sessions(Cluster):
         began = time.monotonic()
         # The gauge is renewed only about once a second.
         until("all is archived", lambda: metric(self.nodes[0].admin, "berth_node_archive_lag_seconds") + 2 < time.monotonic() - began)
+
+    def store_file(self):
+        return next(Path(self.nodes[0].data).rglob("*.redb"))
+
+    def room(self):
+        """The bytes of the store on the disk, the KiB of memory, and the rows of the feed since the node's start."""
+        node = self.nodes[0]
+        written, removed = (metric(node.admin, f"berth_node_derived_rows_{name}") for name in ("written", "removed"))
+        memory = {"node's memory": 1024 * node.memory_mib("RssAnon"), "gateway's memory": 1024 * self.gateway.memory_mib("RssAnon")}
+        return {"store": self.store_file().stat().st_blocks * 512, **memory, "feed": written - removed}
+
+    def archived(self, pattern):
+        return [path for path in Path(self.nodes[0].settings["BERTH_ARCHIVE__URL"]).glob(pattern) if path.is_file()]
+
+    def archived_minutes(self, pattern):
+        """The ages of these bases or log objects, whose paths have their times as the first number of 16 digits."""
+        times = [int(re.search(r"/([0-9a-f]{16})-", str(path))[1], 16) / 1e6 for path in self.archived(pattern)]
+        return [(time.time() + self.skipped - each) / 60 for each in times]
 
 
 @pytest.fixture(scope="module")
@@ -139,6 +168,8 @@ def test_a_forgotten_id_begins_anew(cluster):
     history = cluster.history("session", "gone")
     assert [(event["type"], event["data"]["user"]) for event in history] == [("berth-summary", ""), ("opened", "bob")]
     assert history[0]["causation"] == "created"
+    past = [cluster.call("GET", f"/v1/entities/session/gone?version={each['version']}")[0] for each in history]
+    assert past == [404, 200], "the summary stands for no state that the entity has had"
     assert cluster.call("DELETE", "/v1/entities/session/gone", headers={"if-match": f'"{version}"'})[0] == 412
 
     # A reader that has seen the deletion goes on, one that has missed it is told so, and a new one can catch up.
@@ -163,6 +194,60 @@ def test_a_replay_does_not_reach_the_next_entity(cluster):
     assert [send_once(1), send_once(5), cluster.status_of("numbered")] == [409, 409, 404]
     cluster.open("numbered", "bob")
     assert [send_once(5), send(6), send_once(6)] == [409, 200, 200]
+
+
+def test_a_resumed_watch_learns_that_the_entity_is_gone(cluster):
+    watched = {"kind": "session", "id": "watched", "version": cluster.open("watched", "ann")}
+    cluster.delete("session", "watched")
+    cluster.forget("watched")
+
+    body, headers = json.dumps({"entities": [watched]}).encode(), {"content-type": "application/json", "accept": "text/event-stream"}
+    with urlopen(Request(f"{cluster.url}/v1/watch", body, headers), timeout=60) as stream:
+        first = next(line for line in stream if line.startswith(b"data:"))
+    assert json.loads(first.removeprefix(b"data:")) == watched | {"version": 0}
+
+
+def test_a_reset_rebuilds_a_mirror_that_has_missed_a_deletion(cluster, programs, tmp_path):
+    database, config = tmp_path / "mirror.db", tmp_path / "flows.toml"
+    flow = f'from = [{{ feed = "session", view = "states", prefix = "copied-" }}]\nto = {{ sqlite = "{database}", table = "states" }}'
+    config.write_text(f'url = ["{cluster.url}"]\nadmin_listen = ""\n[flows.mirror]\n{flow}')
+    words = [f"{programs}/berth-connect", "--config", str(config)]
+
+    def rows(statement="select id from states order by id"):
+        try:
+            with closing(sqlite3.connect(database, 60, isolation_level=None)) as connection:
+                return [name for (name,) in connection.execute(statement)]
+        except sqlite3.OperationalError as error:
+            raise AssertionError(error) from error
+
+    def run_until(*names):
+        with Process("mirror", [*words, "run"], {}, tmp_path / "mirror.log") as connector:
+            until(f"the mirror has {names}", lambda: rows() == list(names))
+            connector.stop()
+
+    def reset():
+        return subprocess.run([*words, "reset", "mirror"], check=True, stdout=subprocess.PIPE, text=True).stdout
+
+    def miss_deletion(name):
+        cluster.delete("session", name)
+        cluster.forget(name)
+
+    names = ["copied-a", "copied-b", "copied-c"]
+    for name in names:
+        cluster.open(name, "ann")
+    run_until(*names)
+    assert "emptied" not in reset() and rows() == names, "rows stay unless the feed refuses a position"
+
+    names.append("copied-d")
+    cluster.open(names[-1], "ann")
+    run_until(*names)
+    miss_deletion("copied-d")
+    assert "the table states is emptied" in reset()
+    run_until(*names[:3])
+
+    rows("insert into berth_positions values ('other', 'states/states:plain#0/16', '', '')")
+    miss_deletion("copied-c")
+    assert "not emptied, because the flow other" in reset() and rows() == names[:3]
 
 
 def test_a_reader_is_told_when_a_kind_has_no_entity_left(cluster):
@@ -212,37 +297,97 @@ def test_no_restore_undoes_the_erasure_of_a_forgotten_id(start_cluster, shim_lib
     assert [event["id"] for event in events if "user" in event["data"]] == ["kept"]
 
 
-def test_steady_sessions_need_no_more_room(start_cluster, shim_library):
-    """It takes ten periods of real time, because idempotency keys do not age when the clock jumps."""
-    rate = 100
-    # Caches that are still filling would look like growth.
-    caches = {"BERTH_STORE__CACHE_SIZE": "1MiB", "BERTH_JOURNAL__LIVE_SIZE": "8MiB", "BERTH_STORE__CHECKPOINT_INTERVAL": "2s"}
-    cluster = start_cluster(Sessions, shim_library, nodes=1, shards=2, node_settings=caches)
-    cluster.deploy(SESSION)
-    node, began, sizes = cluster.nodes[0], time.monotonic(), []
+def start_pair(start_cluster, shim_library, place, settings):
+    """Starts two clusters with archives. Only the first forgets, so the second shows that a measure can see growth."""
+    clusters = []
+    for name, kinds in (("forgetting", SESSION), ("keeping", 'define("session", {});')):
+        archive = {"BERTH_ARCHIVE__URL": f"{place}/{name}", "BERTH_ARCHIVE__KEEP": "1h"}
+        clusters.append(start_cluster(Sessions, shim_library, nodes=1, shards=2, node_settings=archive | settings))
+        clusters[-1].deploy(kinds)
+    return clusters
 
-    def measure():
-        def value(name):
-            return metric(node.admin, f"berth_node_{name}")
 
-        feed_rows = value("derived_rows_written") - value("derived_rows_removed")
-        return {"store": value("store_file_bytes"), "memory": node.memory_mib("RssAnon"), "feed": feed_rows}
+def session_id(number):
+    """It is long and random, so that whatever stays of a session weighs much, even if it is compressed."""
+    return hashlib.shake_128(str(number).encode()).hexdigest(200)
 
-    def open_session(number):
-        cluster.command("session", f"{number * 2654435761 % 2**32:08x}", "open", {"user": "x" * 100, "millis": 10_000})
+
+def open_sessions(clusters, numbers, seconds):
+    def open_one(number):
+        name = session_id(number)
+        for cluster in clusters:
+            path, body = f"/v1/entities/session/{name}/open", {"user": name[:100], "millis": seconds * 1000}
+            status, answer = cluster.call("POST", path, body, {"idempotency-key": f'"{number}"'})
+            assert status == 200, answer
 
     with ThreadPoolExecutor(8) as pool:
-        for second in range(10 * PERIOD):
-            time.sleep(max(0, began + second - time.monotonic()))
-            list(pool.map(open_session, range(second * rate, (second + 1) * rate)))
-            sizes.append(measure())
-            if second == 0:
-                store = next(Path(node.data).rglob("*.redb"))
-                file_number = store.stat().st_ino
+        list(pool.map(open_one, numbers))
+
+
+def grown(fifth, tenth):
+    """The measures that have grown by 5% or more."""
+    return {name for name in fifth if tenth[name] >= 1.05 * fifth[name]}
+
+
+def test_steady_sessions_need_no_more_room(start_cluster, shim_library, tmp_path):
+    """It takes ten periods of real time, because idempotency keys do not age when the clock jumps."""
+    rate = 10
+    # Caches and logs that are still filling would look like growth.
+    small = {"BERTH_STORE__CACHE_SIZE": "1MiB", "BERTH_JOURNAL__TAIL_SIZE": "1MiB", "BERTH_JOURNAL__LIVE_SIZE": "4MiB"}
+    clusters = start_pair(start_cluster, shim_library, tmp_path, small)
+    began, samples = time.monotonic(), []
+
+    for second in range(10 * PERIOD):
+        time.sleep(max(0, began + second - time.monotonic()))
+        open_sessions(clusters, range(second * rate, (second + 1) * rate), seconds=10)
+        if second % 5 == 0:
+            samples.append((second // PERIOD + 1, [cluster.room() for cluster in clusters]))
+        if second == 0:
+            file_number = clusters[0].store_file().stat().st_ino
 
     assert time.monotonic() - began < 10.5 * PERIOD, "the machine is too slow for this rate"
-    assert store.stat().st_ino == file_number, "the store has been copied"
-    starts = range(0, len(sizes), PERIOD)
-    periods = [{name: max(size[name] for size in sizes[start : start + PERIOD]) for name in sizes[0]} for start in starts]
-    print(*periods, sep="\n")
-    assert {name: size for name, size in periods[9].items() if size > 1.05 * periods[4][name]} == {}
+    assert clusters[0].store_file().stat().st_ino == file_number, "the store has been copied"
+
+    def mean(index, period):
+        rooms = [rooms[index] for own, rooms in samples if own == period]
+        return {name: round(statistics.mean(room[name] for room in rooms)) for name in rooms[0]}
+
+    print(*(f"{index} {period} {mean(index, period)}" for index in (0, 1) for period in range(1, 11)), sep="\n")
+    assert [grown(mean(index, 5), mean(index, 10)) for index in (0, 1)] == [set(), {"store", "node's memory", "feed"}]
+
+
+def test_steady_sessions_need_no_larger_archive(start_cluster, shim_library, tmp_path):
+    """`archive.keep` is at least an hour, so the clock jumps through periods of 72 minutes, each with one base for each shard."""
+    clusters = start_pair(start_cluster, shim_library, tmp_path, {"BERTH_ARCHIVE__INTERVAL": "1s"})
+    count, sizes = 200, {}
+
+    def pass_minutes(minutes):
+        for cluster in clusters:
+            cluster.await_archive()
+            cluster.skip(minutes * 60)
+
+    def are_pruned():
+        return all(max(each.archived_minutes("*/bases/*/*/*") + each.archived_minutes("*/log/*")) < 100 for each in clusters)
+
+    for period in range(1, 11):
+        began = time.monotonic()
+        open_sessions(clusters, range(period * count, (period + 1) * count), seconds=90 * 60)
+        pass_minutes(40)
+        until("the earlier sessions have expired", lambda: all(len(list(each.entities("session"))) == count for each in clusters))
+        clusters[0].forget(*map(session_id, range((period - 1) * count, period * count, 10)))
+        clusters[1].skip(2 * PERIOD)
+        pass_minutes(30)
+        for cluster in clusters:
+            until("each shard has a new base", lambda c=cluster: sum(age < 10 for age in c.archived_minutes("*/bases/*/*/*-last")) >= 2)
+        # Idempotency keys age only in real time. At this pace, each base has those of two periods.
+        time.sleep(max(0, began + 40 - time.monotonic()))
+
+        if period in (5, 10):
+            # A node prunes its archive a minute after its start, and then only once in each real hour.
+            for cluster in clusters:
+                cluster.restart(*cluster.nodes)
+            until("the archives are pruned", are_pruned, seconds=120)
+            sizes[period] = [{"archive": sum(path.stat().st_size for path in each.archived("**/*"))} for each in clusters]
+
+    print(sizes)
+    assert list(map(grown, sizes[5], sizes[10])) == [set(), {"archive"}]
