@@ -49,7 +49,7 @@ class Sessions(Cluster):
         Path(place).mkdir(exist_ok=True)
         self.clock, self.skipped = shim.Control(f"{place}/clock"), 0
         shape.node_settings = SETTINGS | shape.node_settings | self.clock.settings(shim_library)
-        shape.gateway_settings = self.clock.settings(shim_library)
+        shape.gateway_settings = shape.gateway_settings | self.clock.settings(shim_library)
         super().__init__(shape, place)
 
     def offer(self, kinds, **options):
@@ -262,6 +262,19 @@ def test_a_reader_is_told_when_a_kind_has_no_entity_left(cluster):
 
     assert cluster.call("POST", "/v1/feed", {"cursor": behind})[0] == 410
     assert "ticket" not in [event["kind"] for event in cluster.feed()[0]]
+
+
+def test_readers_without_audit_learn_that_no_event_is_missing(start_cluster, shim_library):
+    auth = {"BERTH_AUTH__MODE": "api-keys", "BERTH_AUTH__KEYS": f'[{{name="unused", hash="sha256:{"0" * 64}", roles=["read"]}}]'}
+    cluster = start_cluster(Sessions, shim_library, nodes=1, shards=1, gateway_settings=auth | {"BERTH_AUTH__ANONYMOUS_ROLES": "write"})
+    cluster.deploy(SESSION)
+    cluster.open("first", "ann")
+    cluster.delete("session", "first")
+    cluster.forget("first")
+
+    cursor = cluster.feed()[1]
+    cluster.open("next", "bob")
+    assert [(event["type"], event.get("causation")) for event in cluster.feed(cursor)[0]] == [("berth-summary", "created"), ("opened", None)]
 
 
 @pytest.mark.parametrize("shards", [1, 2])

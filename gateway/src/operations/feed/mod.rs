@@ -7,6 +7,7 @@ use std::time::Duration;
 use berth_shared::auth::{About, Principal, Role, Target};
 use berth_shared::problem::Code;
 use berth_shared::protocol::feed::Selection;
+use berth_shared::protocol::message::SUMMARY;
 use berth_shared::seam::Seams;
 use tokio_util::sync::CancellationToken;
 
@@ -161,7 +162,11 @@ impl<N: Nodes> Follower<N> {
         let mut page = Box::pin(self.reading.page(patience, ending)).await?;
         for event in &mut page.events {
             if !self.principal.grants.allow(Role::Audit, Target::Entity(&event.key)) {
-                (event.principal, event.causation, event.traceparent) = Default::default();
+                (event.principal, event.traceparent) = Default::default();
+                // These causes name nobody, and tell every reader that the summary replaces no event.
+                if event.event_type != SUMMARY || !matches!(event.causation.as_str(), "created" | "undeleted") {
+                    event.causation.clear();
+                }
             }
         }
         Ok(Page {
