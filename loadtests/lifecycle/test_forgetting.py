@@ -97,11 +97,17 @@ class Sessions(Cluster):
         return next(Path(self.nodes[0].data).rglob("*.redb"))
 
     def room(self):
-        """The bytes of the store on the disk, the KiB of memory, and the rows of the feed since the node's start."""
+        """The bytes of the store on the disk and of memory, and the rows of the feed. The node must have loaded `heap.c`."""
         node = self.nodes[0]
         written, removed = (metric(node.admin, f"berth_node_derived_rows_{name}") for name in ("written", "removed"))
-        memory = {"node's memory": 1024 * node.memory_mib("RssAnon"), "gateway's memory": 1024 * self.gateway.memory_mib("RssAnon")}
-        return {"store": self.store_file().stat().st_blocks * 512, **memory, "feed": written - removed}
+        heap = re.findall(rf"^{node.pid} (\d+)\n", Path(node.settings["HEAP_LOG"]).read_text(), re.MULTILINE)
+        return {
+            "store": self.store_file().stat().st_blocks * 512,
+            "feed": written - removed,
+            "node": int(heap[-1]),
+            "worker": 2**20 * max(node.worker_mib(pid, "RssAnon") for pid in node.workers()),
+            "gateway": 2**20 * self.gateway.memory_mib("RssAnon"),
+        }
 
     def archived(self, pattern):
         return [path for path in Path(self.nodes[0].settings["BERTH_ARCHIVE__URL"]).glob(pattern) if path.is_file()]
@@ -274,7 +280,8 @@ def test_readers_without_audit_learn_that_no_event_is_missing(start_cluster, shi
 
     cursor = cluster.feed()[1]
     cluster.open("next", "bob")
-    assert [(event["type"], event.get("causation")) for event in cluster.feed(cursor)[0]] == [("berth-summary", "created"), ("opened", None)]
+    causes = [(event["type"], event.get("causation")) for event in cluster.feed(cursor)[0]]
+    assert causes == [("berth-summary", "created"), ("opened", None)]
 
 
 @pytest.mark.parametrize("shards", [1, 2])
@@ -310,12 +317,12 @@ def test_no_restore_undoes_the_erasure_of_a_forgotten_id(start_cluster, shim_lib
     assert [event["id"] for event in events if "user" in event["data"]] == ["kept"]
 
 
-def start_pair(start_cluster, shim_library, place, settings):
+def start_pair(start_cluster, shim_library, place, settings, **shape):
     """Starts two clusters with archives. Only the first forgets, so the second shows that a measure can see growth."""
     clusters = []
     for name, kinds in (("forgetting", SESSION), ("keeping", 'define("session", {});')):
-        archive = {"BERTH_ARCHIVE__URL": f"{place}/{name}", "BERTH_ARCHIVE__KEEP": "1h"}
-        clusters.append(start_cluster(Sessions, shim_library, nodes=1, shards=2, node_settings=archive | settings))
+        own = {"BERTH_ARCHIVE__URL": f"{place}/{name}", "BERTH_ARCHIVE__KEEP": "1h", "HEAP_LOG": f"{place}/{name}.heap"}
+        clusters.append(start_cluster(Sessions, shim_library, nodes=1, shards=2, node_settings=own | settings, **shape))
         clusters[-1].deploy(kinds)
     return clusters
 
@@ -347,13 +354,16 @@ def test_steady_sessions_need_no_more_room(start_cluster, shim_library, tmp_path
     rate = 10
     # Caches and logs that are still filling would look like growth.
     small = {"BERTH_STORE__CACHE_SIZE": "1MiB", "BERTH_JOURNAL__TAIL_SIZE": "1MiB", "BERTH_JOURNAL__LIVE_SIZE": "4MiB"}
-    clusters = start_pair(start_cluster, shim_library, tmp_path, small)
+    # This example is a node with the allocator of glibc, which can tell how much memory is in use.
+    probe, program = tmp_path / "heap.so", "examples/next_release"
+    subprocess.run([shim.compiler(), "-shared", "-fPIC", "-pthread", "-o", probe, Path(__file__).with_name("heap.c")], check=True)
+    clusters = start_pair(start_cluster, f"{shim_library}:{probe}", tmp_path, small, node_program=program)
     began, samples = time.monotonic(), []
 
     for second in range(10 * PERIOD):
         time.sleep(max(0, began + second - time.monotonic()))
         open_sessions(clusters, range(second * rate, (second + 1) * rate), seconds=10)
-        if second % 5 == 0:
+        if second % 2 == 0:
             samples.append((second // PERIOD + 1, [cluster.room() for cluster in clusters]))
         if second == 0:
             file_number = clusters[0].store_file().stat().st_ino
@@ -361,12 +371,13 @@ def test_steady_sessions_need_no_more_room(start_cluster, shim_library, tmp_path
     assert time.monotonic() - began < 10.5 * PERIOD, "the machine is too slow for this rate"
     assert clusters[0].store_file().stat().st_ino == file_number, "the store has been copied"
 
-    def mean(index, period):
+    def median(index, period):
         rooms = [rooms[index] for own, rooms in samples if own == period]
-        return {name: round(statistics.mean(room[name] for room in rooms)) for name in rooms[0]}
+        return {name: round(statistics.median(room[name] for room in rooms)) for name in rooms[0]}
 
-    print(*(f"{index} {period} {mean(index, period)}" for index in (0, 1) for period in range(1, 11)), sep="\n")
-    assert [grown(mean(index, 5), mean(index, 10)) for index in (0, 1)] == [set(), {"store", "node's memory", "feed"}]
+    print(*(f"{index} {period} {median(index, period)}" for index in (0, 1) for period in range(1, 11)), sep="\n")
+    assert grown(median(0, 5), median(0, 10)) == set()
+    assert grown(median(1, 5), median(1, 10)) >= {"store", "feed", "node"}
 
 
 def test_steady_sessions_need_no_larger_archive(start_cluster, shim_library, tmp_path):
