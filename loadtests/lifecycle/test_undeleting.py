@@ -333,12 +333,13 @@ def test_the_report_names_dropped_results(start_cluster):
         released["/payments/early"].set()
         until("the invoices are swept", lambda: not list(cluster.entities("org.invoice")))
         released["/payments/late"].set()
-        until("both are dropped", lambda: metric(cluster.nodes[0].admin, "berth_node_orphaned_call_results_total") == 2)
+        until("both are dropped", lambda: all(f"acme/{name}@" in cluster.nodes[0].log() for name in ("early", "late")))
 
     for arguments in ([], ["--confirm"]):
         said = undelete(cluster, "org/acme", *arguments)[1]
         assert "never get its result" in said, said
         assert [line.strip() for line in said.splitlines() if line.startswith("  ")] == ["org.invoice/acme/early", "org.invoice/acme/late"]
+    assert metric(cluster.nodes[0].admin, "berth_node_orphaned_call_results_total") == 2
 
 
 def test_migrations_cross_undeletions(cluster):

@@ -170,15 +170,23 @@ impl Executor {
 
     /// Drops the result of a call whose entity was deleted, so that it never reaches a successor under that id.
     pub(in crate::executor) fn check_result(&self, internal: &InternalCommand) -> Result<(), Undecided> {
-        let InternalCommand::Retry { envelope, key } = internal else { return Ok(()) };
-        let Some(entity) = agenda::is_of_call(key).then(|| envelope.receiver()).flatten() else { return Ok(()) };
-        let Some(removal) = Removal::since(internal.number().time_micros(), self.call_keys(&entity, 0).iter()) else {
-            return Ok(());
-        };
-        if removal == Removal::Deleted {
-            self.report_orphaned(envelope);
+        if self.removal_before(internal).is_some() { Err(Undecided::Discarded) } else { Ok(()) }
+    }
+
+    /// Reports a discarded command if it is such a result. [`Self::check_result`] cannot, because it may run twice for one command.
+    pub(in crate::executor) fn report_discarded(&self, internal: &InternalCommand) {
+        if let Some(result) = internal.envelope()
+            && self.removal_before(internal) == Some(Removal::Deleted)
+        {
+            self.report_orphaned(result);
         }
-        Err(Undecided::Discarded)
+    }
+
+    /// If the command is the result of a call, what has happened to its entity since that call.
+    fn removal_before(&self, internal: &InternalCommand) -> Option<Removal> {
+        let InternalCommand::Retry { envelope, key } = internal else { return None };
+        let entity = agenda::is_of_call(key).then(|| envelope.receiver()).flatten()?;
+        Removal::since(internal.number().time_micros(), self.call_keys(&entity, 0).iter())
     }
 
     fn report_orphaned(&self, result: &Envelope) {

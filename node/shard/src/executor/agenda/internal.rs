@@ -123,6 +123,9 @@ impl Executor {
         let (rows, time_micros) = match undecided {
             Undecided::Rows(rows) => (rows, self.next_time()),
             Undecided::Discarded => {
+                if let Some(internal) = queued.internal() {
+                    self.report_discarded(internal);
+                }
                 let time_micros = self.next_time();
                 (self.discarded(&queued, time_micros).unwrap_or_default(), time_micros)
             }
