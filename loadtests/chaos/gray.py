@@ -209,6 +209,9 @@ async def measure(scene: HeldScene, transfers: Transfers) -> Harm:
         began = scene.began
         first, last = (began + second for second in trial.options.watch)
         await observe(scene, first, set())
+        if began != scene.began:
+            # The fault has struck only meanwhile, which moves the watched time.
+            continue
         earlier = len(transfers.made)
         await observe(scene, last - TRANSFER_SECONDS, findings)
         watched = transfers.made[earlier:]
