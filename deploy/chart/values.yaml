@@ -477,7 +477,7 @@ ingress:
   # The annotations that ingress-nginx needs; other controllers ignore them. shared/manual/operate/proxies.md says why. For another
   # controller, see its row there.
   annotations:
-    # This is above the gateway's own limit of 1 MiB, so that clients get the gateway's problem document for a large body.
+    # This fits a batch, and is above a single request's limit of 1 MiB, so that clients get the gateway's problem document for that.
     nginx.ingress.kubernetes.io/proxy-body-size: 2m
     nginx.ingress.kubernetes.io/proxy-buffer-size: 16k
     # This limits silence, and not the whole response. It must exceed the longest wait for a response (30 s), and the time between the pings
