@@ -218,7 +218,7 @@ impl FeedSource {
         };
         if is_summary && self.view == View::Events {
             let cause = format!(
-                "because of retention, one {event_type} stands for the events of {key} up to version {version}"
+                "because of retention or forgetting, one {event_type} stands for the events of {key} up to version {version}"
             );
             self.incidents.lost(1, &cause);
         }
