@@ -40,6 +40,22 @@ const define = (name, rest) =>
     ...rest,
   });
 """
+SENDER = """
+kind({
+  name: "sender",
+  state: t.object({}),
+  initial: {},
+  commands: { post: t.object({ to: t.string(), ifExists: t.boolean() }) },
+  events: { posted: t.object({}) },
+  decide: {
+    post: (_, { to, ifExists }, { now }) => ({
+      events: [{ type: "posted", data: {} }],
+      messages: [{ kind: "session", id: to, command: "open", body: { user: "late" }, at: now + 270_000, ifExists }],
+    }),
+  },
+  evolve: { posted: (state) => state },
+});
+"""
 
 
 class Sessions(Cluster):
@@ -200,6 +216,28 @@ def test_a_replay_does_not_reach_the_next_entity(cluster):
     assert [send_once(1), send_once(5), cluster.status_of("numbered")] == [409, 409, 404]
     cluster.open("numbered", "bob")
     assert [send_once(5), send(6), send_once(6)] == [409, 200, 200]
+
+
+def test_a_late_message_for_the_deleted_entity_does_not_reach_the_next_one(start_cluster, shim_library):
+    cluster = start_cluster(Sessions, shim_library, nodes=1, shards=1)
+    cluster.deploy(SESSION + SENDER)
+    for name in ("reused", "planned"):
+        cluster.open(name, "ann")
+        cluster.delete("session", name)
+    cluster.skip(1)
+    cluster.command("sender", "a", "post", {"to": "reused", "ifExists": True})
+    cluster.command("sender", "a", "post", {"to": "planned", "ifExists": False})
+
+    def postponed():
+        return Client(cluster.nodes[0].admin).get("/v1/agenda")["postponedCount"]
+
+    until("both messages wait", lambda: postponed() == 2)
+    cluster.forget("reused", "planned")
+    cluster.open("reused", "bob")
+    cluster.skip(3 * PERIOD)
+    until("no message waits", lambda: postponed() == 0)
+    users = [cluster.call("GET", f"/v1/entities/session/{name}")[1]["state"]["user"] for name in ("reused", "planned")]
+    assert users == ["bob", "late"]
 
 
 def test_a_resumed_watch_learns_that_the_entity_is_gone(cluster):

@@ -11,7 +11,7 @@ use berth_shared::key::{EntityKey, is_ancestor_kind};
 use berth_shared::planted::{self, Bug};
 
 use super::dropping::drop_messages;
-use crate::state::agenda::{Floor, Rows, calls_of, entity_of, number_of};
+use crate::state::agenda::{Envelope, Floor, Rows, calls_of, entity_of, number_of};
 use crate::table::Replica;
 
 /// Heads per read of the store.
@@ -40,6 +40,7 @@ pub async fn forget_some(
         return Ok(None);
     }
 
+    let listed_micros = shard.seams().clock.wall_micros();
     let (mut tombstones, mut next) = (Tombstones::new(), Some(after));
     while tombstones.len() < STEP_ENTITIES
         && let Some(after) = next.take()
@@ -56,7 +57,7 @@ pub async fn forget_some(
         let machine = shard.machine();
         machine.agenda.calls.under(&calls_of(key)).count() == 0 && !machine.agenda.has_parked_result(key)
     });
-    if !drop_messages_to(replica, &tombstones).await {
+    if !drop_messages_to(replica, &tombstones, listed_micros).await {
         return Ok(None);
     }
 
@@ -103,13 +104,17 @@ fn list(
     Ok((found, page.more_after))
 }
 
-/// Drops the postponed and parked messages that were sent to these entities before their deletion, so that none reaches the next
-/// entity with that id. Returns false if one may be left.
-async fn drop_messages_to(replica: &Replica, tombstones: &Tombstones) -> bool {
+/// Drops the postponed and parked messages that were meant for these entities, so that none reaches the next entity with that id.
+/// Those are the ones from before the deletion, and later ones that need an existing receiver. Returns false if one may be left.
+///
+/// An entity may have returned since `listed_micros`, so messages from after that time stay.
+async fn drop_messages_to(replica: &Replica, tombstones: &Tombstones, listed_micros: u64) -> bool {
     let Replica { shard, internal, .. } = replica;
-    let is_dropped = |key: &[u8], _: &[u8]| {
+    let is_dropped = |key: &[u8], row: &[u8]| {
         let tombstone = entity_of(key).and_then(|receiver| tombstones.get(&receiver));
-        tombstone.zip(number_of(key)).is_some_and(|(tombstone, number)| number.time_micros() <= tombstone.time_micros)
+        let Some((tombstone, number)) = tombstone.zip(number_of(key)) else { return false };
+        let needs_receiver = || Envelope::read(row).is_some_and(|envelope| envelope.if_exists);
+        number.time_micros() <= tombstone.time_micros || (number.time_micros() <= listed_micros && needs_receiver())
     };
 
     // In this order, because a due message may be parked meanwhile.
