@@ -11,6 +11,7 @@ from harness import WAIT_SECONDS_MAX, Cluster, Local, Shape, ask, environment, u
 
 COPY = "this cluster is a copy, and archive.url names the archive of its original"
 OVERTAKEN = "another cluster has written to archive.url since this one was restored"
+REPLACED = "a cluster that was restored from this one has taken its place"
 
 
 class Site:
@@ -139,6 +140,97 @@ def test_an_original_that_came_back_keeps_its_archive(site):
     site.assert_refused("undeclared", site.backups, OVERTAKEN)
     assert "This is no copy" in said
     assert f"--archive {site.backups}/\n" in said
+
+
+def test_a_replaced_cluster_stays_out_until_its_successor_is_moved_away(site):
+    site.restore("successor", site.backups)
+    successor = site.start("successor", site.backups)
+    successor.delete("document", "diary", erase=True)
+    stop(successor)
+    [folder] = set(site.backups.iterdir()) - {site.original}
+
+    site.assert_refused("production", site.backups, REPLACED)
+    assert f"Cluster {folder.name}" in site.berth("verify", "--from", site.backups).stdout
+    assert not site.has_secret(site.original)
+
+    shutil.move(folder, site.place)
+    stop(site.start("production", site.backups))
+    assert "junk" in site.berth("verify", "--from", site.backups, "--entity", "document/later").stdout
+
+
+def test_a_cluster_that_went_on_beside_a_successor_keeps_archiving(site):
+    site.restore("undeclared", site.backups)
+    stop(site.start("production", site.backups))
+    # The drill has written last, as one of release 0.4.0 could.
+    stop(site.start("undeclared", elsewhere := site.place / "elsewhere"))
+    [folder] = elsewhere.iterdir()
+    shutil.move(folder, site.backups)
+
+    production = site.start("production", site.backups)
+    production.command("document", "later", "put", {"value": "newest"})
+    stop(production)
+    assert "newest" in site.berth("verify", "--from", site.original, "--entity", "document/later").stdout
+
+
+def test_a_copy_keeps_its_own_archive_and_takes_no_other(site):
+    stop(site.start("unrelated", theirs := site.place / "theirs"))
+    site.restore("staging", site.backups, "--copy")
+    site.assert_refused("staging", theirs, COPY)
+
+    stop(site.start("staging", own := site.place / "own"))
+    [folder] = theirs.iterdir()
+    shutil.move(folder, own)
+    staging = site.start("staging", own)
+    staging.command("document", "later", "put", {"value": "archived"})
+    stop(staging)
+
+
+def test_a_cluster_that_is_passed_over_is_named(site):
+    """The empty cluster stands for a node that has lost its disk, and lacks `archive.restore`."""
+    stop(site.start("empty", elsewhere := site.place / "elsewhere"))
+    assert "passed over" not in site.berth("verify", "--from", site.backups).stdout
+    [folder] = elsewhere.iterdir()
+    shutil.move(folder, site.backups)
+
+    for said in (site.berth("verify", "--from", site.backups).stdout, site.restore("restored", site.backups)):
+        assert f"passed over:\n  {site.original.name} (" in said
+        assert f"--from {site.backups}/ID" in said
+    assert site.has_secret(site.original)
+
+
+def test_a_restore_to_a_time_is_not_repeated_after_a_loss(site):
+    once = {"BERTH_ARCHIVE__RESTORE_FROM": str(site.backups), "BERTH_ARCHIVE__RESTORE": site.moment}
+    settings = once | {"BERTH_ARCHIVE__URL": str(own := site.place / "own")}
+    with Cluster(Shape(site.programs, nodes=1, shards=1, replicas=1, node_settings=settings), site.place / "second") as cluster:
+        [node] = cluster.nodes
+        cluster.delete("document", "diary", erase=True)
+        assert node.stop() == 0
+        cluster.kill_all()
+        node.wipe()
+
+        before = content(own)
+        node.start()
+        node.doom()
+        until("the node ends, or writes to its archive", lambda: not node.is_running() or content(own) != before)
+        assert content(own).keys() == before.keys()
+        assert "archive.restore_from was restored before" in node.log()
+
+        # The remedy that the message names.
+        del node.settings["BERTH_ARCHIVE__RESTORE_FROM"]
+        node.settings["BERTH_ARCHIVE__RESTORE"] = "latest"
+        cluster.start()
+        assert node.stop() == 0
+        assert not site.has_secret(own)
+
+
+def test_a_declared_copy_is_refreshed_with_the_same_settings(site):
+    settings = {"BERTH_ARCHIVE__RESTORE_FROM": str(site.backups), "BERTH_ARCHIVE__RESTORE": "latest", "BERTH_ARCHIVE__COPY": "true"}
+    settings["BERTH_ARCHIVE__URL"] = str(own := site.place / "own")
+    for name in ("monday", "tuesday"):
+        with Cluster(Shape(site.programs, nodes=1, shards=1, replicas=1, node_settings=settings), site.place / name) as cluster:
+            cluster.command("document", "later", "put", {"value": name})
+            assert cluster.nodes[0].stop() == 0
+    assert "tuesday" in site.berth("verify", "--from", own, "--entity", "document/later").stdout
 
 
 def test_an_erasure_reaches_the_folders_of_all_ancestors(site):

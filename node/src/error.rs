@@ -77,11 +77,17 @@ pub enum Error {
     )]
     ArchiveInUse { url: String, cluster: String },
     #[error(
-        "this cluster is a copy, so it must not write to {0}, where its original is archived. Name that archive in \
-         archive.restore_from, and give the copy another archive.url or none. If a copy has lost its disks and this is its own \
-         archive, remove archive.copy; a hold that it had stays"
+        "this cluster is a copy, so it must not write to {0}, where its original or another cluster is archived. Name the \
+         original's archive in archive.restore_from, and give the copy another archive.url or none. If a copy has lost its disks \
+         and this is its own archive, remove archive.copy; a hold that it had stays"
     )]
     CopyInArchive(String),
+    #[error(
+        "archive.restore_from was restored before, as the cluster {cluster} in {url}. Restoring it again would undo that \
+         cluster's writes and erasures. To bring that cluster back, remove archive.restore_from, and set archive.restore to \
+         `latest`. To begin anew, set another archive.url, or move that cluster's folder away. To refresh a copy, set archive.copy"
+    )]
+    RestoredBefore { url: String, cluster: String },
     #[error(transparent)]
     Unarchived(#[from] crate::archive::writer::Unarchived),
     #[error(

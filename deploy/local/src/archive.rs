@@ -67,8 +67,8 @@ pub(crate) struct RestoreArguments {
     /// Restore even if some writes are lost because objects are damaged or missing.
     #[arg(long)]
     accept_loss: bool,
-    /// Make a copy, which runs no flows or consumer groups until `berth calls release`. Without this, the command first waits to
-    /// see whether the archived cluster still runs, and makes a copy if it does.
+    /// Make a copy, which runs no flows or consumer groups until `berth calls release`, and needs an archive of its own or
+    /// none. Without this, the command first waits to see whether the archived cluster still runs, and makes a copy if it does.
     #[arg(long)]
     copy: bool,
 }
@@ -106,8 +106,9 @@ pub(crate) async fn restore(
         copy: *copy,
         ..ArchiveConfig::default()
     };
-    let archived = source(archive, *accept_loss, seams).await?.map(|source| source.cluster());
-    let archived = archived.with_context(|| format!("there is no archive at {}", archive.from))?;
+    let archived =
+        source(archive, *accept_loss, seams).await?.map(|source| (source.cluster(), passed_over(archive, &source)));
+    let (archived, others) = archived.with_context(|| format!("there is no archive at {}", archive.from))?;
     let mut settings = Settings::default();
     settings.node.archive = config;
     // This cluster runs no scripts, so their overdue timers would fail here, and be put off.
@@ -145,15 +146,31 @@ pub(crate) async fn restore(
     if !later_erasures.is_empty() {
         let _ = write!(text, "\n{later_erasures}");
     }
+    text += &others;
     output::line(&text).context("the cluster is restored")?;
     Ok(())
+}
+
+/// Names the clusters that a user may have meant instead of `source`, after an empty line. Empty if there are none.
+fn passed_over(archive: &Archive, source: &Source) -> String {
+    if source.passed_over().is_empty() {
+        return String::new();
+    }
+
+    format!(
+        "\n\nThe cluster {} was chosen because it wrote last. It does not continue these clusters, which were passed over:\n  {}\n\
+         If your data is in one of them, use --from {}/ID with its id, or set archive.restore_from to that URL.",
+        source.cluster(),
+        source.passed_over().join("\n  "),
+        archive.from.trim_end_matches('/')
+    )
 }
 
 /// Says whether the cluster that was restored from the cluster `archived` is a copy, and which archive it should write to.
 fn role(archive: &Archive, archived: &str, is_copy: bool) -> String {
     if is_copy {
         return "This is a copy. It runs no flows or consumer groups until `berth calls release --confirm`.\n\
-                It never writes to its original's archive, so give it another --archive or none."
+                It never writes to its original's archive, so give it an archive of its own or none."
             .to_owned();
     }
 
@@ -165,7 +182,7 @@ fn role(archive: &Archive, archived: &str, is_copy: bool) -> String {
     };
     let setting = match archive.key_file {
         Some(_) => format!("set url = {url:?} and your key_file in [node.archive] of your --config"),
-        None => format!("add --archive {url}"),
+        None => format!("add --archive {url}\nIf your --config has [node.archive], set that url there instead."),
     };
     format!(
         "This is no copy: it replaces the archived cluster, which showed no sign of life, and its flows run at once.\n\
@@ -198,7 +215,8 @@ pub(crate) async fn verify(
         None => {
             let shards: Vec<ShardId> = restored.iter().map(|restored| restored.shard).collect();
             let replay = Replay::run(&store, &shards, kinds)?;
-            print(&format!("Cluster {}\n{}{}", source.cluster(), replay.lines(), listed(&restored)))?;
+            let others = passed_over(archive, &source);
+            print(&format!("Cluster {}\n{}{}{others}", source.cluster(), replay.lines(), listed(&restored)))?;
             replay
         }
     };

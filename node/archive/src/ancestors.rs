@@ -58,16 +58,22 @@ impl Ancestors {
         AgendaChange { key: Bytes::from_static(&KEY), row: Some(row.into()) }
     }
 
-    /// Finds a cluster in `archive` of which the cluster `own` is a copy. It goes by the folders that are there, so the spelling of
-    /// the URL does not matter.
+    /// Finds a cluster in `archive` beside which the cluster `own` must not write, if that is a copy: an original, or any cluster
+    /// that is no copy and was there first. It goes by the folders that are there, so the spelling of the URL does not matter.
     pub async fn original_in(&self, archive: &Location, own: ClusterId) -> Result<Option<String>, Error> {
         if !self.is_copy() {
             return Ok(None);
         }
 
+        // A released copy may be production by now, and a stranger in its archive must end neither its backups nor its restores.
+        let is_at_home = archive.clusters().await?.into_iter().any(|id| id == own || self.replaces(&id.to_string()));
         for other in search::clusters_in(archive, Some(own)).await? {
-            if self.is_copy_of(&other, &Self::read(&other).await?) {
-                return Ok(Some(other.cluster()));
+            let (id, theirs) = (other.cluster(), Self::read(&other).await?);
+            if self.is_copy_of(&other, &theirs) {
+                return Ok(Some(id));
+            }
+            if !is_at_home && !theirs.is_copy() && Folder::read(other).await?.life.is_some() {
+                return Ok(Some(id));
             }
         }
         Ok(None)
@@ -170,7 +176,7 @@ impl Ancestors {
         self.0.values().any(|micros| *micros == ORIGINAL)
     }
 
-    fn replaces(&self, id: &str) -> bool {
+    pub(super) fn replaces(&self, id: &str) -> bool {
         self.0.get(id).is_some_and(|micros| *micros != ORIGINAL)
     }
 }

@@ -23,10 +23,12 @@ pub enum Cause {
     WrongRegion,
     Denied,
     FolderDenied,
-    /// The cluster is a copy, and the archive has its original.
+    /// The cluster is a copy, and the archive has its original, or another cluster that is no copy.
     Copy,
     /// Another cluster has held this one's place in the archive since the restore.
     Overtaken,
+    /// A cluster that was restored from this one has taken its place in the archive.
+    Replaced,
     /// The storage has answered with this HTTP status, which may pass.
     Status(u16),
     Unreachable,
@@ -39,7 +41,13 @@ impl Cause {
     pub fn is_refusal(self) -> bool {
         matches!(
             self,
-            Self::NoBucket | Self::WrongRegion | Self::Denied | Self::FolderDenied | Self::Copy | Self::Overtaken
+            Self::NoBucket
+                | Self::WrongRegion
+                | Self::Denied
+                | Self::FolderDenied
+                | Self::Copy
+                | Self::Overtaken
+                | Self::Replaced
         )
     }
 
@@ -80,8 +88,12 @@ impl fmt::Display for Cause {
             Self::WrongRegion => "the bucket is not in the configured region",
             Self::Denied => "the storage refuses the credentials, or denies them access to archive.url",
             Self::FolderDenied => "the node may not write to the folder that archive.url names",
-            Self::Copy => "this cluster is a copy, and archive.url names the archive of its original",
+            Self::Copy => "this cluster is a copy, and archive.url names the archive of its original or of another cluster",
             Self::Overtaken => "another cluster has written to archive.url since this one was restored",
+            Self::Replaced => {
+                "a cluster that was restored from this one has taken its place in archive.url. Stop this one if it was replaced, \
+                 or move the other one's folder away if that was a drill"
+            }
             Self::Status(status) => return write!(f, "the storage answers with the status {status}"),
             Self::Unreachable => "the storage cannot be reached, or gives no valid answer",
             Self::Folder => "a folder cannot be used, or its disk is full",

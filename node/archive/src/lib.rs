@@ -41,7 +41,7 @@
 //! 10. A restore skips the log objects of other nodes only if its shards reach their positions without them (see
 //!     `restore/selection.rs`). So it yields the same as one that reads all objects.
 //! 11. A restored cluster notes its ancestors before it writes anything else, and a copy writes nothing to an archive that has its
-//!     original (see `writer/admission.rs`).
+//!     original. Nor does a cluster write again once its successor has (see `writer/admission.rs`).
 
 mod activity;
 mod ancestors;

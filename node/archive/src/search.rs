@@ -13,13 +13,20 @@ use super::{Error, Incomplete, Location, names};
 /// A cluster that is lost within this time, before all its shards have a base, is passed over.
 const BRIEF_MICROS: u64 = 60 * 1_000_000;
 
+/// The cluster that a restore reads.
+pub(super) struct Chosen {
+    pub(super) folder: Folder,
+    /// Describes each cluster that is passed over although no other one has succeeded it.
+    pub(super) passed_over: Vec<String>,
+}
+
 /// Reads the folder of the cluster that counts at `until_micros`; `None` if the archive is empty. `archive` may also be the folder
 /// of one cluster. The cluster `not` does not count.
 pub(super) async fn chosen(
     archive: &Location,
     until_micros: Option<u64>,
     not: Option<ClusterId>,
-) -> Result<Option<Folder>, Incomplete> {
+) -> Result<Option<Chosen>, Incomplete> {
     let mut locations = clusters_in(archive, not).await?;
     if locations.is_empty() {
         locations.push(archive.clone());
@@ -32,7 +39,7 @@ pub(super) async fn chosen(
         }
     }
     if folders.iter().all(|folder| folder.life.is_none()) {
-        return Ok(folders.pop());
+        return Ok(folders.pop().map(|folder| Chosen { folder, passed_over: Vec::new() }));
     }
     folders.retain(|folder| folder.life.is_some());
     if !folders.iter().all(was_never_whole) {
@@ -49,27 +56,12 @@ pub(super) async fn chosen(
 }
 
 /// Chooses among folders that all have a life. A copy is never preferred to its original, beside which somebody may have moved it.
-fn last_writer(archive: &Location, mut folders: Vec<(Folder, Ancestors)>) -> Result<Option<Folder>, Incomplete> {
+fn last_writer(archive: &Location, mut folders: Vec<(Folder, Ancestors)>) -> Result<Option<Chosen>, Incomplete> {
     folders.sort_by_key(|(folder, _)| folder.life.map(|life| life.first_micros));
     let lives: Vec<Life> = folders.iter().filter_map(|(folder, _)| folder.life).collect();
     let id = |place: usize| folders[place].0.location.cluster();
     let original_of =
         |place: usize| folders.iter().position(|(other, theirs)| folders[place].1.is_copy_of(&other.location, theirs));
-
-    let places = match choose(&lives) {
-        None => return Ok(None),
-        Some(Err(places)) => places,
-        Some(Ok(place)) => {
-            let Some(original) = original_of(place) else {
-                for other in (0..lives.len()).filter(|other| *other != place) {
-                    let cluster = id(other);
-                    tracing::warn!(cluster, "another cluster in the archive is passed over: {}", lives[other]);
-                }
-                return Ok(Some(folders.swap_remove(place).0));
-            };
-            vec![original, place]
-        }
-    };
 
     let line = |place: usize| {
         let origin = match (original_of(place), folders[place].1.parent()) {
@@ -79,6 +71,25 @@ fn last_writer(archive: &Location, mut folders: Vec<(Folder, Ancestors)>) -> Res
         };
         format!("{} ({origin}{})", id(place), lives[place])
     };
+
+    let places = match choose(&lives) {
+        None => return Ok(None),
+        Some(Err(places)) => places,
+        Some(Ok(place)) => {
+            let Some(original) = original_of(place) else {
+                let passed_over: Vec<String> = (0..lives.len()).filter(|other| *other != place).map(line).collect();
+                for other in &passed_over {
+                    tracing::warn!(
+                        "another cluster in the archive is passed over: {other}. To restore that one, add its id to the URL in \
+                         archive.restore_from or --from"
+                    );
+                }
+                return Ok(Some(Chosen { folder: folders.swap_remove(place).0, passed_over }));
+            };
+            vec![original, place]
+        }
+    };
+
     let clusters = places.into_iter().map(line).collect::<Vec<_>>().join("; ");
     Err(Incomplete::SideBySide { url: archive.url().to_owned(), clusters })
 }
@@ -86,7 +97,7 @@ fn last_writer(archive: &Location, mut folders: Vec<(Folder, Ancestors)>) -> Res
 /// Says why a restore of `archive` would not bring back `cluster`, if it would not.
 pub(super) async fn obstacle(archive: &Location, cluster: ClusterId) -> Result<Option<String>, Error> {
     match chosen(archive, None, None).await {
-        Ok(Some(folder)) if folder.location.cluster() != cluster.to_string() => Ok(Some(format!(
+        Ok(Some(Chosen { folder, .. })) if folder.location.cluster() != cluster.to_string() => Ok(Some(format!(
             "a restore would bring back the cluster {}, which uses the archive {} too",
             folder.location.cluster(),
             archive.url()
@@ -188,6 +199,23 @@ pub(super) async fn parent_of(own: &Folder, others: &[Location]) -> Result<Optio
     Ok(found.into_iter().max_by_key(Folder::last_sign_micros))
 }
 
+/// Finds a cluster in `archive`, other than `not`, that descends from `source` and has archived all its shards.
+pub(super) async fn descendant_in(
+    archive: &Location,
+    source: &Location,
+    not: ClusterId,
+) -> Result<Option<String>, Error> {
+    for other in clusters_in(archive, Some(not)).await? {
+        if Ancestors::read(&other).await?.names(source) {
+            let folder = Folder::read(other).await?;
+            if has_all_bases(&folder) {
+                return Ok(Some(folder.location.cluster()));
+            }
+        }
+    }
+    Ok(None)
+}
+
 pub(super) async fn clusters_in(archive: &Location, not: Option<ClusterId>) -> Result<Vec<Location>, Error> {
     let clusters = archive.clusters().await?;
     Ok(clusters.into_iter().filter(|id| Some(*id) != not).map(|id| archive.of_cluster(id)).collect())
@@ -201,6 +229,12 @@ async fn without_ancestors(folders: Vec<Folder>) -> Result<Vec<(Folder, Ancestor
     }
     let is_succeeded = |folder: &Folder| lists.iter().any(|ancestors| ancestors.has_ended(folder));
     Ok(folders.into_iter().zip(lists.iter().cloned()).filter(|(folder, _)| !is_succeeded(folder)).collect())
+}
+
+fn has_all_bases(folder: &Folder) -> bool {
+    let Some(cluster) = &folder.cluster else { return false };
+    Part::all(cluster.shards, folder.count(cluster.shards))
+        .all(|part| !folder::covering(&folder.bases, part).is_empty())
 }
 
 /// True if a cluster ended while it wrote its first bases. A position shows that a shard once had a base.

@@ -15,6 +15,7 @@ use super::names::Base;
 use super::objects::Cluster;
 use super::reach::Reach;
 use super::redact::{Messages, Redactor};
+use super::search::Chosen;
 use super::{Error, Location, coverage, search};
 
 /// Shards are cut at a common time only if that discards at most this much.
@@ -47,6 +48,7 @@ pub struct Source {
     pub(super) accept_loss: bool,
     /// With `accept_loss`: the cluster that this one was restored from, for shards that have no readable base.
     pub(super) parent: Option<Box<Source>>,
+    passed_over: Vec<String>,
 }
 
 /// Reason why nothing can be restored, although there is something.
@@ -92,9 +94,13 @@ impl Source {
     }
 
     async fn search(archive: &Location, request: Request) -> Result<Option<Self>, Incomplete> {
-        let Some(folder) = search::chosen(archive, request.until_micros, request.not).await? else { return Ok(None) };
+        let Some(Chosen { folder, passed_over }) = search::chosen(archive, request.until_micros, request.not).await?
+        else {
+            return Ok(None);
+        };
         let others = search::beside(archive, &folder, request.not).await?;
         let mut source = Self::of(folder, &others, request).await?;
+        source.passed_over = passed_over;
         let missing = source.parts().filter(|part| source.bases(*part).next().is_none()).count();
         if request.accept_loss {
             if let Some(parent) = search::parent_of(&source.folder, &others).await? {
@@ -149,6 +155,16 @@ impl Source {
     pub async fn is_archived_in(&self, archive: &Location) -> Result<bool, Error> {
         let (clusters, own) = (archive.clusters().await?, self.cluster());
         Ok(archive.url() == self.url() || clusters.iter().any(|cluster| cluster.to_string() == own))
+    }
+
+    /// Describes the other clusters of the archive that no cluster has succeeded, each with its id and its times.
+    pub fn passed_over(&self) -> &[String] {
+        &self.passed_over
+    }
+
+    /// The id of a cluster in `archive`, other than `new`, that descends from this one and has archived all its shards.
+    pub async fn descendant_in(&self, archive: &Location, new: ClusterId) -> Result<Option<String>, Error> {
+        search::descendant_in(archive, &self.folder.location, new).await
     }
 
     /// The break of a shard that is restored up to `time_micros`. `None` if the cluster's folder was renamed, because only
@@ -229,7 +245,17 @@ impl Source {
         };
         let count = folder.count(cluster.shards);
         let erasures = search::erasures(&folder, others, until_micros).await?;
-        Ok(Self { folder, cluster, count, erasures, until_micros, reached_micros: 0, accept_loss, parent: None })
+        Ok(Self {
+            folder,
+            cluster,
+            count,
+            erasures,
+            until_micros,
+            reached_micros: 0,
+            accept_loss,
+            parent: None,
+            passed_over: Vec::new(),
+        })
     }
 
     /// The first time for which every shard has a base.

@@ -42,7 +42,30 @@ pub(super) async fn is_copy(
     Ok(running_cluster(restored, source, new, watch_max, seams).await?.is_some())
 }
 
-/// Returns the ancestors of the cluster `new`, and notes them in its archive. Fails if that has one of its originals.
+/// Fails if the archive of the cluster `new` holds the result of an earlier restore of `source`. That is so if a cluster has lost
+/// its disks, and still has the settings with which it once began.
+pub(super) async fn check_first_restore(
+    archives: &Archives,
+    source: &Source,
+    new: ClusterId,
+    config: &ArchiveConfig,
+) -> Result<(), Error> {
+    // A declared copy is refreshed in this way.
+    let Some(written) = archives.written.as_ref().filter(|_| config.restore_from.is_some() && !config.copy) else {
+        return Ok(());
+    };
+    // Within one archive, the operator has chosen among its clusters, and the erasures of successors apply.
+    if source.is_archived_in(written).await? {
+        return Ok(());
+    }
+
+    match source.descendant_in(written, new).await? {
+        Some(cluster) => Err(Error::RestoredBefore { url: written.url().to_owned(), cluster }),
+        None => Ok(()),
+    }
+}
+
+/// Returns the ancestors of the cluster `new`, and notes them in its archive. Fails if it is a copy, and must stay out of that.
 pub(super) async fn note_ancestors(
     archives: &Archives,
     source: &Source,

@@ -87,6 +87,7 @@ impl Restore<'_> {
         let mut found = Beginning::of(source.as_ref(), until_micros);
         if let Some(source) = &source {
             found.is_copy = Box::pin(copies::is_copy(archives, source, self.cluster, config, self.seams)).await?;
+            Box::pin(copies::check_first_restore(archives, source, self.cluster, config)).await?;
         }
         let agreed = self.agree_with_founders(&found, archive.url()).await?;
         // After the agreement, which names the cause if a founder does not see the archive.

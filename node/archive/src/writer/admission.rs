@@ -1,5 +1,5 @@
-//! Keeps a restored cluster out of an archive that belongs to another one, and notes its ancestors in any other. This precedes the
-//! first write after each start, because the archive may be switched on or changed long after the restore.
+//! Keeps a cluster out of an archive that belongs to another one, and notes its ancestors in any other. This precedes the first
+//! write after each start, because the archive may be switched on or changed long after a restore, and old nodes may come back.
 
 use berth_node_shard::reads::restores;
 use berth_node_shard::table::Replica;
@@ -8,7 +8,7 @@ use berth_shared::ids::ShardId;
 use super::{Failed, Parts, Writer};
 use crate::ancestors::{Ancestors, stored_rows};
 use crate::folder::{Folder, Positions};
-use crate::{Error, Location};
+use crate::{Error, Location, search};
 
 impl Writer {
     /// Fails if this cluster must not write to the archive. Returns false if no replica on this node can tell that yet.
@@ -33,6 +33,12 @@ impl Writer {
         }
         if let Some(other) = self.overtaken_by(&ancestors, restores::last_cut_micros(&rows)).await? {
             return Err(Failed::Overtaken { url, other });
+        }
+        match Box::pin(self.replaced_by()).await {
+            Ok(Some(successor)) => return Err(Failed::Replaced { url, successor }),
+            // The credentials may be limited to this cluster's folder.
+            Err(error) if !error.is_forbidden() => return Err(error.into()),
+            Ok(None) | Err(_) => {}
         }
 
         ancestors.note(archive, *cluster).await?;
@@ -63,6 +69,27 @@ impl Writer {
                 && last_sign_micros(other).await? > restored_micros.max(parent_micros)
             {
                 return Ok(Some(id.to_string()));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Finds a cluster that was restored to replace this one and has written to the archive, while this one has been silent ever
+    /// since that restore. One more write would make it the `latest`, and free it from its successor's erasures. A cluster that has
+    /// given any sign of life since the restore goes on, whichever of its nodes gave it.
+    async fn replaced_by(&self) -> Result<Option<String>, Error> {
+        let Parts { archive, cluster, .. } = &self.parts;
+        for other in search::clusters_in(archive, Some(*cluster)).await? {
+            let (id, theirs) = (other.cluster(), Ancestors::read(&other).await?);
+            if !theirs.replaces(&cluster.to_string()) {
+                continue;
+            }
+
+            let own = Folder::read(archive.of_cluster(*cluster)).await?;
+            // Positions that cannot be read may hide a later sign.
+            let has_ended = own.positions.fault.is_none() && theirs.has_ended(&own);
+            if has_ended && Folder::read(other).await?.life.is_some() {
+                return Ok(Some(id));
             }
         }
         Ok(None)

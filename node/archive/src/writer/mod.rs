@@ -84,7 +84,7 @@ pub struct Writer {
 #[derive(Debug, thiserror::Error)]
 #[error(
     "the node has stopped, but the archive may lack the last writes of {shards} of its shards: {why}. They are on its disk, and \
-     are archived when the shards have an owner again"
+     stay unarchived until the shards have an owner that can write to an archive"
 )]
 pub struct Unarchived {
     shards: usize,
@@ -106,7 +106,7 @@ enum Failed {
     )]
     Forked(ShardId),
     #[error(
-        "this cluster is a copy, so it never writes to {url}, where its original {original} is archived. Give it another archive.url \
+        "this cluster is a copy, so it never writes to {url}, where the cluster {original} is archived. Give it another archive.url \
          or none, also if it has replaced its original"
     )]
     Copy { url: String, original: String },
@@ -115,6 +115,12 @@ enum Failed {
          one another archive.url or none. To replace that cluster, stop it and restore again"
     )]
     Overtaken { url: String, other: String },
+    #[error(
+        "the cluster {successor} was restored from this one and has taken its place in {url}, so this one no longer writes there. \
+         If this cluster was replaced, stop it and delete its data. If the other one was only a drill, stop that one and move its \
+         folder {successor} out of the archive; this one then goes on by itself"
+    )]
+    Replaced { url: String, successor: String },
 }
 
 impl Writer {
@@ -285,7 +291,9 @@ impl Writer {
         loop {
             spawner.sleep(MAINTENANCE_PAUSE).await;
             let now = clock.now();
-            if self.leads() && last.is_none_or(|last| now.since(last) >= MAINTENANCE_INTERVAL) {
+            let is_due = self.leads() && last.is_none_or(|last| now.since(last) >= MAINTENANCE_INTERVAL);
+            // The folder of a cluster that was replaced is maintained by its successor.
+            if is_due && Box::pin(self.is_admitted()).await.is_ok() {
                 match maintain(archive, *cluster, clock.wall_micros(), *keep).await {
                     Ok(()) => last = Some(now),
                     Err(error) => tracing::warn!("old or erased data stays in the archive: {}", in_one_line(&error)),
@@ -302,6 +310,7 @@ impl Writer {
             Failed::Disk(_) | Failed::Store(_) => Some(Cause::Other),
             Failed::Copy { .. } => Some(Cause::Copy),
             Failed::Overtaken { .. } => Some(Cause::Overtaken),
+            Failed::Replaced { .. } => Some(Cause::Replaced),
             Failed::Forked(_) => None,
         }
     }
