@@ -12,6 +12,7 @@ use berth_shared::ids::{ClusterId, NodeId};
 use berth_shared::planted::{self, Bug};
 use berth_shared::round_trip::ELECTION_TIMEOUT;
 use berth_shared::seam::Random;
+use berth_shared::views::report::Member;
 use serde::{Deserialize, Serialize};
 
 use super::bootstrap::InitRecord;
@@ -27,8 +28,6 @@ pub const COPY: &str = "identity.copy.json";
 const LAYOUT_VERSION: u32 = 2;
 /// Has a cluster version. Release 0.1.0 would ignore that field, but refuses this layout.
 const LAYOUT_VERSION_WITH_CLUSTER_VERSION: u32 = 3;
-/// Limit on the stored addresses of members that are no founders.
-const MEMBER_ADDRESSES_MAX: usize = 8;
 
 /// Content of the identity file, as JSON.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -69,10 +68,10 @@ pub struct Identity {
     /// True if a long opening of the files has begun that is not finished.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_opening: bool,
-    /// The addresses of a few planned members that the founding record lacks. A copy of this directory looks for its cluster
-    /// there. Releases before 0.5.0 drop them.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(super) member_addresses: Vec<String>,
+    /// The members of the newest plan, unless they are just the founders at their first addresses. Releases before 0.5.0 drop
+    /// them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty", with = "hex_ids::members")]
+    planned_members: Vec<Member>,
     /// Rises whenever a peer has shown that the journal has gone back. Releases before 0.5.0 drop this field and the next.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub journal_generation: u64,
@@ -254,7 +253,7 @@ impl Identity {
             is_restoring: false,
             beginning: String::new(),
             is_opening: false,
-            member_addresses: Vec::new(),
+            planned_members: Vec::new(),
             journal_generation: 0,
             confirmed_shards: None,
             planned_shards: None,
@@ -325,11 +324,21 @@ impl Identity {
         self.record().map(|record| record.shards).or(self.planned_shards)
     }
 
-    /// Notes where some of the other planned members run.
-    pub fn note_members(&mut self, members: &[berth_shared::views::report::Member]) {
-        let founders = self.record().map(|record| record.members.as_slice()).unwrap_or_default();
-        let others = members.iter().filter(|member| member.node != self.node && !founders.contains(member));
-        self.member_addresses = others.take(MEMBER_ADDRESSES_MAX).map(|member| member.address.clone()).collect();
+    /// The members at their founding addresses. Empty if this node came later.
+    pub(super) fn founders(&self) -> &[Member] {
+        self.record().map(|record| record.members.as_slice()).unwrap_or_default()
+    }
+
+    /// The members, at the addresses at which this node last knew them.
+    pub fn last_members(&self) -> &[Member] {
+        if self.planned_members.is_empty() { self.founders() } else { &self.planned_members }
+    }
+
+    /// Notes where the planned members run.
+    pub fn note_members(&mut self, members: &[Member]) {
+        let founders = self.founders();
+        let are_founders = members.len() == founders.len() && members.iter().all(|member| founders.contains(member));
+        self.planned_members = if are_founders { Vec::new() } else { members.to_vec() };
     }
 
     /// Notes the number of shards in the cluster's plan, unless the founding record has it.
@@ -365,7 +374,6 @@ fn unchanged<T: PartialEq + ToString>(what: &'static str, stored: &T, configured
 #[cfg(test)]
 mod tests {
     use berth_shared::seam::random::SeededRandom;
-    use berth_shared::views::report::Member;
 
     use super::*;
     use berth_node_storage::disk::SimulatedDisk;
@@ -389,6 +397,24 @@ mod tests {
         serde_json::from_value::<Identity>(stored).unwrap().write(&disk).unwrap();
         let identity = open(&disk, "a:1").unwrap();
         assert_eq!((identity.journal_generation, identity.confirmed_shards), (2, Some(vec![0, u16::MAX])));
+    }
+
+    #[test]
+    fn planned_addresses_replace_the_founding_ones() {
+        let disk = SimulatedDisk::new();
+        let mut identity = open(&disk, "a:1").unwrap();
+        let founding = record(&identity);
+        (identity.accepted, identity.cluster) = (Some(founding.clone()), Some(founding.cluster));
+        identity.note_members(&founding.members);
+        assert_eq!(identity.last_members(), founding.members);
+        assert!(serde_json::to_value(&identity).unwrap().get("planned_members").is_none());
+
+        let moved = [Member { node: identity.node, address: "b:1".to_owned() }];
+        identity.note_members(&moved);
+        identity.write(&disk).unwrap();
+        assert_eq!(open(&disk, "a:1").unwrap().last_members(), moved);
+        let sample = serde_json::json!([{ "node": identity.node.to_string(), "address": "b:1" }]);
+        assert_eq!(serde_json::to_value(&identity).unwrap()["planned_members"], sample);
     }
 
     #[test]

@@ -97,7 +97,9 @@ impl NodeContext {
         crate::maintenance::superseded::begin(&node.program.own().definitions, &versions.committed);
         let peers =
             Peers::refusing_older(seams.for_consensus(), node.speaker(cluster), Some(versions.committed.clone()));
-        for member in identity.record().into_iter().flat_map(|record| &record.members) {
+        // These come first, because groups keep the addresses with which their members were added. If this directory is a
+        // copy, its original cluster may run there.
+        for member in identity.last_members() {
             peers.suggest(member.node, &member.address);
         }
         let opened = opening::open(node, identity, cluster, &peers, listener, answerer).await?;

@@ -35,6 +35,7 @@ pub(super) async fn prepare(node: &Node, context: &NodeContext) -> Arc<Poll> {
         links: context.links.clone(),
         own,
         marks: Mutex::new(marks),
+        met: Mutex::default(),
         conditions: standing.conditions.clone(),
         older_copies: standing.older_copies.clone(),
         is_running: AtomicBool::new(false),

@@ -138,6 +138,11 @@ impl OwnJournal {
         self.generations.lock().stored
     }
 
+    /// True if [`Self::compare`] would take this mark as news that the journal has gone back.
+    pub(crate) fn is_exceeded_by(&self, mark: Mark) -> bool {
+        !planted::is(Bug::VoteOnOlderDisk) && exceeds(mark, self.progress(), self.generations.lock().needed)
+    }
+
     /// Takes in a peer's mark of this journal, and admits that peer to the groups.
     pub(crate) fn compare(&self, peer: NodeId, mark: Option<Mark>) {
         let (progress, mut generations) = (self.progress(), self.generations.lock());

@@ -23,7 +23,7 @@ use super::journal_marks::{Marks, OwnJournal};
 use crate::cluster::reconcile::OlderCopies;
 use crate::disk::Disk;
 use crate::links::Links;
-use crate::transport::poll::Greeting;
+use crate::transport::poll::{Greeting, Mark};
 use crate::transport::wire::NodeRequest;
 
 /// Interval between rounds. A copy of a disk that is less than this behind may go unnoticed.
@@ -37,11 +37,21 @@ const STORED_AFTER: TimeLimit = TimeLimit::from_millis(300).plus_trips(1);
 /// Time limit for a node's answer.
 const ANSWER_MAX: TimeLimit = TimeLimit::from_secs(2).plus_trips(2);
 
+/// The peers that this node has met since its start.
+#[derive(Debug, Default)]
+pub(crate) struct Met {
+    /// Their marks have been compared with this node's journal.
+    compared: BTreeSet<NodeId>,
+    /// A copy has called under their ids, and that has been logged.
+    copied: BTreeSet<NodeId>,
+}
+
 #[derive(Debug)]
 pub(crate) struct Poll {
     pub(crate) links: Links,
     pub(crate) own: OwnJournal,
     pub(crate) marks: Mutex<Marks>,
+    pub(crate) met: Mutex<Met>,
     pub(crate) conditions: Arc<Conditions>,
     pub(crate) older_copies: Arc<OlderCopies>,
     /// Set by [`Self::run`]. Until then the node may be the twin of a running one, whose marks it must not change.
@@ -59,12 +69,23 @@ impl Poll {
 
     /// The answer to a peer's poll. `None` if the peer has to ask again later.
     pub(crate) fn answer(&self, from: NodeId, greeting: Greeting) -> Option<Greeting> {
-        if !self.is_running.load(Ordering::Relaxed) {
+        if !self.is_running.load(Ordering::Relaxed) || self.is_from_a_copy(from, greeting.mark) {
             return None;
         }
 
         self.hear(from, greeting);
         Some(self.greeting(from))
+    }
+
+    /// A journal does not go back while its node runs. So a caller whose mark exceeds it only after the first exchange has
+    /// watched another journal, in a copy of the cluster. If the true peer has such a mark, this node's own poll brings it.
+    fn is_from_a_copy(&self, from: NodeId, mark: Option<Mark>) -> bool {
+        let was_compared = self.met.lock().compared.contains(&from);
+        let is_copy = was_compared && mark.is_some_and(|mark| self.own.is_exceeded_by(mark));
+        if is_copy && self.met.lock().copied.insert(from) {
+            tracing::warn!(node = %from, "ignoring the polls of what seems to be a copy of another node: stop that copy");
+        }
+        is_copy
     }
 
     /// Admits a peer of a release that does not tell its marks.
@@ -152,6 +173,7 @@ impl Poll {
         }
 
         self.own.compare(from, mark);
+        self.met.lock().compared.insert(from);
         self.conditions.hear(from, condition, now);
     }
 

@@ -21,6 +21,8 @@ use super::run::{ANSWER_MAX, Config, Error, REFRESH_MAX, REPORT_INTERVAL};
 use crate::identity::Identity;
 
 const ROUND_PAUSE: Duration = Duration::from_millis(500);
+/// Limit on the stored addresses that are asked besides those of the founding record.
+const LATER_ADDRESSES_MAX: usize = 8;
 /// Time for which a cluster that was seen at the stored addresses must be silent there. A restart of it is no move.
 const GONE_AFTER: Duration = Duration::from_secs(60);
 
@@ -47,9 +49,10 @@ pub(super) async fn settle(
     seams: &Seams,
 ) -> Result<Identity, Error> {
     let Some(before) = &identity.moved_from else { return Ok(identity) };
-    let founders = identity.record().into_iter().flat_map(|record| &record.members);
-    let mut stored: BTreeSet<String> = founders.map(|member| member.address.clone()).collect();
-    stored.extend(identity.member_addresses.iter().chain([before]).cloned());
+    let founders = identity.founders();
+    let later = identity.last_members().iter().filter(|last| last.node != identity.node && !founders.contains(last));
+    let asked = founders.iter().chain(later.take(LATER_ADDRESSES_MAX));
+    let stored: BTreeSet<String> = asked.map(|member| &member.address).chain([before]).cloned().collect();
     let seeds = Seeds::start(&config.seeds, REFRESH_MAX, seams);
     // After a restart of everything, DNS may be late. The addresses known so far must do then.
     seams.spawner.timeout(ANSWER_MAX.local(), seeds.asked()).await;

@@ -2,6 +2,10 @@
 
 use std::time::Duration;
 
+use berth_node::transport::peers::Peers;
+use berth_node::transport::poll::{Condition, Greeting, Mark};
+use berth_node::transport::wire::{JournalProgress, NodeRequest};
+use berth_shared::protocol::peer::{self, Class, Identity, Role, Versions};
 use berth_testkit::Machine;
 
 use super::cluster::{Cluster, IDS};
@@ -89,6 +93,71 @@ async fn unnoticed_copies_stay_apart_from_their_originals() {
         cluster.stop(clone).await;
     }
     expect_writes(&cluster).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_restarted_copy_leaves_the_original_cluster_alone() {
+    let mut cluster = with_writes().await;
+    cluster.shutdown().await;
+    for place in 0..3 {
+        add_clone(&mut cluster, place);
+        cluster.run(place + 3).await.unwrap();
+    }
+    // The journals of the copies get ahead, and their marks are stored.
+    expect_writes(&cluster).await;
+    cluster.pass(15).await;
+
+    for original in 0..3 {
+        cluster.run(original).await.unwrap();
+    }
+    cluster.ready().await;
+    cluster.stop(0).await;
+    cluster.stop(3).await;
+    cluster.run(3).await.unwrap();
+    cluster.pass(10).await;
+    for (place, code) in [(1, "older-copy-waits"), (1, "older-copy"), (3, "older-copy")] {
+        assert_eq!(cluster.findings(place, code).await, Vec::<String>::new(), "{code} at {place}");
+    }
+
+    for clone in 3..6 {
+        cluster.stop(clone).await;
+    }
+    for id in IDS {
+        assert_eq!(cluster.add(id, "in the original").await, Ok(2));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_mark_of_a_copy_holds_no_running_node() {
+    let mut cluster = with_writes().await;
+    let (stopped, running) = (cluster.node(0).report().unwrap(), cluster.node(1).report().unwrap());
+    cluster.stop(0).await;
+
+    let identity = Identity {
+        role: Role::Node,
+        node: Some(stopped.node),
+        cluster: Some(stopped.cluster),
+        software: stopped.software,
+        credential: None,
+        versions: Versions::default(),
+    };
+    let copy = Peers::new(cluster.seams.clone(), identity);
+    copy.learn(running.node, &running.address);
+    copy.until_connected(running.node).await;
+
+    let ahead = 1 << 40;
+    for (mark, is_answered) in [(None, true), (Some(Mark { start: 1, reached: ahead, generation: 0 }), false)] {
+        let progress = JournalProgress { start: 1, opened: ahead, reached: ahead };
+        let poll = NodeRequest::Poll(Greeting { progress, generation: 0, mark, condition: Condition::default() });
+        let deadline = cluster.seams.clock.now() + Duration::from_secs(2);
+        let answer = copy.call(running.node, Class::Control, peer::encode(&poll).unwrap(), deadline).await;
+        assert_eq!(answer.is_ok(), is_answered, "{answer:?}");
+    }
+
+    cluster.pass(3).await;
+    for id in IDS {
+        assert_eq!(cluster.add(id, "second").await, Ok(2));
+    }
 }
 
 #[tokio::test(start_paused = true)]
