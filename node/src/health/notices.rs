@@ -166,7 +166,8 @@ impl Notices {
             let replica = name_replicas(&table, |status| status.is_contradicted)?;
             Some(format!(
                 "{replica} has acknowledged writes that the owner lacks, because a node has started from an older copy of its \
-                 disk. Copy this node's data directory, which may have the only copy of them, before you empty it"
+                 disk. Copy this node's data directory, which may have the only copy of them. Empty it only if no other node \
+                 reports this. If several do, they may hold two histories, and you must keep one"
             ))
         });
 

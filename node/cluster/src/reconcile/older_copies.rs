@@ -34,8 +34,9 @@ impl OlderCopies {
         let nodes: Vec<String> = recent.map(|(node, _)| format!("node {node}")).collect();
         (!nodes.is_empty()).then(|| {
             format!(
-                "{} lacked acknowledged data, as after a start from an older copy of its disk or with damaged files; its replicas \
-                 are rebuilt from the others. Replace a lost disk with an empty one, never with a copy",
+                "{} lacked acknowledged data, as after a start from an older copy of its disk or with damaged files. Unless a \
+                 critical finding says otherwise, its replicas are rebuilt from the others. Replace a lost disk with an \
+                 empty one, never with a copy",
                 nodes.join(" and ")
             )
         })
