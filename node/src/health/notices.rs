@@ -256,6 +256,12 @@ impl Notices {
         self.add(Code::Stopping, || Some("it is about to stop, and hands over its shards".to_owned()));
     }
 
+    pub(crate) fn of_delayed_stop(&self) {
+        let text = "it is about to stop, but waits, because shards need it while another node is away or cut off. A second \
+                    signal stops it at once";
+        self.add(Code::Stopping, move || Some(text.to_owned()));
+    }
+
     pub(crate) fn of_incarnations(&self, incarnations: &Arc<Incarnations>) {
         let incarnations = incarnations.clone();
         self.add(Code::OutdatedOwner, move || incarnations.notice());

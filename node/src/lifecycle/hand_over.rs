@@ -51,6 +51,7 @@ pub(crate) async fn until_spared(standing: &Standing, seams: &Seams) -> Then {
             return Then::Stop;
         }
         if !std::mem::replace(&mut has_said, true) {
+            standing.notices.of_delayed_stop();
             tracing::warn!(
                 %node,
                 absent,

@@ -160,6 +160,8 @@ async fn one_of_three_waits_for_the_absent_node() {
     };
     let returns = async {
         cluster.pass(5).await;
+        let findings = cluster.findings(1, "stopping").await;
+        assert!(findings.iter().any(|text| text.contains("shards need it")), "{findings:?}");
         start(&mut cluster, 0).await;
         seams.clock.now().since(began)
     };
