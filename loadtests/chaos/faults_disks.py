@@ -293,7 +293,8 @@ async def damage(scene, change):
     before = node.identity()["node"]
     scene.begin()
     node.kill()
-    scene.found(change(node))
+    # Changing a large file takes seconds, in which the load must go on.
+    scene.found(await asyncio.to_thread(change, node))
     await scene.come_back(node)
     if node.identity()["node"] != before:
         raise Stuck(f"{node.name} has come back as another node: {node.log_tail()}")
