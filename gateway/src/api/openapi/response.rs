@@ -49,14 +49,19 @@ pub(super) const REFUSALS: [Refusal; 28] = [
     refusal(
         410,
         "history-changed",
-        "a recovery or restore has removed events that the reader may have passed; the feed adds `time` and `resume`",
+        "a recovery or restore has removed events that the reader may have passed, and the feed adds `time` and `resume`; \
+        or the reader may have missed a deletion that is now forgotten",
     ),
     refusal(
         412,
         "version-mismatch",
         "the precondition failed, and `currentVersion` has the entity's version; no event was written",
     ),
-    refusal(413, "too-large", "the body or the state would be larger than 1 MiB; nothing was written"),
+    refusal(
+        413,
+        "too-large",
+        "the body or the state would be larger than 1 MiB, or the command exceeds another limit of size; nothing was written",
+    ),
     refusal(415, "unsupported-media-type", "the body is compressed, or is not `application/json`"),
     refusal(422, "rejected", "the kind rejected the command, and `reason` has its code; no event was written"),
     refusal(
@@ -76,7 +81,8 @@ pub(super) const REFUSALS: [Refusal; 28] = [
     refusal(
         503,
         "unavailable",
-        "the shard has no owner or no quorum; this attempt was not applied, retry after `Retry-After`",
+        "the shard has no owner or no quorum, or cannot serve this request now; this attempt was not applied, \
+        retry after `Retry-After`",
     ),
     refusal(503, "building", "the feed or the index is still being built; retry after `Retry-After`"),
     refusal(

@@ -78,7 +78,7 @@ codes! {
     OwnerLacksWrites: "owner-lacks-writes", Critical, "old-disk-copy.md";
     /// The archive has writes and erasures that the cluster lacks.
     ClusterRolledBack: "cluster-rolled-back", Critical, "old-disk-copy.md#if-the-archive-has-writes-that-the-cluster-lacks";
-    /// The archive's storage answers and refuses, so nothing is backed up.
+    /// The storage refuses requests, or the archive belongs to another cluster, so nothing is backed up.
     ArchiveRefused: "archive-refused", Critical, "backup.md#the-lag-is-high";
     /// A node owns a shard as it was before a recovery.
     OutdatedOwner: "outdated-owner", Critical, "lost-quorum.md";
