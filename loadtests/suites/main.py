@@ -12,6 +12,7 @@ The variable RUN, a number, selects the seeds; the default is 1. Ends with 0 if 
 import argparse
 import json
 import os
+import re
 import resource
 import shlex
 import subprocess
@@ -25,6 +26,7 @@ sys.path[0] = str(Path(__file__).resolve().parents[1])
 from suites.table import OCCASIONS, STAGES, Error, Suite, Table, changed_files, check_known, default_base, read  # noqa: E402
 
 ROOT = Path(__file__).resolve().parents[2]
+QUOTED_LINES = 12
 
 
 def main() -> int:
@@ -139,8 +141,17 @@ def run(table: Table, suite: Suite, options: argparse.Namespace) -> tuple[bool, 
                 stdout=output if options.jobs > 1 else None,
                 stderr=subprocess.STDOUT,
             )
-        print(log.read_text(errors="replace"), end="", flush=True)
-        return status == 0, times.read_text() or (f"FAILED {suite.name}: its tools or programs are not ready\n" if status else "")
+        printed = log.read_text(errors="replace")
+        print(printed, end="", flush=True)
+        summary = times.read_text() or (f"FAILED {suite.name}: its tools or programs are not ready\n" if status else "")
+        return status == 0, summary + ends_of_failures(suite, printed)
+
+
+def ends_of_failures(suite: Suite, printed: str) -> str:
+    """The last lines of each failed command. They are hard to find in the output of many suites, and a log may be cut short."""
+    parts = re.split(rf"^--- {re.escape(suite.name)}: (ok|FAILED) after \d+ s$", printed, flags=re.MULTILINE)
+    failed = (output for output, verdict in zip(parts[:-1:2], parts[1::2], strict=True) if verdict == "FAILED")
+    return "".join(f"FAILED {suite.name} > {line}\n" for output in failed for line in output.strip().splitlines()[-QUOTED_LINES:])
 
 
 if __name__ == "__main__":

@@ -94,6 +94,12 @@ class Runner(unittest.TestCase):
         self.assertEqual(self.echoed("bad good", 1), ["hello few", "later"])
         self.assertEqual(self.echoed("--jobs 2 unready good", 1), ["hello few"])
 
+    def test_the_summary_quotes_only_failed_commands(self):
+        self.write("loadtests/suites.toml", TABLE.replace("echo later", "echo the cause; false"))
+        summary = self.output("--jobs 2 bad good", 1).partition("--- summary")[2]
+        self.assertIn("FAILED bad > the cause\n", summary)
+        self.assertNotIn("> hello", summary)
+
     def test_an_empty_choice_does_not_pass(self):
         self.assertIn("no suite 'god'", self.output("god", 1))
         self.assertIn("no suite meets", self.output("good --only absent", 1))
