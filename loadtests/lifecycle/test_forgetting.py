@@ -240,6 +240,29 @@ def test_a_late_message_for_the_deleted_entity_does_not_reach_the_next_one(start
     assert users == ["bob", "late"]
 
 
+def test_one_clock_that_is_far_ahead_forgets_nothing(programs, shim_library, tmp_path):
+    cluster = Sessions(Shape(programs, nodes=3, shards=1), shim_library, tmp_path)
+    for node in cluster.nodes:
+        node.control = shim.Control(f"{tmp_path}/{node.name}.clock")
+        node.settings |= node.control.settings(shim_library)
+
+    with cluster:
+        cluster.deploy(SESSION)
+        cluster.open("gone", "ann")
+        cluster.delete("session", "gone")
+        owner = cluster.by_id()[cluster.view("/v1/cluster/shards")["shards"][0]["owner"]]
+        owner.control.jump(100 * PERIOD)
+        until("the owner doubts its clock", lambda: "this node's clock is off" in owner.log())
+        # An owner looks for old tombstones every two seconds.
+        time.sleep(5)
+        assert cluster.status_of("gone") == 410
+
+        for node in cluster.nodes:
+            node.control.jump(100 * PERIOD)
+        cluster.skip(100 * PERIOD)
+        until("all clocks agree that it is old", lambda: cluster.status_of("gone") == 404)
+
+
 def test_a_resumed_watch_learns_that_the_entity_is_gone(cluster):
     watched = {"kind": "session", "id": "watched", "version": cluster.open("watched", "ann")}
     cluster.delete("session", "watched")

@@ -139,7 +139,7 @@ pub(super) fn as_host(node: &Node, context: &NodeContext, archives: &Archives) -
         lag: context.capacity.lag.get().cloned(),
         key_lifetime: if interval.is_some() { std::time::Duration::ZERO } else { node.config.shard.key_lifetime.0 },
         forced_interval: interval,
-        seams: seams.clone(),
+        seams: clocks::corrected(seams, &context.clock),
     };
     node.while_running(forgetting.run());
     watch_health(node, context);

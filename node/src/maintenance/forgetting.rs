@@ -28,6 +28,7 @@ pub(crate) struct Forgetting {
     pub(crate) key_lifetime: Duration,
     /// Takes the place of the interval between looks.
     pub(crate) forced_interval: Option<Duration>,
+    /// With the time on which the nodes agree, because a wall clock that is far ahead would forget too early.
     pub(crate) seams: Seams,
 }
 
