@@ -6,6 +6,7 @@
 #![allow(clippy::disallowed_methods, reason = "a tool that measures the real machine; nothing of it is simulated")]
 
 mod batches;
+mod builds;
 mod client;
 mod constant;
 mod cost;
@@ -43,6 +44,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 #[derive(Clone, Debug, Parser)]
 #[command(about = "Measures Berth against a service on PostgreSQL and a constant axum handler, with wrk")]
+#[command(group = clap::ArgGroup::new("two_builds").args(["data", "orders"]))]
 struct Options {
     #[command(subcommand)]
     part: Option<Role>,
@@ -140,6 +142,9 @@ struct Options {
     /// Folder with the programs of node and gateway. If it is not given, they are built first, with the profile of this program.
     #[arg(long)]
     programs: Option<PathBuf>,
+    /// With --data or --orders: the folder of a second build, which takes turns with that of --programs. Its ports are 100 higher.
+    #[arg(long, requires_all = ["programs", "two_builds"], value_name = "FOLDER")]
+    beside: Option<PathBuf>,
     /// A variable for the nodes, such as BERTH_CONSENSUS_THREADS=1. May be repeated.
     #[arg(long, value_name = "NAME=VALUE", value_parser = variable)]
     node_setting: Vec<(String, OsString)>,

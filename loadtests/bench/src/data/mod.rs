@@ -11,6 +11,7 @@ use anyhow::{Context, Result, ensure};
 use clap::ValueEnum;
 use serde_json::json;
 
+use crate::builds::Build;
 use crate::machine::{self, CpuTime};
 use crate::output::Output;
 use crate::postgres::Database;
@@ -32,11 +33,19 @@ const FLUSH_TIMEOUT: Duration = Duration::from_mins(2);
 
 struct Bench<'a> {
     options: &'a Options,
+    builds: Vec<Build>,
     out: PathBuf,
     heading: String,
     /// With one copy, and with three.
     postgres: [Postgres; 2],
     rows: Vec<Row>,
+}
+
+/// A place in `builds` or in `postgres`.
+#[derive(Clone, Copy)]
+enum Turn {
+    Berth(usize),
+    Postgres(usize),
 }
 
 /// Returns whether all requests succeeded.
@@ -45,11 +54,11 @@ pub(crate) fn measure(options: &Options) -> Result<bool> {
     let database =
         Database::programs().context("PostgreSQL is not installed: it is the Debian package `postgresql`")?;
     let out = Output::prepare(&options.out)?.work;
-    let programs = Programs::find(options)?;
+    let builds = Build::all(Programs::find(options)?, options)?;
     let heading = format!("{}\n{}\n", machine::describe(&out)?, machine::fdatasync_latency(&out)?);
     println!("{heading}");
     let postgres = [Postgres::start(&database, options, &out)?, Postgres::with_standbys(&database, options, &out)?];
-    let mut bench = Bench { options, out, heading, postgres, rows: Vec::new() };
+    let mut bench = Bench { options, builds, out, heading, postgres, rows: Vec::new() };
     let wanted = if options.loads.is_empty() { Load::value_variants() } else { &options.loads[..] };
     for (number, stages) in CLUSTERS.into_iter().enumerate() {
         let chosen = |stage: &&[Load]| stage.iter().copied().filter(|load| wanted.contains(load)).collect();
@@ -57,56 +66,67 @@ pub(crate) fn measure(options: &Options) -> Result<bool> {
         if stages.concat().is_empty() {
             continue;
         }
-        let (folder, mut programs) = (bench.out.join(format!("cluster-{}", number + 1)), programs.clone());
-        if stages.concat().iter().any(|load| matches!(load, Load::Documents | Load::Cold)) {
-            programs.node.set_default("BERTH_SHARD__RESIDENT_BYTES_MAX", RESIDENT_BYTES);
-        }
-        if stages.concat().contains(&Load::Script) {
-            programs.node.set_default("BERTH_SCRIPTS__ENABLED", "true");
-        }
-        std::fs::create_dir(&folder)?;
-        let berth = Berth::start(&programs, options, &folder)?;
-        stages.iter().try_for_each(|loads| bench.stage(&berth, loads))?;
+        let folder = bench.out.join(format!("cluster-{}", number + 1));
+        let start = |build: &Build| build.start(&folder, |programs| set_up_for(&stages.concat(), programs));
+        let clusters = bench.builds.iter().map(start).collect::<Result<Vec<_>>>()?;
+        stages.iter().try_for_each(|loads| bench.stage(&clusters, loads))?;
     }
-    println!("\n{}\nwritten to {}", table::render(&bench.rows), bench.out.join("data.md").display());
+    println!("\n{}\nwritten to {}", bench.table(), bench.out.join("data.md").display());
     Ok(bench.rows.iter().all(|row| row.errors == 0))
 }
 
+fn set_up_for(loads: &[Load], programs: &mut Programs) {
+    if loads.iter().any(|load| matches!(load, Load::Documents | Load::Cold)) {
+        programs.node.set_default("BERTH_SHARD__RESIDENT_BYTES_MAX", RESIDENT_BYTES);
+    }
+    if loads.contains(&Load::Script) {
+        programs.node.set_default("BERTH_SCRIPTS__ENABLED", "true");
+    }
+}
+
 impl Bench<'_> {
-    /// Creates the entities of these loads, and measures all rounds.
-    fn stage(&mut self, berth: &Berth, loads: &[Load]) -> Result<()> {
+    fn table(&self) -> String {
+        table::render(&self.builds.iter().map(|build| build.name.as_str()).collect::<Vec<_>>(), &self.rows)
+    }
+
+    /// Creates the entities of these loads, and measures all rounds. There is a cluster for each build.
+    fn stage(&mut self, clusters: &[Berth], loads: &[Load]) -> Result<()> {
         let (options, first) = (self.options, self.rows.len());
         for &load in loads {
             println!("creating the entities of \"{}\"", load.name());
             self.fill(load)?;
-            let row =
-                |&connections| Row { load, connections, runs: Vec::new(), postgres: Default::default(), errors: 0 };
+            let runs = || vec![Vec::new(); clusters.len()];
+            let row = |&connections| Row { load, connections, runs: runs(), postgres: Default::default(), errors: 0 };
             self.rows.extend(options.connections.iter().map(row));
         }
-        until_flushed(berth)?;
+        clusters.iter().try_for_each(until_flushed)?;
+        let turns: Vec<_> = (0..clusters.len()).map(Turn::Berth).chain([0, 1].map(Turn::Postgres)).collect();
         for round in 1..=options.rounds {
             for place in first..self.rows.len() {
-                // Every other round goes backwards, so that no server always follows the same one.
-                for turn in (0..3).map(|turn| if round % 2 == 1 { turn } else { 2 - turn }) {
+                for turn in crate::in_round(&turns, round) {
                     match (turn, self.rows[place].load) {
-                        (0, Load::Many) if round > 1 => {}
-                        (0, _) => self.run_berth(berth, place)?,
-                        (_, load) if load.runs_on_postgres() => self.run_postgres(turn - 1, place)?,
+                        (Turn::Berth(_), Load::Many) if round > 1 => {}
+                        (Turn::Berth(build), _) => self.run_berth(build, &clusters[build], place)?,
+                        (Turn::Postgres(set_up), load) if load.runs_on_postgres() => {
+                            self.run_postgres(set_up, place)?
+                        }
                         _ => {}
                     }
                 }
             }
-            crate::write(&self.out.join("data.md"), &format!("{}\n{}", self.heading, table::render(&self.rows)))?;
+            crate::write(&self.out.join("data.md"), &format!("{}\n{}", self.heading, self.table()))?;
         }
         Ok(())
     }
 
     fn fill(&self, load: Load) -> Result<()> {
         let options = self.options;
-        if load == Load::Script {
-            crate::client::deploy(options.port + 1, &json!({ "tally.js": include_str!("tally.js") }))?;
+        for port in self.builds.iter().map(Build::port) {
+            if load == Load::Script {
+                crate::client::deploy(port + 1, &json!({ "tally.js": include_str!("tally.js") }))?;
+            }
+            load.fill(options, port)?;
         }
-        load.fill(options, options.port)?;
         let counters = match load {
             Load::Reads | Load::Counters => ("bench", options.counters),
             Load::Many => ("many", options.many),
@@ -115,19 +135,19 @@ impl Bench<'_> {
         self.postgres.iter().try_for_each(|postgres| postgres.database.create_counters(counters.0, counters.1))
     }
 
-    fn run_berth(&mut self, berth: &Berth, place: usize) -> Result<()> {
+    fn run_berth(&mut self, build: usize, berth: &Berth, place: usize) -> Result<()> {
         let Row { load, connections, .. } = self.rows[place];
         let seconds = if load == Load::Many { self.options.many_seconds } else { self.options.seconds };
         let written = machine::written_bytes(&self.out, &berth.nodes())?;
         let (measured, spent) = CpuTime::during(&berth.processes(), || {
-            let measured = self.run(load, self.options.port, connections, seconds)?;
+            let measured = self.run(load, self.builds[build].port(), connections, seconds)?;
             until_flushed(berth).map(|()| measured)
         });
         let measured = measured?;
-        println!("{:<9} {connections:>3} on Berth              {measured}", load.name());
+        println!("{:<9} {connections:>3} on {:<18} {measured}", load.name(), self.builds[build].name);
         let requests = measured.requests_per_second * f64::from(seconds);
         self.rows[place].errors += measured.errors;
-        self.rows[place].runs.push(Run {
+        self.rows[place].runs[build].push(Run {
             rate: measured.requests_per_second,
             p99_micros: measured.p99_micros,
             processor_micros: spent.total_seconds() * 1e6 / requests,

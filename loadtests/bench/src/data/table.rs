@@ -20,49 +20,63 @@ pub(super) struct Run {
 pub(super) struct Row {
     pub(super) load: Load,
     pub(super) connections: u32,
-    pub(super) runs: Vec<Run>,
+    /// Of each build.
+    pub(super) runs: Vec<Vec<Run>>,
     /// The rates of PostgreSQL with one copy, and with three.
     pub(super) postgres: [Vec<f64>; 2],
+    /// Of all builds, and of PostgreSQL.
     pub(super) errors: u64,
 }
 
-pub(super) fn render(rows: &[Row]) -> String {
+pub(super) fn render(builds: &[&str], rows: &[Row]) -> String {
     let mut text = format!(
-        "Medians, with the range of the rounds.\n\n| load | connections | requests/s | × PostgreSQL, one copy \
-         | × PostgreSQL, three copies | p99, ms | processor µs | against | disk bytes | errors |\n| --- |{}\n",
-        " ---: |".repeat(9)
+        "Medians, with the range of the rounds.\n\n| load | build | connections | requests/s | × the first build \
+         | × PostgreSQL, one copy | × PostgreSQL, three copies | p99, ms | processor µs | against | disk bytes | errors |\n\
+         | --- | --- |{}\n",
+        " ---: |".repeat(10)
     );
     for row in rows {
-        let Row { load, connections, errors, .. } = row;
-        let [one, three] = [0, 1].map(|set_up| {
-            // A long run on Berth is compared with each of the short ones on PostgreSQL.
-            let rates = row.runs.iter().map(|run| run.rate).cycle();
-            shown(Spread::of_ratios(rates, row.postgres[set_up].iter().copied()), 2)
-        });
         let baseline =
-            rows.iter().find(|other| Some(other.load) == load.baseline() && other.connections == *connections);
-        let against = baseline.and_then(|other| {
-            let ratio = row.median(|run| run.processor_micros)? / other.median(|run| run.processor_micros)?;
-            Some(format!("{ratio:.2} × {}", other.load.name()))
-        });
-        let figure = |of: fn(&Run) -> f64| row.median(of).map(|median| format!("{median:.0}")).unwrap_or_default();
-        let _ = writeln!(
-            text,
-            "| {} | {connections} | {} | {one} | {three} | {} | {} | {} | {} | {errors} |",
-            load.name(),
-            shown(Spread::of(row.runs.iter().map(|run| run.rate)), 0),
-            figure(|run| run.p99_micros / 1000.0),
-            figure(|run| run.processor_micros),
-            against.unwrap_or_default(),
-            figure(|run| run.disk_bytes),
-        );
+            rows.iter().find(|other| Some(other.load) == row.load.baseline() && other.connections == row.connections);
+        for (build, name) in builds.iter().enumerate() {
+            let _ = writeln!(text, "| {} | {name} | {} |", row.load.name(), row.cells(build, baseline).join(" | "));
+        }
     }
     text
 }
 
 impl Row {
-    fn median(&self, of: fn(&Run) -> f64) -> Option<f64> {
-        Spread::of(self.runs.iter().map(of)).map(|spread| spread.median)
+    fn cells(&self, build: usize, baseline: Option<&Self>) -> [String; 10] {
+        let [one, three] = [0, 1].map(|set_up| {
+            // A long run on Berth is compared with each of the short ones on PostgreSQL.
+            shown(Spread::of_ratios(self.rates(build).cycle(), self.postgres[set_up].iter().copied()), 2)
+        });
+        let against = baseline.and_then(|other| {
+            let cost = |row: &Self| row.median(build, |run| run.processor_micros);
+            Some(format!("{:.2} × {}", cost(self)? / cost(other)?, other.load.name()))
+        });
+        let figure =
+            |of: fn(&Run) -> f64| self.median(build, of).map(|median| format!("{median:.0}")).unwrap_or_default();
+        [
+            self.connections.to_string(),
+            shown(Spread::of(self.rates(build)), 0),
+            shown(Spread::of_ratios(self.rates(build), self.rates(0)).filter(|_| build > 0), 2),
+            one,
+            three,
+            figure(|run| run.p99_micros / 1000.0),
+            figure(|run| run.processor_micros),
+            against.unwrap_or_default(),
+            figure(|run| run.disk_bytes),
+            self.errors.to_string(),
+        ]
+    }
+
+    fn rates(&self, build: usize) -> impl Iterator<Item = f64> + Clone {
+        self.runs[build].iter().map(|run| run.rate)
+    }
+
+    fn median(&self, build: usize, of: fn(&Run) -> f64) -> Option<f64> {
+        Spread::of(self.runs[build].iter().map(of)).map(|spread| spread.median)
     }
 }
 
@@ -77,14 +91,24 @@ mod tests {
     #[test]
     fn a_long_run_is_compared_with_each_round_of_postgres_and_with_its_baseline() {
         let row = |load, processor_micros, postgres| {
-            let runs = vec![Run { rate: 600.0, p99_micros: 9000.0, processor_micros, disk_bytes: 4000.0 }];
+            let runs = vec![vec![Run { rate: 600.0, p99_micros: 9000.0, processor_micros, disk_bytes: 4000.0 }]];
             Row { load, connections: 64, runs, postgres, errors: 0 }
         };
         let many = row(Load::Many, 300.0, [vec![600.0, 300.0, 200.0], vec![100.0]]);
-        let text = render(&[row(Load::Counters, 200.0, Default::default()), many]);
+        let text = render(&["Berth"], &[row(Load::Counters, 200.0, Default::default()), many]);
         assert!(
             text.contains("| 2.00 (1.00 – 3.00) | 6.00 (6.00 – 6.00) | 9 | 300 | 1.50 × counters | 4000 |"),
             "{text}"
         );
+    }
+
+    #[test]
+    fn each_build_is_compared_with_the_same_round_of_the_first_and_of_postgres() {
+        let run = |rate| Run { rate, p99_micros: 9000.0, processor_micros: 100.0, disk_bytes: 4000.0 };
+        let runs = vec![vec![run(100.0), run(200.0)], vec![run(300.0), run(200.0)]];
+        let row = Row { load: Load::Counters, connections: 64, runs, postgres: [vec![100.0, 50.0], vec![]], errors: 0 };
+        let text = render(&["plain", "fast"], &[row]);
+        assert!(text.contains("| plain | 64 | 150 (100 – 200) |  | 2.50 (1.00 – 4.00) |"), "{text}");
+        assert!(text.contains("| fast | 64 | 250 (200 – 300) | 2.00 (1.00 – 3.00) | 3.50 (3.00 – 4.00) |"), "{text}");
     }
 }

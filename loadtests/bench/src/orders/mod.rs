@@ -18,10 +18,11 @@ use self::population::{Dice, Population, clerk};
 use self::project::Project;
 use self::terminal::{Caller, Terminal, Work};
 use crate::Options;
+use crate::builds::Build;
 use crate::machine::{self, CpuTime};
 use crate::output::Output;
 use crate::postgres::Database;
-use crate::processes::{Berth, Programs, run_tool};
+use crate::processes::{Programs, run_tool};
 use crate::spread::Spread;
 
 /// Only names: the keys are in a file.
@@ -33,7 +34,8 @@ const RIVALS: [(&str, f64); 2] = [("obvious", 2.0), ("tuned", 0.9)];
 const WARM_UPS: u32 = 2;
 
 struct System<'a> {
-    name: &'static str,
+    name: &'a str,
+    is_berth: bool,
     port: u16,
     processes: Box<dyn Fn() -> Vec<u32> + 'a>,
     acknowledged: Acknowledged,
@@ -62,19 +64,26 @@ pub(crate) fn measure(options: &Options) -> Result<bool> {
         Database::programs().context("PostgreSQL is not installed: it is the Debian package `postgresql`")?;
     let out = Output::prepare(&options.out)?.work;
     let (programs, berth_program) = Programs::find_with_berth(options)?;
+    let builds = Build::all(programs, options)?;
     let project = Project::install(&out, berth_program)?;
     let track = Track::new(options, &project)?;
     let heading = format!("{}\n{}\n", machine::describe(&out)?, machine::fdatasync_latency(&out)?);
     println!("{heading}");
 
-    let berth = Berth::start(&with_users(programs, &project), options, &out)?;
-    project.deploy("kinds", options.port + 1)?;
-    stores::fill_berth(options.port, &track.population)?;
+    let mut clusters = Vec::new();
+    for build in &builds {
+        clusters.push(build.start(&out, |programs| admit_users(programs, &project))?);
+        project.deploy("kinds", build.port() + 1)?;
+        stores::fill_berth(build.port(), &track.population)?;
+    }
     let database = Database::start(&postgres, options.port + 6, &out)?;
     let standbys = database.add_standbys(&[options.port + 7, options.port + 8], &out)?;
     stores::fill_postgres(&database, &track.population, &out)?;
 
-    let mut systems = vec![System::new("Berth", options.port, || berth.processes())];
+    let mut systems = Vec::new();
+    for (build, berth) in builds.iter().zip(&clusters) {
+        systems.push(System { is_berth: true, ..System::new(&build.name, build.port(), || berth.processes()) });
+    }
     for (port, (style, _)) in (options.port + 3..).zip(RIVALS) {
         let words = ["service.js", style, &port.to_string(), &(options.port + 6).to_string(), ISSUER, AUDIENCE];
         let service = project.serve(project.node().args(words), port, style)?;
@@ -82,8 +91,9 @@ pub(crate) fn measure(options: &Options) -> Result<bool> {
         let processes = move || servers.iter().flat_map(|server| server.processes()).chain([service.id()]).collect();
         systems.push(System::new(style, port, processes));
     }
+    let places: Vec<_> = (0..systems.len()).collect();
     for pass in 1..=WARM_UPS + options.rounds {
-        for place in crate::in_round(&[0, 1, 2], pass) {
+        for place in crate::in_round(&places, pass) {
             let system = &mut systems[place];
             let run = track.run(system, pass).with_context(|| format!("{} has failed", system.name))?;
             let title = if pass > WARM_UPS { format!("round {}", pass - WARM_UPS) } else { "warm-up".to_owned() };
@@ -92,19 +102,21 @@ pub(crate) fn measure(options: &Options) -> Result<bool> {
         }
     }
 
-    let mut of_services = systems[1].acknowledged;
-    of_services.add(systems[2].acknowledged);
-    let verdicts = [
-        ("Berth", conditions::broken(&stores::read_berth(options.port)?, systems[0].acknowledged)),
-        ("PostgreSQL", conditions::broken(&stores::read_postgres(&database)?, of_services)),
-    ];
-    let (report, text) = (out.join("orders.md"), table(&systems, &verdicts));
+    let (berths, rivals) = systems.split_at(builds.len());
+    let mut verdicts = Vec::new();
+    for berth in berths {
+        verdicts.push((berth.name, conditions::broken(&stores::read_berth(berth.port)?, berth.acknowledged)));
+    }
+    let mut of_services = rivals[0].acknowledged;
+    of_services.add(rivals[1].acknowledged);
+    verdicts.push(("PostgreSQL", conditions::broken(&stores::read_postgres(&database)?, of_services)));
+    let (report, text) = (out.join("orders.md"), table(&systems, berths, &verdicts));
     crate::write(&report, &format!("{heading}\n{text}"))?;
     println!("\n{text}\nwritten to {}", report.display());
     Ok(verdicts.iter().all(|(_, broken)| broken.is_empty()))
 }
 
-fn with_users(mut programs: Programs, project: &Project) -> Programs {
+fn admit_users(programs: &mut Programs, project: &Project) {
     programs.node.set_default("BERTH_SCRIPTS__ENABLED", "true");
     let key = format!(r#"[{{ name = "loader", roles = ["write"], hash = "sha256:{}" }}]"#, stores::KEY_HASH);
     programs.gateway.set_default("BERTH_AUTH__KEYS", key);
@@ -112,12 +124,12 @@ fn with_users(mut programs: Programs, project: &Project) -> Programs {
     programs.gateway.set_default("BERTH_AUTH__JWT__AUDIENCE", AUDIENCE);
     programs.gateway.set_default("BERTH_AUTH__JWT__JWKS_FILE", project.folder.join("keys.json"));
     programs.gateway.set_default("BERTH_AUTH__JWT__DEFAULT_ROLES", r#"["use"]"#);
-    programs
 }
 
 impl<'a> System<'a> {
-    fn new(name: &'static str, port: u16, processes: impl Fn() -> Vec<u32> + 'a) -> Self {
-        Self { name, port, processes: Box::new(processes), acknowledged: Acknowledged::default(), runs: Vec::new() }
+    fn new(name: &'a str, port: u16, processes: impl Fn() -> Vec<u32> + 'a) -> Self {
+        let (processes, acknowledged) = (Box::new(processes), Acknowledged::default());
+        Self { name, is_berth: false, port, processes, acknowledged, runs: Vec::new() }
     }
 
     fn rates(&self) -> impl Iterator<Item = f64> {
@@ -135,7 +147,7 @@ impl Track {
 
     /// Within a pass, all systems get the same requests.
     fn run(&self, system: &mut System<'_>, pass: u32) -> Result<Run> {
-        let (districts, port, is_berth) = (self.population.districts(), system.port, system.name == "Berth");
+        let (districts, port, is_berth) = (self.population.districts(), system.port, system.is_berth);
         crate::pause(crate::BETWEEN_CASES);
         let timed = || {
             let begun = crate::now();
@@ -158,19 +170,25 @@ impl Track {
     }
 }
 
-fn table(systems: &[System<'_>], verdicts: &[(&str, Vec<&str>)]) -> String {
-    let mut text = "New-Order and Payment, derived from TPC-C, as the median and the range of the rounds.\n\n\
-        | system | transactions/s | processor time, ms | p99, ms | retries | Berth's rate to it | target |\n\
-        | --- | ---: | ---: | ---: | ---: | ---: | ---: |\n"
-        .to_owned();
+fn table(systems: &[System<'_>], berths: &[System<'_>], verdicts: &[(&str, Vec<&str>)]) -> String {
+    let titles: Vec<_> = berths.iter().map(|berth| format!("rate of {} to it", berth.name)).collect();
+    let mut text = format!(
+        "New-Order and Payment, derived from TPC-C, as the median and the range of the rounds.\n\n\
+         | system | transactions/s | processor time, ms | p99, ms | retries | {} | target |\n| --- |{}\n",
+        titles.join(" | "),
+        " ---: |".repeat(5 + berths.len())
+    );
     for system in systems {
         let of = |figure: fn(&Run) -> f64, digits| shown(Spread::of(system.runs.iter().map(figure)), digits);
         let figures = [of(|run| run.rate, 0), of(|run| run.processor_ms, 2), of(|run| run.p99_ms, 0)].join(" | ");
         let retries: u64 = system.runs.iter().map(|run| run.retries).sum();
         let target = RIVALS.iter().find(|(style, _)| *style == system.name).map(|(_, target)| target.to_string());
-        let ratio = shown(target.as_ref().and_then(|_| Spread::of_ratios(systems[0].rates(), system.rates())), 2);
+        let ratio_of = |berth: &System<'_>| {
+            shown(Spread::of_ratios(berth.rates(), system.rates()).filter(|_| berth.port != system.port), 2)
+        };
+        let ratios = berths.iter().map(ratio_of).collect::<Vec<_>>().join(" | ");
         let _ =
-            writeln!(text, "| {} | {figures} | {retries} | {ratio} | {} |", system.name, target.unwrap_or_default());
+            writeln!(text, "| {} | {figures} | {retries} | {ratios} | {} |", system.name, target.unwrap_or_default());
     }
     for (store, broken) in verdicts {
         let _ = match &broken[..] {
