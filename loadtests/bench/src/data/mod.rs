@@ -108,7 +108,7 @@ impl Bench<'_> {
                         (Turn::Berth(_), Load::Many) if round > 1 => {}
                         (Turn::Berth(build), _) => self.run_berth(build, &clusters[build], place)?,
                         (Turn::Postgres(set_up), load) if load.runs_on_postgres() => {
-                            self.run_postgres(set_up, place)?
+                            self.run_postgres(set_up, place)?;
                         }
                         _ => {}
                     }
