@@ -116,8 +116,7 @@ impl Command {
 
     /// A command whose scripts have run does not expire. A later attempt then finds its outcome by the key.
     pub(super) fn is_expired(&self, now: BootInstant) -> bool {
-        let is_overdue = || self.answer.ticket.as_ref().is_some_and(|ticket| ticket.is_overdue(now));
-        self.ahead.prepared.is_none() && (now > self.deadline || is_overdue())
+        self.ahead.prepared.is_none() && (now > self.deadline || self.answer.is_overdue(now))
     }
 
     /// True if the kind's `decide` makes the decision.
@@ -260,6 +259,16 @@ impl Answer {
     /// Notes that the command is decided. Returns the time of its arrival, if that ends its wait.
     pub(super) fn start(&mut self) -> Option<BootInstant> {
         self.ticket.as_mut()?.start()
+    }
+
+    /// Takes a command out of the shard's queue, because it waits for slow scripts. It is still shed if it does not start in time.
+    pub(super) fn set_aside(&mut self) {
+        self.ticket.iter_mut().for_each(Ticket::set_aside);
+    }
+
+    /// True if the command is to be shed, because too little of its time is left.
+    pub(super) fn is_overdue(&self, now: BootInstant) -> bool {
+        self.ticket.as_ref().is_some_and(|ticket| ticket.is_overdue(now))
     }
 
     /// Exempts a command from load shedding, because it waits for something that has a limit of its own.

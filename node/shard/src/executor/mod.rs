@@ -103,7 +103,7 @@ const BATCH_STATE_BYTES_MAX: usize = 8 * 1024 * 1024;
 const MISSING_MAX: usize = 2 * berth_node_entity::family::ENTITIES_MAX;
 /// Time without commands after which an owner looks for expired keys.
 const IDLE_INTERVAL: Duration = Duration::from_secs(60);
-/// Interval at which an owner that must not decide checks its lease and refuses expired commands.
+/// Interval at which an owner checks its lease and refuses expired commands, while it must not decide or a slow script holds up others.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The executor's part of a [`Shard`], which background tasks use too.
@@ -248,6 +248,7 @@ impl Executor {
         let mut jobs = FuturesUnordered::new();
         self.leadership_changed();
         loop {
+            self.requeue_overdue();
             let has_settled = self.speculation.in_flight_len() == 0 && !self.pipeline.holds_outcomes();
             // In this order, because a split is proposed during a pause, and may outlast it.
             let is_paused =
@@ -259,6 +260,7 @@ impl Executor {
                     && self.speculation.in_flight_len() < self.config.batches_in_flight_max);
             let is_paced = self.paces();
             let decides_again = may_decide && !is_paced && !self.queue.is_empty();
+            let must_sweep = !may_decide || is_paced || self.turns.waits_for_slow_job();
             let idle_interval = self.idle_interval();
             // Biased, so that commands to be decided again never delay the news on which their decision must rest.
             tokio::select! {
@@ -289,8 +291,8 @@ impl Executor {
                     self.queue.arrive([command]);
                     self.take_internal();
                 }
-                () = spawner.sleep(SWEEP_INTERVAL), if !may_decide || is_paced => self.sweep_queue(),
-                () = spawner.sleep(idle_interval), if may_decide && !is_paced => self.let_time_pass().await,
+                () = spawner.sleep(SWEEP_INTERVAL), if must_sweep => self.sweep_queue(),
+                () = spawner.sleep(idle_interval), if !must_sweep => self.let_time_pass().await,
             }
         }
     }

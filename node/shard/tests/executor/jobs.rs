@@ -8,9 +8,11 @@ use berth_node_entity::script::{
     Activity, Code, Engine, Failure, Host, Invocation, Options as EngineOptions, Pace, Ran,
 };
 use berth_node_shard::executor::Config;
+use berth_shared::protocol::shedding::Shed;
 use futures_util::FutureExt;
 
-use crate::scripted::{Ask, Options, Stage};
+use crate::overload::{TARGET, admit_ask};
+use crate::scripted::{Answered, Ask, Options, Stage};
 use crate::views::{Painter, deploy_boxes};
 
 /// A [`Painter`] whose scripts each use this processor time, and move the paused clock.
@@ -116,6 +118,24 @@ async fn a_job_ends_after_100_ms_by_the_clock() {
 async fn a_job_with_16_results_ends_after_10_ms_by_the_clock() {
     assert_eq!(entries(40, 0, 1).await, [16, 16, 8]);
     assert_eq!(entries(40, 0, 0).await, [40]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn commands_behind_slow_scripts_are_shed_by_the_clock() {
+    // The node gets so little processor time that 0.2 s of work take four seconds.
+    let engine = Timed { processor_time: Duration::from_millis(20), clock_time: Duration::from_millis(400) };
+    let stage = Stage::leading_with(Options { host: Some(Host::new(Arc::new(engine))), ..Options::default() }).await;
+    deploy_boxes(&stage, 0).await;
+    let paint = || Ask::new("box", "a", "paint", "{}");
+    let _known_as_slow = stage.send(paint()).await;
+    stage.apply_all().await;
+
+    let mut pending: Vec<_> = (0..10).map(|_| admit_ask(&stage, paint(), TARGET)).collect();
+    stage.settle().await;
+    stage.apply_all().await;
+
+    let is_shed = pending.iter_mut().map(|pending| pending.answered().unwrap() == Answered::Shed(Shed::Expired));
+    assert_eq!(is_shed.collect::<Vec<_>>(), [[false; 4].as_slice(), &[true; 6]].concat());
 }
 
 #[tokio::test(start_paused = true)]

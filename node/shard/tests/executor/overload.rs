@@ -13,13 +13,17 @@ use tokio::sync::oneshot;
 use crate::asking::{Answered, Ask, Pending};
 use crate::scripted::{Options, Stage};
 
-const TARGET: Option<Duration> = Some(Duration::from_millis(500));
+pub(crate) const TARGET: Option<Duration> = Some(Duration::from_millis(500));
+
+fn admit(stage: &Stage, id: &str, latency_target: Option<Duration>) -> Pending {
+    admit_ask(stage, Ask::increment(id), latency_target)
+}
 
 /// Sends a command as the node's service does, in an attempt of two seconds.
-fn admit(stage: &Stage, id: &str, latency_target: Option<Duration>) -> Pending {
+pub(crate) fn admit_ask(stage: &Stage, ask: Ask<'_>, latency_target: Option<Duration>) -> Pending {
     let (sender, answered) = oneshot::channel();
     let answer = Answer::new(move |response| drop(sender.send(Answered::from(response))));
-    let mut command = stage.command(&Ask::increment(id).within(Duration::from_secs(2)), answer);
+    let mut command = stage.command(&ask.within(Duration::from_secs(2)), answer);
 
     let arrival =
         Arrival { key: &command.key, now: stage.seams.clock.now(), deadline: command.deadline, latency_target };

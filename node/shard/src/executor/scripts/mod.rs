@@ -140,6 +140,16 @@ impl Executor {
         None
     }
 
+    /// Queues the commands that have waited too long for slow scripts, so that they are shed while their gateway still listens.
+    /// [`WAIT_MAX`] does not prevent such a wait, because it counts processor time, which a busy node gets only slowly.
+    pub(super) fn requeue_overdue(&mut self) {
+        if self.turns.waits_for_slow_job() {
+            let now = self.seams.clock.now();
+            let released = self.turns.release_overdue(|queued| queued.answer().is_overdue(now));
+            self.queue.return_from_turns(released);
+        }
+    }
+
     /// Starts the jobs that commands are waiting for.
     pub(super) fn start_jobs(&mut self) -> impl Iterator<Item = Running> {
         let paces: &[Pace] = if self.turns.len() == 0 { &[] } else { &[Pace::Quick, Pace::Slow] };

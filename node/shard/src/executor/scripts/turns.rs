@@ -173,7 +173,18 @@ impl Turns {
             }
         }
         // The quick job may have commands that others must not overtake.
-        if self.is_quick_running { Vec::new() } else { self.release() }
+        if self.is_quick_running { Vec::new() } else { self.release(|_| false) }
+    }
+
+    /// True if commands wait for a slow job, and no quick one runs.
+    pub(in crate::executor) fn waits_for_slow_job(&self) -> bool {
+        self.is_slow_running && !self.is_quick_running && self.len() > 1
+    }
+
+    /// Gives back the commands that cannot wait for the slow job any longer, like [`Self::finish`].
+    pub(in crate::executor) fn release_overdue(&mut self, is_overdue: impl Fn(&Queued) -> bool) -> Vec<Queued> {
+        let has_overdue = || self.held.iter().any(|held| !held.is_running && is_overdue(&held.queued));
+        if self.waits_for_slow_job() && has_overdue() { self.release(is_overdue) } else { Vec::new() }
     }
 
     /// Gives up all commands. Running jobs go on, and their results are dropped.
@@ -183,11 +194,12 @@ impl Turns {
 
     /// Keeps the command whose slow script is running, and the families that only wait for it to end. Looking at those after
     /// every quick job would cost more than the job.
-    fn release(&mut self) -> Vec<Queued> {
+    fn release(&mut self, is_overdue: impl Fn(&Queued) -> bool) -> Vec<Queued> {
         let is_waiting = |family: &Family| !family.must_return && family.slow.len() == family.next_round;
         let stays = |held: &Held| {
             let family = held.queued.command().and_then(|command| self.families.get(&*root(&command.key)));
-            held.is_running || (held.queued.received().is_none() && family.is_some_and(is_waiting))
+            let may_wait = || held.queued.received().is_none() && !is_overdue(&held.queued);
+            held.is_running || (family.is_some_and(is_waiting) && may_wait())
         };
         let staying: Vec<bool> = self.held.iter().map(|held| self.is_slow_running && stays(held)).collect();
         let mut released = Vec::new();
@@ -236,7 +248,7 @@ impl Turns {
             self.streams.insert(received.from, Stream { last: received.number, round: held.round, is_stalled });
         }
         if let (Pace::Slow, Queued::Entity(command)) = (held.pace, &mut held.queued) {
-            command.answer.exempt();
+            command.answer.set_aside();
         }
         self.clients += usize::from(held.queued.internal().is_none());
         self.held.push(held);

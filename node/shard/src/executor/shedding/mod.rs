@@ -3,6 +3,7 @@
 //!
 //! Messages, timers and the system shard's commands have no ticket, so they are neither counted nor shed.
 
+mod expiries;
 mod limit;
 mod shares;
 mod ticket;
@@ -20,6 +21,7 @@ use berth_shared::seam::{BootInstant, simulation};
 
 use super::pacing::BATCH_COMMANDS_ENOUGH;
 use crate::Shard;
+use expiries::Expiries;
 use limit::{Queue, QueueLimit};
 use shares::Shares;
 use ticket::Counts;
@@ -62,6 +64,7 @@ pub(super) struct Shedder {
 #[derive(Debug, Default)]
 struct Policy {
     limit: QueueLimit,
+    expiries: Expiries,
     shares: Shares,
     latency_target: Option<Duration>,
 }
@@ -72,10 +75,9 @@ impl Shard {
         self.executor.shedder.admit(arrival)
     }
 
-    /// True if the shard has recently shed commands because its queue was full.
+    /// True if the shard has recently shed commands because its queue was full, or because they kept expiring in it.
     pub fn is_overloaded(&self, now: BootInstant) -> bool {
-        let refused_at = self.executor.shedder.policy.lock().limit.refused_at();
-        refused_at.is_some_and(|at| now.since(at) < REPORTED_FOR)
+        self.executor.shedder.is_overloaded(now)
     }
 
     pub fn read_queue(&self) -> QueueReading {
@@ -98,9 +100,17 @@ impl Shedder {
         self.is_saturated.store(is_saturated, Ordering::Relaxed);
     }
 
+    fn is_overloaded(&self, now: BootInstant) -> bool {
+        let policy = self.policy.lock();
+        let shed_at = policy.limit.refused_at().max(policy.expiries.lasting_at());
+        shed_at.is_some_and(|at| now.since(at) < REPORTED_FOR)
+    }
+
     fn admit(&self, Arrival { key, now, deadline, latency_target }: Arrival<'_>) -> Result<Ticket, Shed> {
         let Some(target) = latency_target else { return Ok(Ticket::new(&self.counts, now, None)) };
-        if simulation::sheds() || !self.policy.lock().admits(key, now, target, self.queue()) {
+        let mut policy = self.policy.lock();
+        policy.expiries.observe(now, self.counts.expired());
+        if simulation::sheds() || !policy.admits(key, now, target, self.queue()) {
             return Err(Shed::QueueFull);
         }
 

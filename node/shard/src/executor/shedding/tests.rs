@@ -153,6 +153,25 @@ fn a_slow_shard_sheds_and_is_quick_to_do_so_again() {
 }
 
 #[test]
+fn lasting_expiries_are_reported_as_an_overload() {
+    // The shard serves 10 commands a second. One burst expires in part, but 12 a second keep doing so.
+    for (burst, per_second, is_overloaded) in [(25, 5, false), (0, 12, true)] {
+        let mut model = Model::with_batches(1, 100);
+        (0..burst).for_each(|_| model.send());
+        model.run(20, |model| {
+            (0..model.due(per_second)).for_each(|_| model.send());
+            let now = model.now();
+            while let Some(ticket) = model.waiting.pop_front_if(|ticket| ticket.is_overdue(now)) {
+                assert!(ticket.expire());
+            }
+        });
+
+        assert!(model.refused == 0 && model.shedder.counts.expired() > 0);
+        assert_eq!(model.shedder.is_overloaded(model.now()), is_overloaded);
+    }
+}
+
+#[test]
 fn slow_commits_cause_no_refusal() {
     let mut model = Model::with_batches(1024, 1200);
     model.run_at(30, 400);

@@ -12,6 +12,8 @@ pub(super) struct Counts {
     started: AtomicUsize,
     /// The commands that have left the queue in any other way than by expiring.
     served: AtomicU64,
+    /// The commands that were shed from the queue, because they had waited too long.
+    expired: AtomicU64,
 }
 
 /// Counts a command as waiting until its decision starts, and as started until it is dropped.
@@ -20,7 +22,7 @@ pub struct Ticket {
     counts: Arc<Counts>,
     stage: Stage,
     arrived: BootInstant,
-    /// `None` if the command must not be shed.
+    /// `None` if the command must not be shed. One that has started may be in the log.
     expires: Option<BootInstant>,
     served_before: u64,
 }
@@ -28,6 +30,8 @@ pub struct Ticket {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
     Waiting,
+    /// It still waits, but no longer counts towards the shard's queue.
+    Aside,
     Started,
     Expired,
 }
@@ -45,6 +49,10 @@ impl Counts {
         self.served.load(Ordering::Relaxed)
     }
 
+    pub(super) fn expired(&self) -> u64 {
+        self.expired.load(Ordering::Relaxed)
+    }
+
     fn serve(&self) {
         self.waiting.fetch_sub(1, Ordering::Relaxed);
         self.served.fetch_add(1, Ordering::Relaxed);
@@ -57,8 +65,17 @@ impl Ticket {
         Self { counts: counts.clone(), stage: Stage::Waiting, arrived, expires, served_before: counts.served() }
     }
 
-    /// Ends the wait. Returns the time of the command's arrival, unless it has started before.
+    /// Takes the command out of the shard's queue. It is still shed if it does not start in time.
+    pub(in crate::executor) fn set_aside(&mut self) {
+        if self.stage == Stage::Waiting {
+            self.stage = Stage::Aside;
+            self.counts.serve();
+        }
+    }
+
+    /// Ends the wait. Returns the time of the command's arrival, unless it has left the queue before.
     pub(in crate::executor) fn start(&mut self) -> Option<BootInstant> {
+        self.expires = None;
         if self.stage != Stage::Waiting {
             return None;
         }
@@ -79,13 +96,14 @@ impl Ticket {
         let is_shed = self.may_be_shed();
         if self.stage == Stage::Waiting {
             self.stage = Stage::Expired;
+            self.counts.expired.fetch_add(u64::from(is_shed), Ordering::Relaxed);
         }
         is_shed
     }
 
-    /// A command that has started may be in the log. A shard that has served nobody meanwhile is stuck, and not overloaded.
+    /// A shard that has served nobody meanwhile is stuck, and not overloaded.
     fn may_be_shed(&self) -> bool {
-        self.expires.is_some() && self.stage == Stage::Waiting && self.counts.served() > self.served_before
+        self.expires.is_some() && self.counts.served() > self.served_before
     }
 }
 
@@ -93,6 +111,7 @@ impl Drop for Ticket {
     fn drop(&mut self) {
         match self.stage {
             Stage::Waiting => self.counts.serve(),
+            Stage::Aside => {}
             Stage::Started => _ = self.counts.started.fetch_sub(1, Ordering::Relaxed),
             Stage::Expired => _ = self.counts.waiting.fetch_sub(1, Ordering::Relaxed),
         }

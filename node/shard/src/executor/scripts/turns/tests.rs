@@ -102,6 +102,18 @@ fn slow_entities_take_turns() {
 }
 
 #[test]
+fn overdue_commands_leave_while_a_slow_job_runs() {
+    let mut turns = Turns::default();
+    ["a1", "a2", "a3", "b1"].into_iter().for_each(|name| hold(&mut turns, command(name), SLOW));
+    assert_eq!(start(&mut turns, Pace::Slow), ["a1"]);
+
+    let name = |queued: &Queued| queued.command().unwrap().principal.clone();
+    let released = turns.release_overdue(|queued| name(queued) != "a3");
+    assert_eq!(released.iter().map(name).collect::<Vec<_>>(), ["a2", "b1"]);
+    assert_eq!(finish(&mut turns, Pace::Slow), ["a1", "a3"]);
+}
+
+#[test]
 fn quick_commands_pass_a_slow_entity_but_not_their_own() {
     let mut turns = Turns::default();
     for (name, estimate) in [("a1", SLOW), ("a2", None), ("b1", None)] {
