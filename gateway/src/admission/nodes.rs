@@ -38,6 +38,8 @@ struct Node {
     asked: BootInstant,
     /// Time of the last one that was refused.
     refused: Option<BootInstant>,
+    /// Time of the node's last answer.
+    answered: Option<BootInstant>,
 }
 
 /// Permit for one request in flight at a node, released on drop.
@@ -78,7 +80,7 @@ impl NodePermits {
         if nodes.get(address).is_none_or(|node| node.is_forgotten(now)) {
             nodes.retain(|_, node| !node.is_forgotten(now));
             let (adaptive, reads) = (Adaptive::new(self.shared.config), Adaptive::for_reads(self.shared.config));
-            let node = Node { taken: 0, adaptive, reads_taken: 0, reads, asked: now, refused: None };
+            let node = Node { taken: 0, adaptive, reads_taken: 0, reads, asked: now, refused: None, answered: None };
             nodes.insert(address.to_owned(), node);
         }
         let node = nodes.get_mut(address)?;
@@ -117,9 +119,15 @@ impl NodePermit {
         &self.address
     }
 
+    /// When the node has last answered any request.
+    pub(crate) fn last_answer(&self) -> Option<BootInstant> {
+        self.shared.nodes.lock().get(&self.address)?.answered
+    }
+
     /// Records the duration of one attempt. `answered` is false if it was given up.
     pub(crate) fn observe(&self, now: BootInstant, took: Duration, answered: bool) {
         if let Some(node) = self.shared.nodes.lock().get_mut(&self.address) {
+            node.answered = if answered { Some(now) } else { node.answered };
             node.adaptive.observe(now, took, answered, node.taken);
             if self.is_read {
                 node.reads.observe(now, took, answered, node.reads_taken);

@@ -35,6 +35,9 @@ const PAUSE_MAX: Duration = Duration::from_millis(160);
 /// may wait for 1.5 s, and an overloaded node that is also moving shards may need another second to commit it.
 const RETRY_TIME_MIN: TimeLimit = TimeLimit::from_millis(2500).plus_trips(ATTEMPT_TRIPS);
 
+/// A former owner is waited for until it has been silent for this long. A failover takes longer, so it is not delayed by that.
+const FORMER_OWNER_SILENCE: Duration = Duration::from_millis(500);
+
 /// What a command that is sent again must know of earlier attempts that may still run (rule G2).
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Unsettled {
@@ -218,7 +221,10 @@ impl<N: Nodes> Forward<N> {
             Some(address) if time.takes_permit && !self.enter(permit, address, operation) => Err(busy(target)),
             Some(address) => match encode(shard, attempt).and_then(|request| wrap(request, address)) {
                 None => Err(Attempt::NotExecuted),
-                Some(payload) => self.send(target, address, payload, until, time.wait_until.is_some()).await,
+                Some(payload) => {
+                    let moved = self.until_moved(target, address, permit.as_ref().filter(|_| is_sheddable));
+                    self.send(target, address, payload, until, pin!(moved), time.wait_until.is_some()).await
+                }
             },
         };
         Call { shard, asked, traits, until, result }
@@ -263,23 +269,32 @@ impl<N: Nodes> Forward<N> {
         permit.is_some()
     }
 
-    /// Sends a request to `address` and waits for the response, no longer than `until`, and only until another node becomes the
-    /// owner, because the old one may stay silent. `waits` marks a long poll.
+    /// Ends when another node than the one at `address` has become the owner, because the former one may stay silent.
+    ///
+    /// `settled` is the permit of a command that no earlier attempt may have run. It waits a moment for a former owner that is alive.
+    /// After a hand-off, that one reports that it has not run the command, so the next owner can still refuse it (rule G2).
+    async fn until_moved(&self, target: Target<'_>, address: &str, settled: Option<&NodePermit>) {
+        let Target::Owner(key) = target else { return std::future::pending().await };
+        self.nodes.until(key, |owner| owner.is_some_and(|owner| owner.address != address)).await;
+
+        let silence = settled.and_then(NodePermit::last_answer).map(|at| self.now().since(at));
+        if let Some(left) = silence.and_then(|silence| FORMER_OWNER_SILENCE.checked_sub(silence)) {
+            // Boxed, because every request would otherwise need room for this timer.
+            Box::pin(self.seams.spawner.sleep(left)).await;
+        }
+    }
+
+    /// Sends a request to `address` and waits for the response, no longer than `until`, and only until it is `given_up`. `waits`
+    /// marks a long poll.
     async fn send(
         &self,
         target: Target<'_>,
         address: &str,
         payload: Bytes,
         until: BootInstant,
+        given_up: impl Future<Output = ()> + Send,
         waits: bool,
     ) -> Result<Bytes, Attempt> {
-        let has_moved = |owner: Option<&ShardOwner>| owner.is_some_and(|owner| owner.address != address);
-        let given_up = pin!(async {
-            match target {
-                Target::Owner(key) => self.nodes.until(key, has_moved).await,
-                Target::Replica { .. } | Target::Anyone => std::future::pending().await,
-            }
-        });
         let sent = match waits {
             false => self.nodes.call(address, payload, until, given_up).await,
             true => self.nodes.poll(address, payload, until, given_up).await,

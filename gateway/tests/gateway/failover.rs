@@ -176,6 +176,27 @@ async fn pending_requests_move_to_a_new_owner_at_once() {
     }
 }
 
+/// The news of a hand-off overtakes the former owner's answers. Without those, each outcome would be unknown.
+#[tokio::test(start_paused = true)]
+async fn commands_wait_a_moment_for_a_former_owner_that_is_alive() {
+    for (is_answering, unknown, ends) in [(true, 0, 200), (false, 20, 500)] {
+        let cluster = Cluster::start().await;
+        all_good(cluster.commands(1)).await;
+        cluster.nodes[0].does(Does::Hang);
+        let commands = cluster.commands(20);
+        cluster.sleep_ms(100).await;
+        cluster.take_over(2, true);
+        cluster.sleep_ms(100).await;
+        if is_answering {
+            cluster.nodes[0].answer_hanging();
+        }
+
+        let (slowest, _) = all_good(commands).await;
+        assert!((millis(ends)..millis(ends + 20)).contains(&slowest), "{slowest:?}");
+        assert_eq!(cluster.attempts("unknown").await, unknown);
+    }
+}
+
 /// A stopped node keeps its connection open, and every push about the next owner is lost.
 #[tokio::test(start_paused = true)]
 async fn a_stopped_owner_is_given_up_and_the_next_one_found_without_news() {
