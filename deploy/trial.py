@@ -65,7 +65,7 @@ These install their own too, and need the metrics server, Prometheus and its ada
 
 | step | what must hold |
 | --- | --- |
-| autoscale | --busy-rate makes 3 nodes grow to 8, the shards split, and the nodes leave one by one: no request fails. 19 minutes |
+| autoscale | 3 overloaded nodes become 5, and then 3 again: only 429s until they have grown, no failure later, and no write is lost |
 | autoscale-enable | switching the autoscaler on or off, upgrading, and a missing metric remove no pod |
 | autoscale-blocked | a drain is blocked: no other node is removed until it has ended |
 
@@ -127,9 +127,9 @@ def main() -> int:
     parser.add_argument("--old-berth", metavar="PROGRAM", help="the program berth of that release")
     parser.add_argument("--shop-image", metavar="NAME:TAG", help="an image whose ENTRYPOINT is the example `shop`")
     parser.add_argument("--next-shop-image", metavar="NAME:TAG", help="the same with the example `releases`")
-    parser.add_argument("--busy-rate", type=int, default=75, metavar="RATE", help="journeys per second that make the nodes grow")
-    text = "5 nodes must each use 1.5 times this under --busy-rate, and 4 idle ones under 0.75 times this; the default suits debug builds"
-    parser.add_argument("--target-cpu", default="90m", metavar="CORES", help=text)
+    parser.add_argument("--busy-rate", type=int, metavar="RATE", help="commands per second that overload 3 nodes (default: measured)")
+    text = "the autoscaler's target, which is 60 %% of a node's limit; the default suits two cores"
+    parser.add_argument("--target-cpu", default="150m", metavar="CORES", help=text)
     options = parser.parse_args(own)
     if "all" in options.steps:
         options.steps = [step for step in STEPS if not step.endswith("-restart")]

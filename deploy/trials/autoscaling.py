@@ -1,18 +1,24 @@
 """Steps with the nodes' autoscaler, whose windows are shortened to a minute. They need both metrics APIs of Kubernetes."""
 
 import json
+import re
 import time
 from collections.abc import Callable
 
-from .load import load
+from .demand import Demand, install_with_jobs
 from .mistakes import ready
-from .release import NO_VOLUMES, Counters, Release, require, run, wait_for
+from .release import NO_VOLUMES, Counters, Failure, Release, require, run, wait_for
 
 WINDOW = 60
 WINDOWS = [f"nodes.autoscaling.{name}AfterSeconds={WINDOW}" for name in ("grow", "shrink")]
 ON = [NO_VOLUMES, "nodes.autoscaling.enabled=true", *WINDOWS]
 # No node reaches this, so processor time always asks for the minimum.
 IDLE = "nodes.autoscaling.targetCpu=100"
+# In the step `autoscale`, the target's share of a node's limit on processor time, and the load as a multiple of what three nodes serve.
+TARGET_SHARE = 0.6
+OVERLOAD = 1.5
+# The overload has ended once no command has been refused for this many seconds.
+QUIET = 15
 # Kubernetes removes the pod with the lowest cost first.
 COST = "controller.kubernetes.io/pod-deletion-cost"
 
@@ -20,10 +26,6 @@ COST = "controller.kubernetes.io/pod-deletion-cost"
 def size(release: Release) -> int:
     """The number of nodes that the autoscaler has asked for."""
     return int(release.kubectl("get", f"deployment/{release.object_name('nodes')}", "--output", "jsonpath={.spec.replicas}"))
-
-
-def shards(release: Release) -> int:
-    return int(max(release.metric("nodes", "berth_node_cluster_shards"), default=0))
 
 
 def conditions(release: Release) -> str:
@@ -50,21 +52,45 @@ def require_for(seconds: float, condition: Callable[[], object], otherwise: str)
         require(condition(), otherwise)
 
 
+def with_small_limits(target: str) -> list[str]:
+    """Values for nodes that may use little more processor time than the autoscaler's target."""
+    match = re.fullmatch(r"(\d*\.?\d+)(m?)", target)
+    if not match:
+        raise Failure(f"--target-cpu {target}: give the cores as 0.12 or 120m")
+    limit = f"{float(match[1]) * (1 if match[2] else 1000) / TARGET_SHARE:.0f}m"
+    processors = [f"nodes.autoscaling.targetCpu={target}", *(f"nodes.resources.{part}.cpu={limit}" for part in ("requests", "limits"))]
+    # With five shards, the growth halves the work of the busiest node.
+    return [*ON, *processors, "cluster.shards=5"]
+
+
 def autoscale(release: Release) -> None:
-    """A light load runs throughout, and that of --busy-rate for the first minutes."""
-    options = release.options
-    values = ["nodes.autoscaling.maxReplicas=8", f"nodes.autoscaling.targetCpu={options.target_cpu}"]
-    release.install_anew(*ON, *values, "cluster.shardsPerNode=1", f"nodes.settings.cluster.split_after={WINDOW}s")
-    counters, founded = Counters(release).write(), shards(release)
-    with load(release, rate=1, duration=f"{18 * WINDOW}s"):
-        with load(release, rate=options.busy_rate, duration=f"{5 * WINDOW}s"):
-            grown = follow(release, 8, 5 * WINDOW)
-        shrunk = follow(release, 3, 12 * WINDOW)
-    require(grown == sorted(grown) and len(grown) > 2, f"the nodes did not grow in steps: {grown}")
-    require(shrunk == [8, 7, 6, 5, 4, 3], f"the nodes did not leave one by one: {shrunk}")
-    print(f"the {founded} shards have become {shards(release)}")
-    require(shards(release) > founded, "the shards have not split")
-    counters.require_all()
+    """The autoscaler may add nodes only once three have been overloaded for a while. Otherwise it might be quicker than the overload."""
+    install_with_jobs(release, *with_small_limits(release.options.target_cpu), "nodes.autoscaling.maxReplicas=3")
+    demand, began = Demand(release), time.monotonic()
+    capacity = demand.capacity()
+    require(capacity, "no command has succeeded")
+    demand.rate = release.options.busy_rate or OVERLOAD * capacity
+    print(f"3 nodes serve {capacity:.0f} commands per second, and get {demand.rate:.0f}", flush=True)
+
+    with demand.running():
+        wait_for("a node to report its overload", lambda: max(release.metric("nodes", "berth_node_pressure"), default=0) > 1)
+        require_for(WINDOW / 2, lambda: size(release) == 3, "the autoscaler has passed its maximum")
+        release.kubectl("patch", "hpa", release.object_name("nodes"), "--patch", json.dumps({"spec": {"maxReplicas": 5}}))
+        grown = follow(release, 5, 3 * WINDOW)
+        wait_for("the shards to spread", lambda: release.metric("nodes", "berth_node_owned_shards") == [1] * 5)
+        took = wait_for("the queues to drain", lambda: not demand.statuses(time.monotonic() - QUIET)[429], WINDOW)
+        relieved = time.monotonic() - QUIET
+        print(f"refusals have ended {max(0, took - QUIET):.0f} s after the last shard had moved", flush=True)
+        require_for(WINDOW, lambda: size(release) == 5, "a busy node was removed")
+        demand.rate = capacity / 20
+        shrunk = follow(release, 3, 8 * WINDOW)
+    before, after = demand.statuses(began, relieved), demand.statuses(relieved)
+    print(f"the statuses were {dict(before)} until the cluster had grown, and {dict(after)} afterwards")
+    demand.require_exact_counts()
+    require(set(before) == {200, 429}, "an overloaded cluster must refuse some commands with 429, and fail none")
+    require(set(after) == {200}, "a command has failed after the cluster had grown")
+    require(grown == sorted(grown), f"the nodes did not only grow: {grown}")
+    require(shrunk == [5, 4, 3], f"the nodes did not leave one by one: {shrunk}")
 
 
 def autoscale_enable(release: Release) -> None:
