@@ -10,7 +10,7 @@ import threading
 import time
 from collections.abc import Callable
 from pathlib import Path
-from signal import SIGCONT, SIGKILL, SIGSTOP, SIGTERM
+from signal import SIGCONT, SIGINT, SIGKILL, SIGSTOP, SIGTERM
 from typing import Self, TypeVar
 
 HOST = "127.0.0.1"
@@ -37,6 +37,8 @@ def die_with_parent() -> None:
     """Runs in a child before exec. Makes the kernel kill the child when the script ends, and restores the original niceness."""
     _libc.prctl(PR_SET_PDEATHSIG, SIGKILL)
     os.setpriority(os.PRIO_PROCESS, 0, NICENESS)
+    # A shell's background job ignores SIGINT. A program that inherited this would miss the signal during its start.
+    _libc.signal(SIGINT, None)
 
 
 def environment(settings: dict[str, str]) -> dict[str, str]:
