@@ -174,6 +174,28 @@ def test_forgetting_sooner_needs_consent(cluster):
     assert consents('forgetAfter: "2m"', "") == consents("", "") == []
 
 
+def test_rollback_to_forgetting_needs_consent(start_cluster, programs, shim_library):
+    cluster = start_cluster(Sessions, shim_library, nodes=1, shards=1)
+    cluster.deploy(SESSION)
+    cluster.deploy('define("session", {});')
+    cluster.open("kept", "ann")
+    assert cluster.call("DELETE", "/v1/entities/session/kept")[0] == 204
+
+    def roll_back(*options):
+        words = [f"{programs}/berth", "rollback", "--url", "http://{}:{}".format(*cluster.gateway.admin), *options]
+        return subprocess.run(words, capture_output=True, text=True, check=False)
+
+    status, answer = cluster.offer(SESSION)
+    assert status == 422 and "--accept session/forget" in answer["detail"], answer
+    refused = roll_back()
+    assert refused.returncode == 1 and "--accept session/forget" in refused.stderr, refused
+    assert cluster.status_of("kept") == 410
+
+    accepted = roll_back("--accept", "session/forget")
+    assert accepted.returncode == 0, accepted
+    cluster.forget("kept")
+
+
 def test_a_forgotten_id_begins_anew(cluster):
     cluster.open("live", "eve")
     behind = cluster.feed()[1]

@@ -70,7 +70,7 @@ fn stranded(Uses { count, example, is_partial }: &Uses) -> Option<String> {
 pub(super) fn judged(mut changes: Vec<Change>, terms: &Terms, accepted: &[String]) -> Vec<release_view::Change> {
     changes.sort_by(|one, other| one.kind.cmp(&other.kind));
     let judge = |Change { kind, text, is_warning, accept }| {
-        let accept = accept.filter(|name: &String| !terms.only_warns() && !Change::is_accepted(name, accepted));
+        let accept = accept.filter(|name: &String| !terms.only_warns(name) && !Change::is_accepted(name, accepted));
         release_view::Change { kind, text, warning: is_warning, accept }
     };
     changes.into_iter().map(judge).collect()

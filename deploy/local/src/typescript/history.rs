@@ -36,6 +36,9 @@ pub(crate) struct RollbackArguments {
     /// A number from `berth deployments`. By default, the deployment before the present one.
     #[arg(value_name = "NUMBER")]
     number: Option<u64>,
+    /// A change that is intended, by the name in a refusal. Only a new or shorter forgetAfter needs it. May be repeated.
+    #[arg(long, value_name = "NAME")]
+    accept: Vec<String>,
     #[command(flatten)]
     options: Options,
     #[command(flatten)]
@@ -51,7 +54,7 @@ pub(crate) async fn list(ListArguments { number, out, cluster }: &ListArguments)
 }
 
 pub(crate) async fn roll_back(
-    RollbackArguments { number, options, cluster }: &RollbackArguments,
+    RollbackArguments { number, accept, options, cluster }: &RollbackArguments,
 ) -> anyhow::Result<ExitCode> {
     let KeptList { deployments } = cluster.get(PATH).await?;
     let present = deployments.first().context("nothing is deployed")?.number;
@@ -59,6 +62,7 @@ pub(crate) async fn roll_back(
     let wanted = number.or_else(before).with_context(|| format!("the cluster keeps no deployment before {present}"))?;
     let mut proposal =
         options.proposal(Proposal { modules: modules(cluster, &deployments, wanted).await?, ..Proposal::default() });
+    proposal.accept.clone_from(accept);
     // Of two people who roll back at once, the second must not undo the rollback of the first.
     proposal.if_deployment = proposal.if_deployment.or(number.is_none().then_some(present));
     let (release, again) = (Release::of(proposal.clone()), format!("`berth rollback {wanted}`"));

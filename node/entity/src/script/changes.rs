@@ -11,6 +11,8 @@ use crate::Registry;
 
 /// Limit on the names in one sentence.
 const NAMES_MAX: usize = 10;
+/// The subject in `--accept KIND/forget`.
+const FORGET: &str = "forget";
 
 /// One line about a deployment.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -77,6 +79,11 @@ impl Change {
         let is_below = |rest: &str| rest.is_empty() || rest.starts_with('/');
         accepted.iter().any(|accepted| name.strip_prefix(accepted).is_some_and(is_below))
     }
+
+    /// True if even a rollback needs consent for the change with this name, because it removes stored data for good.
+    pub fn is_irreversible(name: &str) -> bool {
+        name.split_once('/').is_some_and(|(_, subject)| subject == FORGET)
+    }
 }
 
 impl Manifest {
@@ -124,7 +131,7 @@ fn of_forgetting(kind: &str, before: &Definition, after: &Definition, terms: &Te
          deleted already",
         millis / 1000
     );
-    terms.may_have_entities(kind).then(|| Change::to_accept(kind, "forget", text))
+    terms.may_have_entities(kind).then(|| Change::to_accept(kind, FORGET, text))
 }
 
 fn of_members(kind: &str, before: Option<&Definition>, after: &Definition, terms: &Terms) -> Vec<Change> {

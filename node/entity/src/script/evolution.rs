@@ -53,9 +53,9 @@ pub(super) struct Lineage {
 }
 
 impl Terms {
-    /// True if changes that would need consent get only a warning.
-    pub fn only_warns(&self) -> bool {
-        self.is_rollback || self.is_development
+    /// True if the change with this name for `--accept` needs no consent, and gets only a warning.
+    pub fn only_warns(&self, name: &str) -> bool {
+        self.is_development || (self.is_rollback && !Change::is_irreversible(name))
     }
 
     /// The rules for the modules. Before cluster version 20, a node of release 0.3.0 may come to run them.

@@ -118,9 +118,9 @@ impl Checks {
         checks
     }
 
-    /// The finding for a change that the cluster refuses without consent, unless it is part of a rollback.
+    /// The finding for a change that the cluster refuses without consent. In a rollback, most changes need none.
     fn to_accept(&self, check: Check, text: &str, name: &str) -> Finding {
-        match self.combined.is_rollback {
+        match self.combined.is_rollback && !Change::is_irreversible(name) {
             true => Finding::new(Level::Note, check, text),
             false => declarations::to_review(check, text, name, &self.arguments),
         }
