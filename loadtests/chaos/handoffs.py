@@ -6,6 +6,7 @@ import asyncio
 import gc
 import time
 
+from chaos import fsyncs
 from chaos.elastic import LOAD_COLUMNS, SPREAD_COLUMNS, elastic_trial, end_of_load
 from chaos.histories import OK
 from chaos.logs import JSON_LINES, HandOff, Tails
@@ -25,6 +26,10 @@ IDLE_CHANGES_MAX = 4
 
 
 async def hand_offs(options, network):
+    delay = fsyncs.Delay(options.place, options.fsync_delay) if options.fsync_delay else None
+    settings = JSON_LINES | (delay.settings if delay else {})
+    print(f"an fsync takes {fsyncs.median_ms(options.place):.2f} ms (p50), and {options.fsync_delay:g} ms are added", flush=True)
+
     columns = [("try", 3), ("change", 6), *SPREAD_COLUMNS, ("settled s", 9), ("hand-offs", 9), ("measured", 8)]
     columns += [("p50 ms", 6), ("p99 ms", 6), ("max ms", 6), ("own p50", 7), ("own max", 7), ("calm max", 8), ("lag max", 7)]
     report = Report(options, [*columns, *LOAD_COLUMNS, *COUNTS, ("violations", 10)])
@@ -32,7 +37,7 @@ async def hand_offs(options, network):
     gc.disable()
     if speed.is_judged():
         come_first()
-    async with elastic_trial(options, network, "hand-offs", options.dns, node_settings=JSON_LINES) as trial, trial:
+    async with elastic_trial(options, network, "hand-offs", options.dns, node_settings=settings) as trial, trial:
         measured, idle, number = 0, 0, 0
         # At least one node joins, and one leaves.
         while (measured < options.repeat or number < 2) and not report.is_over():
@@ -43,6 +48,8 @@ async def hand_offs(options, network):
                 trial.add("harness", f"{idle} changes of members without a hand-off that could be measured")
                 break
         check_pauses(options, report, trial)
+        if delay and not delay.has_acted():
+            trial.add("harness", "no fsync was delayed: use programs that link the C library dynamically")
     gc.enable()
     return conclude(options, report, trial)
 

@@ -99,6 +99,7 @@ def arguments():
     parser.add_argument("--replace-after", default="3s", help="of nodes in wipe, steps and flap; empty: their default")
     parser.add_argument("--grace", type=float, default=600, help="seconds from SIGTERM to kill -9")
     parser.add_argument("--patience", type=float, default=180, help="seconds that a change of members may take")
+    parser.add_argument("--fsync-delay", type=float, default=0, metavar="MS", help="hand-offs: added to each fsync of the nodes")
     parser.add_argument("--probers", type=int, default=4, help="hand-offs: clients that write every 5 ms, at once")
     parser.add_argument("--pause-p99", type=float, default=50, help="bound of milliseconds without a success in a hand-off")
     parser.add_argument("--pause-max", type=float, default=250, help="bound of milliseconds without a success in a hand-off")
@@ -132,7 +133,10 @@ def arguments():
     gray.add_arguments(parser)
     kill9.add_arguments(parser)
     regions.add_arguments(parser)
-    return parser.parse_args()
+    options = parser.parse_args()
+    if options.fsync_delay and (options.scenario != "hand-offs" or not 0 < options.fsync_delay <= 1000):
+        parser.error("--fsync-delay is only for hand-offs, and takes 0 to 1000 milliseconds")
+    return options
 
 
 def main():
