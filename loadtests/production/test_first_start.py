@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from chaos import fsyncs
 from harness import WAIT_SECONDS_MAX, Cluster, Shape, ask, environment
 
 STARTS, STARTS_FULL = 3, 30
@@ -53,3 +54,10 @@ def test_commands_take_a_path_prefix(start_cluster, programs):
         done = run("/eu/berth/", *words)
         assert done.returncode == 0, done.stderr
     assert "404" in run("/other", "types").stderr, "the prefix must be sent"
+
+
+def test_lone_node_with_a_slow_disk_gets_ready(start_cluster, tmp_path):
+    """Its vote takes longer to reach the disk than the interval between two attempts to stand."""
+    cluster = start_cluster(nodes=1, shards=1, node_settings=fsyncs.Delay(str(tmp_path), 150).settings)
+
+    assert cluster.command("counter", "a", "add", {"by": 1})["version"] == 1

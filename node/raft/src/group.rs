@@ -256,6 +256,12 @@ impl<R: Runtime> RaftGroup<R> {
         self.is_voter() && self.has_reached_floor() && !self.stands_aside()
     }
 
+    /// The library reports a vote only once it is on disk, and queues all triggers until then. On a slow disk, each of those
+    /// would begin a new term before the last one is won, so that a lone voter would never lead.
+    fn is_saving_vote_after(&self, reported: Vote) -> bool {
+        self.journal.vote(self.shard).is_some_and(|saved| saved.term > reported.term)
+    }
+
     fn stands_aside(&self) -> bool {
         self.candidacy.aside.read().contains(&self.shard)
     }
@@ -309,7 +315,8 @@ impl<R: Runtime> Paced for RaftGroup<R> {
         let alive = |node: &NodeId| Some(*node) != leader && connected.binary_search(node).is_ok();
         let position = |node| self.candidacy.position(self.shard, node);
         let rank = || rank(self.shard, self.node, self.voters().into_iter().filter(alive), position);
-        if self.campaigner.lock().is_due(&view, rank, || self.seams.random.next_u64()) && self.may_stand() {
+        let is_due = self.campaigner.lock().is_due(&view, rank, || self.seams.random.next_u64());
+        if is_due && self.may_stand() && !self.is_saving_vote_after(vote) {
             // Begins with a pre-vote, so that an attempt that cannot win disturbs nobody.
             self.trigger("standing for election", self.raft.trigger().elect(true));
         }
