@@ -73,8 +73,8 @@ def cost(cluster: Cluster, command: str, kilobytes: int, seconds: float, idle_sh
         body = {"shapes": [shape(name) for name in ids[first : first + 500]]}
         answer = cluster.send("POST", f"{path}/{'list' if command == 'find' else 'paste'}", body, MINIMAL)
         assert answer.status == 200, answer.body
-    began, before, count = time.monotonic(), processor_seconds(cluster), 0
-    while time.monotonic() < began + seconds:
+    before, began, count = processor_seconds(cluster), time.monotonic(), 0
+    while count == 0 or time.monotonic() < began + seconds:
         chosen = {"ids": numbers.sample(ids, 50 if command == "drag" else 1)}
         if ask(cluster.address, "POST", f"{path}/{command}", chosen, MINIMAL).status != 200:
             return None

@@ -1,5 +1,7 @@
 //! The loads of `--data`, and the entities that they need.
 
+use std::time::Duration;
+
 use anyhow::{Result, ensure};
 use clap::ValueEnum;
 use serde_json::{Map, Value, json};
@@ -11,6 +13,8 @@ const DOCUMENT_BYTES: usize = 1700;
 const LARGE_BYTES: usize = 100_000;
 const LARGE_STATES: u32 = 64;
 const FILLING_CONNECTIONS: u32 = 128;
+/// Per entity, a second apart. So many connections can overload a busy machine.
+const FILLING_ATTEMPTS_MAX: u32 = 60;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Load {
@@ -140,10 +144,20 @@ fn post_all(port: u16, [prefix, command]: [&str; 2], count: u32, body: &Value) -
         let mut connection = Connection::open(port)?;
         for number in (first..count).step_by(FILLING_CONNECTIONS as usize) {
             let path = format!("/v1/entities/{prefix}-{number}/{command}");
-            let (status, answer) = connection.send("POST", &path, body)?;
+            let (status, answer) = post_until_admitted(&mut connection, &path, body)?;
             ensure!(status == 200, "POST {path} at port {port} was answered with {status}: {answer}");
         }
         Ok(())
     };
     crate::on_threads(FILLING_CONNECTIONS.min(count), post_share).map(drop)
+}
+
+fn post_until_admitted(connection: &mut Connection, path: &str, body: &str) -> Result<(u16, String)> {
+    for _ in 1..FILLING_ATTEMPTS_MAX {
+        match connection.send("POST", path, body)? {
+            (429, _) => crate::pause(Duration::from_secs(1)),
+            answer => return Ok(answer),
+        }
+    }
+    connection.send("POST", path, body)
 }
