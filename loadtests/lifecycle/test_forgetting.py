@@ -196,6 +196,18 @@ def test_rollback_to_forgetting_needs_consent(start_cluster, programs, shim_libr
     cluster.forget("kept")
 
 
+def test_rollback_to_a_retention_needs_consent(start_cluster, shim_library):
+    cluster = start_cluster(Sessions, shim_library, nodes=1, shards=1)
+    short = 'define("session", { retention: { last: 2 } });'
+    cluster.deploy(short)
+    cluster.deploy('define("session", {});')
+    cluster.open("kept", "ann")
+
+    status, answer = cluster.offer(short)
+    assert status == 422 and "--accept session/retention" in answer["detail"], answer
+    cluster.deploy(short, accept=["session/retention"])
+
+
 def test_a_forgotten_id_begins_anew(cluster):
     cluster.open("live", "eve")
     behind = cluster.feed()[1]

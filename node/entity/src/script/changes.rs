@@ -11,8 +11,9 @@ use crate::Registry;
 
 /// Limit on the names in one sentence.
 const NAMES_MAX: usize = 10;
-/// The subject in `--accept KIND/forget`.
+/// The subjects in `--accept KIND/subject` of the changes that remove stored data.
 const FORGET: &str = "forget";
+const RETENTION: &str = "retention";
 
 /// One line about a deployment.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -82,7 +83,7 @@ impl Change {
 
     /// True if even a rollback needs consent for the change with this name, because it removes stored data for good.
     pub fn is_irreversible(name: &str) -> bool {
-        name.split_once('/').is_some_and(|(_, subject)| subject == FORGET)
+        name.split_once('/').is_some_and(|(_, subject)| matches!(subject, FORGET | RETENTION))
     }
 }
 
@@ -132,6 +133,17 @@ fn of_forgetting(kind: &str, before: &Definition, after: &Definition, terms: &Te
         millis / 1000
     );
     terms.may_have_entities(kind).then(|| Change::to_accept(kind, FORGET, text))
+}
+
+/// Whoever edits a retention means it, but a rollback can shorten one unnoticed.
+fn of_retention(kind: &str, before: &Definition, after: &Definition, terms: &Terms) -> Option<Change> {
+    let removed = match after.retention.filter(|new| before.retention.is_none_or(|old| new.is_shorter_than(old)))? {
+        Kept::For(millis) => format!("events after {millis} ms"),
+        Kept::Last(count) => format!("all but the last {count} events"),
+    };
+    let text = format!("the retention removes {removed}, which cannot be undone");
+    let needs_consent = terms.is_rollback && terms.may_have_entities(kind);
+    Some(if needs_consent { Change::to_accept(kind, RETENTION, text) } else { Change::warning(kind, text) })
 }
 
 fn of_members(kind: &str, before: Option<&Definition>, after: &Definition, terms: &Terms) -> Vec<Change> {
@@ -184,13 +196,7 @@ fn of_members(kind: &str, before: Option<&Definition>, after: &Definition, terms
         );
         changes.push(Change::warning(kind, text));
     }
-    if let Some(kept) = after.retention.filter(|new| before.retention.is_none_or(|old| new.is_shorter_than(old))) {
-        let removed = match kept {
-            Kept::For(millis) => format!("events after {millis} ms"),
-            Kept::Last(count) => format!("all but the last {count} events"),
-        };
-        changes.push(Change::warning(kind, format!("the retention removes {removed}, which cannot be undone")));
-    }
+    changes.extend(of_retention(kind, before, after, terms));
     changes
 }
 
