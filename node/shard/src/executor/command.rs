@@ -262,8 +262,20 @@ impl Answer {
     }
 
     /// Takes a command out of the shard's queue, because it waits for slow scripts. It is still shed if it does not start in time.
-    pub(super) fn set_aside(&mut self) {
-        self.ticket.iter_mut().for_each(Ticket::set_aside);
+    pub(super) fn set_aside(&mut self, is_behind_other_family: bool) {
+        if let Some(ticket) = &mut self.ticket {
+            ticket.set_aside(is_behind_other_family);
+        }
+    }
+
+    /// True if the gateway can pass on a refusal, because no earlier attempt may have run.
+    pub(super) fn is_sheddable(&self) -> bool {
+        self.ticket.as_ref().is_some_and(Ticket::is_sheddable)
+    }
+
+    /// Counts the command's refusal towards the shard's overload.
+    pub(super) fn count_as_excess(&self) {
+        self.ticket.iter().for_each(Ticket::count_as_excess);
     }
 
     /// True if the command is to be shed, because too little of its time is left.

@@ -8,6 +8,7 @@ use berth_node_entity::script::{
     Activity, Code, Engine, Failure, Host, Invocation, Options as EngineOptions, Pace, Ran,
 };
 use berth_node_shard::executor::Config;
+use berth_shared::problem::Code as Problem;
 use berth_shared::protocol::shedding::Shed;
 use futures_util::FutureExt;
 
@@ -43,13 +44,15 @@ impl Engine for Timed {
     }
 
     fn activity(&self) -> Activity {
-        Painter.activity()
+        Activity { slow_calls: SLOW_CALLS.get(), ..Painter.activity() }
     }
 }
 
 // A stage runs everything on the thread of its test.
 thread_local! {
     static PAINTED: Cell<usize> = const { Cell::new(0) };
+    /// Those of other shards.
+    static SLOW_CALLS: Cell<usize> = const { Cell::new(0) };
 }
 
 /// A [`Painter`] whose states take almost 1 MiB.
@@ -120,22 +123,70 @@ async fn a_job_with_16_results_ends_after_10_ms_by_the_clock() {
     assert_eq!(entries(40, 0, 0).await, [40]);
 }
 
+/// A stage that knows the boxes `a` and `b` to be slow.
+async fn with_slow_boxes(processor_ms: u64, clock_ms: u64) -> Stage {
+    let engine =
+        Timed { processor_time: Duration::from_millis(processor_ms), clock_time: Duration::from_millis(clock_ms) };
+    let stage = Stage::leading_with(Options { host: Some(Host::new(Arc::new(engine))), ..Options::default() }).await;
+    deploy_boxes(&stage, 0).await;
+    for id in ["a", "b"] {
+        let _pending = stage.send(Ask::new("box", id, "paint", "{}")).await;
+        stage.apply_all().await;
+    }
+    stage
+}
+
+/// Sends a command for each id together, in attempts of two seconds.
+async fn paint_all(stage: &Stage, ids: &[&str]) -> Vec<Answered> {
+    let mut pending: Vec<_> =
+        ids.iter().map(|id| admit_ask(stage, Ask::new("box", id, "paint", "{}"), TARGET)).collect();
+    stage.settle().await;
+    stage.apply_all().await;
+    pending.iter_mut().map(|pending| pending.answered().unwrap()).collect()
+}
+
 #[tokio::test(start_paused = true)]
 async fn commands_behind_slow_scripts_are_shed_by_the_clock() {
     // The node gets so little processor time that 0.2 s of work take four seconds.
-    let engine = Timed { processor_time: Duration::from_millis(20), clock_time: Duration::from_millis(400) };
-    let stage = Stage::leading_with(Options { host: Some(Host::new(Arc::new(engine))), ..Options::default() }).await;
-    deploy_boxes(&stage, 0).await;
-    let paint = || Ask::new("box", "a", "paint", "{}");
-    let _known_as_slow = stage.send(paint()).await;
-    stage.apply_all().await;
+    let stage = with_slow_boxes(20, 400).await;
 
-    let mut pending: Vec<_> = (0..10).map(|_| admit_ask(&stage, paint(), TARGET)).collect();
-    stage.settle().await;
-    stage.apply_all().await;
+    let answers = paint_all(&stage, &["a"; 10]).await;
 
-    let is_shed = pending.iter_mut().map(|pending| pending.answered().unwrap() == Answered::Shed(Shed::Expired));
+    let is_shed = answers.iter().map(|answer| *answer == Answered::Shed(Shed::Expired));
     assert_eq!(is_shed.collect::<Vec<_>>(), [[false; 4].as_slice(), &[true; 6]].concat());
+}
+
+#[tokio::test(start_paused = true)]
+async fn slow_command_that_would_end_late_is_refused() {
+    let stage = with_slow_boxes(20, 1400).await;
+    SLOW_CALLS.set(Painter.options().slow_workers());
+
+    let answers = paint_all(&stage, &["a", "b"]).await;
+    assert!(
+        matches!(answers[..], [Answered::Executed { .. }, Answered::Refused { code: Problem::Overloaded, .. }]),
+        "{answers:?}"
+    );
+
+    // Neither an old measurement nor one beside a free worker refuses anything.
+    tokio::time::advance(Duration::from_millis(1400)).await;
+    assert!(matches!(paint_all(&stage, &["b"]).await[..], [Answered::Executed { .. }]));
+    SLOW_CALLS.set(0);
+    assert!(matches!(paint_all(&stage, &["b"]).await[..], [Answered::Executed { .. }]));
+}
+
+#[tokio::test(start_paused = true)]
+async fn excess_of_several_slow_families_is_an_overload() {
+    // In the first case the excess expires, and in the second it is refused at once.
+    for (processor_ms, clock_ms) in [(20, 400), (1000, 300)] {
+        for (ids, is_overloaded) in [(["a", "a"], false), (["a", "b"], true)] {
+            let stage = with_slow_boxes(processor_ms, clock_ms).await;
+            for _ in 0..8 {
+                paint_all(&stage, &ids.repeat(5)).await;
+            }
+
+            assert_eq!(stage.shard.is_overloaded(stage.seams.clock.now()), is_overloaded, "{ids:?}, {clock_ms} ms");
+        }
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -110,6 +110,12 @@ impl Turns {
         !self.families.is_empty() && self.families.contains_key(&*root(entity))
     }
 
+    /// True if slow commands of another family are here. Then more nodes would help, which they do not for a single family.
+    pub(in crate::executor) fn has_other_slow_family(&self, entity: &EntityKey) -> bool {
+        let own = root(entity);
+        self.families.iter().any(|(key, family)| !family.slow.is_empty() && *key != *own)
+    }
+
     /// The last message of this part that is here.
     pub(in crate::executor) fn last_message(&self, from: PartId) -> Option<MessageNumber> {
         self.streams.get(&from).map(|stream| stream.last)
@@ -248,7 +254,7 @@ impl Turns {
             self.streams.insert(received.from, Stream { last: received.number, round: held.round, is_stalled });
         }
         if let (Pace::Slow, Queued::Entity(command)) = (held.pace, &mut held.queued) {
-            command.answer.set_aside();
+            command.answer.set_aside(self.has_other_slow_family(&command.key));
         }
         self.clients += usize::from(held.queued.internal().is_none());
         self.held.push(held);

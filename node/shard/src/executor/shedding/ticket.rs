@@ -12,7 +12,7 @@ pub(super) struct Counts {
     started: AtomicUsize,
     /// The commands that have left the queue in any other way than by expiring.
     served: AtomicU64,
-    /// The commands that were shed from the queue, because they had waited too long.
+    /// The commands that were shed because they had waited too long, or would have.
     expired: AtomicU64,
 }
 
@@ -30,8 +30,10 @@ pub struct Ticket {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
     Waiting,
-    /// It still waits, but no longer counts towards the shard's queue.
+    /// It still waits, but no longer counts towards the shard's queue. It has waited only for its own family.
     Aside,
+    /// The same, but it has waited for another family too, so its expiry shows an overload.
+    AsideBehindOthers,
     Started,
     Expired,
 }
@@ -66,11 +68,22 @@ impl Ticket {
     }
 
     /// Takes the command out of the shard's queue. It is still shed if it does not start in time.
-    pub(in crate::executor) fn set_aside(&mut self) {
+    pub(in crate::executor) fn set_aside(&mut self, is_behind_other_family: bool) {
         if self.stage == Stage::Waiting {
             self.stage = Stage::Aside;
             self.counts.serve();
         }
+        if self.stage == Stage::Aside && is_behind_other_family {
+            self.stage = Stage::AsideBehindOthers;
+        }
+    }
+
+    pub(in crate::executor) fn is_sheddable(&self) -> bool {
+        self.expires.is_some()
+    }
+
+    pub(in crate::executor) fn count_as_excess(&self) {
+        self.counts.expired.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Ends the wait. Returns the time of the command's arrival, unless it has left the queue before.
@@ -94,16 +107,18 @@ impl Ticket {
     /// Ends the wait without a decision. Returns whether that counts as shedding.
     pub(in crate::executor) fn expire(mut self) -> bool {
         let is_shed = self.may_be_shed();
+        if is_shed && matches!(self.stage, Stage::Waiting | Stage::AsideBehindOthers) {
+            self.count_as_excess();
+        }
         if self.stage == Stage::Waiting {
             self.stage = Stage::Expired;
-            self.counts.expired.fetch_add(u64::from(is_shed), Ordering::Relaxed);
         }
         is_shed
     }
 
     /// A shard that has served nobody meanwhile is stuck, and not overloaded.
     fn may_be_shed(&self) -> bool {
-        self.expires.is_some() && self.counts.served() > self.served_before
+        self.is_sheddable() && self.counts.served() > self.served_before
     }
 }
 
@@ -111,7 +126,7 @@ impl Drop for Ticket {
     fn drop(&mut self) {
         match self.stage {
             Stage::Waiting => self.counts.serve(),
-            Stage::Aside => {}
+            Stage::Aside | Stage::AsideBehindOthers => {}
             Stage::Started => _ = self.counts.started.fetch_sub(1, Ordering::Relaxed),
             Stage::Expired => _ = self.counts.waiting.fetch_sub(1, Ordering::Relaxed),
         }
