@@ -196,15 +196,16 @@ def test_rollback_to_forgetting_needs_consent(start_cluster, programs, shim_libr
     cluster.forget("kept")
 
 
-def test_rollback_to_a_retention_needs_consent(start_cluster, shim_library):
+def test_shorter_retention_needs_consent(start_cluster, shim_library):
     cluster = start_cluster(Sessions, shim_library, nodes=1, shards=1)
     short = 'define("session", { retention: { last: 2 } });'
     cluster.deploy(short)
     cluster.deploy('define("session", {});')
     cluster.open("kept", "ann")
 
-    status, answer = cluster.offer(short)
-    assert status == 422 and "--accept session/retention" in answer["detail"], answer
+    for files in (short, f"{short} // With this comment, it is no rollback."):
+        status, answer = cluster.offer(files)
+        assert status == 422 and "--accept session/retention" in answer["detail"], answer
     cluster.deploy(short, accept=["session/retention"])
 
 

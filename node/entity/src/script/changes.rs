@@ -135,14 +135,14 @@ fn of_forgetting(kind: &str, before: &Definition, after: &Definition, terms: &Te
     terms.may_have_entities(kind).then(|| Change::to_accept(kind, FORGET, text))
 }
 
-/// Whoever edits a retention means it, but a rollback can shorten one unnoticed.
+/// A new or shorter retention also applies to the events that are stored already.
 fn of_retention(kind: &str, before: &Definition, after: &Definition, terms: &Terms) -> Option<Change> {
     let removed = match after.retention.filter(|new| before.retention.is_none_or(|old| new.is_shorter_than(old)))? {
         Kept::For(millis) => format!("events after {millis} ms"),
         Kept::Last(count) => format!("all but the last {count} events"),
     };
     let text = format!("the retention removes {removed}, which cannot be undone");
-    let needs_consent = terms.is_rollback && terms.may_have_entities(kind);
+    let needs_consent = terms.may_have_entities(kind);
     Some(if needs_consent { Change::to_accept(kind, RETENTION, text) } else { Change::warning(kind, text) })
 }
 

@@ -109,8 +109,9 @@ impl Checks {
             checks.plans.insert(name.to_owned(), plan);
         }
         for Change { kind, text, accept, .. } in &checks.combined.changes {
-            if let Some((kind, name)) = kind.as_ref().zip(accept.as_ref()).filter(|(it, _)| arguments.includes_kind(it))
-            {
+            // The comparison of the declarations has reported the irreversible ones, for a rollback too.
+            let accept = accept.as_ref().filter(|name| !Change::is_irreversible(name));
+            if let Some((kind, name)) = kind.as_ref().zip(accept).filter(|(it, _)| arguments.includes_kind(it)) {
                 checks.findings.add_to_kind(kind, checks.to_accept(Check::Declaration, text, name));
             }
         }
@@ -118,9 +119,9 @@ impl Checks {
         checks
     }
 
-    /// The finding for a change that the cluster refuses without consent. In a rollback, most changes need none.
+    /// The finding for a change that the cluster refuses without consent, unless it is part of a rollback.
     fn to_accept(&self, check: Check, text: &str, name: &str) -> Finding {
-        match self.combined.is_rollback && !Change::is_irreversible(name) {
+        match self.combined.is_rollback {
             true => Finding::new(Level::Note, check, text),
             false => declarations::to_review(check, text, name, &self.arguments),
         }
