@@ -268,11 +268,6 @@ impl Answer {
         }
     }
 
-    /// True if the gateway can pass on a refusal, because no earlier attempt may have run.
-    pub(super) fn is_sheddable(&self) -> bool {
-        self.ticket.as_ref().is_some_and(Ticket::is_sheddable)
-    }
-
     /// Counts the command's refusal towards the shard's overload.
     pub(super) fn count_as_excess(&self) {
         self.ticket.iter().for_each(Ticket::count_as_excess);

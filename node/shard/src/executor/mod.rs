@@ -88,7 +88,6 @@ use loading::{Loaded, Missing};
 use pipeline::Pipeline;
 use queue::CommandQueue;
 use scripts::migrating::Replays;
-use scripts::slow_jobs::SlowJobs;
 use scripts::turns::Turns;
 use sequences::senders::Senders;
 
@@ -179,7 +178,6 @@ pub struct Executor {
     replays: Replays,
     last_states: LastStates,
     turns: Turns,
-    slow_jobs: SlowJobs,
     families: Families,
     counting: Counting,
     /// The data that the first command of the queue has just missed.
@@ -235,7 +233,6 @@ impl Executor {
             replays: Replays::new(internal_sender.downgrade()),
             last_states: LastStates::default(),
             turns: Turns::default(),
-            slow_jobs: SlowJobs::default(),
             families: Families::default(),
             counting: Counting::new(seams.clock.now()),
             missing: None,
@@ -273,7 +270,10 @@ impl Executor {
                     self.leadership_changed();
                 }
                 Some(finished) = self.pipeline.next_finished() => self.batch_finished(finished),
-                Some((pace, results)) = jobs.next(), if !jobs.is_empty() => self.finish_job(pace, results),
+                Some((pace, results)) = jobs.next(), if !jobs.is_empty() => {
+                    let released = self.turns.finish(pace, results);
+                    self.queue.return_from_turns(released);
+                }
                 () = self.pausing.changed() => {}
                 _ = self.split_proposed.changed(), if !may_decide => {}
                 () = std::future::ready(()), if decides_again => {

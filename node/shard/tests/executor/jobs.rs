@@ -8,7 +8,6 @@ use berth_node_entity::script::{
     Activity, Code, Engine, Failure, Host, Invocation, Options as EngineOptions, Pace, Ran,
 };
 use berth_node_shard::executor::Config;
-use berth_shared::problem::Code as Problem;
 use berth_shared::protocol::shedding::Shed;
 use futures_util::FutureExt;
 
@@ -44,15 +43,13 @@ impl Engine for Timed {
     }
 
     fn activity(&self) -> Activity {
-        Activity { slow_calls: SLOW_CALLS.get(), ..Painter.activity() }
+        Painter.activity()
     }
 }
 
 // A stage runs everything on the thread of its test.
 thread_local! {
     static PAINTED: Cell<usize> = const { Cell::new(0) };
-    /// Those of other shards.
-    static SLOW_CALLS: Cell<usize> = const { Cell::new(0) };
 }
 
 /// A [`Painter`] whose states take almost 1 MiB.
@@ -154,24 +151,6 @@ async fn commands_behind_slow_scripts_are_shed_by_the_clock() {
 
     let is_shed = answers.iter().map(|answer| *answer == Answered::Shed(Shed::Expired));
     assert_eq!(is_shed.collect::<Vec<_>>(), [[false; 4].as_slice(), &[true; 6]].concat());
-}
-
-#[tokio::test(start_paused = true)]
-async fn slow_command_that_would_end_late_is_refused() {
-    let stage = with_slow_boxes(20, 1400).await;
-    SLOW_CALLS.set(Painter.options().slow_workers());
-
-    let answers = paint_all(&stage, &["a", "b"]).await;
-    assert!(
-        matches!(answers[..], [Answered::Executed { .. }, Answered::Refused { code: Problem::Overloaded, .. }]),
-        "{answers:?}"
-    );
-
-    // Neither an old measurement nor one beside a free worker refuses anything.
-    tokio::time::advance(Duration::from_millis(1400)).await;
-    assert!(matches!(paint_all(&stage, &["b"]).await[..], [Answered::Executed { .. }]));
-    SLOW_CALLS.set(0);
-    assert!(matches!(paint_all(&stage, &["b"]).await[..], [Answered::Executed { .. }]));
 }
 
 #[tokio::test(start_paused = true)]

@@ -7,7 +7,6 @@ pub(super) mod computing;
 pub mod migrating;
 pub mod migration_step;
 pub(super) mod replay_turns;
-pub(super) mod slow_jobs;
 pub(super) mod turns;
 
 use std::sync::Arc;
@@ -35,7 +34,8 @@ use crate::executor::queued::Queued;
 
 /// A command is refused if it would wait longer than this for slow scripts. Its caller would soon give up.
 const WAIT_MAX: Duration = Duration::from_secs(2);
-const TOO_SLOW: &str = "the entity's script is slow, and too much such work is waiting; try again later";
+const TOO_SLOW: &str =
+    "the entity's script is slow, and more than two seconds of such work are waiting; try again later";
 const NEEDS_NEWER_RULES: &str = "the entity's code uses query, tryRun, parent or root of its context, but was deployed under the \
                                  rules of release 0.3.0, and nothing was written; finish the upgrade, and then deploy again";
 
@@ -95,7 +95,7 @@ impl Executor {
         let command = self.turns.replace_attempt(command)?;
         if command.received().is_none() && command.is_expired(self.seams.clock.now()) {
             command.answer.expire();
-        } else if self.would_wait_too_long(&command, &script) || self.would_end_too_late(&command, &script) {
+        } else if self.would_wait_too_long(&command, &script) {
             if self.turns.has_other_slow_family(&command.key) {
                 command.answer.count_as_excess();
             }
@@ -158,23 +158,11 @@ impl Executor {
         let paces: &[Pace] = if self.turns.len() == 0 { &[] } else { &[Pace::Quick, Pace::Slow] };
         paces.iter().filter_map(|&pace| {
             let commands = Some(self.turns.start(pace)).filter(|commands| !commands.is_empty())?;
-            if pace == Pace::Slow {
-                self.slow_jobs.start(self.seams.clock.now());
-            }
             let relatives = self.relatives_for(&commands);
             let job = Job::new(commands, relatives, pace, self.next_time(), self.seams.clock.clone());
             let penalties = self.shard.penalties().clone();
             Some(Box::pin(self.seams.spawner.blocking(move || (pace, job.run(&penalties)))) as Running)
         })
-    }
-
-    /// Queues the commands of a job that has ended, and those that have waited for it.
-    pub(super) fn finish_job(&mut self, pace: Pace, results: Vec<Prepared>) {
-        if pace == Pace::Slow {
-            self.slow_jobs.finish(self.seams.clock.now());
-        }
-        let released = self.turns.finish(pace, results);
-        self.queue.return_from_turns(released);
     }
 
     fn hold(&mut self, queued: Queued, script: Option<Script>) {
@@ -211,18 +199,6 @@ impl Executor {
             let wait_max = if command.attempt > 1 { 2 * WAIT_MAX } else { WAIT_MAX };
             work.saturating_mul(shards_per_worker.max(1) as u32) > wait_max
         })
-    }
-
-    /// True if a client's slow command would have to wait for a worker, and has too little time left for that.
-    fn would_end_too_late(&self, command: &Command, script: &Script) -> bool {
-        let lacks_worker = || {
-            let host = command.kind.script().and_then(ScriptKind::host);
-            host.is_some_and(|host| host.activity().slow_calls >= host.options().slow_workers())
-        };
-        script.estimate.is_some()
-            && command.answer.is_sheddable()
-            && self.slow_jobs.would_miss(self.seams.clock.now(), command.deadline)
-            && lacks_worker()
     }
 
     /// Refuses a command whose script must not run now. An erasure and a forced deletion always may.

@@ -78,10 +78,6 @@ impl Ticket {
         }
     }
 
-    pub(in crate::executor) fn is_sheddable(&self) -> bool {
-        self.expires.is_some()
-    }
-
     pub(in crate::executor) fn count_as_excess(&self) {
         self.counts.expired.fetch_add(1, Ordering::Relaxed);
     }
@@ -118,7 +114,7 @@ impl Ticket {
 
     /// A shard that has served nobody meanwhile is stuck, and not overloaded.
     fn may_be_shed(&self) -> bool {
-        self.is_sheddable() && self.counts.served() > self.served_before
+        self.expires.is_some() && self.counts.served() > self.served_before
     }
 }
 
