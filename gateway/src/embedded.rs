@@ -2,15 +2,14 @@
 
 use std::path::PathBuf;
 
+use berth_gateway_core::{Config, Handle};
 use berth_shared::process::embedding::{Error, Sources, Toml};
 use berth_shared::process::{open_files, private};
 use berth_shared::seam::Seams;
 use berth_shared::telemetry::{Metrics, Tracing};
 use futures_util::FutureExt;
 
-use crate::additions::Additions;
-use crate::app::{self, Handle};
-use crate::config::Config;
+use crate::additions::{Additions, start_with};
 
 /// A running gateway. Its tasks run on the runtime that has started it. Dropping it closes its ports, without waiting for the
 /// requests in flight.
@@ -109,6 +108,6 @@ impl Builder {
         config.connections_max = open_files::connections(config.connections_max, open_files::limit());
 
         let metrics = Metrics::new(&[("role", "gateway")])?;
-        Ok(Gateway(app::start_with(config, additions, seams, Tracing::OFF, metrics).await?))
+        Ok(Gateway(start_with(config, additions, seams, Tracing::OFF, metrics).await?))
     }
 }

@@ -369,7 +369,7 @@ def grpc_has_routes_of_its_own(helm: str) -> None:
         {ingress: {enabled: true, grpc: {enabled: true}, annotations: {cert-manager.io/issuer: own, example.com/allow: office}},
          httpRoute: {enabled: true, parentRefs: [{name: public}]}, grpcRoute: {enabled: true, parentRefs: [{name: public}]}}"""
     rendered = Rendered(helm, values)
-    source = (CHART.parents[1] / "gateway/src/grpc/method.rs").read_text()
+    source = (CHART.parents[1] / "gateway/core/src/grpc/method.rs").read_text()
     services = set(re.findall(r'"((?:berth|grpc\.\w+)\.v\w+\.[A-Z]\w+)["/]', source))
     assert len(services) >= 4, services
     ingress = rendered.one("Ingress", "-grpc")

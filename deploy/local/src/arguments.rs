@@ -128,7 +128,9 @@ mod tests {
         let shows = |target: &&str| filter.would_enable(target, &Level::INFO);
         assert!(["shop::cart", "berth_shop", "berth_node_script::log"].iter().all(shows));
         assert!(
-            !["berth_node::app", "berth_node_raft", "berth_gateway::app", "berth_shared", "chitchat"].iter().any(shows)
+            !["berth_node::app", "berth_node_raft", "berth_gateway_core::app", "berth_shared", "chitchat"]
+                .iter()
+                .any(shows)
         );
     }
 }

@@ -7,6 +7,9 @@ use std::sync::Arc;
 
 use axum::extract::FromRequestParts;
 use berth_client::{Client, Network};
+use berth_gateway_core::extension::{
+    self, BERTH_SESSION, Core, LAYER_LIFETIME, Problem, RestResponse, TRACEPARENT, TRACESTATE,
+};
 use berth_shared::auth::{self, Principal};
 use berth_shared::net::http_port::Connection;
 use berth_shared::seam::BootInstant;
@@ -15,18 +18,11 @@ use futures_util::future::BoxFuture;
 use http::header::{AUTHORIZATION, HOST, HeaderMap, HeaderName, HeaderValue};
 use http::request::Parts;
 use http::{Method, Request, Response, StatusCode};
-use http_body_util::combinators::BoxBody;
-use http_body_util::{BodyExt, Full};
+use http_body_util::BodyExt;
 use parking_lot::Mutex;
 
 use super::writes::Writes;
 use super::{Refusal, User};
-use crate::api::{self, Api, Identity};
-use crate::nodes::Connections;
-use crate::operations::credential::{Credential, LAYER_LIFETIME};
-use crate::operations::guard;
-use crate::operations::header::{BERTH_SESSION, TRACEPARENT, TRACESTATE};
-use crate::operations::problem::Problem;
 
 /// Begins the paths of all commands, creations and deletions.
 const ENTITIES: &str = "/v1/entities/";
@@ -52,7 +48,7 @@ pub struct Caller {
 /// Links a request to its gateway. It is among the extensions of every request that layers and routes see.
 #[derive(Clone)]
 pub(super) struct Link {
-    pub(super) api: Arc<Api<Connections>>,
+    pub(super) core: Core,
     /// False if any web page may have made the user's browser send the request.
     pub(super) takes_user: bool,
     /// The client of the newest [`Caller`], for its session.
@@ -62,7 +58,7 @@ pub(super) struct Link {
 
 /// Hands the requests of one caller to the REST API.
 struct InProcess {
-    api: Arc<Api<Connections>>,
+    core: Core,
     user: Option<Principal>,
     headers: HeaderMap,
     connection: Option<Connection>,
@@ -87,18 +83,18 @@ impl Caller {
         let user = link.user(parts);
         let principal = match &user {
             Some(user) => user.name.clone(),
-            None => match guard::authenticate(&link.api.operations.guard, parts).await {
+            None => match link.core.authenticate(parts).await {
                 Ok(principal) => principal.name,
                 Err(problem) => return Err(link.refuse(problem, parts)),
             },
         };
 
-        let key = api::header::idempotency_key(&parts.headers).map_err(|problem| link.refusal(problem, parts))?;
+        let key = extension::idempotency_key(&parts.headers).map_err(|problem| link.refusal(problem, parts))?;
         link.writes.lock().adopt(key);
 
-        let (api, connection) = (link.api.clone(), parts.extensions.get::<Connection>().cloned());
-        let (writes, began) = (link.writes.clone(), api.operations.seams.clock.now());
-        let network = Arc::new(InProcess { api, user, headers: passed_on(&parts.headers), connection, writes, began });
+        let (core, connection) = (link.core.clone(), parts.extensions.get::<Connection>().cloned());
+        let (writes, began) = (link.writes.clone(), core.seams().clock.now());
+        let network = Arc::new(InProcess { core, user, headers: passed_on(&parts.headers), connection, writes, began });
         let mut client = Client::builder("http://localhost").attempts_max(1).unqueued().build_on(network)?;
         let given = || Some(parts.headers.get(BERTH_SESSION)?.to_str().ok()?.to_owned());
         if let Some(token) = link.session_token().or_else(given) {
@@ -138,33 +134,19 @@ impl Link {
 
     /// Refuses a request whose caller is unknown. That costs the quota of anonymous callers, as it does in the REST API.
     pub(super) fn refuse(&self, problem: Problem, parts: &Parts) -> Refusal {
-        let operations = &self.api.operations;
-        let (charged, _) = operations.spend(Ok(Principal::nobody()), operations.seams.clock.now());
-        self.refusal(charged.err().unwrap_or(problem), parts)
+        self.refusal(self.core.charge_anonymous().err().unwrap_or(problem), parts)
     }
 
     pub(super) fn refusal(&self, problem: Problem, parts: &Parts) -> Refusal {
-        let trace_id = self.api.operations.seams.random.next_u128();
+        let trace_id = self.core.seams().random.next_u128();
         problem.log(trace_id);
         Refusal::new(problem, parts.uri.path(), trace_id)
     }
 }
 
-/// Makes the REST API take a request for one of `user`, whatever credential it has.
-pub(super) fn sign(api: &Api<Connections>, parts: &mut Parts, user: Principal) {
-    parts.headers.remove(AUTHORIZATION);
-    let credential = Credential::of_layer(&api.operations.guard, parts, &user);
-    parts.extensions.insert(credential);
-    parts.extensions.insert(Identity::User(user));
-}
-
 /// A 409 may say that an earlier attempt is still running.
 fn is_unapplied(status: StatusCode) -> bool {
     (status.is_client_error() && status != StatusCode::CONFLICT) || status == StatusCode::SERVICE_UNAVAILABLE
-}
-
-fn boxed(response: Response<api::Body>) -> Response<BoxBody<Bytes, String>> {
-    response.map(|body| body.map_err(|cut| cut.to_string()).boxed())
 }
 
 fn passed_on(headers: &HeaderMap) -> HeaderMap {
@@ -191,7 +173,7 @@ impl Network for InProcess {
         })
     }
 
-    fn open(&self, request: Request<Bytes>) -> BoxFuture<'static, Result<Response<BoxBody<Bytes, String>>, String>> {
+    fn open(&self, request: Request<Bytes>) -> BoxFuture<'static, Result<RestResponse, String>> {
         let (mut parts, body) = request.into_parts();
         parts.headers.extend(self.headers.clone());
         parts.headers.insert(HOST, HeaderValue::from_static("localhost"));
@@ -199,31 +181,32 @@ impl Network for InProcess {
             parts.extensions.insert(connection.clone());
         }
         if let Some(user) = &self.user {
-            if self.api.operations.seams.clock.now().since(self.began) >= LAYER_LIFETIME {
-                let expired = Problem::of_guard(auth::Refusal::Missing).into_response(parts.uri.path(), 0);
-                return Box::pin(async move { Ok(boxed(expired)) });
+            if self.core.seams().clock.now().since(self.began) >= LAYER_LIFETIME {
+                let expired =
+                    extension::problem_response(Problem::of_guard(auth::Refusal::Missing), parts.uri.path(), 0);
+                return Box::pin(async move { Ok(expired) });
             }
-            sign(&self.api, &mut parts, user.clone());
+            self.core.sign(&mut parts, user.clone());
         }
 
         let is_write = parts.method != Method::GET && parts.uri.path().starts_with(ENTITIES);
         let writes = is_write.then(|| self.writes.clone()).inspect(|writes| writes.lock().note_sent());
-        let (api, request) = (self.api.clone(), Request::from_parts(parts, Full::new(body)));
+        let answered = self.core.answer(Request::from_parts(parts, body));
         Box::pin(async move {
-            let response = api.answer(request).await;
+            let response = answered.await;
             if let Some(writes) = writes.filter(|_| is_unapplied(response.status())) {
                 writes.lock().note_refused();
             }
-            Ok(boxed(response))
+            Ok(response)
         })
     }
 
     fn key_for(&self, path: &str, body: &[u8]) -> Option<String> {
-        let make = || HeaderValue::from_str(&format!("{:032x}", self.api.operations.seams.random.next_u128()));
+        let make = || HeaderValue::from_str(&format!("{:032x}", self.core.seams().random.next_u128()));
         Some(self.writes.lock().next_key(path, body, || make().expect("hexadecimal digits are a valid value")))
     }
 
     fn random(&self) -> u64 {
-        self.api.operations.seams.random.next_u64()
+        self.core.seams().random.next_u64()
     }
 }

@@ -13,6 +13,8 @@ use axum::Router;
 use axum::body::Body;
 use axum::extract::{ConnectInfo, Request};
 use axum::response::{IntoResponse, Response};
+use berth_gateway_core::Config;
+use berth_gateway_core::extension::{self, BERTH_SESSION, Core, IDEMPOTENCY_KEY, LAYER_LIFETIME, Problem};
 use berth_shared::net::http_port::Connection;
 use berth_shared::net::http_port::origin::{ANY_ORIGIN, Origins};
 use berth_shared::problem::Code;
@@ -20,28 +22,17 @@ use berth_shared::seam::direct;
 use bytes::Bytes;
 use futures_util::{FutureExt, StreamExt};
 use http::HeaderValue;
-use http::header::{CONNECTION, CONTENT_TYPE, COOKIE, EXPECT, UPGRADE};
-use http::request::Parts;
+use http::header::{CONTENT_TYPE, COOKIE};
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tower::{ServiceExt, service_fn};
 
-use super::caller::{self, Link};
+use super::caller::Link;
 use super::writes::Writes;
 use super::{Additions, Next, Refusal, paths};
-use crate::api::Api;
-use crate::config::Config;
-use crate::metrics::Route;
-use crate::nodes::Connections;
-use crate::operations::body::{self, BODY_BYTES_MAX};
-use crate::operations::credential::LAYER_LIFETIME;
-use crate::operations::guard::{about, check_framing, check_host};
-use crate::operations::header::{BERTH_SESSION, IDEMPOTENCY_KEY};
-use crate::operations::problem::Problem;
-use crate::{grpc, mcp};
 
-pub(crate) struct Front {
-    api: Arc<Api<Connections>>,
+pub(super) struct Front {
+    core: Core,
     /// The allowed origins without the wildcard.
     listed: Origins,
     /// The layers around a [`Dispatcher`].
@@ -59,7 +50,7 @@ struct Dispatcher {
 
 impl Front {
     /// `own` serves Berth's protocols.
-    pub(crate) fn new(additions: Additions, own: Next, api: Arc<Api<Connections>>, config: &Config) -> Self {
+    pub(super) fn new(additions: Additions, own: Next, core: Core, config: &Config) -> Self {
         let Additions { mut routes, layers } = additions;
         let own = Next::new(own.map_request(with_user));
         if paths::lacks_fallback(&routes) {
@@ -72,18 +63,23 @@ impl Front {
             Next::new(service_fn(move |request| dispatcher.clone().answer(request).map(Ok::<_, Infallible>)));
 
         let listed: Vec<String> = config.origins().into_iter().filter(|origin| origin != ANY_ORIGIN).collect();
-        Self { api, listed: Origins::new(&listed), layered: layers.iter().fold(innermost, |next, layer| layer(next)) }
+        Self { core, listed: Origins::new(&listed), layered: layers.iter().fold(innermost, |next, layer| layer(next)) }
     }
 
-    pub(crate) async fn answer(&self, request: Request) -> Response {
+    pub(super) fn into_service(self) -> Next {
+        let front = Arc::new(self);
+        Next::new(service_fn(move |request| front.clone().answer(request).map(Ok::<_, Infallible>)))
+    }
+
+    async fn answer(self: Arc<Self>, request: Request) -> Response {
         // gRPC has checks and refusals of its own.
-        let is_grpc = grpc::is_asked(&request);
+        let is_grpc = extension::is_grpc(&request);
         let (mut parts, body) = request.into_parts();
         let writes = Arc::new(Mutex::new(Writes::new(format!("{} {}", parts.method, parts.uri.path()))));
-        let takes_user = !is_foreign(&self.listed, &parts);
-        let link = Link { api: self.api.clone(), takes_user, client: Arc::default(), writes };
-        if !is_grpc && let Err(problem) = self.check(&parts) {
-            return refuse(&link, link.refuse(problem, &parts), &parts, body).await;
+        let takes_user = !extension::is_foreign(&self.listed, &parts);
+        let link = Link { core: self.core.clone(), takes_user, client: Arc::default(), writes };
+        if !is_grpc && let Err(problem) = self.core.check(&parts) {
+            return self.core.refuse(link.refuse(problem, &parts).into_response(), &parts, body).await;
         }
 
         if !link.takes_user {
@@ -106,23 +102,11 @@ impl Front {
         }
         response
     }
-
-    fn check(&self, parts: &Parts) -> Result<(), Problem> {
-        check_host(parts)?;
-        check_framing(parts)?;
-        let problem = match (self.api.hosts.refuse(parts), is_foreign(&self.api.origins, parts)) {
-            (true, _) => Problem::foreign_host(),
-            (_, true) => Problem::cross_origin(),
-            _ => return Ok(()),
-        };
-        self.api.operations.guard.note_foreign_page(&about(parts));
-        Err(problem)
-    }
 }
 
 impl Dispatcher {
     async fn answer(self: Arc<Self>, request: Request) -> Response {
-        if grpc::is_asked(&request) || paths::is_own(request.uri().path()) {
+        if extension::is_grpc(&request) || paths::is_own(request.uri().path()) {
             return infallible(self.own.clone().oneshot(request).await);
         }
 
@@ -135,7 +119,7 @@ impl Dispatcher {
                 let request = Request::from_parts(parts, Body::from(bytes));
                 limit_stream(&link, infallible(self.routes.clone().oneshot(request).await))
             }
-            Err(problem) => refuse(&link, link.refusal(problem, &parts), &parts, body).await,
+            Err(problem) => link.core.refuse(link.refusal(problem, &parts).into_response(), &parts, body).await,
         }
     }
 
@@ -143,10 +127,7 @@ impl Dispatcher {
     async fn admit(&self, link: &Link, body: &mut Body) -> Result<(SemaphorePermit<'_>, Bytes), Problem> {
         let busy = "this gateway's own routes have reached its limit of requests (in_flight_max); try again later";
         let place = self.places.try_acquire().map_err(|_| Problem::new(Code::Overloaded, busy))?;
-        let operations = &link.api.operations;
-        let bytes =
-            operations.seams.spawner.timeout(operations.body_timeout, body::collect(body, BODY_BYTES_MAX)).await;
-        Ok((place, bytes.ok_or_else(Problem::request_timeout)??))
+        Ok((place, link.core.read_body(body).await?))
     }
 }
 
@@ -156,27 +137,21 @@ fn limit_stream(link: &Link, response: Response) -> Response {
         return response;
     }
 
-    let (spawner, ending) = (link.api.operations.seams.spawner, link.api.operations.streams.ending().clone());
+    let (spawner, ending) = (link.core.seams().spawner, link.core.streams_ending());
     let end = async move { spawner.timeout(LAYER_LIFETIME, ending.cancelled()).await };
     response.map(|body| Body::from_stream(body.into_data_stream().take_until(end)))
 }
 
 /// Tells the REST API about the user whom a layer has named. gRPC and MCP take only credentials.
 fn with_user(request: Request) -> Request {
-    let is_rest = !grpc::is_asked(&request) && !mcp::is_asked(request.uri().path());
+    let is_rest = !extension::is_grpc(&request) && !extension::is_mcp(&request);
     let (mut parts, body) = request.into_parts();
     if let Some(link) = parts.extensions.get::<Link>().filter(|_| is_rest).cloned()
         && let Some(user) = link.user(&parts)
     {
-        caller::sign(&link.api, &mut parts, user);
+        link.core.sign(&mut parts, user);
     }
     Request::from_parts(parts, body)
-}
-
-/// True for a change or a WebSocket that a page asks for whose origin is neither the gateway's nor `allowed`. CORS keeps such a page
-/// from reading other responses, and a link from another site must arrive with its cookies.
-fn is_foreign(allowed: &Origins, parts: &Parts) -> bool {
-    allowed.refuse(parts) || (parts.headers.contains_key(UPGRADE) && allowed.is_foreign(parts))
 }
 
 /// Runs the program's code. A panic fails only its request.
@@ -184,23 +159,6 @@ async fn run(service: Next, request: Request) -> Response {
     direct::before_long_work().await;
     let answered = AssertUnwindSafe(service.oneshot(request)).catch_unwind();
     answered.await.map_or_else(|_| Refusal::mistake(&"it has panicked").into_response(), infallible)
-}
-
-/// Counts a refusal, and ends its request as the REST API does.
-async fn refuse(link: &Link, refusal: Refusal, parts: &Parts, mut body: Body) -> Response {
-    let (operations, mut response) = (&link.api.operations, refusal.into_response());
-    let now = operations.seams.clock.now();
-    operations.metrics.count_request(Route::Other, response.status(), now, now);
-
-    if check_framing(parts).is_err() {
-        // The rest of this connection may be a part of the refused request.
-        response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
-    }
-    // A client that sent `Expect: 100-continue` has not sent its body yet, and reading would ask for it.
-    if !parts.headers.contains_key(EXPECT) {
-        operations.seams.spawner.timeout(operations.body_timeout, body::discard(&mut body)).await;
-    }
-    response
 }
 
 fn infallible(result: Result<Response, Infallible>) -> Response {

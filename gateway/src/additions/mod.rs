@@ -2,7 +2,7 @@
 //! Berth's protocols only as one service.
 //!
 //! A request passes the `front`, which refuses foreign hosts and pages, and then the program's layers, which may name a `user`. Then
-//! `paths` decides between Berth's protocols and the program's routes. There, a `caller` sends REST requests to `api` without a
+//! `paths` decides between Berth's protocols and the program's routes. There, a `caller` sends REST requests to the core without a
 //! socket, so each of them is authorized, charged and admitted exactly like one from outside. `writes` makes them safe to repeat,
 //! and a `refusal` passes their errors on.
 
@@ -20,14 +20,17 @@ use std::sync::Arc;
 use axum::Router;
 use axum::extract::Request;
 use axum::response::{IntoResponse, Response};
+use berth_gateway_core::extension::Extension;
+use berth_gateway_core::{Config, Handle};
 use berth_shared::auth::{self, ApiKey, Mode};
 use berth_shared::seam::Seams;
+use berth_shared::telemetry::{Metrics, Tracing};
+use futures_util::future::BoxFuture;
 use tower::util::BoxCloneSyncService;
 use tower::{Layer, Service, ServiceExt};
 
 pub use self::caller::Caller;
-pub(crate) use self::front::Front;
-pub(crate) use self::paths::Collision;
+use self::front::Front;
 pub use self::refusal::Refusal;
 pub use self::user::User;
 
@@ -97,7 +100,7 @@ impl Additions {
     }
 
     /// Closes such a port with an API key that nobody has.
-    pub(crate) fn close(auth: &mut auth::Config, seams: &Seams) {
+    fn close(auth: &mut auth::Config, seams: &Seams) {
         if Self::must_close(auth) {
             let hash = format!("blake3:{:032x}{:032x}", seams.random.next_u128(), seams.random.next_u128());
             let (name, roles) = ("nobody".to_owned(), vec!["read".to_owned()]);
@@ -105,15 +108,31 @@ impl Additions {
             auth.allow_anonymous = false;
         }
     }
-
-    /// Fails if no request could reach one of the routes.
-    pub(crate) fn check(&self, path_prefix: &str) -> Result<(), Collision> {
-        paths::check(&self.routes, path_prefix)
-    }
 }
 
 impl fmt::Debug for Additions {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Additions").field("layers", &self.layers.len()).finish_non_exhaustive()
     }
+}
+
+/// Like [`start`](crate::start), with a program's own routes and layers, if it has any.
+pub fn start_with(
+    mut config: Config,
+    additions: Option<Additions>,
+    seams: Seams,
+    tracing: Tracing,
+    metrics: Metrics,
+) -> BoxFuture<'static, anyhow::Result<Handle>> {
+    Box::pin(async move {
+        if let Some(additions) = &additions {
+            paths::check(&additions.routes, &config.path_prefix)?;
+            Additions::close(&mut config.auth, &seams);
+        }
+
+        let extension = additions.map(|additions| -> Extension {
+            Box::new(|own, core, config| Front::new(additions, own, core, config).into_service())
+        });
+        Ok(berth_gateway_core::start_with(config, extension, seams, tracing, metrics).await?)
+    })
 }

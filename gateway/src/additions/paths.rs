@@ -10,7 +10,7 @@ const OWN: [&str; 6] = ["/v1", "/docs", "/openapi.json", "/mcp", "/readyz", "/.w
 
 /// A route that no request could reach.
 #[derive(Debug, thiserror::Error)]
-pub enum Collision {
+pub(super) enum Collision {
     #[error(
         "the route {route} collides with Berth's own, because {own} and all paths below it are Berth's; choose another path"
     )]

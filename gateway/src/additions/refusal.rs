@@ -6,18 +6,17 @@ use std::time::Duration;
 use axum::body::Body;
 use axum::response::{IntoResponse, Response};
 use berth_client::Error;
+use berth_gateway_core::extension::{Problem, RestResponse, problem_response};
 use berth_shared::problem::Code;
 use http::header::{CACHE_CONTROL, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE, RETRY_AFTER};
 use http::{HeaderValue, StatusCode};
+use http_body_util::{BodyExt, Full};
 use serde_json::{Value, json};
-
-use crate::api;
-use crate::operations::problem::Problem;
 
 /// An error that a handler or a layer may return. Its response is a problem document, with the status and the code that Berth's own
 /// API would have. The operator `?` makes one from an error of a [`Caller`](super::Caller).
 #[derive(Debug)]
-pub struct Refusal(Box<http::Response<api::Body>>);
+pub struct Refusal(Box<RestResponse>);
 
 /// Marks the response of a refusal for which the request is not to blame. It has the refusal's code.
 #[derive(Clone)]
@@ -25,7 +24,7 @@ struct Interrupted(Value);
 
 impl Refusal {
     pub(super) fn new(problem: Problem, path: &str, trace_id: u128) -> Self {
-        Self(Box::new(problem.into_response(path, trace_id)))
+        Self(Box::new(problem_response(problem, path, trace_id)))
     }
 
     /// For a fault of the program, whose cause only the log shows.
@@ -58,9 +57,9 @@ impl Refusal {
             "status": problem.status().as_u16(),
             "detail": detail,
             "code": code.as_str(),
-            "retry": problem.code().is_retryable(),
+            "retry": code.is_retryable(),
         });
-        Self::of_handler(&document, problem.status(), problem.code().retry_after())
+        Self::of_handler(&document, problem.status(), problem.retry_after())
     }
 
     fn passed_on(problem: &berth_client::Problem) -> Self {
@@ -90,7 +89,8 @@ impl Refusal {
 
     /// Such a document has no `outcome`, because the handler may have run other commands before it failed.
     fn of_handler(document: &Value, status: StatusCode, retry_after: Option<Duration>) -> Self {
-        let mut response = http::Response::new(api::Body::new(document.to_string().into()));
+        let body = Full::from(document.to_string()).map_err(|never| match never {});
+        let mut response = RestResponse::new(body.boxed());
         *response.status_mut() = status;
         if document["retry"] == true || status.is_server_error() {
             response.extensions_mut().insert(Interrupted(document["code"].clone()));

@@ -11,7 +11,7 @@ use protox::prost_reflect::prost_types::FileDescriptorSet;
 /// Folder of the protobuf files.
 const PROTO: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/proto");
 /// Folder of the generated code.
-const GENERATED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/src/grpc/generated");
+const GENERATED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/core/src/grpc/generated");
 
 fn compiler(with_comments: bool) -> protox::Compiler {
     let mut compiler = protox::Compiler::new([PROTO]).unwrap();

@@ -29,6 +29,8 @@ const MCP_LIBRARY: &str = "rmcp";
 const NODE_CRATES: [&str; 6] = ["archive", "cluster", "entity", "raft", "shard", "transport"];
 /// The same holds for these modules of `berth_node_storage`.
 const STORAGE_MODULES: [&str; 5] = ["disk", "journal", "record", "replica_files", "store"];
+/// The modules of `berth_gateway` itself. All others are in `berth_gateway_core`.
+const GATEWAY_MODULES: [&str; 2] = ["additions", "embedded"];
 
 /// A log filter that was understood.
 #[derive(Debug)]
@@ -104,7 +106,14 @@ fn module(name: &str) -> Result<String, String> {
 }
 
 /// Turns `berth_node::raft` into `berth_node_raft`, and `berth_node::journal` into `berth_node_storage::journal`.
+/// Likewise, `berth_gateway::forward` becomes `berth_gateway_core::forward`.
 fn in_its_crate(path: String) -> String {
+    if let Some(rest) = path.strip_prefix("berth_gateway::")
+        && !GATEWAY_MODULES.iter().any(|module| rest.starts_with(module))
+    {
+        return format!("berth_gateway_core::{rest}");
+    }
+
     let Some(rest) = path.strip_prefix("berth_node::") else { return path };
     match rest.split("::").next() {
         Some(first) if NODE_CRATES.contains(&first) => format!("berth_node_{rest}"),
@@ -128,6 +137,9 @@ mod tests {
             ("info, berth_node = warning,", "info,berth_node=warn"),
             ("berth-node.journal=debug", "berth_node_storage::journal=debug"),
             ("berth_node::raft::campaign=debug", "berth_node_raft::campaign=debug"),
+            ("berth_gateway=debug", "berth_gateway=debug"),
+            ("berth_gateway::forward=debug", "berth_gateway_core::forward=debug"),
+            ("berth_gateway::additions::refusal=off", "berth_gateway::additions::refusal=off"),
             ("berth_node::app=debug", "berth_node::app=debug"),
             ("info,berth[request]=debug,hyper::proto", "info,berth[request]=debug,hyper::proto"),
             ("", ""),

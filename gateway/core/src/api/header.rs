@@ -13,7 +13,7 @@ use crate::operations::sequence;
 use crate::operations::session::Session;
 
 /// The client's idempotency key for this command, if there is one.
-pub(crate) fn idempotency_key(headers: &HeaderMap) -> Result<Option<HeaderValue>, Problem> {
+pub fn idempotency_key(headers: &HeaderMap) -> Result<Option<HeaderValue>, Problem> {
     let mut values = headers.get_all(IDEMPOTENCY_KEY).iter();
     let Some(value) = values.next() else {
         return Ok(None);

@@ -14,11 +14,11 @@ use crate::operations::problem::{Content, Problem, ProblemCode, Violation};
 use crate::operations::staleness::Lag;
 
 impl Problem {
-    pub(crate) fn status(&self) -> StatusCode {
+    pub fn status(&self) -> StatusCode {
         status_and_title(self.code()).0
     }
 
-    pub(crate) fn title(&self) -> &'static str {
+    pub fn title(&self) -> &'static str {
         status_and_title(self.code()).1
     }
 
@@ -206,7 +206,7 @@ mod tests {
     /// The suite's runner plays these documents, so a new code needs a scenario there.
     #[test]
     fn every_code_has_its_scenario_in_the_conformance_suite() {
-        let suite = include_str!("../../../shared/conformance/problems.json");
+        let suite = include_str!("../../../../shared/conformance/problems.json");
         let suite: Vec<serde_json::Value> = serde_json::from_str(suite).unwrap();
         let own = [
             ProblemCode::MethodNotAllowed { allow: "" },

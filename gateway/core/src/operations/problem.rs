@@ -20,7 +20,7 @@ use crate::forward::scatter::Failure;
 
 /// A refusal for the client. Boxed to keep results small, because refusals are rare.
 #[derive(Clone, Debug)]
-pub(crate) struct Problem(Box<Content>);
+pub struct Problem(Box<Content>);
 
 /// Content of a problem, independent of the protocol.
 #[derive(Clone, Debug)]
@@ -85,7 +85,7 @@ pub(crate) enum ProblemCode {
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
 impl Problem {
-    pub(crate) fn new(code: Code, detail: impl Into<Cow<'static, str>>) -> Self {
+    pub fn new(code: Code, detail: impl Into<Cow<'static, str>>) -> Self {
         match code {
             Code::Forbidden => {
                 Self::of(ProblemCode::Forbidden { challenge: auth::Refusal::Forbidden.challenge() }, detail)
@@ -161,7 +161,7 @@ impl Problem {
     }
 
     /// The problem for a refusal by the port's guard.
-    pub(crate) fn of_guard(refusal: auth::Refusal) -> Self {
+    pub fn of_guard(refusal: auth::Refusal) -> Self {
         let challenge = refusal.challenge();
         let code = match refusal {
             auth::Refusal::Forbidden => ProblemCode::Forbidden { challenge },
@@ -368,7 +368,7 @@ impl Problem {
     }
 
     /// Delay before a retry, if a retry makes sense.
-    pub(crate) fn retry_after(&self) -> Option<Duration> {
+    pub fn retry_after(&self) -> Option<Duration> {
         self.0.retry_after()
     }
 

@@ -200,7 +200,7 @@ impl Config {
     }
 
     /// `cors_origins` as browsers send them.
-    pub(crate) fn origins(&self) -> Vec<String> {
+    pub fn origins(&self) -> Vec<String> {
         self.cors_origins.iter().filter_map(|origin| as_sent(origin)).collect()
     }
 
@@ -370,7 +370,7 @@ mod tests {
         assert!(load("watches_max = 7\nlive_queries_max = 8", &[]).unwrap_err().to_string().contains("remove one"));
     }
 
-    const FILE: &str = include_str!("../../config/gateway.toml");
+    const FILE: &str = include_str!("../../../config/gateway.toml");
     /// Keys that work but that nobody could choose well, so the file leaves them out.
     const UNDOCUMENTED: [&str; 2] = ["callers_max", "in_flight_min"];
 

@@ -21,7 +21,6 @@ use berth_shared::seam::network::Listener;
 use berth_shared::telemetry::{self, Tracing};
 use futures_util::future::{BoxFuture, Either};
 
-use crate::additions::{Additions, Collision};
 use crate::admin::{self, Admin, clock};
 use crate::admission::callers::Callers;
 use crate::admission::{self, Admission};
@@ -31,6 +30,7 @@ use crate::config::Config;
 use crate::console::{self, Access, Console, Overview};
 use crate::deployments::Deployments;
 use crate::diagnosis::Diagnosis;
+use crate::extension::Extension;
 use crate::forward::Forward;
 use crate::metrics::{Metrics, REFUSALS};
 use crate::nodes::{self, Connections};
@@ -44,7 +44,7 @@ use crate::readiness::Readiness;
 use crate::{grpc, local_nodes, served_by};
 
 pub use handle::Handle;
-use ports::{Protocols, answer_admin, answer_public, answer_with_additions, listen, mcp_url, port_config, url};
+use ports::{Protocols, answer_admin, answer_public, answer_with_extension, listen, mcp_url, port_config, url};
 
 /// Connection limit of the admin port, which only operators and their tools use.
 const ADMIN_CONNECTIONS_MAX: usize = 256;
@@ -70,8 +70,6 @@ pub enum Error {
     Peer(#[from] security::Error),
     #[error("tls: {0}")]
     Tls(#[from] watched::Error),
-    #[error(transparent)]
-    Collision(#[from] Collision),
 }
 
 /// Starts a gateway, which registers its metrics in `metrics`. The admin port shows everything registered there.
@@ -88,24 +86,18 @@ pub fn start(
 
 /// Like [`start`], with a program's own routes and layers, if it has any.
 pub fn start_with(
-    mut config: Config,
-    additions: Option<Additions>,
+    config: Config,
+    extension: Option<Extension>,
     seams: Seams,
     tracing: Tracing,
     metrics: telemetry::Metrics,
 ) -> BoxFuture<'static, Result<Handle, Error>> {
-    Box::pin(async move {
-        if let Some(additions) = &additions {
-            additions.check(&config.path_prefix)?;
-            Additions::close(&mut config.auth, &seams);
-        }
-        begin(config, additions, seams, tracing, metrics).await
-    })
+    Box::pin(begin(config, extension, seams, tracing, metrics))
 }
 
 async fn begin(
     mut config: Config,
-    additions: Option<Additions>,
+    extension: Option<Extension>,
     seams: Seams,
     tracing: Tracing,
     metrics: telemetry::Metrics,
@@ -150,7 +142,7 @@ async fn begin(
     let listen_error = |address: String| move |source| Error::Listen { address, source };
     let (has_tls, has_admin_tls, limits) = (tls.is_some(), admin_tls.is_some(), port_config(&config, tls));
     let admin_limits = http_port::Config { connections_max: ADMIN_CONNECTIONS_MAX, tls: admin_tls, ..limits.clone() };
-    let public = serve_public((public, limits), (protocols, additions), link, &config, &metrics, &seams)
+    let public = serve_public((public, limits), (protocols, extension), link, &config, &metrics, &seams)
         .map_err(listen_error(config.listen))?;
     diagnosis.watch_port(&public);
     let admin = http_port::serve(admin, admin_limits, &seams, telemetry::Gauge::default(), answer_admin)
@@ -184,22 +176,22 @@ async fn begin(
 
 fn serve_public(
     (listener, limits): (Box<dyn Listener>, http_port::Config),
-    (protocols, additions): (Protocols, Option<Additions>),
+    (protocols, extension): (Protocols, Option<Extension>),
     link: local_nodes::Link,
     config: &Config,
     metrics: &Metrics,
     seams: &Seams,
 ) -> std::io::Result<http_port::Handle> {
     let connections = metrics.connections.clone();
-    let Some(additions) = additions else {
+    let Some(extension) = extension else {
         let protocols = Arc::new(protocols);
         let answer = move |request| name_node_if_local(&link, answer_public(protocols.clone(), request));
         return http_port::serve(listener, limits, seams, connections, answer);
     };
 
-    let (protocols, front) = protocols.with_additions(additions, config);
+    let (protocols, front) = protocols.with_extension(extension, config);
     let answer =
-        move |request| name_node_if_local(&link, answer_with_additions(protocols.clone(), front.clone(), request));
+        move |request| name_node_if_local(&link, answer_with_extension(protocols.clone(), front.clone(), request));
     http_port::serve(listener, limits, seams, connections, answer)
 }
 

@@ -40,7 +40,7 @@ impl Problem {
 
     /// Logs a problem that a client gets with this trace id. Only the detail of a failure is logged, because others may quote
     /// the request or a state.
-    pub(crate) fn log(&self, trace_id: u128) {
+    pub fn log(&self, trace_id: u128) {
         let content = self.content();
         let (code, trace_id) = (content.code.as_str(), || format!("{trace_id:032x}"));
         let (kind, command) = content.command.as_ref().map(|(kind, command)| (&**kind, &**command)).unzip();

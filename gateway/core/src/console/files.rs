@@ -18,7 +18,7 @@ macro_rules! embed {
 
 /// Served at `/console/NAME`.
 const PAGES: &[(&str, &str)] = embed!(
-    "../../console/",
+    "../../../console/",
     [
         "api.js",
         "capacity.js",
@@ -73,7 +73,7 @@ const PAGES: &[(&str, &str)] = embed!(
 
 /// Served at `/console/client/NAME`.
 const CLIENT: &[(&str, &str)] = embed!(
-    "../../../shared/typescript/src/",
+    "../../../../shared/typescript/src/",
     [
         "abort.js",
         "batch.js",

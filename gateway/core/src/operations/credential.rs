@@ -19,7 +19,7 @@ use super::problem::Problem;
 /// Time between two checks. The manual promises that a stream ends within 5 s.
 const CHECK_INTERVAL: Duration = Duration::from_secs(4);
 /// Only a new request passes a program's layers, so a stream of a user whom they have named ends after this time.
-pub(crate) const LAYER_LIFETIME: Duration = Duration::from_mins(5);
+pub const LAYER_LIFETIME: Duration = Duration::from_mins(5);
 
 /// A credential that a port has accepted. Its `Debug` omits the secret.
 #[derive(Clone)]

@@ -8,16 +8,16 @@ use http::header::{AUTHORIZATION, HeaderMap, HeaderName, HeaderValue};
 
 use super::problem::Problem;
 
-pub(crate) const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
+pub const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
 pub(crate) const IDEMPOTENCY_REPLAYED: HeaderName = HeaderName::from_static("idempotency-replayed");
-pub(crate) const BERTH_SESSION: HeaderName = HeaderName::from_static("berth-session");
+pub const BERTH_SESSION: HeaderName = HeaderName::from_static("berth-session");
 /// Upper bound of a stale read's staleness: milliseconds, or `unknown`.
 pub(crate) const BERTH_LAG: HeaderName = HeaderName::from_static("berth-lag");
 /// The history of the versions in a page of events, or in a gRPC call.
 pub(crate) const BERTH_HISTORY: HeaderName = HeaderName::from_static("berth-history");
 pub(crate) const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
-pub(crate) const TRACEPARENT: HeaderName = HeaderName::from_static("traceparent");
-pub(crate) const TRACESTATE: HeaderName = HeaderName::from_static("tracestate");
+pub const TRACEPARENT: HeaderName = HeaderName::from_static("traceparent");
+pub const TRACESTATE: HeaderName = HeaderName::from_static("tracestate");
 
 /// Maximum total size of a request's path, query and headers. `Authorization` does not count: a caller cannot shorten its
 /// token, and the guard has a limit for it.

@@ -18,12 +18,12 @@ use hyper::body::Incoming;
 use tower::{ServiceExt, service_fn};
 
 use super::Error;
-use crate::additions::{Additions, Front, Next};
 use crate::api::prefix::Prefix;
 use crate::api::{self, Api, health};
 use crate::config::Config;
 use crate::console::{self, Console};
 use crate::edge::{self, Edge};
+use crate::extension::{Core, Extension, Service};
 use crate::grpc::{self, Grpc};
 use crate::mcp::{self, Mcp};
 use crate::nodes::Connections;
@@ -56,12 +56,12 @@ impl Protocols {
     }
 
     /// Puts these protocols behind a program's layers, and beside its routes.
-    pub(super) fn with_additions(self, additions: Additions, config: &Config) -> (Arc<Self>, Arc<Front>) {
+    pub(super) fn with_extension(self, extension: Extension, config: &Config) -> (Arc<Self>, Service) {
         let protocols = Arc::new(Self { edge: self.edge.with_additions(), ..self });
         let own = protocols.clone();
-        let own = Next::new(service_fn(move |request| answer_own(own.clone(), request).map(Ok::<_, Infallible>)));
-        let front = Front::new(additions, own, protocols.api.clone(), config);
-        (protocols, Arc::new(front))
+        let own = Service::new(service_fn(move |request| answer_own(own.clone(), request).map(Ok::<_, Infallible>)));
+        let front = extension(own, Core(protocols.api.clone()), config);
+        (protocols, front)
     }
 }
 
@@ -99,16 +99,17 @@ pub(super) async fn answer_public(
     response.map(Either::Left)
 }
 
-/// Takes the place of [`answer_public`] in a gateway with additions, so that other gateways pay nothing for them.
-pub(super) async fn answer_with_additions(
+/// Takes the place of [`answer_public`] in a gateway with an extension, so that other gateways pay nothing for it.
+pub(super) async fn answer_with_extension(
     protocols: Arc<Protocols>,
-    front: Arc<Front>,
+    front: Service,
     request: Request<Incoming>,
 ) -> Response<Body> {
     let Protocols { edge, api, readiness, prefix, .. } = &*protocols;
     let mut request = request.map(Body::new);
+    let answer = move |request| front.clone().oneshot(request).map(|Ok(response)| response).boxed();
     if grpc::is_asked(&request) {
-        return Box::pin(front.answer(request)).await;
+        return answer(request).await;
     }
 
     let prefix = Prefix::take(prefix.as_ref(), &mut request);
@@ -116,7 +117,7 @@ pub(super) async fn answer_with_additions(
         return health::answer(&request.into_parts().0, readiness, &api.operations.seams).map(Body::new);
     }
 
-    let mut response = edge.answer(request, |request| front.answer(request).boxed()).await;
+    let mut response = edge.answer(request, answer).await;
     if let Some(prefix) = prefix {
         prefix.add_to_absolute_paths(response.headers_mut());
     }

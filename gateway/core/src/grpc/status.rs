@@ -208,7 +208,7 @@ mod tests {
 
     #[test]
     fn every_code_is_mapped_as_the_protobuf_documents() {
-        let proto = include_str!("../../proto/berth/v1/entities.proto");
+        let proto = include_str!("../../../proto/berth/v1/entities.proto");
         let rows: Vec<[&str; 2]> = proto
             .lines()
             .filter_map(|line| {
