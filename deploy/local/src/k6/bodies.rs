@@ -5,6 +5,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use berth_node::entity::testing::parts::generate_body;
+pub(super) use berth_node::entity::testing::parts::validator;
 use berth_shared::schema::{REFERENCE, Schema};
 use regex_syntax::hir::{Class, Hir, HirKind};
 use serde_json::{Value, json};
@@ -54,11 +55,6 @@ pub(super) fn pattern_sample(schema: &Value) -> Option<String> {
     let (pattern, fits) = (regex_syntax::parse(schema["pattern"].as_str()?).ok()?, validator(schema));
     let least = schema["minLength"].as_u64().and_then(|least| u32::try_from(least).ok()).unwrap_or(1);
     [1, 0, least, least / 2].into_iter().filter_map(|times| sample(&pattern, times)).find(|text| fits(&json!(text)))
-}
-
-pub(super) fn validator(schema: &Value) -> impl Fn(&Value) -> bool + use<> {
-    let validator = jsonschema::options().should_validate_formats(true).build(schema).ok();
-    move |value| validator.as_ref().is_some_and(|validator| validator.is_valid(value))
 }
 
 fn filled_members(body: &Value) -> usize {

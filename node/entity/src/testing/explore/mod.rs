@@ -39,7 +39,7 @@ pub mod parts {
     pub use super::plan::Plan;
     pub use super::scripted::{Exploration, Judge};
     pub use super::subject::Subject;
-    pub use super::values::generate_body;
+    pub use super::values::{generate_body, validator};
     pub use crate::testing::step::{Caller, Done, KeyOrder, Step, Stop};
 }
 

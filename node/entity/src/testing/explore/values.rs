@@ -63,6 +63,13 @@ pub fn generate_body(schema: &Value, seed: u64) -> Value {
     Values { random, root: schema, own: &[], seen: &[], ids: &[], principals: &[], now, extremes: 0 }.body()
 }
 
+/// Returns a check of values against the schema, including its formats. No value fits an invalid schema. The check is boxed, because
+/// a crate that calls the library itself compiles megabytes of its generic code again.
+pub fn validator(schema: &Value) -> Box<dyn Fn(&Value) -> bool> {
+    let validator = jsonschema::options().should_validate_formats(true).build(schema).ok();
+    Box::new(move |value| validator.as_ref().is_some_and(|validator| validator.is_valid(value)))
+}
+
 /// The texts and numbers in a value.
 pub(super) fn leaves(value: &Value) -> Vec<Leaf> {
     fn collect(value: &Value, name: &str, pointer: String, leaves: &mut Vec<Leaf>) {
