@@ -111,7 +111,7 @@ where
     let defaults = table_of(&T::default())?;
     let file = file.map(|(name, text)| Ok((name, parse_file(name, text)?))).transpose()?;
     let (figment, config) = extract::<T>(&defaults, file, prefix, environment)?;
-    let settings = figment.extract::<Dict>().map_err(explain)?;
+    let settings = figment.find_value("").map_err(explain)?.into_dict().unwrap_or_default();
     paths::check_table("", &settings).and_then(|()| config.validate()).map_err(|error| with_origin(error, &figment))?;
     Ok(config)
 }
@@ -132,12 +132,12 @@ fn extract<T: DeserializeOwned + Validate>(
     let mut variables = variables(defaults, prefix, environment)?;
     loop {
         let figment = variables.iter().fold(base.clone(), |figment, variable| figment.merge(layer_of(variable)));
-        match figment.extract::<T>() {
+        match read_as::<T>(&figment) {
             Ok(config) => return Ok((figment, config)),
             Err(error) if drop_reading(&mut variables, &error.path) => {}
             Err(error) => {
                 let limits = limits_of::<T>(&figment, &error);
-                let mut error = explain(error);
+                let mut error = explain(*error);
                 if let (Error::NotAllowed { allowed, .. }, Some(limits)) = (&mut error, limits) {
                     *allowed = limits;
                 }
@@ -147,13 +147,34 @@ fn extract<T: DeserializeOwned + Validate>(
     }
 }
 
+/// Reads the merged sources as `T`. `Figment::extract` also supports the library's own special types, and for that it compiles
+/// every table's visitor several times.
+fn read_as<T: DeserializeOwned>(figment: &Figment) -> Result<T, Box<figment::Error>> {
+    let merged = figment.find_value("")?;
+    T::deserialize(&merged).map_err(|mut error| {
+        error.metadata = figment.get_metadata(deepest_value(&merged, &error.path).tag()).cloned();
+        Box::new(error)
+    })
+}
+
+/// Follows `path` through the tables. It stops at a list, because all items of a list come from one source.
+fn deepest_value<'a>(mut value: &'a Value, path: &[String]) -> &'a Value {
+    for name in path {
+        match value.as_dict().and_then(|table| table.get(name)) {
+            Some(inner) => value = inner,
+            None => break,
+        }
+    }
+    value
+}
+
 /// The allowed values of a setting whose value does not fit its integer type. They are usually fewer than the type's, so they are
 /// found by validating the type's largest value.
 fn limits_of<T: DeserializeOwned + Validate>(figment: &Figment, error: &figment::Error) -> Option<String> {
     let (Kind::InvalidType(_, expected) | Kind::InvalidValue(_, expected)) = &error.kind else { return None };
     let readings = vec![Value::from(largest(expected)?)];
     let probe = Variable { name: String::new(), path: error.path.clone(), readings };
-    let refusals = match figment.clone().merge(layer_of(&probe)).extract::<T>().map(|config| config.validate()) {
+    let refusals = match read_as::<T>(&figment.clone().merge(layer_of(&probe))).map(|config| config.validate()) {
         Ok(Ok(())) => return None,
         Ok(Err(Error::Several(refusals))) => refusals,
         Ok(Err(refusal)) => vec![refusal],
