@@ -14,13 +14,22 @@ trap 'rm -rf "$scratch"' EXIT
 cp rust-toolchain.toml "$scratch"
 cd "$scratch/shop"
 cargo generate-lockfile
+
+crates=$(cargo tree --no-default-features --edges normal --prefix none)
+if grep -E '^berth-(local|gateway|client)' <<<"$crates"; then
+  echo "the node's image would compile these crates, which a node never runs" >&2
+  exit 1
+fi
 (($# == 1)) || exit 0
+
+# The Dockerfile's own command.
+eval "$(grep -o 'cargo build [^\]*' Dockerfile)"
+"$CARGO_TARGET_DIR/dist/shop-node" --version
 
 # Without optimization, the build takes a fraction of the time. Both commands compile the same libraries.
 plain=(--config 'profile.dev.package."*".opt-level=0' --config profile.dev.debug=false)
 cargo test "${plain[@]}" --lib
 cargo build "${plain[@]}" --bins
-"$CARGO_TARGET_DIR/debug/shop-node" --version
 
 # The cluster stops when this script ends, because its input then closes.
 coproc "$CARGO_TARGET_DIR/debug/shop" --fixture

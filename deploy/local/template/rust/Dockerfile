@@ -8,9 +8,9 @@ WORKDIR /source
 COPY . .
 RUN --mount=type=cache,target=/usr/local/cargo/registry --mount=type=cache,target=/usr/local/cargo/git \
     --mount=type=cache,target=/source/target \
-    cargo build --locked --release --bin {{name}}-node \
+    cargo build --locked --profile dist --no-default-features --bin {{name}}-node \
     && mkdir -p /image/data \
-    && cp target/release/{{name}}-node /image/
+    && cp target/dist/{{name}}-node /image/
 
 # It has the C library and the certificates of public authorities, and no shell.
 FROM gcr.io/distroless/cc-debian12
