@@ -111,20 +111,24 @@ def map_prose(text: str, change: Callable[[str], str]) -> str:
     return "\n".join(lines)
 
 
-def anchors(text: str) -> list[str]:
-    """The anchors that GitHub derives from the headings, in their order."""
-    found: list[str] = []
+def headings(text: str) -> dict[str, str]:
+    """The headings in their order, each under the anchor that GitHub derives from it."""
+    found: dict[str, str] = {}
     seen: Counter[str] = Counter()
 
     def note(line: str) -> str:
         if heading := re.fullmatch(r"#{1,6} +(.*)", line):
             slug = re.sub(r"\]\([^)]*\)|[^\w\- ]", "", heading[1].strip().lower()).replace(" ", "-")
-            found.append(f"{slug}-{seen[slug]}" if seen[slug] else slug)
+            found[f"{slug}-{seen[slug]}" if seen[slug] else slug] = heading[1]
             seen[slug] += 1
         return line
 
     map_prose(text, note)
     return found
+
+
+def anchors(text: str) -> list[str]:
+    return list(headings(text))
 
 
 def fits(expected: str, line: str) -> bool:
