@@ -201,7 +201,7 @@ archive:
   # The archive to restore, if it is another one than url.
   restoreFrom: ""
   # Declares the restored cluster a copy, as for staging or a drill. It runs no flows, consumer groups or calls until `berth calls release`.
-  # See shared/manual/operate/copies.md.
+  # See shared/manual/operate/restore.md.
   copy: false
   # A restored cluster sends no call to an endpoint until `berth calls release`. With true, it sends them at once if it has restored
   # the latest state of its own installation from url. It may then repeat calls that it has forgotten.
