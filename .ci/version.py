@@ -28,7 +28,7 @@ PLACES = {
     "shared/manual/operate/kubernetes.md": IMAGE,
     "shared/manual/operate/machines.md": IMAGE,
     "shared/manual/operate/roll-out-a-release.md": r"image\.tag=",
-    "shared/manual/operate/uneven-load.md": "berth-node/",
+    "shared/manual/operate/sizing.md": "berth-node/",
     "shared/manual/start/go-to-production.md": IMAGE,
     "shared/manual/start/rust-in-production.md": IMAGE,
     "shared/python/pyproject.toml": r'^version = "',

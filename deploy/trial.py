@@ -61,7 +61,7 @@ The steps for kinds need git, --berth and --archive-url. wrong-issuer needs --ow
 --storage, --https-address and the Prometheus operator. The steps for security need openssl. upgrade-tracker needs --berth, --old-berth
 and --archive-url, and finds the earlier tracker beside --old-chart, as in a clone.
 
-These install their own too, and need the metrics server, Prometheus and its adapter, as in shared/manual/operate/autoscaling.md:
+These install their own too, and need the metrics server, Prometheus and its adapter, as in shared/manual/operate/scaling.md:
 
 | step | what must hold |
 | --- | --- |

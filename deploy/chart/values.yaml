@@ -255,7 +255,7 @@ nodes:
   # The chart refuses an upgrade to fewer nodes than each shard has replicas. With persistence, remove one node at a time. Ignored while
   # autoscaling is enabled.
   replicas: 3
-  # Adds nodes when they are busy or their disks fill, and removes them when that is safe: see shared/manual/operate/autoscaling.md. It needs
+  # Adds nodes when they are busy or their disks fill, and removes them when that is safe: see shared/manual/operate/scaling.md. It needs
   # Kubernetes 1.23 and a metrics server. With persistence it only adds nodes.
   autoscaling:
     enabled: false
