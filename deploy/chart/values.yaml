@@ -37,7 +37,7 @@ region: ""
 # Kubernetes cluster that spans regions, and needs Kubernetes 1.35 or later.
 regionFromLabel: false
 
-# "istio" or "linkerd", if the release runs beside that service mesh: see shared/manual/operate/service-meshes.md.
+# "istio" or "linkerd", if the release runs beside that service mesh: see shared/manual/operate/kubernetes.md.
 mesh: ""
 
 # Settings that are the same on all nodes. `shards` is fixed at the first start, and the chart refuses to change it.
@@ -89,7 +89,7 @@ force:
 peer:
   # "secret": each proves that it has the cluster's secret; data between pods is not encrypted. "mtls": TLS with certificates on both
   # sides. "off": everybody who reaches the peer port is trusted. A running cluster changes it in steps: see
-  # shared/manual/operate/switch-on-security.md.
+  # shared/manual/operate/security.md.
   security: secret
   # 16 characters or more. Without a value it is made at random at the first install, and kept.
   secret: ""
