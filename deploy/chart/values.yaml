@@ -37,7 +37,7 @@ region: ""
 # Kubernetes cluster that spans regions, and needs Kubernetes 1.35 or later.
 regionFromLabel: false
 
-# "istio" or "linkerd", if the release runs beside that service mesh: see shared/manual/operate/kubernetes.md.
+# "istio" or "linkerd", if the release runs beside that service mesh: see shared/manual/operate/kubernetes.md#service-meshes.
 mesh: ""
 
 # Settings that are the same on all nodes. `shards` is fixed at the first start, and the chart refuses to change it.
@@ -89,7 +89,7 @@ force:
 peer:
   # "secret": each proves that it has the cluster's secret; data between pods is not encrypted. "mtls": TLS with certificates on both
   # sides. "off": everybody who reaches the peer port is trusted. A running cluster changes it in steps: see
-  # shared/manual/operate/security.md.
+  # shared/manual/operate/security.md#switch-on-security-later.
   security: secret
   # 16 characters or more. Without a value it is made at random at the first install, and kept.
   secret: ""
@@ -201,7 +201,7 @@ archive:
   # The archive to restore, if it is another one than url.
   restoreFrom: ""
   # Declares the restored cluster a copy, as for staging or a drill. It runs no flows, consumer groups or calls until `berth calls release`.
-  # See shared/manual/operate/restore.md.
+  # See shared/manual/operate/restore.md#copy-a-cluster.
   copy: false
   # A restored cluster sends no call to an endpoint until `berth calls release`. With true, it sends them at once if it has restored
   # the latest state of its own installation from url. It may then repeat calls that it has forgotten.

@@ -90,7 +90,7 @@ Sets .berthServing to a list with the pods of nodes and gateways that are ready,
 {{- $peer := .Values.peer -}}
 {{- $new := include "berth.variablesByName" (include "berth.peerVariables" $peer | fromYamlArray) | fromJson -}}
 {{- $newSecrets := include "berth.acceptedSecrets" $new | fromJsonArray -}}
-{{- $wait := "Before each, wait until all pods are replaced and the old ones are gone. shared/manual/operate/security.md has the commands" -}}
+{{- $wait := "Before each, wait until all pods are replaced and the old ones are gone. shared/manual/operate/security.md#switch-on-security-later has the commands" -}}
 {{- range .berthServing -}}
 {{- $old := .variables -}}
 {{- $oldSecrets := include "berth.acceptedSecrets" $old | fromJsonArray -}}
@@ -119,7 +119,7 @@ Sets .berthServing to a list with the pods of nodes and gateways that are ready,
 {{- $scheme := ternary "https" "http" (hasKey .variables "BERTH_TLS__CERTIFICATE_FILE") -}}
 {{- if and (eq .component "gateways") (not .isEnding) (ne $scheme $wanted) (ne $wanted (toString $.Values.force.scheme)) -}}
 {{- $trust := ternary ", and make the ingress controller trust the certificate; Traefik needs a ServersTransport in gateways.service.annotations" "" (eq $wanted "https") -}}
-{{- fail (printf "gateways.tls: the gateway %s speaks %s, and the ingress would change to %s at once, so requests would fail until all gateways are replaced. The steps: 1. Prepare the clients that call the Service directly for %s%s. 2. At a quiet time, repeat this upgrade with force.scheme=%s and no other change. 3. Remove force.scheme. See shared/manual/operate/security.md" .name $scheme $wanted $wanted $trust $wanted) -}}
+{{- fail (printf "gateways.tls: the gateway %s speaks %s, and the ingress would change to %s at once, so requests would fail until all gateways are replaced. The steps: 1. Prepare the clients that call the Service directly for %s%s. 2. At a quiet time, repeat this upgrade with force.scheme=%s and no other change. 3. Remove force.scheme. See shared/manual/operate/security.md#tls-behind-the-ingress" .name $scheme $wanted $wanted $trust $wanted) -}}
 {{- end -}}
 {{- end -}}
 {{- end -}}

@@ -12,7 +12,7 @@
 {{- fail (printf "clusterId: this cluster has the id %q, and pods with another one would be strangers to it: set that or none. If %q is itself wrong for the data on the volumes, set force.clusterId=%s and then restart all pods. If the right id is lost, uninstall, run `kubectl --namespace %s delete secret %s`, and install without clusterId" $id $id .Values.clusterId .Release.Namespace (include "berth.secret" .)) }}
 {{- end }}
 {{- if and .berthInstalled.running $secret .Values.peer.secret (ne $secret .Values.peer.secret) }}
-{{- fail "peer.secret: this cluster has another secret, and new pods could not join it: set that or none. To replace the secret, use peer.otherSecretEntry, as in shared/manual/operate/security.md" }}
+{{- fail "peer.secret: this cluster has another secret, and new pods could not join it: set that or none. To replace the secret, use peer.otherSecretEntry, as in shared/manual/operate/security.md#rotate-the-peer-secret" }}
 {{- end }}
 {{- $keep := include "berth.keptWithVolumes" . | fromYaml }}
 {{- $ports := list }}
