@@ -81,6 +81,12 @@ def redirects(moved: dict[str, str]) -> dict[str, str]:
     return found
 
 
+def bold_entries() -> str:
+    """A style sheet for the pages that SUMMARY.md has in bold, because mdBook drops that from its table of contents."""
+    names = re.findall(r"\*\*\]\(([^)]+)\.md\)", (MANUAL / "SUMMARY.md").read_text(encoding="utf-8"))
+    return "".join(f'.chapter a[href$="{name}.html"] {{ font-weight: bold; }}\n' for name in names)
+
+
 def build() -> None:
     shutil.rmtree(SOURCE, ignore_errors=True)
     for page in listed():
@@ -90,6 +96,7 @@ def build() -> None:
         copy.parent.mkdir(parents=True, exist_ok=True)
         copy.write_text("".join(staged(page)), encoding="utf-8")
     shutil.copy(MANUAL / "SUMMARY.md", SOURCE)
+    (SOURCE / "contents.css").write_text(bold_entries(), encoding="utf-8")
     settings = (MANUAL / "book.toml").read_text(encoding="utf-8")
     table = "".join(f'"/{old}" = "{new}"\n' for old, new in redirects(addresses.read().moved).items())
     (SOURCE / "book.toml").write_text(f"{settings}\n[output.html.redirect]\n{table}", encoding="utf-8")
