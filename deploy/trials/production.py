@@ -20,7 +20,7 @@ from .release import CHART, Release, require, run, wait_for
 from .security import identity_provider
 
 ROOT = CHART.parents[1]
-COMMANDS_MAX = 8
+COMMANDS_MAX = 9
 SECRETS = [f"berth-{part}" for part in ("secrets", "keys", "peers", "admin-tls", "ingress", "archive", "storage")]
 
 
@@ -108,7 +108,8 @@ def follow_pages(release: Release, folder: Path) -> None:
         own = shlex.join([*release.arguments, f"--set={trust}"])
         commands = [f"{command} {own}" if command.startswith("helm upgrade") else command for command in commands]
         # The trial is given an image and a namespace.
-        outputs = [shell(command) for command in commands if not command.startswith(("docker", "kubectl create namespace"))]
+        skipped = ("deploy/image/build", "docker", "kubectl create namespace")
+        outputs = [shell(command) for command in commands if not command.startswith(skipped)]
         require('"org.issue"' in outputs[-1], f"the tracker is not served: {outputs[-1]}")
         print(f"the page's {len(commands)} commands serve the tracker")
         curl = f"curl -sS --fail-with-body --cacert private/authority.crt --oauth2-bearer {issuer.token('ann')}"

@@ -2,7 +2,7 @@
 """Measures how a hot entity affects the others, in a cluster of real processes: clients write to some counters at a steady rate,
 while a crowd constantly sends more commands to one counter than may queue for it.
 
-    cargo build --release --workspace
+    cargo build --release -p berth-local -p berth-node -p berth-gateway
     loadtests/measure/hot_key.py
     loadtests/measure/hot_key.py --rounds 10 --seconds 10
     loadtests/measure/hot_key.py --prove            # without the limits per entity: it must be noticed

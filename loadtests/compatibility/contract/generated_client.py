@@ -3,7 +3,7 @@
 histories and an event stream. Each call must send what the page's curl sends, and return what the page shows in the client's own
 types.
 
-    cargo build --release --workspace
+    cargo build --release -p berth-local -p berth-node -p berth-gateway
     loadtests/compatibility/contract/generated_client.py [python] [typescript] [go]
 
 | language | generator | needs |

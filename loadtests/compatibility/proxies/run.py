@@ -2,7 +2,7 @@
 """Tests Berth behind nginx, HAProxy, Traefik, Caddy and Envoy, each with default settings and with those of deploy/proxies.
 Prints a table of what works, and compares it with shared/manual/operate/proxies.md.
 
-    cargo build --release --workspace
+    cargo build --release -p berth-local -p berth-node -p berth-gateway
     loadtests/compatibility/proxies/run.py
     loadtests/compatibility/proxies/run.py --only nginx,Envoy --settings default --checks SSE,'lost answers'
 
