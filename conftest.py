@@ -34,6 +34,10 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     add("--full", action="store_true", help="the full size, which needs an idle machine")
 
 
+def pytest_configure(config: pytest.Config) -> None:
+    config.addinivalue_line("markers", "proof: shows that another test can fail. It always has the small size, and runs at night.")
+
+
 def pytest_report_header(config: pytest.Config) -> str:
     options = config.option
     return f"programs: {options.programs}, seed: {options.seed}, size: {'full' if options.full else 'small'}"

@@ -1,5 +1,6 @@
 """Targets of speed hold for release builds, full sizes and idle machines. For a small size, loadtests/run sets the variable
-LOADTESTS_ANY_SPEED, with which a missed target is only reported. Wrong results and failed requests must never come here."""
+LOADTESTS_ANY_SPEED, with which a missed target is only reported. Wrong results and failed requests must never come here, and
+neither may a fault that has missed its load: see `harness.faults`."""
 
 import os
 import sys
