@@ -1,35 +1,31 @@
-#!/usr/bin/env python3
 """Checks that a rolling update repeats no slow call, with the chart's default settings and grace period.
 
-Three nodes run the example chat. The model takes --seconds for an answer, and each answer is followed by a new question, so --calls
+Three nodes run the example chat. The model takes seconds for an answer, and each answer is followed by a new question, so
 calls are pending throughout. With volumes, each node is restarted on its disk, as in a StatefulSet. Without, a new node joins and an old
 one drains; as in a Deployment, the next new one does not wait for that.
 
 Passes if every node exits within the grace period, the model gets each question once, and each chat gets its own answer once.
 """
 
-import argparse
 import contextlib
 import itertools
 import json
 import re
-import sys
 import threading
 import time
 from collections import Counter
 from concurrent.futures import Future, ThreadPoolExecutor
-from pathlib import Path
 from typing import Any
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
+import pytest
+
 from calls.provider import Provider, Reply, Request, echo
-from harness import ROOT, Client, Cluster, Node, Shape, add_programs_option, ask, until
+from harness import ROOT, Client, Cluster, Node, ask, until
 
 CHART = ROOT / "deploy/chart"
 # The chart as it is rendered with and without volumes. `deploy/check` keeps these files current.
 RENDERED = {"volumes": CHART / "tests/golden/volumes-1.37.yaml", "no-volumes": CHART / "tests/golden/default-1.37.yaml"}
 SETTING = re.compile(r'name: (BERTH_CLUSTER__(?:REPLACE_AFTER|LEAVE_ON_SIGTERM|SUCCESSOR_WAIT|DRAIN_DEADLINE))\n +value: "(\w+)"')
-TIMEOUT_SECONDS_DEFAULT = 30
 
 
 class Questions:
@@ -98,7 +94,12 @@ class Rollout:
         until(f"{node.name} is ready", is_ready, 600)
 
     def terminate(self, node: Node) -> None:
-        print(f"  SIGTERM to {node.name}, while {self.questions.running} calls run", flush=True)
+        def count_running() -> int:
+            self.reap()
+            return self.questions.running
+
+        running = until("a call runs", count_running)
+        print(f"  SIGTERM to {node.name}, while {running} calls run", flush=True)
         node.leave()
         self.terminating[node] = time.monotonic()
 
@@ -120,28 +121,31 @@ def has_no_calls(cluster: Cluster) -> bool:
     return True
 
 
-def run(options: argparse.Namespace, mode: str) -> None:
+def check_rollout(start_cluster, mode, calls, seconds, grace=None):
     defaults = json.loads((CHART / "files/defaults.json").read_text())["nodes"]
-    settings, grace = dict(SETTING.findall(RENDERED[mode].read_text())), options.grace or defaults["terminationGracePeriodSeconds"]
+    settings, grace = dict(SETTING.findall(RENDERED[mode].read_text())), grace or defaults["terminationGracePeriodSeconds"]
     # Limits are shared by shard, so an uneven shard needs room.
-    limits: dict[str, str | int] = {"concurrency": 4 * options.calls}
-    limits |= {"timeout": f"{round(1.5 * options.seconds)}s"} if 1.5 * options.seconds > TIMEOUT_SECONDS_DEFAULT else {}
+    limits: dict[str, str | int] = {"concurrency": 4 * calls}
     print(f"{mode}: a grace period of {grace} s, {settings}, endpoint {limits}", flush=True)
-    questions = Questions(options.seconds)
+
+    questions = Questions(seconds)
     provider = Provider(questions.respond)
     settings |= {"CHAT_ROLE": "node", **provider.as_endpoints("model", **limits)}
-    shape = Shape(options.programs, node_program="examples/chat", node_settings=settings)
-    with provider, Cluster(shape) as cluster, contextlib.closing(questions):
-        questions.start(cluster, options.calls)
-        until(f"{options.calls} calls run", lambda: questions.running >= options.calls)
+    cluster = start_cluster(node_program="examples/chat", node_settings=settings)
+
+    with provider, contextlib.closing(questions):
+        questions.start(cluster, calls)
+        until(f"{calls} calls run", lambda: questions.running >= calls)
         rollout, began = Rollout(cluster, questions, grace), time.monotonic()
         rollout.restart(defaults["persistence"]["minReadySeconds"]) if mode == "volumes" else rollout.replace()
         took = time.monotonic() - began
+
         questions.close()
         for command in questions.asked.values():
             command.result()
         # Shards may still return to their planned owners, and wait for their calls to do so.
-        until("all calls have ended", lambda: has_no_calls(cluster) and cluster.is_settled(), 120 + 3 * options.seconds)
+        until("all calls have ended", lambda: has_no_calls(cluster) and cluster.is_settled(), 120 + 3 * seconds)
+
         chats = {chat["id"]: (chat["version"], chat["state"]["messages"][1:]) for chat in cluster.entities("chat")}
         wrong = [chat for chat in questions.asked if chats.get(chat) != (2, [{"role": "assistant", "content": chat}])]
         repeated = [chat for chat, count in questions.received.items() if count > 1]
@@ -149,19 +153,13 @@ def run(options: argparse.Namespace, mode: str) -> None:
         assert not (repeated or wrong or rollout.killed), f"repeated: {repeated[:5]}, wrong: {wrong[:5]}, no clean exit: {rollout.killed}"
 
 
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    add_programs_option(parser)
-    parser.add_argument("--only", choices=RENDERED, help="makes only this run")
-    parser.add_argument("--calls", type=int, default=200, help="concurrent calls (default: %(default)s)")
-    parser.add_argument("--seconds", type=float, default=20, help="duration of a call (default: %(default)s)")
-    parser.add_argument("--grace", type=float, help="replaces the chart's grace period; with 1, the check must fail")
-    options = parser.parse_args()
-    if options.calls < 1 or not 1 <= options.seconds <= 120:
-        parser.error("--calls must be at least 1, and --seconds 1 to 120")
-    for mode in [options.only] if options.only else RENDERED:
-        run(options, mode)
+@pytest.mark.parametrize("mode", RENDERED)
+def test_rolling_updates_repeat_no_call(start_cluster, mode, full):
+    calls, seconds = (200, 5) if full else (10, 2)
+    check_rollout(start_cluster, mode, calls, seconds)
 
 
-if __name__ == "__main__":
-    main()
+@pytest.mark.proof
+def test_short_grace_periods_are_noticed(start_cluster):
+    with pytest.raises(AssertionError, match="no clean exit"):
+        check_rollout(start_cluster, "no-volumes", calls=10, seconds=5, grace=1)
