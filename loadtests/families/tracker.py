@@ -1,13 +1,11 @@
 """Runs the example tracker on a cluster of real processes, and has what its checks share. It judges only that issues add up."""
 
 import argparse
-import contextlib
 import hashlib
 import json
 import subprocess
-import tempfile
 import time
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor
 from datetime import datetime
 from pathlib import Path
@@ -47,7 +45,9 @@ def add_size(parser: argparse.ArgumentParser, name: str, default: int, least: in
 class Tracker(Cluster):
     """A cluster with the feed. Requests without a credential are a server's, and each of `users` has its name as its API key."""
 
-    def __init__(self, programs: str, folder: Path, users: Iterable[str] = (), nodes: int = 3, **settings: str) -> None:
+    def __init__(
+        self, programs: str, folder: Path, users: Iterable[str] = (), nodes: int = 3, place: str | Path | None = None, **settings: str
+    ) -> None:
         self.folder, keys = folder, folder / "keys.toml"
         if not keys.exists():
             keys.touch(0o600)
@@ -60,7 +60,7 @@ class Tracker(Cluster):
             "BERTH_CALLER_LIMITS__USERS__IDEMPOTENCY_KEYS_PER_DAY": "0",
         }
         settings |= {"BERTH_SCRIPTS__ENABLED": "true", "BERTH_FEED__KINDS": "*"}
-        super().__init__(Shape(programs, nodes=nodes, shards=SHARDS, node_settings=settings, gateway_settings=gateway))
+        super().__init__(Shape(programs, nodes=nodes, shards=SHARDS, node_settings=settings, gateway_settings=gateway), place)
 
     def user(self, name: str = FOUNDER) -> Client:
         return Client(self.address, {"authorization": f"Bearer {name}"})
@@ -125,14 +125,17 @@ class Tracker(Cluster):
         return Tracker(self.shape.programs, self.folder, (), 1, **settings)
 
 
-@contextlib.contextmanager
-def running(programs: str, users: Iterable[str] = (), has_archive: bool = False) -> Iterator[Tracker]:
-    """Starts three nodes and a gateway, and deploys the kinds."""
-    with tempfile.TemporaryDirectory(prefix="berth-families-") as folder:
-        archive = {"BERTH_ARCHIVE__URL": f"{folder}/archive", "BERTH_ARCHIVE__INTERVAL": "1s"} if has_archive else {}
-        with Tracker(programs, Path(folder), users, 3, **archive) as tracker:
-            tracker.deploy()
-            yield tracker
+def start_tracker(start_cluster: Callable[..., Tracker], users: Iterable[str] = (), has_archive: bool = False) -> Tracker:
+    """Starts three nodes and a gateway through the fixture `start_cluster`, and deploys the kinds."""
+
+    def new_tracker(shape: Shape, place: Path) -> Tracker:
+        place.mkdir()
+        archive = {"BERTH_ARCHIVE__URL": f"{place}/archive", "BERTH_ARCHIVE__INTERVAL": "1s"} if has_archive else {}
+        return Tracker(shape.programs, place, users, shape.nodes, place, **archive)
+
+    tracker = start_cluster(new_tracker)
+    tracker.deploy()
+    return tracker
 
 
 class Reader:

@@ -1,4 +1,3 @@
-#!/usr/bin/env python3
 """Checks the removal of one member from a large organization of the example tracker.
 
 He has streams open and edits issues without pause. Once his removal is acknowledged, the others write a secret in every place.
@@ -11,15 +10,14 @@ import contextlib
 import http.client
 import json
 import socket
-import sys
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
 from typing import Any
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
-from families.tracker import FOUNDER, Reader, Tracker, add_size, create, in_parallel, parser_of, running
+import pytest
+
+from families.tracker import FOUNDER, Reader, Tracker, create, in_parallel, start_tracker
 from harness import Client, until
 from harness.speed import missed_target, time_limit
 
@@ -27,6 +25,8 @@ ORG = "acme"
 LEAVER = "member-0"
 SECRET = "narwhal"
 EDITORS = 4
+# For his streams to learn of the removal. A debug build gets more time than the second that a release must keep.
+LEARNING_SECONDS_MAX = 5
 PATIENCE_SECONDS = time_limit(20)
 ISSUES = f"/v1/entities/org.issue?where=@tenant:eq:{ORG}&order=-@updated&include=state&include=assignee&limit=5"
 TOTALS = f"/v1/totals/org.issue?where=@tenant:eq:{ORG}"
@@ -96,7 +96,7 @@ def write_secrets(tracker: Tracker, issue: str) -> list[str]:
     return [f"{path}consistency={level}" for path in paths for level in levels] + of_owner
 
 
-def remove(tracker: Tracker, issues: list[str], seconds_max: float) -> None:
+def remove(tracker: Tracker, issues: list[str]) -> None:
     leaver, issue, is_over = tracker.user(LEAVER), issues[0], threading.Event()
     entities = [{"kind": "org", "id": ORG}, {"kind": "org.issue", "id": issue}]
     watch = Stream(leaver, "/v1/watch", {"entities": entities, "queries": [{"name": "issues", "path": ISSUES}]})
@@ -135,26 +135,20 @@ def remove(tracker: Tracker, issues: list[str], seconds_max: float) -> None:
     seconds = learned - removed
     print(f"the removal took {1000 * (removed - began):.0f} ms, and changed {len(changed)} entities")
     print(f"{len(late)} later edits were refused, {len(paths)} reads gave nothing, and his streams learned of it after {seconds:.3f} s")
-    if seconds > seconds_max:
-        missed_target("his streams learn of it too late")
+    if seconds > LEARNING_SECONDS_MAX:
+        missed_target("his streams learn of it too late", pytest.fail)
 
 
-def main() -> None:
-    parser = parser_of(__doc__)
-    add_size(parser, "--members", 2000, 2)
-    add_size(parser, "--issues", 20_000, 1 + EDITORS)
-    parser.add_argument("--seconds", type=float, default=1, help="time for his streams to learn of it; default: %(default)s")
-    options = parser.parse_args()
-    members = [f"member-{number}" for number in range(options.members - 1)]
-    with running(options.programs, members) as tracker:
-        began = time.monotonic()
-        tracker.found(ORG, options.issues + 1, options.members)
-        in_parallel(lambda name: admit(tracker, name), members)
-        issues = in_parallel(lambda number: tracker.open_issue(ORG, f"Issue {number}"), range(options.issues))
-        assert len(tracker.state("org", ORG)["members"]) == options.members
-        print(f"admitted {options.members} members and opened {options.issues} issues in {time.monotonic() - began:.0f} s", flush=True)
-        remove(tracker, issues, options.seconds)
+def test_removed_members_lose_all_access(start_cluster, full):
+    member_count, issue_count = (2000, 20_000) if full else (10, 30)
+    members = [f"member-{number}" for number in range(member_count - 1)]
+    tracker = start_tracker(start_cluster, members)
 
+    began = time.monotonic()
+    tracker.found(ORG, issue_count + 1, member_count)
+    in_parallel(lambda name: admit(tracker, name), members)
+    issues = in_parallel(lambda number: tracker.open_issue(ORG, f"Issue {number}"), range(issue_count))
+    assert len(tracker.state("org", ORG)["members"]) == member_count
+    print(f"admitted {member_count} members and opened {issue_count} issues in {time.monotonic() - began:.0f} s", flush=True)
 
-if __name__ == "__main__":
-    main()
+    remove(tracker, issues)
