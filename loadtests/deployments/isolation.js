@@ -1,4 +1,4 @@
-// The kinds of isolation.py: a harmless one, a slow one, and one whose commands have ended or stalled nodes.
+// The kinds of test_isolation.py: a harmless one, a slow one, and one whose commands have ended or stalled nodes.
 
 import { kind, t } from "berth";
 

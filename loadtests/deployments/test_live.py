@@ -1,4 +1,3 @@
-#!/usr/bin/env python3
 """Checks that open watches follow deployments which change a kind's indexes, rules and shown fields.
 
 An end user watches at each of two gateways, of which the first takes the deployments. No entity is written between a deployment and
@@ -7,18 +6,13 @@ its check, so only the deployment can have caused a message.
 Passes if each live query and each watched entity comes to equal a fresh read by the same user, or ends with the same refusal.
 """
 
-import argparse
 import contextlib
-import hashlib
 import json
-import sys
-import tempfile
-from pathlib import Path
 from typing import Any
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
+from agents.support import api_keys
 from deployments.tally import SETTINGS, upload
-from harness import Client, Cluster, Shape, add_programs_option, ask, until
+from harness import Client, Cluster, ask, until
 from harness.speed import time_limit
 from harness.watch import Watch
 
@@ -127,18 +121,9 @@ def check(cluster: Cluster, users: list[Client], stack: contextlib.ExitStack) ->
     assert (shown[OWN], shown[COUNT]) == ("no-index", "no-index"), shown
 
 
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    add_programs_option(parser)
-    options = parser.parse_args()
-    with tempfile.NamedTemporaryFile("w", suffix=".toml") as keys:
-        for name, role in [("server", "write"), ("ann", "use")]:
-            keys.write(f'[[keys]]\nname = "{name}"\nhash = "sha256:{hashlib.sha256(name.encode()).hexdigest()}"\nroles = ["{role}"]\n')
-        keys.flush()
-        shape = Shape(options.programs, gateways=2, node_settings=SETTINGS, gateway_settings={"BERTH_AUTH__KEYS_FILE": keys.name})
-        with Cluster(shape) as cluster, contextlib.ExitStack() as stack:
-            check(cluster, [Client(gateway.public, {"authorization": "Bearer ann"}) for gateway in cluster.gateways], stack)
+def test_open_watches_follow_deployments(start_cluster):
+    keys = {"BERTH_AUTH__KEYS": api_keys(server=["write"], ann=["use"])}
+    cluster = start_cluster(gateways=2, node_settings=SETTINGS, gateway_settings=keys)
 
-
-if __name__ == "__main__":
-    main()
+    with contextlib.ExitStack() as stack:
+        check(cluster, [Client(gateway.public, {"authorization": "Bearer ann"}) for gateway in cluster.gateways], stack)

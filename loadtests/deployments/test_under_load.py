@@ -1,4 +1,3 @@
-#!/usr/bin/env python3
 """Checks that deployments under load fail no request, while nodes are killed.
 
 Clients write and read without pause, and send each request once. Every tenth deployment raises the state version, and every twentieth
@@ -7,19 +6,15 @@ races with the kill of a node, which is started again some deployments later.
 Passes if every request gets 200, no command runs on code that a finished deployment has replaced, and each has exactly one effect.
 """
 
-import argparse
 import random
 import secrets
-import sys
 import threading
 import time
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 from deployments.tally import SETTINGS, deploy, running_passes
-from harness import Cluster, Shape, add_programs_option, ask, until
+from harness import Cluster, ask, until
 
 ENTITIES = 200
 # The gateway retries within this time, which covers a failover.
@@ -69,35 +64,27 @@ def deploy_all(load: Load, count: int, draw: random.Random) -> int:
     return kills
 
 
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    add_programs_option(parser)
-    parser.add_argument("--deployments", type=int, default=100, help="default: %(default)s")
-    parser.add_argument("--clients", type=int, default=8, help="default: %(default)s")
-    parser.add_argument("--seed", type=int, default=1, help="default: %(default)s")
-    options = parser.parse_args()
-    if options.deployments < 1 or options.clients < 1:
-        parser.error("--deployments and --clients must be at least 1")
-    with Cluster(Shape(options.programs, node_settings=SETTINGS)) as cluster:
-        deploy(cluster, 1, 0)
-        load, began = Load(cluster), time.monotonic()
-        with ThreadPoolExecutor(options.clients) as pool:
-            clients = [pool.submit(load.run, options.seed * 1000 + number) for number in range(options.clients)]
-            try:
-                kills = deploy_all(load, options.deployments, random.Random(options.seed))
-            finally:
-                load.is_over = True
-        for client in clients:
-            client.result()
-        took = time.monotonic() - began
-        print(f"{options.deployments} deployments, {kills} kills, {took:.0f} s: {len(load.failures)} of {load.requests} requests failed")
-        assert not load.failures, load.failures[:5]
-        cluster.start()
-        until("all entities are migrated", lambda: running_passes(cluster) == [])
-        states = {entity["id"]: entity["state"] for entity in cluster.entities("tally")}
-        assert {entity: state["total"] for entity, state in states.items()} == load.added, "a command was lost, or had two effects"
-        assert {state["shape"] for state in states.values()} == {(options.deployments + 1) // 10}
+def test_deployments_under_load_fail_no_request(start_cluster, seed, full):
+    deployments, client_count = (100, 8) if full else (20, 1)
+    cluster = start_cluster(node_settings=SETTINGS)
+    deploy(cluster, 1, 0)
+    load, began = Load(cluster), time.monotonic()
 
+    with ThreadPoolExecutor(client_count) as pool:
+        clients = [pool.submit(load.run, seed * 1000 + number) for number in range(client_count)]
+        try:
+            kills = deploy_all(load, deployments, random.Random(seed))
+        finally:
+            load.is_over = True
+    for client in clients:
+        client.result()
 
-if __name__ == "__main__":
-    main()
+    took = time.monotonic() - began
+    print(f"{deployments} deployments, {kills} kills, {took:.0f} s: {len(load.failures)} of {load.requests} requests failed")
+    assert not load.failures, load.failures[:5]
+
+    cluster.start()
+    until("all entities are migrated", lambda: running_passes(cluster) == [])
+    states = {entity["id"]: entity["state"] for entity in cluster.entities("tally")}
+    assert {entity: state["total"] for entity, state in states.items()} == load.added, "a command was lost, or had two effects"
+    assert {state["shape"] for state in states.values()} == {(deployments + 1) // 10}

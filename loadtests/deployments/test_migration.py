@@ -1,4 +1,3 @@
-#!/usr/bin/env python3
 """Checks that a migration of many entities survives a failover and a split.
 
 It raises the state version, kills a node while that node migrates, and doubles the shards before the pass has ended. A client asks for
@@ -7,20 +6,16 @@ totals by state version throughout.
 Passes if each entity has exactly one migration, and every query either sees all entities in one state version or gets 503.
 """
 
-import argparse
 import contextlib
 import http.client
-import sys
 import threading
 import time
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
 from typing import Any
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 from deployments.tally import SETTINGS, deploy, running_passes
-from harness import Cluster, Shape, add_programs_option, ask, until
+from harness import Cluster, ask, until
 
 WRITERS = 32
 SHARDS = 3
@@ -67,23 +62,21 @@ def migrate(cluster: Cluster) -> None:
     until("the split is accepted", lambda: ask(cluster.gateway.admin, "POST", "/v1/cluster/split", split).status == 200)
     until("a shard has split", lambda: len(cluster.view("/v1/deployment")["shards"]) > SHARDS, MIGRATION_SECONDS_MAX)
     left = until("all shards answer", lambda: (passes := running_passes(cluster)) is not None and [len(passes)])
-    assert left != [0], "the migration has ended before the split, which proves nothing; use more --entities"
+    assert left != [0], "the migration has ended before the split, which proves nothing; the test needs more entities"
     print("split while the migration ran", flush=True)
     until("the migration has ended", lambda: running_passes(cluster) == [], MIGRATION_SECONDS_MAX)
 
 
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    add_programs_option(parser)
-    parser.add_argument("--entities", type=int, default=100_000, help="default: %(default)s")
-    options = parser.parse_args()
-    if options.entities < 1:
-        parser.error("--entities must be at least 1")
-    before, after = (f"{options.entities} in version {version}" for version in (0, 1))
-    with Cluster(Shape(options.programs, shards=SHARDS, node_settings=SETTINGS)) as cluster, ThreadPoolExecutor(WRITERS) as pool:
+def test_migrations_survive_failovers_and_splits(start_cluster, full):
+    entities = 100_000 if full else 10_000
+    before, after = (f"{entities} in version {version}" for version in (0, 1))
+    cluster = start_cluster(shards=SHARDS, node_settings=SETTINGS)
+
+    with ThreadPoolExecutor(WRITERS) as pool:
         deploy(cluster, 1, 0)
-        list(pool.map(lambda writer: fill(cluster, range(writer, options.entities, WRITERS)), range(WRITERS)))
+        list(pool.map(lambda writer: fill(cluster, range(writer, entities, WRITERS)), range(WRITERS)))
         until("queries see all entities", lambda: shapes(cluster) == before)
+
         is_over, began = threading.Event(), time.monotonic()
         queries = pool.submit(query_until, cluster, is_over)
         try:
@@ -91,14 +84,10 @@ def main() -> None:
             until("queries see the new states", lambda: shapes(cluster) == after, MIGRATION_SECONDS_MAX)
         finally:
             is_over.set()
-        print(f"migrated {options.entities} entities in {time.monotonic() - began:.0f} s; queries got {dict(queries.result())}")
+
+        print(f"migrated {entities} entities in {time.monotonic() - began:.0f} s; queries got {dict(queries.result())}")
         assert set(queries.result()) <= {before, after, "status 503"}
         ends = Counter((entity["version"], str(entity["state"]["migrations"])) for entity in cluster.entities("tally"))
-        assert ends == {(2, "[1]"): options.entities}, ends
+        assert ends == {(2, "[1]"): entities}, ends
         cluster.start()
         until("the shards have split", lambda: len(cluster.view("/v1/deployment")["shards"]) == 2 * SHARDS)
-        print("each entity has one migration")
-
-
-if __name__ == "__main__":
-    main()

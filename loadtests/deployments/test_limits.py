@@ -1,4 +1,3 @@
-#!/usr/bin/env python3
 """Checks that scripts which never end, or use all their memory, harm only their own commands.
 
 It runs each sort of broken command on three entities, while a client adds to Rust counters. One sort loops around a slow function of
@@ -8,17 +7,13 @@ Passes if the broken commands get 500 and then 503, no other command fails, no s
 have the hidden field that an error quotes.
 """
 
-import argparse
 import itertools
-import sys
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 from deployments.tally import SETTINGS, upload
-from harness import Cluster, Shape, add_programs_option, ask, metric, until
+from harness import Cluster, ask, metric, until
 
 SECRET = "hidden-7f3a91"
 BROKEN = {
@@ -68,37 +63,31 @@ def break_commands(cluster: Cluster) -> None:
     assert status(cluster, "a", "blunder") == 500
 
 
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    add_programs_option(parser)
-    options = parser.parse_args()
+def test_broken_scripts_harm_only_themselves(start_cluster):
     # On a busy machine, 500 ms of processor time can outlast an attempt. The gateway's retry would then turn the 500 into a 504.
     patient = {"BERTH_ATTEMPT_TIMEOUT": "10s"}
     settings = SETTINGS | {"BERTH_SCRIPTS__EXAMPLES": '["counter"]'}
-    with Cluster(Shape(options.programs, node_settings=settings, gateway_settings=patient)) as cluster:
-        upload(cluster, {"broken.js": SOURCE})
+    cluster = start_cluster(node_settings=settings, gateway_settings=patient)
+    upload(cluster, {"broken.js": SOURCE})
 
-        def terms() -> list[float]:
-            return [metric(node.admin, "berth_node_terms_led") for node in cluster.nodes]
+    def terms() -> list[float]:
+        return [metric(node.admin, "berth_node_terms_led") for node in cluster.nodes]
 
-        def are_balanced() -> bool:
-            owners = [shard["owner"] for shard in cluster.view("/v1/cluster/shards")["shards"]]
-            return cluster.is_settled() and all(owners.count(owner) * len(cluster.nodes) == len(owners) for owner in owners)
+    def are_balanced() -> bool:
+        owners = [shard["owner"] for shard in cluster.view("/v1/cluster/shards")["shards"]]
+        return cluster.is_settled() and all(owners.count(owner) * len(cluster.nodes) == len(owners) for owner in owners)
 
-        until("no hand-off is due", are_balanced)
-        before, is_over = terms(), threading.Event()
-        with ThreadPoolExecutor() as threads:
-            adding = threads.submit(add_until, cluster, is_over)
-            try:
-                break_commands(cluster)
-            finally:
-                is_over.set()
-        count, slowest = adding.result()
-        assert terms() == before, f"shards have changed their owners: the terms led were {before}, and are {terms()}"
-        logs = "".join(node.log() for node in cluster.nodes)
-        assert "it threw an exception" in logs and SECRET not in logs, "the log lacks the error, or quotes its message"
+    until("no hand-off is due", are_balanced)
+    before, is_over = terms(), threading.Event()
+    with ThreadPoolExecutor() as threads:
+        adding = threads.submit(add_until, cluster, is_over)
+        try:
+            break_commands(cluster)
+        finally:
+            is_over.set()
+
+    count, slowest = adding.result()
+    assert terms() == before, f"shards have changed their owners: the terms led were {before}, and are {terms()}"
+    logs = "".join(node.log() for node in cluster.nodes)
+    assert "it threw an exception" in logs and SECRET not in logs, "the log lacks the error, or quotes its message"
     print(f"no election; {count} other commands succeeded, the slowest in {slowest:.2f} s")
-
-
-if __name__ == "__main__":
-    main()

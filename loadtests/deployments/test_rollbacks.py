@@ -1,4 +1,3 @@
-#!/usr/bin/env python3
 """Checks that random deployments and rollbacks under load fail no request, with a failover and a split among them.
 
 Each new release adds a field to the state, optional or with a default, and may hide it from end users. Its command writes that field.
@@ -8,21 +7,17 @@ Passes if every request gets 200, each command has exactly one effect, no field 
 deployment that may have been serving during the request.
 """
 
-import argparse
 import random
 import secrets
-import sys
 import threading
 import time
 from collections import Counter, defaultdict
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
-from pathlib import Path
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 from agents.support import api_keys
 from deployments.tally import SETTINGS, upload
-from harness import Cluster, Shape, add_programs_option, ask, until
+from harness import Cluster, ask, until
 
 ENTITIES = 200
 SHARDS = 6
@@ -114,36 +109,28 @@ def deploy_all(load: Load, count: int, draw: random.Random) -> int:
     return rollbacks
 
 
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    add_programs_option(parser)
-    parser.add_argument("--deployments", type=int, default=50, help="default: %(default)s")
-    parser.add_argument("--clients", type=int, default=8, help="default: %(default)s")
-    parser.add_argument("--seed", type=int, default=1, help="default: %(default)s")
-    options = parser.parse_args()
-    if options.deployments < 12 or options.clients < 1:
-        parser.error("--deployments must be at least 12, and --clients at least 1")
+def test_rollbacks_under_load_fail_no_request(start_cluster, seed, full):
+    deployments, client_count = (50, 8) if full else (12, 1)
     keys = {"BERTH_AUTH__KEYS": api_keys(server=["write"], user=["use"])}
-    with Cluster(Shape(options.programs, shards=SHARDS, node_settings=SETTINGS, gateway_settings=keys)) as cluster:
-        load = Load(cluster)
-        upload(cluster, load.releases[0].modules())
-        with ThreadPoolExecutor(options.clients) as pool:
-            clients = [pool.submit(load.run, options.seed * 1000 + number) for number in range(options.clients)]
-            try:
-                rollbacks = deploy_all(load, options.deployments, random.Random(options.seed))
-            finally:
-                load.is_over = True
-        for client in clients:
-            client.result()
-        print(f"{options.deployments} deployments with {rollbacks} rollbacks: {len(load.failures)} of {load.requests} requests failed")
-        print(f"{load.with_hidden} reads were of states with fields that a rollback hides")
-        assert not load.failures, load.failures[:5]
-        assert load.with_hidden, "no rollback has hidden a field, which proves nothing; use another --seed"
-        for entity, count in load.added.items():
-            state = ask(cluster.address, "GET", f"/v1/entities/card/{entity}", headers=SERVER).json()["state"]
-            assert state["total"] == count, f"a command of {entity} was lost, or had two effects"
-            assert {name for name, value in (state["profile"] | state["hidden"]).items() if value} == load.written[entity], state
+    cluster = start_cluster(shards=SHARDS, node_settings=SETTINGS, gateway_settings=keys)
+    load = Load(cluster)
+    upload(cluster, load.releases[0].modules())
 
+    with ThreadPoolExecutor(client_count) as pool:
+        clients = [pool.submit(load.run, seed * 1000 + number) for number in range(client_count)]
+        try:
+            rollbacks = deploy_all(load, deployments, random.Random(seed))
+        finally:
+            load.is_over = True
+    for client in clients:
+        client.result()
 
-if __name__ == "__main__":
-    main()
+    print(f"{deployments} deployments with {rollbacks} rollbacks: {len(load.failures)} of {load.requests} requests failed")
+    print(f"{load.with_hidden} reads were of states with fields that a rollback hides")
+    assert not load.failures, load.failures[:5]
+    assert load.with_hidden, "no rollback has hidden a field, which proves nothing; use another --seed"
+
+    for entity, count in load.added.items():
+        state = ask(cluster.address, "GET", f"/v1/entities/card/{entity}", headers=SERVER).json()["state"]
+        assert state["total"] == count, f"a command of {entity} was lost, or had two effects"
+        assert {name for name, value in (state["profile"] | state["hidden"]).items() if value} == load.written[entity], state
