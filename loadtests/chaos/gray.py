@@ -29,6 +29,8 @@ QUOTA_PERIOD_MICROS = 20_000
 TRANSFER_RATE, TRANSFER_ACCOUNTS = 4, 12
 # Transfers that have begun this shortly before the end of the watched time do not count.
 TRANSFER_SECONDS = 3
+# Clusters that a row gets for its fault to act. From the second on, it may take this long, which covers three flushes of the store.
+ATTEMPTS_MAX, STRIKE_SECONDS_MAX = 4, 200
 MIX: dict[str, Any] = {"entities": 60, "hot": 0.02}
 COLUMNS = [("row", 22), ("failed %", 8), ("unfinished %", 8), ("p99 ms", 8), ("acked", 7), ("violations", 10)]
 
@@ -72,6 +74,12 @@ class HeldScene(Scene):
             self.began = time.monotonic()
         return True
 
+    async def until_struck(self, seconds: float) -> None:
+        """Gives a fault that waits for a rare operation this long to end its node."""
+        deadline = time.monotonic() + seconds
+        while self.victim.is_running() and time.monotonic() < deadline:
+            await asyncio.sleep(0.5)
+
     async def come_back(self, node: Node) -> None:
         """A damaged disk is a fault only once its node runs. Any other node stays down, like the killed one."""
         if node is not self.damaged:
@@ -85,12 +93,20 @@ async def run(options: argparse.Namespace, network: Any) -> int:
     options.rate = killed = None
 
     for row in rows:
-        async with cluster_for(options, network, row, library) as trial:
-            options.rate = options.rate or LOAD_SHARE * await capacity(trial)
-            harm = await suffer(trial, row)
-            killed = killed or harm
-            judge(trial, row, harm, killed)
-        report.last_row(trial, **{"row": row.name, **trial.row})
+        for attempt in range(ATTEMPTS_MAX):
+            harm = None
+            async with cluster_for(options, network, row, library, attempt) as trial:
+                options.rate = options.rate or LOAD_SHARE * await capacity(trial)
+                harm = await suffer(trial, row, STRIKE_SECONDS_MAX if attempt else 0)
+                killed = killed or harm
+                judge(trial, row, harm, killed)
+                if not harm.has_acted and attempt == ATTEMPTS_MAX - 1:
+                    trial.add("harness", f"{row.name} has not acted in {ATTEMPTS_MAX} clusters, so nothing was tested")
+
+            report.last_row(trial, **{"row": row.name, **trial.row})
+            if harm is None or harm.has_acted or report.is_over():
+                break
+
         if killed is None or report.is_over():
             break
     return report.summary()
@@ -117,13 +133,15 @@ def chosen(options: argparse.Namespace) -> list[Row]:
 
 
 @contextlib.asynccontextmanager
-async def cluster_for(options: argparse.Namespace, network: Any, row: Row, library: str) -> AsyncIterator[Campaign]:
+async def cluster_for(options: argparse.Namespace, network: Any, row: Row, library: str, attempt: int) -> AsyncIterator[Campaign]:
+    # The name seeds the trial's random choices, which must differ in a repetition.
+    name = f"{row.name}-{attempt + 1}" if attempt else row.name
     shape: dict[str, Any] = {"shim": library, "disk_mib": DISK_MIB if "mount" in row.needs else 0}
     if row.needs == faults_kinds.TRAPS:
         shape |= {"node_program": faults_kinds.PROGRAM, "node_settings": faults_kinds.SETTINGS}
 
     with contextlib.ExitStack() as groups:
-        async with elastic_trial(options, network, row.name, kind=Campaign, **shape) as trial, trial:
+        async with elastic_trial(options, network, name, kind=Campaign, **shape) as trial, trial:
             await trial.until_settled()
             limiting = asyncio.create_task(keep_limited(trial, groups))
             try:
@@ -163,7 +181,7 @@ async def capacity(trial: Campaign) -> float:
     return rate
 
 
-async def suffer(trial: Campaign, row: Row) -> Harm:
+async def suffer(trial: Campaign, row: Row, strike_seconds: float) -> Harm:
     """Holds the fault under load, and measures its harm. Then ends it, and checks that nothing was lost."""
     options, cluster = trial.options, trial.cluster
     load = clients.Load(cluster, clients.Mix(rate=options.rate, strict=options.strict, **MIX), "gray", options.seed)
@@ -180,6 +198,7 @@ async def suffer(trial: Campaign, row: Row) -> Harm:
             await asyncio.wait([playing, begun], return_when=asyncio.FIRST_COMPLETED)
             if not begun.done():
                 await playing
+            await scene.until_struck(strike_seconds)
             harm = await measure(scene, transfers)
             scene.released.set()
             await playing
