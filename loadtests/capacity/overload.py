@@ -35,6 +35,7 @@ def nodes(bench: Bench) -> None:
 
         window, through = measured.window, f"through {count} gateways"
         goodputs.append(window.served / capacity)
+        report.require(f"served ÷ offered {through}, which shows the overload", goodputs[-1] / 1.5, "below", 0.95)
         report.expect(f"served ÷ capacity {through}", goodputs[-1], "above", 0.85)
         report.expect(f"median success in ms {through}", window.latency_ms(), "below", 1000)
         report.expect(f"median 429 in ms {through}", window.latency_ms(status=REFUSED), "below", 100)
@@ -61,6 +62,7 @@ def gateway(bench: Bench) -> None:
         print(f"  {2 * capacity:.0f}/s over {connections} connections: {measured}")
         bench.report.step(capacity=capacity, connections=connections, findings=print_findings(rig, "gateways"), **measured.figures())
 
+    bench.report.require("served ÷ offered, which shows the overload", measured.window.served / (2 * capacity), "below", 0.95)
     bench.report.expect("probes of /readyz that fail", sum(status != OK for status, _ in probes), "at most", 0)
     bench.report.expect("slowest /readyz in seconds", max(seconds for _, seconds in probes), "at most", 2)
     bench.report.ratio("served ÷ capacity, with a gateway at twice its own", measured.window.served / capacity, 0.6)
@@ -127,7 +129,7 @@ def growth(bench: Bench) -> None:
     print(f"  since the nodes were started: {since}")
     report = bench.report
     report.step(capacity=capacity, seconds=seconds, failures=since.failures(), findings=findings)
-    report.expect("served ÷ offered before, which shows the overload", before.window.served / (1.3 * capacity), "below", 0.95)
+    report.require("served ÷ offered before, which shows the overload", before.window.served / (1.3 * capacity), "below", 0.95)
     report.expect("seconds until the overload has ended", seconds, "at most", GROWTH_SECONDS_MAX)
     report.expect("admitted commands that fail", since.failed - since.count(REFUSED), "at most", 0)
     bench.discard_shared()

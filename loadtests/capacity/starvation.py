@@ -90,7 +90,7 @@ def expect_no_change(bench: Bench, rig: Rig, load: Load, rate: float) -> None:
 
     report = bench.report
     report.step(offered=rate, failures=window.failures(), findings=findings)
-    report.expect("served ÷ offered, which shows the overload", window.served / rate, "below", 0.9)
+    report.require("served ÷ offered, which shows the overload", window.served / rate, "below", 0.9)
     report.require("nodes that have given way", len(rig.gave_way()), "at most", 0)
     report.require("penalties in force", len(until("they are listed", lambda: rig.view("/v1/penalties"))["penalties"]), "at most", 0)
     report.require("nodes that have logged a penalty", len(rig.penalized()), "at most", 0)

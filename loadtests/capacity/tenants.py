@@ -30,7 +30,7 @@ def tenants(bench: Bench) -> None:
             findings = print_findings(rig, "nodes")
 
         print(f"  the noisy {sort}: {noisy.total()}")
-        bench.report.expect(f"share of the noisy {sort} that is served, which shows the overload", noisy.total().share(OK), "below", 0.9)
+        bench.report.require(f"share of the noisy {sort} that is served, which shows the overload", noisy.total().share(OK), "below", 0.9)
         for name, load in loads.items():
             total, who = load.total(), f"the quiet {name} beside a noisy {sort}"
             print(f"  the quiet {name}: {total}")
