@@ -86,6 +86,8 @@ class Trial:
 def disturb(cluster: Cluster, trials: list[Trial], kills: int, chance: random.Random) -> None:
     """Kills one process in each round of commands, as soon as the first tenth of them is answered."""
     each = trials[0].each
+    # By the program of the victim, the kills while commands were unanswered.
+    met: Counter[str] = Counter()
 
     def answered() -> int:
         return sum(len(trial.results) for trial in trials)
@@ -98,6 +100,7 @@ def disturb(cluster: Cluster, trials: list[Trial], kills: int, chance: random.Ra
             while answered() < due and not any(future.done() for future in writing):
                 time.sleep(0.002)
             victim = cluster.gateways[kill // 2 % 2] if kill % 2 == 0 else chance.choice(cluster.nodes)
+            met[victim.program] += answered() < numbers.stop * len(trials) * ENTITIES
             victim.kill()
             if kill == kills // 2:
                 for trial in (trial for trial in trials if trial.workers):
@@ -106,6 +109,8 @@ def disturb(cluster: Cluster, trials: list[Trial], kills: int, chance: random.Ra
             cluster.start(240)
             for future in writing:
                 future.result()
+
+    assert all(met.values()), f"a sort of kill has met no command, which proves nothing; use more --commands: {dict(met)}"
 
 
 def main() -> None:
