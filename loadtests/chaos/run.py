@@ -2,7 +2,7 @@
 """Chaos tests with real processes and checked histories: one command per scenario. The manual explains what each
 proves. The end of --help explains the columns and violations in the output.
 
-    cargo build --release --workspace
+    cargo build --release -p berth-local -p berth-node -p berth-gateway
     loadtests/chaos/run.py owner-wipe --repeat 50
     loadtests/chaos/run.py partition                 # as root, in network namespaces
     loadtests/chaos/run.py all-kill --repeat 10 --keep

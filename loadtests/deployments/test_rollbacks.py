@@ -18,9 +18,11 @@ from dataclasses import dataclass
 from agents.support import api_keys
 from deployments.tally import SETTINGS, upload
 from harness import Cluster, ask, until
+from harness.faults import repeat_until_met
 
 ENTITIES = 200
 SHARDS = 6
+HIDDEN_FIELD = "a rollback that hides a stored field"
 SPLIT = {"to": 2 * SHARDS, "confirm": True}
 # The gateway retries within this time, which covers a failover.
 PATIENT = {"prefer": "wait=20"}
@@ -109,6 +111,18 @@ def deploy_all(load: Load, count: int, draw: random.Random) -> int:
     return rollbacks
 
 
+def roll_back_a_field(load: Load) -> list[str]:
+    """Lets the clients write a new field, and then hides it. On a slow machine, the random rollbacks may have hidden none."""
+    present = load.releases[-1]
+    for release in (Release((*present.fields, ("profile", f"f{len(load.releases)}", True))), present):
+        load.releases.append(release)
+        upload(load.cluster, release.modules())
+        load.complete = len(load.releases) - 1
+        time.sleep(1)
+
+    return [HIDDEN_FIELD] if load.with_hidden else []
+
+
 def test_rollbacks_under_load_fail_no_request(start_cluster, seed, full):
     deployments, client_count = (50, 8) if full else (12, 1)
     keys = {"BERTH_AUTH__KEYS": api_keys(server=["write"], user=["use"])}
@@ -120,6 +134,7 @@ def test_rollbacks_under_load_fail_no_request(start_cluster, seed, full):
         clients = [pool.submit(load.run, seed * 1000 + number) for number in range(client_count)]
         try:
             rollbacks = deploy_all(load, deployments, random.Random(seed))
+            repeat_until_met([HIDDEN_FIELD], lambda _: roll_back_a_field(load))
         finally:
             load.is_over = True
     for client in clients:
@@ -128,7 +143,6 @@ def test_rollbacks_under_load_fail_no_request(start_cluster, seed, full):
     print(f"{deployments} deployments with {rollbacks} rollbacks: {len(load.failures)} of {load.requests} requests failed")
     print(f"{load.with_hidden} reads were of states with fields that a rollback hides")
     assert not load.failures, load.failures[:5]
-    assert load.with_hidden, "no rollback has hidden a field, which proves nothing; use another --seed"
 
     for entity, count in load.added.items():
         state = ask(cluster.address, "GET", f"/v1/entities/card/{entity}", headers=SERVER).json()["state"]
