@@ -1,6 +1,7 @@
 """What all scenarios get: the sizes, the report, and clusters, of which two are shared and have a measured capacity."""
 
 import contextlib
+import shutil
 import time
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
@@ -67,6 +68,12 @@ class Bench:
         self.machine, self.report, self.size, self.programs, self.earlier, self.logs = machine, report, size, programs, earlier, logs
         self._shared: Measured | None = None
         self._stack = contextlib.ExitStack()
+
+    def begin(self, scenario: str) -> None:
+        """Drops the logs and figures of the scenario's previous run."""
+        for logs in self.logs.glob(f"{scenario}-[0-9]*"):
+            shutil.rmtree(logs)
+        self.report.begin(scenario)
 
     def seconds(self, full: float) -> float:
         """The duration of a warm-up or a measurement at this size."""

@@ -1,4 +1,4 @@
-"""Runs generator.c, and reads its records."""
+"""Runs generator.c or the generator of the floods, and reads its records."""
 
 import contextlib
 import struct

@@ -9,8 +9,8 @@ from typing import NamedTuple
 # The first two are no statuses of HTTP. A command is not sent if all connections are busy, or if none can be opened.
 NO_ANSWER, NOT_SENT, OK, REFUSED, TIMED_OUT = 0, 1, 200, 429, 504
 NAMES = {NO_ANSWER: "no answer", NOT_SENT: "not sent"}
-# Load can explain these, and no others. A retry gets 409 while its first attempt still runs.
-EXPLICABLE = {NO_ANSWER, NOT_SENT, OK, 409, REFUSED, 503, TIMED_OUT}
+# Load can explain these, and no others. A retry gets 409 while its first attempt still runs, and a body that is read too late gets 408.
+EXPLICABLE = {NO_ANSWER, NOT_SENT, OK, 408, 409, REFUSED, 503, TIMED_OUT}
 
 
 class Command(NamedTuple):

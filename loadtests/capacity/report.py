@@ -19,7 +19,7 @@ class Check:
     value: float | None  # None if there was nothing to measure, which is a miss
     relation: Relation
     target: float
-    sort: Literal["result", "speed", "ratio"]
+    sort: Literal["result", "speed", "ratio", "aim"]
 
     @property
     def is_met(self) -> bool:
@@ -59,6 +59,10 @@ class Report:
         """Like `expect`, for one of the ratios that the summary repeats."""
         self._add(Check(self.scenario, what, value, "at least", target, "ratio"))
 
+    def aim(self, what: str, value: float | None, relation: Relation, target: float) -> None:
+        """Compares a figure with a target whose miss is reported, but fails no run."""
+        self._add(Check(self.scenario, what, value, relation, target, "aim"))
+
     def abort(self, error: Exception) -> None:
         """Notes that the scenario could not go on."""
         print(f"  FAILED {error}")
@@ -76,6 +80,8 @@ class Report:
         for check in self.checks:
             if not check.is_met and check.sort == "result":
                 failures.append(f"{check.scenario}: {check}")
+            elif not check.is_met and check.sort == "aim":
+                print(f"only a target: {check.scenario}: {check}")
             elif not check.is_met:
                 speed.missed_target(f"{check.scenario}: {check}", failures.append)
         for failure in failures:

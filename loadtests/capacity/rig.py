@@ -44,6 +44,8 @@ class Setup:
     nodes: int = 3
     gateways: int = 1
     node_settings: dict[str, str] = field(default_factory=dict)
+    gateway_settings: dict[str, str] = field(default_factory=dict)
+    kinds_file: str = "kinds.js"  # within this folder; it is deployed if there are `steps`
 
     @property
     def kind(self) -> str:
@@ -61,7 +63,7 @@ class Rig(Cluster):
 
         settings = ({} if setup.steps is None else {"BERTH_SCRIPTS__ENABLED": "true"}) | setup.node_settings | programs.node_settings
         shape = Shape(programs.folder, setup.nodes, setup.gateways, sets_shards=False)
-        shape.node_settings, shape.gateway_settings = settings, programs.gateway_settings
+        shape.node_settings, shape.gateway_settings = settings, setup.gateway_settings | programs.gateway_settings
         super().__init__(shape, machine.scratch / machine.unique("cluster"))
 
     def __exit__(self, failure: object, *_: object) -> None:
@@ -169,7 +171,8 @@ class Rig(Cluster):
         return gateway
 
     def _deploy(self) -> bool:
-        modules = {"kinds.js": Path(__file__).with_name("kinds.js").read_text(), "cost.js": f"export const steps = {self.setup.steps};"}
+        kinds = Path(__file__).parent / self.setup.kinds_file
+        modules = {"kinds.js": kinds.read_text(), "cost.js": f"export const steps = {self.setup.steps};"}
         answer = ask(self.gateway.admin, "PUT", "/v1/deployment", {"modules": modules}, {"authorization": f"Bearer {self._admin_key}"})
         if answer.status not in (0, 200, 503):
             raise RuntimeError(f"the deployment is refused: {answer.body!r}")

@@ -4,7 +4,6 @@ a check is missed. README.md explains the method."""
 
 import argparse
 import os
-import shutil
 import subprocess
 import sys
 import time
@@ -84,9 +83,7 @@ def run_scenario(bench: Bench, name: str) -> None:
         return
 
     start = time.monotonic()
-    for logs in bench.logs.glob(f"{name}-[0-9]*"):
-        shutil.rmtree(logs)
-    bench.report.begin(name)
+    bench.begin(name)
     try:
         SCENARIOS[name](bench)
     except (AssertionError, RuntimeError, subprocess.TimeoutExpired) as error:
@@ -104,8 +101,7 @@ def parse_options() -> argparse.Namespace:
     add("scenarios", nargs="*", metavar="SCENARIO", help="default: all")
     add_programs_option(parser)
     add("--earlier", type=os.path.abspath, metavar="FOLDER", help="the programs with which `lone` compares; they get no settings")
-    for role in ("node", "gateway"):
-        add(f"--{role}-setting", type=setting, action="append", default=[], metavar="NAME=VALUE", help=f"a setting of every {role}")
+    add_settings_options(parser)
     add("--runs", type=int, choices=range(1, 10), metavar="COUNT", help="of `rust` and `typescript` (default: 3, or 1 with --small)")
     add("--small", action="store_true", help="the size for debug builds")
     add("--output", type=Path, default=TARGET / "capacity", metavar="FOLDER", help="for results.json and logs (default: target/capacity)")
@@ -122,6 +118,12 @@ def parse_options() -> argparse.Namespace:
     chosen = {member for name in options.scenarios or SCENARIOS for member in SETS.get(name, [name])}
     options.scenarios = [name for name in SCENARIOS if name in chosen]
     return options
+
+
+def add_settings_options(parser: argparse.ArgumentParser) -> None:
+    for role in ("node", "gateway"):
+        text = f"a setting of every {role}"
+        parser.add_argument(f"--{role}-setting", type=setting, action="append", default=[], metavar="NAME=VALUE", help=text)
 
 
 def setting(text: str) -> tuple[str, str]:
