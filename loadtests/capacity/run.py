@@ -113,7 +113,8 @@ def parse_options() -> argparse.Namespace:
         parser.error("the scenario lone needs --earlier")
     for folder in filter(None, (options.programs, options.earlier)):
         if missing := [name for name in ("berth", "berth-node", "berth-gateway") if not os.access(os.path.join(folder, name), os.X_OK)]:
-            parser.error(f"{folder} lacks {missing[0]}: build it with `cargo build --release --workspace --bins`, or name another folder")
+            build = "cargo build --release -p berth-local -p berth-node -p berth-gateway"
+            parser.error(f"{folder} lacks {missing[0]}: build it with `{build}`, or name another folder")
 
     chosen = {member for name in options.scenarios or SCENARIOS for member in SETS.get(name, [name])}
     options.scenarios = [name for name in SCENARIOS if name in chosen]
