@@ -44,7 +44,8 @@ def arms(path: str, function: str) -> Iterator[tuple[str, str]]:
 def error_codes() -> str:
     names = dict([*arms("shared/types/src/problem.rs", "as_str"), *arms("gateway/core/src/operations/problem.rs", "as_str")])
     grpc = {
-        names.get(variant): re.sub(r"(?<=.)(?=[A-Z])", "_", code).upper() for variant, code in arms("gateway/core/src/grpc/status.rs", "code_of")
+        names.get(variant): re.sub(r"(?<=.)(?=[A-Z])", "_", code).upper()
+        for variant, code in arms("gateway/core/src/grpc/status.rs", "code_of")
     }
     table = (ROOT / "gateway/core/src/api/openapi/response.rs").read_text(encoding="utf-8")
     refusals = re.findall(rf'refusal\(\s*(\d+),\s*"([\w-]+)",\s*({metrics.STRING})', table, re.DOTALL)
