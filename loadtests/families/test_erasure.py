@@ -152,7 +152,7 @@ def test_erased_organizations_take_their_children(start_cluster, full):
         fill(tracker, org, issues)
 
     erased = Erasures(tracker, issues)
-    before = max(event["time"] for event in erased.reader.catch_up(tracker))
+    before = max((event["time"] for event in erased.reader.catch_up(tracker)), key=moment)
     repeat_until_met(["failover", "split"], erased.run_round)
     erased.with_loss(erased.prepare("restore"))
 
