@@ -111,7 +111,7 @@ configs:
               keepalive_timeout 20s;
           }
           client_max_body_size 2m;
-          large_client_header_buffers 4 32k;
+          large_client_header_buffers 4 96k;
           proxy_buffer_size 16k;
           proxy_buffers 8 16k;
           gzip on;

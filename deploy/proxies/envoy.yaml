@@ -10,6 +10,8 @@ static_resources:
               typed_config:
                 "@type": type.googleapis.com/envoy.extensions.filters.network.http_connection_manager.v3.HttpConnectionManager
                 stat_prefix: public
+                # Room for 64 KiB of headers and a token of 16 KiB. The default is 60.
+                max_request_headers_kb: 96
                 # Ids arrive as they were sent.
                 normalize_path: false
                 path_with_escaped_slashes_action: KEEP_UNCHANGED

@@ -8,7 +8,7 @@ Prints a table of what works, and compares it with shared/manual/operate/proxies
 
 The proxies have the versions of requirements.txt and are installed into a separate folder (BERTH_PROXIES_TOOLS, by default .venv
 in this folder). HAProxy comes from the PATH or from Debian's packages. Between a proxy and each gateway is a relay that can lose
-responses. Everything runs on this machine.
+responses. The check smoke.js needs k6 on the PATH. Everything runs on this machine.
 
 Ends with 0 if everything is as shared/manual/operate/proxies.md says, with 1 otherwise.
 """
@@ -31,16 +31,19 @@ from chaos.cluster import Cluster, Shape  # noqa: E402  pylint: disable=wrong-im
 from chaos.network import Loopback  # noqa: E402  pylint: disable=wrong-import-position
 from chaos.places import empty_folder  # noqa: E402  pylint: disable=wrong-import-position
 from compatibility.proxies.checks import CHECKS as HTTP_CHECKS, Site, Wrong  # noqa: E402  pylint: disable=wrong-import-position
+from compatibility.proxies.clients import CLIENT_CHECKS  # noqa: E402  pylint: disable=wrong-import-position
 from compatibility.proxies.programs import PROXIES, SETTINGS, Running, Tools, add_tools_option  # noqa: E402  pylint: disable=wrong-import-position
 from compatibility.proxies.relay import Losses, Relay  # noqa: E402  pylint: disable=wrong-import-position
 from compatibility.proxies.routing import PREFIX, ROUTING_CHECKS  # noqa: E402  pylint: disable=wrong-import-position
 from compatibility.proxies.sockets import SOCKET_CHECKS  # noqa: E402  pylint: disable=wrong-import-position
 from harness import Stuck, add_programs_option, free_port  # noqa: E402  pylint: disable=wrong-import-position
 
-CHECKS = HTTP_CHECKS | SOCKET_CHECKS | ROUTING_CHECKS
+CHECKS = CLIENT_CHECKS | HTTP_CHECKS | SOCKET_CHECKS | ROUTING_CHECKS
 # Failures that shared/manual/operate/proxies.md documents. Any other failure, or a success in place of one, fails the run.
 KNOWN = {
     ("nginx", "default", "1 MiB"): "its own 413",
+    ("nginx", "default", "smoke.js"): "failed",  # also because of its own 413
+    **{(name, "default", "headers"): "refused" for name in ("nginx", "HAProxy", "Caddy", "Envoy")},
     ("Envoy", "default", "SSE held"): "cut after",
     ("Envoy", "default", "wait="): "504 after",
     **{(name, "default", check): "no upgrade" for name in ("nginx", "Envoy") for check in [*SOCKET_CHECKS, "prefix"]},

@@ -237,7 +237,8 @@ function badInputJourney(id) {
   checkProblem(command('counter', id, 'add', { by: 'one' }, { statuses: [400] }), 400, 'invalid-request');
   const deep = '['.repeat(200) + ']'.repeat(200);
   checkProblem(command('document', id, 'put', `{"value":${deep}}`, { statuses: [400] }), 400, 'invalid-request');
-  checkProblem(command('counter', 'a\u0000b', 'add', {}, { statuses: [400] }), 400, 'invalid-request');
+  // Any control character but NUL, which nginx refuses by itself.
+  checkProblem(command('counter', 'a\u0001b', 'add', {}, { statuses: [400] }), 400, 'invalid-request');
   const huge = JSON.stringify({ value: 'x'.repeat(1200 * 1024) });
   // Only in every tenth iteration, because oversize bodies would otherwise be most of the traffic.
   if (rounds % 10 === 1) {
