@@ -18,9 +18,11 @@
 //
 // workload.js has the journey. A test that `berth k6` has written also takes the settings in lib/application.js.
 
-import { OPERATIONS, journeyIn, plan } from './lib/phases.js';
+import { figure } from './lib/metrics.js';
+import { journeyIn, plan } from './lib/phases.js';
 import { summary } from './lib/report.js';
 import { duration, whole } from './lib/settings.js';
+import { sentLoad } from './lib/throughput.js';
 
 export { audit, setup, teardown } from './lib/phases.js';
 
@@ -45,19 +47,21 @@ for (const [metric, rules] of Object.entries(options.thresholds)) {
   if (!['journeys', 'rejected_commands'].includes(metric)) options.thresholds[metric] = rules.map(aborting);
 }
 
-function limit({ metrics }) {
-  const isKept = (name) =>
-    Object.entries(metrics)
-      .filter(([metric]) => metric.includes(`phase:${name}}`))
-      .every(([, { thresholds }]) => Object.values(thresholds || {}).every(({ ok }) => ok));
-  const requests = (operation, phase) => metrics[`http_req_duration{operation:${operation},phase:${phase}}`].values.count;
-  const begun = phases.filter(({ name }) => OPERATIONS.some((operation) => requests(operation, name) > 0));
-  const isCutOff = Object.values(metrics).some(({ thresholds }) => Object.values(thresholds || {}).some(({ ok }) => !ok));
-  // A run is always aborted in the last step that began, by whichever threshold.
-  const kept = (isCutOff ? begun.slice(0, -1) : begun).filter(({ name }) => isKept(name));
-  const last = kept.length === 0 ? 'none' : `${kept[kept.length - 1].rate} journeys per second`;
-  return [`last rate that was kept: ${last}`];
+function lastKeptRate(metrics) {
+  const load = sentLoad(metrics);
+  if (!load) return 'none';
+  if (load.isReplaced) return "unknown, because k6's own options have replaced the steps";
+  if (!Object.values(metrics).some(({ thresholds }) => thresholds)) return 'unknown, because no threshold was evaluated';
+
+  const crossed = Object.keys(metrics).filter((name) => Object.values(metrics[name].thresholds || {}).some(({ ok }) => !ok));
+  const begun = load.phases.filter(({ sent }) => sent > 0);
+  // A run is always aborted in the last step that began, by whichever threshold or by the user.
+  const completed = crossed.length > 0 || load.plannedSeconds ? begun.slice(0, -1) : begun;
+  // k6 aborts with a delay, so earlier steps may have dropped journeys too. One at the border of two steps may count for either.
+  const isKept = ({ name, planned, sent }) => sent + 2 >= 0.95 * planned && !crossed.some((metric) => metric.includes(`phase:${name}}`));
+  const last = completed.filter(isKept).at(-1);
+  return last ? `${figure(Math.min(last.planned, last.sent) / last.seconds)} journeys per second` : 'none';
 }
 
-export const handleSummary = summary('breakpoint', limit);
+export const handleSummary = summary('breakpoint', ({ metrics }) => [`last rate that was kept: ${lastKeptRate(metrics)}`]);
 export default journeyIn(phases);

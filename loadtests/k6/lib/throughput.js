@@ -7,6 +7,7 @@ import exec from 'k6/execution';
 import { Counter, Gauge } from 'k6/metrics';
 
 import { ignoredSettings } from './archive.js';
+import { REPORT } from './settings.js';
 import { planTimeline, recordTimeline } from './timeline.js';
 import { SETUP_FAILED } from './verdict.js';
 
@@ -49,12 +50,15 @@ export function planLoad(scenario, phases, unit = 'journeys') {
  * @param {{ setup?: () => unknown, teardown?: (data: any) => unknown }} workload
  */
 export function measured({ setup, teardown }) {
+  // Files can be examined only while the script loads. The setup runs as virtual user 0.
+  const missingFolder = __VU === 0 && missingReportFolder();
   return {
     setup() {
       const ignored = ignoredSettings();
       if (ignored) throw new Error(ignored);
 
       try {
+        if (missingFolder) throw new Error(`REPORT: the folder ${missingFolder} does not exist; create it, or name another file`);
         const data = setup?.();
         clock.add(Date.now());
         return data;
@@ -133,6 +137,28 @@ export function sentLoad(metrics) {
     overtime: hasRate ? (metrics.load_overtime?.values.count ?? 0) : 0,
     isReplaced,
   };
+}
+
+// If k6 cannot write a report, it logs that after the load, and still ends with status 0. A script cannot write earlier, but the
+// errors of `open` tell whether the folder exists. An archive sees only its own files, and gets another error.
+function missingReportFolder() {
+  const folder = REPORT.slice(0, Math.max(0, REPORT.lastIndexOf('/')));
+  if (!folder) return undefined;
+
+  // `open` resolves a path from the script, whereas the report's counts from the working directory. Only shells keep PWD current,
+  // and `open` would apply `..` to the link in /proc, instead of its target. So either of the two may find the folder.
+  const bases = folder.startsWith('/') ? [''] : ['/proc/self/cwd/', `${__ENV.PWD}/`];
+  return bases.every((base) => /no such file or directory|not a directory/.test(errorOfOpen(base + folder))) ? folder : undefined;
+}
+
+/** @param {string} path */
+function errorOfOpen(path) {
+  try {
+    open(path);
+    return '';
+  } catch (error) {
+    return String(error);
+  }
 }
 
 // The k6 operator gives each of its pods a segment of the load, such as `1/3:2/3`.

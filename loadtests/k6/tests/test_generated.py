@@ -160,6 +160,8 @@ class Unedited(Case):
                 self.assertIn("<td>seat/buy</td>", page.read_text())
                 self.assertRegex(report, rf"sent \S+ journeys per second \(\S+ planned\) and \S+ requests per second, for {seconds} s")
                 self.assertEqual("every acknowledged version exists" in report, profile != "breakpoint")
+                if profile == "breakpoint":
+                    self.assertRegex(report, r"last rate that was kept: \d+ journeys per second")
 
 
 class Edited(Case):

@@ -182,3 +182,34 @@ def test_names_of_checks_stay_text(folder, cluster):
     summary = folder.k6(cluster.url, *ONCE, "smoke.js", status=CROSSED, REPORT="report.html")
     assert summary.startswith('smoke: FAILED\n  the check "<img src=x>" failed 1 of 1 times')
     assert "<img" not in (folder.path / "report.html").read_text()
+
+
+def test_report_without_a_folder_fails_before_the_load(folder, cluster):
+    for report in ("out/report.html", str(folder.path / "out/report.html")):
+        summary = folder.k6(cluster.url, *ONCE, "smoke.js", status=REFUSED, REPORT=report)
+        assert re.match(r"smoke: FAILED\n  the preparation failed: REPORT: the folder \S*out does not exist", summary)
+
+    # The path counts from the working directory, and not from the script or the variable PWD.
+    (folder.path / "out").mkdir()
+    folder.k6(cluster.url, *ONCE, SCRIPTS / "load.js", ENTITIES="2", REPORT="out/report.html", PWD=str(SCRIPTS))
+    assert (folder.path / "out/report.html").exists()
+
+
+def test_archive_writes_its_report_into_a_folder(folder, cluster):
+    folder.execute("k6", "archive", "--env=P95_MS=60000", "--env=REPORT=out/report.html", "-O", "test.tar", "smoke.js")
+    (folder.path / "out").mkdir()
+    folder.k6(cluster.url, *ONCE, "test.tar")
+    assert (folder.path / "out/report.html").exists()
+
+
+@pytest.mark.parametrize("options", [(), ("--no-thresholds",)])
+def test_breakpoint_without_its_steps_names_no_rate(folder, cluster, options):
+    summary = folder.k6(cluster.url, *ONCE, *options, "breakpoint.js", REPORT="report.html")
+    assert "last rate that was kept: unknown" in summary
+    assert (folder.path / "report.html").exists()
+
+
+def test_breakpoint_names_no_step_with_dropped_journeys(folder, cluster):
+    write_journey(folder, 'entity("counter", id).read(); sleep(0.5);', 'import { sleep } from "k6";')
+    summary = folder.k6(cluster.url, "breakpoint.js", status=CROSSED, RATE="20", DURATION="10s", VUS="1")
+    assert "last rate that was kept: none" in summary
