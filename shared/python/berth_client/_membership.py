@@ -13,6 +13,7 @@ import secrets
 import time
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from datetime import datetime
 from typing import Any
 
 from . import _calls
@@ -165,7 +166,8 @@ class Membership:
     def _settle(self, slot: _Slot) -> None:
         """Moves the cursor if the page is committed. The user only sets a flag, which is safe from any thread."""
         if slot.page and slot.page._is_committed:
-            slot.up_to = max((event["time"] for event in slot.page.events), default=slot.up_to)
+            # Times have no trailing zeros, so their texts do not sort.
+            slot.up_to = max((event["time"] for event in slot.page.events), key=datetime.fromisoformat, default=slot.up_to)
             slot.cursor, slot.page = slot.page._cursor, None
             slot.commits += 1
             if not slot.is_lost:
