@@ -46,6 +46,8 @@ def main() -> int:
     parser.add_argument("pages", nargs="*", type=Path, metavar="PAGE", help="for `examples`: the pages to run; by default all")
     parser.add_argument("--programs", type=Path, default=pages.TARGET / "debug", metavar="FOLDER", help="the built programs")
     parser.add_argument("--write", nargs="*", type=Path, metavar="FILE", help="write these generated files; by default all")
+    have_help = "for `examples`: also run the blocks that need this"
+    parser.add_argument("--have", action="append", default=[], choices=sorted(structure.NEEDS), metavar="NEED", help=have_help)
     options = parser.parse_intermixed_args()
     programs = options.programs.resolve()
     if options.step == "size":
@@ -60,7 +62,9 @@ def main() -> int:
         "rust": lambda: rust.defects(programs),
         "typescript": lambda: typescript.defects(pages.everything(), programs),
         "book": book.defects,
-        "examples": lambda: examples.defects([pages.read(path.resolve()) for path in options.pages] or pages.everything(), programs),
+        "examples": lambda: examples.defects(
+            [pages.read(path.resolve()) for path in options.pages] or pages.everything(), programs, options.have
+        ),
     }
     return 0 if all([passes(name, steps[name]) for name in ([options.step] if options.step else STEPS)]) else 1
 

@@ -12,6 +12,7 @@ import subprocess
 import sys
 import tempfile
 import time
+from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -22,7 +23,7 @@ COMMAND_SECONDS = 120
 EVENTUALLY_SECONDS = 60
 PAGES_AT_ONCE = 3
 # With other settings, Go would compile its standard library again.
-KEPT_VARIABLES = ("HOME", "LANG", "CGO_ENABLED", "GOCACHE", "GOFLAGS", "GOGC")
+KEPT_VARIABLES = ("HOME", "LANG", "CGO_ENABLED", "GOCACHE", "GOFLAGS", "GOGC", "K6_NO_USAGE_REPORT")
 DEFAULT_PORTS = [3000, 7400, 7490, 8080, 8090, 9083]
 NAMESPACE = ["unshare", "--user", "--map-root-user", "--net", "sh", "-c", 'ip link set lo up && exec "$@"', "-"]
 IS_READY = "curl -sf http://127.0.0.1:8090/readyz && berth status --check"
@@ -91,15 +92,17 @@ class Shell:
         self.bash.wait()
 
 
-def is_run(block: Block) -> bool:
-    return block.language in ("sh", "console", "<!--run") and not block.words.keys() & {"needs", "from"}
+def is_run(block: Block, available: Sequence[str] = ()) -> bool:
+    """`available` has the values of `needs` that the machine meets."""
+    is_possible = "needs" not in block.words or block.words["needs"] in available
+    return block.language in ("sh", "console", "<!--run") and is_possible and "from" not in block.words
 
 
-def run_block(shell: Shell, block: Block) -> None:
+def run_block(shell: Shell, block: Block, available: Sequence[str] = ()) -> None:
     is_repeated = "eventually" in block.words
     if name := block.words.get("file"):
         shell.expect(f'mkdir -p "$(dirname {name})" && cp {shlex.quote(str(shell.new_file(block.text)))} {name}', None)
-    elif not is_run(block):
+    elif not is_run(block, available):
         return
     elif "background" in block.words:
         shell.start(block.text)
@@ -110,7 +113,7 @@ def run_block(shell: Shell, block: Block) -> None:
         shell.expect(block.text, None, is_repeated)
 
 
-def run_page(page: Page, programs: Path) -> None:
+def run_page(page: Page, programs: Path, available: Sequence[str] = ()) -> None:
     cluster = next(iter(page.comments("cluster")), "berth")
     with tempfile.TemporaryDirectory(prefix="manual-", ignore_cleanup_errors=True) as scratch:
         shell, line = Shell(Path(scratch), programs), 1
@@ -120,7 +123,7 @@ def run_page(page: Page, programs: Path) -> None:
                 shell.expect(IS_READY, None, is_repeated=True)
             for block in page.blocks:
                 line = block.line
-                run_block(shell, block)
+                run_block(shell, block, available)
         except Defect as defect:
             logs = "".join(f"\n--- in the background\n{log.read_text(errors='replace')[-1000:]}" for log in shell.logs)
             raise Defect(f"{page.name}:{line}: {defect}{logs}") from None
@@ -138,7 +141,7 @@ def require_free_ports() -> None:
                 raise Defect(f"port {port} is in use, and the examples need it; stop the program that has it") from None
 
 
-def defects(pages: list[Page], programs: Path) -> list[str]:
+def defects(pages: list[Page], programs: Path, available: Sequence[str] = ()) -> list[str]:
     """Where the system allows no namespaces, as on macOS, the pages take turns on the machine's own ports."""
     probe = subprocess.run(["env", *NAMESPACE, "true"], capture_output=True, check=False)
     prefix = NAMESPACE if probe.returncode == 0 else []
@@ -147,18 +150,18 @@ def defects(pages: list[Page], programs: Path) -> list[str]:
 
     def run(page: Page) -> str:
         began = time.monotonic()
-        command = [*prefix, sys.executable, "-m", __name__, str(page.path), str(programs)]
+        command = [*prefix, sys.executable, "-m", __name__, str(page.path), str(programs), *available]
         ran = subprocess.run(command, stderr=subprocess.PIPE, text=True, check=False)
         print(f"{'WRONG' if ran.returncode else 'ok   '} {page.name} ({time.monotonic() - began:.0f} s)", flush=True)
         return (ran.stderr or f"{page.name}: ended with {ran.returncode}") if ran.returncode else ""
 
     with ThreadPoolExecutor(PAGES_AT_ONCE if prefix else 1) as pool:
-        return list(filter(None, pool.map(run, [page for page in pages if any(map(is_run, page.blocks))])))
+        return list(filter(None, pool.map(run, [page for page in pages if any(is_run(block, available) for block in page.blocks)])))
 
 
 if __name__ == "__main__":
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     try:
-        run_page(read(Path(sys.argv[1])), Path(sys.argv[2]))
+        run_page(read(Path(sys.argv[1])), Path(sys.argv[2]), sys.argv[3:])
     except Defect as defect:
         sys.exit(str(defect))
