@@ -110,11 +110,26 @@ def an_autoscaler_keeps_the_gateways(helm: str) -> None:
 def documented_installs_run_scripts(helm: str) -> None:
     """The project of `berth init` needs that."""
     for page in ("README.md", "shared/manual/operate/kubernetes.md"):
-        text = (CHART.parents[1] / page).read_text().replace("\\\n", " ")
-        command = re.findall(r"(?m)^helm install berth deploy/chart .*", text)[0]
-        rendered = Rendered(helm, "", "--set", ",".join(re.findall(r"--set (\S+)", command)))
-        assert rendered.variables("nodes").get("BERTH_SCRIPTS__ENABLED") == "true", page
+        assert documented_install(helm, page).variables("nodes").get("BERTH_SCRIPTS__ENABLED") == "true", page
 
 
-SHORT_CHECKS = [clouds_check_the_public_readiness, a_prefix_reaches_routes_and_gateways, documented_installs_run_scripts]
+def the_readmes_install_serves_its_requests(helm: str) -> None:
+    variables = documented_install(helm, "README.md").variables("nodes")
+    assert variables.get("BERTH_SCRIPTS__EXAMPLES") == "cart", "with scripts, nodes serve only the listed examples"
+    for field in re.findall(r"where=(\w+)", (CHART.parents[1] / "README.md").read_text()):
+        assert f'"{field}"' in variables.get("BERTH_INDEXES", ""), f"the README's query needs an index on {field}"
+
+
+def documented_install(helm: str, page: str) -> Rendered:
+    text = (CHART.parents[1] / page).read_text().replace("\\\n", " ")
+    command = re.findall(r"(?m)^helm install berth deploy/chart .*", text)[0]
+    return Rendered(helm, "", "--set", ",".join(re.findall(r"--set '?([^\s']+)", command)))
+
+
+SHORT_CHECKS = [
+    clouds_check_the_public_readiness,
+    a_prefix_reaches_routes_and_gateways,
+    documented_installs_run_scripts,
+    the_readmes_install_serves_its_requests,
+]
 CHECKS = [other_health_checks_are_left_alone, wrong_prefixes_are_refused, an_autoscaler_keeps_the_gateways]
