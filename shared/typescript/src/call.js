@@ -228,6 +228,8 @@ export class Transport {
     extend(limitMs);
     try {
       const grant = await unlessAborted(credential(), controller.signal).catch((error) => withoutToken(error, isCommand));
+      // A grant has its token, but a request takes the cookie of the moment in which it is sent.
+      if (this.credentials.followsCookie) this.credentials.checkUser();
       if (grant.tenure.aborted || grant.tenure.isAway) throw Object.assign(new Failure("unreached", "the user has changed"), { lacksToken: true });
       address = this.address;
       const request = this.#prepare(call, grant, Math.min(Math.max(Math.ceil(Math.min(attemptMs, remainingMs) / 1000), 1), 30));

@@ -78,12 +78,13 @@ export interface Options {
   /**
    * Returns the unchanging id of the user who is signed in, or nothing. While that stays the same, a missing or failing token is
    * only an outage, and the data stays. After a sign-out, waiting commands are hidden until that user or another one signs in. It
-   * needs a `token` function.
+   * needs a `token` function, or no `token` if a cookie is the credential. Its result must then change right after the cookie does.
    */
   user?: () => string | null | undefined;
   /**
    * A name under which the waiting commands of React's hooks are stored in IndexedDB, so that they survive a reload. It needs
-   * `user`. Clients of different clusters need different names. A sign-out deletes the stored commands, so check `unsent` first.
+   * `user` and `token`. Clients of different clusters need different names. A sign-out deletes the stored commands, so check
+   * `unsent` first.
    */
   outbox?: string;
   /**

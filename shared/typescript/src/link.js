@@ -91,6 +91,16 @@ export class Link {
     return this.#socket?.isOpen ? this.#socket : undefined;
   }
 
+  /**
+   * True if reads and commands may use the socket. One that has a user without a token keeps the cookie of its handshake, and only
+   * the `user` function tells when the page has another.
+   */
+  get takesRequests() {
+    const [{ socket }, { followsCookie, userName }] = [this, this.#route.credentials];
+    if (socket === undefined) return false;
+    return Boolean(socket.grant.token) || !socket.principal || (followsCookie && userName !== undefined);
+  }
+
   get isEnabled() {
     return this.#isEnabled;
   }
@@ -140,7 +150,7 @@ export class Link {
    */
   socketFor(grant) {
     const { socket } = this;
-    if (socket?.address !== this.#route.address || socket.grant.name !== grant.name) return undefined;
+    if (!this.takesRequests || socket?.address !== this.#route.address || socket.grant.name !== grant.name) return undefined;
     this.#renew(socket);
     return socket;
   }

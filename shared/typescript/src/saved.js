@@ -58,9 +58,10 @@ export class SavedRuns {
    * @param {import("./index.js").Options} options
    * @param {import("./call.js").Transport} transport
    */
-  constructor({ outbox, user }, transport) {
+  constructor({ outbox, token, user }, transport) {
     if (typeof outbox !== "string" || outbox === "") throw new TypeError('outbox must be a name, such as "chat"');
     if (!user) throw new TypeError("outbox needs the function user, so that nobody gets another user's commands");
+    if (!token) throw new TypeError("outbox needs a token function, because the client cannot check whose cookie it sends");
 
     this.#transport = transport;
     this.database = new Database(outbox);

@@ -94,8 +94,8 @@ export class Credentials {
    * @param {() => Promise<boolean>} isReachable Probes a gateway.
    */
   constructor({ token, user, tokenReuseMs, session }, patienceMs, isReachable) {
-    if (user !== undefined && (typeof user !== "function" || typeof token !== "function")) {
-      throw new TypeError("user must be a function, and needs a token function");
+    if (user !== undefined && (typeof user !== "function" || (token !== undefined && typeof token !== "function"))) {
+      throw new TypeError("user must be a function, and needs a token function, or no token if a cookie is the credential");
     }
     if (tokenReuseMs !== undefined && !(typeof tokenReuseMs === "number" && tokenReuseMs >= 0)) {
       throw new TypeError("tokenReuseMs must be a number that is not negative");
@@ -105,7 +105,10 @@ export class Credentials {
     this.#reuseMs = tokenReuseMs;
     this.#patienceMs = patienceMs;
     this.session = new Session(session);
+    /** True if only the `user` function tells whose cookie the requests carry. */
+    this.followsCookie = user !== undefined && token === undefined;
     if (typeof token === "function") this.#source = token;
+    else if (this.followsCookie) this.#source = () => undefined;
     else this.#accept(token);
   }
 
@@ -275,7 +278,8 @@ export class Credentials {
       this.#pending = undefined;
       const previous = this.#previous?.userName === this.#userName ? undefined : this.#previous;
       const token = (given && previous?.subject === (userOf(given) ?? given) ? undefined : given) || undefined;
-      if (token === undefined && this.#userName !== undefined) return fail(new Error("it has returned no token of the current user"));
+      const needsToken = this.#userName !== undefined && !this.followsCookie;
+      if (token === undefined && needsToken) return fail(new Error("it has returned no token of the current user"));
       this.#slowCalls = isSlow ? this.#slowCalls + 1 : 0;
       const { last } = this;
       if (token && this.#userName === undefined && last?.isOpaque && !last.isRefused && !this.#mints && token !== last.token && !userOf(token)) {

@@ -135,14 +135,14 @@ export async function* poll(transport, next, { signal, onStatus }, rules = {}) {
 async function pollOnce(transport, next, { isFresh, isIdle, credential, signal }) {
   if (isPageLeft()) await pageShown(signal);
   const [{ link, attemptMs }, once] = [transport, controllerUnder([signal])];
-  const isHttp = link.socket === undefined;
+  const isHttp = !link.takesRequests;
   const needsLock = isHttp && !isFresh && sharesConnections(transport.address);
   const isCrowded = needsLock ? !(await mayLast(transport.address, POLLS_MAX, once.signal)) : IN_BROWSER && isHttp && transport.polls >= POLLS_MAX;
   const seconds = isFresh || isCrowded ? 0 : POLL_SECONDS;
   const counted = Number(isHttp && seconds > 0);
   transport.polls += counted;
   onAbort(once.signal, observePage((news) => news === "left" && once.abort()));
-  if (link.servesPolls) onAbort(once.signal, link.hold(() => counted && link.socket && once.abort()));
+  if (link.servesPolls) onAbort(once.signal, link.hold(() => counted && link.takesRequests && once.abort()));
   try {
     if (isCrowded && isIdle && !isFresh) await sleep(CROWDED_PAUSE_MS, once.signal);
     const call = { ...next(seconds, isFresh), waitMs: seconds * 1000 };

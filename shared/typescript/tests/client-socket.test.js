@@ -36,7 +36,7 @@ async function opened(context, options = {}, overHttp = lost) {
     async accept(count, expiresIn) {
       await until(`socket ${count}`, () => sockets.length === count);
       sockets.at(-1).open();
-      await gateway.say({ user: "jwt:ann", expiresIn });
+      await gateway.say({ user: options.token ? "jwt:ann" : "", expiresIn });
       return gateway.taken();
     },
   };
