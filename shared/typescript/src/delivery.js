@@ -386,6 +386,8 @@ export class Delivery {
     if (this.#call.idempotencyKey === undefined && this.#claim.grant?.tenure.aborted) throw new UserChangedError();
     const pause = this.#retry.judge((this.#failure = failure), this.#deadline - performance.now());
     this.#scope.signal.throwIfAborted();
+    // A hook would wait for hours without a sign, and so would all commands behind this one.
+    if (this.#isOfHook && failure.needsRepair) throw failure.toError();
     if (pause !== undefined) return pause;
     // A token function may return an expired token for a while, and a proxy may have lost its routes.
     const mayPass = (failure.renewsToken && this.#claim.grant?.token) || (failure.isAstray && this.#transport.hasStreamed);
@@ -451,7 +453,9 @@ function late() {
  * @param {unknown} error
  */
 function isFinalRefusal(error) {
-  return error instanceof RefusedError && !error.isRetryable && !Failure.refused(error.problem).leavesUnknown;
+  if (!(error instanceof RefusedError)) return false;
+  const failure = Failure.refused(error.problem);
+  return failure.needsRepair || (!error.isRetryable && !failure.leavesUnknown);
 }
 
 /**
