@@ -5,7 +5,7 @@ import { DONE, Lifetime, TIMER_MAX_MS, controllerUnder, onAbort, unlessAborted }
 import { Absence } from "./claim.js";
 import { Delivery, Traffic } from "./delivery.js";
 import { BerthError, UnavailableError, UserChangedError, boolean, checkOptions, messageOf, positive } from "./errors.js";
-import { Thrown, brokenOff, fetchResponse, headersOf, parseAddress, readAnswer, refusalOf } from "./http.js";
+import { Thrown, addTrace, brokenOff, currentTrace, fetchResponse, headersOf, parseAddress, readAnswer, refusalOf } from "./http.js";
 import { Link } from "./link.js";
 import { Outbox } from "./outbox.js";
 import { Reach } from "./reach.js";
@@ -38,6 +38,7 @@ import { HELD } from "./socket.js";
  * @property {import("./turn.js").Latest} [latest]
  * @property {() => number[]} [settle] Returns the ids of the live queries that are to come with the answer.
  * @property {Progress} [progress]
+ * @property {Headers} [trace] The trace of its caller, which all attempts continue.
  */
 /**
  * @typedef {object} News
@@ -169,6 +170,7 @@ export class Transport {
    * @returns {Promise<Answer & { hasSkippedWait?: boolean }>}
    */
   async call(call, options) {
+    call.trace = currentTrace();
     return new Delivery(this, this.#traffic, call, options).run();
   }
 
@@ -331,6 +333,7 @@ export class Transport {
    */
   async #exchange(call, request, { grant, address, socket, turn, read, confirm, signal }) {
     const [carried, behind, { progress }] = [grant.session.carry(), turn?.isFirst === false, call];
+    if (call.trace) addTrace(request, call.trace, socket === undefined);
     try {
       turn?.send(socket);
       let answer;

@@ -1,4 +1,5 @@
-// Sends one request with `fetch`, and reads its answer. It uses only options that every runtime knows, and never retries.
+// Sends one request with `fetch`, and reads its answer. It uses only options that every runtime knows, and never retries. It also
+// makes the headers for both transports.
 
 import { messageOf } from "./errors.js";
 import { objectOrNothing } from "./json.js";
@@ -26,6 +27,11 @@ const MISTAKES = [
   /^(invalid|unsupported|illegal invocation|failed to (parse|construct|execute)|cannot (read|set|destructure|convert|perform))/i,
   /is not (a function|a constructor|an object|iterable|implemented)|^can't access property/,
 ];
+
+/** OpenTelemetry registers its API under the first key, so the client need not depend on it. A context has its span under the second. */
+const OPENTELEMETRY = Symbol.for("opentelemetry.js.api.1");
+const SPAN = Symbol.for("OpenTelemetry Context Key SPAN");
+const runtime = /** @type {any} */ (globalThis);
 
 /** An exception of `fetch` that is no network error, such as the signal with which Next.js leaves a static rendering. */
 export class Thrown extends Error {}
@@ -92,6 +98,45 @@ export function headersOf(values) {
     headers.set(name, value);
   }
   return headers;
+}
+
+/** Returns the W3C headers of OpenTelemetry's active span, if there is one. Baggage is left out. */
+export function currentTrace() {
+  const { context, propagation } = runtime[OPENTELEMETRY] ?? {};
+  if (!context || !propagation) return undefined;
+
+  /** @type {Record<string, string>} */
+  const fields = {};
+  try {
+    propagation.inject(context.active(), fields, { set: Reflect.set });
+    return fields.traceparent ? headersOf({ traceparent: fields.traceparent, tracestate: fields.tracestate || undefined }) : undefined;
+  } catch {
+    // Telemetry must not fail a request.
+    return undefined;
+  }
+}
+
+/**
+ * Adds a trace to a request, unless the application gives it one.
+ * @param {Prepared} request
+ * @param {Headers} trace
+ * @param {boolean} isHttp
+ */
+export function addTrace({ headers }, trace, isHttp) {
+  // The instrumentation of Node.js's `fetch` appends its own header, and two of them are invalid.
+  const channels = isHttp ? runtime.process?.getBuiltinModule?.("node:diagnostics_channel") : undefined;
+  if (headers.has("traceparent") || channels?.hasSubscribers("undici:request:create")) return;
+  trace.forEach((value, name) => headers.set(name, value));
+}
+
+/**
+ * Begins work that many callers share, so that its callbacks do not inherit the trace of the first.
+ * @param {() => void} begin
+ */
+export function outsideTrace(begin) {
+  const context = runtime[OPENTELEMETRY]?.context;
+  if (context) context.with(context.active().deleteValue(SPAN), begin);
+  else begin();
 }
 
 /**

@@ -4,6 +4,7 @@
 import { onAbort } from "./abort.js";
 import { batch } from "./batch.js";
 import { messageOf } from "./errors.js";
+import { outsideTrace } from "./http.js";
 import { Failure } from "./retry.js";
 import { messageReader, patchReader } from "./wire.js";
 
@@ -273,7 +274,7 @@ export class Socket {
 
   /** @param {any} message */
   #enqueue(message) {
-    if (this.#inbox.push(message) === 1) void this.#work();
+    if (this.#inbox.push(message) === 1) outsideTrace(() => void this.#work());
   }
 
   async #work() {
