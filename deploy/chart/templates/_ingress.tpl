@@ -86,3 +86,14 @@ yields to one that the user has given, and a health check of the user's own is l
 /.well-known/oauth-protected-resource{{ (urlParse .Values.mcp.url).path }}
 {{- end -}}
 {{- end -}}
+
+{{/* Takes the parentRefs of a route. Routes spell out the Gateway API's defaults, which Argo CD would otherwise report as a difference. */}}
+{{- define "berth.parentRefs" -}}
+{{- $parents := deepCopy . -}}
+{{- range $parent := $parents -}}
+{{- range $key, $default := dict "group" "gateway.networking.k8s.io" "kind" "Gateway" -}}
+{{- if not (hasKey $parent $key) }}{{ $_ := set $parent $key $default }}{{ end -}}
+{{- end -}}
+{{- end -}}
+{{- toYaml $parents -}}
+{{- end -}}

@@ -107,7 +107,7 @@ kind: HTTPRoute
 {{ include "berth.metadata" (dict "root" $ "component" "gateways" "name" $full "annotations" .annotations) }}
 spec:
   parentRefs:
-    {{- toYaml .parentRefs | nindent 4 }}
+    {{- include "berth.parentRefs" .parentRefs | nindent 4 }}
   {{- with .hostnames }}
   hostnames: {{ toJson . }}
   {{- end }}
@@ -118,7 +118,7 @@ spec:
         - path: {type: PathPrefix, value: {{ quote . }}}
         {{- end }}
       backendRefs:
-        - {name: {{ toYaml $full }}, port: {{ $port }}}
+        - {group: "", kind: Service, name: {{ toYaml $full }}, port: {{ $port }}, weight: 1}
       {{- with .timeouts }}
       timeouts:
         {{- toYaml . | nindent 8 }}
@@ -132,7 +132,7 @@ spec:
         - path: {type: PathPrefix, value: /{{ . }}}
       {{- end }}
       backendRefs:
-        - {name: {{ $full }}-grpc, port: {{ $port }}}
+        - {group: "", kind: Service, name: {{ $full }}-grpc, port: {{ $port }}, weight: 1}
       {{- with $timeouts }}
       timeouts:
         {{- toYaml . | nindent 8 }}
@@ -152,7 +152,7 @@ kind: GRPCRoute
 {{ include "berth.metadata" (dict "root" $ "component" "gateways" "name" $full "annotations" .annotations) }}
 spec:
   parentRefs:
-    {{- toYaml .parentRefs | nindent 4 }}
+    {{- include "berth.parentRefs" .parentRefs | nindent 4 }}
   {{- with .hostnames }}
   hostnames: {{ toJson . }}
   {{- end }}
@@ -160,10 +160,10 @@ spec:
     {{- range chunk 8 $grpcServices }}
     - matches:
       {{- range . }}
-        - method: {service: {{ . }}}
+        - method: {type: Exact, service: {{ . }}}
       {{- end }}
       backendRefs:
-        - {name: {{ $full }}-grpc, port: {{ $port }}}
+        - {group: "", kind: Service, name: {{ $full }}-grpc, port: {{ $port }}, weight: 1}
     {{- end }}
 {{- end }}
 {{- end }}

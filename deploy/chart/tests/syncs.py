@@ -35,4 +35,23 @@ def a_reinstallation_names_what_it_loses(helm: str) -> None:
     assert "restore" not in notes(helm, "")
 
 
-CHECKS = [random_credentials_cannot_replace_earlier_ones, stable_credentials_can_be_changed, a_reinstallation_names_what_it_loses]
+def routes_spell_out_their_defaults(helm: str) -> None:
+    route = "{enabled: true, parentRefs: [{name: public}, {name: mesh, group: '', kind: Service}]}"
+    rendered = Rendered(helm, f"httpRoute: {route}\ngrpcRoute: {route}")
+    for kind in ("HTTPRoute", "GRPCRoute"):
+        spec = rendered.one(kind, "berth")["spec"]
+        assert [(each.get("group"), each.get("kind")) for each in spec["parentRefs"]] == [
+            ("gateway.networking.k8s.io", "Gateway"),
+            ("", "Service"),
+        ]
+        for rule in spec["rules"]:
+            assert rule["backendRefs"][0].items() >= {"group": "", "kind": "Service", "weight": 1}.items()
+            assert all("type" in condition for match in rule["matches"] for condition in match.values())
+
+
+CHECKS = [
+    random_credentials_cannot_replace_earlier_ones,
+    stable_credentials_can_be_changed,
+    a_reinstallation_names_what_it_loses,
+    routes_spell_out_their_defaults,
+]

@@ -838,25 +838,27 @@ metadata:
     helm.sh/chart: berth-0.6.0-dev
 spec:
   parentRefs:
-    - name: public
+    - group: gateway.networking.k8s.io
+      kind: Gateway
+      name: public
       namespace: gateways
   hostnames: ["grpc.example.com"]
   rules:
     - matches:
-        - method: {service: berth.v1.Entities}
-        - method: {service: berth.v1.Histories}
-        - method: {service: berth.v1.Feed}
-        - method: {service: berth.v1.Queries}
-        - method: {service: berth.v1.References}
-        - method: {service: berth.v1.Workflows}
-        - method: {service: grpc.health.v1.Health}
-        - method: {service: grpc.reflection.v1.ServerReflection}
+        - method: {type: Exact, service: berth.v1.Entities}
+        - method: {type: Exact, service: berth.v1.Histories}
+        - method: {type: Exact, service: berth.v1.Feed}
+        - method: {type: Exact, service: berth.v1.Queries}
+        - method: {type: Exact, service: berth.v1.References}
+        - method: {type: Exact, service: berth.v1.Workflows}
+        - method: {type: Exact, service: grpc.health.v1.Health}
+        - method: {type: Exact, service: grpc.reflection.v1.ServerReflection}
       backendRefs:
-        - {name: berth-grpc, port: 443}
+        - {group: "", kind: Service, name: berth-grpc, port: 443, weight: 1}
     - matches:
-        - method: {service: grpc.reflection.v1alpha.ServerReflection}
+        - method: {type: Exact, service: grpc.reflection.v1alpha.ServerReflection}
       backendRefs:
-        - {name: berth-grpc, port: 443}
+        - {group: "", kind: Service, name: berth-grpc, port: 443, weight: 1}
 ---
 # Source: berth/templates/routes.yaml
 apiVersion: gateway.networking.k8s.io/v1
@@ -874,14 +876,16 @@ metadata:
     helm.sh/chart: berth-0.6.0-dev
 spec:
   parentRefs:
-    - name: public
+    - group: gateway.networking.k8s.io
+      kind: Gateway
+      name: public
       namespace: gateways
   hostnames: ["berth.example.com"]
   rules:
     - matches:
         - path: {type: PathPrefix, value: /}
       backendRefs:
-        - {name: berth, port: 443}
+        - {group: "", kind: Service, name: berth, port: 443, weight: 1}
       timeouts:
         request: 0s
     - matches:
@@ -894,13 +898,13 @@ spec:
         - path: {type: PathPrefix, value: /grpc.health.v1.Health}
         - path: {type: PathPrefix, value: /grpc.reflection.v1.ServerReflection}
       backendRefs:
-        - {name: berth-grpc, port: 443}
+        - {group: "", kind: Service, name: berth-grpc, port: 443, weight: 1}
       timeouts:
         request: 0s
     - matches:
         - path: {type: PathPrefix, value: /grpc.reflection.v1alpha.ServerReflection}
       backendRefs:
-        - {name: berth-grpc, port: 443}
+        - {group: "", kind: Service, name: berth-grpc, port: 443, weight: 1}
       timeouts:
         request: 0s
 ---

@@ -622,23 +622,25 @@ metadata:
     helm.sh/chart: berth-0.6.0-dev
 spec:
   parentRefs:
-    - name: public
+    - group: gateway.networking.k8s.io
+      kind: Gateway
+      name: public
   rules:
     - matches:
-        - method: {service: berth.v1.Entities}
-        - method: {service: berth.v1.Histories}
-        - method: {service: berth.v1.Feed}
-        - method: {service: berth.v1.Queries}
-        - method: {service: berth.v1.References}
-        - method: {service: berth.v1.Workflows}
-        - method: {service: grpc.health.v1.Health}
-        - method: {service: grpc.reflection.v1.ServerReflection}
+        - method: {type: Exact, service: berth.v1.Entities}
+        - method: {type: Exact, service: berth.v1.Histories}
+        - method: {type: Exact, service: berth.v1.Feed}
+        - method: {type: Exact, service: berth.v1.Queries}
+        - method: {type: Exact, service: berth.v1.References}
+        - method: {type: Exact, service: berth.v1.Workflows}
+        - method: {type: Exact, service: grpc.health.v1.Health}
+        - method: {type: Exact, service: grpc.reflection.v1.ServerReflection}
       backendRefs:
-        - {name: berth-grpc, port: 80}
+        - {group: "", kind: Service, name: berth-grpc, port: 80, weight: 1}
     - matches:
-        - method: {service: grpc.reflection.v1alpha.ServerReflection}
+        - method: {type: Exact, service: grpc.reflection.v1alpha.ServerReflection}
       backendRefs:
-        - {name: berth-grpc, port: 80}
+        - {group: "", kind: Service, name: berth-grpc, port: 80, weight: 1}
 ---
 # Source: berth/templates/mesh.yaml
 # `helm test` and Prometheus may be outside the mesh. The other ports keep the mode of the namespace.
