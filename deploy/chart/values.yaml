@@ -283,12 +283,14 @@ nodes:
   command: []
   # As `settings` above, by the names in config/node.toml, such as {shard: {resident_bytes_max: 1GiB}}.
   settings: {}
-  # The zone of the nodes. Without a value, the pod's label topology.kubernetes.io/zone, which Kubernetes sets from 1.35 on. Before that,
-  # nodes of a plain install have no zone, which is fine: Kubernetes spreads them over zones all the same.
+  # The zone of the nodes. Without a value, the pod's label topology.kubernetes.io/zone, which Kubernetes sets from 1.35 on.
   zone: ""
-  # By default nodes are a Deployment and keep their data in an emptyDir. That data lasts only as long as the pod, so each new pod gets its
-  # replicas from other nodes. With persistence, nodes are a StatefulSet with one volume each, and the data survives even the loss of all
-  # pods at once. This cannot be changed for a running cluster.
+  # Before Kubernetes 1.35, a cluster with more nodes than replicas needs this to survive the loss of a zone. Name an image with sh and
+  # curl, such as curlimages/curl. It reads the machine's zone, with a ServiceAccount and a ClusterRole that the chart adds. Nodes then
+  # cannot have a configuration file of their own.
+  zoneLookupImage: ""
+  # Gives each node a volume in place of an emptyDir, so that the data survives even the loss of all pods at once: see
+  # shared/manual/operate/kubernetes.md. This cannot be changed for a running cluster.
   persistence:
     enabled: false
     # Beside the events, a day of idempotency keys takes about 1.8 GB for each 100 commands a second; see
@@ -323,6 +325,8 @@ nodes:
   # For the nodes' headless Service, as for a controller that publishes its addresses to other Kubernetes clusters.
   serviceAnnotations: {}
   disruptionBudget: true
+  # IfHealthyBudget or AlwaysAllow. The latter lets a drain evict unready nodes, even if they hold the last copies of data.
+  unhealthyPodEvictionPolicy: ""
   extraEnv: []
   extraVolumes: []
   extraVolumeMounts: []
@@ -331,6 +335,8 @@ nodes:
   nodeSelector: {}
   tolerations: []
   affinity: {}
+  # Replaces the default, which prefers different zones and machines. The chart fills in a missing labelSelector.
+  topologySpreadConstraints: []
   priorityClassName: ""
 
 gateways:
@@ -379,6 +385,7 @@ gateways:
   # A gateway that is told to stop is taken out of the Service, accepts requests for 5 s more, and then has 20 s to finish them.
   terminationGracePeriodSeconds: 60
   disruptionBudget: true
+  unhealthyPodEvictionPolicy: ""
   extraEnv: []
   extraVolumes: []
   extraVolumeMounts: []
@@ -387,6 +394,7 @@ gateways:
   nodeSelector: {}
   tolerations: []
   affinity: {}
+  topologySpreadConstraints: []
   priorityClassName: ""
 
 # berth-connect, which moves records between Berth and databases, brokers and webhooks: see shared/manual/connect/first-flow.md. Without
@@ -425,6 +433,7 @@ connect:
   # A pod that is told to stop finishes the records that it has read, and releases its partitions within 10 s.
   terminationGracePeriodSeconds: 30
   disruptionBudget: true
+  unhealthyPodEvictionPolicy: ""
   extraEnv: []
   extraVolumes: []
   extraVolumeMounts: []
@@ -433,6 +442,7 @@ connect:
   nodeSelector: {}
   tolerations: []
   affinity: {}
+  topologySpreadConstraints: []
   priorityClassName: ""
 
 # `berth-connect replicate`, which merges the replicated kinds of other clusters into this one: see
@@ -468,6 +478,7 @@ replicate:
   nodeSelector: {}
   tolerations: []
   affinity: {}
+  topologySpreadConstraints: []
   priorityClassName: ""
 
 ingress:

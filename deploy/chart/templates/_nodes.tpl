@@ -10,8 +10,12 @@
     {{- include "berth.podMetadata" $component | nindent 4 }}
     spec:
       {{- include "berth.podSettings" (merge (dict "of" $nodes) $component) | nindent 6 }}
-      {{- with $nodes.serviceAccountName }}
+      {{- with include "berth.nodeAccount" . }}
       serviceAccountName: {{ toYaml . }}
+      {{- end }}
+      {{- if $nodes.zoneLookupImage }}
+      initContainers:
+        {{- include "berth.zoneContainer" . | nindent 8 }}
       {{- end }}
       containers:
         - name: node
@@ -120,6 +124,9 @@
             {{- toYaml .Values.containerSecurityContext | nindent 12 }}
           volumeMounts:
             - {name: data, mountPath: /data}
+            {{- if $nodes.zoneLookupImage }}
+            - {name: zone, mountPath: /etc/berth/zone, readOnly: true}
+            {{- end }}
             {{- with include "berth.secretMounts" $component | trim }}
             {{- . | nindent 12 }}
             {{- end }}
@@ -148,6 +155,9 @@
             defaultMode: 288
             sources:
               {{- . | nindent 14 }}
+        {{- end }}
+        {{- if $nodes.zoneLookupImage }}
+        {{- include "berth.zoneVolumes" . | nindent 8 }}
         {{- end }}
         {{- with $nodes.extraVolumes }}
         {{- toYaml . | nindent 8 }}

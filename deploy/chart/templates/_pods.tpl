@@ -101,6 +101,10 @@ securityContext:
 {{ . }}
 {{- end }}
 topologySpreadConstraints:
+{{- range .of.topologySpreadConstraints }}
+  {{- $selector := .labelSelector | default (dict "matchLabels" (include "berth.selector" $ | fromYaml)) }}
+  - {{ set (deepCopy .) "labelSelector" $selector | toJson }}
+{{- else }}
 {{- range list (ternary "topology.kubernetes.io/region" "" .root.Values.regionFromLabel) "topology.kubernetes.io/zone" "kubernetes.io/hostname" | compact }}
   - maxSkew: 1
     topologyKey: {{ . }}
@@ -112,6 +116,7 @@ topologySpreadConstraints:
     labelSelector:
       matchLabels:
         {{- include "berth.selector" $ | nindent 8 }}
+{{- end }}
 {{- end }}
 {{- with .of.affinity }}
 affinity:
@@ -128,6 +133,21 @@ tolerations:
 {{- with .of.priorityClassName }}
 priorityClassName: {{ toYaml . }}
 {{- end }}
+{{- end -}}
+
+{{/* Takes {root, component}. The spec of its PodDisruptionBudget. */}}
+{{- define "berth.disruptionBudget" -}}
+maxUnavailable: 1
+{{- with (get .root.Values .component).unhealthyPodEvictionPolicy }}
+{{- $version := $.root.Capabilities.KubeVersion.Version }}
+{{- if semverCompare "<1.27-0" $version }}
+{{- fail (printf "%s.unhealthyPodEvictionPolicy needs Kubernetes 1.27 or later, but this is %s. With `helm template`, give the version as --kube-version" $.component $version) }}
+{{- end }}
+unhealthyPodEvictionPolicy: {{ . }}
+{{- end }}
+selector:
+  matchLabels:
+    {{- include "berth.selector" . | nindent 4 }}
 {{- end -}}
 
 {{/* Takes the resources of a container. Leaves out empty quantities, which Kubernetes refuses. */}}

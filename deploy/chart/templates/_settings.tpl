@@ -110,10 +110,14 @@ Raise the limit, or lower nodes.settings.shard.resident_bytes_max.
   valueFrom: {secretKeyRef: {name: {{ include "berth.secret" .root | toYaml }}, key: cluster-id}}
 {{- end }}
 {{- end }}
-- name: BERTH_ZONE
 {{- if .zone }}
+- name: BERTH_ZONE
   value: {{ .zone | quote }}
+{{- else if and (eq .component "nodes") $values.nodes.zoneLookupImage }}
+- name: BERTH_CONFIG
+  value: {{ include "berth.zoneFile" . }}
 {{- else }}
+- name: BERTH_ZONE
   # Empty where Kubernetes does not set the label, which means no zone.
   valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}
 {{- end }}

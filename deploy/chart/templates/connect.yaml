@@ -131,10 +131,7 @@ apiVersion: {{ ternary "policy/v1" "policy/v1beta1" (semverCompare ">=1.21-0" .C
 kind: PodDisruptionBudget
 {{ include "berth.metadata" (dict "root" $ "component" "connect" "name" $name) }}
 spec:
-  maxUnavailable: 1
-  selector:
-    matchLabels:
-      {{- include "berth.selector" $component | nindent 6 }}
+  {{- include "berth.disruptionBudget" $component | nindent 2 }}
 {{- end }}
 {{- if .Values.networkPolicy.enabled }}
 ---

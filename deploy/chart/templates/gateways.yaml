@@ -150,10 +150,7 @@ apiVersion: {{ ternary "policy/v1" "policy/v1beta1" (semverCompare ">=1.21-0" .C
 kind: PodDisruptionBudget
 {{ include "berth.metadata" (dict "root" $ "component" "gateways" "name" $name) }}
 spec:
-  maxUnavailable: 1
-  selector:
-    matchLabels:
-      {{- include "berth.selector" $component | nindent 6 }}
+  {{- include "berth.disruptionBudget" $component | nindent 2 }}
 {{- end }}
 {{- if $gateways.autoscaling.enabled }}
 ---

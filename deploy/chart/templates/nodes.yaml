@@ -89,8 +89,5 @@ apiVersion: {{ ternary "policy/v1" "policy/v1beta1" (semverCompare ">=1.21-0" .C
 kind: PodDisruptionBudget
 {{ include "berth.metadata" (dict "root" $ "component" "nodes" "name" $name) }}
 spec:
-  maxUnavailable: 1
-  selector:
-    matchLabels:
-      {{- include "berth.selector" $component | nindent 6 }}
+  {{- include "berth.disruptionBudget" $component | nindent 2 }}
 {{- end }}

@@ -50,7 +50,8 @@ spec:
           args: [--version, --export-to, /scratch/previous]
           {{- $variables := list }}
           {{- range .env }}
-          {{- if or (not (hasPrefix "BERTH_" .name)) (regexMatch "^BERTH_(APP(__.*)?|INDEXES|CONFIG)$" .name) }}{{ $variables = append $variables . }}{{ end }}
+          {{- if eq (toString .value) (include "berth.zoneFile" $) }}
+          {{- else if or (not (hasPrefix "BERTH_" .name)) (regexMatch "^BERTH_(APP(__.*)?|INDEXES|CONFIG)$" .name) }}{{ $variables = append $variables . }}{{ end }}
           {{- end }}
           env: {{ toJson $variables }}
           resources:
@@ -76,7 +77,7 @@ spec:
           env:
             - {name: TMPDIR, value: /scratch/copy}
             {{- range $new.env }}
-            {{- if not (regexMatch "^(TMPDIR$|BERTH_(ADMIN_|ADVERTISE|CLUSTER__|DATA_DIR|ENDPOINTS|LISTEN|PEER__|REGION|ZONE))" .name) }}
+            {{- if not (or (regexMatch "^(TMPDIR$|BERTH_(ADMIN_|ADVERTISE|CLUSTER__|DATA_DIR|ENDPOINTS|LISTEN|PEER__|REGION|ZONE))" .name) (eq (toString .value) (include "berth.zoneFile" $))) }}
             - {{ toJson . }}
             {{- end }}
             {{- end }}

@@ -7,7 +7,7 @@ of names and values as people write them, flows.py those of connect.flows, regio
 those of changes to a cluster that exists, rollouts.py those of wrong and ill-timed upgrades, rehearsals.py those of the Job before one,
 kinds.py those of kinds in TypeScript, syncs.py those of repeated renders and reinstallations, and autoscaling.py those of the nodes'
 autoscaler. security.py checks changes of security on a running cluster, and production.yaml. ingresses.py checks the health
-checks of clouds, and the path prefix.
+checks of clouds, and the path prefix. zones.py checks the nodes' zones, and how pods are spread and evicted.
 """
 
 import argparse
@@ -34,6 +34,7 @@ import security
 import syncs
 import upgrades
 import yaml
+import zones
 from support import CHART, TESTS, cluster, documents, render
 
 MANIFESTS = CHART.parent / "manifests"
@@ -226,7 +227,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--helm", default="helm")
     parser.add_argument("--write", action="store_true", help="store what is generated: files/defaults.json, golden and deploy/manifests")
-    parser.add_argument("--short", action="store_true", help="only the rendered files, the secrets, the dashboard and the ingresses")
+    parser.add_argument("--short", action="store_true", help="only the rendered files, secrets, dashboard, ingresses and zones")
     options = parser.parse_args()
     # The library would list and read the same large files again for every object.
     kubernetes_validate.utils.all_versions = functools.cache(kubernetes_validate.utils.all_versions)
@@ -237,14 +238,14 @@ def main() -> None:
         check_manifests(options.helm, options.write),
         check_random(options.helm),
         check_dashboard(options.helm),
-        *(inputs.faults(check, options.helm) for check in ingresses.SHORT_CHECKS),
+        *(inputs.faults(check, options.helm) for check in ingresses.SHORT_CHECKS + zones.SHORT_CHECKS),
     ]
     longer = [
         check_upgrade(options.helm),
         check_refusals(options.helm),
         *(inputs.faults(check, options.helm) for module in (inputs, flows, regions, upgrades, rollouts) for check in module.CHECKS),
         *(inputs.faults(check, options.helm) for module in (rehearsals, kinds, syncs, autoscaling, security) for check in module.CHECKS),
-        *(inputs.faults(check, options.helm) for check in ingresses.CHECKS),
+        *(inputs.faults(check, options.helm) for check in ingresses.CHECKS + zones.CHECKS),
     ]
     with ThreadPoolExecutor(4) as pool:
         faults += [fault for found in pool.map(lambda check: list(check), checks if options.short else checks + longer) for fault in found]

@@ -52,12 +52,13 @@ class Cluster(http.server.BaseHTTPRequestHandler):
 
     def do_GET(self) -> None:
         kinds = {
-            "v1": ["Secret", "ConfigMap", "Service", "Pod", "PersistentVolumeClaim"],
+            "v1": ["Secret", "ConfigMap", "Service", "Pod", "PersistentVolumeClaim", "ServiceAccount"],
             "apps/v1": ["Deployment", "StatefulSet"],
             "autoscaling/v2": ["HorizontalPodAutoscaler"],
             "batch/v1": ["Job"],
             "policy/v1": ["PodDisruptionBudget"],
             "networking.k8s.io/v1": ["NetworkPolicy", "Ingress"],
+            "rbac.authorization.k8s.io/v1": ["ClusterRole", "ClusterRoleBinding"],
         }
         known: dict[str, object] = {
             "/version": {"major": "1", "minor": "37", "gitVersion": "v1.37.0"},
