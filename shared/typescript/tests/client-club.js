@@ -26,9 +26,9 @@ export async function startClub({ nodes = 1, origin = "http://127.0.0.1:1" } = {
     ? startBerth({ config: settings("gateway."), args: ["--scripts", "--cors-origin", origin] })
     : startCluster({ nodes, shards: 1, node: "[scripts]\nenabled = true", gateway: `cors_origins = ["${origin}"]\n${settings("")}` }));
   const [folder, stops] = [mkdtempSync(join(tmpdir(), "berth-club-")), []];
-  const deploy = ([from, to] = ["", ""]) => {
+  const deploy = ([from, to] = ["", ""], ...options) => {
     writeFileSync(join(folder, "club.ts"), SOURCE.replace(from, to));
-    return promisify(execFile)(join(programs, "berth"), ["deploy", folder, "--url", cluster.admin]);
+    return promisify(execFile)(join(programs, "berth"), ["deploy", folder, "--url", cluster.admin, ...options]);
   };
   const as = (user, options) => {
     const client = connect({ url: cluster.url, token: signedToken(user), ...options });

@@ -1,0 +1,163 @@
+// Whom a request of the TypeScript client belongs to, at a real gateway: the user of a cookie, and the trace of its caller.
+
+import assert from "node:assert/strict";
+import { subscribe, unsubscribe } from "node:diagnostics_channel";
+import { once } from "node:events";
+import http from "node:http";
+import net from "node:net";
+import { after, before, test } from "node:test";
+import { ROOT_CONTEXT, context as contexts, createTraceState, propagation, trace } from "@opentelemetry/api";
+import { AsyncLocalStorageContextManager } from "@opentelemetry/context-async-hooks";
+import { W3CTraceContextPropagator } from "@opentelemetry/core";
+import { UserChangedError, connect } from "../src/index.js";
+import { OF_HOOK } from "../src/outbox.js";
+import { POST, ROOM, startClub } from "./client-club.js";
+import { serveClient } from "./client-servers.js";
+import { signedToken } from "./client-world.js";
+import { launch, until } from "../../../loadtests/javascript/harness.js";
+
+let browser, club, files, site;
+
+/** Serves the client and the gateway at one origin, and turns the cookie `who` into a credential. */
+async function serveSite() {
+  const signed = ({ headers }) => ({ ...headers, ...(headers.cookie && { authorization: `Bearer ${signedToken(headers.cookie.slice(4))}` }) });
+  const server = http.createServer((request, response) => {
+    const { url } = request.url.startsWith("/v1/") ? club : files;
+    const pass = (answer) => answer.pipe(response.writeHead(answer.statusCode, answer.headers));
+    const upstream = http.request(url + request.url, { method: request.method, headers: signed(request) }, pass);
+    request.pipe(upstream.on("error", () => response.destroy()));
+  });
+  server.on("upgrade", (request, near) => {
+    const far = net.connect(Number(new URL(club.url).port), "127.0.0.1");
+    const lines = Object.entries(signed(request)).map(([name, value]) => `${name}: ${value}\r\n`);
+    far.write(`GET ${request.url} HTTP/1.1\r\n${lines.join("")}\r\n`);
+    near.on("error", () => far.destroy()).pipe(far).on("error", () => near.destroy()).pipe(near);
+  });
+  await once(server.listen(0, "127.0.0.1"), "listening");
+  return { url: `http://127.0.0.1:${server.address().port}`, stop: () => server.close().closeAllConnections() };
+}
+
+before(async () => {
+  [browser, club, files, site] = await Promise.all([launch(), startClub(), serveClient(), serveSite()]);
+  contexts.setGlobalContextManager(new AsyncLocalStorageContextManager());
+  propagation.setGlobalPropagator(new W3CTraceContextPropagator());
+});
+
+after(async () => {
+  await browser.close();
+  await Promise.all([site, files, club].map((each) => each.stop()));
+});
+
+/** Opens a page on which ann is signed in and watches a room. `posts` has its commands over HTTP. */
+async function openRoom(context, room, options) {
+  const [page, posts] = [await browser.newPage(), []];
+  context.after(() => page.close());
+  page.on("request", (request) => request.headers()["idempotency-key"] && posts.push(request.url()));
+  await page.goto(site.url);
+  await page.evaluate(async ({ id, socket, hasUser }) => {
+    const [client, { TRANSPORT }] = [await import("/index.js"), await import("/call.js")];
+    window.signIn = (who) => (document.cookie = who ? `who=${who}` : "who=; max-age=0");
+    window.signIn("ann");
+    const berth = client.connect({ url: "/", socket, user: hasUser ? () => document.cookie.slice(4) || null : undefined });
+    const entity = berth.entity("club.room", id);
+    window.outages = [];
+    entity.watch(({ state }) => (window.count = state?.count), { onStatus: (isUp, cause) => isUp || window.outages.push(cause.name), onError() {} });
+    window.principal = () => berth[TRANSPORT].link.socket?.principal;
+    window.read = () => entity.get().then((found) => found?.state, () => undefined);
+    window.write = (prefix = `${id}/`, how = {}) => berth.createEntity("club.room.post", "write", { text: "hi" }, { prefix, ...how });
+  }, { id: room.id, ...options });
+  await page.waitForFunction((socket) => window.count === 0 && (socket === false || window.principal()), options.socket);
+  return { page, posts };
+}
+
+for (const options of [{}, { socket: true }, { hasUser: true }, { hasUser: true, socket: false }]) {
+  test(`requests follow the cookie, with ${JSON.stringify(options)}`, async (context) => {
+    const room = await club.room();
+    const { page, posts } = await openRoom(context, room, options);
+    const as = (who, action) => page.evaluate(([name, method]) => (window.signIn(name), window[method]()), [who, action]);
+    await as("ann", "write");
+    assert.deepEqual(await as("ann", "read"), { count: 1 });
+    await as("bob", "write");
+    assert.deepEqual((await room.stored()).map(({ state }) => state.by), ["jwt:ann", "jwt:bob"]);
+    await page.waitForFunction(() => window.count === 2);
+    assert.equal(await page.evaluate(() => window.outages.includes("UserChangedError")), Boolean(options.hasUser));
+
+    if (options.hasUser && options.socket !== false) {
+      await page.waitForFunction(() => window.principal() === "jwt:bob");
+      posts.length = 0;
+      assert.deepEqual([(await as("bob", "write")).state.by, posts], ["jwt:bob", []]);
+    }
+    assert.deepEqual([await as("stranger", "read"), await as("", "read")], [undefined, undefined]);
+    assert.equal((await as("ann", "write")).state.by, "jwt:ann");
+  });
+}
+
+test("an unsent command never takes the next user's cookie", async (context) => {
+  let [who, sent] = ["ann", 0];
+  const berth = connect({ url: club.url, user: () => who, fetch: (...request) => ((sent += 1), fetch(...request)) });
+  context.after(berth.close);
+  const command = berth.entity(ROOM, "c/late").open();
+  who = "bob";
+  await assert.rejects(command, UserChangedError);
+  assert.equal(sent, 0);
+  assert.throws(() => connect({ url: club.url, user: () => who, outbox: "chat" }), /outbox needs a token function/);
+});
+
+const traceId = (number) => String(number + 1).padStart(32, "0");
+
+function inTrace(number, action) {
+  const span = { traceId: traceId(number), spanId: "1".repeat(16), traceFlags: 1, traceState: createTraceState("shop=1") };
+  return contexts.with(trace.setSpanContext(ROOT_CONTEXT, span), action);
+}
+
+/** Returns the trace that the gateway names in its refusal of a command. */
+const traceAtGateway = (berth) => berth.entity(POST, "c/room/post").lift({ place: "no number" }).catch(({ problem }) => problem.traceId);
+
+for (const socket of [undefined, true, false]) {
+  test(`40 concurrent commands keep their traces, with socket: ${socket}`, async () => {
+    const [berth, numbers] = [club.as("ann", { socket }), [...Array(40).keys()]];
+    assert.deepEqual(await Promise.all(numbers.map((number) => inTrace(number, () => traceAtGateway(berth)))), numbers.map(traceId));
+    assert.ok(!numbers.map(traceId).includes(await traceAtGateway(berth)));
+  });
+}
+
+test("a listener is not in the trace that has opened the socket", async () => {
+  const [berth, room, spans] = [club.as("ann", { socket: true }), await club.room(), []];
+  await inTrace(0, () => berth.entity(ROOM, room.id).get());
+  berth.entity(ROOM, room.id).watch(() => spans.push(trace.getActiveSpan()));
+  await until("the state", () => spans.length > 0);
+  assert.equal(spans[0], undefined);
+});
+
+test("the trace of own headers or an instrumented fetch is left alone", async (context) => {
+  const sentWith = async (headers) => {
+    let sent;
+    await inTrace(0, () => club.as("ann", { headers, fetch: (url, init) => ((sent = init.headers), fetch(url, init)) }).kinds());
+    return [sent.get("traceparent"), sent.get("tracestate")];
+  };
+  assert.deepEqual(await sentWith({}), [`00-${traceId(0)}-1111111111111111-01`, "shop=1"]);
+  assert.deepEqual(await sentWith({ TraceParent: "own" }), ["own", null]);
+  const instrument = () => {};
+  subscribe("undici:request:create", instrument);
+  context.after(() => unsubscribe("undici:request:create", instrument));
+  assert.deepEqual(await sentWith({}), [null, null]);
+});
+
+test("a failed migration holds up no later command of a page", { timeout: 60_000 }, async (context) => {
+  const [broken, healthy] = [await club.room(1), await club.room()];
+  const migration = 'stateVersion: 1, migrate(old: any) { if (old.count === 1) throw new Error("odd"); return old; },';
+  const { page } = await openRoom(context, healthy, { hasUser: true });
+  await assert.rejects(club.deploy(['name: "club.room",', `$& ${migration}`], "--accept", "club.room/migrate"), /the code is deployed/);
+
+  for (const socket of [true, false]) {
+    const berth = club.as("ann", { socket, ordered: "family" });
+    const write = ({ prefix }) => berth.createEntity(POST, "write", { text: "hi" }, { prefix, [OF_HOOK]: true }).catch((error) => error);
+    const [refusal, result] = await Promise.all([broken, healthy].map(write));
+    assert.deepEqual([refusal.code, refusal.isRetryable, result.ok], ["unavailable", true, true], refusal.message);
+  }
+  const outcomes = await page.evaluate(async (prefixes) => {
+    const how = { [(await import("/outbox.js")).OF_HOOK]: true };
+    return Promise.all(prefixes.map((prefix) => window.write(prefix, how).then(({ ok }) => ok, ({ cause }) => cause?.code)));
+  }, [broken.prefix, healthy.prefix]);
+  assert.deepEqual(outcomes, ["unavailable", true]);
+});
