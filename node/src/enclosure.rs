@@ -43,7 +43,7 @@ struct Shared {
 }
 
 impl Enclosure {
-    /// Starts a thread with this name for each core, and `consensus` more.
+    /// Starts a thread for each core, and `consensus` more. All have this name.
     pub fn start(name: &str, consensus: usize, host: Host) -> io::Result<Self> {
         let shared = Arc::<Shared>::default();
         let start = |builder: &mut Builder| {
@@ -61,7 +61,7 @@ impl Enclosure {
         let requests = start(Builder::new_multi_thread().thread_name(name))?;
         let mut enclosure = Self { shared: shared.clone(), requests, consensus: None };
         if consensus > 0 {
-            let own = start(Builder::new_multi_thread().worker_threads(consensus).thread_name("consensus"))?;
+            let own = start(Builder::new_multi_thread().worker_threads(consensus).thread_name(name))?;
             enclosure.consensus = Some(own);
         }
         Ok(enclosure)

@@ -1,4 +1,4 @@
-//! The runtimes of a node's process: one for requests, and one for consensus if `consensus_threads` asks for it.
+//! The runtimes of a node's process: one for requests, and one for consensus unless `consensus_threads` is 0.
 
 use std::io;
 use std::time::Duration;

@@ -103,7 +103,9 @@ impl Default for Config {
             region: None,
             zone: None,
             weight: 1,
-            consensus_threads: 0,
+            // They also apply entries, so fewer would limit a large node. With one, a slow entry would delay all heartbeats.
+            consensus_threads: std::thread::available_parallelism()
+                .map_or(2, |cores| cores.get().clamp(2, CONSENSUS_THREADS_MAX)),
             dns_servers: Vec::new(),
             admin_metrics_open: false,
             admin_auth: auth::Config::default(),

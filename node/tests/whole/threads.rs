@@ -49,6 +49,6 @@ fn renews_leases(consensus_threads: usize, timeout: Duration) -> bool {
 
 #[test]
 fn leases_are_renewed_while_requests_stand_still() {
-    assert!(renews_leases(1, Duration::from_mins(2)));
+    assert!(renews_leases(Config::default().consensus_threads, Duration::from_mins(2)));
     assert!(!renews_leases(0, PROMISE_MIN), "the requests do stand still");
 }

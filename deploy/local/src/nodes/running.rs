@@ -36,7 +36,9 @@ impl Running {
         seams: Seams,
         tracing: Tracing,
     ) -> anyhow::Result<Self> {
-        let threads = Enclosure::start(&number.to_string(), 0, config.host).context("cannot start threads")?;
+        let threads = Enclosure::start(&number.to_string(), config.consensus_threads, config.host)
+            .context("cannot start threads")?;
+        let seams = threads.seams(seams);
         let starting = threads.run(app::start(config, kinds, Arc::new(disk), Arc::new(Chitchat), seams, tracing));
         Ok(Self { handle: starting.await??, threads, is_asked_to_drain: false })
     }
