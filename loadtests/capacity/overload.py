@@ -14,6 +14,8 @@ from capacity.rig import Rig, Setup
 from harness import Gateway, ask
 
 RETRIES = 3
+# A slight overload needs this long until requests wait in vain, and the refusals have drained the queue.
+ONSET_SECONDS = 25
 RECOVERY_SECONDS_MAX = 10
 GROWTH_SECONDS_MAX = 60
 # An overload has ended once all commands of this many seconds have succeeded, and half of them within the default latency_target.
@@ -27,8 +29,7 @@ def nodes(bench: Bench) -> None:
         rig, capacity = bench.shared(bench.size.slow_nodes, measures_anew=True)
         with audited_load(bench, rig, rig.gateways[:count]) as load:
             load.offer(rate=1.5 * capacity)
-            # A queue that nothing bounds needs this long to reach the deadline.
-            time.sleep(bench.seconds(10))
+            time.sleep(ONSET_SECONDS)
             measured = measure(rig, load, bench.seconds(10))
             print(f"  {1.5 * capacity:.0f}/s through {count} gateways: {measured}")
             report.step(gateways=count, capacity=capacity, findings=print_findings(rig, "nodes"), **measured.figures())

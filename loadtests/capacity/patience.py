@@ -10,8 +10,6 @@ from capacity.rig import SYNC_SECONDS, Rig
 from chaos.distance import Regions
 
 WAITING_CLIENTS, WAITING_RATE = 128, 400
-# Measuring the capacity may cause refusals. For this long afterwards, a shard is quicker to refuse again.
-RELAPSE_SECONDS = 10
 BURST_SECONDS = 2
 SLOW_SYNC_SECONDS = 0.25
 ROUND_TRIP_MS = 300
@@ -21,7 +19,7 @@ def waiting(bench: Bench) -> None:
     """128 clients wait for their answers from a cluster that serves at most about 400 commands a second."""
     rig, capacity = bench.shared(bench.size.slow_nodes)
     assert rig.setup.node_cores
-    time.sleep(RELAPSE_SECONDS)
+    time.sleep(CALM_SECONDS)
 
     # On a fast machine, the clients would otherwise hardly wait.
     rig.limit(rig.nodes, max(CORES_MIN, rig.setup.node_cores * min(1, WAITING_RATE / capacity)))

@@ -39,8 +39,8 @@ GROUPS = ("in its shard", "of its owner", "of other owners")
 PATIENCE_SECONDS = 7
 # Pause before each measurement, in which the commands of the last one end.
 SETTLE_SECONDS = 0.5
-# The default of the gateway's `entity_share`.
-SHARE = 4
+# The share of an entity with quick commands, unless the gateway's `entity_share` is set.
+SHARE = 32
 MANY = 512
 EXPLAINED_AT_ONCE = 8
 EXPLAINED_MAX = 20_000
@@ -326,7 +326,8 @@ class Findings:
 
 def run(options):
     """Runs all rounds and returns what does not hold."""
-    settings = dict(options.gateway_env)
+    # By default, the whole crowd could wait.
+    settings = {"BERTH_IN_FLIGHT_PER_ENTITY_MAX": str(max(1, options.crowd // 2))} | dict(options.gateway_env)
     unbound = (UNBOUND_NODE, UNBOUND_GATEWAY) if options.prove else ({}, {})
     shape = Shape(
         options.programs, gateways=1, shards=options.shards, node_settings=unbound[0], gateway_settings=settings | unbound[1]

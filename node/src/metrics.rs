@@ -27,7 +27,7 @@ impl Metrics {
             commands: page.counter("berth_node_commands_total", "Commands that reached a shard's mailbox.", &[]),
             shed_commands: page.counter(
                 "berth_node_shed_commands_total",
-                "Commands that an overloaded shard has refused, because its queue was full.",
+                "Commands that gateways have refused during a lasting overload of this node.",
                 &[],
             ),
             reads: page.counter("berth_node_reads_total", "Reads of states and histories.", &[]),

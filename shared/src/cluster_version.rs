@@ -22,6 +22,7 @@
 //! | 19 | 0.3.0 | deployments that name their runtime, requests for the busiest entities, tags that name a history, fingerprints of canonical JSON, presence, and the marks, details and shared limits of calls |
 //! | 20 | 0.4.0 | trials of deployments, marks for the renewed timers of scripts, requests to compare what replicas have stored, answers of the feed that name histories, shared reads and views of families, queries that compare times as instants and decimals as numbers |
 //! | 21 | 0.5.0 | snapshots that name the shape of their kind, trials that cover all entities, relays, bounds of decimals, claims of unique values that are already stored, commands that an overloaded owner may shed, undeleting, forgetting, the holds of copies, and more replicas |
+//! | 22 | 0.6.0 | reports of the requests that gateways refuse for overload |
 
 use std::fmt;
 use std::sync::Arc;
@@ -179,8 +180,11 @@ impl ClusterVersion {
     /// Owners shed the commands that would wait too long. Nothing is stored, so a gateway allows that at each node that
     /// supports it.
     pub const LOAD_SHEDDING: Self = Self(21);
+    /// Gateways tell nodes which requests they refuse for overload. Nothing is stored, so a gateway tells each node that
+    /// supports it.
+    pub const OVERLOAD_REPORTS: Self = Self(22);
     /// The newest version that this program supports.
-    pub const NEWEST: Self = Self(21);
+    pub const NEWEST: Self = Self(22);
 
     /// Names the programs that support this version, for messages.
     pub fn programs(self) -> String {
@@ -191,6 +195,7 @@ impl ClusterVersion {
             19 => "release 0.3.0 or later".to_owned(),
             20 => "release 0.4.0 or later".to_owned(),
             21 => "release 0.5.0 or later".to_owned(),
+            22 => "release 0.6.0 or later".to_owned(),
             _ => "the release that the other nodes run".to_owned(),
         }
     }

@@ -1,6 +1,6 @@
 //! Metrics of the gateway. Labels have fixed values only, never client input.
 
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use berth_shared::refused_families::RefusedFamilies;
@@ -109,7 +109,7 @@ pub(crate) struct Metrics {
     /// Requests over a limit of this gateway, by limit.
     limits_reached: [Counter; LIMITS.len()],
     /// For the findings about overload.
-    pub(crate) admission: Admission,
+    pub(crate) admission: Arc<Admission>,
     /// For notices, because an id is no label.
     pub(crate) refused_families: RefusedFamilies,
     pub(crate) map_changes: Counter,
@@ -183,7 +183,7 @@ impl Route {
 }
 
 impl Metrics {
-    pub(crate) fn new(registry: telemetry::Metrics, admission: &Admission, streams: &Streams) -> Self {
+    pub(crate) fn new(registry: telemetry::Metrics, admission: &Arc<Admission>, streams: &Streams) -> Self {
         let duration = |route: Route| {
             let help = "Time from a request's headers to its answer.";
             registry.histogram("berth_gateway_request_seconds", help, &LATENCY_SECONDS, &[("route", route.label())])

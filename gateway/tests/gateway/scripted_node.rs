@@ -454,6 +454,7 @@ fn answer(incoming: Incoming) {
         | Request::Deployment(_)
         | Request::Penalties(_)
         | Request::Capacity
+        | Request::Overload(_)
         | Request::Changes(_) => return,
         Request::Report | Request::BriefReport | Request::Owners => panic!("these are answered before"),
         Request::Feed(_) | Request::Query(_) | Request::ListStates(_) => panic!("these need `Does::Say`"),

@@ -12,7 +12,7 @@ from capacity.floods.operations import PROTO, operation_of
 from capacity.floods.request import Request
 from capacity.floods.rows import QUIET_CALLER, Row
 from capacity.load import Load
-from capacity.meter import measure_usage
+from capacity.meter import FINDINGS, measure_usage, print_findings
 from capacity.outcomes import OK, arrived_between, ended_between
 from capacity.rig import Rig
 from harness import metric, until
@@ -54,6 +54,8 @@ class Flood:
         # A lost owner counts only once its shard has the next one.
         self.rig.limit(self.rig.processes, None)
         until("all shards have owners", lambda: all(shard["owner"] for shard in self.rig.shards()))
+        named = set(print_findings(self.rig)) & set(FINDINGS.values())
+        self.bench.report.aim("findings that name the overload", len(named), "at least", 1)
 
         flooded, beside = arrived_between(load.commands(), start, span.end), arrived_between(quiet.commands(), start, span.end)
         commands = figures.sent_commands(flooded, self.row.requests) + figures.sent_commands(beside, QUIET_CALLER)

@@ -47,7 +47,7 @@ impl Default for ShardConfig {
             mailbox_max: 4096,
             agenda: true,
             agenda_max: ByteSize(1 << 30),
-            entity_queue_max: 128,
+            entity_queue_max: 512,
             commands_size: ByteSize(256 << 20),
             batches_in_flight_max: None,
             window_keys_max: None,

@@ -30,7 +30,7 @@ pub(crate) struct Sample {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Strain {
-    /// True if the node's commands wait longer than the gateways accept, or a shard refuses some for that reason.
+    /// True if the node's commands wait longer than the gateways accept, or gateways refuse some for that reason.
     pub(crate) is_behind: bool,
     /// True if that holds for most of the shards that get commands. A hot entity delays only its own shard.
     pub(crate) is_widespread: bool,

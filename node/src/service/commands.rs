@@ -28,7 +28,7 @@ use crate::entity::violations::Violation;
 use crate::record::{Fingerprint, KeyOrigin, RequestKey, Scope, SequenceRow};
 use crate::shard::Shard;
 use crate::shard::executor::command::{self, Action, Ahead, Answer, Command};
-use crate::shard::executor::shedding::{Arrival, Ticket};
+use crate::shard::executor::shedding::Arrival;
 use crate::shard::table::Replica;
 
 /// Limit on a credential's name, which every event keeps. Gateways let in none that is longer.
@@ -107,10 +107,10 @@ impl Service {
         if execute.principal.len() > PRINCIPAL_BYTES_MAX {
             return refuse(reply, Code::InvalidRequest, "the name of the credential is too long");
         }
-        let arrival = Arrival { key: &key, now: self.seams.clock.now(), deadline, latency_target };
-        let (room, permit, ticket) = match self.admit(arrival, execute, &hosted.shard) {
-            Ok(admitted) => admitted,
-            Err(refusal) => return send(reply, &refusal),
+        let arrival = Arrival { now: self.seams.clock.now(), deadline, latency_target };
+        let (room, permit) = match self.reserve(&key, execute, &hosted.shard, arrival.now) {
+            Ok(reserved) => reserved,
+            Err(detail) => return refuse(reply, Code::Overloaded, detail),
         };
         let keyed = write.filter(|_| sequence.is_none() || !execute.idempotency_key.is_empty());
         let precondition = encode_precondition(&execute.precondition);
@@ -151,31 +151,31 @@ impl Service {
             attempt: execute.attempt,
             wants_state: execute.wants_state,
             deadline,
-            answer: answer.admitted(ticket),
+            answer: answer.admitted(hosted.shard.admit(arrival)),
         };
         self.pass_on(submission, command, execute, hosted);
     }
 
-    /// Gives a command its share of the node's memory, of its family's places and of its shard's queue, or else refuses it.
-    #[allow(clippy::result_large_err, reason = "the caller sends the refusal at once")]
-    fn admit(
+    /// Gives a command its share of the node's memory and of its family's places, or else says why it is refused.
+    fn reserve(
         &self,
-        arrival: Arrival<'_>,
+        key: &EntityKey,
         execute: &Execute<'_>,
         shard: &Shard,
-    ) -> Result<(Room, EntityPermit, Ticket), Response<'static>> {
+        now: BootInstant,
+    ) -> Result<(Room, EntityPermit), &'static str> {
         let Some(room) = self.backlog.enter(execute.body) else {
-            return Err(refusal(Code::Overloaded, "the node has reached its limit of pending commands"));
+            shard.note_excess();
+            return Err("the node has reached its limit of pending commands");
         };
-        let Some(permit) = self.permits.enter(arrival.key) else {
-            if shard.registry().is_in_family(arrival.key.kind()) {
-                self.refused.note(arrival.key, arrival.now);
+        let Some(permit) = self.permits.enter(key) else {
+            if shard.registry().is_in_family(key.kind()) {
+                self.refused.note(key, now);
             }
-            return Err(refusal(Code::Overloaded, "too many commands wait for this entity or its family"));
+            shard.note_excess();
+            return Err("too many commands wait for this entity or its family");
         };
-
-        let ticket = shard.admit(arrival).inspect_err(|_| self.metrics.shed_commands.increment());
-        Ok((room, permit, ticket.map_err(Response::Shed)?))
+        Ok((room, permit))
     }
 
     /// Converts the command's tags, and decodes its body. Neither may block the connection, which has the gateway's other requests

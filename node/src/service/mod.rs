@@ -45,6 +45,7 @@ use berth_shared::views::agenda_view;
 use berth_shared::views::capacity_view::CapacityReport;
 use berth_shared::views::finding::Finding;
 use berth_shared::views::split_view;
+use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tokio::sync::Semaphore;
 use tracing::{Instrument, Span};
@@ -60,6 +61,7 @@ use crate::cluster::version::NodeVersions;
 use crate::deployments::Deployments;
 use crate::entity::Registry;
 use crate::health::load::LoadReporter;
+use crate::health::overload;
 use crate::journal::Journal;
 use crate::metrics::Metrics;
 use crate::raft::Groups;
@@ -308,6 +310,11 @@ impl Service {
                 self.respond_later(reply, self.deployments.clone().answer(ask), Response::Deployment);
             }
             Request::Undelete { shard, principal, ask } => self.undelete(shard, principal, ask, reply),
+            Request::Overload(report) => {
+                overload::note(&self.shard_table, report, self.seams.clock.now());
+                self.metrics.shed_commands.add(report.commands);
+                reply.send(Bytes::new());
+            }
             Request::Kinds => send(reply, &Response::Kinds { json: &catalog::whole(&self.registry()) }),
             Request::Capacity => {
                 self.respond_later(reply, (self.capacity)(), |report| Response::Capacity(Box::new(report)));

@@ -1,19 +1,15 @@
-//! A node that gets more commands than it can run sheds the excess, and tells operators and autoscalers.
+//! A node tells operators and autoscalers what gateways refuse.
 
 use std::time::Duration;
 
-use berth_shared::protocol::access::Caller as Principal;
-use berth_shared::protocol::message::{Request, Response};
-use berth_shared::protocol::peer;
-use berth_shared::protocol::shedding::Shed;
-use futures_util::future::join_all;
+use berth_shared::protocol::message::Request;
+use berth_shared::protocol::shedding::Overload;
 
 use crate::safety::cluster::Cluster;
-use crate::support::{Call, Caller, decode};
+use crate::support::Caller;
 
-/// With one batch of 256 commands in flight, the shard runs about 1,700 a second.
-const ROUND_TRIP: Duration = Duration::from_millis(150);
-const COUNTERS: u64 = 200;
+const ROUND_TRIP: Duration = Duration::from_millis(2);
+const SOURCE: &str = "large queries of the kind counter";
 
 fn pressure(cluster: &Cluster, place: usize) -> f64 {
     let page = cluster.node(place).metrics.page.render().unwrap();
@@ -22,30 +18,17 @@ fn pressure(cluster: &Cluster, place: usize) -> f64 {
 }
 
 async fn is_reported(cluster: &Cluster) -> bool {
-    cluster.view(0).await["findings"].as_array().unwrap().iter().any(|finding| finding["code"] == "node-overloaded")
-}
-
-/// Adds one to a counter, at 3,000 commands a second. Returns the cause if the command was shed.
-async fn add(cluster: &Cluster, gateway: &Caller, number: u64) -> Option<Shed> {
-    cluster.seams.spawner.sleep(Duration::from_millis(number / 3)).await;
-    let (id, key) = ((number % COUNTERS).to_string(), number.to_string());
-    let call = Call::new("counter", &id, "add", "{}", &key);
-    let request = peer::encode(&Request::Execute(gateway.execution(&call))).unwrap();
-
-    let caller = Principal { principal: "key:test", roles: 0x7f, claims: "{}", no_creation: false };
-    let sheddable = Request::Sheddable { latency_target_millis: 100, caller, request: &request };
-    match decode(&gateway.request(&sheddable).await.unwrap()) {
-        Response::Executed(_) => None,
-        Response::Shed(cause) => Some(cause),
-        other => panic!("{other:?}"),
-    }
+    cluster.view(0).await["findings"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .any(|finding| finding["code"] == "node-overloaded" && finding.to_string().contains(SOURCE))
 }
 
 #[tokio::test(start_paused = true)]
-async fn shed_commands_are_reported_and_not_applied() {
+async fn refusals_of_gateways_are_named_and_raise_the_pressure() {
     let cluster = Cluster::launch(3, ROUND_TRIP, |config| {
         config.cluster.shards = Some(1);
-        config.shard.batches_in_flight_max = Some(1);
     })
     .await;
     cluster.ready().await;
@@ -55,19 +38,7 @@ async fn shed_commands_are_reported_and_not_applied() {
     assert!(!is_reported(&cluster).await && pressure(&cluster, owner) < 0.01);
 
     let gateway = Caller::at(&cluster.seams, cluster.node(owner).address(), 1);
-    let causes = join_all((0..7500).map(|number| add(&cluster, &gateway, number))).await;
-    let shed = causes.iter().flatten().count() as u64;
-    assert!(causes[..3000].iter().all(Option::is_none), "the first second is a burst");
-    assert!(shed > 500, "{shed}");
-
-    let mut applied = 0;
-    for answer in join_all((0..COUNTERS).map(async |id| gateway.read("counter", &id.to_string()).await.unwrap())).await
-    {
-        let Response::State { version, .. } = decode(&answer) else { panic!("a counter is missing") };
-        applied += version;
-    }
-    assert_eq!(applied + shed, 7500);
-
+    gateway.request(&Request::Overload(Overload { shard: None, source: SOURCE, commands: 0 })).await.unwrap();
     cluster.pass(3).await;
     assert!(is_reported(&cluster).await);
     assert_eq!([owner, (owner + 1) % 3].map(|place| pressure(&cluster, place).to_string()), ["1.5", "1"]);

@@ -25,7 +25,7 @@ use crate::protocol::replicas;
 use crate::protocol::sequence::Sequence;
 use crate::protocol::shard_map::ShardOwner;
 use crate::protocol::shard_set::ShardSet;
-use crate::protocol::shedding::Shed;
+use crate::protocol::shedding::{Overload, Shed};
 use crate::protocol::tags::{Conditions, History, Survival, Tag};
 use crate::protocol::views::{Bookmark, FamilyNews, ViewId, Viewer};
 use crate::round_trip::RoundTrip;
@@ -176,6 +176,8 @@ pub enum Request<'a> {
     Penalties(penalty_view::Ask),
     /// Asks the owner about a deleted entity, or has it undo the deletion; answered with [`Response::Undeletion`]. Since version 21.
     Undelete { shard: ShardId, principal: &'a str, ask: undeletion_view::Ask },
+    /// Answered with no bytes. Since version 22.
+    Overload(#[serde(borrow)] Overload<'a>),
 }
 
 impl Request<'_> {

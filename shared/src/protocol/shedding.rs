@@ -4,6 +4,8 @@
 //! An owner sheds only the commands that arrive as [`Request::Sheddable`]. A gateway sends that while no earlier attempt
 //! may have run, because it could not pass the refusal on otherwise (rule G2).
 //!
+//! Most of an overload never reaches the owner, because gateways refuse it. They report that in an [`Overload`].
+//!
 //! A change of any type here is a change of the wire, as in [`crate::protocol::message`].
 
 use std::time::Duration;
@@ -11,6 +13,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use crate::ids::ShardId;
 use crate::problem::Code;
 use crate::protocol::access::Caller;
 use crate::protocol::message::{Refusal, Request};
@@ -22,10 +25,22 @@ const FRAMING_BYTES: usize = 24;
 /// The reason why an owner has shed a command. In either case the command was not decided, and never will be.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Shed {
-    /// The shard is overloaded, and its queue was full when the command arrived.
+    /// The shard is overloaded, and its queue was full when the command arrived. Only release 0.5.0 sends this.
     QueueFull,
     /// The command has waited behind others for most of its time.
     Expired,
+}
+
+/// Tells a node that a gateway keeps refusing requests which the node could not finish in time. The gateway repeats it about
+/// once a second.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Overload<'a> {
+    /// `None` for requests that concern all shards.
+    pub shard: Option<ShardId>,
+    /// Describes the requests for people, such as "large queries of the kind cart".
+    pub source: &'a str,
+    /// The commands that were refused since the last report.
+    pub commands: u64,
 }
 
 impl Shed {
@@ -69,5 +84,8 @@ mod tests {
 
         let answers = [Shed::QueueFull, Shed::Expired].map(|cause| peer::encode(&Response::Shed(cause)).unwrap());
         assert_eq!(answers, [&[35, 0][..], &[35, 1][..]]);
+
+        let report = Request::Overload(Overload { shard: Some(ShardId(2)), source: "a", commands: 3 });
+        assert_eq!(peer::encode(&report).unwrap(), &b"\x2b\x01\x02\x01a\x03"[..]);
     }
 }

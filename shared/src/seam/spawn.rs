@@ -60,6 +60,15 @@ impl Spawner {
         if matches!(self, Self::Inline) { 0 } else { direct::waiting() }
     }
 
+    /// A number that stays the same for as long as no thread of the caller's runtime runs out of work. `None` if one has no
+    /// work now, and in a simulation.
+    pub fn busy_period(self) -> Option<u64> {
+        let metrics = Handle::try_current().ok().filter(|_| !matches!(self, Self::Inline))?.metrics();
+        // A worker's count is odd while it is parked.
+        let counts = (0..metrics.num_workers()).map(|worker| metrics.worker_park_unpark_count(worker));
+        counts.map(|count| count.is_multiple_of(2).then_some(count)).sum()
+    }
+
     /// Runs `future` in the calling task. Tasks that a library starts in it run where those of [`Self::spawn`] do.
     pub async fn scope<F: Future>(self, future: F) -> F::Output {
         let mut future = std::pin::pin!(future);

@@ -1,82 +1,113 @@
-//! Admission control: limits on the requests in flight in total, which bounds memory, per node, adapted to its latency, and per
-//! family; and on what one caller may use. Requests over a limit are refused at once instead of queued, so an overloaded
-//! gateway answers quickly and keeps serving what it has accepted. Only the commands and queries of a hot family, and requests to all shards,
-//! wait for their turn, in bounded queues. So do the items of batches, and all requests while the gateway lacks processor time.
+//! Admission control. One mechanism decides what nodes get: a [`gate`] keeps only as much in flight as finishes in time, lets
+//! tenants take turns, and refuses by the expected wait. Counts only bound memory.
 //!
-//! Long polls, while they wait, and live histories are not counted here. They hold no permit, and their latency is no sign of
-//! congestion.
+//! A request meets these controls, in this order. Each fails the named test if it is switched off.
+//!
+//! | | control | test |
+//! | --- | --- | --- |
+//! | 1 | The [`run_queue`], while the gateway lacks processor time. | `busy_threads_get_requests_only_as_others_end` |
+//! | 2 | The limits that an operator sets for [`callers`] and their [`rate`]. | `each_credential_has_a_quota_of_its_own_and_refusals_spend_it` |
+//! | 3 | Bounds on memory: requests in all, per family and per [node](nodes), batches, and buffered pages. | `a_hot_entity_is_429_while_others_are_served`, `batches_leave_half_of_the_permits_to_others`, `a_node_whose_disk_stalls_costs_the_shards_of_others_nothing`, `buffered_pages_are_bounded_over_all_kinds` |
+//! | 4 | Gates: that of its batch, that of its [family](families) if it is a command, and that of its [`class`]. | `an_admitted_batch_is_finished`, `a_family_gets_the_share_that_it_finishes_quickly`, `a_flood_is_served_at_capacity_whatever_it_costs` |
+//! | 5 | At the node, bounds on the memory of commands and reads. | `node/tests/whole/admission.rs` |
+//! | 6 | At the owner, a command is shed if it cannot start in time, or would not behind slow scripts. | `waiting_commands_are_shed_before_their_deadline`, `excess_of_several_slow_families_is_an_overload` |
+//!
+//! A long poll passes no gate while it waits. `forward/admitting.rs` reports lasting refusals to the nodes.
 
-mod adaptive;
-mod batches;
 pub(crate) mod callers;
+mod class;
 mod fair_queue;
+mod families;
+mod gate;
+mod gates;
 mod nodes;
+mod overload;
 pub(crate) mod rate;
 mod run_queue;
-mod throttle;
-pub(crate) mod turnstile;
+mod trend;
+mod window;
 
+use std::hash::{BuildHasher, Hash};
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_shared::entity_permits::{EntityPermit, EntityPermits, root_of};
+use berth_shared::entity_permits::{EntityPermit, EntityPermits};
 use berth_shared::key::EntityKey;
 use berth_shared::round_trip::RoundTrip;
-use berth_shared::seam::BootInstant;
+use berth_shared::seam::{BootInstant, Clock};
 use berth_shared::views::finding::{Code, Finding};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use hashbrown::DefaultHashBuilder;
+use parking_lot::Mutex;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 
-use batches::Batches;
-use fair_queue::FairQueue;
+use class::BYTES_PER_WEIGHT;
+use families::Families;
+use gate::{Bounds, Size};
+use gates::{Gates, Key};
 use nodes::NodePermits;
 use run_queue::RunQueue;
-use throttle::Throttle;
+use window::Range;
 
-pub(crate) use fair_queue::Turn;
+pub(crate) use class::{Class, Sort, printable};
+pub(crate) use fair_queue::Tenant;
+pub(crate) use gates::{Arrival, Outcome, Refused, Slot, as_admitted};
 pub(crate) use nodes::NodePermit;
+pub(crate) use run_queue::{Excess, Turn};
 
-/// Defaults of `entity_share`. A family gets at most its share of commands through in each round trip.
-const ENTITY_SHARE: usize = 4;
-const DISTANT_ENTITY_SHARE: usize = 64;
-/// Listings, queries and totals of one family that run at once while other families have some too.
-const SEARCH_SHARE: usize = 8;
+/// The first window of a class, over all shards of a node. It holds 512 small requests, or 2 MiB.
+const NODE_WINDOW: u64 = 512;
+/// It is divided among at most this many shards, because a small window needs many round trips to grow.
+const SHARING_SHARDS_MAX: u64 = 16;
+/// The least window of a class at one shard.
+const SHARD_WINDOW_MIN: u64 = 4;
+/// The windows for listings, queries, totals and pages of the feed, each of which weighs one.
+const SEARCH_WINDOW: Range = Range { floor: 8, start: 32, max: 64 };
+/// Limit on those that wait, per class. They hold no body and no permit.
+pub(crate) const SEARCHES_WAITING_MAX: usize = 1024;
+/// Limit on the running requests to all shards, each of which buffers up to a page of every node.
+const BUFFERED_PAGES_MAX: usize = 128;
+/// The window for the items of batches. Its floor lets a second tenant run beside a full batch.
+const BATCH_WINDOW: Range = Range { floor: 256, start: 1024, max: u64::MAX };
+/// Limit on the gates of classes that are kept without requests.
+const IDLE_GATES_MAX: usize = 16_384;
 /// An overload is reported for this long after its last sign.
 const REPORTED_FOR: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Config {
     pub(crate) in_flight_max: usize,
-    /// Bounds of the adaptive limit on requests in flight at one node.
+    /// The least window of a class, over all shards of a node.
     pub(crate) in_flight_min: usize,
     pub(crate) in_flight_per_node_max: usize,
     /// Limit for commands, and the same for reads.
     pub(crate) in_flight_per_entity_max: usize,
-    /// Commands of one family that run at once while other families have commands too. `None`: by the round trip.
+    /// Commands of one family that run at once while other families have commands too. `None`: by their latency.
     pub(crate) entity_share: Option<usize>,
-    /// The queueing delay at which nodes hold commands. A node is also congested when more than a tenth of its reads take longer.
+    /// The latency at which overloaded nodes are held.
     pub(crate) latency_target: Duration,
     /// Limit on the requests that wait for processor time.
     pub(crate) waiting_max: usize,
 }
 
-/// All limits on requests in flight. Cheap to clone; clones share the counts.
-#[derive(Clone, Debug)]
+/// All limits on requests in flight.
+#[derive(Debug)]
 pub(crate) struct Admission {
+    config: Config,
+    pub(crate) run_queue: RunQueue,
     permits: Arc<Semaphore>,
-    /// Number of permits, taken or not.
-    most: usize,
     /// Counted separately, so that slow reads, such as of long histories, leave room for commands.
     commands: EntityPermits,
     reads: EntityPermits,
-    queue: FairQueue,
-    /// Takes the place of `queue` while the round trip is long, unless the share is configured.
-    distant_queue: Option<FairQueue>,
-    searches: FairQueue,
     nodes: NodePermits,
-    pub(crate) batches: Batches,
-    pub(crate) run_queue: RunQueue,
-    pub(crate) throttle: Throttle,
-    latency_target: Duration,
+    /// A batch holds one of these instead of a permit, because batches could otherwise keep each other's items out.
+    batches: Semaphore,
+    pages: Semaphore,
+    families: Families,
+    classes: Gates,
+    hasher: DefaultHashBuilder,
+    /// The requests that have last lacked this gateway's processor, and when.
+    own_overload: Mutex<Option<(String, BootInstant)>>,
+    clock: Arc<dyn Clock>,
 }
 
 /// Permit for one request in flight, released on drop.
@@ -100,58 +131,41 @@ pub(crate) enum LimitReached {
 }
 
 impl Admission {
-    pub(crate) fn new(config: Config) -> Self {
-        let most = config.in_flight_max;
-        let max = config.in_flight_per_node_max.min(most);
-        let of_node =
-            adaptive::Config { min: config.in_flight_min.min(max), max, latency_target: config.latency_target };
-        let permits = Arc::new(Semaphore::new(most));
-        Self {
-            run_queue: RunQueue::new(config.waiting_max, config.latency_target, &permits),
-            permits,
-            most,
+    pub(crate) fn new(config: Config, clock: Arc<dyn Clock>) -> Arc<Self> {
+        Arc::new(Self {
+            config,
+            run_queue: RunQueue::new(config.waiting_max, 2 * config.latency_target),
+            permits: Arc::new(Semaphore::new(config.in_flight_max)),
             commands: EntityPermits::new(config.in_flight_per_entity_max),
             reads: EntityPermits::new(config.in_flight_per_entity_max),
-            queue: FairQueue::new(config.entity_share.unwrap_or(ENTITY_SHARE)),
-            distant_queue: config.entity_share.is_none().then(|| FairQueue::new(DISTANT_ENTITY_SHARE)),
-            searches: FairQueue::new(SEARCH_SHARE),
-            nodes: NodePermits::new(of_node),
-            batches: Batches::new(most),
-            throttle: Throttle::default(),
-            latency_target: config.latency_target,
-        }
+            nodes: NodePermits::new(config.in_flight_per_node_max),
+            batches: Semaphore::new(config.in_flight_max.div_ceil(4)),
+            pages: Semaphore::new(BUFFERED_PAGES_MAX),
+            families: Families::new(config.entity_share, config.latency_target),
+            classes: Gates::new(config.latency_target, IDLE_GATES_MAX),
+            hasher: DefaultHashBuilder::default(),
+            own_overload: Mutex::default(),
+            clock,
+        })
     }
 
     pub(crate) fn latency_target(&self) -> Duration {
-        self.latency_target
+        self.config.latency_target
     }
 
-    /// Says whether this gateway or a node has recently been the limit. Nodes report the commands that they shed themselves.
-    pub(crate) fn findings(&self, now: BootInstant) -> Vec<Finding> {
-        let is_recent = |at: BootInstant| now.since(at) < REPORTED_FOR;
-        let own = "requests wait for this gateway's processor. The gateways are the limit: add gateways, or give them more \
-                   processor time";
-        let own =
-            self.run_queue.overloaded_at().filter(|at| is_recent(*at)).map(|_| Code::GatewayOverloaded.finding(own));
-
-        let of_node = "it answers too slowly for the requests of this gateway, which refuses the excess with 429. The nodes \
-                       are the limit: add nodes, or give them more processor time";
-        let full = self.nodes.refusals().into_iter().filter(|(_, at)| is_recent(*at));
-        let of_nodes =
-            full.map(|(address, _)| Finding { node: Some(address), ..Code::NodeOverloaded.finding(of_node) });
-
-        let of_crowd = "the nodes answer too slowly for many entities or families at once, whose excess this gateway refuses \
-                        with 429. The nodes are the limit: add nodes, or give them more processor time. If they are idle, \
-                        raise entity_share";
-        let mut crowded_at = self.distant_queue.iter().chain([&self.queue]).filter_map(FairQueue::crowded_at);
-        let of_crowd = crowded_at.any(is_recent).then(|| Code::NodeOverloaded.finding(of_crowd));
-
-        own.into_iter().chain(of_nodes).chain(of_crowd).collect()
+    /// The tenant of requests that belong to no single family.
+    pub(crate) fn tenant(&self, name: impl Hash) -> Tenant {
+        self.hasher.hash_one(name)
     }
 
     /// Admits a request to the gateway.
     pub(crate) fn enter(&self) -> Result<Permit, LimitReached> {
         self.permits.clone().try_acquire_owned().map_err(|_| LimitReached::Gateway)
+    }
+
+    /// Admits a batch to the gateway, before its body is read.
+    pub(crate) fn enter_batch(&self) -> Result<SemaphorePermit<'_>, LimitReached> {
+        self.batches.try_acquire().map_err(|_| LimitReached::Gateway)
     }
 
     /// Admits a request to its entity's family, after [`Self::enter`].
@@ -163,156 +177,123 @@ impl Admission {
         permits.enter(key).ok_or(LimitReached::Entity)
     }
 
-    /// Waits for the turn of a command that [`Self::enter_entity`] has admitted.
-    pub(crate) async fn take_turn(&self, key: &EntityKey, now: BootInstant, round_trip: RoundTrip) -> Turn {
-        self.queue_at(round_trip).take(&root_of(key), now).await
-    }
-
-    /// True if a command is to be refused at once, because too many of its family wait for their turn.
-    pub(crate) fn refuses_turn(&self, key: &EntityKey, now: BootInstant, round_trip: RoundTrip) -> bool {
-        let queue = self.queue_at(round_trip);
-        queue.may_refuse(now) && queue.refuses(&root_of(key), now, self.latency_target)
-    }
-
-    /// Notes that a command has not had its turn since `began`. One with a short deadline shows no overload by that.
-    pub(crate) fn note_missed_turn(&self, key: &EntityKey, [began, now]: [BootInstant; 2], round_trip: RoundTrip) {
-        if now.since(began) >= 2 * self.latency_target {
-            self.queue_at(round_trip).note_overload(&root_of(key), now, self.latency_target);
-        }
-    }
-
-    fn queue_at(&self, round_trip: RoundTrip) -> &FairQueue {
-        self.distant_queue.as_ref().filter(|_| round_trip.is_long()).unwrap_or(&self.queue)
-    }
-
-    /// Waits for the turn of a listing, a query or totals in the family of `key`, after [`Self::enter_entity`].
-    pub(crate) async fn take_search_turn(&self, key: &EntityKey, now: BootInstant) -> Turn {
-        self.searches.take(&root_of(key), now).await
-    }
-
     /// Admits a request to the node at `address`, unless the node's limit is reached.
     pub(crate) fn enter_node(&self, address: &str, now: BootInstant) -> Option<NodePermit> {
         self.nodes.enter(address, now)
     }
 
-    /// The same for a read, which has a further limit.
-    pub(crate) fn enter_node_to_read(&self, address: &str, now: BootInstant) -> Option<NodePermit> {
-        self.nodes.enter_read(address, now)
+    /// Waits for room for the pages of a request to all shards.
+    pub(crate) async fn reserve_pages(&self) -> Option<SemaphorePermit<'_>> {
+        self.pages.acquire().await.ok()
+    }
+
+    /// Brings a command to the gate of its family.
+    pub(crate) fn join_family(&self, arrival: Arrival, round_trip: RoundTrip) -> Result<Slot, Refused> {
+        self.families.join(arrival, round_trip, self.reserve_left())
+    }
+
+    /// Brings a request for one entity to the gate of its class at a node, which owns this many `shards`.
+    pub(crate) fn join_node(
+        &self,
+        node: &NodePermit,
+        class: Class<'_>,
+        arrival: Arrival,
+        body_bytes: usize,
+        shards: impl FnOnce() -> usize,
+    ) -> Result<Slot, Refused> {
+        let bounds = || {
+            let shards = shards().max(1) as u64;
+            let floor = SHARD_WINDOW_MIN.max(self.config.in_flight_min as u64 / shards);
+            self.bounds(Range { floor, start: floor.max(NODE_WINDOW / shards.min(SHARING_SHARDS_MAX)), max: u64::MAX })
+        };
+        let size = Size { items: 1, weight: 1 + body_bytes as u64 / BYTES_PER_WEIGHT };
+        let reserve_left = self.reserve_left().min(reserve_left(node.taken(), self.config.in_flight_per_node_max));
+
+        let key = Key { node: Some(node.node_hash()), ..self.key(class) };
+        self.classes.join(key, arrival, size, reserve_left, bounds)
+    }
+
+    /// Brings a listing, a query, totals or a page of the feed to the gate of its class. It has one gate for all nodes, so that no
+    /// node works for a request that another one has no room for.
+    pub(crate) fn join_search(&self, class: Class<'_>, arrival: Arrival) -> Result<Slot, Refused> {
+        let running_max = SEARCH_WINDOW.max / 2;
+        let bounds = || Bounds { running_max, waiting_max: SEARCHES_WAITING_MAX, ..self.bounds(SEARCH_WINDOW) };
+        self.classes.join(self.key(class), arrival, Size { items: 1, weight: 1 }, 1.0, bounds)
+    }
+
+    /// Brings a batch to its gate, with the `items` that it can run at once. It may get fewer, because the batches of each sort
+    /// take only a quarter of the gateway's permits.
+    pub(crate) fn join_batch(&self, sort: Sort, arrival: Arrival, items: usize) -> Result<Slot, Refused> {
+        let running_max = self.config.in_flight_max.div_ceil(4) as u64;
+        let size = Size { items: (items as u64).clamp(1, running_max), weight: 1 };
+        let bounds = || Bounds {
+            running_max,
+            waiting_max: running_max.div_ceil(2).max(16) as usize,
+            ..self.bounds(BATCH_WINDOW)
+        };
+        self.classes.join(self.key(Class::new(sort, "")), arrival, size, 1.0, bounds)
+    }
+
+    /// Counts a search that a bound on memory has refused before its gate, so that it is reported like the gate's own refusals.
+    pub(crate) fn count_refusal(&self, class: Class<'_>, now: BootInstant) -> Refused {
+        self.classes.count_refusal(self.key(class), now)
+    }
+
+    /// Notes that these requests lack the gateway's processor.
+    pub(crate) fn note_own_overload(&self, source: impl FnOnce() -> String, now: BootInstant) {
+        let mut known = self.own_overload.lock();
+        if known.as_ref().is_none_or(|(_, at)| now.since(*at) >= self.config.latency_target) {
+            *known = Some((source(), now));
+        }
+    }
+
+    /// Says whether this gateway has recently been the limit. Nodes say that of themselves.
+    pub(crate) fn finding(&self, now: BootInstant) -> Option<Finding> {
+        let (source, _) = self.own_overload.lock().clone().filter(|(_, at)| now.since(*at) < REPORTED_FOR)?;
+        Some(Code::GatewayOverloaded.finding(format!(
+            "{source} wait for this gateway's processor. The gateways are the limit: add gateways, or give them more \
+             processor time"
+        )))
     }
 
     pub(crate) fn taken(&self) -> usize {
-        self.most - self.permits.available_permits()
+        self.config.in_flight_max - self.permits.available_permits()
     }
 
     /// The current limit on requests in flight: the sum over all known nodes, up to the gateway's own limit.
     pub(crate) fn limit(&self) -> usize {
-        self.nodes.limits().sum.map_or(self.most, |sum| sum.min(self.most))
+        let sum = self.node_limits().reduce(usize::saturating_add);
+        sum.unwrap_or(usize::MAX).min(self.config.in_flight_max)
     }
 
     /// The current limit of the node with the lowest one.
     pub(crate) fn least_node_limit(&self) -> usize {
-        self.nodes.limits().least
+        self.node_limits().min().unwrap_or(self.config.in_flight_per_node_max).min(self.config.in_flight_max)
     }
+
+    /// For each node, its smallest window that is cut, or else the setting.
+    fn node_limits(&self) -> impl Iterator<Item = usize> {
+        let (cut, most) = (self.classes.cut_limits(self.clock.now()), self.config.in_flight_per_node_max);
+        self.nodes.known().into_iter().map(move |node| cut.get(&node).map_or(most, |limit| most.min(*limit as usize)))
+    }
+
+    fn reserve_left(&self) -> f64 {
+        reserve_left(self.taken(), self.config.in_flight_max)
+    }
+
+    fn key(&self, class: Class<'_>) -> Key {
+        Key { node: None, class: self.hasher.hash_one(class) }
+    }
+
+    fn bounds(&self, range: Range) -> Bounds {
+        Bounds { range, target: self.config.latency_target, running_max: u64::MAX, waiting_max: usize::MAX }
+    }
+}
+
+/// The share that is free of the last sixteenth of the places. A small limit has no such reserve.
+fn reserve_left(taken: usize, most: usize) -> f64 {
+    if most < 1024 { 1.0 } else { (16.0 * (1.0 - taken as f64 / most as f64)).min(1.0) }
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn admission(in_flight_max: usize, in_flight_per_entity_max: usize) -> Admission {
-        Admission::new(config(in_flight_max, in_flight_per_entity_max))
-    }
-
-    fn config(in_flight_max: usize, in_flight_per_entity_max: usize) -> Config {
-        let latency_target = Duration::from_millis(500);
-        let (in_flight_min, in_flight_per_node_max) = (1, in_flight_max);
-        Config {
-            in_flight_max,
-            in_flight_min,
-            in_flight_per_node_max,
-            in_flight_per_entity_max,
-            entity_share: Some(in_flight_per_entity_max),
-            latency_target,
-            waiting_max: in_flight_max,
-        }
-    }
-
-    #[test]
-    fn the_share_of_an_entity_follows_the_round_trip_unless_it_is_configured() {
-        let running = |entity_share, round_trip| {
-            let admission = Admission::new(Config { entity_share, ..config(1000, 1000) });
-            let take = |id| {
-                let key = EntityKey::new("counter", id).unwrap();
-                futures_util::FutureExt::now_or_never(admission.take_turn(&key, BootInstant(1), round_trip))
-            };
-            let _competitor = take("other");
-            let turns: Vec<Turn> = (0..100).filter_map(|_| take("busy")).collect();
-            turns.len()
-        };
-        assert_eq!([running(None, RoundTrip::ZERO), running(None, RoundTrip::MAX)], [4, 64]);
-        assert_eq!(running(Some(4), RoundTrip::MAX), 4);
-    }
-
-    #[test]
-    fn many_children_get_one_share() {
-        let admission = Admission::new(Config { entity_share: Some(4), ..config(1000, 1000) });
-        let turns = |org: &str| {
-            let take = |number| {
-                let key = EntityKey::new("org.issue", &format!("{org}/{number}")).unwrap();
-                futures_util::FutureExt::now_or_never(admission.take_turn(&key, BootInstant(1), RoundTrip::ZERO))
-            };
-            (0..100).filter_map(take).collect::<Vec<Turn>>()
-        };
-        assert_eq!(turns("busy").len(), 64, "relatives are no competition");
-        let other = turns("other");
-        assert_eq!((other.len(), turns("busy").len()), (4, 4));
-    }
-
-    #[test]
-    fn a_permit_is_given_back() {
-        let admission = admission(2, 2);
-        let first = admission.enter().unwrap();
-        let _second = admission.enter().unwrap();
-        assert_eq!(admission.enter().unwrap_err(), LimitReached::Gateway);
-        drop(first);
-        assert_eq!(admission.taken(), 1);
-        assert!(admission.clone().enter().is_ok());
-    }
-
-    #[test]
-    fn one_entity_has_only_so_many_places_and_its_reads_leave_those_of_commands() {
-        let key = |id| EntityKey::new("counter", id).unwrap();
-        let admission = admission(9, 2);
-        let mut held = Vec::new();
-        for access in [Access::Read, Access::Command] {
-            held.extend((0..2).map(|_| admission.enter_entity(&key("hot"), access).unwrap()));
-            assert_eq!(admission.enter_entity(&key("hot"), access).unwrap_err(), LimitReached::Entity);
-            held.push(admission.enter_entity(&key("other"), access).unwrap());
-        }
-        drop(held);
-        assert_eq!((admission.reads.entities(), admission.commands.entities()), (0, 0));
-    }
-
-    #[test]
-    fn a_node_at_its_limit_is_reported() {
-        let (admission, now) = (admission(1, 1), BootInstant(1));
-        let _held = [admission.enter_node("slow", now), admission.enter_node("quick", now)];
-        assert!(admission.findings(now).is_empty() && admission.enter_node("slow", now).is_none());
-
-        let [finding] = &admission.findings(now)[..] else { panic!("one finding was expected") };
-        assert!(finding.is(Code::NodeOverloaded) && finding.node.as_deref() == Some("slow"));
-        assert!(admission.findings(now + REPORTED_FOR).is_empty());
-    }
-
-    #[test]
-    fn the_limit_is_what_all_known_nodes_keep_up_with() {
-        let admission = admission(100, 100);
-        let now = |millis: u64| BootInstant(1_000_000_000 + millis * 1_000_000);
-        assert_eq!((admission.limit(), admission.least_node_limit()), (100, 100), "nobody is known");
-        let slow: Vec<_> = (0..100).map(|_| admission.enter_node("slow", now(0)).unwrap()).collect();
-        (0..30_000).step_by(10).for_each(|millis| slow[0].observe(now(millis), Duration::from_secs(1), true));
-        assert_eq!((admission.limit(), admission.least_node_limit()), (1, 1));
-        let _quick = admission.enter_node("quick", now(30_000)).unwrap();
-        assert_eq!((admission.limit(), admission.least_node_limit()), (100, 1));
-    }
-}
+mod tests;

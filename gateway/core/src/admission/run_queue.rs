@@ -1,275 +1,388 @@
-//! Makes requests wait in order of arrival while the gateway lacks processor time.
+//! Makes requests wait while the gateway lacks processor time. Routes, kinds and families take turns.
 //!
-//! A refusal costs a gateway almost as much as a success, so a saturated one cannot help itself by refusing. And if it began
-//! all requests at once, each of their steps would wait behind thousands of others in the scheduler. So the excess waits here,
-//! where it costs nothing, and holds up its clients' connections.
+//! If a saturated gateway began all requests at once, each of their steps would wait behind thousands of others in the scheduler.
+//! So the excess waits here, where it costs nothing.
 //!
-//! Refusals wait for their turn too. Each one frees a connection for the next request, so with thousands of connections,
-//! refusing every late request on time would take the whole processor.
+//! The limit on running requests falls while no thread runs out of work, and otherwise rises. So it settles where the threads are
+//! just busy, whatever a request costs.
 //!
-//! No number of requests is released per turn of the scheduler. Tokio prefers a worker's own queue to the tasks that have
-//! overflowed from it, so the releasing task can have many turns while those have none.
+//! The [cheapest requests](Excess::Held) wait for their refusals too. Each refusal frees a connection for the next request, so
+//! with thousands of connections, refusing all of them on time would take the whole processor.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use berth_shared::seam::{BootInstant, Seams};
 use parking_lot::Mutex;
-use tokio::sync::{Semaphore, oneshot};
+use tokio::sync::oneshot;
 
-/// New requests wait while more tasks than this wait for a thread.
+use super::fair_queue::{FairQueue, Number, Tenant};
+
+/// The interval at which the threads are looked at.
+const TICK: Duration = Duration::from_millis(100);
+/// With more tasks than this waiting for a thread, the limit applies before the next tick.
 const RUNNABLE_MAX: usize = 256;
-/// This many requests run however many tasks wait, so that busy streams cannot take the whole processor.
-const RUNNING_MIN: usize = 128;
-/// Those may all be stuck at one node. So after a pause of this length, a few more are released.
-const PAUSE_MAX: Duration = Duration::from_millis(100);
-const RELEASED_AFTER_PAUSE: usize = 16;
+const LIMIT_START: usize = 1024;
+/// This many requests run however busy the threads are, so that streams cannot take the whole processor.
+const LIMIT_MIN: usize = 128;
+/// A request counts as running for one or two periods of this many ticks. If it takes longer, it waits for something else.
+const PERIOD_TICKS: u64 = 5;
+/// This many requests of each tenant may wait, however old they are.
+const WAITING_MIN: usize = 32;
 /// While other requests wait, one in this many turns goes to a refusal.
 const TURNS_PER_REFUSAL: u64 = 8;
 
+/// What becomes of the requests that the gateway has no time for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Excess {
+    /// They are refused at once while their tenant's queue is older than `wait_max`.
+    Refused,
+    /// They hold up their connections. That suits requests which cost little more than a refusal, and have a connection each.
+    Held,
+}
+
 /// Cheap to clone; clones share the queue.
 #[derive(Clone, Debug)]
-pub(crate) struct RunQueue {
-    shared: Arc<Shared>,
-}
+pub(crate) struct RunQueue(Arc<Shared>);
 
 #[derive(Debug)]
 struct Shared {
     waiters_max: usize,
-    /// A longer wait is reported as overload.
-    latency_target: Duration,
-    /// The permits of the gateway's requests in flight, and their number.
-    permits: (Arc<Semaphore>, usize),
-    /// True while the task that releases the waiters runs. It changes only under the lock of `waiters`.
-    is_in_use: AtomicBool,
-    waiters: Mutex<Waiters>,
-    overloaded_at: Mutex<Option<BootInstant>>,
-}
-
-#[derive(Debug, Default)]
-struct Waiters {
-    /// In order of arrival, each with the end of its patience.
-    waiting: VecDeque<(oneshot::Sender<Turn>, BootInstant)>,
-    /// Those that have waited too long, and now wait for their refusal.
-    overdue: VecDeque<oneshot::Sender<Turn>>,
-    turns: u64,
-    released_at: Option<BootInstant>,
-    /// Each [`Turn`] has a clone, so this counts the requests that are released, but have not run since.
-    unused_turns: Arc<()>,
+    wait_max: Duration,
+    /// True while the limit applies, and a task adjusts it. It changes only under the lock.
+    is_active: AtomicBool,
+    /// The [`BootInstant`] from which a request looks at the threads, while that task does not.
+    next_look: AtomicU64,
+    state: Mutex<State>,
 }
 
 #[derive(Debug)]
-struct Turn {
+struct State {
+    limit: usize,
+    waiting: FairQueue<Waiter>,
+    /// Those that have waited too long, and now wait for their refusal.
+    overdue: VecDeque<oneshot::Sender<Grant>>,
+    /// The running requests that began in this period, and in the one before.
+    running: [usize; 2],
+    ticks: u64,
+    turns: u64,
+    /// The time of the last arrival or tick.
+    now: BootInstant,
+    busy_period: Option<u64>,
+    refused_at: Option<BootInstant>,
+}
+
+#[derive(Debug)]
+struct Waiter {
+    sender: oneshot::Sender<Grant>,
+    since: BootInstant,
+    until: BootInstant,
+    excess: Excess,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Grant {
+    period: u64,
     is_served: bool,
-    _counted: Arc<()>,
+}
+
+/// Counts a request as waiting, and then as running, until it is dropped.
+#[derive(Debug)]
+pub(crate) struct Turn {
+    queue: RunQueue,
+    place: Place,
+}
+
+#[derive(Debug)]
+enum Place {
+    Running(Grant),
+    Waiting(Tenant, Number, oneshot::Receiver<Grant>),
 }
 
 impl RunQueue {
-    /// None of the `permits` may be taken yet.
-    pub(super) fn new(waiters_max: usize, latency_target: Duration, permits: &Arc<Semaphore>) -> Self {
-        let (is_in_use, waiters, overloaded_at) = Default::default();
-        let permits = (permits.clone(), permits.available_permits());
-        Self { shared: Arc::new(Shared { waiters_max, latency_target, permits, is_in_use, waiters, overloaded_at }) }
-    }
-
-    /// True while requests wait.
-    pub(crate) fn is_in_use(&self) -> bool {
-        self.shared.is_in_use.load(Ordering::Relaxed)
-    }
-
-    /// True if a new request must [wait](Self::wait) before any work is done for it.
-    pub(crate) fn must_wait(&self, seams: &Seams) -> bool {
-        self.is_in_use() || seams.spawner.runnable_tasks() > RUNNABLE_MAX
-    }
-
-    /// Waits for the request's turn. False if that has not come within `patience`, or if too many requests wait.
-    pub(crate) async fn wait(&self, seams: &Seams, patience: Duration) -> bool {
-        let began = seams.clock.now();
-        let is_served = match self.join(seams, began + patience) {
-            Some(turn) => turn.await.is_ok_and(|turn| turn.is_served),
-            None => false,
+    pub(super) fn new(waiters_max: usize, wait_max: Duration) -> Self {
+        let (waiting, overdue, running, ticks, turns, busy_period, refused_at) = Default::default();
+        let state = State {
+            limit: LIMIT_START,
+            waiting,
+            overdue,
+            running,
+            ticks,
+            turns,
+            now: BootInstant(0),
+            busy_period,
+            refused_at,
         };
-
-        let now = seams.clock.now();
-        if !is_served || now.since(began) > self.shared.latency_target {
-            *self.shared.overloaded_at.lock() = Some(now);
-        }
-        is_served
+        let (is_active, next_look) = Default::default();
+        Self(Arc::new(Shared { waiters_max, wait_max, is_active, next_look, state: Mutex::new(state) }))
     }
 
-    /// The last time that a request was refused here, or had waited for longer than the latency target.
-    pub(super) fn overloaded_at(&self) -> Option<BootInstant> {
-        *self.shared.overloaded_at.lock()
+    /// True if a new request must [take a turn](Self::take_turn) before any work is done for it.
+    pub(crate) fn applies(&self, seams: &Seams, now: BootInstant) -> bool {
+        if self.is_active() || seams.spawner.runnable_tasks() > RUNNABLE_MAX {
+            return true;
+        }
+
+        let advance = |next| (now.0 >= next).then_some((now + TICK).0);
+        let is_due = self.0.next_look.fetch_update(Ordering::Relaxed, Ordering::Relaxed, advance).is_ok();
+        is_due && self.0.state.lock().has_stayed_busy(seams.spawner.busy_period())
+    }
+
+    /// `None` if the turn has not come within `patience`, or if too many requests wait.
+    pub(crate) async fn take_turn(
+        &self,
+        seams: &Seams,
+        tenant: Tenant,
+        patience: Duration,
+        excess: Excess,
+    ) -> Option<Turn> {
+        let mut turn = self.join(seams, tenant, patience, excess)?;
+        if let Place::Waiting(.., grant) = &mut turn.place {
+            turn.place = Place::Running(grant.await.ok()?);
+        }
+        matches!(turn.place, Place::Running(Grant { is_served: true, .. })).then_some(turn)
+    }
+
+    /// True if a new request would be [refused](Excess::Refused) at once.
+    pub(crate) fn refuses(&self, tenant: Tenant, now: BootInstant) -> bool {
+        self.0.state.lock().refuses(tenant, now, self.0.wait_max)
+    }
+
+    pub(crate) fn is_active(&self) -> bool {
+        self.0.is_active.load(Ordering::Relaxed)
+    }
+
+    /// True if the threads have been busy for most of the recent ticks.
+    pub(crate) fn is_saturated(&self) -> bool {
+        self.0.state.lock().limit <= LIMIT_START / 2
     }
 
     pub(crate) fn len(&self) -> usize {
-        self.shared.waiters.lock().len()
+        self.0.state.lock().len()
     }
 
-    fn join(&self, seams: &Seams, until: BootInstant) -> Option<oneshot::Receiver<Turn>> {
-        let mut waiters = self.shared.waiters.lock();
-        if waiters.len() >= self.shared.waiters_max {
+    fn join(&self, seams: &Seams, tenant: Tenant, patience: Duration, excess: Excess) -> Option<Turn> {
+        let now = seams.clock.now();
+        let mut state = self.0.state.lock();
+        state.now = now;
+        if !self.0.is_active.swap(true, Ordering::Relaxed) {
+            seams.spawner.spawn(self.clone().adjust(seams.clone()));
+        }
+
+        let place = if state.has_room() {
+            state.running[0] += 1;
+            Place::Running(Grant { period: state.period(), is_served: true })
+        } else if excess == Excess::Refused && state.refuses(tenant, now, self.0.wait_max) {
             return None;
-        }
-
-        let (sender, turn) = oneshot::channel();
-        waiters.waiting.push_back((sender, until));
-        if !self.shared.is_in_use.swap(true, Ordering::Relaxed) {
-            let (queue, spawner, clock) = (self.clone(), seams.spawner, seams.clock.clone());
-            spawner.spawn(async move {
-                while queue.release(spawner.runnable_tasks(), clock.now()) {
-                    tokio::task::yield_now().await;
-                }
-            });
-        }
-        Some(turn)
+        } else if state.len() + state.waiting.len_of(tenant) / 8 < self.0.waiters_max {
+            // The longest queue has left the last places to the others.
+            let (sender, grant) = oneshot::channel();
+            let waiter = Waiter { sender, since: now, until: now + patience, excess };
+            Place::Waiting(tenant, state.waiting.push(tenant, waiter), grant)
+        } else {
+            return None;
+        };
+        Some(Turn { queue: self.clone(), place })
     }
 
-    /// Releases as many waiters as there is room for. Returns whether any are left.
-    fn release(&self, runnable: usize, now: BootInstant) -> bool {
-        let mut waiters = self.shared.waiters.lock();
-        let (permits, most) = &self.shared.permits;
-        let running = most - permits.available_permits() + Arc::strong_count(&waiters.unused_turns) - 1;
+    async fn adjust(self, seams: Seams) {
+        loop {
+            seams.spawner.sleep(TICK).await;
+            let mut state = self.0.state.lock();
+            let is_busy = state.has_stayed_busy(seams.spawner.busy_period());
+            state.tick(is_busy, seams.clock.now());
 
-        let mut room = RUNNABLE_MAX.saturating_sub(runnable).max(RUNNING_MIN.saturating_sub(running));
-        if waiters.released_at.is_none_or(|at| now.since(at) >= PAUSE_MAX) {
-            room = room.max(RELEASED_AFTER_PAUSE);
+            if !is_busy && state.limit >= LIMIT_START && state.len() == 0 {
+                state.limit = LIMIT_START;
+                return self.0.is_active.store(false, Ordering::Relaxed);
+            }
         }
-        while room > 0 && waiters.release_next(now) {
-            room -= 1;
-        }
-
-        let is_in_use = waiters.len() > 0;
-        self.shared.is_in_use.store(is_in_use, Ordering::Relaxed);
-        is_in_use
     }
 }
 
-impl Waiters {
+impl State {
     fn len(&self) -> usize {
         self.waiting.len() + self.overdue.len()
     }
 
-    /// Gives the next turn to a waiter that has not given up. False if there is none.
-    fn release_next(&mut self, now: BootInstant) -> bool {
-        while let Some((waiter, is_served)) = self.next(now) {
-            if waiter.send(Turn { is_served, _counted: self.unused_turns.clone() }).is_ok() {
+    fn period(&self) -> u64 {
+        self.ticks / PERIOD_TICKS
+    }
+
+    fn has_room(&self) -> bool {
+        self.running[0] + self.running[1] < self.limit
+    }
+
+    /// A long queue is there for bursts. Once requests are refused, a short one keeps the threads just as busy.
+    fn refuses(&mut self, tenant: Tenant, now: BootInstant, wait_max: Duration) -> bool {
+        let is_refusing = self.refused_at.is_some_and(|at| now.since(at) < wait_max);
+        let wait_max = if is_refusing { wait_max / 8 } else { wait_max };
+        let is_old = |first: &Waiter| now.since(first.since) > wait_max;
+
+        let refuses = self.waiting.len_of(tenant) >= WAITING_MIN && self.waiting.first_of(tenant).is_some_and(is_old);
+        if refuses {
+            self.refused_at = Some(now);
+        }
+        refuses
+    }
+
+    fn has_stayed_busy(&mut self, busy_period: Option<u64>) -> bool {
+        std::mem::replace(&mut self.busy_period, busy_period) == busy_period && busy_period.is_some()
+    }
+
+    fn tick(&mut self, is_busy: bool, now: BootInstant) {
+        self.limit = if is_busy { LIMIT_MIN.max(self.limit * 3 / 4) } else { self.limit + self.limit / 8 };
+        (self.ticks, self.now) = (self.ticks + 1, now);
+        if self.ticks.is_multiple_of(PERIOD_TICKS) {
+            self.running = [0, self.running[0]];
+        }
+        self.release();
+    }
+
+    fn finish(&mut self, grant: Grant) {
+        let age = (self.period() - grant.period) as usize;
+        if let Some(running) = self.running.get_mut(age) {
+            *running -= 1;
+        }
+        self.release();
+    }
+
+    fn release(&mut self) {
+        while self.has_room()
+            && let Some((waiter, is_served)) = self.next()
+        {
+            if waiter.send(Grant { period: self.period(), is_served }).is_ok() {
+                self.running[0] += 1;
                 self.turns += 1;
-                self.released_at = Some(now);
-                return true;
             }
         }
-        false
     }
 
     /// Also says whether that waiter is to be served.
-    fn next(&mut self, now: BootInstant) -> Option<(oneshot::Sender<Turn>, bool)> {
-        while let Some((waiter, _)) = self.waiting.pop_front_if(|(_, until)| now > *until) {
-            self.overdue.push_back(waiter);
+    fn next(&mut self) -> Option<(oneshot::Sender<Grant>, bool)> {
+        let now = self.now;
+        while let Some(waiter) = self.waiting.take_next_if(|waiter| now > waiter.until) {
+            // The others learn of their refusal when their sender is dropped.
+            if waiter.excess == Excess::Held {
+                self.overdue.push_back(waiter.sender);
+            }
         }
 
-        let is_turn_of_refusal = self.turns.is_multiple_of(TURNS_PER_REFUSAL) || self.waiting.is_empty();
+        let is_turn_of_refusal = self.turns.is_multiple_of(TURNS_PER_REFUSAL) || self.waiting.len() == 0;
         if is_turn_of_refusal && let Some(waiter) = self.overdue.pop_front() {
             return Some((waiter, false));
         }
-        self.waiting.pop_front().map(|(waiter, _)| (waiter, true))
+        self.waiting.pop().map(|(_, waiter)| (waiter.sender, true))
+    }
+}
+
+impl Drop for Turn {
+    fn drop(&mut self) {
+        let mut state = self.queue.0.state.lock();
+        match &mut self.place {
+            Place::Running(grant) => state.finish(*grant),
+            Place::Waiting(tenant, number, grant) => {
+                // An overdue waiter stays in its queue, and must get no turn.
+                grant.close();
+                match grant.try_recv() {
+                    Ok(grant) => state.finish(grant),
+                    Err(_) => state.waiting.remove(*tenant, *number),
+                }
+            }
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use futures_util::future::{join, join_all};
+    use futures_util::future::join_all;
 
     use super::*;
 
-    const TARGET: Duration = Duration::from_millis(500);
-    const START: BootInstant = BootInstant(0);
-    const CROWDED: usize = 10 * RUNNABLE_MAX;
+    const PATIENCE: Duration = Duration::from_millis(500);
 
-    /// A queue whose waiters only the test releases, and its permits.
-    fn held(waiters_max: usize) -> (RunQueue, Arc<Semaphore>) {
-        let permits = Arc::new(Semaphore::new(1000));
-        let queue = RunQueue::new(waiters_max, TARGET, &permits);
-        queue.shared.is_in_use.store(true, Ordering::Relaxed);
-        (queue, permits)
+    /// The queue of a gateway whose threads stay busy. Only the test makes it tick.
+    fn saturated(waiters_max: usize) -> RunQueue {
+        let queue = RunQueue::new(waiters_max, PATIENCE / 2);
+        queue.0.is_active.store(true, Ordering::Relaxed);
+        tick(&queue, 2 * PERIOD_TICKS, true);
+        queue
+    }
+
+    fn tick(queue: &RunQueue, count: u64, is_busy: bool) {
+        (0..count).for_each(|_| queue.0.state.lock().tick(is_busy, BootInstant(0)));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn waiters_leave_in_order_as_room_allows() {
-        let (seams, (queue, _)) = (Seams::simulated(1), held(1000));
-        let mut turns: Vec<_> = (0..500).map(|_| queue.join(&seams, START + TARGET).unwrap()).collect();
-        turns.drain(..50);
-        let mut released =
-            || (1..).zip(&mut turns).filter_map(|(place, turn)| turn.try_recv().ok().map(|_| place)).max();
+    async fn busy_threads_get_requests_only_as_others_end() {
+        let (seams, queue) = (Seams::simulated(1), saturated(1000));
+        let mut turns: Vec<_> = (0..500).map(|_| queue.join(&seams, 1, PATIENCE, Excess::Held).unwrap()).collect();
+        assert!(queue.is_saturated() && queue.applies(&seams, seams.clock.now()));
+        assert_eq!(queue.len(), 500 - LIMIT_MIN);
 
-        assert!(queue.release(CROWDED, START));
-        assert_eq!(released(), Some(RUNNING_MIN), "those that gave up do not count");
-        assert!(queue.release(RUNNABLE_MAX - 200, START) && queue.must_wait(&seams));
-        assert_eq!(released(), Some(RUNNING_MIN + 200));
-        assert!(!queue.release(0, START) && !queue.must_wait(&seams));
+        turns.drain(..5);
+        turns.truncate(400);
+        assert_eq!(queue.len(), 400 - LIMIT_MIN);
+        tick(&queue, 2 * PERIOD_TICKS, true);
+        assert_eq!(queue.len(), 400 - 2 * LIMIT_MIN, "long polls keep nobody out");
+        tick(&queue, 7, false);
+        assert_eq!(queue.len(), 0);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_crowded_scheduler_gets_requests_only_as_others_end() {
-        let (seams, (queue, permits)) = (Seams::simulated(1), held(1000));
-        let mut turns: Vec<_> = (0..500).map(|_| queue.join(&seams, START + TARGET).unwrap()).collect();
-        let released_until = |now| {
-            for _ in 0..100 {
-                queue.release(CROWDED, now);
-            }
-            500 - queue.len()
-        };
-        assert_eq!(released_until(START), RUNNING_MIN);
+    async fn a_quiet_route_passes_a_flood() {
+        let (seams, queue) = (Seams::simulated(1), saturated(1000));
+        let mut flood: Vec<_> = std::iter::from_fn(|| queue.join(&seams, 1, PATIENCE, Excess::Held)).collect();
+        let end_two = async { drop(flood.drain(..2)) };
 
-        let mut in_flight: Vec<_> = turns.drain(..RUNNING_MIN).map(|_| permits.try_acquire().unwrap()).collect();
-        assert_eq!(released_until(START), RUNNING_MIN);
-        in_flight.truncate(RUNNING_MIN - 5);
-        assert_eq!(released_until(START), RUNNING_MIN + 5);
-        assert_eq!(released_until(START + PAUSE_MAX), RUNNING_MIN + 5 + RELEASED_AFTER_PAUSE);
+        let quiet = seams.spawner.timeout(PATIENCE, queue.take_turn(&seams, 2, PATIENCE, Excess::Held));
+        assert!(futures_util::future::join(quiet, end_two).await.0.flatten().is_some());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_old_queue_refuses_at_once_unless_it_holds() {
+        let (seams, queue) = (Seams::simulated(1), saturated(1000));
+        let join = |tenant, excess| queue.join(&seams, tenant, PATIENCE, excess);
+        let _burst: Vec<_> = (0..500).map(|_| join(1, Excess::Refused).unwrap()).collect();
+
+        seams.spawner.sleep(PATIENCE).await;
+        assert!(join(1, Excess::Refused).is_none());
+        assert!(join(1, Excess::Held).is_some() && join(2, Excess::Refused).is_some());
     }
 
     /// Each client sends its next request as soon as it has an answer. A refusal takes as long as a success.
     #[tokio::test(start_paused = true)]
     async fn refusals_leave_most_turns_to_others() {
-        let (seams, (queue, _), answer_time) = (Seams::simulated(1), held(2000), TARGET / 500);
-        let mut clients: Vec<_> = (0..2000).map(|_| queue.join(&seams, START + TARGET).unwrap()).collect();
-        let (mut now, mut served, mut refused) = (START, 0, 0);
-
-        while served + refused < 20_000 {
-            queue.release(CROWDED, now);
-            for client in &mut clients {
-                let Ok(turn) = client.try_recv() else { continue };
-                *(if turn.is_served { &mut served } else { &mut refused }) += 1;
-                now = now + answer_time;
-                *client = queue.join(&seams, now + TARGET).unwrap();
+        let (seams, queue, outcomes) = (Seams::simulated(1), saturated(4000), Mutex::new([0, 0]));
+        let client = async |_| {
+            while outcomes.lock().iter().sum::<u32>() < 10_000 {
+                let turn = queue.take_turn(&seams, 1, PATIENCE, Excess::Held).await;
+                outcomes.lock()[usize::from(turn.is_some())] += 1;
+                seams.spawner.sleep(Duration::from_millis(128)).await;
             }
-        }
-        assert!(served > 17_000 && refused > 2000, "{served} served, {refused} refused");
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn long_or_crowded_waits_end_in_refusals() {
-        let (seams, (queue, _)) = (Seams::simulated(1), held(1));
-        let began = seams.clock.now();
-        let release_late = async {
-            assert!(!queue.wait(&seams, TARGET).await);
-            assert_eq!(queue.overloaded_at(), Some(began), "a full queue refuses at once");
-            seams.spawner.sleep(2 * TARGET).await;
-            assert!(!queue.release(0, seams.clock.now()));
         };
+        join_all((0..2000).map(client)).await;
 
-        assert!(!join(queue.wait(&seams, TARGET), release_late).await.0);
-        assert_eq!(queue.overloaded_at(), Some(began + 2 * TARGET));
+        let [refused, served] = *outcomes.lock();
+        assert!(served > 8000 && refused > 1000, "{served} served, {refused} refused");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn short_waits_are_no_overload() {
-        let (seams, queue) = (Seams::simulated(1), RunQueue::new(5000, TARGET, &Arc::new(Semaphore::new(1))));
-        let turns = join_all((0..2000).map(|_| queue.wait(&seams, TARGET))).await;
+    async fn the_limit_ends_once_threads_are_idle() {
+        let (seams, queue) = (Seams::simulated(1), RunQueue::new(5000, PATIENCE));
+        let turns = join_all((0..1500).map(|_| queue.take_turn(&seams, 1, PATIENCE, Excess::Held))).await;
+        assert!(turns.iter().all(Option::is_some) && !queue.applies(&seams, seams.clock.now()));
+    }
 
-        assert!(turns.into_iter().all(|is_served| is_served));
-        assert_eq!((queue.overloaded_at(), queue.is_in_use()), (None, false));
+    #[tokio::test]
+    async fn a_thread_that_never_rests_is_noticed() {
+        let (seams, queue) = (Seams::system(), RunQueue::new(1, PATIENCE));
+        let applies_at = |ticks| queue.applies(&seams, BootInstant(0) + TICK * ticks);
+        assert_eq!([0, 1].map(applies_at), [false, true]);
+
+        seams.spawner.sleep(TICK).await;
+        assert!(!applies_at(2));
     }
 }

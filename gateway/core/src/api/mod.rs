@@ -57,6 +57,7 @@ use self::openapi::OpenApi;
 use self::path::{EVENTS, Resource};
 use self::prefer::{Preferences, TimeLeft};
 use crate::admission::rate::Quota;
+use crate::admission::{Excess, Turn};
 use crate::config::CloudEventsConfig;
 use crate::forward::{Action, Page};
 use crate::metrics::Route;
@@ -92,6 +93,10 @@ pub(crate) enum Identity {
     User(Principal),
 }
 
+/// An extension of a request that has come over a socket.
+#[derive(Clone, Copy, Debug)]
+struct OfSocket;
+
 impl<N: Nodes> Api<N> {
     pub(crate) async fn answer<B>(&self, request: Request<B>) -> Response<Body>
     where
@@ -116,6 +121,7 @@ impl<N: Nodes> Api<N> {
         let mut quota = None;
         let unanswered = IfAbandoned::new(|| self.note_abandoned(route, &parts, started, &trace.span));
         let served = pin!(async {
+            let _turn = self.take_turn(&parts, route, started).await?;
             let (principal, spent) = self.check_caller(&parts, resource.as_ref().ok(), started).await;
             quota = spent;
             let principal = principal?;
@@ -187,23 +193,31 @@ impl<N: Nodes> Api<N> {
         }
     }
 
-    /// Authenticates, rate-limits and authorizes a request, once the gateway has processor time for it. Returns the caller and its
-    /// remaining quota. OPTIONS is free and never waits, because proxies may use it as a health check, which must not fail when others
-    /// have used up the quota. A socket is charged once its caller is known. The item of a batch has had its turn already.
+    /// Waits until a saturated gateway has processor time for a request. OPTIONS never waits, because proxies may use it as a health
+    /// check. The item of a batch has had its turn already.
+    async fn take_turn(&self, parts: &Parts, route: Route, now: BootInstant) -> Result<Option<Turn>, Problem> {
+        let is_exempt = || parts.method == Method::OPTIONS || parts.extensions.get::<TimeLeft>().is_some();
+        if !self.operations.is_saturated(now) || is_exempt() {
+            return Ok(None);
+        }
+
+        let has_own_connection = parts.version < http::Version::HTTP_2 && parts.extensions.get::<OfSocket>().is_none();
+        let is_cheap = matches!(route, Route::State | Route::Command | Route::Create | Route::Delete);
+        let excess = if has_own_connection && is_cheap { Excess::Held } else { Excess::Refused };
+        self.operations
+            .wait_for_processor((&parts.method, parts.uri.path()), Preferences::of(&parts.headers).deadline(), excess)
+            .await
+            .map(Some)
+    }
+
+    /// Authenticates, rate-limits and authorizes a request. Returns the caller and its remaining quota. OPTIONS is free, because a
+    /// health check must not fail when others have used up the quota. A socket is charged once its caller is known.
     async fn check_caller(
         &self,
         parts: &Parts,
         resource: Option<&Resource<'_>>,
         now: BootInstant,
     ) -> (Result<Principal, Problem>, Option<Quota>) {
-        if self.operations.is_saturated()
-            && parts.method != Method::OPTIONS
-            && parts.extensions.get::<TimeLeft>().is_none()
-            && let Err(problem) = self.operations.wait_for_processor(Preferences::of(&parts.headers).deadline()).await
-        {
-            return (Err(problem), None);
-        }
-
         let check_size = if matches!(resource, Some(Resource::Feed)) { check_feed_size } else { check_size };
         let checked = check_size(&parts.uri, &parts.headers)
             .and_then(|()| check_host(parts))

@@ -16,6 +16,7 @@ use super::answer::{json_response, put_json, put_text};
 use super::path::Replicas;
 use super::prefer::Preferences;
 use super::{Api, Body, accept, header, listing, query_string, reads, uncached};
+use crate::admission::{Class, Sort};
 use crate::nodes::Nodes;
 use crate::operations::body;
 use crate::operations::parse::entity_key;
@@ -75,7 +76,12 @@ impl<N: Nodes> Api<N> {
         };
         header::check_content(&parts.headers)?;
         // Before the body is read, so that bodies in memory are bounded too.
-        let _permits = (self.operations.admit()?, self.operations.forward.enter_replication().ok_or_else(busy)?);
+        let _permit = self.operations.admit()?;
+        let sort = if parts.method == Method::POST { Sort::ReplicaReads } else { Sort::ReplicaMerges };
+        let _batch = match resource {
+            Replicas::Kind(kind) => Some(self.operations.admit_replicas(Class::new(sort, kind))?),
+            Replicas::All | Replicas::Entity(_) => None,
+        };
         let time = self.operations.body_timeout.min(time);
         let body = self.operations.seams.spawner.timeout(time, body::collect(body, bytes_max)).await;
         let body = body.ok_or_else(Problem::request_timeout)?.map_err(|problem| with_limit(problem, bytes_max))?;
@@ -170,10 +176,6 @@ fn consistency(parts: &Parts) -> Result<Consistency, Problem> {
         }
         consistency => Ok(consistency),
     }
-}
-
-fn busy() -> Problem {
-    Problem::new(Code::Overloaded, "too many batches or merges of replicas are in flight; try again later")
 }
 
 /// States this route's own limit in the refusal of a large body.

@@ -73,6 +73,8 @@ struct Scripted {
     asked: Mutex<Vec<(String, Bytes)>>,
     /// The latency target of every call that may be shed.
     targets: Mutex<Vec<Option<u32>>>,
+    /// Address and source of every report of an overload.
+    overloads: Mutex<Vec<(String, String)>>,
     /// Deadline of every call.
     deadlines: Mutex<Vec<BootInstant>>,
     /// Number of stale_map_reports about the map.
@@ -171,6 +173,10 @@ impl Nodes for Scripted {
         deadline: BootInstant,
         _given_up: impl Future<Output = ()> + Send,
     ) -> Result<Bytes, CallError> {
+        if let Ok(Question::Overload(report)) = peer::decode(&payload) {
+            self.overloads.lock().push((address.to_owned(), report.source.to_owned()));
+            return Ok(Bytes::new());
+        }
         self.targets.lock().push(match peer::decode(&payload) {
             Ok(Question::Sheddable { latency_target_millis, .. }) => Some(latency_target_millis),
             _ => None,
@@ -240,6 +246,7 @@ fn api_within(bounds: Bounds, owners: Vec<ShardOwner>, script: AddressedScript) 
         script,
         asked,
         targets: Mutex::default(),
+        overloads: Mutex::default(),
         deadlines,
         stale_map_reports,
         takes: Mutex::default(),
@@ -250,7 +257,7 @@ fn api_within(bounds: Bounds, owners: Vec<ShardOwner>, script: AddressedScript) 
         older: Mutex::default(),
         version: Mutex::new(ClusterVersion::NEWEST),
     };
-    let admission = Admission::new(bounds);
+    let admission = Admission::new(bounds, seams.clock.clone());
     let streams = Streams::new(bounds.in_flight_max).with_live_queries_max(WATCHES_MAX);
     let metrics = Arc::new(Metrics::new(telemetry::Metrics::new(&[]).unwrap(), &admission, &streams));
     let guard = Guard::open(metrics.registry(), crate::metrics::REFUSALS, "public", &seams);

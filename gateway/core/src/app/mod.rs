@@ -116,7 +116,7 @@ async fn begin(
     certificates.observe(&metrics);
     let (public, admin) = (listen(&config.listen, &seams).await?, listen(&config.admin_listen, &seams).await?);
 
-    let admission = Admission::new(admission_config(&config));
+    let admission = Admission::new(admission_config(&config), seams.clock.clone());
     let streams = Streams::new(config.streams_max).with_live_queries_max(config.live_queries_max);
     let metrics = Arc::new(Metrics::new(metrics, &admission, &streams));
     let connections = Connections::start(nodes_config(&config), peer_seams, metrics.clone());
@@ -200,7 +200,7 @@ fn operations(
     connections: &Arc<Connections>,
     guards: &Guards,
     metrics: &Arc<Metrics>,
-    (admission, streams): (Admission, Streams),
+    (admission, streams): (Arc<Admission>, Streams),
     tracing: Tracing,
     seams: &Seams,
 ) -> Arc<Operations<Connections>> {

@@ -78,6 +78,9 @@ pub(super) async fn answer_public(
 ) -> Response<Either<edge::Body<api::Body>, tonic::body::Body>> {
     let Protocols { edge, api, grpc, mcp, readiness, prefix } = &*protocols;
     if grpc::is_asked(&request) {
+        if let Some(refusal) = grpc.refuse_early(&request) {
+            return refusal.map(Either::Right);
+        }
         return Box::pin(grpc.answer(request)).await.map(Either::Right);
     }
 
@@ -128,6 +131,9 @@ pub(super) async fn answer_with_extension(
 async fn answer_own(protocols: Arc<Protocols>, request: Request<Body>) -> Response<Body> {
     let Protocols { api, grpc, mcp, .. } = &*protocols;
     if grpc::is_asked(&request) {
+        if let Some(refusal) = grpc.refuse_early(&request) {
+            return refusal.map(Body::new);
+        }
         return Box::pin(grpc.answer(request)).await.map(Body::new);
     }
 

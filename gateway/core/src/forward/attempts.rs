@@ -6,18 +6,16 @@ use std::time::Duration;
 
 use berth_shared::cluster_version::ClusterVersion;
 use berth_shared::ids::ShardId;
-use berth_shared::key::EntityKey;
 use berth_shared::problem::Code;
 use berth_shared::protocol::message::Response;
 use berth_shared::protocol::peer;
 use berth_shared::protocol::shard_map::ShardOwner;
-use berth_shared::protocol::shedding::Shed;
 use berth_shared::round_trip::TimeLimit;
 use berth_shared::seam::BootInstant;
 use bytes::Bytes;
 
 use super::acting::would_create;
-use super::latency::{self, AttemptTraits};
+use super::admitting::{Admitted, Destination};
 use super::target::{Target, Time, at_owner_too, busy, is_at_replica};
 use super::verdict::{Attempt, AttemptHistory, Operation, Verdict};
 use super::{ATTEMPT_TIME_MIN, ATTEMPT_TRIPS, Acting, Forward, Reply};
@@ -53,7 +51,7 @@ impl<N: Nodes> Forward<N> {
         operation: Operation,
         acting: Acting<'_>,
         target: Target<'_>,
-        time: Time,
+        time: Time<'_>,
         encode: impl FnMut(ShardId, u32) -> Option<Bytes>,
         fits: impl Fn(&Response<'_>) -> bool,
     ) -> impl Future<Output = Result<Reply, Code>> {
@@ -66,14 +64,14 @@ impl<N: Nodes> Forward<N> {
         (earlier, operation): (Option<Unsettled>, Operation),
         acting: Acting<'_>,
         target: Target<'_>,
-        time: Time,
+        time: Time<'_>,
         mut encode: impl FnMut(ShardId, u32) -> Option<Bytes>,
         fits: impl Fn(&Response<'_>) -> bool,
     ) -> Result<Reply, Code> {
         let mut history = AttemptHistory::new(operation, earlier.is_some());
         let mut attempts = earlier.map_or(0, |earlier| earlier.attempts);
         let mut pauses = 0;
-        let mut permit = None;
+        let mut admitted = None;
         let mut replacements = earlier.map_or_else(|| self.nodes.replacements(), |earlier| earlier.replacements);
         // The owner's refusal of the last attempt of a command. It names the cause, such as an entity that cannot be read.
         let mut unavailable = None;
@@ -84,9 +82,8 @@ impl<N: Nodes> Forward<N> {
                 break;
             }
             attempts += 1;
-            let began = self.now();
-            let Call { shard, asked, traits, until, result } =
-                self.call((history, acting), target, attempts, time, &mut permit, &mut encode).await;
+            let Call { shard, asked, span, result } =
+                self.call((history, acting, replacements), target, attempts, time, &mut admitted, &mut encode).await;
             let attempt = match &result {
                 // The response may be of either cluster, so it is neither learnt from nor delivered.
                 Ok(_) if replacements != self.nodes.replacements() => Attempt::MaybeExecuted,
@@ -94,20 +91,17 @@ impl<N: Nodes> Forward<N> {
                 Err(attempt) => *attempt,
             };
             self.metrics.count_call(call_result(attempt));
-            if let Some(at) = &permit {
-                self.observe(at, traits, attempt, began, until);
-            }
-            if let (true, Target::Owner(key)) = (traits.is_shed_by_node, target) {
-                self.tell_throttle(shard, key, attempt, began);
+            if let Some(admitted) = &admitted {
+                self.observe(admitted, attempt, result.as_ref().map_or(0, Bytes::len), span);
             }
             let table = self.nodes.table();
             let owner = owner(&table, target);
             // After a split, the key's new shard often has the same owner.
             let moved = owner.is_some_and(|owner| owner.shard != shard || Some(&owner.address) != asked.as_ref());
             let verdict = history.judge(attempt, moved);
-            // A request that a node may still be working on keeps its permit, also during pauses. So a silent node cannot
+            // A request that a node may still be working on keeps its place, also during pauses. So a silent node cannot
             // accumulate more requests than its limit.
-            permit = permit.filter(|_| attempt == Attempt::MaybeExecuted || history.is_unsettled());
+            admitted = admitted.filter(|_| attempt == Attempt::MaybeExecuted || history.is_unsettled());
             let is_explained =
                 matches!(attempt, Attempt::Refused { code: Code::Unavailable, .. }) && operation.is_command();
             let unsettled = history.is_unsettled().then_some(Unsettled { attempts, replacements });
@@ -137,49 +131,14 @@ impl<N: Nodes> Forward<N> {
         unavailable.filter(|_| !history.is_unsettled()).ok_or(history.expired())
     }
 
-    /// Reports the duration of an attempt to the node's adaptive limit, if it says something about load.
-    fn observe(
-        &self,
-        at: &NodePermit,
-        traits: AttemptTraits,
-        attempt: Attempt,
-        began: BootInstant,
-        until: BootInstant,
-    ) {
-        let now = self.now();
-        // Distance is no sign of load, so the latency target applies to the rest.
-        let took = now.since(began).saturating_sub(self.seams.round_trip.get().duration() * ATTEMPT_TRIPS);
-        match latency::classify(traits, attempt) {
-            // A saturated gateway is itself late to read the answer.
-            Some(true) if self.admission.run_queue.is_in_use() => at.observe(now, Duration::ZERO, true),
-            // Such a node lets commands wait for up to twice the target before it sheds any.
-            Some(true) if traits.is_shed_by_node => {
-                at.observe(now, took.saturating_sub(2 * self.admission.latency_target()), true);
-            }
-            Some(true) => at.observe(now, took, true),
-            // An attempt that was aborted because the owner has changed is no sign of congestion.
-            Some(false) if now >= until => at.observe(now, took, false),
-            Some(false) | None => {}
-        }
-    }
-
-    fn tell_throttle(&self, shard: ShardId, key: &EntityKey, attempt: Attempt, began: BootInstant) {
-        let throttle = &self.admission.throttle;
-        match attempt {
-            Attempt::Answered | Attempt::Refused { decided: true, .. } => throttle.note_served(shard, began),
-            Attempt::Shed { cause: Shed::QueueFull, .. } => throttle.note_refused(shard, key, self.now()),
-            _ => {}
-        }
-    }
-
-    /// Selects a node, takes a permit for it, and makes one call.
+    /// Selects a node, waits until it has room, and makes one call.
     async fn call(
         &self,
-        (history, acting): (AttemptHistory, Acting<'_>),
+        (history, acting, replacements): (AttemptHistory, Acting<'_>, u64),
         target: Target<'_>,
         attempt: u32,
-        time: Time,
-        permit: &mut Option<NodePermit>,
+        time: Time<'_>,
+        admitted: &mut Option<Admitted>,
         encode: &mut impl FnMut(ShardId, u32) -> Option<Bytes>,
     ) -> Call {
         let (operation, mut target) = (history.operation(), target);
@@ -198,36 +157,40 @@ impl<N: Nodes> Forward<N> {
         if let (None, Target::Replica { key, .. }) = (&replica, target) {
             target = Target::Owner(key);
         }
+        let is_follower = replica.is_some() && replica != asked;
         let asked = replica.or(asked);
-        let version = asked.as_ref().filter(|_| operation.is_command()).and_then(|address| self.nodes.version(address));
-        let traits = AttemptTraits {
-            operation,
-            is_timed: time.takes_permit && !matches!(target, Target::Replica { may_wait: true, .. }),
-            is_shed_by_node: version >= Some(ClusterVersion::LOAD_SHEDDING),
-        };
+        let unsent = |asked, attempt| Call { shard, asked, span: [time.deadline; 2], result: Err(attempt) };
+        let Some(address) = asked.as_deref() else { return unsent(None, Attempt::NoOwner) };
+        if let Some(attempt) = self.check_version(operation, acting, target, address) {
+            return unsent(asked, attempt);
+        }
+
+        admitted.take_if(|admitted| admitted.node.address() != address);
+        if let (None, Some(load)) = (&admitted, time.load) {
+            match self.admit(Destination { target, shard, address, is_follower }, load, history, time.deadline).await {
+                Ok(new) => *admitted = Some(new),
+                Err(attempt) => return unsent(asked, attempt),
+            }
+        }
+
         // Rule G2 would keep the refusal of an unsettled command from its client, so that one waits in the node's queue.
-        let is_sheddable = traits.is_shed_by_node && !history.is_unsettled();
-        let wrap = |request: Bytes, address: &str| match is_sheddable {
+        let is_sheddable = operation.is_command()
+            && !history.is_unsettled()
+            && self.nodes.version(address) >= Some(ClusterVersion::LOAD_SHEDDING);
+        let wrap = |request| match is_sheddable {
             true => acting.wrap_sheddable(request, self.admission.latency_target()),
             false => acting.wrap(request, || self.nodes.version(address)),
         };
+        // Another cluster may have taken the address while the request waited.
+        let payload = encode(shard, attempt).and_then(wrap).filter(|_| replacements == self.nodes.replacements());
+        let Some(payload) = payload else { return unsent(asked, Attempt::NotExecuted) };
+
         let now = self.now();
-        let is_held_back = || matches!(target, Target::Owner(key) if !self.admission.throttle.admits(shard, key, now));
         let until = time.of_attempt(operation, target, now, self.attempt_time());
-        let result = match &asked {
-            None => Err(Attempt::NoOwner),
-            Some(address) if let Some(attempt) = self.check_version(operation, acting, target, address) => Err(attempt),
-            Some(_) if is_sheddable && is_held_back() => Err(Attempt::NodeBusy),
-            Some(address) if time.takes_permit && !self.enter(permit, address, operation) => Err(busy(target)),
-            Some(address) => match encode(shard, attempt).and_then(|request| wrap(request, address)) {
-                None => Err(Attempt::NotExecuted),
-                Some(payload) => {
-                    let moved = self.until_moved(target, address, permit.as_ref().filter(|_| is_sheddable));
-                    self.send(target, address, payload, until, pin!(moved), time.wait_until.is_some()).await
-                }
-            },
-        };
-        Call { shard, asked, traits, until, result }
+        let settled = admitted.as_ref().filter(|_| is_sheddable).map(|admitted| &admitted.node);
+        let moved = self.until_moved(target, address, settled);
+        let result = self.send(target, address, payload, until, pin!(moved), time.wait_until.is_some()).await;
+        Call { shard, asked, span: [now, until], result }
     }
 
     /// Ends the attempt unless the node at `address` is known to understand the request. An older node would answer that a command
@@ -257,23 +220,11 @@ impl<N: Nodes> Forward<N> {
         (version < needed).then_some(Attempt::Refused { code: Code::NeedsUpdate, decided: false })
     }
 
-    /// Makes `permit` a permit for the node at `address`, and returns whether there is one.
-    fn enter(&self, permit: &mut Option<NodePermit>, address: &str, operation: Operation) -> bool {
-        if permit.as_ref().is_none_or(|permit| permit.address() != address) {
-            // The assignment releases a permit for another node.
-            *permit = match operation.is_short_read() {
-                true => self.admission.enter_node_to_read(address, self.now()),
-                false => self.admission.enter_node(address, self.now()),
-            };
-        }
-        permit.is_some()
-    }
-
     /// Ends when another node than the one at `address` has become the owner, because the former one may stay silent.
     ///
     /// `settled` is the permit of a command that no earlier attempt may have run. It waits a moment for a former owner that is alive.
     /// After a hand-off, that one reports that it has not run the command, so the next owner can still refuse it (rule G2).
-    async fn until_moved(&self, target: Target<'_>, address: &str, settled: Option<&NodePermit>) {
+    pub(super) async fn until_moved(&self, target: Target<'_>, address: &str, settled: Option<&NodePermit>) {
         let Target::Owner(key) = target else { return std::future::pending().await };
         self.nodes.until(key, |owner| owner.is_some_and(|owner| owner.address != address)).await;
 
@@ -307,7 +258,12 @@ impl<N: Nodes> Forward<N> {
     }
 
     /// Classifies a response, and learns the owner that it may name.
-    fn classify(&self, response: Option<Response<'_>>, fits: &impl Fn(&Response<'_>) -> bool, time: Time) -> Attempt {
+    fn classify(
+        &self,
+        response: Option<Response<'_>>,
+        fits: &impl Fn(&Response<'_>) -> bool,
+        time: Time<'_>,
+    ) -> Attempt {
         match response {
             Some(Response::Refused(refusal)) => {
                 let decided = refusal.seen.is_some() || refusal.replayed || would_create(&refusal);
@@ -355,9 +311,8 @@ struct Call {
     shard: ShardId,
     /// Address of the node that was asked, if there was one.
     asked: Option<String>,
-    traits: AttemptTraits,
-    /// Deadline of the attempt.
-    until: BootInstant,
+    /// When the attempt was sent, and its deadline.
+    span: [BootInstant; 2],
     /// The frame of the response.
     result: Result<Bytes, Attempt>,
 }
@@ -367,7 +322,7 @@ fn suggests_stale_map(attempt: Attempt) -> bool {
     match attempt {
         Attempt::NoOwner | Attempt::WrongOwner | Attempt::NotExecuted | Attempt::MaybeExecuted => true,
         Attempt::Refused { code, .. } => code == Code::Unavailable,
-        Attempt::Answered | Attempt::Shed { .. } | Attempt::NodeBusy => false,
+        Attempt::Answered | Attempt::Shed { .. } | Attempt::NodeBusy | Attempt::Excess => false,
     }
 }
 
@@ -385,7 +340,7 @@ pub(super) fn call_result(attempt: Attempt) -> CallResult {
         Attempt::Refused { .. } | Attempt::Shed { .. } => CallResult::Refused,
         Attempt::WrongOwner => CallResult::WrongOwner,
         Attempt::NoOwner => CallResult::NoOwner,
-        Attempt::NodeBusy => CallResult::NodeBusy,
+        Attempt::NodeBusy | Attempt::Excess => CallResult::NodeBusy,
         Attempt::NotExecuted => CallResult::NotExecuted,
         Attempt::MaybeExecuted => CallResult::Unknown,
     }

@@ -16,7 +16,7 @@ use berth_shared::protocol::sequence::Sequence;
 use http::HeaderValue;
 
 use super::acting::Creation;
-use super::target::{Target, Time};
+use super::target::{Load, Target, Time};
 use super::verdict::Operation;
 use super::{Acting, Forward, Reply, Unsettled, idempotency_key};
 use crate::nodes::Nodes;
@@ -130,7 +130,12 @@ impl<N: Nodes> Forward<N> {
             peer::encode_with_capacity(&request, capacity).ok()
         };
         let fits = |response: &Response<'_>| matches!(response, Response::Executed(_));
-        let time = Time::until(self.now() + command.time);
+        let name = match command.action {
+            Action::Run(name) => name,
+            Action::Delete => "(delete)",
+            Action::Erase => "(erase)",
+        };
+        let time = Time::until(self.now() + command.time).with(Load::of_command(name, command.body));
         let operation = match command.sequence {
             Some(_) => Operation::SequencedCommand,
             None if command.precondition == Precondition::New => Operation::Creation,

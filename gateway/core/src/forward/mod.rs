@@ -2,13 +2,13 @@
 //! requests, `attempts` sends, waits and counts, and `verdict` decides what may be retried.
 
 mod acting;
+mod admitting;
 mod attempts;
 pub(crate) mod catalog;
 pub(crate) mod changes;
 mod command;
 pub(crate) mod feed;
 pub(crate) mod idempotency_key;
-mod latency;
 pub(crate) mod listing;
 mod presence;
 pub(crate) mod query;
@@ -32,7 +32,6 @@ use bytes::Bytes;
 use tokio::sync::{Semaphore, watch};
 
 use crate::admission::Admission;
-use crate::admission::turnstile::Turnstile;
 use crate::metrics::Metrics;
 use crate::nodes::Nodes;
 pub(crate) use acting::{Acting, Creation};
@@ -53,19 +52,13 @@ pub(crate) struct Forward<N> {
     seams: Seams,
     /// Time limit of one attempt, without its round trips.
     attempt_timeout: Duration,
-    /// Limits concurrent listings, queries and totals.
-    pub(crate) listings: Turnstile,
-    /// The same for those of one family. They have turns of their own, because the others keep theirs while any shard has no owner.
-    family_listings: Turnstile,
-    /// Limits concurrent pages of the feed.
-    pub(crate) feed_pages: Turnstile,
     /// Limits concurrent requests with replicas in their bodies.
     replications: Semaphore,
     catalogs: catalog::Cache,
     deployed: watch::Sender<()>,
     metrics: Arc<Metrics>,
     /// Limits the requests in flight per node, and adapts to the latency reported to it.
-    admission: Admission,
+    admission: Arc<Admission>,
 }
 
 /// Response of a node that fits the request, or its refusal.
@@ -109,34 +102,16 @@ impl<N: Nodes> Forward<N> {
         seams: Seams,
         attempt_timeout: Duration,
         metrics: Arc<Metrics>,
-        admission: Admission,
+        admission: Arc<Admission>,
     ) -> Self {
-        let listings = Turnstile::new(scatter::LISTINGS_MAX);
-        let (feed_pages, catalogs) = (Turnstile::new(feed::PAGES_MAX), catalog::Cache::default());
+        let catalogs = catalog::Cache::default();
         let replications = Semaphore::new(replicas::REQUESTS_MAX);
         let deployed = watch::Sender::new(());
-        Self {
-            nodes,
-            seams,
-            attempt_timeout,
-            listings,
-            family_listings: Turnstile::new(scatter::LISTINGS_MAX),
-            feed_pages,
-            replications,
-            catalogs,
-            deployed,
-            metrics,
-            admission,
-        }
+        Self { nodes, seams, attempt_timeout, replications, catalogs, deployed, metrics, admission }
     }
 
     pub(crate) fn nodes(&self) -> &N {
         &self.nodes
-    }
-
-    /// The turns for a listing, a query or totals.
-    pub(crate) fn turns(&self, is_of_one_family: bool) -> &Turnstile {
-        if is_of_one_family { &self.family_listings } else { &self.listings }
     }
 
     /// The length of `limit`, at the round trip that the nodes have stated.

@@ -20,7 +20,7 @@ impl<N: Nodes> Forward<N> {
         let (kind, id) = (key.kind(), key.id());
         let encode = |shard, _| peer::encode(&Request::Signal { shard, kind, id, signals: signals.clone() }).ok();
         let fits = |response: &Response<'_>| matches!(response, Response::Signalled(_));
-        let time = Time { takes_permit: false, ..Time::until(self.now() + time) };
+        let time = Time { load: None, ..Time::until(self.now() + time) };
         self.attempt(Operation::Presence, Acting::Trusted, Target::Owner(key), time, encode, fits).await
     }
 
@@ -39,11 +39,8 @@ impl<N: Nodes> Forward<N> {
             peer::encode(&Request::Presence { shard, kind, id, after, wait_millis }).ok()
         };
         let fits = |response: &Response<'_>| matches!(response, Response::Presence(_));
-        let time = Time {
-            deadline: self.now() + time,
-            wait_until: (!wait.is_zero()).then_some(wait_until),
-            takes_permit: false,
-        };
+        let time =
+            Time { deadline: self.now() + time, wait_until: (!wait.is_zero()).then_some(wait_until), load: None };
         self.attempt(Operation::Presence, Acting::Trusted, Target::Owner(key), time, encode, fits).await
     }
 }

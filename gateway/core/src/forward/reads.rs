@@ -9,9 +9,10 @@ use berth_shared::protocol::message::{Consistency, Moment, Request, Response};
 use berth_shared::protocol::peer;
 use berth_shared::protocol::views::{Bookmark, ViewId};
 
-use super::target::{Demand, Target, Time};
+use super::target::{Demand, Load, Target, Time};
 use super::verdict::Operation;
 use super::{Acting, Forward, Reply};
+use crate::admission::{Class, Sort};
 use crate::nodes::Nodes;
 
 /// A page of an entity's history, and the consistency of the read.
@@ -73,8 +74,8 @@ impl<N: Nodes> Forward<N> {
         let (kind, id) = (key.kind(), key.id());
         let encode = |shard, _| peer::encode(&Request::Past { shard, kind, id, moment, consistency, traceparent }).ok();
         let fits = |response: &Response<'_>| matches!(response, Response::State { .. });
-        self.attempt(Operation::LongRead, acting, Target::Owner(key), Time::until(self.now() + time), encode, fits)
-            .await
+        let time = Time::until(self.now() + time).with(Load::of_read(Sort::PastStates));
+        self.attempt(Operation::LongRead, acting, Target::Owner(key), time, encode, fits).await
     }
 
     /// Reads a page of the history within `time`, which includes the wait. Returns [`Response::Events`], [`Response::Refused`],
@@ -101,10 +102,11 @@ impl<N: Nodes> Forward<N> {
         };
         let fits = |response: &Response<'_>| matches!(response, Response::Events { .. });
         let waits = !wait.is_zero();
+        let class = Class::new(if is_live { Sort::Watches } else { Sort::Histories }, kind).with_page(limit.into());
         let time = Time {
             deadline: self.now() + time,
             wait_until: waits.then_some(wait_until),
-            takes_permit: !waits && !is_live,
+            load: (!waits).then_some(Load { class, body_bytes: 0 }),
         };
         let operation = if upcasts { Operation::UpcastRead } else { Operation::Read };
         self.attempt(operation, acting, self.target(key, consistency), time, encode, fits).await
@@ -113,7 +115,7 @@ impl<N: Nodes> Forward<N> {
     /// Reads an entity for the watches of end users. Returns a form of [`Response::Followed`], or [`Response::Refused`].
     pub(crate) async fn follow(&self, key: &EntityKey, only: Option<&str>, time: Duration) -> Result<Reply, Code> {
         let encode = |shard, _| peer::encode(&Request::Follow { shard, kind: key.kind(), id: key.id(), only }).ok();
-        let time = Time::until(self.now() + time);
+        let time = Time::until(self.now() + time).with(Load::of_read(Sort::Watches));
         self.attempt(Operation::Read, Acting::ANY_USER, Target::Owner(key), time, encode, is_followed).await
     }
 
@@ -125,7 +127,8 @@ impl<N: Nodes> Forward<N> {
         (watchers, view): (&[&str], Option<ViewId>),
         time: Duration,
     ) -> Result<Reply, Code> {
-        let (kind, id, time) = (key.kind(), key.id(), Time::until(self.now() + time));
+        let (kind, id) = (key.kind(), key.id());
+        let time = Time::until(self.now() + time).with(Load::of_read(Sort::Watches));
         let encode =
             |shard, _| peer::encode(&Request::Watched { shard, kind, id, watchers: watchers.to_vec(), view }).ok();
         self.attempt(Operation::SharedRead, acting, Target::Owner(key), time, encode, is_followed).await
@@ -146,7 +149,7 @@ impl<N: Nodes> Forward<N> {
         };
         let fits = |response: &Response<'_>| matches!(response, Response::Family(_));
         let wait_until = (!wait.is_zero()).then_some(wait_until);
-        let time = Time { deadline: self.now() + time, wait_until, takes_permit: false };
+        let time = Time { deadline: self.now() + time, wait_until, load: None };
         self.attempt(Operation::SharedRead, Acting::Trusted, Target::Owner(root), time, encode, fits).await
     }
 
@@ -165,11 +168,8 @@ impl<N: Nodes> Forward<N> {
             peer::encode(&Request::AwaitChange { shard, kind, id, version, ancestry, wait_millis }).ok()
         };
         let fits = |response: &Response<'_>| matches!(response, Response::Changed(_));
-        let time = Time {
-            deadline: self.now() + time,
-            wait_until: (!wait.is_zero()).then_some(wait_until),
-            takes_permit: false,
-        };
+        let time =
+            Time { deadline: self.now() + time, wait_until: (!wait.is_zero()).then_some(wait_until), load: None };
         self.attempt(Operation::Read, Acting::Trusted, Target::Owner(key), time, encode, fits).await
     }
 

@@ -14,12 +14,12 @@ use bytes::Bytes;
 use tokio::sync::SemaphorePermit;
 
 use super::scatter::{Failure, Missing, PartRead, Scatter};
-use super::target::{Demand, Target, Time};
+use super::target::{Demand, Load, Target, Time};
 use super::verdict::Operation;
 use super::{Acting, Forward, Reply};
 use crate::nodes::Nodes;
 
-/// Maximum number of concurrent batches and merges, which bounds the memory of their bodies. Excess ones are refused.
+/// Maximum number of concurrent batches, which bounds the memory of their bodies. Excess ones are refused.
 pub(super) const REQUESTS_MAX: usize = 64;
 /// Buffer capacity for a merge, besides its replica.
 const REQUEST_BYTES: usize = 512;
@@ -34,7 +34,7 @@ pub(crate) struct Survey {
 }
 
 impl<N: Nodes> Forward<N> {
-    /// A permit for a batch or a merge.
+    /// A permit for a batch.
     pub(crate) fn enter_replication(&self) -> Option<SemaphorePermit<'_>> {
         self.replications.try_acquire().ok()
     }
@@ -91,7 +91,7 @@ impl<N: Nodes> Forward<N> {
             Operation::Merge,
             Acting::Trusted,
             Target::Owner(key),
-            Time::until(self.now() + time),
+            Time::until(self.now() + time).with(Load::of_command("(merge)", replica)),
             encode,
             fits,
         )

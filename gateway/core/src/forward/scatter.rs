@@ -27,8 +27,6 @@ use super::verdict::Attempt;
 use super::{ATTEMPT_TIME_MIN, Forward, call_result, pause};
 use crate::nodes::{CallError, Nodes};
 
-/// Maximum number of concurrent listings, queries and totals, each of which buffers up to a page of every node. More wait.
-pub(super) const LISTINGS_MAX: usize = 32;
 /// Silence after which a node is given up if some of the requested shards have another owner.
 const SILENCE_MAX: TimeLimit = TimeLimit::from_millis(200).plus_trips(2);
 /// Interval between checks for that.

@@ -30,7 +30,7 @@ impl<N: Nodes> Forward<N> {
         };
         let fits = |response: &Response<'_>| matches!(response, Response::Survival { .. });
         // It follows a read that was admitted, so refusing it would only waste that read.
-        let time = Time { takes_permit: false, ..Time::until(self.now() + time) };
+        let time = Time { load: None, ..Time::until(self.now() + time) };
         self.attempt(Operation::Survival, Acting::Trusted, self.target(key, consistency), time, encode, fits).await
     }
 }

@@ -9,6 +9,7 @@ use berth_shared::protocol::message::{Consistency, ReadPosition};
 use berth_shared::seam::BootInstant;
 
 use super::verdict::{Attempt, Operation};
+use crate::admission::{Class, Sort};
 
 /// Destination of a request.
 #[derive(Clone, Copy, Debug)]
@@ -19,21 +20,26 @@ pub(super) enum Target<'a> {
     Replica {
         key: &'a EntityKey,
         start: u64,
-        /// The replica may have to catch up with what the client has seen.
-        may_wait: bool,
     },
     /// Any node; every attempt selects another one.
     Anyone,
 }
 
-/// Time limits of a request.
+/// Time limits of a request, and the load that it puts on a node meanwhile.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Time {
+pub(super) struct Time<'a> {
     pub(super) deadline: BootInstant,
     /// End of the long-poll wait, if there is one.
     pub(super) wait_until: Option<BootInstant>,
-    /// Counts towards the limits on requests in flight at nodes. The latency of other requests says nothing about load.
-    pub(super) takes_permit: bool,
+    /// `None` for a request that passes no gate, such as a long poll, whose latency says nothing about load.
+    pub(super) load: Option<Load<'a>>,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Load<'a> {
+    /// Each attempt fills in the kind and the shard.
+    pub(super) class: Class<'a>,
+    pub(super) body_bytes: usize,
 }
 
 /// The consistency of a read of one entity, over all its attempts.
@@ -65,19 +71,38 @@ impl Demand {
 }
 
 impl<'a> Target<'a> {
+    pub(super) fn key(self) -> Option<&'a EntityKey> {
+        let (Self::Owner(key) | Self::Replica { key, .. }) = self else { return None };
+        Some(key)
+    }
+
     /// The destination of a read with this consistency.
     pub(super) fn of_read(key: &'a EntityKey, consistency: Consistency, start: u64) -> Self {
         match consistency {
             Consistency::Linearizable | Consistency::Strict => Self::Owner(key),
-            Consistency::Session { at_least } => Self::Replica { key, start, may_wait: at_least.is_some() },
-            Consistency::Stale => Self::Replica { key, start, may_wait: false },
+            Consistency::Session { .. } | Consistency::Stale => Self::Replica { key, start },
         }
     }
 }
 
-impl Time {
+impl<'a> Load<'a> {
+    pub(super) fn of_read(sort: Sort) -> Self {
+        Self { class: Class::new(sort, ""), body_bytes: 0 }
+    }
+
+    pub(super) fn of_command(command: &'a str, body: &[u8]) -> Self {
+        let class = Class { command, ..Class::new(Sort::Commands, "") };
+        Self { class: class.with_body(body.len()), body_bytes: body.len() }
+    }
+}
+
+impl<'a> Time<'a> {
     pub(super) fn until(deadline: BootInstant) -> Self {
-        Self { deadline, wait_until: None, takes_permit: true }
+        Self { deadline, wait_until: None, load: Some(Load::of_read(Sort::Reads)) }
+    }
+
+    pub(super) fn with(self, load: Load<'a>) -> Self {
+        Self { load: Some(load), ..self }
     }
 
     /// The deadline of an attempt that begins `now`. `attempt_timeout` does not include the long-poll wait.

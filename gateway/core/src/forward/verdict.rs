@@ -39,11 +39,6 @@ impl Operation {
     pub(super) fn is_command(self) -> bool {
         matches!(self, Self::Command | Self::SequencedCommand | Self::Creation)
     }
-
-    /// True for a read that an idle node answers at once.
-    pub(super) fn is_short_read(self) -> bool {
-        matches!(self, Self::Read | Self::ReplicaRead | Self::UpcastRead | Self::SharedRead)
-    }
 }
 
 /// Result of one attempt.
@@ -61,6 +56,8 @@ pub(crate) enum Attempt {
     NoOwner,
     /// The gateway has too many requests in flight to the owner already.
     NodeBusy,
+    /// A gate has refused the request, because the owner could not finish it in time.
+    Excess,
     /// The request certainly reached no executor.
     NotExecuted,
     /// The request was sent, and no valid response came back.
@@ -103,7 +100,10 @@ impl AttemptHistory {
     pub(crate) fn judge(&mut self, attempt: Attempt, moved: bool) -> Verdict {
         self.crowded_out = matches!(
             attempt,
-            Attempt::NodeBusy | Attempt::Shed { .. } | Attempt::Refused { code: Code::Overloaded, .. }
+            Attempt::NodeBusy
+                | Attempt::Excess
+                | Attempt::Shed { .. }
+                | Attempt::Refused { code: Code::Overloaded, .. }
         );
         let verdict = match attempt {
             Attempt::Answered => Verdict::Deliver,
@@ -111,7 +111,8 @@ impl AttemptHistory {
             Attempt::Shed { cause, is_late } => self.judge_shed(cause, is_late),
             Attempt::WrongOwner | Attempt::NoOwner | Attempt::NotExecuted => Verdict::RetryAfterPause,
             Attempt::NodeBusy if self.unsettled || self.waited => Verdict::RetryAfterPause,
-            Attempt::NodeBusy => Verdict::GiveUp(Code::Overloaded),
+            Attempt::Excess if self.unsettled => Verdict::RetryAfterPause,
+            Attempt::NodeBusy | Attempt::Excess => Verdict::GiveUp(Code::Overloaded),
             Attempt::MaybeExecuted => self.unsettle(),
         };
         if verdict != Verdict::RetryAfterPause {
@@ -133,6 +134,11 @@ impl AttemptHistory {
     /// Returns whether an attempt may have reached an executor and was not definitely refused.
     pub(crate) fn is_unsettled(self) -> bool {
         self.unsettled
+    }
+
+    /// True if no gate may refuse the next attempt at once.
+    pub(super) fn is_admitted(self) -> bool {
+        self.unsettled || self.waited
     }
 
     /// The code to return when no time is left.

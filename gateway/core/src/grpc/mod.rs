@@ -19,11 +19,11 @@ mod status;
 mod stream;
 mod workflows;
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use berth_shared::auth::{self, Principal};
 use berth_shared::seam::BootInstant;
-use berth_shared::telemetry::{CommandSpan, Role, TraceContext};
+use berth_shared::telemetry::{CommandSpan, Role, TraceContext, Traceparent};
 use bytes::Bytes;
 use http::request::Parts;
 use http::{HeaderMap, HeaderName, Request, Response, Version, header as names};
@@ -46,6 +46,7 @@ use self::protobuf::queries_server::QueriesServer;
 use self::protobuf::references_server::ReferencesServer;
 use self::protobuf::workflows_server::WorkflowsServer;
 use self::service::Service;
+use crate::admission::Excess;
 use crate::admission::rate::Quota;
 use crate::nodes::Nodes;
 use crate::operations::body::{self, BODY_BYTES_MAX};
@@ -78,6 +79,8 @@ pub(crate) struct Grpc<N> {
     operations: Arc<Operations<N>>,
     routes: Routes,
     counts: Counts,
+    /// The headers of the refusal for lack of processor time. They never change, so that HTTP/2 sends only references to them.
+    saturated: OnceLock<http::HeaderMap>,
 }
 
 /// Returns whether a request is one of gRPC: by its content type, and by HTTP/2, which gRPC requires.
@@ -112,7 +115,22 @@ impl<N: Nodes> Grpc<N> {
                 // For older tools.
                 .add_service(reflection().build_v1alpha()?.max_decoding_message_size(SMALL_MESSAGE_BYTES_MAX));
         let counts = Counts::new(operations.metrics.registry().clone());
-        Ok(Self { operations, routes: routes.prepare(), counts })
+        Ok(Self { operations, routes: routes.prepare(), counts, saturated: OnceLock::new() })
+    }
+
+    /// Refuses the excess of a saturated gateway. An ordinary refusal costs almost half as much as an answer.
+    pub(crate) fn refuse_early<B>(&self, request: &Request<B>) -> Option<Response<Body>> {
+        let (seams, path) = (&self.operations.seams, request.uri().path());
+        let problem = self.operations.check_processor(request.method().as_str(), path).err()?;
+        self.count(Method::of(path), Code::ResourceExhausted, seams.clock.now());
+
+        let headers = self.saturated.get_or_init(|| {
+            let status = status::of(problem, None, Traceparent::start(&*seams.random));
+            status.into_http::<Body>().into_parts().0.headers
+        });
+        let mut response = Response::new(Body::default());
+        response.headers_mut().clone_from(headers);
+        Some(response)
     }
 
     pub(crate) async fn answer<B>(&self, request: Request<B>) -> Response<Body>
@@ -131,10 +149,19 @@ impl<N: Nodes> Grpc<N> {
         let passed_on = TraceContext::text_with(&traceparent, received.map_or("", |received| received.state));
         let mut quota = None;
         let served = async {
-            if self.operations.is_saturated() && !method.is_health() {
+            let _turn = match self.operations.is_saturated(started) && !method.is_health() {
                 // The client's deadline runs meanwhile.
-                self.operations.wait_for_processor(call::time_of(&parts.headers) / 2).await?;
-            }
+                true => Some(
+                    self.operations
+                        .wait_for_processor(
+                            (&parts.method, parts.uri.path()),
+                            call::time_of(&parts.headers) / 2,
+                            Excess::Refused,
+                        )
+                        .await?,
+                ),
+                false => None,
+            };
             let (principal, spent) = self.check_caller(method, &parts, started).await;
             quota = spent;
             let call = Call::parse(&parts.headers, trace.traceparent, &passed_on, principal?, started)?;

@@ -56,6 +56,7 @@ use self::message::Message;
 use self::oauth::OAuth;
 use self::reserve::Reserve;
 use crate::admission::rate::Quota;
+use crate::admission::{Excess, Turn};
 use crate::api::{Body, json_response};
 use crate::metrics::Route;
 use crate::nodes::Connections;
@@ -121,8 +122,8 @@ impl Mcp {
         let Operations { seams, metrics, rates, .. } = &*self.operations;
         let started = seams.clock.now();
         let (parts, mut body) = request.into_parts();
-        let mut quota = None;
-        let step = self.receive(&parts, &mut body, started, &mut quota).await;
+        let (mut quota, mut turn) = (None, None);
+        let step = self.receive(&parts, &mut body, started, &mut quota, &mut turn).await;
         let (trace, traceparent) = self.trace(&parts, step.as_ref().ok().and_then(Step::message));
         let unanswered = IfAbandoned::new(|| metrics.count_unanswered(Route::Mcp, seams.clock.now().since(started)));
         let served = match step {
@@ -165,10 +166,15 @@ impl Mcp {
         body: &mut (impl hyper::body::Body<Data = Bytes> + Unpin),
         now: BootInstant,
         quota: &mut Option<Quota>,
+        turn: &mut Option<Turn>,
     ) -> Result<Step, Refused> {
         let operations = &self.operations;
-        if operations.is_saturated() && parts.method != Method::OPTIONS {
-            operations.wait_for_processor(DEADLINE_DEFAULT).await?;
+        if operations.is_saturated(now) && parts.method != Method::OPTIONS {
+            *turn = Some(
+                operations
+                    .wait_for_processor((&parts.method, parts.uri.path()), DEADLINE_DEFAULT, Excess::Refused)
+                    .await?,
+            );
         }
         let caller = match (self.check_request(parts), &parts.method) {
             (Ok(Address::Metadata), _) => return Ok(Step::Answered(self.metadata(parts)?)),

@@ -1,10 +1,7 @@
 //! Commands and deletions.
 
-use std::time::Duration;
-
 use berth_shared::auth::{Role, Target};
 use berth_shared::ids::Version;
-use berth_shared::key::EntityKey;
 use berth_shared::problem::Code;
 use berth_shared::protocol::message::{CREATION_NOT_YET, Precondition, Response};
 use berth_shared::protocol::tags::History;
@@ -16,7 +13,6 @@ use http::HeaderValue;
 use super::problem::Problem;
 use super::session::Session;
 use super::{Operations, body, groups, tags};
-use crate::admission::{LimitReached, Turn};
 use crate::forward::{Action, Command, idempotency_key};
 use crate::nodes::Nodes;
 use crate::outcomes::IfAbandoned;
@@ -75,7 +71,8 @@ impl<N: Nodes> Operations<N> {
             return Err(Problem::new(Code::Forbidden, access::NO_SEQUENCES).told_to(command.principal));
         }
         self.charge_key(&command)?;
-        let (_turn, time) = self.take_turn(command.key, began, command.time).await?;
+        let (slot, time) = self.admit_command(command.key, began, command.time).await?;
+        let sent_at = began + command.time - time;
         let command = Command { time, ..command };
         // A sequence number makes retries safe by itself.
         let is_keyless = command.idempotency_key.is_none() && command.sequence.is_some();
@@ -88,7 +85,8 @@ impl<N: Nodes> Operations<N> {
         let (key, has_sequence) = (command.key, command.sequence.is_some());
         let (principal, is_forced) = (command.principal, command.is_forced);
         let is_creation = command.precondition == Precondition::New;
-        let problem = match self.forward_within_limits(command, &idempotency_key).await? {
+        let forwarded = self.forward_within_limits(command, &idempotency_key).await?;
+        let problem = match forwarded.inspect(|_| slot.observe(self.forward.outcome(sent_at, Some(0)))) {
             Ok(reply) => match reply.response() {
                 Response::Executed(executed) => {
                     return Ok(Executed {
@@ -137,31 +135,5 @@ impl<N: Nodes> Operations<N> {
             return Err(problem.with_idempotency_key(idempotency_key));
         }
         Err(problem)
-    }
-
-    /// Waits for the turn of an admitted command, and returns it with the time left. The wait takes at most half of the time,
-    /// because a command sent with too little time left would end with an unknown outcome.
-    async fn take_turn(
-        &self,
-        key: &EntityKey,
-        began: BootInstant,
-        time: Duration,
-    ) -> Result<(Turn, Duration), Problem> {
-        let refuse = || {
-            self.note_overload(key);
-            self.refuse(LimitReached::Entity)
-        };
-        let round_trip = self.seams.round_trip.get();
-        if self.admission.refuses_turn(key, began, round_trip) {
-            return Err(refuse());
-        }
-
-        let turn = self.seams.spawner.timeout(time / 2, self.admission.take_turn(key, began, round_trip)).await;
-        let now = self.seams.clock.now();
-        let Some(turn) = turn else {
-            self.admission.note_missed_turn(key, [began, now], round_trip);
-            return Err(refuse());
-        };
-        Ok((turn, time.saturating_sub(now.since(began))))
     }
 }

@@ -1,6 +1,7 @@
 //! Operations that REST and gRPC share: the rules between a parsed request and the forwarder, and the refusals. Knows neither
 //! protocol; each formats its own responses.
 
+mod admitting;
 pub(crate) mod body;
 pub(crate) mod bypass;
 pub(crate) mod creation;
@@ -42,8 +43,6 @@ use berth_shared::problem::Code;
 use berth_shared::protocol::message::Response;
 use berth_shared::seam::{BootInstant, Seams};
 use berth_shared::telemetry::Tracing;
-use futures_util::future::BoxFuture;
-use tokio::sync::SemaphorePermit;
 
 use self::presence::Presences;
 use self::problem::Problem;
@@ -53,8 +52,7 @@ use self::streams::{QueryPermit, StreamPermit, Streams};
 use self::watch::Watches;
 use crate::admission::callers::{Callers, Held, Hold, WatchHold};
 use crate::admission::rate::{Quota, Rates};
-use crate::admission::turnstile::Turnstile;
-use crate::admission::{Access, Admission, LimitReached, Permit, Turn};
+use crate::admission::{Access, Admission, LimitReached, Permit};
 use crate::forward::{Forward, Reply};
 use crate::metrics::Metrics;
 use crate::nodes::Nodes;
@@ -76,7 +74,7 @@ const NOBODY: &str = "";
 #[derive(Debug)]
 pub(crate) struct Operations<N> {
     pub(crate) forward: Arc<Forward<N>>,
-    pub(crate) admission: Admission,
+    pub(crate) admission: Arc<Admission>,
     /// Rate limits per caller, if there are any.
     pub(crate) rates: Option<Rates>,
     pub(crate) callers: Callers,
@@ -95,59 +93,10 @@ pub(crate) struct Operations<N> {
     pub(crate) metrics: Arc<Metrics>,
 }
 
-/// What a listing, a query or totals hold while they run.
-type SearchPermits<'a> = (Option<(EntityPermit, Turn)>, SemaphorePermit<'a>, Permit);
-
 impl<N: Nodes> Operations<N> {
-    /// True if a new request must [wait for processor time](Self::wait_for_processor) before anything else is done for it.
-    pub(crate) fn is_saturated(&self) -> bool {
-        self.admission.run_queue.must_wait(&self.seams)
-    }
-
-    /// Refuses a request whose turn does not come within `patience`. The future is boxed, because few requests need it.
-    pub(crate) fn wait_for_processor(&self, patience: Duration) -> BoxFuture<'_, Result<(), Problem>> {
-        Box::pin(async move {
-            let has_turn = self.admission.run_queue.wait(&self.seams, patience).await;
-            has_turn.then_some(()).ok_or_else(|| self.refuse(LimitReached::Processor))
-        })
-    }
-
     /// Admits a request to the gateway. Call it before the body is read, so that bodies in memory are bounded too.
     pub(crate) fn admit(&self) -> Result<Permit, Problem> {
         self.admission.enter().map_err(|limit| self.refuse(limit))
-    }
-
-    /// Admits a request to all shards once it has its turn, so that waiting ones take no room from commands. The wait takes at most
-    /// half of `time`. Also returns the time that is left.
-    async fn admit_in_turn<'a>(
-        &self,
-        turnstile: &'a Turnstile,
-        time: Duration,
-    ) -> Result<(SemaphorePermit<'a>, Permit, Duration), Problem> {
-        let busy = "too many listings, queries or pages of the feed wait at this gateway; try again later";
-        let began = self.seams.clock.now();
-        let turn = turnstile.enter(self.seams.spawner, time / 2).await;
-        let turn = turn.ok_or_else(|| Problem::new(Code::Overloaded, busy))?;
-        Ok((turn, self.admit()?, time.saturating_sub(self.seams.clock.now().since(began))))
-    }
-
-    /// Admits a listing, a query or totals. One that names an entity of a `family` first waits for that family's turn, so that a
-    /// tenant cannot fill the turnstile. Also returns the time that is left.
-    async fn admit_search(
-        &self,
-        family: Option<EntityKey>,
-        time: Duration,
-    ) -> Result<(SearchPermits<'_>, Duration), Problem> {
-        let began = self.seams.clock.now();
-        let mut share = None;
-        if let Some(key) = &family {
-            let permit = self.admit_entity(key, Access::Read)?;
-            let turn = self.seams.spawner.timeout(time / 2, self.admission.take_search_turn(key, began)).await;
-            share = Some((permit, turn.ok_or_else(|| self.refuse(LimitReached::Entity))?));
-        }
-        let time = time.saturating_sub(self.seams.clock.now().since(began));
-        let (turn, permit, time) = self.admit_in_turn(self.forward.turns(family.is_some()), time).await?;
-        Ok(((share, turn, permit), time))
     }
 
     /// Admits a request to its entity, after [`Self::admit`]. Call it after the body is read, so that slow senders do not keep

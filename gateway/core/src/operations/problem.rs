@@ -220,7 +220,7 @@ impl Problem {
     pub(crate) fn given_up(code: Code) -> Self {
         let detail = match code {
             Code::Overloaded => {
-                "the owner of this entity has too many requests in flight; this request was not applied"
+                "the owner of this entity gets more such requests than it can finish in time; this request was not applied"
             }
             Code::UnknownOutcome => {
                 "the command may or may not have been applied; retry with the same Idempotency-Key to get its outcome"

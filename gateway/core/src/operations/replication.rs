@@ -22,7 +22,7 @@ use super::problem::{Problem, ProblemCode};
 use super::query::ListRequest;
 use super::session::Session;
 use super::{BAD_NODE_RESPONSE, Operations};
-use crate::admission::Access;
+use crate::admission::{Access, Class, Sort, as_admitted};
 use crate::forward::Reply;
 use crate::forward::listing::Listing;
 use crate::nodes::Nodes;
@@ -69,8 +69,10 @@ pub(crate) type FromCluster<T> = Result<(ClusterId, T), Problem>;
 impl<N: Nodes> Operations<N> {
     /// Asks all owners for their origins and kinds.
     pub(crate) async fn overview(&self, peer: Peer<'_>) -> Result<Overview, Problem> {
-        let (_permit, replacements) = (self.admit()?, self.forward.nodes().replacements());
-        let mut survey = self.forward.survey(self.time_left(peer)).await?;
+        let class = Class::new(Sort::Queries, "");
+        let (_search, time) = self.admit_search(class, None, peer.principal, self.time_left(peer)).await?;
+        let replacements = self.forward.nodes().replacements();
+        let mut survey = self.forward.survey(time).await?;
         survey.kinds.retain(|kind| peer.principal.grants.allow(Role::Replicate, Target::Kind(kind)));
         Ok(Overview {
             cluster: self.cluster_since(replacements)?,
@@ -86,7 +88,8 @@ impl<N: Nodes> Operations<N> {
         peer: Peer<'_>,
     ) -> FromCluster<(Vec<String>, Option<String>)> {
         let (after, limit) = (listing::begin(request)?, request.paging.checked_limit()?);
-        let (_turn, _permit, time) = self.admit_in_turn(&self.forward.listings, self.time_left(peer)).await?;
+        let class = Class::new(Sort::Queries, &request.kind).with_page(request.paging.limit.into());
+        let (_search, time) = self.admit_search(class, None, peer.principal, self.time_left(peer)).await?;
         let replacements = self.forward.nodes().replacements();
         let (kind, traceparent) = (&*request.kind, peer.traceparent);
         let listing = Listing {
@@ -159,12 +162,14 @@ impl<N: Nodes> Operations<N> {
         consistency: Consistency,
         peer: Peer<'_>,
     ) -> FromCluster<Vec<Result<Bytes, Problem>>> {
+        let class = Class::new(Sort::ReplicaReads, keys.first().map_or("", EntityKey::kind));
+        let _turn = self.admit_search(class, None, peer.principal, self.time_left(peer)).await?;
         let replacements = self.forward.nodes().replacements();
         let reads: Vec<_> = keys.iter().map(|key| self.read_replica(key, consistency, peer)).collect();
         let mut reads = pin!(stream::iter(reads).buffered(READS_AT_ONCE));
         let (mut results, mut bytes) = (Vec::with_capacity(keys.len()), 0);
         while bytes <= READ_BYTES_MAX
-            && let Some(result) = reads.next().await
+            && let Some(result) = as_admitted(reads.next()).await
         {
             bytes += result.as_ref().map_or(0, Bytes::len);
             results.push(of_one_entity(result)?);
@@ -178,6 +183,8 @@ impl<N: Nodes> Operations<N> {
         replicas: &[(EntityKey, &[u8])],
         peer: Peer<'_>,
     ) -> FromCluster<Vec<Result<Merged, Problem>>> {
+        let class = Class::new(Sort::ReplicaMerges, replicas.first().map_or("", |(key, _)| key.kind()));
+        let _turn = self.admit_search(class, None, peer.principal, self.time_left(peer)).await?;
         let replacements = self.forward.nodes().replacements();
         let merges = replicas.iter().enumerate().map(|(position, (key, replica))| {
             self.merge_replica(key, replica, peer).map(move |result| (position, result))
@@ -185,7 +192,7 @@ impl<N: Nodes> Operations<N> {
         // In any order, so that a shard without an owner does not use up the time of the others.
         let mut merges = pin!(stream::iter(merges.collect::<Vec<_>>()).buffer_unordered(MERGES_AT_ONCE));
         let mut results = Vec::with_capacity(replicas.len());
-        while let Some((position, result)) = merges.next().await {
+        while let Some((position, result)) = as_admitted(merges.next()).await {
             results.push((position, of_one_entity(result)?));
         }
         results.sort_by_key(|(position, _)| *position);

@@ -14,7 +14,7 @@ use super::Executor;
 use super::queued::Queued;
 
 /// This many commands are worth a batch beside those in flight.
-pub(super) const BATCH_COMMANDS_ENOUGH: usize = 64;
+const BATCH_COMMANDS_ENOUGH: usize = 64;
 /// Commands wait at most this long for a batch in flight, which may be waiting for a slow disk.
 const WAIT_MAX: Duration = Duration::from_millis(250);
 /// The length of a probe's sleep.

@@ -25,9 +25,8 @@ pub(crate) fn admit_ask(stage: &Stage, ask: Ask<'_>, latency_target: Option<Dura
     let answer = Answer::new(move |response| drop(sender.send(Answered::from(response))));
     let mut command = stage.command(&ask.within(Duration::from_secs(2)), answer);
 
-    let arrival =
-        Arrival { key: &command.key, now: stage.seams.clock.now(), deadline: command.deadline, latency_target };
-    command.answer = command.answer.admitted(stage.shard.admit(arrival).unwrap());
+    let arrival = Arrival { now: stage.seams.clock.now(), deadline: command.deadline, latency_target };
+    command.answer = command.answer.admitted(stage.shard.admit(arrival));
     stage.mailbox().try_send(command).unwrap();
     Pending(answered)
 }

@@ -2,6 +2,7 @@
 //! so no rule or limit is repeated here. The batch adds only a common caller, session, deadline and trace, and the order of each
 //! entity's commands.
 //!
+//! A batch waits for its turn once, with the weight of its items, and no gate then refuses an item that can still start in time.
 //! Once an item may have started, the batch's own status is 200. So a refusal of the batch means that nothing was applied (rule G2).
 
 mod answers;
@@ -9,7 +10,7 @@ mod answers;
 pub(super) mod fuzz;
 mod items;
 
-use std::time::Duration;
+use std::vec::IntoIter;
 
 use berth_shared::auth::Principal;
 use berth_shared::net::http_port::Connection;
@@ -26,7 +27,6 @@ use http::{Request, Response};
 use http_body_util::Full;
 use parking_lot::Mutex;
 use serde_json::Value;
-use tokio::sync::SemaphorePermit;
 
 use self::answers::Answers;
 use self::items::{Chain, Item};
@@ -34,7 +34,7 @@ use super::prefer::{PREFER, Preferences, TimeLeft};
 use super::prefix::Prefix;
 use super::socket::Ticket;
 use super::{Api, Body, Identity, accept, header, query_string};
-use crate::admission::LimitReached;
+use crate::admission::{self, Slot, as_admitted};
 use crate::nodes::Nodes;
 use crate::operations::body;
 use crate::operations::header::{BERTH_SESSION, IDEMPOTENCY_KEY, TRACEPARENT, TRACESTATE};
@@ -44,6 +44,8 @@ pub(crate) const READS_PATH: &str = "/v1/batch/reads";
 pub(crate) const COMMANDS_PATH: &str = "/v1/batch/commands";
 pub(crate) const ITEMS_MAX: usize = 100;
 const BYTES_MAX: usize = 2 * 1024 * 1024;
+const TOO_LATE: &str =
+    "half of the batch's deadline had passed before this request could start, so it was not applied; send it again";
 
 /// The requests that a batch takes. They have separate paths, so that a proxy or a client can tell which batches change nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -88,30 +90,36 @@ impl<N: Nodes> Api<N> {
         let (began, time) = (operations.seams.clock.now(), preferences.deadline());
         check_head(sort, parts)?;
 
-        let _place = operations.admission.batches.enter().ok_or_else(|| operations.refuse(LimitReached::Gateway))?;
+        let _place = operations.admission.enter_batch().map_err(|limit| operations.refuse(limit))?;
         let read = body::collect(body, BYTES_MAX);
         let read = operations.seams.spawner.timeout(operations.body_timeout.min(time), read).await;
         let text = read.ok_or_else(Problem::request_timeout)?.map_err(with_own_limit)?;
         let prefix = parts.extensions.get::<Prefix>();
         let chains = items::parse(sort, &body::without_mark(&text)?, prefix)?;
 
+        let sort = if sort == Sort::Reads { admission::Sort::ReadBatches } else { admission::Sort::WriteBatches };
+        let first_path = chains.iter().flatten().next().map_or("", |item| item.request.uri().path());
+        let deadline = began + time;
+        let slot = operations.admit_batch(sort, first_path, chains.len(), deadline).await?;
+
+        let now = operations.seams.clock.now();
         let batch = Batch {
             api: self,
             parts,
             principal,
             trace: TraceContext::parse(traceparent),
             is_minimal: preferences.minimal,
-            last_start: began + time / 2,
-            deadline: began + time,
+            last_start: now + deadline.since(now) / 2,
+            deadline,
             answers: Mutex::new(Answers::new(chains.iter().map(Vec::len).sum(), prefix)),
         };
-        Ok(batch.run(chains).await)
+        Ok(batch.run(chains, slot).await)
     }
 }
 
 impl<'a, N: Nodes> Batch<'a, N> {
     /// The future is boxed, because it contains that of [`Api::answer`], which contains this one.
-    fn run(self, chains: Vec<Chain>) -> BoxFuture<'a, Response<Body>> {
+    fn run(self, chains: Vec<Chain>, slot: Slot) -> BoxFuture<'a, Response<Body>> {
         Box::pin(async move {
             // The batch has paid like any request, and now its items pay instead.
             let (rates, caller) = (self.api.operations.rates.as_ref(), &*self.principal.name);
@@ -119,12 +127,10 @@ impl<'a, N: Nodes> Batch<'a, N> {
                 rates.refund(caller, self.now());
             }
 
-            let mut running = FuturesUnordered::new();
-            for chain in chains {
-                running.push(self.run_chain(chain));
-            }
-            while running.next().await.is_some() {}
-            drop(running);
+            let chains = Mutex::new(chains.into_iter());
+            let running: FuturesUnordered<_> =
+                slot.split().into_iter().map(|slot| self.run_chains(&chains, slot)).collect();
+            as_admitted(running.count()).await;
 
             let quota = rates.map(|rates| rates.left(caller, self.now()));
             let mut response = self.answers.into_inner().into_response();
@@ -135,22 +141,33 @@ impl<'a, N: Nodes> Batch<'a, N> {
         })
     }
 
+    /// Runs chains until none is left. There is usually a slot for each.
+    async fn run_chains(&self, chains: &Mutex<IntoIter<Chain>>, slot: Slot) {
+        let next = || chains.lock().next();
+        while let Some(chain) = next() {
+            self.run_chain(chain, &slot).await;
+        }
+    }
+
     /// Runs items in their order. A client may repeat a command whose outcome is not stored, so none may overtake such a command.
-    async fn run_chain(&self, chain: Chain) {
+    async fn run_chain(&self, chain: Chain, slot: &Slot) {
         let mut items = chain.into_iter();
         let refusal = loop {
             let Some(mut item) = items.next() else { return };
-            let _turn = match self.take_turn().await {
-                Ok(turn) => turn,
-                Err(problem) => {
-                    self.refuse(&item, problem.clone());
-                    break problem;
-                }
-            };
+            let began = self.now();
+            if began >= self.last_start {
+                let problem = Problem::new(Code::Overloaded, TOO_LATE);
+                self.refuse(&item, problem.clone());
+                break problem;
+            }
 
             let ticket = (items.len() > 0).then(Ticket::without_permit);
             self.complete(&mut item.request, ticket.clone());
             let response = self.api.answer(item.request).await;
+            // A shard without an owner is no reason to run fewer batches.
+            if !response.status().is_server_error() {
+                slot.observe(self.api.operations.forward.outcome(began, Some(0)));
+            }
             let body = self.answers.lock().add(item.place, response);
             if ticket.is_some_and(|ticket| !ticket.is_stored())
                 && let Some(problem) = obstacle(item.place, &body)
@@ -162,33 +179,6 @@ impl<'a, N: Nodes> Batch<'a, N> {
         for item in items {
             self.refuse(&item, refusal.clone());
         }
-    }
-
-    /// Waits until an item may start. Each takes a turn of a saturated gateway, or batches would get a hundred times their share.
-    async fn take_turn(&self) -> Result<SemaphorePermit<'a>, Problem> {
-        let late = || {
-            let detail = "half of the batch's deadline had passed before this request could start, so it was not applied; \
-                          send it again";
-            Problem::new(Code::Overloaded, detail)
-        };
-        let (operations, patience) = (&*self.api.operations, self.last_start.since(self.now()));
-        if patience == Duration::ZERO {
-            return Err(late());
-        }
-        if !operations.is_saturated()
-            && let Some(turn) = operations.admission.batches.try_turn()
-        {
-            return Ok(turn);
-        }
-
-        let waiting = async {
-            let turn = operations.admission.batches.take_turn().await.ok_or_else(late)?;
-            if operations.is_saturated() {
-                operations.wait_for_processor(patience).await?;
-            }
-            Ok::<_, Problem>(turn)
-        };
-        operations.seams.spawner.timeout(patience, waiting).await.unwrap_or_else(|| Err(late()))
     }
 
     /// Gives an item what it shares with the others.

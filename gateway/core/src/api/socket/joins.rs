@@ -125,6 +125,8 @@ fn begin<N: Nodes>(
     subscriptions: &mut Subscriptions,
 ) -> Result<Joined, Problem> {
     let (operations, principal) = (&api.operations, &caller.principal);
+    // A join cannot wait for a turn, so it is refused whenever a watch would be.
+    operations.check_processor("GET", PATH)?;
     let named = WatchedEntity { kind: join.kind.clone(), id: join.id.clone(), version: None };
     let key = api.admit_to_watch(&named, &caller.parts(HeaderMap::new()), principal)?.key;
     let hold = operations.hold_watched(principal, std::slice::from_ref(&key))?;

@@ -252,6 +252,7 @@ impl<N: Nodes> Requests<N> {
             let detail = "a socket has at most 128 unanswered requests, with 2 MiB in all; this one was not applied";
             return Err(Problem::new(Code::Overloaded, detail));
         }
+        self.api.operations.check_processor(&asked.method, envelope::path_of(asked))?;
         let request = envelope::open(asked, text)?;
         if *effect == Effect::Other {
             return Ok(Admitted { request, ticket: None, hold: None });
@@ -290,6 +291,7 @@ impl<N: Nodes> Requests<N> {
 
     fn answer(&self, id: Id, mut request: Request<Full<Bytes>>, caller: &Caller) -> Answer {
         caller.sign(&mut request);
+        request.extensions_mut().insert(crate::api::OfSocket);
         let api = self.api.clone();
         Box::pin(async move { envelope::answer(id, api.answer(request).await) })
     }

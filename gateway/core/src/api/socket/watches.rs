@@ -9,20 +9,21 @@ use berth_shared::auth::Principal;
 use berth_shared::problem::Code;
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
-use http::HeaderMap;
+use http::{HeaderMap, Method};
 
 use super::caller::Caller;
 use super::frames::Frames;
 use super::message::{self, Headers, Id, Watch};
 use super::returns::{Returns, Updates};
 use super::subscriptions::{Subject, Subscriptions};
+use crate::admission::Excess;
 use crate::api::{Api, watch};
 use crate::nodes::Nodes;
-use crate::operations::Operations;
 use crate::operations::header::BERTH_SESSION;
 use crate::operations::problem::Problem;
 use crate::operations::query::{Framed, Refresh, Report};
 use crate::operations::watch::{Snapshot, WatchTarget};
+use crate::operations::{DEADLINE_DEFAULT, Operations};
 
 /// Limits on the watches of one socket, and on their names and headers, which are kept while they run.
 const WATCHES_MAX: usize = 1024;
@@ -202,12 +203,21 @@ fn states<N: Nodes>(
         if is_stale {
             operations.seams.spawner.sleep(RETRY_PAUSE).await;
         }
+        let turn = match operations.is_saturated(operations.seams.clock.now()) {
+            true => operations
+                .wait_for_processor((&Method::GET, super::PATH), DEADLINE_DEFAULT, Excess::Refused)
+                .await
+                .map(Some),
+            false => Ok(None),
+        };
+
         let key = &target.key;
         let hold = operations.hold_watched(&principal, std::slice::from_ref(key));
         let watch = || operations.watches.watch(vec![target.clone()], &principal, &operations.awaits_kinds);
-        match hold.and_then(|hold| Ok((hold, watch()?))) {
-            Ok((hold, changes)) => {
+        match hold.and_then(|hold| Ok((turn?, hold, watch()?))) {
+            Ok((mut turn, hold, changes)) => {
                 let messages = changes.map(move |(key, snapshot)| {
+                    drop(turn.take());
                     // The stream owns the hold, so that both end together.
                     let _counted = &hold;
                     let has_content = !matches!(snapshot, Snapshot::Stale | Snapshot::Refused(..));

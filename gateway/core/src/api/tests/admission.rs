@@ -27,82 +27,100 @@ fn takes(api: &Api<Scripted>, millis: u64) {
     *api.operations.forward.nodes().takes.lock() = Duration::from_millis(millis);
 }
 
-#[tokio::test(start_paused = true)]
-async fn fewer_requests_are_taken_on_when_nodes_are_slow_and_more_when_they_are_quick_again() {
-    let api = api_with(MANY, Box::new(content));
-    takes(&api, 100);
-    for _ in 0..20 {
-        assert_eq!(refused_of(&api, "").await, 0);
-    }
-    takes(&api, 900);
-    for _ in 0..10 {
-        refused_of(&api, "").await;
-    }
-    let limit = api.operations.admission.limit();
-    assert!(limit < MANY / 2, "{limit}");
-    assert_eq!(refused_of(&api, "").await, MANY - limit);
-    takes(&api, 100);
-    for _ in 0..100 {
-        refused_of(&api, "").await;
-    }
-    assert_eq!((api.operations.admission.limit(), refused_of(&api, "").await), (MANY, 0));
+/// A gateway with room for many requests, whose only node owns all shards, and takes 400 ms for each request.
+fn roomy() -> Api<Scripted> {
+    let owners = (0..64).map(|shard| owner(shard, 1, 1)).collect();
+    let api = api_within(
+        Bounds { entity_share: None, ..bounds(4096) },
+        owners,
+        Box::new(|_, question, n| content(question, n)),
+    );
+    takes(&api, 400);
+    api
+}
+
+/// Sends 200 requests a second. Returns their statuses.
+async fn flood(api: &Api<Scripted>, method: &str, path: &str, seconds: u64) -> Vec<u16> {
+    let asking = (0..200 * seconds).map(async |number| {
+        api.operations.seams.spawner.sleep(Duration::from_millis(5 * number)).await;
+        ask(api, method, path, &[], "").await.status
+    });
+    join_all(asking).await
 }
 
 #[tokio::test(start_paused = true)]
-async fn past_reads_and_lost_attempts_do_not_lower_the_limit() {
-    let past = api_with(MANY, Box::new(|_, _| reply(&Reply::State { version: 1, state: b"1", seen: SEEN })));
-    takes(&past, 3000);
-    for _ in 0..10 {
-        assert_eq!(refused_of(&past, "?version=1").await, 0);
-    }
-    let cut = api_with(MANY, Box::new(|_, _| Err(CallError::MaybeExecuted)));
-    // Four attempts fit into a request's deadline.
-    takes(&cut, 1200);
-    for _ in 0..10 {
-        assert_eq!(refused_of(&cut, "").await, 0);
-    }
-    assert_eq!((past.operations.admission.limit(), cut.operations.admission.limit()), (MANY, MANY));
-    // An attempt lasts two seconds, and then counts as unanswered.
-    takes(&cut, 2000);
-    for _ in 0..5 {
-        refused_of(&cut, "").await;
-    }
-    assert!(cut.operations.admission.limit() < MANY);
-}
-
-/// Requests that wait, and requests that hold no permit, do not lower the limit.
-#[tokio::test(start_paused = true)]
-async fn waits_are_no_congestion() {
-    let shard = EntityKey::new("counter", "alice").unwrap().shard(64);
-    let token = Token::single(CLUSTER, shard, SEEN).encode();
-    let session = [("berth-session", token.as_str())];
-    let live = [("accept", "text/event-stream")];
-    // Requests without permits find all permits taken, so that the limit could drop.
-    for (query, headers, held, is_congested) in [
-        ("/events", &live[..], MANY, false),
-        ("?consistency=session", &session, 0, false),
-        ("?consistency=linearizable", &[], 0, true),
-        ("?consistency=stale", &[], 0, true),
+async fn nodes_learn_the_source_of_lasting_refusals() {
+    for (method, path, source, nodes) in [
+        ("GET", ALICE, "reads of the kind counter for counter/alice", &["node-1:1"][..]),
+        ("POST", ADD, "\"add\" commands of the kind counter for counter/alice", &["node-1:1"]),
+        ("GET", "/v1/entities/counter?limit=1000", "large queries of the kind counter", &["node-2:1", "node-3:1"]),
     ] {
-        let api = api_with(MANY, Box::new(content));
-        let now = api.operations.seams.clock.now();
-        let _held: Vec<_> = (0..held).map(|_| api.operations.admission.enter_node("node-1:1", now).unwrap()).collect();
-        takes(&api, 900);
-        for _ in 0..10 {
-            let path = format!("{ALICE}{query}");
-            let statuses = join_all((0..MANY).map(|_| ask(&api, "GET", &path, headers, ""))).await;
-            let served = statuses.iter().filter(|answer| answer.status == 200).count();
-            assert!(served == MANY || is_congested, "{query}: {served}");
-            // Live histories end when their clients have left.
-            api.operations.seams.spawner.sleep(Duration::from_millis(10)).await;
-        }
-        assert_eq!(api.operations.admission.least_node_limit() < MANY, is_congested, "{query}");
+        let api = roomy();
+        takes(&api, 1400);
+        let other = async {
+            api.operations.seams.spawner.sleep(Duration::from_secs(4)).await;
+            ask(&api, "GET", "/v1/entities/counter/alice/events", &[], "").await.status
+        };
+        let (statuses, other) = tokio::join!(flood(&api, method, path, 5), other);
+        assert!(other == 200 && statuses.contains(&200) && statuses.contains(&429), "{source}");
+
+        let reports = api.operations.forward.nodes().overloads.lock();
+        assert!(nodes.iter().all(|node| reports.contains(&((*node).to_owned(), source.to_owned()))), "{reports:?}");
+        assert!(reports.len() < 20, "{reports:?}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn older_nodes_get_no_reports() {
+    let api = roomy();
+    *api.operations.forward.nodes().version.lock() = ClusterVersion::LOAD_SHEDDING;
+    takes(&api, 1400);
+    assert!(flood(&api, "GET", ALICE, 5).await.contains(&429));
+    assert!(api.operations.forward.nodes().overloads.lock().is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_admitted_batch_is_finished() {
+    let api = roomy();
+    takes(&api, 1100);
+    let batch = async {
+        api.operations.seams.spawner.sleep(Duration::from_secs(6)).await;
+        let body = json!({"requests": vec![json!({"method": "GET", "path": ALICE}); 20]}).to_string();
+        ask(&api, "POST", "/v1/batch/reads", &[("prefer", "wait=30")], &body).await.json()
+    };
+
+    let (singles, batch) = tokio::join!(flood(&api, "GET", ALICE, 7), batch);
+    assert!(singles[1100..1200].contains(&429));
+    assert_eq!(batch["responses"].as_array().unwrap().iter().filter(|item| item["status"] == 200).count(), 20);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_silent_node_is_an_outage_and_no_overload() {
+    let api = roomy();
+    takes(&api, 60_000);
+    assert_eq!(flood(&api, "GET", ALICE, 3).await, [503; 600]);
+    assert!(!flood(&api, "GET", "/v1/entities/counter", 5).await.contains(&200));
+    assert!(api.operations.forward.nodes().overloads.lock().is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn buffered_pages_are_bounded_over_all_kinds() {
+    let api = roomy();
+    let list = async |kind| ask(&api, "GET", &format!("/v1/entities/kind{kind}"), &[], "").await.status;
+    let running = async {
+        api.operations.seams.spawner.sleep(Duration::from_millis(10)).await;
+        api.operations.admission.taken()
+    };
+    assert_eq!(tokio::join!(join_all((0..200).map(list)), running), (vec![200; 200], 128));
+}
+
+#[tokio::test(start_paused = true)]
+async fn long_polls_pass_no_gate() {
     let waiting = api_with(MANY, Box::new(empty));
     for _ in 0..10 {
         takes(&waiting, 5);
-        let path = format!("{ALICE}/events?wait=5");
-        let asking = join_all((0..MANY).map(|_| ask(&waiting, "GET", &path, &[], "")));
+        let poll = async |id| ask(&waiting, "GET", &format!("/v1/entities/counter/{id}/events?wait=5"), &[], "").await;
+        let asking = join_all((0..MANY).map(poll));
         let slower = async {
             waiting.operations.seams.spawner.sleep(Duration::from_millis(2)).await;
             takes(&waiting, 900);
@@ -124,7 +142,7 @@ fn empty(question: &Question<'_>, n: usize) -> Result<Bytes, CallError> {
     }
 }
 
-/// A read that a replica does not answer is sent to the owner in the time that is left, and the replica's limit soon drops.
+/// A read that a replica does not answer is sent to the owner in the time that is left.
 #[tokio::test(start_paused = true)]
 async fn a_replica_that_does_not_answer_costs_the_owner_nothing() {
     let owners = (0..64).map(|shard| owner(shard, 1, 1)).collect();
@@ -134,7 +152,6 @@ async fn a_replica_that_does_not_answer_costs_the_owner_nothing() {
     for _ in 0..20 {
         assert_eq!(refused_of(&api, "?consistency=stale").await, 0);
     }
-    assert!(api.operations.admission.least_node_limit() < MANY / 2, "{}", api.operations.admission.least_node_limit());
     let began = api.operations.seams.clock.now();
     let quick = refused_of(&api, "").await;
     assert_eq!((quick, api.operations.seams.clock.now().since(began)), (0, Duration::from_millis(5)));
@@ -186,28 +203,20 @@ async fn a_node_whose_disk_stalls_costs_the_shards_of_others_nothing() {
         let [(slow, asked), second, third] = commands_at_all(&api, 8).await;
         assert_eq!((second, third), ((0, asked), (0, asked)), "{stalls} ms");
         assert!(slow > asked / 2, "{slow} of {asked} refused where an attempt takes {stalls} ms");
-        assert!(api.operations.admission.least_node_limit() <= 24, "{}", api.operations.admission.least_node_limit());
-        assert_eq!(api.operations.admission.limit(), 4 * MANY, "the others keep up with everything");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn where_all_nodes_are_slow_the_gateway_takes_on_less() {
+async fn the_gauges_show_a_window_while_it_is_cut() {
     let api = of_three();
+    let gauges = || (api.operations.admission.limit(), api.operations.admission.least_node_limit());
     takes(&api, 1900);
-    for (refused, asked) in commands_at_all(&api, 8).await {
-        assert!(refused > asked / 2, "{refused} of {asked}");
-    }
-    assert!(api.operations.admission.limit() <= 72, "{}", api.operations.admission.limit());
-    assert_eq!(api.operations.admission.taken(), 0);
-    // Hardly any load, and the nodes are fast again.
+    flood(&api, "GET", ALICE, 5).await;
+    assert!(matches!(gauges(), (4..16, 4..16)), "{:?}", gauges());
+
     takes(&api, 5);
-    for number in 0..300 {
-        let path = format!("/v1/entities/counter/{}", id_at(number as u16 % 3 + 1, number));
-        assert_eq!(ask(&api, "GET", &path, &[], "").await.status, 200);
-        api.operations.seams.spawner.sleep(Duration::from_millis(200)).await;
-    }
-    assert_eq!((api.operations.admission.limit(), api.operations.admission.least_node_limit()), (4 * MANY, 2 * MANY));
+    flood(&api, "GET", ALICE, 2).await;
+    assert_eq!(gauges(), (2 * MANY, 2 * MANY));
 }
 
 #[tokio::test(start_paused = true)]
@@ -224,34 +233,6 @@ async fn shed_commands_get_429_within_their_deadline() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_shedding_shard_is_spared_most_refusals() {
-    let api = api(|_, _| reply(&Reply::Shed(Shed::QueueFull)));
-    for _ in 0..400 {
-        assert_eq!(ask(&api, "POST", ADD, &[], "").await.status, 429);
-    }
-    let sent = api.operations.forward.nodes().targets.lock().len();
-    assert!((100..200).contains(&sent), "{sent}");
-}
-
-#[tokio::test(start_paused = true)]
-async fn slow_reads_leave_room_for_commands() {
-    let api = api_with(2048, Box::new(content));
-    takes(&api, 1000);
-    let read = async |number: u64| {
-        api.operations.seams.spawner.sleep(Duration::from_millis(5 * number)).await;
-        ask(&api, "GET", &format!("/v1/entities/counter/{number}"), &[], "").await.status
-    };
-    let command = async {
-        api.operations.seams.spawner.sleep(Duration::from_millis(2300)).await;
-        ask(&api, "POST", ADD, &[], "").await.status
-    };
-
-    let (reads, command) = tokio::join!(join_all((0..600).map(read)), command);
-    assert!(reads[..200].iter().all(|status| *status == 200) && reads[400..].contains(&429), "{reads:?}");
-    assert_eq!(command, 200);
-}
-
-#[tokio::test(start_paused = true)]
 async fn only_settled_commands_to_new_nodes_may_be_shed() {
     let api = api(|question, n| if n == 1 { Err(CallError::MaybeExecuted) } else { content(question, n) });
     let nodes = api.operations.forward.nodes();
@@ -264,10 +245,14 @@ async fn only_settled_commands_to_new_nodes_may_be_shed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn commands_within_the_nodes_own_queue_lower_no_limit() {
+async fn few_slow_commands_are_no_overload() {
     let api = of_three();
     takes(&api, 1200);
-    assert!(commands_at_all(&api, 2).await.iter().all(|(refused, _)| *refused == 0));
+    let asking = (0..600).map(async |number| {
+        api.operations.seams.spawner.sleep(Duration::from_millis(20 * number)).await;
+        ask(&api, "POST", &format!("/v1/entities/counter/{number}/add"), &[], "").await.status
+    });
+    assert_eq!(join_all(asking).await, [200; 600]);
 }
 
 /// A gateway that admits two commands and two reads of each entity at once.
@@ -416,7 +401,7 @@ async fn listings_at_once(count: usize, millis: u64, prefer: &str) -> Vec<u16> {
     let listings = join_all((0..count).map(|_| ask(&api, "GET", "/v1/entities/counter", &headers, "")));
     let between = async {
         api.operations.seams.spawner.sleep(Duration::from_millis(10)).await;
-        assert_eq!(api.operations.admission.taken(), 32, "the others wait without a permit");
+        assert_eq!(api.operations.admission.taken(), 16, "the others wait without a permit");
         ask(&api, "POST", ADD, &[], "").await.status
     };
     let (listings, between) = tokio::join!(listings, between);
@@ -427,8 +412,8 @@ async fn listings_at_once(count: usize, millis: u64, prefer: &str) -> Vec<u16> {
 /// Each listing in progress buffers pages of all nodes, and holds a permit for requests in flight.
 #[tokio::test(start_paused = true)]
 async fn listings_queue_within_their_deadline() {
-    assert_eq!(listings_at_once(50, 1900, "wait=30").await, [200; 50]);
-    assert_eq!(listings_at_once(50, 1900, "wait=3").await, [[200; 32].as_slice(), &[429; 18]].concat());
+    assert_eq!(listings_at_once(40, 1900, "wait=30").await, [200; 40]);
+    assert_eq!(listings_at_once(50, 1900, "wait=3").await, [[200; 16].as_slice(), &[429; 34]].concat());
 }
 
 #[tokio::test(start_paused = true)]
@@ -449,7 +434,7 @@ async fn one_tenants_listings_leave_room_for_another() {
 
 #[tokio::test(start_paused = true)]
 async fn the_queue_of_listings_is_bounded() {
-    let room = 32 + crate::admission::turnstile::WAITING_MAX;
+    let room = 16 + crate::admission::SEARCHES_WAITING_MAX;
     let statuses = listings_at_once(room + 5, 20, "wait=30").await;
     assert_eq!(statuses.iter().filter(|status| **status == 200).count(), room);
 }

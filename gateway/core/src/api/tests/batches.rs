@@ -124,7 +124,7 @@ async fn batches_leave_half_of_the_permits_to_others() {
     let batches = futures_util::future::join_all((0..5).map(|_| send(&api, READS, &[], (0..100).map(read).collect())));
     let single = async {
         api.operations.seams.spawner.sleep(Duration::from_millis(50)).await;
-        assert_eq!(api.operations.admission.taken(), 8);
+        assert_eq!(api.operations.admission.taken(), 4, "batches of commands may take as many");
         ask(&api, "POST", ADD, &[], "").await
     };
 

@@ -141,7 +141,8 @@ async fn a_cursor_with_a_time_only_goes_back() {
 #[tokio::test(start_paused = true)]
 async fn pages_beyond_the_limit_wait_their_turn() {
     let mut api = gateway(|range| events(range, "", &[]));
-    Arc::get_mut(&mut api.operations).unwrap().admission = Admission::new(bounds(64));
+    Arc::get_mut(&mut api.operations).unwrap().admission =
+        Admission::new(bounds(64), api.operations.seams.clock.clone());
     let pages = futures_util::future::join_all((0..100).map(|_| page(&api, ""))).await;
     assert!(pages.iter().all(|(events, ..)| events == "a1 a2"));
 }

@@ -43,8 +43,6 @@ const RETRY_WAIT: TimeLimit = TimeLimit::from_millis(100).plus_trips(2);
 const ROUNDS_MAX: u32 = 4;
 /// Time for which a request without a wait goes on while nodes find only events that are not selected.
 const SCAN_TIME: Duration = Duration::from_secs(1);
-/// Maximum number of concurrent pages without a wait, each of which buffers up to a page of every node. More wait.
-pub(super) const PAGES_MAX: usize = 64;
 /// Pause before a range is asked for again after a delay that is not brief.
 const LONG_PAUSE: Duration = Duration::from_millis(500);
 

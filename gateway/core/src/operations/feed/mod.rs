@@ -21,6 +21,7 @@ use super::live::OUTAGE_MAX;
 use super::parse::format_time;
 use super::problem::Problem;
 use super::streams::StreamPermit;
+use crate::admission::{Class, Sort};
 use crate::forward::feed::cursor::Filter;
 use crate::forward::feed::{Break, Delay, Failure, FeedQuery, Patience, Reading};
 use crate::nodes::Nodes;
@@ -62,10 +63,11 @@ impl<N: Nodes> Operations<N> {
         time: Duration,
         traceparent: &str,
     ) -> Result<Page, Problem> {
+        let class = class_of(&parameters);
         let mut follower = self.follower(parameters, principal, about, traceparent)?;
         let patience = Patience { wait, time, ends_caught_up: false };
         let page = if wait.is_zero() {
-            let (_turn, _permit, time) = self.admit_in_turn(&self.forward.feed_pages, time).await?;
+            let (_search, time) = self.admit_search(class, None, principal, time).await?;
             follower.page(Patience { time, ..patience }, &CancellationToken::new()).await
         } else {
             follower.page(patience, self.enter_stream(principal)?.ending()).await
@@ -82,8 +84,10 @@ impl<N: Nodes> Operations<N> {
         time: Duration,
         traceparent: &str,
     ) -> Result<(Page, Follower<N>, StreamPermit), Problem> {
+        let class = class_of(&parameters);
         let mut follower = self.follower(parameters, principal, about, traceparent)?;
         let permit = self.enter_stream(principal)?;
+        let (_search, time) = self.admit_search(class, None, principal, time).await?;
         let patience = Patience { wait: Duration::ZERO, time, ends_caught_up: true };
         let first = follower.page(patience, permit.ending()).await.map_err(|failure| follower.problem(failure))?;
         (follower.cursor, follower.is_caught_up) = (first.cursor.clone(), first.is_caught_up);
@@ -220,4 +224,8 @@ fn delayed(delay: Delay) -> Problem {
             ),
         ),
     }
+}
+
+fn class_of(parameters: &Parameters) -> Class<'static> {
+    Class::new(Sort::Feed, "").with_page(parameters.limit.unwrap_or_default())
 }

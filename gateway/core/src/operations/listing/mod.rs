@@ -12,6 +12,7 @@ use super::Operations;
 use super::parse::check_kind;
 use super::problem::Problem;
 use super::query::{Answer, Caller, Entity, FoundPage, ListRequest};
+use crate::admission::{Class, Sort};
 use crate::forward::Acting;
 use crate::forward::listing::{Entry, Listing, Page};
 use crate::forward::scatter::Failure;
@@ -22,7 +23,9 @@ impl<N: Nodes> Operations<N> {
     pub(crate) async fn list(&self, request: &ListRequest, caller: Caller<'_>) -> Result<Answer<FoundPage>, Problem> {
         let ListRequest { kind, prefix, paging } = request;
         let (after, limit) = (begin(request)?, paging.checked_limit()?);
-        let (_permits, time) = self.admit_search(ancestor_of_prefix(kind, prefix), caller.time).await?;
+        let (class, family) =
+            (Class::new(Sort::Queries, kind).with_page(paging.limit.into()), ancestor_of_prefix(kind, prefix));
+        let (_search, time) = self.admit_search(class, family.as_ref(), caller.principal, caller.time).await?;
         let state_bytes_max = paging.includes_state.then_some(PAGE_BYTES_MAX);
         let grants = &caller.principal.grants;
         let (acting, prefixes) = match grants.readable(kind, prefix) {

@@ -47,6 +47,7 @@ use self::spelling::Respelled;
 use super::Operations;
 use super::problem::{Problem, ProblemCode};
 use super::staleness::Lag;
+use crate::admission::{Class, Sort};
 use crate::forward::catalog::{Asked, Subject};
 use crate::forward::query::{FullPage, Page, Rows, Sources};
 use crate::forward::scatter::Failure;
@@ -66,6 +67,8 @@ const USERS_HINT: &str = "the role use cannot query an index that has a field wh
 trait Request: Send + Sync + 'static {
     type Content: Clone + PartialEq + Send + Sync + 'static;
 
+    fn class(&self) -> Class<'_>;
+
     /// Checks what can be checked without the kind's schema.
     fn question(&self) -> Result<Question<'_>, Problem>;
 
@@ -81,6 +84,10 @@ trait Request: Send + Sync + 'static {
 
 impl Request for QueryRequest {
     type Content = FoundPage;
+
+    fn class(&self) -> Class<'_> {
+        Class::new(Sort::Queries, &self.kind).with_page(self.paging.limit.into())
+    }
 
     fn question(&self) -> Result<Question<'_>, Problem> {
         self.paging.checked_limit()?;
@@ -152,6 +159,10 @@ impl Request for QueryRequest {
 impl Request for TotalsRequest {
     type Content = Totals;
 
+    fn class(&self) -> Class<'_> {
+        Class::new(Sort::Totals, &self.kind)
+    }
+
     fn question(&self) -> Result<Question<'_>, Problem> {
         let totals = [&*self.group, &*self.sum, &*self.min, &*self.max];
         Question { totals, is_for_totals: true, ..Question::new(&self.kind, &self.conditions, self.consistency) }
@@ -200,12 +211,13 @@ impl<N: Nodes> Operations<N> {
         let (deadline, mut left) = (self.seams.clock.now() + caller.time, caller.time);
         let mut backoff = Backoff::new(BUILDING_PAUSE_FIRST, BUILDING_PAUSE_MAX);
         loop {
-            let (permits, time) = self.admit_search(question.family(), left).await?;
+            let (search, time) =
+                self.admit_search(request.class(), question.family().as_ref(), caller.principal, left).await?;
             let problem = match self.run(request, question, Caller { time, ..caller }).await {
                 Err(problem) if problem.code() == ProblemCode::Shared(Code::Building) => problem,
                 result => return result,
             };
-            drop(permits);
+            drop(search);
 
             // Its owner now prepares the family before all others. A whole kind may take minutes.
             let pause = backoff.step();

@@ -19,10 +19,10 @@ use crate::nodes::Nodes;
 use crate::operations::lanes::Lanes;
 use crate::operations::tags::history_at;
 
-/// Concurrent reads per node: a quarter of the default for `in_flight_min`, which leaves the rest to commands.
+/// Concurrent reads per node. The others wait here, where no time limit runs.
 const READS_PER_NODE_MAX: usize = 16;
 /// Concurrent reads per shard, so that a shard without a quorum does not take all the turns of its node.
-const READS_PER_SHARD_MAX: usize = 2;
+const READS_PER_SHARD_MAX: usize = 8;
 /// With more watchers than this, a read asks for all readers instead of naming them.
 const NAMED_MAX: usize = 4096;
 /// Time limit of a read, once it has its turn.

@@ -1,7 +1,7 @@
 //! Notices that commands keep expiring in a shard's queue. Pure.
 //!
-//! A shard that serves few commands per second can be overloaded with a queue that is too short for its [limit](super::limit).
-//! The excess then expires. That needs no other remedy, but it must be reported like any overload.
+//! A shard that serves few commands per second can be overloaded by fewer than its gateways always let through. The excess then
+//! expires. That needs no other remedy, but it must be reported like any overload.
 
 use std::time::Duration;
 
@@ -37,5 +37,24 @@ impl Expiries {
     /// When a command has last expired, after others had done so for several seconds.
     pub(super) fn lasting_at(&self) -> Option<BootInstant> {
         self.lasting_at
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn are_lasting(seconds: &[u64]) -> bool {
+        let mut expiries = Expiries::default();
+        for (total, second) in (1..).zip(seconds) {
+            expiries.observe(BootInstant(0) + Duration::from_secs(*second), total);
+        }
+        expiries.lasting_at().is_some()
+    }
+
+    #[test]
+    fn bursts_of_expiries_are_no_overload() {
+        assert!(!are_lasting(&[0, 1, 2, 3, 6, 7, 8]));
+        assert!(are_lasting(&[0, 1, 2, 3, 4, 5]));
     }
 }

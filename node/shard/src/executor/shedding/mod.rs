@@ -1,39 +1,37 @@
-//! Load shedding: refuses clients' commands while a shard gets more than it can decide. It counts the waiting commands by
-//! their [`Ticket`]s. [`limit`] decides how many may wait, and [`shares`] finds the families that are let in beyond that.
+//! Load shedding: refuses the clients' commands that have waited too long at a shard, and knows whether the shard is overloaded.
+//! It counts the waiting commands by their [`Ticket`]s.
+//!
+//! Gateways keep the queue short, and report what they refuse. So commands expire here only until the gateways have adapted, or
+//! if even a few from each gateway are too many.
 //!
 //! Messages, timers and the system shard's commands have no ticket, so they are neither counted nor shed.
 
 mod expiries;
-mod limit;
-mod shares;
 mod ticket;
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use berth_shared::entity_permits::root_of;
-use berth_shared::key::EntityKey;
-use berth_shared::protocol::shedding::Shed;
-use berth_shared::seam::{BootInstant, simulation};
+use berth_shared::protocol::shedding::Overload;
+use berth_shared::seam::BootInstant;
 
-use super::pacing::BATCH_COMMANDS_ENOUGH;
 use crate::Shard;
 use expiries::Expiries;
-use limit::{Queue, QueueLimit};
-use shares::Shares;
 use ticket::Counts;
 pub use ticket::Ticket;
 
 /// A shard counts as overloaded for this long after its last refusal, so that each scrape of its metrics sees that.
 const REPORTED_FOR: Duration = Duration::from_secs(30);
+/// Limit on the sources of an overload that a shard remembers.
+const SOURCES_MAX: usize = 3;
 
 /// A client's command on its way into a shard's mailbox.
 #[derive(Clone, Copy, Debug)]
-pub struct Arrival<'a> {
-    pub key: &'a EntityKey,
+pub struct Arrival {
     pub now: BootInstant,
     /// The end of the gateway's attempt.
     pub deadline: BootInstant,
@@ -50,7 +48,7 @@ pub struct QueueReading {
     pub served: u64,
     /// That of the last command that had one.
     pub latency_target: Option<Duration>,
-    /// When a command was last shed because the queue was full.
+    /// When a gateway has last reported that it refuses commands.
     pub refused_at: Option<BootInstant>,
 }
 
@@ -58,38 +56,76 @@ pub struct QueueReading {
 pub(super) struct Shedder {
     counts: Arc<Counts>,
     is_saturated: AtomicBool,
-    policy: Mutex<Policy>,
+    signs: Mutex<Signs>,
 }
 
+/// The signs of an overload.
 #[derive(Debug, Default)]
-struct Policy {
-    limit: QueueLimit,
+struct Signs {
     expiries: Expiries,
-    shares: Shares,
+    /// The requests that gateways refuse, each with the time of its last report. The newest is first.
+    sources: VecDeque<(String, BootInstant)>,
+    commands_refused_at: Option<BootInstant>,
     latency_target: Option<Duration>,
 }
 
 impl Shard {
-    /// Admits a command to the shard's queue, or sheds it. The ticket belongs into the command's answer.
-    pub fn admit(&self, arrival: Arrival<'_>) -> Result<Ticket, Shed> {
-        self.executor.shedder.admit(arrival)
+    /// Counts a command towards the shard's queue. The ticket belongs into the command's answer.
+    pub fn admit(&self, Arrival { now, deadline, latency_target }: Arrival) -> Ticket {
+        let Shedder { counts, signs, .. } = &self.executor.shedder;
+        let mut signs = signs.lock();
+        signs.expiries.observe(now, counts.expired());
+        signs.latency_target = latency_target.or(signs.latency_target);
+
+        // The rest of the attempt is for the commit, or for the refusal's way back.
+        let expires = latency_target.map(|_| now + deadline.since(now) * 3 / 4);
+        Ticket::new(counts, now, expires)
     }
 
-    /// True if the shard has recently shed commands because its queue was full, or because they kept expiring in it.
+    /// Notes that a command of this shard was refused because too many others are unanswered.
+    pub fn note_excess(&self) {
+        self.executor.shedder.counts.count_excess();
+    }
+
+    /// Takes a gateway's report.
+    pub fn note_overload(&self, overload: Overload<'_>, now: BootInstant) {
+        let mut signs = self.executor.shedder.signs.lock();
+        signs.sources.retain(|(source, _)| source != overload.source);
+        signs.sources.push_front((overload.source.to_owned(), now));
+        signs.sources.truncate(SOURCES_MAX);
+        if overload.commands > 0 {
+            signs.commands_refused_at = Some(now);
+        }
+    }
+
+    /// True if the shard or a gateway has recently kept refusing its requests.
     pub fn is_overloaded(&self, now: BootInstant) -> bool {
-        self.executor.shedder.is_overloaded(now)
+        !self.overload_sources(now).is_empty()
+    }
+
+    /// Describes those requests for people.
+    pub fn overload_sources(&self, now: BootInstant) -> Vec<String> {
+        let signs = self.executor.shedder.signs.lock();
+        let is_recent = |at: BootInstant| now.since(at) < REPORTED_FOR;
+        let reported = signs.sources.iter().filter(|(_, at)| is_recent(*at));
+
+        let mut sources: Vec<String> = reported.map(|(source, _)| source.clone()).collect();
+        if sources.is_empty() && signs.expiries.lasting_at().is_some_and(is_recent) {
+            sources.push("commands".to_owned());
+        }
+        sources
     }
 
     pub fn read_queue(&self) -> QueueReading {
-        let Shedder { counts, is_saturated, policy } = &self.executor.shedder;
+        let Shedder { counts, is_saturated, signs } = &self.executor.shedder;
         let in_flight = if is_saturated.load(Ordering::Relaxed) { counts.started() } else { 0 };
-        let policy = policy.lock();
+        let signs = signs.lock();
 
         QueueReading {
             waiting: counts.waiting() + in_flight,
             served: counts.served(),
-            latency_target: policy.latency_target,
-            refused_at: policy.limit.refused_at(),
+            latency_target: signs.latency_target,
+            refused_at: signs.commands_refused_at,
         }
     }
 }
@@ -99,49 +135,4 @@ impl Shedder {
     pub(super) fn set_saturated(&self, is_saturated: bool) {
         self.is_saturated.store(is_saturated, Ordering::Relaxed);
     }
-
-    fn is_overloaded(&self, now: BootInstant) -> bool {
-        let policy = self.policy.lock();
-        let shed_at = policy.limit.refused_at().max(policy.expiries.lasting_at());
-        shed_at.is_some_and(|at| now.since(at) < REPORTED_FOR)
-    }
-
-    fn admit(&self, Arrival { key, now, deadline, latency_target }: Arrival<'_>) -> Result<Ticket, Shed> {
-        let Some(target) = latency_target else { return Ok(Ticket::new(&self.counts, now, None)) };
-        let mut policy = self.policy.lock();
-        policy.expiries.observe(now, self.counts.expired());
-        if simulation::sheds() || !policy.admits(key, now, target, self.queue()) {
-            return Err(Shed::QueueFull);
-        }
-
-        // The rest of the attempt is for the commit, or for the refusal's way back.
-        let expires = now + deadline.since(now) * 3 / 4;
-        Ok(Ticket::new(&self.counts, now, Some(expires)))
-    }
-
-    /// A slow disk or a distant region keeps many commands in flight, and delays none of them by that. On a saturated node,
-    /// those beyond one good batch wait for the processor just like the undecided ones.
-    fn queue(&self) -> Queue {
-        let is_saturated = self.is_saturated.load(Ordering::Relaxed);
-        let in_flight = if is_saturated { self.counts.started().saturating_sub(BATCH_COMMANDS_ENOUGH) } else { 0 };
-
-        Queue { waiting: self.counts.waiting() + in_flight, served: self.counts.served() }
-    }
 }
-
-impl Policy {
-    fn admits(&mut self, key: &EntityKey, now: BootInstant, target: Duration, queue: Queue) -> bool {
-        self.latency_target = Some(target);
-        self.limit.observe(now, target, queue);
-        if !self.limit.is_congested() {
-            self.shares.clear();
-            return true;
-        }
-
-        let is_quiet = self.shares.count(root_of(key).hash64(), now);
-        self.limit.admits(now, queue, is_quiet)
-    }
-}
-
-#[cfg(test)]
-mod tests;

@@ -55,6 +55,10 @@ impl Counts {
         self.expired.load(Ordering::Relaxed)
     }
 
+    pub(super) fn count_excess(&self) {
+        self.expired.fetch_add(1, Ordering::Relaxed);
+    }
+
     fn serve(&self) {
         self.waiting.fetch_sub(1, Ordering::Relaxed);
         self.served.fetch_add(1, Ordering::Relaxed);
@@ -79,7 +83,7 @@ impl Ticket {
     }
 
     pub(in crate::executor) fn count_as_excess(&self) {
-        self.counts.expired.fetch_add(1, Ordering::Relaxed);
+        self.counts.count_excess();
     }
 
     /// Ends the wait. Returns the time of the command's arrival, unless it has left the queue before.

@@ -19,7 +19,6 @@ mod roster;
 mod run;
 mod shared;
 mod subscription;
-mod turns;
 mod viewer;
 
 use std::fmt;
@@ -44,7 +43,6 @@ use self::frames::Families;
 use self::kind::Kinds;
 use self::shared::Table;
 use self::subscription::Subscription;
-use self::turns::{Turn, Turns};
 use super::plan::Question;
 use super::{Answer, Caller, Condition, FoundPage, Operator, QueryRequest, Request, Totals, TotalsRequest};
 use crate::nodes::Nodes;
@@ -67,7 +65,6 @@ pub(crate) struct LiveQueries {
     totals: Table<TotalsRequest>,
     kinds: Kinds,
     families: Families,
-    turns: Turns,
     unhurried_turns: Semaphore,
     replica_turns: Semaphore,
     /// When any of them last got an answer.
@@ -182,7 +179,6 @@ impl LiveQueries {
             totals: Table::default(),
             kinds: Kinds::default(),
             families: Families::default(),
-            turns: Turns::new(),
             unhurried_turns: Semaphore::new(UNHURRIED_RUNS_MAX),
             replica_turns: Semaphore::new(REPLICA_READS_MAX),
             answered_at: Mutex::default(),
@@ -195,20 +191,19 @@ impl LiveQueries {
         move || (pages.lock().len() + totals.lock().len() + framed()) as f64
     }
 
-    /// Waits for a turn to run. A query that becomes urgent meanwhile overtakes those that are not.
-    async fn turn(&self, due: &Due, tenant: Arc<str>) -> (Option<SemaphorePermit<'_>>, Turn) {
-        let unhurried = tokio::select! {
+    /// Holds back a query that is not urgent while enough others of its sort run or wait, unless it becomes urgent meanwhile.
+    async fn let_urgent_ones_pass(&self, due: &Due) -> Option<SemaphorePermit<'_>> {
+        tokio::select! {
             biased;
             () = due.reaches(Urgency::High) => None,
             turn = self.unhurried_turns.acquire() => turn.ok(),
-        };
-        (unhurried, self.turns.take(tenant).await)
+        }
     }
 }
 
 impl fmt::Debug for LiveQueries {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("LiveQueries").field("turns", &self.turns).finish_non_exhaustive()
+        f.debug_struct("LiveQueries").finish_non_exhaustive()
     }
 }
 

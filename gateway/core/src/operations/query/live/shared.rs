@@ -18,7 +18,6 @@ use super::due::{Due, Round, Urgency};
 use super::kind::Interest;
 use super::roster::{Admitted, Roster, Seat};
 use super::run::{Run, not_shared};
-use super::turns::tenant_of;
 use super::viewer::{Rights, Viewer};
 use super::{PAUSE_FACTOR, RETRY_PAUSE, Shareable, is_temporary};
 use crate::nodes::Nodes;
@@ -230,7 +229,9 @@ impl<N: Nodes, R: Shareable> Runner<N, R> {
 
     async fn attempt(&self) -> (Round, Ran<R::Content>, Duration) {
         let Operations { live_queries, seams, .. } = &*self.operations;
-        let _turn = live_queries.turn(&self.due, tenant_of(self.key.request.conditions(), &self.principal)).await;
+        let (class, family) = (self.key.request.class(), self.key.request.family());
+        let _unhurried = live_queries.let_urgent_ones_pass(&self.due).await;
+        let _search = self.operations.admit_live_run(class, family.as_ref(), &self.principal).await;
         let (round, began) = (self.due.begin(), seams.clock.now());
         let ran = self.read().await;
         if ran.result.is_ok() {

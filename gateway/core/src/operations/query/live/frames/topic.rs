@@ -18,7 +18,6 @@ use super::super::kind::Interest;
 use super::super::roster::{Members, Roster, Seat};
 use super::super::run::Run;
 use super::super::shared::{INTERVAL_MIN, Key};
-use super::super::turns::tenant_of;
 use super::super::viewer::Viewer;
 use super::family::{Family, View};
 use super::reading::{Footprint, Found, Kept, Outcome, Reading};
@@ -182,7 +181,7 @@ impl<N: Nodes> Read<N> {
         content: impl FnOnce(R::Content) -> Content,
     ) -> (Found, Option<Footprint>) {
         let (operations, request) = (&*self.operations, &*key.request);
-        let _turn = operations.live_queries.turns.take(tenant_of(request.conditions(), &self.principal)).await;
+        let _search = operations.admit_live_run(request.class(), request.family().as_ref(), &self.principal).await;
         let (interest, began) = (Interest::detached(request), self.now());
         let outcome = tokio::select! {
             biased;

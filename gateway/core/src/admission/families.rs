@@ -1,0 +1,76 @@
+//! The gates for the commands of each family. Those run one after the other, and the other families of the shard wait behind
+//! them. So while other families have commands too, a family gets only the window that it finishes within a small part of the
+//! latency target.
+
+use std::time::Duration;
+
+use berth_shared::round_trip::RoundTrip;
+use berth_shared::seam::BootInstant;
+use parking_lot::Mutex;
+
+use super::fair_queue::Tenant;
+use super::gate::{Bounds, Size};
+use super::gates::{Arrival, Gates, Key, Refused, Slot};
+use super::window::Range;
+
+/// The range of a family's commands in flight, unless `entity_share` is set.
+const SHARE_MIN: u64 = 4;
+const SHARE_MAX: u64 = 32;
+/// The share of a family without competition, or with a distant owner: enough to write its log at about full speed.
+const FULL_SHARE: u64 = 64;
+/// The latency target is this many times the target of a family's window, whose goal is then a tenth of it.
+const TARGET_DIVISOR: u32 = 15;
+/// Time for which a command of another family counts as competition.
+const OTHERS_LAST: Duration = Duration::from_secs(1);
+
+#[derive(Debug)]
+pub(super) struct Families {
+    gates: Gates,
+    share: Option<u64>,
+    target: Duration,
+    recent: Mutex<Recent>,
+}
+
+#[derive(Debug, Default)]
+struct Recent {
+    newest: Option<(Tenant, BootInstant)>,
+    /// Time of the last command of any other family than `newest`.
+    before: Option<BootInstant>,
+}
+
+impl Families {
+    pub(super) fn new(entity_share: Option<usize>, latency_target: Duration) -> Self {
+        Self {
+            gates: Gates::new(latency_target, 0),
+            share: entity_share.map(|share| share as u64),
+            target: latency_target / TARGET_DIVISOR,
+            recent: Mutex::default(),
+        }
+    }
+
+    pub(super) fn join(&self, arrival: Arrival, round_trip: RoundTrip, reserve_left: f64) -> Result<Slot, Refused> {
+        let fixed = self.share.or(round_trip.is_long().then_some(FULL_SHARE));
+        let (least, most) = fixed.map_or((SHARE_MIN, SHARE_MAX), |share| (share, share));
+        // The same window holds the full share of light commands, or the least share of heavy ones.
+        let heavy = FULL_SHARE.div_ceil(least);
+        let has_competition = self.recent.lock().note(arrival.tenant, arrival.now);
+        let size = Size { items: 1, weight: if has_competition { heavy } else { 1 } };
+
+        // The only tenant of a gate gets half of its window.
+        let range = Range { floor: 2 * least * heavy, start: 2 * least * heavy, max: 2 * most * heavy };
+        let bounds = Bounds { range, target: self.target, running_max: least * heavy, waiting_max: usize::MAX };
+        self.gates.join(Key { node: None, class: arrival.tenant }, arrival, size, reserve_left, || bounds)
+    }
+}
+
+impl Recent {
+    /// Notes a command, and returns whether other families have had any within [`OTHERS_LAST`].
+    fn note(&mut self, family: Tenant, now: BootInstant) -> bool {
+        if let Some((other, at)) = self.newest.replace((family, now))
+            && other != family
+        {
+            self.before = Some(at);
+        }
+        self.before.is_some_and(|at| now.since(at) < OTHERS_LAST)
+    }
+}

@@ -1,0 +1,231 @@
+//! A gate lets as many requests run as its [window](super::window) allows. The others wait in a [fair queue](super::fair_queue).
+//! Pure, except that it wakes its waiters.
+//!
+//! Nothing is refused until a request has waited in vain, so a burst drains. From then on the gate is
+//! [overloaded](super::overload), and at once refuses the requests that would wait for more than a moment.
+//!
+//! A tenant's own weight counts twice against the window. So one tenant gets at most half of it, and two get two thirds. That
+//! leaves room for the next tenant, however slow the requests of the others are.
+
+use std::time::Duration;
+
+use berth_shared::seam::BootInstant;
+use tokio::sync::oneshot;
+
+use super::class::BYTES_PER_WEIGHT;
+use super::fair_queue::{FairQueue, Number, Tenant};
+use super::overload::Overload;
+use super::trend::Trend;
+use super::window::{Demand, Range, Sample, Window};
+
+/// An overloaded gate lets at least this many requests wait.
+const WAITING_MIN: f64 = 2.0;
+/// The size of answers is a moving average over about this many.
+const ANSWERS_AVERAGED: u64 = 8;
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Bounds {
+    pub(super) range: Range,
+    /// The latency that the window aims for.
+    pub(super) target: Duration,
+    /// Limit on the items in flight, whatever they weigh.
+    pub(super) running_max: u64,
+    /// Limit on the requests that a new one may have to wait for.
+    pub(super) waiting_max: usize,
+}
+
+/// The size of a request.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Size {
+    /// More than one only for a batch.
+    pub(super) items: u64,
+    /// That of each item.
+    pub(super) weight: u64,
+}
+
+/// A request's part of the window.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Grant {
+    pub(super) size: Size,
+    /// The weight that counted against the window when it began.
+    pub(super) load: u64,
+}
+
+#[derive(Debug)]
+pub(super) enum Place {
+    Running(Grant),
+    Waiting(Number, oneshot::Receiver<Grant>),
+}
+
+/// Refusals that have lasted, since the last report.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Report {
+    pub(crate) refused: u64,
+    /// True if the tenant of the last one has most of the waiting requests.
+    pub(crate) is_one_tenant: bool,
+}
+
+#[derive(Debug)]
+pub(super) struct Gate {
+    bounds: Bounds,
+    window: Window,
+    trend: Trend,
+    queue: FairQueue<(Size, oneshot::Sender<Grant>)>,
+    /// The items in flight, and their weight.
+    running: u64,
+    held: u64,
+    answer_bytes: u64,
+    /// The items that were answered within about the last second.
+    rate: f64,
+    observed_at: BootInstant,
+    answered_at: Option<BootInstant>,
+    overload: Option<Box<Overload>>,
+}
+
+impl Gate {
+    pub(super) fn new(bounds: Bounds, now: BootInstant) -> Self {
+        let (queue, running, held, answer_bytes, rate, answered_at, overload) = Default::default();
+        let window = Window::new(bounds.range, bounds.target);
+        Self {
+            bounds,
+            window,
+            trend: Trend::new(now),
+            queue,
+            running,
+            held,
+            answer_bytes,
+            rate,
+            observed_at: now,
+            answered_at,
+            overload,
+        }
+    }
+
+    /// The running items and the waiting requests.
+    pub(super) fn len(&self) -> usize {
+        self.running as usize + self.queue.len()
+    }
+
+    /// The window, if it is smaller than usual and has been in use `since` then.
+    pub(super) fn cut_limit(&self, since: BootInstant) -> Option<u64> {
+        (self.window.is_cut() && self.observed_at >= since).then(|| self.window.limit())
+    }
+
+    pub(super) fn has_answered_since(&self, time: BootInstant) -> bool {
+        self.answered_at > Some(time)
+    }
+
+    /// True if the tenant has at least half as much at this gate as the average one.
+    pub(super) fn is_heavy(&self, tenant: Tenant) -> bool {
+        let own = self.queue.held_by(tenant) + self.queue.len_of(tenant) as u64 + self.held / self.running.max(1);
+        2 * own * self.queue.tenants() as u64 >= self.held + self.queue.len() as u64
+    }
+
+    /// True if a new request would wait too long. Those of quiet tenants may wait for `wait_max`, and the others for half as long.
+    pub(super) fn refuses(&self, tenant: Tenant, size: Size, wait_max: Duration, now: BootInstant) -> bool {
+        if self.queue.len() == 0 || self.may_start(tenant, size) {
+            return false;
+        }
+
+        let ahead = self.queue.ahead_of(tenant);
+        let is_too_far_back = |overload: &Overload| {
+            let usual = (self.rate * wait_max.as_secs_f64() / 2.0 / size.items as f64).max(WAITING_MIN);
+            !overload.has_ended(now) && ahead as f64 >= if overload.is_quiet(tenant) { 2.0 * usual } else { usual }
+        };
+        ahead >= self.bounds.waiting_max || self.overload.as_deref().is_some_and(is_too_far_back)
+    }
+
+    pub(super) fn count_arrival(&mut self, now: BootInstant) {
+        self.trend.count(now, self.is_full());
+    }
+
+    pub(super) fn count_refusal(&mut self, tenant: Tenant, now: BootInstant) -> Option<Report> {
+        self.overload.take_if(|overload| overload.has_ended(now));
+        let refused = self.overload.get_or_insert_with(|| Box::new(Overload::new(now))).count_refusal(now)?;
+        Some(Report { refused, is_one_tenant: 2 * self.queue.len_of(tenant) > self.queue.len() + 1 })
+    }
+
+    pub(super) fn join(&mut self, tenant: Tenant, size: Size) -> Place {
+        if self.may_start(tenant, size) {
+            return Place::Running(self.start(tenant, size));
+        }
+        let (sender, grant) = oneshot::channel();
+        Place::Waiting(self.queue.push(tenant, (size, sender)), grant)
+    }
+
+    /// Ends a request, whether it runs or waits.
+    pub(super) fn leave(&mut self, tenant: Tenant, place: &mut Place) {
+        match place {
+            Place::Running(grant) => self.release(tenant, grant.size),
+            Place::Waiting(number, grant) => match grant.try_recv() {
+                Ok(grant) => self.release(tenant, grant.size),
+                Err(_) => self.queue.remove(tenant, *number),
+            },
+        }
+
+        while self.queue.peek().is_some_and(|(tenant, (size, _))| self.has_room(tenant, *size))
+            && let Some((tenant, (size, waiter))) = self.queue.pop()
+        {
+            // A waiter keeps its receiver until it has left.
+            let _ = waiter.send(self.start(tenant, size));
+        }
+    }
+
+    pub(super) fn observe(&mut self, tenant: Tenant, sample: Sample, answer_bytes: u64, now: BootInstant) {
+        let passed = now.since(self.observed_at);
+        self.observed_at = self.observed_at.max(now);
+        self.rate /= 1.0 + passed.as_secs_f64();
+        if sample.is_answered {
+            self.rate += 1.0;
+            self.answered_at = Some(now);
+            self.answer_bytes = (self.answer_bytes * (ANSWERS_AVERAGED - 1) + answer_bytes) / ANSWERS_AVERAGED;
+        }
+
+        self.overload.take_if(|overload| overload.has_ended(now));
+        if let Some(overload) = &mut self.overload {
+            overload.charge(tenant, sample.weight as f64 * sample.took.as_secs_f64());
+        }
+
+        let demand = match self.overload {
+            _ if self.trend.is_usual() => Demand::Usual,
+            None => Demand::Raised,
+            Some(_) => Demand::Excessive,
+        };
+        self.window.observe(sample, passed, demand, self.is_full());
+    }
+
+    fn is_full(&self) -> bool {
+        self.queue.len() > 0 || self.overload.is_some()
+    }
+
+    /// A new request overtakes only tenants that hold more. Otherwise small batches could keep a large one waiting.
+    fn may_start(&self, tenant: Tenant, size: Size) -> bool {
+        let is_first = self.queue.peek().is_none_or(|(next, _)| self.queue.held_by(tenant) < self.queue.held_by(next));
+        is_first && self.has_room(tenant, size)
+    }
+
+    /// The last request may exceed the window, so that one of any weight can run.
+    fn has_room(&self, tenant: Tenant, size: Size) -> bool {
+        self.load(tenant) < self.window.limit() && self.running + size.items <= self.bounds.running_max
+    }
+
+    fn load(&self, tenant: Tenant) -> u64 {
+        self.held + self.queue.held_by(tenant)
+    }
+
+    fn start(&mut self, tenant: Tenant, size: Size) -> Grant {
+        let size = Size { weight: size.weight + self.answer_bytes / BYTES_PER_WEIGHT, ..size };
+        let load = self.load(tenant) + (size.items - 1) * size.weight;
+
+        self.running += size.items;
+        self.held += size.items * size.weight;
+        self.queue.hold(tenant, size.items * size.weight);
+        Grant { size, load }
+    }
+
+    fn release(&mut self, tenant: Tenant, size: Size) {
+        self.running -= size.items;
+        self.held -= size.items * size.weight;
+        self.queue.release(tenant, size.items * size.weight);
+    }
+}

@@ -1,0 +1,236 @@
+//! A set of [gates](super::gate), which are made when they are first needed, and the [`Slot`] by which a request waits at one.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use berth_shared::seam::{BootInstant, Seams};
+use hashbrown::HashMap;
+use parking_lot::Mutex;
+
+use super::fair_queue::Tenant;
+use super::gate::{Bounds, Gate, Grant, Place, Report, Size};
+use super::window::Sample;
+
+/// A window that was cut counts for this long after its last use.
+const REMEMBERED_FOR: Duration = Duration::from_secs(30);
+/// The refusals of a gate without an answer for this long show an outage, and are not reported.
+const STUCK_AFTER: Duration = Duration::from_secs(2);
+/// A gate with fewer requests is never blamed for a lack of places.
+const CROWD_MIN: f64 = 16.0;
+
+tokio::task_local! {
+    static IS_ADMITTED: ();
+}
+
+/// Runs the parts of a request that has been admitted as a whole. They may wait at further gates, but none refuses them at once.
+pub(crate) fn as_admitted<F: Future>(parts: F) -> impl Future<Output = F::Output> {
+    IS_ADMITTED.scope((), parts)
+}
+
+/// Cheap to clone; clones share the gates.
+#[derive(Clone, Debug)]
+pub(super) struct Gates(Arc<Shared>);
+
+#[derive(Debug)]
+struct Shared {
+    latency_target: Duration,
+    /// Limit on the gates that are kept without requests, for what their windows have learnt.
+    idle_max: usize,
+    state: Mutex<State>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    gates: HashMap<Key, Gate>,
+    /// The gates that have requests, and the sum of those.
+    active: usize,
+    requests: usize,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) struct Key {
+    /// The hash of the node's address, if all requests go to one.
+    pub(super) node: Option<u64>,
+    pub(super) class: u64,
+}
+
+/// A request that arrives at a gate.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Arrival {
+    pub(crate) tenant: Tenant,
+    pub(crate) now: BootInstant,
+    /// True if it continues work that was admitted before, as a retry does.
+    pub(crate) is_admitted: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Refused {
+    Overloaded(Option<Report>),
+    /// Nobody was answered while the request waited. That is an outage, which fewer requests would not end.
+    Stuck,
+}
+
+/// How a request, or one attempt of it, has ended.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Outcome {
+    pub(crate) began: BootInstant,
+    pub(crate) now: BootInstant,
+    /// `None` if it has timed out or was shed.
+    pub(crate) answer_bytes: Option<usize>,
+    /// The time that it may have spent on the way.
+    pub(crate) distance: Duration,
+}
+
+/// A request's place at a gate, released on drop. The request may run once it no longer [waits](Self::wait).
+#[derive(Debug)]
+pub(crate) struct Slot {
+    gates: Gates,
+    key: Key,
+    tenant: Tenant,
+    place: Place,
+}
+
+impl Gates {
+    pub(super) fn new(latency_target: Duration, idle_max: usize) -> Self {
+        Self(Arc::new(Shared { latency_target, idle_max, state: Mutex::default() }))
+    }
+
+    /// The last places of the gateway are a reserve for the gates and tenants that have few. The less is left of it, the fewer
+    /// they may have.
+    pub(super) fn join(
+        &self,
+        key: Key,
+        Arrival { tenant, now, is_admitted }: Arrival,
+        size: Size,
+        reserve_left: f64,
+        bounds: impl FnOnce() -> Bounds,
+    ) -> Result<Slot, Refused> {
+        let mut state = self.0.state.lock();
+        if state.gates.len() - state.active > self.0.idle_max {
+            state.gates.retain(|_, gate| gate.len() > 0);
+        }
+        let crowd = (state.requests / state.active.max(1)) as f64 * reserve_left / 2.0;
+        let gate = state.gates.entry(key).or_insert_with(|| Gate::new(bounds(), now));
+        gate.count_arrival(now);
+
+        let takes_last_places =
+            reserve_left < 1.0 && gate.len() as f64 >= crowd.max(CROWD_MIN) && gate.is_heavy(tenant);
+        let is_excess = takes_last_places || gate.refuses(tenant, size, self.0.latency_target / 2, now);
+        if is_excess && !is_admitted && IS_ADMITTED.try_with(|()| ()).is_err() {
+            return Err(refuse(gate, tenant, now));
+        }
+
+        let (before, place, after) = (gate.len(), gate.join(tenant, size), gate.len());
+        state.recount(before, after);
+        Ok(Slot { gates: self.clone(), key, tenant, place })
+    }
+
+    pub(super) fn count_refusal(&self, key: Key, now: BootInstant) -> Refused {
+        self.0.state.lock().gates.get_mut(&key).map_or(Refused::Overloaded(None), |gate| refuse(gate, 0, now))
+    }
+
+    /// The smallest window of each node that has any which is cut.
+    pub(super) fn cut_limits(&self, now: BootInstant) -> HashMap<u64, u64> {
+        let mut limits = HashMap::new();
+        for (key, gate) in &self.0.state.lock().gates {
+            if let Some((node, limit)) = key.node.zip(gate.cut_limit(now - REMEMBERED_FOR)) {
+                limits.entry(node).and_modify(|least| *least = limit.min(*least)).or_insert(limit);
+            }
+        }
+        limits
+    }
+
+    #[cfg(test)]
+    pub(super) fn len(&self) -> (usize, usize) {
+        let state = self.0.state.lock();
+        (state.gates.len(), state.requests)
+    }
+}
+
+impl State {
+    fn recount(&mut self, before: usize, after: usize) {
+        self.requests = self.requests + after - before;
+        self.active = self.active + usize::from(after > 0) - usize::from(before > 0);
+    }
+}
+
+impl Slot {
+    pub(crate) fn must_wait(&self) -> bool {
+        matches!(self.place, Place::Waiting(..))
+    }
+
+    /// Waits for the request's turn, however long that takes.
+    pub(crate) async fn turn(&mut self) {
+        // A gate keeps the sender for as long as the slot waits.
+        if let Place::Waiting(_, grant) = &mut self.place
+            && let Ok(grant) = grant.await
+        {
+            self.place = Place::Running(grant);
+        }
+    }
+
+    /// Waits for at most half of the request's `time`, because a command that is sent with too little time left would end with
+    /// an unknown outcome. Returns the time that is left.
+    pub(crate) async fn wait(&mut self, seams: &Seams, time: Duration) -> Result<Duration, Refused> {
+        if !self.must_wait() {
+            return Ok(time);
+        }
+        let began = seams.clock.now();
+        // Boxed, because every request would otherwise need room for this timer.
+        let turn = Box::pin(seams.spawner.timeout(time / 2, self.turn())).await;
+        let now = seams.clock.now();
+        if turn.is_some() {
+            return Ok(time.saturating_sub(now.since(began)));
+        }
+
+        let mut state = self.gates.0.state.lock();
+        let gate =
+            state.gates.get_mut(&self.key).filter(|gate| gate.has_answered_since(began)).ok_or(Refused::Stuck)?;
+        // A request with a short deadline shows no overload by missing it.
+        let is_sign = time / 2 >= self.gates.0.latency_target;
+        Err(Refused::Overloaded(is_sign.then(|| gate.count_refusal(self.tenant, now)).flatten()))
+    }
+
+    pub(crate) fn observe(&self, Outcome { began, now, answer_bytes, distance }: Outcome) {
+        let Place::Running(Grant { size, load }) = self.place else { return };
+        let is_answered = answer_bytes.is_some();
+        let sample = Sample { load, weight: size.weight, took: now.since(began), is_answered, distance };
+
+        if let Some(gate) = self.gates.0.state.lock().gates.get_mut(&self.key) {
+            gate.observe(self.tenant, sample, answer_bytes.unwrap_or(0) as u64, now);
+        }
+    }
+
+    /// Divides the slot of a running batch into one for each item.
+    pub(crate) fn split(mut self) -> Vec<Self> {
+        let mut slots = Vec::new();
+        if let Place::Running(grant) = &mut self.place {
+            for _ in 1..std::mem::replace(&mut grant.size.items, 1) {
+                let place = Place::Running(*grant);
+                slots.push(Self { gates: self.gates.clone(), key: self.key, tenant: self.tenant, place });
+            }
+        }
+        slots.push(self);
+        slots
+    }
+}
+
+impl Drop for Slot {
+    fn drop(&mut self) {
+        let mut state = self.gates.0.state.lock();
+        let Some(gate) = state.gates.get_mut(&self.key) else { return };
+        let before = gate.len();
+        gate.leave(self.tenant, &mut self.place);
+
+        let after = gate.len();
+        state.recount(before, after);
+        if after == 0 && self.gates.0.idle_max == 0 {
+            state.gates.remove(&self.key);
+        }
+    }
+}
+
+fn refuse(gate: &mut Gate, tenant: Tenant, now: BootInstant) -> Refused {
+    let is_serving = gate.has_answered_since(now - STUCK_AFTER);
+    Refused::Overloaded(gate.count_refusal(tenant, now).filter(|_| is_serving))
+}

@@ -1,0 +1,40 @@
+//! Tells a class that causes an overload from one that only suffers from it: the latter asks for no more than it usually gets. Pure.
+
+use berth_shared::seam::BootInstant;
+
+/// The usual rate follows the present one within about this many seconds, while no request waits.
+const LEARNING_SECONDS: f64 = 5.0;
+/// Otherwise it is forgotten within about this many, so that an overload never becomes usual.
+const FORGETTING_SECONDS: f64 = 60.0;
+/// A rate is usual up to this multiple of the usual one.
+const TOLERANCE: f64 = 1.25;
+
+#[derive(Debug)]
+pub(super) struct Trend {
+    /// The requests of about the last second.
+    rate: f64,
+    usual: f64,
+    counted_at: BootInstant,
+}
+
+impl Trend {
+    pub(super) fn new(now: BootInstant) -> Self {
+        Self { rate: 0.0, usual: 0.0, counted_at: now }
+    }
+
+    /// Counts a request, whether or not it is admitted.
+    pub(super) fn count(&mut self, now: BootInstant, has_waiters: bool) {
+        let passed = now.since(self.counted_at).as_secs_f64();
+        self.counted_at = self.counted_at.max(now);
+        self.rate /= 1.0 + passed;
+
+        let (towards, seconds) = if has_waiters { (0.0, FORGETTING_SECONDS) } else { (self.rate, LEARNING_SECONDS) };
+        self.usual += (towards - self.usual) * passed / (seconds + passed);
+        self.rate += 1.0;
+    }
+
+    /// The root allows for chance in low rates.
+    pub(super) fn is_usual(&self) -> bool {
+        self.rate <= TOLERANCE * self.usual + self.usual.sqrt()
+    }
+}
