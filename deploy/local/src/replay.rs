@@ -7,9 +7,9 @@ use std::sync::Arc;
 
 use berth_node::entity::erased::Kind;
 use berth_node::entity::{EntityKey, Registry};
+use berth_node::record::RowSort;
 use berth_node::rehearse::pages;
 use berth_node::shard::kinds::Program;
-use berth_node::shard::messaging::agenda::DEPLOYMENT_KEY;
 use berth_node::shard::state::summary;
 use berth_node::store::{self, ShardView, Span, Store};
 use berth_shared::ids::ShardId;
@@ -42,7 +42,10 @@ impl Replay {
     pub(crate) fn run(store: &Store, shards: &[ShardId], own: Arc<Registry>) -> Result<Self, store::Error> {
         let program = Program::without_derived(own);
         for shard in shards {
-            store.agenda(*shard, DEPLOYMENT_KEY, &[], 1)?.into_iter().for_each(|(_, row)| program.offer(row));
+            store
+                .agenda(*shard, RowSort::Deployment.prefix(), &[], 1)?
+                .into_iter()
+                .for_each(|(_, row)| program.offer(row));
         }
         let (mut replay, kinds) = (Self::default(), program.newest().registry.clone());
         for shard in shards {

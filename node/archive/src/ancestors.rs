@@ -11,7 +11,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use berth_node_shard::reads::restores;
-use berth_node_storage::record::{AgendaChange, BREAK_LANE};
+use berth_node_storage::record::{AgendaChange, RowSort};
 use berth_node_storage::store::{self, Parts, SnapshotItem, Store};
 use berth_shared::ids::{ClusterId, ShardId};
 
@@ -20,7 +20,6 @@ use super::location::cluster_id;
 use super::objects::Chunks;
 use super::{Error, Location, Source, names, search};
 
-const KEY: [u8; 2] = [BREAK_LANE, b'a'];
 /// Stands for the time of an original. Earlier releases take it for an ancestor that has lived on.
 const ORIGINAL: u64 = 0;
 
@@ -55,7 +54,7 @@ impl Ancestors {
     pub fn row(&self) -> AgendaChange {
         // Texts and numbers always encode.
         let row = serde_json::to_vec(self).unwrap_or_default();
-        AgendaChange { key: Bytes::from_static(&KEY), row: Some(row.into()) }
+        AgendaChange { key: Bytes::from_static(RowSort::Ancestors.prefix()), row: Some(row.into()) }
     }
 
     /// Finds a cluster in `archive` beside which the cluster `own` must not write, if that is a copy: an original, or any cluster
@@ -118,7 +117,7 @@ impl Ancestors {
                 let chunk = body.split_to(bytes.min(body.len()));
                 for item in parts.take(&chunk).map_err(|error| folder.location.invalid(name, &error))? {
                     if let SnapshotItem::Agenda(AgendaChange { key, row: Some(row) }) = item
-                        && key.first() == Some(&BREAK_LANE)
+                        && RowSort::Break.shares_lane_with(&key)
                     {
                         rows.push((key, row));
                     }
@@ -131,7 +130,7 @@ impl Ancestors {
     /// `rows` are those in the lane of breaks, of any shards of the cluster `own`.
     pub(super) fn of_rows(rows: &[(Bytes, Bytes)], own: &str) -> Self {
         let mut ancestors = Self::default();
-        for (_, row) in rows.iter().filter(|(key, _)| key[..] == KEY) {
+        for (_, row) in rows.iter().filter(|(key, _)| RowSort::of(key) == RowSort::Ancestors) {
             ancestors.add_older(serde_json::from_slice(row).unwrap_or_default());
         }
 
@@ -185,7 +184,7 @@ impl Ancestors {
 pub(super) fn stored_rows(store: &Store, shards: &[ShardId]) -> Result<Vec<(Bytes, Bytes)>, store::Error> {
     let mut rows = Vec::new();
     for shard in shards {
-        rows.extend(store.agenda(*shard, &[BREAK_LANE], &[], usize::MAX)?);
+        rows.extend(store.agenda(*shard, RowSort::Break.prefix(), &[], usize::MAX)?);
     }
     Ok(rows)
 }

@@ -1,34 +1,31 @@
 //! Divides restored shards among another number of them.
 
+mod agenda_rows;
+#[cfg(test)]
+mod tests;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use hashbrown::{HashMap, HashSet};
 
-use berth_node_shard::messaging::agenda::{self, Envelope, Floor, ReceivedNumbers, Undeletion};
+use berth_node_shard::messaging::agenda;
 use berth_node_shard::reads::breaks::{self, Break};
-use berth_node_shard::state::extensions::{self, Extensions};
+use berth_node_shard::state::extensions::Extensions;
 use berth_node_shard::state::segments::{self, Segments};
 use berth_node_shard::state::window::{CLIENT_KEY_MICROS, GATEWAY_KEY_MICROS};
-use berth_node_storage::record::{AgendaChange, RECEIVED_LANE, SEQUENCE_LANE, Status, read_received};
+use berth_node_storage::record::{AgendaChange, RowSort, Status};
 use berth_node_storage::store::keys::{KeyName, KeyRow};
 use berth_node_storage::store::{
     Changes, EntityChange, Lane, OutcomeRow, Parts, RowBounds, RowChange, SnapshotItem, Store,
 };
 use berth_shared::ids::{LogId, ShardId, Version};
-use berth_shared::key::EntityKey;
 use berth_shared::part;
 
 use super::restore::{Failed, Restored, Target};
 
-/// Rows of an agenda read at once.
-const AGENDA_ROWS: usize = 1000;
-
 /// The new shard of each recent event of one restored shard, by its time and version.
 type Places = HashMap<(u64, Version), ShardId>;
-
-/// The last messages that each restored shard has received.
-type Received = BTreeMap<part::Part, ReceivedNumbers>;
 
 /// A shard that is being filled.
 #[derive(Default)]
@@ -73,10 +70,9 @@ pub async fn divide(
     for restored in shards {
         division.distribute(restored, &mut filling).await?;
     }
-    let received = |restored: &Restored| Ok((restored.part, received_by(from, restored.shard)?));
-    let received: Received = shards.iter().map(received).collect::<Result<_, Failed>>()?;
+    let received = agenda_rows::received(from, shards)?;
     for restored in shards {
-        for (entity, change) in agenda_of(from, restored, &received, count)? {
+        for (entity, change) in agenda_rows::of_entities(from, restored, &received, count)? {
             if let Some(filling) = filling.get_mut(&entity) {
                 filling.agenda.push(change);
             }
@@ -90,13 +86,11 @@ pub async fn divide(
             }
         }
     }
-    let deployment = highest_deployment(from, shards)?;
-    let shared_rows = shared_rows(from, shards)?;
+    let merged = agenda_rows::merged(from, shards)?;
     let mut divided = Vec::with_capacity(filling.len());
     for (shard, mut filling) in filling {
         let part = part::Part::new(count, count, shard).ok_or(Failed::NoSuchShard(shard))?;
-        filling.agenda.extend(filling.breaks.values().map(Break::row).chain(deployment.clone()));
-        filling.agenda.extend(shared_rows.iter().cloned());
+        filling.agenda.extend(filling.breaks.values().map(Break::row).chain(merged.iter().cloned()));
         let mut outcomes = in_order_of_expiry(std::mem::take(&mut filling.outcomes));
         outcomes.iter_mut().zip(1..).for_each(|(outcome, row)| outcome.row = row);
         // Later rows are numbered after the log's entries, and must follow these.
@@ -144,7 +138,7 @@ impl Division<'_> {
                             filling.entities.push(change);
                         }
                     }
-                    SnapshotItem::Agenda(change) => distribute_sequence(change, count, filling),
+                    SnapshotItem::Agenda(change) => distribute_streamed(change, count, filling),
                     SnapshotItem::Outcome(mut outcome) => {
                         let found = shards_of(&outcome, &places, key_micros);
                         let extension = extensions.of(outcome.row).0.saturating_add(time_micros - restored.time_micros);
@@ -183,10 +177,9 @@ impl Division<'_> {
     }
 }
 
-/// Passes on the row of a sequence number. Every entity may have some, so they are not collected in memory like the rest of the
-/// agenda, which is divided afterwards.
-fn distribute_sequence(change: AgendaChange, count: u16, filling: &mut BTreeMap<ShardId, Filling>) {
-    let entity = agenda::entity_of(&change.key).filter(|_| change.is_sequence());
+/// Passes on a row that is not collected in memory. The rest of the agenda is divided afterwards.
+fn distribute_streamed(change: AgendaChange, count: u16, filling: &mut BTreeMap<ShardId, Filling>) {
+    let entity = agenda::entity_of(&change.key).filter(|_| agenda_rows::is_streamed(&change.key));
     if let Some(filling) = entity.and_then(|entity| filling.get_mut(&entity.shard(count))) {
         filling.agenda.push(change);
     }
@@ -202,36 +195,6 @@ fn in_order_of_expiry(mut outcomes: Vec<OutcomeRow>) -> Vec<OutcomeRow> {
     outcomes
 }
 
-/// The shards may have been restored to different deployments. Migration passes are not copied, so they begin again.
-fn highest_deployment(from: &Store, shards: &[Restored]) -> Result<Option<AgendaChange>, Failed> {
-    let mut highest: Option<Bytes> = None;
-    for restored in shards {
-        let rows = from.agenda(restored.shard, agenda::DEPLOYMENT_KEY, &[], 1)?.into_iter().map(|(_, row)| row);
-        highest = rows.chain(highest).max_by_key(|row| agenda::deployment_id(row));
-    }
-    Ok(highest.map(agenda::deployment_row))
-}
-
-/// A forgotten or undeleted id may belong to any of the new shards. So each gets the highest floor of each kind, and the mark of
-/// undeletions.
-fn shared_rows(from: &Store, shards: &[Restored]) -> Result<Vec<AgendaChange>, Failed> {
-    let (mut floors, mut has_undeleted) = (BTreeMap::<String, Floor>::new(), false);
-    for restored in shards {
-        has_undeleted |= !from.agenda(restored.shard, Undeletion::MARK_KEY, &[], 1)?.is_empty();
-        let rows = from.agenda(restored.shard, Floor::PREFIX, &[], usize::MAX)?;
-        for (kind, floor) in rows.iter().filter_map(|(key, row)| Floor::read(key, row)) {
-            let highest = floors.entry(kind).or_default();
-            *highest = highest.covering(floor);
-        }
-    }
-    Ok(floors.iter().map(|(kind, floor)| floor.row(kind)).chain(has_undeleted.then(Undeletion::mark)).collect())
-}
-
-fn received_by(from: &Store, shard: ShardId) -> Result<ReceivedNumbers, Failed> {
-    let rows = from.agenda(shard, &[RECEIVED_LANE], &[], usize::MAX)?;
-    Ok(rows.iter().filter_map(|(key, row)| read_received(key, row)).collect())
-}
-
 /// True if the shard has outcomes that do not name their entity.
 fn has_outcomes_in_memory(from: &Store, shard: ShardId) -> Result<bool, Failed> {
     let mut has_some = false;
@@ -240,8 +203,8 @@ fn has_outcomes_in_memory(from: &Store, shard: ShardId) -> Result<bool, Failed> 
 }
 
 fn extensions_of(from: &Store, shard: ShardId) -> Result<Extensions, Failed> {
-    let rows = from.agenda(shard, &extensions::KEY, &[], 1)?;
-    let stored = rows.first().filter(|(key, _)| key[..] == extensions::KEY);
+    let rows = from.agenda(shard, RowSort::Extensions.prefix(), &[], 1)?;
+    let stored = rows.first().filter(|(key, _)| RowSort::of(key) == RowSort::Extensions);
     Ok(stored.map(|(_, row)| Extensions::read(row)).unwrap_or_default())
 }
 
@@ -256,44 +219,6 @@ fn shards_of(outcome: &OutcomeRow, places: &Places, key_micros: &BTreeSet<u64>) 
         _ if outcome.outcome.status != Status::Accepted => Vec::new(),
         Lane::Gateway => place(&GATEWAY_KEY_MICROS).into_iter().collect(),
         Lane::Client => key_micros.iter().filter_map(place).collect(),
-    }
-}
-
-/// The agenda of a restored shard, each row with the shard where it belongs by now. Messages that have not arrived are there
-/// already, and are due at once.
-fn agenda_of(
-    from: &Store,
-    restored: &Restored,
-    received: &Received,
-    count: u16,
-) -> Result<Vec<(ShardId, AgendaChange)>, Failed> {
-    let &Restored { shard, part: sender, .. } = restored;
-    let (mut moved, mut after) = (Vec::new(), Vec::new());
-    loop {
-        let rows = from.agenda(shard, &[], &after, AGENDA_ROWS)?;
-        let Some((last, _)) = rows.last() else { return Ok(moved) };
-        // Sequence numbers are distributed already.
-        let is_sequence = |key: &Bytes| key.first() == Some(&SEQUENCE_LANE);
-        after = if is_sequence(last) { vec![SEQUENCE_LANE + 1] } else { last.to_vec() };
-        for (key, row) in rows.into_iter().filter(|(key, _)| !is_sequence(key)) {
-            let change = match agenda::read_sent(&key) {
-                Some((_, number)) => {
-                    // The key names the receiver's part when the message was sent, and it may have split since.
-                    let is_under_way = |envelope: &Envelope| {
-                        let holder = |to: EntityKey| part::Part::of_hash(sender.founded(), sender.count(), to.hash64());
-                        let numbers = envelope.receiver().and_then(|to| received.get(&holder(to)));
-                        numbers.is_none_or(|numbers| number > numbers.last(sender))
-                    };
-                    let envelope = Envelope::read(&row).filter(is_under_way);
-                    envelope.map(|envelope| agenda::postpone(&envelope, envelope.at_micros.unwrap_or(0), number))
-                }
-                // The new shards count their incarnations anew, so the mark of a call could seem to hold.
-                None if agenda::marked_call(&key).is_some() => None,
-                None => Some(AgendaChange { key, row: Some(row) }),
-            };
-            let entity = change.as_ref().and_then(|change| agenda::entity_of(&change.key));
-            moved.extend(entity.zip(change).map(|(entity, change)| (entity.shard(count), change)));
-        }
     }
 }
 

@@ -155,13 +155,14 @@ impl Messages {
 
 #[cfg(test)]
 mod tests {
-    use berth_node_storage::record::SENT_LANE;
+    use berth_node_storage::record::RowSort;
 
     use super::*;
 
     #[test]
     fn a_message_to_an_id_below_an_erased_entity_loses_its_content() {
-        let key = Bytes::from([&[SENT_LANE, 0, 0][..], &MessageNumber::new(0, 5, 0).0.to_be_bytes()].concat());
+        let key =
+            Bytes::from([&[RowSort::Sent.lane(), 0, 0][..], &MessageNumber::new(0, 5, 0).0.to_be_bytes()].concat());
         let erasures: Erasures = serde_json::from_str(r#"{"org/acme":9}"#).unwrap();
         let goes = |to| {
             let row =
@@ -205,7 +206,8 @@ mod tests {
     fn a_message_is_settled_only_in_the_halves_that_hold_its_sender() {
         // With 64 shards at the founding, this sender is in shard 19 up to the count 128, and then in shard 147.
         let row = r#"{"from":"cart/alice","version":1,"place":0,"to":"cart/bob","command":"c","body":7,"left":1}"#;
-        let key = Bytes::from([&[SENT_LANE, 0, 0][..], &MessageNumber::new(0, 5, 0).0.to_be_bytes()].concat());
+        let key =
+            Bytes::from([&[RowSort::Sent.lane(), 0, 0][..], &MessageNumber::new(0, 5, 0).0.to_be_bytes()].concat());
         let change = AgendaChange { key: key.clone(), row: Some(row.into()) };
         let erasures: Erasures = serde_json::from_str(r#"{"cart/alice":9}"#).unwrap();
         let goes = |removed_in| {

@@ -6,7 +6,8 @@ use std::sync::Arc;
 use berth_node_entity::Registry;
 use berth_node_entity::script::{Change, Deployment, Failure, History, Host, Manifest, Modules, Terms};
 use berth_node_shard::kinds::{Kinds, Program, stored};
-use berth_node_shard::messaging::agenda::{self, DEPLOYMENT_KEY};
+use berth_node_shard::messaging::agenda;
+use berth_node_storage::record::RowSort;
 use berth_node_storage::store::Table;
 use bytes::Bytes;
 
@@ -41,7 +42,8 @@ pub(crate) struct Combined {
 pub(crate) fn newest(shards: &[CopiedShard], running: u64) -> Result<Option<Bytes>, Error> {
     let mut newest = None;
     for CopiedShard { id, store } in shards {
-        let row = store.rows_at(*id, Table::Agenda, &[Bytes::from_static(DEPLOYMENT_KEY)])?.pop().flatten();
+        let row =
+            store.rows_at(*id, Table::Agenda, &[Bytes::from_static(RowSort::Deployment.prefix())])?.pop().flatten();
         newest = newest.into_iter().chain(row).max_by_key(|row: &Bytes| agenda::deployment_id(row));
     }
     let number = newest.as_ref().map_or(0, |row| agenda::deployment_id(row).number);

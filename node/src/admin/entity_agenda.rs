@@ -9,7 +9,7 @@ use berth_shared::views::cluster_view::time_of;
 use bytes::Bytes;
 
 use crate::health::messages::owned;
-use crate::record::SENT_LANE;
+use crate::record::RowSort;
 use crate::shard::messaging::agenda::{
     CallKey, Envelope, Rows, calls_of, entity_of, is_of_call, is_parked, number_of, read_due, timer,
 };
@@ -60,7 +60,7 @@ impl Search {
         if has_parked {
             self.lane(hosted, Rows::parked(&[]), parked).await?;
         }
-        self.lane(hosted, Rows { prefix: vec![SENT_LANE], after: Vec::new() }, sent).await?;
+        self.lane(hosted, Rows::under(RowSort::Sent), sent).await?;
         if let Some(micros) = due_micros {
             let row = hosted.shard.agenda_rows(vec![timer(micros, &self.entity)]).await?;
             self.timer_micros = (!row.is_empty()).then_some(micros);

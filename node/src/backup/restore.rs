@@ -23,8 +23,9 @@ use crate::entity::{Registry, Timestamp};
 use crate::error::Error;
 use crate::journal::Journal;
 use crate::links::Links;
+use crate::record::RowSort;
 use crate::replicas::Replicas;
-use crate::shard::messaging::agenda::{self, Hold};
+use crate::shard::messaging::agenda::Hold;
 use crate::shard::reads::breaks::Break;
 use crate::shard::reads::histories::RestorePoint;
 use crate::shard::reads::survival;
@@ -235,19 +236,17 @@ impl Restore<'_> {
             && self.config.bootstrap().installation.zip(archived).is_some_and(|(own, archived)| own.fits(archived))
     }
 
-    /// Raises the cluster version at once if the restored shards have keys on disk, sequence numbers, calls, sweeps or a deployment.
-    /// Otherwise a rollback would
-    /// be allowed while an older program holds the version back, and that program would not see them and would run retries again.
+    /// Raises the cluster version at once if the restored shards have keys on disk, or rows that
+    /// [require](RowSort::required_version) it. Otherwise a rollback would be allowed while an older program holds the
+    /// version back, and that program would not see them and would run retries again.
     async fn require_version_of_rows(&self, shards: &[ShardId]) -> Result<(), Error> {
-        let formats: [(store::Table, &'static [u8], ClusterVersion); 7] = [
-            (store::Table::Segment, &store::keys::Segment::PREFIX, ClusterVersion::KEYS_ON_DISK),
-            (store::Table::Agenda, &[crate::record::SEQUENCE_LANE], ClusterVersion::SEQUENCES),
-            (store::Table::Agenda, &[crate::record::CALL_LANE], ClusterVersion::CALLS),
-            (store::Table::Agenda, agenda::Floor::PREFIX, ClusterVersion::FORGETTING),
-            (store::Table::Agenda, agenda::Undeletion::MARK_KEY, ClusterVersion::UNDELETION),
-            (store::Table::Agenda, agenda::DEPLOYMENT_KEY, ClusterVersion::SCRIPTS),
-            (store::Table::Agenda, &[crate::record::SWEEP_LANE], ClusterVersion::FAMILIES),
-        ];
+        let segments: &'static [u8] = &store::keys::Segment::PREFIX;
+        let mut formats = vec![(store::Table::Segment, segments, ClusterVersion::KEYS_ON_DISK)];
+        for sort in RowSort::ALL {
+            formats.extend(sort.required_version().map(|version| (store::Table::Agenda, sort.prefix(), version)));
+        }
+        formats.dedup();
+
         for (table, prefix, version) in formats {
             let (store, shards) = (self.store.clone(), shards.to_vec());
             let has_rows = move || {

@@ -11,7 +11,7 @@ use berth_shared::views::release_view::{FoundUses, Uses};
 use super::Deployments;
 use crate::entity::script::ScriptCommand;
 use crate::health::messages::owned;
-use crate::record::{CALL_LANE, SENT_LANE};
+use crate::record::RowSort;
 use crate::shard::Shard;
 use crate::shard::messaging::agenda::{Envelope, Rows, entity_of};
 use crate::store;
@@ -65,8 +65,7 @@ impl Deployments {
 impl Search<'_> {
     /// Returns false if a limit has ended the search.
     async fn shard(&mut self, shard: &Shard) -> Result<bool, store::Error> {
-        let lane = |lane| Rows { prefix: vec![lane], after: Vec::new() };
-        for mut rows in [lane(SENT_LANE), lane(CALL_LANE), Rows::parked(&[]), Rows::due()] {
+        for mut rows in [Rows::under(RowSort::Sent), Rows::under(RowSort::Call), Rows::parked(&[]), Rows::due()] {
             loop {
                 let page = shard.agenda(rows.clone(), PAGE_ROWS).await?;
                 let Some((last, _)) = page.last() else { break };

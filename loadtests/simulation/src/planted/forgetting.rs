@@ -9,6 +9,7 @@ use berth_node::archive::{KeyFiles, Location, Request, Source, check_whole, rest
 use berth_node::config::Config;
 use berth_node::disk::SimulatedDisk;
 use berth_node::entity::{EntityKey, Registry};
+use berth_node::record::RowSort;
 use berth_node::shard::state::agenda::Floor;
 use berth_shared::ids::ShardId;
 use berth_shared::seam::Seams;
@@ -87,7 +88,7 @@ async fn restore(known: &[Known], until_micros: Option<u64>, seams: &Seams) -> a
             ensure!(token.is_none_or(|token| token > known.erased_token), "{known:?} has {event:?} again");
         }
 
-        let floors = store.agenda(shard, Floor::PREFIX, &[], 1)?;
+        let floors = store.agenda(shard, RowSort::Floor.prefix(), &[], 1)?;
         let floor = floors.first().and_then(|(key, row)| Floor::read(key, row)).unwrap_or_default().1;
         let is_current = match events.last() {
             Some(last) => last.version == known.version,

@@ -5,7 +5,7 @@ use berth_node_entity::erased::{CommandError, Kind};
 use berth_node_entity::uniqueness::Notice;
 use berth_node_entity::{CallResult, Outcome};
 use berth_node_shard::messaging::agenda::{self, CallKey, Envelope};
-use berth_node_storage::record::{CALL_LANE, DUE_LANE, SENT_LANE};
+use berth_node_storage::record::RowSort;
 use berth_shared::key::EntityKey;
 use berth_shared::schema::Forms;
 use serde_json::json;
@@ -33,11 +33,11 @@ struct Expected<'a> {
 impl Walk<'_> {
     pub(super) fn messages(&mut self) -> Result<(), Error> {
         let shard = self.shard;
-        for lane in [SENT_LANE, DUE_LANE] {
+        for sort in [RowSort::Sent, RowSort::Postponed] {
             // A timer's row is empty.
-            shard.each_row(lane, |_, row| Envelope::read(row).map_or(Ok(()), |envelope| self.message(&envelope)))?;
+            shard.each_row(sort, |_, row| Envelope::read(row).map_or(Ok(()), |envelope| self.message(&envelope)))?;
         }
-        shard.each_row(CALL_LANE, |key, row| {
+        shard.each_row(RowSort::Call, |key, row| {
             let Some((envelope, Some(request))) = CallKey::read(key).and_then(|_| agenda::Request::read(row)) else {
                 return Ok(());
             };

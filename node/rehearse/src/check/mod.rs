@@ -15,6 +15,7 @@ use std::sync::Arc;
 use berth_node_entity::Registry;
 use berth_node_entity::erased::Kind;
 use berth_node_entity::script::Change;
+use berth_node_storage::record::RowSort;
 use berth_node_storage::store::Rows;
 use berth_shared::key::EntityKey;
 use bytes::Bytes;
@@ -205,11 +206,11 @@ impl Checks {
 }
 
 impl CopiedShard {
-    /// Visits the rows in one lane of the agenda.
-    fn each_row(&self, lane: u8, mut visit: impl FnMut(&Bytes, &Bytes) -> Result<(), Error>) -> Result<(), Error> {
+    /// Visits the rows of the agenda that have the prefix of this sort.
+    fn each_row(&self, sort: RowSort, mut visit: impl FnMut(&Bytes, &Bytes) -> Result<(), Error>) -> Result<(), Error> {
         let mut after = Bytes::new();
         loop {
-            let page: Rows = self.store.agenda_within(self.id, &[lane], &after, PAGE_ROWS, PAGE_BYTES)?;
+            let page: Rows = self.store.agenda_within(self.id, sort.prefix(), &after, PAGE_ROWS, PAGE_BYTES)?;
             page.iter().try_for_each(|(key, row)| visit(key, row))?;
             let Some((last, _)) = page.last() else { return Ok(()) };
             after = last.clone();

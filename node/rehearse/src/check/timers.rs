@@ -11,7 +11,7 @@ use berth_node_entity::Timestamp;
 use berth_node_entity::erased::{Kind, TIMER_INTERVAL_MIN};
 use berth_node_entity::shape::Fit;
 use berth_node_shard::messaging::agenda::{self, Agenda};
-use berth_node_storage::record::{AgendaChange, DUE_LANE, RECEIVED_LANE};
+use berth_node_storage::record::{AgendaChange, RowSort};
 use berth_node_storage::store::Table;
 use berth_shared::key::EntityKey;
 use bytes::Bytes;
@@ -50,7 +50,7 @@ type Before = Option<Option<u64>>;
 impl<'a> Timers<'a> {
     pub(super) fn new(shard: &'a CopiedShard, checks: &'a Checks) -> Result<Self, Error> {
         let mut marks = Agenda::default();
-        shard.each_row(RECEIVED_LANE, |key, row| {
+        shard.each_row(RowSort::TimerMark, |key, row| {
             marks.apply(&AgendaChange { key: key.clone(), row: Some(row.clone()) });
             Ok(())
         })?;
@@ -129,7 +129,7 @@ impl<'a> Timers<'a> {
         }
         // Nodes put a timer off by this much if it follows another one.
         let soon_micros = self.now_micros + TIMER_INTERVAL_MIN.as_micros() as u64;
-        self.shard.each_row(DUE_LANE, |key, row| {
+        self.shard.each_row(RowSort::Timer, |key, row| {
             if let Some((entity, at)) = agenda::entity_of(key).zip(agenda::read_due(key)).filter(|_| row.is_empty())
                 && let Some(wanted) =
                     suspects.get(&entity).copied().filter(|wanted| at <= wanted.micros.max(soon_micros))

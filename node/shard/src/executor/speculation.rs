@@ -9,7 +9,7 @@ use hashbrown::HashMap;
 
 use berth_node_entity::family::Life;
 use berth_node_entity::uniqueness::WantedSince;
-use berth_node_storage::record::{AgendaChange, ERASED_LANE, Fingerprint, MessageNumber, Received, Scope};
+use berth_node_storage::record::{AgendaChange, Fingerprint, MessageNumber, Received, RowSort, Scope};
 use berth_shared::ids::{RequestId, Version};
 use berth_shared::key::EntityKey;
 use berth_shared::part::PartId;
@@ -92,7 +92,8 @@ impl Speculation {
 
     /// The time of the entity's last erasure in flight.
     pub fn erased_micros(&self, entity: &EntityKey) -> Option<u64> {
-        let lane = (Bound::Included(&[ERASED_LANE][..]), Bound::Excluded(&[ERASED_LANE + 1][..]));
+        let end = [RowSort::Erasure.lane() + 1];
+        let lane = (Bound::Included(RowSort::Erasure.prefix()), Bound::Excluded(&end[..]));
         let mut erasures = self.rows.range::<[u8], _>(lane).rev().filter_map(|(key, _)| agenda::read_erasure(key));
         erasures.find(|(erased, _)| erased == entity).map(|(_, micros)| micros)
     }

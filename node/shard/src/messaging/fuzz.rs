@@ -1,21 +1,22 @@
-//! Fuzz entry point for the rows of calls, migrations and sweeps, which come from other nodes and from archives; see `loadtests/fuzz`. It panics when an
-//! invariant is violated.
+//! Fuzz entry point for the rows of the agenda, which come from other nodes and from archives; see `loadtests/fuzz`. It
+//! panics when an invariant is violated.
 
 use bytes::Bytes;
 
 use berth_node_entity::call::{Content, Ending, Received, check_target};
-use berth_node_storage::record::AgendaChange;
+use berth_node_storage::record::{AgendaChange, RowSort, Splitting, read_received};
 
 use crate::messaging::calls::sharing::Demand;
 use crate::state::agenda::{
     Agenda, CallKey, ClaimMark, Floor, MigrationMark, Removal, RenewalMark, Request, ShapeList, Sweep, Undeletion,
-    forgotten, mark, marked_call, read_forgotten,
+    forgotten, is_deployment, mark, marked_call, read_erasure, read_forgotten, read_sent,
 };
 
 /// Reads a key and a row in every way that the relay does. The first byte is the length of the key.
 pub fn call_rows(data: &[u8]) {
     let Some((length, rest)) = data.split_first() else { return };
     let (key, row) = rest.split_at(usize::from(*length).min(rest.len()));
+    check_sort(key, row);
     assert!(CallKey::read(key).is_none() || Removal::read(key).is_none());
     assert!(mark(key, None).is_none_or(|mark| marked_call(&mark.key).as_deref() == Some(key)));
     for demand in Demand::read_all(&String::from_utf8_lossy(row)) {
@@ -54,6 +55,34 @@ pub fn call_rows(data: &[u8]) {
         assert_eq!(request.answer(&envelope, &result).is_some(), request.fields.get().starts_with('{'));
         let path = request.target.split('?').next().unwrap_or_default();
         assert!(check_target(&request.target).is_err() || !path.split('/').any(|segment| segment == ".."));
+    }
+}
+
+/// Checks that a key has the sort of each reader that accepts it.
+fn check_sort(key: &[u8], row: &[u8]) {
+    let sort = RowSort::of(key);
+    assert!(key.starts_with(sort.prefix()));
+    assert_eq!(sort.splitting(), Splitting::of(key));
+    assert_eq!(sort == RowSort::CallMark, marked_call(key).is_some());
+    assert_eq!(sort == RowSort::Deployment, is_deployment(key));
+
+    let readers = [
+        (RowSort::Received, read_received(key, row).is_some()),
+        (RowSort::ClaimMark, ClaimMark::read(key, row).is_some()),
+        (RowSort::MigrationMark, MigrationMark::read(key, row).is_some()),
+        (RowSort::ShapeList, ShapeList::read(key, row).is_some()),
+        (RowSort::Floor, Floor::read(key, row).is_some()),
+        (RowSort::Sent, read_sent(key).is_some()),
+        (RowSort::Erasure, read_erasure(key).is_some()),
+        (RowSort::Call, CallKey::read(key).is_some()),
+        (RowSort::CallerDeleted, matches!(Removal::read(key), Some((Removal::Deleted, _)))),
+        (RowSort::CallerErased, matches!(Removal::read(key), Some((Removal::Erased, _)))),
+        (RowSort::Sweep, Sweep::read(key, row).is_some()),
+        (RowSort::Undeletion, Undeletion::read(key, row).is_some()),
+        (RowSort::Forgotten, read_forgotten(key, row).is_some()),
+    ];
+    for (reader, accepts) in readers {
+        assert!(!accepts || reader == sort, "{sort:?} is read as {reader:?}");
     }
 }
 

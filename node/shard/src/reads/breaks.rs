@@ -10,13 +10,11 @@
 
 use std::ops::RangeInclusive;
 
-use berth_node_storage::record::AgendaChange;
+use berth_node_storage::record::{AgendaChange, RowSort};
 use berth_node_storage::store::{self, Store};
 use berth_shared::ids::{ClusterId, ShardId};
 use berth_shared::part::Part;
 use berth_shared::protocol::feed::Origin;
-
-pub(super) const LANE: u8 = berth_node_storage::record::BREAK_LANE;
 
 /// The end of an earlier history for a range of hashes.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -52,7 +50,7 @@ pub fn check(
 
 /// Reads all breaks of a shard. Blocks.
 pub fn all(store: &Store, shard: ShardId) -> Result<Vec<Break>, store::Error> {
-    read(store, shard, &[LANE])
+    read(store, shard, RowSort::Break.prefix())
 }
 
 fn read(store: &Store, shard: ShardId, prefix: &[u8]) -> Result<Vec<Break>, store::Error> {
@@ -81,7 +79,7 @@ fn judge(breaks: &[Break], hashes: &RangeInclusive<u64>, time_micros: u64) -> Co
 }
 
 fn prefix_of(origin: Origin) -> Vec<u8> {
-    [&[LANE][..], &origin.cluster.0.to_be_bytes(), &origin.incarnation.to_be_bytes()].concat()
+    [RowSort::Break.prefix(), &origin.cluster.0.to_be_bytes(), &origin.incarnation.to_be_bytes()].concat()
 }
 
 impl Break {
@@ -103,7 +101,7 @@ impl Break {
     }
 
     pub(super) fn decode(key: &[u8], row: &[u8]) -> Option<Self> {
-        let (cluster, key) = key.strip_prefix(&[LANE])?.split_first_chunk()?;
+        let (cluster, key) = key.strip_prefix(RowSort::Break.prefix())?.split_first_chunk()?;
         let (incarnation, first) = key.split_first_chunk()?;
         let (last, time) = row.split_first_chunk()?;
         let cluster = ClusterId(u128::from_be_bytes(*cluster));

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use berth_node_storage::record::SUMMARY;
+use berth_node_storage::record::{RowSort, SUMMARY};
 use berth_node_storage::store::{self, ShardView, StoredEvent};
 use berth_shared::ids::Version;
 use berth_shared::key::EntityKey;
@@ -38,7 +38,7 @@ impl Shard {
         let read = move || {
             let view = store.shard_view(shard)?;
             // Read after the view was taken, so that they cover all that it lacks.
-            let floors = store.agenda(shard, Floor::PREFIX, &[], usize::MAX)?;
+            let floors = store.agenda(shard, RowSort::Floor.prefix(), &[], usize::MAX)?;
             let floors: BTreeMap<_, _> = floors.iter().filter_map(|(key, row)| Floor::read(key, row)).collect();
 
             for (kind, id, version, time_micros) in stamps {

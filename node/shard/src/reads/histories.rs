@@ -8,15 +8,13 @@
 //! | --- | --- |
 //! | the lane of breaks, `p`, and the archived cluster (16) | the restored time (8), and the shard's own time then (8) |
 
-use berth_node_storage::record::AgendaChange;
+use berth_node_storage::record::{AgendaChange, RowSort};
 use berth_node_storage::store::{self, Store};
 use berth_shared::ids::{ClusterId, ShardId};
 use berth_shared::protocol::feed::{Hashes, Origin};
 use berth_shared::protocol::tags::History;
 
-use crate::reads::breaks::{self, Break, LANE};
-
-const PREFIX: [u8; 2] = [LANE, b'p'];
+use crate::reads::breaks::{self, Break};
 
 /// The point to which a cluster was restored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,15 +36,16 @@ pub(super) struct Histories {
 
 impl RestorePoint {
     pub fn row(self) -> AgendaChange {
-        let key = [&PREFIX[..], &self.archived.0.to_be_bytes()].concat();
+        let key = [RowSort::RestorePoint.prefix(), &self.archived.0.to_be_bytes()].concat();
         let row = [self.restored_micros.to_be_bytes(), self.shard_micros.to_be_bytes()].concat();
         AgendaChange { key: key.into(), row: Some(row.into()) }
     }
 
     pub(super) fn decode(key: &[u8], row: &[u8]) -> Option<Self> {
+        let archived = key.strip_prefix(RowSort::RestorePoint.prefix())?;
         let (restored, shard) = row.split_first_chunk()?;
         Some(Self {
-            archived: ClusterId(u128::from_be_bytes(key.strip_prefix(&PREFIX)?.try_into().ok()?)),
+            archived: ClusterId(u128::from_be_bytes(archived.try_into().ok()?)),
             restored_micros: u64::from_be_bytes(*restored),
             shard_micros: u64::from_be_bytes(shard.try_into().ok()?),
         })
@@ -56,7 +55,7 @@ impl RestorePoint {
 impl Histories {
     /// Blocks.
     pub(super) fn read(store: &Store, shard: ShardId, present: Origin) -> Result<Self, store::Error> {
-        let rows = store.agenda(shard, &PREFIX, &[], usize::MAX)?;
+        let rows = store.agenda(shard, RowSort::RestorePoint.prefix(), &[], usize::MAX)?;
         let points = rows.iter().filter_map(|(key, row)| RestorePoint::decode(key, row)).collect();
         Ok(Self { present, breaks: breaks::all(store, shard)?, points })
     }

@@ -15,23 +15,20 @@ use std::collections::BTreeSet;
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use berth_node_storage::record::AgendaChange;
+use berth_node_storage::record::{AgendaChange, RowSort};
 use berth_node_storage::store;
 use berth_shared::ids::ClusterId;
 use berth_shared::part::PartId;
 use berth_shared::planted::{self, Bug};
 
 use crate::Shard;
-use crate::reads::breaks::LANE;
 use crate::reads::reader::Reader;
-
-const KEY: [u8; 2] = [LANE, b'r'];
 
 impl Shard {
     /// The shard's origin. It is constant during an owner's term, once the term's first entry is applied.
     pub async fn origin(&self, cluster: ClusterId) -> Result<u64, store::Error> {
         let (store, id) = (self.store.clone(), self.id);
-        let rows = self.blocking(move || store.agenda(id, &KEY, &[], 1)).await?;
+        let rows = self.blocking(move || store.agenda(id, RowSort::Recovery.prefix(), &[], 1)).await?;
         let recovery = rows.first().map_or(&[][..], |(_, row)| row);
         let (incarnation, is_upper_half) = {
             let machine = self.machine();
@@ -46,7 +43,7 @@ impl Shard {
 
 /// The row that a recovery stores, with a number that no other recovery has.
 pub fn recovery_row(random: u64) -> AgendaChange {
-    AgendaChange { key: KEY.to_vec().into(), row: Some(random.to_be_bytes().to_vec().into()) }
+    AgendaChange { key: RowSort::Recovery.prefix().into(), row: Some(random.to_be_bytes().to_vec().into()) }
 }
 
 /// Returns the origins of the parts that this node owns, and the other parts. Each part comes with the reader of its shard.

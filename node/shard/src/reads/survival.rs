@@ -10,7 +10,7 @@
 
 use std::sync::Arc;
 
-use berth_node_storage::record::AgendaChange;
+use berth_node_storage::record::{AgendaChange, RowSort};
 use berth_node_storage::store::{self, Store};
 use berth_shared::ids::{ClusterId, ShardId, Version};
 use berth_shared::key::EntityKey;
@@ -19,12 +19,11 @@ use berth_shared::protocol::message::{Consistency, Precondition, ReadPosition};
 use berth_shared::protocol::tags::{History, Survival, Tag};
 
 use crate::Shard;
-use crate::reads::breaks::{self, Break, LANE};
+use crate::reads::breaks::{self, Break};
 use crate::reads::reader::{Error, Reader};
 
 /// Time after a break for which bare numbers are ambiguous.
 const AMBIGUOUS_MICROS: u64 = 3600 * 1_000_000;
-const PREFIX: [u8; 2] = [LANE, b't'];
 /// The time up to which the present history agrees with itself.
 const ALWAYS: u64 = u64::MAX;
 
@@ -47,17 +46,18 @@ pub struct Resolved {
 
 /// The row for a break at `wall_micros`, which has kept all events up to the shard's time `common_micros`.
 pub fn row(wall_micros: u64, common_micros: u64) -> AgendaChange {
-    let key = [&PREFIX[..], &wall_micros.to_be_bytes()].concat();
+    let key = [RowSort::BreakTime.prefix(), &wall_micros.to_be_bytes()].concat();
     AgendaChange { key: key.into(), row: Some(common_micros.to_be_bytes().to_vec().into()) }
 }
 
 pub(super) fn decode(key: &[u8], row: &[u8]) -> Option<(u64, u64)> {
-    Some((u64::from_be_bytes(key.strip_prefix(&PREFIX)?.try_into().ok()?), u64::from_be_bytes(row.try_into().ok()?)))
+    let wall = key.strip_prefix(RowSort::BreakTime.prefix())?;
+    Some((u64::from_be_bytes(wall.try_into().ok()?), u64::from_be_bytes(row.try_into().ok()?)))
 }
 
 impl Ancestry {
     fn read(store: &Store, shard: ShardId, incarnation: u32) -> Result<Self, store::Error> {
-        let rows = store.agenda(shard, &PREFIX, &[], usize::MAX)?;
+        let rows = store.agenda(shard, RowSort::BreakTime.prefix(), &[], usize::MAX)?;
         let times = rows.iter().filter_map(|(key, row)| decode(key, row)).collect();
         Ok(Self { incarnation, breaks: breaks::all(store, shard)?, times })
     }

@@ -6,10 +6,8 @@
 
 use bytes::{BufMut, Bytes};
 
-use berth_node_storage::record::{AgendaChange, RECEIVED_LANE};
+use berth_node_storage::record::{AgendaChange, RowSort};
 
-/// Key of the row. It is in a lane that replicas keep in memory, and shorter than the other keys there.
-pub const KEY: [u8; 1] = [RECEIVED_LANE];
 /// Limit on extensions per shard. Beyond it, the shortest also applies to some later keys, which are then kept a little longer.
 const EXTENSIONS_MAX: usize = 32;
 
@@ -35,7 +33,7 @@ impl Extensions {
             row.put_u64_le(extension.before_row);
             row.put_u64_le(extension.micros);
         }
-        AgendaChange { key: Bytes::from_static(&KEY), row: Some(row.into()) }
+        AgendaChange { key: Bytes::from_static(RowSort::Extensions.prefix()), row: Some(row.into()) }
     }
 
     /// Keeps all rows before `before_row` longer by `micros`. `oldest_row` is the first that has not expired.

@@ -19,9 +19,7 @@ use xxhash_rust::xxh3::xxh3_128_with_seed;
 
 use berth_node_entity::Registry;
 use berth_node_entity::erased::State;
-use berth_node_storage::record::{
-    AgendaChange, Batch, FORGOTTEN_LANE, Keys, Record, SUMMARY, Scope, metadata, received_row,
-};
+use berth_node_storage::record::{AgendaChange, Batch, Keys, Record, RowSort, SUMMARY, Scope, metadata, received_row};
 use berth_node_storage::store::keys::KeyRow;
 use berth_node_storage::store::{
     Changes, EntityChange, HashMark, Membership, OutcomeRow, RowBounds, RowChange, ShardHead, StoredEvent,
@@ -279,7 +277,7 @@ impl Machine {
         let received = agenda.received.map(|received| received_row(received.from, received.number));
         for change in agenda.rows.iter().cloned().chain(received) {
             let is_of_other_half = self.head.part.is_some_and(|part| is_foreign(&change.key, part));
-            if !is_of_other_half && change.key.first() != Some(&FORGOTTEN_LANE) {
+            if !is_of_other_half && !RowSort::Forgotten.shares_lane_with(&change.key) {
                 self.agenda.apply(&change);
                 rows.push(change);
             }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use berth_node_entity::Registry;
-use berth_node_storage::record::{AgendaChange, MEMORY_LANE_MAX};
+use berth_node_storage::record::{AgendaChange, RowSort};
 use berth_node_storage::store::{self, Store};
 use berth_shared::ids::ShardId;
 use berth_shared::seam::Seams;
@@ -46,7 +46,7 @@ impl Shard {
         store.outcomes(id, &mut |row| rows.push(row))?;
         let head = store.shard_head(id).unwrap_or_default();
         let mut agenda = agenda::Agenda::default();
-        for lane in 1..=MEMORY_LANE_MAX {
+        for lane in RowSort::LANES_IN_MEMORY {
             let mut after = Bytes::new();
             loop {
                 let page = store.agenda_within(id, &[lane], &after, usize::MAX, AGENDA_PAGE_BYTES_MAX)?;

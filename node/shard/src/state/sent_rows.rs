@@ -1,7 +1,7 @@
 //! Divides the messages that a shard has yet to deliver among the halves of a split. Each goes with its sending entity, so that
 //! the entity's later messages cannot overtake it.
 
-use berth_node_storage::record::{AgendaChange, SENT_LANE};
+use berth_node_storage::record::{AgendaChange, RowSort};
 use berth_node_storage::store;
 use berth_shared::part::Part;
 use bytes::Bytes;
@@ -62,7 +62,7 @@ impl Shard {
 
     /// Calls `visit` with each key and row, until it returns false.
     async fn visit_sent_rows(&self, mut visit: impl FnMut(Bytes, Bytes) -> bool) -> Result<(), store::Error> {
-        let mut lane = Rows { prefix: vec![SENT_LANE], after: Vec::new() };
+        let mut lane = Rows::under(RowSort::Sent);
         loop {
             let page = self.stored_agenda(lane.clone(), usize::MAX, AGENDA_PAGE_BYTES_MAX).await?;
             let Some((last, _)) = page.last() else { return Ok(()) };

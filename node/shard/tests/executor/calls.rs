@@ -9,7 +9,7 @@ use berth_node_entity::call::{Content, Received};
 use berth_node_entity::{Call, CallResult, Context, Decision, Entity, Registry};
 use berth_node_shard::messaging::agenda::{Request, Rows};
 use berth_node_shard::messaging::calls::{CallRelay, CallTransport, Endpoints, Failure, Response, Settings};
-use berth_node_storage::record::CALL_LANE;
+use berth_node_storage::record::RowSort;
 use berth_shared::telemetry::{Metrics, Traceparent};
 use futures_util::future::BoxFuture;
 use schemars::JsonSchema;
@@ -141,7 +141,7 @@ async fn deletions_see_calls_in_flight() {
         pass(&stage, SECONDS).await;
         assert_eq!(answers.remove(1).unwrap(), Answered::rejected("not-deletable"));
         assert_eq!((requests(), results(&stage).await), (sent, "1".to_owned()));
-        let rows = stage.shard.agenda(Rows { prefix: vec![CALL_LANE], after: Vec::new() }, 9).await.unwrap();
+        let rows = stage.shard.agenda(Rows::under(RowSort::Call), 9).await.unwrap();
         assert_eq!(rows, []);
     }
 }

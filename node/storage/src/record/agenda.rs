@@ -7,6 +7,8 @@ use serde::{Deserialize, Serialize};
 use berth_shared::key::hash_of;
 use berth_shared::part::PartId;
 
+use super::row_sort::{Erasing, RowSort, Splitting};
+
 /// Messages of one part to the entities of another one, in their order.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Delivery {
@@ -51,56 +53,10 @@ pub struct Received {
     pub number: MessageNumber,
 }
 
-/// First byte of the keys under which a shard keeps how far the messages of others have come. Other rows have higher ones.
-pub const RECEIVED_LANE: u8 = 1;
-
-/// The lane of parked messages. The receiving entity follows the lane in their keys.
-pub const PARKED_LANE: u8 = 2;
-/// The lane of messages to deliver. At a split, each row goes with its sending entity.
-pub const SENT_LANE: u8 = 3;
-/// The lane of timers and postponed messages. A time (8) and the entity follow the lane in their keys.
-pub const DUE_LANE: u8 = 4;
-/// The lane of erasures whose messages are still to be dropped. Its keys begin like those of [`DUE_LANE`].
-pub const ERASED_LANE: u8 = 5;
-/// The lane of what recoveries and restores have noted.
-pub const BREAK_LANE: u8 = 6;
-/// The lane of [sequence numbers](super::SequenceRow). The entity follows the lane in their keys.
-pub const SEQUENCE_LANE: u8 = 7;
-/// The lane of calls to endpoints. The entity follows the lane in their keys.
-pub const CALL_LANE: u8 = 8;
-/// The lane of deleted and erased entities whose descendants must follow them. The entity follows the lane in their keys.
-pub const SWEEP_LANE: u8 = 9;
-
-/// The lane of the entities that a record forgets. Its rows are only in the log, and are never stored.
-pub const FORGOTTEN_LANE: u8 = 10;
-/// Rows in lanes up to this one are also kept in memory.
-pub const MEMORY_LANE_MAX: u8 = 2;
-
-impl AgendaChange {
-    /// True if it removes the row that stands for an erased entity's messages or calls. That row goes after the last of them.
-    pub fn ends_erasure(&self) -> bool {
-        let is_of_erasure = |entity: &[u8]| self.key[1 + entity.len()..].starts_with(b"\0\0e");
-        match (&self.row, self.key.first().copied()) {
-            (None, Some(ERASED_LANE)) => true,
-            (None, Some(CALL_LANE)) => agenda_entity(&self.key).is_some_and(is_of_erasure),
-            _ => false,
-        }
-    }
-}
-
-/// True for the lanes whose keys name an entity. The halves of a split share their rows. All other lanes but [`SENT_LANE`] are
-/// copied.
-pub fn is_shared_lane(lane: u8) -> bool {
-    matches!(lane, PARKED_LANE | DUE_LANE | ERASED_LANE | SEQUENCE_LANE | CALL_LANE | SWEEP_LANE)
-}
-
-/// The entity that a key of a [shared lane](is_shared_lane) names, as `kind/id`.
+/// The entity, as `kind/id`, that the row with this key [stays with](Splitting::WithEntity).
 pub fn agenda_entity(key: &[u8]) -> Option<&[u8]> {
-    let rest = match *key.first()? {
-        DUE_LANE | ERASED_LANE => key.get(9..)?,
-        PARKED_LANE | SEQUENCE_LANE | CALL_LANE | SWEEP_LANE => key.get(1..)?,
-        _ => return None,
-    };
+    let Splitting::WithEntity { offset } = Splitting::of(key) else { return None };
+    let rest = key.get(offset..)?;
     Some(&rest[..rest.iter().position(|byte| *byte == 0)?])
 }
 
@@ -115,14 +71,14 @@ pub fn agenda_entity_hash(key: &[u8]) -> Option<u64> {
 pub fn received_row(from: PartId, number: MessageNumber) -> AgendaChange {
     let [high, low] = from.0.to_be_bytes();
     AgendaChange {
-        key: Bytes::copy_from_slice(&[RECEIVED_LANE, high, low]),
+        key: Bytes::copy_from_slice(&[RowSort::Received.lane(), high, low]),
         row: Some(Bytes::copy_from_slice(&number.0.to_be_bytes())),
     }
 }
 
 /// Reads such a row; `None` if it is another one.
 pub fn read_received(key: &[u8], row: &[u8]) -> Option<(PartId, MessageNumber)> {
-    let &[RECEIVED_LANE, high, low] = key else { return None };
+    let &[high, low] = key.strip_prefix(RowSort::Received.prefix())? else { return None };
     let number = row.try_into().map(u128::from_be_bytes).ok()?;
     Some((PartId(u16::from_be_bytes([high, low])), MessageNumber(number)))
 }
@@ -137,6 +93,11 @@ pub struct AgendaChange {
 impl AgendaChange {
     /// True for the row of a sequence number, which has nothing to do with messages and timers.
     pub fn is_sequence(&self) -> bool {
-        self.key.first() == Some(&SEQUENCE_LANE)
+        RowSort::Sequence.shares_lane_with(&self.key)
+    }
+
+    /// True if it removes the row that stands for an erased entity's messages or calls. That row goes after the last of them.
+    pub fn ends_erasure(&self) -> bool {
+        self.row.is_none() && RowSort::of(&self.key).erasing() == Erasing::Tracks
     }
 }

@@ -49,6 +49,7 @@
 mod agenda;
 mod codec;
 pub mod metadata;
+mod row_sort;
 mod sequence;
 mod split;
 mod system;
@@ -61,13 +62,13 @@ use berth_shared::key::EntityKey;
 use berth_shared::telemetry::Traceparent;
 
 pub use agenda::{
-    Agenda, AgendaChange, BREAK_LANE, CALL_LANE, DUE_LANE, Delivery, ERASED_LANE, FORGOTTEN_LANE, MEMORY_LANE_MAX,
-    MessageNumber, PARKED_LANE, RECEIVED_LANE, Received, SENT_LANE, SEQUENCE_LANE, SWEEP_LANE, agenda_entity,
-    agenda_entity_hash, is_shared_lane, read_received, received_row,
+    Agenda, AgendaChange, Delivery, MessageNumber, Received, agenda_entity, agenda_entity_hash, read_received,
+    received_row,
 };
 pub use berth_shared::protocol::message::KeyOrigin;
 pub use berth_types::event::{EventBody, REPLY_BYTES_MAX, SUMMARY, is_tombstone};
 pub use codec::Error;
+pub use row_sort::{Erasing, RowSort, Splitting};
 pub use sequence::SequenceRow;
 pub use split::Split;
 pub use system::SystemRecord;

@@ -19,7 +19,7 @@ use berth_shared::ids::Version;
 use berth_shared::key::EntityKey;
 use berth_shared::protocol::sequence::Number;
 
-use super::{SEQUENCE_LANE, Status, digest};
+use super::{RowSort, Status, digest};
 
 const LAYOUT_VERSION: u8 = 1;
 /// The bytes before the reason.
@@ -37,7 +37,7 @@ pub struct SequenceRow {
 impl SequenceRow {
     pub fn key(entity: &EntityKey, principal: &str, sender: &str) -> Bytes {
         let sender = digest(&[principal.as_bytes(), sender.as_bytes()]);
-        [&[SEQUENCE_LANE][..], entity.as_str().as_bytes(), &[0], &sender].concat().into()
+        [RowSort::Sequence.prefix(), entity.as_str().as_bytes(), &[0], &sender].concat().into()
     }
 
     pub fn encode(&self) -> Bytes {
@@ -65,7 +65,7 @@ impl SequenceRow {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::record::{agenda_entity_hash, is_shared_lane};
+    use crate::record::agenda_entity_hash;
 
     /// A key and its row, stored once by layout version 1 and never regenerated.
     fn sample() -> [Bytes; 2] {
@@ -83,7 +83,7 @@ mod tests {
         let row = SequenceRow { number, version: 9, status: Status::Rejected, reason: "insufficient-funds".into() };
         assert_eq!(SequenceRow::decode(stored.clone()).as_ref(), Some(&row));
         assert_eq!((SequenceRow::key(&entity, "key:shop", "orders.csv"), row.encode()), (key.clone(), stored));
-        assert!(is_shared_lane(key[0]));
+        assert_eq!(RowSort::of(&key), RowSort::Sequence);
         assert_eq!(agenda_entity_hash(&key), Some(entity.hash64()));
     }
 

@@ -15,7 +15,7 @@ use super::place;
 use super::snapshots::chunk::FileRow;
 use super::tables::Table;
 use super::{Error, Shared};
-use crate::record::SENT_LANE;
+use crate::record::Splitting;
 
 /// Rows and bytes that are written in one transaction; a single row may be larger.
 const SLICE_ROWS_MAX: usize = 4096;
@@ -47,7 +47,11 @@ pub(super) fn complete(shared: &Shared, from: Prefix, to: Prefix) -> Result<(), 
     while catch_up(shared, from, to)?.has_more {}
     let is_copied = |table: Table, key: &[u8]| match (table, key.first()) {
         (Table::Segment, Some(&FILTER)) => false,
-        (Table::Agenda, Some(&SENT_LANE)) => to.shard == from.shard,
+        (Table::Agenda, _) => match Splitting::of(key) {
+            Splitting::Copied => true,
+            Splitting::WithEntity { .. } => false,
+            Splitting::WithSender => to.shard == from.shard,
+        },
         _ => !place::is_of_entity(table, key),
     };
     let (reading, mut slice, end) = (shared.begin_read()?, Slice::default(), from.end());

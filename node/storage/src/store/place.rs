@@ -6,7 +6,7 @@
 //! | table | rows that belong to an entity |
 //! | --- | --- |
 //! | `entities`, `deleted`, `snapshots`, `events`, `keys`, `removals`, `earlier` | all |
-//! | `agenda` | parked and postponed messages, timers, erasures, sequence numbers, calls and sweeps; see [`record::is_shared_lane`] |
+//! | `agenda` | parked and postponed messages, timers, erasures, sequence numbers, calls and sweeps; see [`record::RowSort::splitting`] |
 //! | `derived` | lanes 1 to 4; see [`super::derived`] |
 //! | `outcomes`, `segments` | none |
 
@@ -138,7 +138,7 @@ pub(super) fn is_of_entity(table: Table, key: &[u8]) -> bool {
         | Table::Removal
         | Table::Earlier
         | Table::Deleted => true,
-        Table::Agenda => key.first().is_some_and(|lane| record::is_shared_lane(*lane)),
+        Table::Agenda => matches!(record::Splitting::of(key), record::Splitting::WithEntity { .. }),
         Table::Derived => key.first().is_some_and(|lane| derived::ENTITY_LANES.contains(lane)),
         Table::Shard | Table::Outcome | Table::Segment => false,
     }

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use berth_node_entity::erased::{self, Kind, Rejected, State};
 use berth_node_entity::family::{self, ENTITIES_MAX, Life, NOT_DELETABLE};
-use berth_node_storage::record::{CALL_LANE, PARKED_LANE};
+use berth_node_storage::record::RowSort;
 use berth_shared::key::EntityKey;
 use berth_shared::planted::{self, Bug};
 use berth_shared::running;
@@ -103,8 +103,8 @@ impl Executor {
             }
             for kind in self.families.registry.descendant_kinds(removal.key).filter(|kind| may_object(&***kind)) {
                 let below = format!("{}/{}/", kind.name(), removal.key.id());
-                for lane in [CALL_LANE, PARKED_LANE] {
-                    waiting.extend(self.waiting_under(&[&[lane][..], below.as_bytes()].concat(), command));
+                for sort in [RowSort::Call, RowSort::Parked] {
+                    waiting.extend(self.waiting_under(&[sort.prefix(), below.as_bytes()].concat(), command));
                 }
                 let calling =
                     changes(view, command, verdict).filter(|it| !it.verdict.deleted && !it.verdict.calls.is_empty());

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use futures_util::stream::{self, StreamExt};
 
 use berth_node_entity::call::Ending;
-use berth_node_storage::record::CALL_LANE;
+use berth_node_storage::record::RowSort;
 
 use super::Endpoint;
 use crate::Shard;
@@ -28,7 +28,8 @@ pub async fn release(shard: &Shard, internal: &InternalMailbox) -> bool {
 /// them is left.
 pub async fn end_calls(shard: &Shard, internal: &InternalMailbox, endpoint: &Endpoint) -> (usize, bool) {
     let is_meant = |key: &&Bytes| CallKey::read(key).is_some_and(|call| call.endpoint == endpoint.name);
-    let keys: Vec<Bytes> = shard.machine().agenda.calls.under(&[CALL_LANE]).filter(is_meant).cloned().collect();
+    let keys: Vec<Bytes> =
+        shard.machine().agenda.calls.under(RowSort::Call.prefix()).filter(is_meant).cloned().collect();
     let result = Ending::unknown(None);
     let ended = end_each(shard, internal, &keys, Some(&result)).await;
     (0..ended).for_each(|_| endpoint.note_result(&result));

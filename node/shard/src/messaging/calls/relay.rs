@@ -10,7 +10,7 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use hashbrown::HashMap;
 use tokio::sync::{Notify, Semaphore, watch};
 
-use berth_node_storage::record::{AgendaChange, CALL_LANE};
+use berth_node_storage::record::{AgendaChange, RowSort};
 use berth_shared::ids::Term;
 use berth_shared::seam::Seams;
 
@@ -81,7 +81,7 @@ impl Run<'_> {
         let (mut changes, mut stored) = {
             let calls = &mut self.relay.shard.machine().agenda.calls;
             self.is_held.send_replace(calls.is_held());
-            (calls.watch(), calls.under(&[CALL_LANE]).cloned().collect::<Vec<_>>())
+            (calls.watch(), calls.under(RowSort::Call.prefix()).cloned().collect::<Vec<_>>())
         };
         if *self.is_held.borrow() {
             self.relay.endpoints.tell_hold();

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use berth_node_storage::record::{AgendaChange, PARKED_LANE};
+use berth_node_storage::record::{AgendaChange, Erasing, RowSort};
 use berth_shared::key::EntityKey;
 use hashbrown::HashMap;
 
@@ -29,10 +29,7 @@ impl OutboxRelay {
                 continue;
             }
             let erased: HashMap<_, _> = rows.iter().filter_map(|(key, _)| read_erasure(key)).collect();
-            let has_postponed = erased.keys().any(|entity| self.shard.machine().agenda.may_have_postponed(entity));
-            // In this order, because a due message may be parked meanwhile.
-            let are_dropped = (!has_postponed || self.drop_erased(Rows::due(), &erased).await)
-                && self.drop_erased(Rows::parked(&[]), &erased).await;
+            let are_dropped = self.drop_all_erased(&erased).await;
             let settled = rows.into_iter().map(|(key, _)| AgendaChange { key, row: None }).collect();
             if are_dropped
                 && let Some(done) = self.internal.change(settled, 0)
@@ -44,10 +41,26 @@ impl OutboxRelay {
         }
     }
 
-    /// Drops the messages of a lane that the erasures of these entities at these times cover. False if one may be left.
-    async fn drop_erased(&self, lane: Rows, erased: &HashMap<EntityKey, u64>) -> bool {
+    /// Drops the messages that the erasures of these entities at these times cover. False if one may be left.
+    async fn drop_all_erased(&self, erased: &HashMap<EntityKey, u64>) -> bool {
+        let has_postponed = erased.keys().any(|entity| self.shard.machine().agenda.may_have_postponed(entity));
+        let mut sorts = RowSort::ALL.to_vec();
+        sorts.retain(|sort| sort.erasing() == Erasing::Dropped && (has_postponed || *sort != RowSort::Postponed));
+        // Parked messages come last, because any other may be parked meanwhile.
+        sorts.sort_by_key(|sort| *sort == RowSort::Parked);
+
+        for sort in sorts {
+            if !self.drop_erased(sort, erased).await {
+                return false;
+            }
+        }
+        true
+    }
+
+    /// Does so for the messages of one sort.
+    async fn drop_erased(&self, sort: RowSort, erased: &HashMap<EntityKey, u64>) -> bool {
         // Only a parked message can have waited behind the erasing one.
-        let needs_causes = lane.prefix == [PARKED_LANE];
+        let needs_causes = sort == RowSort::Parked;
         if needs_causes && self.shard.machine().agenda.parked() == 0 {
             return true;
         }
@@ -72,7 +85,7 @@ impl OutboxRelay {
             let (envelope, number) = (Envelope::read(row)?, number_of(key)?);
             Some(covering.any(|erasure| erasure.drops(&envelope, number)))
         };
-        drop_messages(&self.shard, &self.internal, lane, |key, row| is_dropped(key, row) == Some(true))
+        drop_messages(&self.shard, &self.internal, Rows::under(sort), |key, row| is_dropped(key, row) == Some(true))
             .await
             .is_complete
     }

@@ -7,12 +7,12 @@ use std::ops::Bound;
 use bytes::Bytes;
 use tokio::sync::mpsc;
 
-use berth_node_storage::record::{AgendaChange, CALL_LANE};
+use berth_node_storage::record::{AgendaChange, RowSort};
 use berth_node_storage::store::{self, Scan, Table};
 use berth_shared::part::Part;
 
 use super::call_rows::{CallKey, Removal, marked_call};
-use super::hold::{HOLD, Hold};
+use super::hold::Hold;
 use super::keys::is_foreign;
 
 /// Calls that may wait for one endpoint in a shard, and their bytes, before clients and timers may make no more.
@@ -60,7 +60,7 @@ impl CallIndex {
     /// Reads the index from the rows of a shard. Blocks.
     pub fn load(rows: impl Fn(Scan<'_>) -> Result<Vec<(Bytes, Bytes)>, store::Error>) -> Result<Self, store::Error> {
         let mut index = Self::default();
-        for prefix in [&HOLD[..], &[CALL_LANE]] {
+        for prefix in [RowSort::Hold.prefix(), RowSort::Call.prefix()] {
             let mut after = Bytes::new();
             loop {
                 let page = rows(Scan {
@@ -72,14 +72,18 @@ impl CallIndex {
                 })?;
                 let Some((last, _)) = page.last() else { break };
                 after = last.clone();
-                page.into_iter().for_each(|(key, row)| index.apply(&AgendaChange { key, row: Some(row) }));
+                for (key, row) in page {
+                    index.apply(RowSort::of(&key), &AgendaChange { key, row: Some(row) });
+                }
             }
         }
         Ok(index)
     }
 
-    pub(super) fn apply(&mut self, AgendaChange { key, row }: &AgendaChange) {
-        if let Some(call) = marked_call(key) {
+    pub(super) fn apply(&mut self, sort: RowSort, AgendaChange { key, row }: &AgendaChange) {
+        if sort == RowSort::CallMark
+            && let Some(call) = marked_call(key)
+        {
             match row.as_deref().and_then(|row| row.try_into().ok()) {
                 Some(incarnation) => self.marks.insert(call, u32::from_le_bytes(incarnation)),
                 None => self.marks.remove(&call),
@@ -87,11 +91,11 @@ impl CallIndex {
             return;
         }
         let change = match row {
-            _ if key[..] == HOLD => {
+            _ if sort == RowSort::Hold => {
                 self.hold = row.as_deref().map(Hold::read);
                 Some(CallChange::Held(self.is_held()))
             }
-            _ if key.first() != Some(&CALL_LANE) => None,
+            _ if !RowSort::Call.shares_lane_with(key) => None,
             // A copy, because the key may share the memory of a whole batch.
             Some(row) => self.insert(Bytes::copy_from_slice(key), row.len()),
             None => self.remove(key),

@@ -13,11 +13,11 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::{RawValue, to_raw_value};
 
 use berth_node_entity::{Call, Timestamp};
-use berth_node_storage::record::{AgendaChange, CALL_LANE, MessageNumber, agenda_entity, digest};
+use berth_node_storage::record::{AgendaChange, MessageNumber, RowSort, agenda_entity, digest};
 use berth_shared::key::EntityKey;
 
 use super::envelope::Envelope;
-use super::keys::{PARKED, number_of};
+use super::keys::number_of;
 use super::sending::Sending;
 
 /// Set in the place of a call's number, which its result keeps when it is parked. No message has it.
@@ -192,14 +192,14 @@ impl Removal {
 
 /// The prefix of all keys of an entity in the lane.
 pub fn calls_of(entity: &EntityKey) -> Vec<u8> {
-    [&[CALL_LANE][..], entity.as_str().as_bytes(), &[0]].concat()
+    [RowSort::Call.prefix(), entity.as_str().as_bytes(), &[0]].concat()
 }
 
 /// True for the key of a call, and for that of its parked result.
 pub fn is_of_call(key: &[u8]) -> bool {
-    match key.first() {
-        Some(&CALL_LANE) => CallKey::read(key).is_some(),
-        Some(&PARKED) => number_of(key).is_some_and(|number| number.0 as u32 & CALL_PLACE != 0),
+    match RowSort::of(key) {
+        RowSort::Call => CallKey::read(key).is_some(),
+        RowSort::Parked => number_of(key).is_some_and(|number| number.0 as u32 & CALL_PLACE != 0),
         _ => false,
     }
 }
@@ -221,7 +221,7 @@ pub fn marked_call(key: &[u8]) -> Option<Bytes> {
 }
 
 fn after_entity(key: &[u8]) -> Option<&[u8]> {
-    key.strip_prefix(&[CALL_LANE])?.get(agenda_entity(key)?.len() + 1..)
+    key.strip_prefix(RowSort::Call.prefix())?.get(agenda_entity(key)?.len() + 1..)
 }
 
 #[cfg(test)]

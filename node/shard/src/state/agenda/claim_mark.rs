@@ -5,9 +5,8 @@
 //! | --- | --- |
 //! | lane, `claims/`, kind | declaration (8, little-endian); 1 if complete, else 0; 1 if more entities are unclaimed than listed, else 0; the last id that is done; for each unclaimed entity, a zero byte and its id |
 
-use berth_node_storage::record::{AgendaChange, RECEIVED_LANE};
+use berth_node_storage::record::{AgendaChange, RowSort};
 
-const PREFIX: &[u8] = b"claims/";
 /// Limit on the ids in a mark.
 const UNCLAIMED_MAX: usize = 32;
 
@@ -53,12 +52,12 @@ impl ClaimMark {
         row.extend(self.after.as_deref().unwrap_or_default().bytes());
         row.extend(self.unclaimed.iter().flat_map(|id| [0].into_iter().chain(id.bytes())));
 
-        AgendaChange { key: [&[RECEIVED_LANE][..], PREFIX, kind.as_bytes()].concat().into(), row: Some(row.into()) }
+        AgendaChange { key: RowSort::ClaimMark.key_of_kind(kind).into(), row: Some(row.into()) }
     }
 
     /// Returns the kind and its mark; `None` for any other row.
     pub(crate) fn read(key: &[u8], row: &[u8]) -> Option<(String, Self)> {
-        let kind = std::str::from_utf8(key.strip_prefix(&[RECEIVED_LANE])?.strip_prefix(PREFIX)?).ok()?;
+        let kind = RowSort::ClaimMark.kind_in(key)?;
         let (declaration, [is_complete, has_more @ 0..=1, ids @ ..]) = row.split_first_chunk()? else { return None };
 
         let mut ids = std::str::from_utf8(ids).ok()?.split('\0');

@@ -9,13 +9,9 @@
 //! Numbers are little-endian.
 
 use berth_node_entity::script::Deployment;
-use berth_node_storage::record::{AgendaChange, RECEIVED_LANE};
+use berth_node_storage::record::{AgendaChange, RowSort};
 use berth_shared::views::deployment_view::DeploymentId;
 use bytes::Bytes;
-
-pub const DEPLOYMENT_KEY: &[u8] = b"\x01deployment";
-const MIGRATION_PREFIX: &[u8] = b"\x01migration/";
-const _: () = assert!(DEPLOYMENT_KEY[0] == RECEIVED_LANE && MIGRATION_PREFIX[0] == RECEIVED_LANE);
 
 /// How far a shard has come in bringing the entities of a kind to one state version.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -33,11 +29,11 @@ pub struct MigrationMark {
 }
 
 pub fn is_deployment(key: &[u8]) -> bool {
-    key == DEPLOYMENT_KEY
+    key == RowSort::Deployment.prefix()
 }
 
 pub fn deployment_row(encoded: Bytes) -> AgendaChange {
-    AgendaChange { key: Bytes::from_static(DEPLOYMENT_KEY), row: Some(encoded) }
+    AgendaChange { key: Bytes::from_static(RowSort::Deployment.prefix()), row: Some(encoded) }
 }
 
 /// The lowest id if the row cannot be read.
@@ -73,13 +69,13 @@ impl MigrationMark {
         row.extend([self.begun_by, self.migrated, self.failed].into_iter().flat_map(u64::to_le_bytes));
         row.extend([u8::from(self.is_repeated), u8::from(self.after.is_none())]);
         row.extend(self.after.as_deref().unwrap_or_default().as_bytes());
-        AgendaChange { key: [MIGRATION_PREFIX, kind.as_bytes()].concat().into(), row: Some(row.into()) }
+        AgendaChange { key: RowSort::MigrationMark.key_of_kind(kind).into(), row: Some(row.into()) }
     }
 
     /// Returns the kind and its mark; `None` for any other row.
     pub(crate) fn read(key: &[u8], row: &[u8]) -> Option<(String, Self)> {
         let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).ok();
-        let kind = text(key.strip_prefix(MIGRATION_PREFIX)?)?;
+        let kind = RowSort::MigrationMark.kind_in(key)?.to_owned();
         let (state_version, mut rest) = row.split_first_chunk()?;
         let mut number = || {
             let (bytes, later) = rest.split_first_chunk()?;

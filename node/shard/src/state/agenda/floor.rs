@@ -5,7 +5,7 @@
 //! | lane 1, `forgotten/`, kind | the kind's [`Floor`]: version (8), time (8) |
 //! | lane 10, entity, a zero byte | the version of the entity's tombstone (8); only in the last record of a batch, and never stored |
 
-use berth_node_storage::record::{AgendaChange, Batch, FORGOTTEN_LANE};
+use berth_node_storage::record::{AgendaChange, Batch, RowSort};
 use berth_shared::ids::Version;
 use berth_shared::key::EntityKey;
 
@@ -21,17 +21,14 @@ pub struct Floor {
 }
 
 impl Floor {
-    /// The prefix of the keys of all floors.
-    pub const PREFIX: &'static [u8] = b"\x01forgotten/";
-
     pub fn row(self, kind: &str) -> AgendaChange {
         let row = [self.version.to_be_bytes(), self.time_micros.to_be_bytes()].concat();
-        AgendaChange { key: [Self::PREFIX, kind.as_bytes()].concat().into(), row: Some(row.into()) }
+        AgendaChange { key: RowSort::Floor.key_of_kind(kind).into(), row: Some(row.into()) }
     }
 
     /// Returns the kind and its floor; `None` for any other row.
     pub fn read(key: &[u8], row: &[u8]) -> Option<(String, Self)> {
-        let kind = std::str::from_utf8(key.strip_prefix(Self::PREFIX)?).ok()?;
+        let kind = RowSort::Floor.kind_in(key)?;
         let (version, time) = row.split_first_chunk()?;
         let (version, time_micros) = (u64::from_be_bytes(*version), u64::from_be_bytes(time.try_into().ok()?));
         Some((kind.to_owned(), Self { version, time_micros }))
@@ -45,13 +42,13 @@ impl Floor {
 
 /// The row that forgets an entity, if it is still deleted at this version.
 pub fn forgotten(entity: &EntityKey, version: Version) -> AgendaChange {
-    let key = [&[FORGOTTEN_LANE][..], entity.as_str().as_bytes(), &[0]].concat();
+    let key = [RowSort::Forgotten.prefix(), entity.as_str().as_bytes(), &[0]].concat();
     AgendaChange { key: key.into(), row: Some(version.to_be_bytes().to_vec().into()) }
 }
 
 /// Returns `None` for any other row.
 pub fn read_forgotten(key: &[u8], row: &[u8]) -> Option<(EntityKey, Version)> {
-    let name = std::str::from_utf8(key.strip_prefix(&[FORGOTTEN_LANE])?.strip_suffix(&[0])?).ok()?;
+    let name = std::str::from_utf8(key.strip_prefix(RowSort::Forgotten.prefix())?.strip_suffix(&[0])?).ok()?;
     Some((key_of(name)?, u64::from_be_bytes(row.try_into().ok()?)))
 }
 

@@ -5,9 +5,7 @@
 
 use bytes::Bytes;
 
-use berth_node_storage::record::{AgendaChange, BREAK_LANE};
-
-pub(super) const HOLD: [u8; 2] = [BREAK_LANE, b'h'];
+use berth_node_storage::record::{AgendaChange, RowSort};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Hold {
@@ -19,7 +17,7 @@ pub enum Hold {
 
 impl Hold {
     pub fn key() -> Bytes {
-        Bytes::from_static(&HOLD)
+        Bytes::from_static(RowSort::Hold.prefix())
     }
 
     pub fn read(row: &[u8]) -> Self {

@@ -6,7 +6,7 @@ use std::ops::Bound;
 use bytes::Bytes;
 use hashbrown::HashSet;
 
-use berth_node_storage::record::{AgendaChange, BREAK_LANE, CALL_LANE, RECEIVED_LANE, SWEEP_LANE, read_received};
+use berth_node_storage::record::{AgendaChange, RowSort, read_received};
 use berth_node_storage::store::{self, Scan, Table};
 use berth_shared::ids::Version;
 use berth_shared::key::EntityKey;
@@ -15,9 +15,9 @@ use berth_shared::part::{Part, PartId};
 use super::call_index::CallIndex;
 use super::call_rows::is_of_call;
 use super::claim_mark::ClaimMark;
-use super::deployment::{MigrationMark, is_deployment};
+use super::deployment::MigrationMark;
 use super::floor::Floor;
-use super::keys::{DUE, ERASED, PARKED, SENT, is_foreign, parked_between, read_due, read_sent};
+use super::keys::{is_foreign, parked_between, read_due, read_sent};
 use super::received::ReceivedNumbers;
 use super::shape_list::ShapeList;
 use super::tally::Tally;
@@ -25,7 +25,7 @@ use super::timer_mark::TimerMark;
 use super::undeletion::Undeletion;
 use crate::state::agenda::head_cache::HeadCache;
 use crate::state::agenda::pending::Pending;
-use crate::state::extensions::{self, Extensions};
+use crate::state::extensions::Extensions;
 
 /// A parked message counts as at least this large, because each replica keeps its key in memory.
 const PARKED_BYTES_MIN: usize = 4096;
@@ -87,49 +87,54 @@ impl Agenda {
         if let Some(front) = key.first().and_then(|lane| self.fronts.get_mut(lane)) {
             front.apply(change);
         }
-        match (key.first(), row) {
-            (_, Some(row)) if key[..] == extensions::KEY => self.extensions = Extensions::read(row),
-            (_, Some(row)) if is_deployment(key) => self.deployment = Some(row.clone()),
-            (Some(&RECEIVED_LANE), Some(row)) => {
+
+        let sort = RowSort::of(key);
+        match (sort, row) {
+            (RowSort::Extensions, Some(row)) => self.extensions = Extensions::read(row),
+            (RowSort::Deployment, Some(row)) => self.deployment = Some(row.clone()),
+            (RowSort::Received, Some(row)) => {
                 if let Some((from, number)) = read_received(key, row) {
                     self.received.insert(from, number);
                 }
-                self.timer_marks.extend(TimerMark::read(key, row));
-                self.migrations.extend(MigrationMark::read(key, row));
-                self.shapes.extend(ShapeList::read(key, row));
-                self.claim_marks.extend(ClaimMark::read(key, row));
-                self.floors.extend(Floor::read(key, row));
             }
-            (Some(&PARKED), Some(row)) => {
+            (RowSort::TimerMark, Some(row)) => self.timer_marks.extend(TimerMark::read(key, row)),
+            (RowSort::MigrationMark, Some(row)) => self.migrations.extend(MigrationMark::read(key, row)),
+            (RowSort::ShapeList, Some(row)) => self.shapes.extend(ShapeList::read(key, row)),
+            (RowSort::ClaimMark, Some(row)) => self.claim_marks.extend(ClaimMark::read(key, row)),
+            (RowSort::Floor, Some(row)) => self.floors.extend(Floor::read(key, row)),
+            (RowSort::Parked, Some(row)) => {
                 // A copy, because the key may share the memory of a whole batch.
                 self.parked_keys.insert(Bytes::copy_from_slice(key));
                 self.parked.add(key, row, PARKED_BYTES_MIN);
             }
-            (Some(&PARKED), None) => {
+            (RowSort::Parked, None) => {
                 self.parked_keys.remove(key);
                 self.parked.remove(key);
             }
-            (Some(&SENT), Some(_)) => self.sent_to.extend(read_sent(key).map(|(part, _)| part)),
-            (Some(&DUE), None) => {
+            (RowSort::Sent, Some(_)) => self.sent_to.extend(read_sent(key).map(|(part, _)| part)),
+            (RowSort::Timer | RowSort::Postponed, None) => {
                 self.postponed.iter_mut().for_each(|postponed| postponed.remove(key));
                 self.removed_while_counting
                     .iter_mut()
                     .for_each(|removed| removed.extend([Bytes::copy_from_slice(key)]));
             }
-            (Some(&DUE), Some(row)) => {
+            (RowSort::Timer | RowSort::Postponed, Some(row)) => {
                 self.count_due(key, row);
                 self.new_due_micros = self.new_due_micros.into_iter().chain(read_due(key)).min();
                 if !row.is_empty() {
                     self.new_postponed_micros = self.new_postponed_micros.into_iter().chain(read_due(key)).min();
                 }
             }
-            (Some(&ERASED), Some(_)) => self.has_new_erasure = true,
-            (Some(&SWEEP_LANE), Some(row)) => match Undeletion::read(key, row) {
+            (RowSort::Erasure, Some(_)) => self.has_new_erasure = true,
+            (RowSort::Sweep, Some(_)) => self.has_new_sweep = true,
+            (RowSort::Undeletion, Some(row)) => match Undeletion::read(key, row) {
                 Some(undeletion) => drop(self.undeletions.insert(undeletion.key(), undeletion)),
                 None => self.has_new_sweep = true,
             },
-            (Some(&SWEEP_LANE), None) => drop(self.undeletions.remove(key)),
-            (Some(&(BREAK_LANE | CALL_LANE)), _) => self.calls.apply(change),
+            (RowSort::Undeletion, None) => drop(self.undeletions.remove(key)),
+            (RowSort::Hold | RowSort::Call | RowSort::CallMark | RowSort::CallerDeleted | RowSort::CallerErased, _) => {
+                self.calls.apply(sort, change);
+            }
             _ => {}
         }
     }
@@ -164,8 +169,8 @@ impl Agenda {
         &mut self,
         read: impl Fn(Scan<'_>) -> Result<store::Rows, store::Error>,
     ) -> Result<(), store::Error> {
-        let all =
-            Scan { table: Table::Agenda, prefix: &[SWEEP_LANE], after: &[], limit: usize::MAX, bytes_max: usize::MAX };
+        let prefix = RowSort::Undeletion.prefix();
+        let all = Scan { table: Table::Agenda, prefix, after: &[], limit: usize::MAX, bytes_max: usize::MAX };
         let found = read(all)?.into_iter().filter_map(|(key, row)| Undeletion::read(&key, &row));
         self.undeletions.extend(found.map(|undeletion| (undeletion.key(), undeletion)));
         Ok(())
@@ -178,7 +183,7 @@ impl Agenda {
 
     /// The head cache of the lane that a key or a prefix belongs to, if that lane has one.
     pub(crate) fn front(&mut self, key: &[u8]) -> Option<&mut HeadCache> {
-        let lane = *key.first().filter(|lane| [SENT, DUE].contains(lane))?;
+        let lane = *key.first().filter(|lane| [RowSort::Sent.lane(), RowSort::Timer.lane()].contains(lane))?;
         Some(self.fronts.entry(lane).or_insert_with(|| HeadCache::new(lane)))
     }
 

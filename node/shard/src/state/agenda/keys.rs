@@ -1,43 +1,15 @@
-//! The keys of the agenda's rows. The first byte of a key is its lane.
-//!
-//! | lane | key | row |
-//! | --- | --- | --- |
-//! | 1 received | sending part (2) | number of the last message received from it (16) |
-//! | | nothing | [Extensions](crate::state::extensions) of idempotency keys |
-//! | | `timers/`, kind | a [`TimerMark`](super::TimerMark) |
-//! | | `shapes/`, kind | see [`super::shape_list`] |
-//! | | `renewal/`, kind | see [`super::renewal_mark`] |
-//! | | `claims/`, kind | a [`ClaimMark`](super::ClaimMark) |
-//! | | `forgotten/`, kind | a [`Floor`](super::Floor) |
-//! | | `undeleted` | see [`super::undeletion`] |
-//! | | `deployment`, or `migration/` and a kind | see [`super::deployment`] |
-//! | 2 parked | receiver, a zero byte, sender, a zero byte, number (16) | an [`Envelope`] that the receiver could not handle |
-//! | 3 sent | part of the receiver at the sender's count (2), number (16) | an [`Envelope`] to deliver |
-//! | 4 due | time (8), entity, a zero byte, sender, a zero byte, number (16) | an [`Envelope`] that waits for its time |
-//! | | time (8), entity, a zero byte | empty, for a timer |
-//! | 5 erased | time (8), entity, a zero byte | empty: parked and due messages that have arrived for the entity before are to be dropped |
-//! | 6 breaks | | the ends of earlier histories, see [`crate::reads::breaks`] |
-//! | 7 sequences | entity, a zero byte, hash of the sender (16) | a [`berth_node_storage::record::SequenceRow`] |
-//! | 8 calls | entity, a zero byte, and more | see [`super::call_rows`] |
-//! | 9 sweeps | entity, a zero byte, version (8) | a [`Sweep`](super::Sweep) |
-//! | | the same, and `u` | an [`Undeletion`](super::Undeletion) |
-//!
-//! Numbers are big-endian, so that rows are in order. At a split, the rows of lanes 2, 4, 5, 7, 8 and 9 stay with the entity that
-//! their key names first, those of lane 3 go with their sender, and both halves get all others.
+//! Writes and reads the keys of messages, timers and erasures, and names ranges of rows. [`RowSort`] has the layouts. Pure.
 
 use bytes::Bytes;
 
-use berth_node_storage::record::{AgendaChange, MessageNumber, RECEIVED_LANE, agenda_entity, agenda_entity_hash};
-pub(super) use berth_node_storage::record::{
-    DUE_LANE as DUE, ERASED_LANE as ERASED, PARKED_LANE as PARKED, SENT_LANE as SENT,
-};
+use berth_node_storage::record::{AgendaChange, MessageNumber, RowSort, agenda_entity, agenda_entity_hash};
 use berth_shared::key::EntityKey;
 use berth_shared::part::{Part, PartId};
 
 use super::envelope::{Envelope, key_of};
 
 pub(super) fn sent_key(part: PartId, number: MessageNumber) -> Bytes {
-    [&[SENT][..], &part.0.to_be_bytes(), &number.0.to_be_bytes()].concat().into()
+    [RowSort::Sent.prefix(), &part.0.to_be_bytes(), &number.0.to_be_bytes()].concat().into()
 }
 
 /// Rows of a lane, as [`berth_node_storage::store::Store::agenda`] reads them: a prefix, and the key after which they begin.
@@ -48,65 +20,74 @@ pub struct Rows {
 }
 
 impl Rows {
+    /// All rows with the [prefix](RowSort::prefix) of this sort.
+    pub fn under(sort: RowSort) -> Self {
+        Self { prefix: sort.prefix().to_vec(), after: Vec::new() }
+    }
+
     /// Messages that are filed under `part`, after this number.
     pub fn sent_to(part: PartId, after: MessageNumber) -> Self {
-        let prefix = [&[SENT][..], &part.0.to_be_bytes()].concat();
+        let prefix = [RowSort::Sent.prefix(), &part.0.to_be_bytes()].concat();
         Self { after: sent_key(part, after).to_vec(), prefix }
     }
 
     /// Messages that are filed under `part` or a later one.
     pub fn sent_from(part: PartId) -> Self {
-        Self { prefix: vec![SENT], after: [&[SENT][..], &part.0.to_be_bytes()].concat() }
+        Self {
+            prefix: RowSort::Sent.prefix().to_vec(),
+            after: [RowSort::Sent.prefix(), &part.0.to_be_bytes()].concat(),
+        }
     }
 
     /// Everything that is due, the earliest first.
     pub fn due() -> Self {
-        Self { prefix: vec![DUE], after: Vec::new() }
+        Self::under(RowSort::Timer)
     }
 
     /// Likewise, from this time on.
     pub fn due_from(micros: u64) -> Self {
-        Self { prefix: vec![DUE], after: [&[DUE][..], &micros.to_be_bytes()].concat() }
+        Self {
+            prefix: RowSort::Timer.prefix().to_vec(),
+            after: [RowSort::Timer.prefix(), &micros.to_be_bytes()].concat(),
+        }
     }
 
     /// Messages that could not be handled, after this key.
     pub fn parked(after: &[u8]) -> Self {
-        Self { prefix: vec![PARKED], after: after.to_vec() }
+        Self { prefix: RowSort::Parked.prefix().to_vec(), after: after.to_vec() }
     }
 
     /// Erasures whose messages are not dropped yet, the earliest first.
     pub fn erased() -> Self {
-        Self { prefix: vec![ERASED], after: Vec::new() }
+        Self::under(RowSort::Erasure)
     }
 
     pub fn received() -> Self {
-        Self { prefix: vec![RECEIVED_LANE], after: Vec::new() }
+        Self::under(RowSort::Received)
     }
 }
 
 /// The part under which a message to deliver is filed, and its number. The part contains the receiver, whose shard may have
 /// split since, or may not have reached that part yet.
 pub fn read_sent(key: &[u8]) -> Option<(PartId, MessageNumber)> {
-    let (lane, rest) = key.split_first()?;
-    let (part, number) = rest.split_first_chunk()?;
+    let (part, number) = key.strip_prefix(RowSort::Sent.prefix())?.split_first_chunk()?;
     let number = number.try_into().map(u128::from_be_bytes).ok()?;
-    (*lane == SENT).then_some((PartId(u16::from_be_bytes(*part)), MessageNumber(number)))
+    Some((PartId(u16::from_be_bytes(*part)), MessageNumber(number)))
 }
 
 /// True for the key of a parked message.
 pub fn is_parked(key: &[u8]) -> bool {
-    key.first() == Some(&PARKED)
+    RowSort::of(key) == RowSort::Parked
 }
 
 /// When a row is due, in microseconds since 1970.
 pub fn read_due(key: &[u8]) -> Option<u64> {
-    let (lane, rest) = key.split_first()?;
-    (*lane == DUE).then_some(u64::from_be_bytes(*rest.first_chunk()?))
+    Some(u64::from_be_bytes(*key.strip_prefix(RowSort::Timer.prefix())?.first_chunk()?))
 }
 
 /// Key of the row that says how far the messages of `part` have come.
 pub fn received_key(part: PartId) -> Vec<u8> {
-    [&[RECEIVED_LANE][..], &part.0.to_be_bytes()].concat()
+    [RowSort::Received.prefix(), &part.0.to_be_bytes()].concat()
 }
 
 /// The entity to which something is due, for which it is set aside, that was erased, or that keeps a sequence number.
@@ -126,18 +107,18 @@ pub fn number_of(key: &[u8]) -> Option<MessageNumber> {
 
 /// Row that has the relay drop the messages of an erased entity.
 pub fn erasure(time_micros: u64, entity: &EntityKey) -> AgendaChange {
-    let key = [&[ERASED][..], &time_micros.to_be_bytes(), entity.as_str().as_bytes(), &[0]].concat();
+    let key = [RowSort::Erasure.prefix(), &time_micros.to_be_bytes(), entity.as_str().as_bytes(), &[0]].concat();
     AgendaChange { key: key.into(), row: Some(Bytes::new()) }
 }
 
 /// The entity and the time of such a row.
 pub fn read_erasure(key: &[u8]) -> Option<(EntityKey, u64)> {
-    Some((entity_of(key)?, u64::from_be_bytes(*key.strip_prefix(&[ERASED])?.first_chunk()?)))
+    Some((entity_of(key)?, u64::from_be_bytes(*key.strip_prefix(RowSort::Erasure.prefix())?.first_chunk()?)))
 }
 
 /// Row of a timer.
 pub fn timer(at_micros: u64, entity: &EntityKey) -> Bytes {
-    [&[DUE][..], &at_micros.to_be_bytes(), entity.as_str().as_bytes(), &[0]].concat().into()
+    [RowSort::Timer.prefix(), &at_micros.to_be_bytes(), entity.as_str().as_bytes(), &[0]].concat().into()
 }
 
 /// Row of a timer that is put off into the next interval. Each entity has its own moment in an interval, so that calls are spread,
@@ -150,7 +131,7 @@ pub fn put_off(now_micros: u64, interval_micros: u64, entity: &EntityKey) -> Age
 /// Lets a received message wait for its time.
 pub fn postpone(envelope: &Envelope, at_micros: u64, number: MessageNumber) -> AgendaChange {
     let between = &parked_between(&envelope.to, &envelope.from)[1..];
-    let key = [&[DUE][..], &at_micros.to_be_bytes(), between, &number.0.to_be_bytes()].concat();
+    let key = [RowSort::Postponed.prefix(), &at_micros.to_be_bytes(), between, &number.0.to_be_bytes()].concat();
     AgendaChange { key: key.into(), row: Some(envelope.write()) }
 }
 
@@ -162,7 +143,7 @@ pub fn park(envelope: &Envelope, number: MessageNumber) -> AgendaChange {
 
 /// Prefix of the keys of parked messages between two entities.
 pub fn parked_between(to: &str, from: &str) -> Vec<u8> {
-    [&[PARKED][..], to.as_bytes(), &[0], from.as_bytes(), &[0]].concat()
+    [RowSort::Parked.prefix(), to.as_bytes(), &[0], from.as_bytes(), &[0]].concat()
 }
 
 #[cfg(test)]

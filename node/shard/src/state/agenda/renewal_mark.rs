@@ -8,7 +8,7 @@
 //! | --- | --- |
 //! | lane, `renewal/`, kind | time of the deployment (8, little-endian); the [`Lap`] (1); the last id that is done; a zero byte; the id at which the pass ends |
 
-use berth_node_storage::record::{AgendaChange, RECEIVED_LANE};
+use berth_node_storage::record::{AgendaChange, RowSort};
 use bytes::Bytes;
 
 /// The default belongs to no deployment.
@@ -57,7 +57,7 @@ impl RenewalMark {
     }
 
     pub(crate) fn key(kind: &str) -> Bytes {
-        [&[RECEIVED_LANE][..], b"renewal/", kind.as_bytes()].concat().into()
+        RowSort::RenewalMark.key_of_kind(kind).into()
     }
 
     pub(crate) fn row(&self, kind: &str) -> AgendaChange {

@@ -11,9 +11,8 @@
 use std::time::Duration;
 
 use berth_node_entity::shape::Shape;
-use berth_node_storage::record::{AgendaChange, RECEIVED_LANE};
+use berth_node_storage::record::{AgendaChange, RowSort};
 
-const PREFIX: &[u8] = b"shapes/";
 /// Limit on the shapes of one list. A forgotten one counts as new if it returns.
 const SHAPES_MAX: usize = 16;
 /// After this time, a rollback counts as final.
@@ -49,7 +48,7 @@ impl ShapeList {
     }
 
     pub(crate) fn row(&self, kind: &str) -> AgendaChange {
-        let key = [&[RECEIVED_LANE][..], PREFIX, kind.as_bytes()].concat();
+        let key = RowSort::ShapeList.key_of_kind(kind);
         let mut row = self.rollback_micros.unwrap_or(0).to_le_bytes().to_vec();
         row.extend(self.shapes.iter().flat_map(|shape| shape.0.to_le_bytes()));
         AgendaChange { key: key.into(), row: Some(row.into()) }
@@ -57,7 +56,7 @@ impl ShapeList {
 
     /// Returns the kind and its list; `None` for any other row.
     pub(crate) fn read(key: &[u8], row: &[u8]) -> Option<(String, Self)> {
-        let kind = std::str::from_utf8(key.strip_prefix(&[RECEIVED_LANE])?.strip_prefix(PREFIX)?).ok()?;
+        let kind = RowSort::ShapeList.kind_in(key)?;
         let (time, rest) = row.split_first_chunk()?;
         let (shapes, []) = rest.as_chunks() else { return None };
 

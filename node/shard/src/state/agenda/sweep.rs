@@ -7,7 +7,7 @@
 
 use bytes::Bytes;
 
-use berth_node_storage::record::{AgendaChange, SWEEP_LANE};
+use berth_node_storage::record::{AgendaChange, RowSort};
 use berth_shared::ids::Version;
 use berth_shared::key::EntityKey;
 
@@ -37,14 +37,14 @@ impl Sweep {
 
     /// The prefix of the keys of an entity's sweeps.
     pub fn prefix_of(ancestor: &EntityKey) -> Vec<u8> {
-        [&[SWEEP_LANE][..], ancestor.as_str().as_bytes(), &[0]].concat()
+        [RowSort::Sweep.prefix(), ancestor.as_str().as_bytes(), &[0]].concat()
     }
 }
 
 impl Rows {
     /// Sweeps that have not ended, after this key.
     pub fn sweeps(after: &[u8]) -> Self {
-        Self { prefix: vec![SWEEP_LANE], after: after.to_vec() }
+        Self { prefix: RowSort::Sweep.prefix().to_vec(), after: after.to_vec() }
     }
 }
 

@@ -8,9 +8,7 @@
 //! | --- | --- |
 //! | lane, `timers/`, kind | state version (4, little-endian); 1 if complete, otherwise 0 and the last id that is done |
 
-use berth_node_storage::record::{AgendaChange, RECEIVED_LANE};
-
-const PREFIX: &[u8] = b"timers/";
+use berth_node_storage::record::{AgendaChange, RowSort};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TimerMark {
@@ -37,7 +35,7 @@ impl TimerMark {
     }
 
     pub fn row(&self, kind: &str) -> AgendaChange {
-        let key = [&[RECEIVED_LANE][..], PREFIX, kind.as_bytes()].concat();
+        let key = RowSort::TimerMark.key_of_kind(kind);
         let after = self.after.as_deref().unwrap_or_default().as_bytes();
         let row = [&self.state_version.to_le_bytes()[..], &[u8::from(self.after.is_none())], after].concat();
         AgendaChange { key: key.into(), row: Some(row.into()) }
@@ -46,7 +44,7 @@ impl TimerMark {
     /// Returns the kind and its mark; `None` for any other row.
     pub(super) fn read(key: &[u8], row: &[u8]) -> Option<(String, Self)> {
         let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).ok();
-        let kind = text(key.strip_prefix(&[RECEIVED_LANE])?.strip_prefix(PREFIX)?)?;
+        let kind = RowSort::TimerMark.kind_in(key)?.to_owned();
         let (state_version, rest) = row.split_first_chunk()?;
         let after = match rest {
             [1] => None,

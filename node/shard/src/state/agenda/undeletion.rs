@@ -8,7 +8,7 @@
 
 use bytes::Bytes;
 
-use berth_node_storage::record::AgendaChange;
+use berth_node_storage::record::{AgendaChange, RowSort};
 use berth_shared::ids::Version;
 use berth_shared::key::EntityKey;
 
@@ -26,11 +26,9 @@ pub struct Undeletion {
 }
 
 impl Undeletion {
-    pub const MARK_KEY: &'static [u8] = b"\x01undeleted";
-
     /// The row that stays for ever, and tells a restore that earlier releases would misread a history of this shard.
     pub fn mark() -> AgendaChange {
-        AgendaChange { key: Self::MARK_KEY.into(), row: Some(Bytes::from_static(&[1])) }
+        AgendaChange { key: RowSort::UndeletionMark.prefix().into(), row: Some(Bytes::from_static(&[1])) }
     }
 
     pub fn key(&self) -> Bytes {

@@ -11,7 +11,7 @@ use berth_node_shard::executor::command::{Action, Answer, Client, Command};
 use berth_node_shard::messaging::agenda::{self, CallKey, Envelope, Request, Sending, Sweep};
 use berth_node_shard::messaging::internal::InternalCommand;
 use berth_node_shard::messaging::mailbox::Done;
-use berth_node_storage::record::{AgendaChange, CALL_LANE, MessageNumber, Received, Record, is_tombstone};
+use berth_node_storage::record::{AgendaChange, MessageNumber, Received, Record, is_tombstone};
 use berth_shared::problem::Code;
 use bytes::Bytes;
 use serde_json::{Value, json};
@@ -351,7 +351,7 @@ impl Driver {
                 self.sent.push((record.time_micros, Envelope::read(row).unwrap()));
             } else if agenda::read_due(key).is_some() {
                 self.timers.insert(agenda::entity_of(key).unwrap(), key.clone());
-            } else if key[0] == CALL_LANE && CallKey::read(key).is_some() {
+            } else if CallKey::read(key).is_some() {
                 self.calls.push((key.clone(), row.clone()));
             }
         }

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use berth_shared::ids::{LogId, ShardId};
 
 use super::chunk::{FileRow, Received, SnapshotError, Taken};
-use crate::record::{AgendaChange, MEMORY_LANE_MAX};
+use crate::record::{AgendaChange, RowSort};
 use crate::store::model::{OutcomeIndexRow, Prefix, ShardHead};
 use crate::store::place::Place;
 use crate::store::plain::{Rows, Scan};
@@ -149,7 +149,8 @@ impl Staging {
         };
         let taken: Result<Taken, Error> = self.store.shared.seams.spawner.blocking(work).await;
         let Taken { received, outcomes, agenda, states, .. } = taken?;
-        let is_kept = |change: &AgendaChange| change.key.first().is_some_and(|lane| *lane <= MEMORY_LANE_MAX);
+        let is_kept =
+            |change: &AgendaChange| change.key.first().is_some_and(|lane| RowSort::LANES_IN_MEMORY.contains(lane));
         self.agenda.extend(agenda.into_iter().filter(is_kept));
         self.received = received;
         self.outcomes.extend(outcomes);

@@ -8,7 +8,7 @@ use tokio::task::JoinHandle;
 use super::*;
 use crate::disk::Faults;
 use crate::journal::{self, Entry, Journal, Payload};
-use crate::record::{AgendaChange, CALL_LANE, ERASED_LANE, EventBody};
+use crate::record::{AgendaChange, EventBody, RowSort};
 use crate::store::keys::{KeyRow, Segment, SegmentId};
 use crate::wiping;
 
@@ -202,9 +202,9 @@ async fn a_doubtful_record_causes_one_cleaning() {
 #[tokio::test(start_paused = true)]
 async fn dropped_messages_and_calls_count_as_erasures() {
     let cases: [(u8, &[u8], bool); 3] = [
-        (ERASED_LANE, b"12345678counter/ann\0", true),
-        (CALL_LANE, b"counter/ann\0\0e12345678", true),
-        (CALL_LANE, b"counter/ann\0email\x0012345678", false),
+        (RowSort::Erasure.lane(), b"12345678counter/ann\0", true),
+        (RowSort::Call.lane(), b"counter/ann\0\0e12345678", true),
+        (RowSort::Call.lane(), b"counter/ann\0email\x0012345678", false),
     ];
     for (lane, rest, counts) in cases {
         let node = Node::filled(&Seams::simulated(1)).await;

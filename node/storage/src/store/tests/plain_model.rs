@@ -9,7 +9,7 @@ use berth_shared::seam::Random;
 use berth_shared::seam::random::SeededRandom;
 
 use super::*;
-use crate::record::{AgendaChange, SENT_LANE};
+use crate::record::{AgendaChange, RowSort};
 use crate::store::keys::{KeyRow, Segment, SegmentId};
 
 #[derive(Clone, Debug, Default)]
@@ -35,7 +35,7 @@ impl PlainModel {
         let mut half = self.clone();
         half.rows.retain(|(table, key), (entity, _)| match entity {
             Some(entity) => part.holds(entity),
-            None => is_lower || (*table, key[0]) != (Table::Agenda, SENT_LANE),
+            None => is_lower || (*table, key[0]) != (Table::Agenda, RowSort::Sent.lane()),
         });
         half
     }
@@ -56,7 +56,7 @@ impl PlainModel {
             let (table, key, entity) = match below(12) {
                 0 => (Table::Agenda, [&[2], text, &[0], b"cart/sender\0"].concat(), Some(entity)),
                 1 | 2 => (Table::Agenda, [&[[4, 5][lane]], &time[..], text, &[0]].concat(), Some(entity)),
-                3 => (Table::Agenda, vec![[1, SENT_LANE, 6][below(3) as usize], time[7]], None),
+                3 => (Table::Agenda, vec![[1, RowSort::Sent.lane(), 6][below(3) as usize], time[7]], None),
                 4 => (Table::Derived, [&[[1, 4][lane]], kind, &[0], &time, id].concat(), Some(entity)),
                 5 => (Table::Derived, vec![[5, 6][lane], time[7]], None),
                 6 | 7 => {

@@ -5,7 +5,7 @@ use futures_util::FutureExt;
 use redb::ReadableTableMetadata;
 
 use super::*;
-use crate::record::{AgendaChange, DUE_LANE};
+use crate::record::{AgendaChange, RowSort};
 use crate::store::keys::{Segment, SegmentId};
 
 const UPPER: ShardId = ShardId(7);
@@ -98,7 +98,7 @@ async fn a_half_cannot_change_the_rows_of_the_other_one() {
     let store = filled(&SimulatedDisk::new(), 1, 1).await;
     split(&store, 2).await.publish();
     let id = id_in(parts()[1]);
-    let timer = Bytes::from([&[DUE_LANE; 9][..], key(&id).as_str().as_bytes(), &[0]].concat());
+    let timer = Bytes::from([&[RowSort::Timer.lane(); 9][..], key(&id).as_str().as_bytes(), &[0]].concat());
     let agenda = vec![AgendaChange { key: timer.clone(), row: Some(Bytes::new()) }];
     store.write(Changes { agenda, ..next(&store, UPPER, vec![added(&id, 1, 2, 1)]) }).await.unwrap();
     store.in_file(UPPER).await;
