@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use berth_node_shard::messaging::agenda::{self, Envelope, Floor, ReceivedNumbers, Undeletion};
+use berth_node_shard::messaging::agenda::{self, Envelope, Floor, ReceivedNumbers, ShapeList, Undeletion};
 use berth_node_storage::record::{AgendaChange, RowSort, read_received};
 use berth_node_storage::store::Store;
 use berth_shared::ids::ShardId;
@@ -52,6 +52,7 @@ fn restoring(sort: RowSort) -> Restoring {
         RowSort::Sent => Restoring::ToReceiver,
         RowSort::Deployment => Restoring::Merged(highest_deployment),
         RowSort::Floor => Restoring::Merged(highest_floors),
+        RowSort::ShapeList => Restoring::Merged(merged_shapes),
         RowSort::UndeletionMark => Restoring::Merged(any_undeletion_mark),
         RowSort::Extensions | RowSort::Received | RowSort::Break => Restoring::Converted,
         // The new shards have other entities, so all passes begin again. They count their incarnations anew, so the mark
@@ -67,7 +68,6 @@ fn restoring(sort: RowSort) -> Restoring {
         | RowSort::Ancestors
         | RowSort::Hold
         | RowSort::Recovery
-        | RowSort::ShapeList
         | RowSort::Forgotten
         | RowSort::Unknown => Restoring::Dropped,
     }
@@ -155,6 +155,18 @@ fn highest_floors(from: &Store, shards: &[Restored]) -> Result<Vec<AgendaChange>
         }
     }
     Ok(floors.iter().map(|(kind, floor)| floor.row(kind)).collect())
+}
+
+/// Any new shard may have events that newer code has written, so each must know of a rollback before it trims them.
+fn merged_shapes(from: &Store, shards: &[Restored]) -> Result<Vec<AgendaChange>, Failed> {
+    let mut kinds = BTreeMap::<String, Vec<ShapeList>>::new();
+    for restored in shards {
+        let rows = from.agenda(restored.shard, RowSort::ShapeList.prefix(), &[], usize::MAX)?;
+        for (kind, list) in rows.iter().filter_map(|(key, row)| ShapeList::read(key, row)) {
+            kinds.entry(kind).or_default().push(list);
+        }
+    }
+    Ok(kinds.iter().map(|(kind, lists)| ShapeList::merged(lists).row(kind)).collect())
 }
 
 /// An undeleted entity may belong to any of the new shards.

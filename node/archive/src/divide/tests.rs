@@ -65,7 +65,7 @@ fn sample(sort: RowSort) -> Sample {
         RowSort::RenewalMark => row(&[b"\x01renewal/tab"], &[0; 10], Everywhere, Nowhere),
         RowSort::ClaimMark => row(&[b"\x01claims/tab"], &[0; 10], Everywhere, Nowhere),
         RowSort::MigrationMark => row(&[b"\x01migration/tab"], &[0; 30], Everywhere, Nowhere),
-        RowSort::ShapeList => row(&[b"\x01shapes/tab"], b"\x09\0\0\0\0\0\0\0old\x80new\x80", Everywhere, Nowhere),
+        RowSort::ShapeList => row(&[b"\x01shapes/tab"], b"\x09\0\0\0\0\0\0\0old\x80new\x80", Everywhere, Everywhere),
         RowSort::Floor => row(&[b"\x01forgotten/tab"], &[1; 16], Everywhere, Everywhere),
         RowSort::UndeletionMark => row(&[b"\x01undeleted"], &[1], Everywhere, Everywhere),
         RowSort::Deployment => row(&[b"\x01deployment"], b"scripts", Everywhere, Everywhere),

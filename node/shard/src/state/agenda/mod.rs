@@ -38,7 +38,7 @@ pub use received::ReceivedNumbers;
 pub(crate) use received::overlapping;
 pub(crate) use renewal_mark::RenewalMark;
 pub use sending::Sending;
-pub(crate) use shape_list::ShapeList;
+pub use shape_list::ShapeList;
 pub use sweep::Sweep;
 pub use tally::Tally;
 pub use timer_mark::TimerMark;

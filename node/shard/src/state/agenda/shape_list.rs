@@ -8,6 +8,7 @@
 //! | --- | --- |
 //! | lane, `shapes/`, kind | the time of the rollback, or 0 (8); each shape, the newest last (4) |
 
+use std::cmp::Reverse;
 use std::time::Duration;
 
 use berth_node_entity::shape::Shape;
@@ -19,13 +20,34 @@ const SHAPES_MAX: usize = 16;
 const ROLLBACK_PAUSE: Duration = Duration::from_hours(7 * 24);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct ShapeList {
+pub struct ShapeList {
     /// The time since which all owners have had an older shape than the newest.
     rollback_micros: Option<u64>,
     shapes: Vec<Shape>,
 }
 
 impl ShapeList {
+    /// The list of a shard that gets entities from the shards with these lists.
+    ///
+    /// They differ if a release has not owned every shard. The order comes from the longest of those whose newest shape is
+    /// superseded least often. The pause counts from the latest rollback, or begins anew unless all lists have one.
+    pub fn merged(lists: &[Self]) -> Self {
+        let superseding = |shape: Shape| lists.iter().filter(|list| list.is_superseded(shape)).count();
+        let rank = |list: &Self| list.shapes.last().map(|newest| (Reverse(superseding(*newest)), list.shapes.len()));
+        let Some(leading) = lists.iter().max_by_key(|list| rank(list)) else { return Self::default() };
+
+        // A shape that is left out would count as the newest when it returns.
+        let mut shapes = leading.shapes.clone();
+        for shape in lists.iter().flat_map(|list| list.shapes.iter().rev()) {
+            if shapes.len() < SHAPES_MAX && !shapes.contains(shape) {
+                shapes.insert(0, *shape);
+            }
+        }
+
+        let rollback_micros = lists.iter().try_fold(0_u64, |latest, list| Some(latest.max(list.rollback_micros?)));
+        Self { rollback_micros, shapes }
+    }
+
     /// The list once an owner with this shape has taken over; `None` if it stays the same.
     pub(crate) fn under(&self, shape: Shape, now_micros: u64) -> Option<Self> {
         if !self.shapes.contains(&shape) {
@@ -47,7 +69,7 @@ impl ShapeList {
         self.shapes.last().is_none_or(|newest| *newest == shape) || self.rollback_micros.is_some_and(is_final)
     }
 
-    pub(crate) fn row(&self, kind: &str) -> AgendaChange {
+    pub fn row(&self, kind: &str) -> AgendaChange {
         let key = RowSort::ShapeList.key_of_kind(kind);
         let mut row = self.rollback_micros.unwrap_or(0).to_le_bytes().to_vec();
         row.extend(self.shapes.iter().flat_map(|shape| shape.0.to_le_bytes()));
@@ -55,7 +77,7 @@ impl ShapeList {
     }
 
     /// Returns the kind and its list; `None` for any other row.
-    pub(crate) fn read(key: &[u8], row: &[u8]) -> Option<(String, Self)> {
+    pub fn read(key: &[u8], row: &[u8]) -> Option<(String, Self)> {
         let kind = RowSort::ShapeList.kind_in(key)?;
         let (time, rest) = row.split_first_chunk()?;
         let (shapes, []) = rest.as_chunks() else { return None };
@@ -97,6 +119,25 @@ mod tests {
         assert_eq!(trimming(4, 36), [false, true]);
         assert_eq!(trimming(4, 37), [true, true]);
         assert_eq!(trimming(5, 99), [false, true]);
+    }
+
+    #[test]
+    fn merged_lists_keep_the_longest_pause() {
+        let rolled_back = |day: u64| after(&[(OLD, 1), (NEW, 2), (OLD, day * DAY)]);
+        let updated = after(&[(OLD, 1), (NEW, 2)]);
+        let cases =
+            [(rolled_back(5), rolled_back(5)), (updated.clone(), updated.clone()), (after(&[(OLD, 1)]), updated)];
+
+        for (other, expected) in cases {
+            assert_eq!(ShapeList::merged(&[rolled_back(3), other.clone()]), expected);
+            assert_eq!(ShapeList::merged(&[other, rolled_back(3)]), expected);
+        }
+    }
+
+    #[test]
+    fn merged_lists_know_every_shape() {
+        let owners = [(Shape(1), 1), (Shape(2), 1), (OLD, 1), (NEW, 1)];
+        assert_eq!(ShapeList::merged(&[after(&owners[2..]), after(&owners[..3])]), after(&owners));
     }
 
     #[test]
