@@ -40,7 +40,7 @@ PATIENCE_SECONDS = 7
 # Pause before each measurement, in which the commands of the last one end.
 SETTLE_SECONDS = 0.5
 # The share of an entity with quick commands, unless the gateway's `entity_share` is set.
-SHARE = 32
+SHARE = 64
 MANY = 512
 EXPLAINED_AT_ONCE = 8
 EXPLAINED_MAX = 20_000

@@ -48,7 +48,7 @@ pub struct Config {
     pub latency_target: HumanDuration,
     /// Maximum number of commands in flight for one entity, and of reads; excess requests get 429.
     pub in_flight_per_entity_max: usize,
-    /// Commands of one entity that run at once while other entities have commands too; the rest queue. Default: 4 to 32 by
+    /// Commands of one entity that run at once while other entities have commands too; the rest queue. Default: 4 to 64 by
     /// their latency, or 64 if the nodes have a `cluster.round_trip` of 10 ms or more.
     pub entity_share: Option<usize>,
     /// Maximum number of live histories and long polls; excess requests get 429.
@@ -152,7 +152,7 @@ impl Default for Config {
             // A node may be connected both by its name and by an address from DNS.
             nodes_max: 2 * berth_shared::protocol::peer::NODES_MAX,
             in_flight_max: 4096,
-            in_flight_min: 16,
+            in_flight_min: 8,
             in_flight_per_node_max: 2048,
             latency_target: HumanDuration::from_millis(500),
             in_flight_per_entity_max: 2048,
@@ -508,8 +508,8 @@ mod tests {
             ("in_flight_max = 0", ["in_flight_max", "0", "1 to 1000000"]),
             ("in_flight_min = 0", ["in_flight_min", "0", "1 to 1000000"]),
             ("entity_share = 0", ["entity_share", "0", "1 to 1000000"]),
-            ("in_flight_max = 8", ["in_flight_min", "16", "in_flight_max, 8"]),
-            ("in_flight_per_node_max = 15", ["in_flight_min", "16", "in_flight_per_node_max, 15"]),
+            ("in_flight_max = 4", ["in_flight_min", "8", "in_flight_max, 4"]),
+            ("in_flight_per_node_max = 7", ["in_flight_min", "8", "in_flight_per_node_max, 7"]),
             ("attempt_timeout = \"500ms\"", ["latency_target", "500ms", "below attempt_timeout, 500ms"]),
             ("latency_target = \"3s\"", ["latency_target", "3s", "below attempt_timeout, 2s"]),
             ("latency_target = \"1ms\"", ["latency_target", "1ms", "100ms to 10min"]),

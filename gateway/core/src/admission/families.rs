@@ -13,13 +13,12 @@ use super::gate::{Bounds, Size};
 use super::gates::{Arrival, Gates, Key, Refused, Slot};
 use super::window::Range;
 
-/// The range of a family's commands in flight, unless `entity_share` is set.
+/// The least of a family's commands in flight, unless `entity_share` is set.
 const SHARE_MIN: u64 = 4;
-const SHARE_MAX: u64 = 32;
-/// The share of a family without competition, or with a distant owner: enough to write its log at about full speed.
+/// The share of a family with quick commands, no competition or a distant owner: enough to write its log at about full speed.
 const FULL_SHARE: u64 = 64;
-/// The latency target is this many times the target of a family's window, whose goal is then a tenth of it.
-const TARGET_DIVISOR: u32 = 15;
+/// The latency target is this many times the target of a family's window, whose goal is then about a fifth of it.
+const TARGET_DIVISOR: u32 = 8;
 /// Time for which a command of another family counts as competition.
 const OTHERS_LAST: Duration = Duration::from_secs(1);
 
@@ -50,7 +49,7 @@ impl Families {
 
     pub(super) fn join(&self, arrival: Arrival, round_trip: RoundTrip, reserve_left: f64) -> Result<Slot, Refused> {
         let fixed = self.share.or(round_trip.is_long().then_some(FULL_SHARE));
-        let (least, most) = fixed.map_or((SHARE_MIN, SHARE_MAX), |share| (share, share));
+        let (least, most) = fixed.map_or((SHARE_MIN, FULL_SHARE), |share| (share, share));
         // The same window holds the full share of light commands, or the least share of heavy ones.
         let heavy = FULL_SHARE.div_ceil(least);
         let has_competition = self.recent.lock().note(arrival.tenant, arrival.now);

@@ -6,7 +6,11 @@
 //!
 //! A tenant's own weight counts twice against the window. So one tenant gets at most half of it, and two get two thirds. That
 //! leaves room for the next tenant, however slow the requests of the others are.
+//!
+//! A node goes on with a request whose client has left. So its weight stays in the window until a later request is answered, or its
+//! time is over. Otherwise impatient clients could send any load.
 
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use berth_shared::seam::BootInstant;
@@ -20,6 +24,8 @@ use super::window::{Demand, Range, Sample, Window};
 
 /// An overloaded gate lets at least this many requests wait.
 const WAITING_MIN: f64 = 2.0;
+/// If this many clients give up their wait before the queue has drained, they have waited in vain.
+const LEAVERS_MIN: u32 = 8;
 /// The size of answers is a moving average over about this many.
 const ANSWERS_AVERAGED: u64 = 8;
 
@@ -74,12 +80,25 @@ pub(super) struct Gate {
     /// The items in flight, and their weight.
     running: u64,
     held: u64,
+    /// These count only towards the weight, in the order in which their clients have left.
+    abandoned: VecDeque<Abandoned>,
+    /// The clients that have given up their wait since the queue was last empty.
+    leavers: u32,
     answer_bytes: u64,
     /// The items that were answered within about the last second.
     rate: f64,
     observed_at: BootInstant,
     answered_at: Option<BootInstant>,
     overload: Option<Box<Overload>>,
+}
+
+/// A request that was sent, and whose answer nobody awaits.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Abandoned {
+    pub(super) tenant: Tenant,
+    pub(super) grant: Grant,
+    pub(super) began: BootInstant,
+    pub(super) until: BootInstant,
 }
 
 impl Gate {
@@ -90,6 +109,8 @@ impl Gate {
             bounds,
             window,
             trend: Trend::new(now),
+            abandoned: VecDeque::new(),
+            leavers: 0,
             queue,
             running,
             held,
@@ -137,6 +158,29 @@ impl Gate {
 
     pub(super) fn count_arrival(&mut self, now: BootInstant) {
         self.trend.count(now, self.is_full());
+        if self.queue.len() == 0 {
+            self.leavers = 0;
+        }
+
+        while let Some(Abandoned { tenant, grant, began, until }) = self.end_abandoned_if(|first| now >= first.until) {
+            let (load, weight, took) = (grant.load, grant.size.weight, until.since(began));
+            self.observe(tenant, Sample { load, weight, took, is_answered: false, distance: Duration::ZERO }, 0, now);
+        }
+    }
+
+    /// Counts a client that has given up its wait.
+    pub(super) fn count_leaver(&mut self, now: BootInstant) {
+        self.leavers = self.leavers.saturating_add(1);
+        if self.leavers >= LEAVERS_MIN && self.overload.as_ref().is_none_or(|overload| overload.has_ended(now)) {
+            self.overload = Some(Box::new(Overload::new(now)));
+        }
+    }
+
+    /// Keeps the weight of a running request beyond its [end](Self::leave).
+    pub(super) fn abandon(&mut self, request: Abandoned) {
+        self.held += request.grant.size.weight;
+        self.queue.hold(request.tenant, request.grant.size.weight);
+        self.abandoned.push_back(request);
     }
 
     pub(super) fn count_refusal(&mut self, tenant: Tenant, now: BootInstant) -> Option<Report> {
@@ -162,7 +206,18 @@ impl Gate {
                 Err(_) => self.queue.remove(tenant, *number),
             },
         }
+        self.start_waiters();
+    }
 
+    fn end_abandoned_if(&mut self, has_ended: impl FnOnce(&mut Abandoned) -> bool) -> Option<Abandoned> {
+        let ended = self.abandoned.pop_front_if(has_ended)?;
+        self.held -= ended.grant.size.weight;
+        self.queue.release(ended.tenant, ended.grant.size.weight);
+        self.start_waiters();
+        Some(ended)
+    }
+
+    fn start_waiters(&mut self) {
         while self.queue.peek().is_some_and(|(tenant, (size, _))| self.has_room(tenant, *size))
             && let Some((tenant, (size, waiter))) = self.queue.pop()
         {
@@ -176,6 +231,7 @@ impl Gate {
         self.observed_at = self.observed_at.max(now);
         self.rate /= 1.0 + passed.as_secs_f64();
         if sample.is_answered {
+            while self.end_abandoned_if(|first| first.began <= now - sample.took).is_some() {}
             self.rate += 1.0;
             self.answered_at = Some(now);
             self.answer_bytes = (self.answer_bytes * (ANSWERS_AVERAGED - 1) + answer_bytes) / ANSWERS_AVERAGED;

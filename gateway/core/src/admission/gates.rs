@@ -8,8 +8,9 @@ use hashbrown::HashMap;
 use parking_lot::Mutex;
 
 use super::fair_queue::Tenant;
-use super::gate::{Bounds, Gate, Grant, Place, Report, Size};
+use super::gate::{Abandoned, Bounds, Gate, Grant, Place, Report, Size};
 use super::window::Sample;
+use crate::outcomes::IfAbandoned;
 
 /// A window that was cut counts for this long after its last use.
 const REMEMBERED_FOR: Duration = Duration::from_secs(30);
@@ -129,6 +130,14 @@ impl Gates {
         self.0.state.lock().gates.get_mut(&key).map_or(Refused::Overloaded(None), |gate| refuse(gate, 0, now))
     }
 
+    fn count_leaver(&self, key: Key, began: BootInstant, now: BootInstant) {
+        if now.since(began) >= self.0.latency_target / 2
+            && let Some(gate) = self.0.state.lock().gates.get_mut(&key)
+        {
+            gate.count_leaver(now);
+        }
+    }
+
     /// The smallest window of each node that has any which is cut.
     pub(super) fn cut_limits(&self, now: BootInstant) -> HashMap<u64, u64> {
         let mut limits = HashMap::new();
@@ -176,8 +185,12 @@ impl Slot {
             return Ok(time);
         }
         let began = seams.clock.now();
+        let (gates, key) = (self.gates.clone(), self.key);
+        let waiting = IfAbandoned::new(|| gates.count_leaver(key, began, seams.clock.now()));
         // Boxed, because every request would otherwise need room for this timer.
         let turn = Box::pin(seams.spawner.timeout(time / 2, self.turn())).await;
+        waiting.finish();
+
         let now = seams.clock.now();
         if turn.is_some() {
             return Ok(time.saturating_sub(now.since(began)));
@@ -198,6 +211,15 @@ impl Slot {
 
         if let Some(gate) = self.gates.0.state.lock().gates.get_mut(&self.key) {
             gate.observe(self.tenant, sample, answer_bytes.unwrap_or(0) as u64, now);
+        }
+    }
+
+    /// Notes that the client has left, although the node may work on its request from `began` to `until`.
+    pub(crate) fn abandon(&self, began: BootInstant, until: BootInstant) {
+        if let Place::Running(grant) = self.place
+            && let Some(gate) = self.gates.0.state.lock().gates.get_mut(&self.key)
+        {
+            gate.abandon(Abandoned { tenant: self.tenant, grant, began, until });
         }
     }
 

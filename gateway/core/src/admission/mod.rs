@@ -67,7 +67,7 @@ pub(crate) const SEARCHES_WAITING_MAX: usize = 1024;
 /// Limit on the running requests to all shards, each of which buffers up to a page of every node.
 const BUFFERED_PAGES_MAX: usize = 128;
 /// The window for the items of batches. Its floor lets a second tenant run beside a full batch.
-const BATCH_WINDOW: Range = Range { floor: 256, start: 1024, max: u64::MAX };
+const BATCH_WINDOW: Range = Range { floor: 128, start: 1024, max: u64::MAX };
 /// Limit on the gates of classes that are kept without requests.
 const IDLE_GATES_MAX: usize = 16_384;
 /// An overload is reported for this long after its last sign.
@@ -101,6 +101,8 @@ pub(crate) struct Admission {
     nodes: NodePermits,
     /// A batch holds one of these instead of a permit, because batches could otherwise keep each other's items out.
     batches: Semaphore,
+    /// Half of the permits stay free for single requests.
+    batch_items: Semaphore,
     pages: Semaphore,
     families: Families,
     classes: Gates,
@@ -140,6 +142,7 @@ impl Admission {
             reads: EntityPermits::new(config.in_flight_per_entity_max),
             nodes: NodePermits::new(config.in_flight_per_node_max),
             batches: Semaphore::new(config.in_flight_max.div_ceil(4)),
+            batch_items: Semaphore::new(config.in_flight_max.div_ceil(2)),
             pages: Semaphore::new(BUFFERED_PAGES_MAX),
             families: Families::new(config.entity_share, config.latency_target),
             classes: Gates::new(config.latency_target, IDLE_GATES_MAX),
@@ -182,6 +185,11 @@ impl Admission {
         self.nodes.enter(address, now)
     }
 
+    /// Waits for room for a running item of a batch.
+    pub(crate) async fn reserve_item(&self) -> Option<SemaphorePermit<'_>> {
+        self.batch_items.acquire().await.ok()
+    }
+
     /// Waits for room for the pages of a request to all shards.
     pub(crate) async fn reserve_pages(&self) -> Option<SemaphorePermit<'_>> {
         self.pages.acquire().await.ok()
@@ -221,9 +229,9 @@ impl Admission {
         self.classes.join(self.key(class), arrival, Size { items: 1, weight: 1 }, 1.0, bounds)
     }
 
-    /// Brings a batch to its gate, with the `items` that it can run at once. It may get fewer, because the batches of each sort
+    /// Brings a batch to its gate, with the `items` that it can run at once. It may get fewer, because the batches of one class
     /// take only a quarter of the gateway's permits.
-    pub(crate) fn join_batch(&self, sort: Sort, arrival: Arrival, items: usize) -> Result<Slot, Refused> {
+    pub(crate) fn join_batch(&self, class: Class<'_>, arrival: Arrival, items: usize) -> Result<Slot, Refused> {
         let running_max = self.config.in_flight_max.div_ceil(4) as u64;
         let size = Size { items: (items as u64).clamp(1, running_max), weight: 1 };
         let bounds = || Bounds {
@@ -231,7 +239,7 @@ impl Admission {
             waiting_max: running_max.div_ceil(2).max(16) as usize,
             ..self.bounds(BATCH_WINDOW)
         };
-        self.classes.join(self.key(Class::new(sort, "")), arrival, size, 1.0, bounds)
+        self.classes.join(self.key(class), arrival, size, 1.0, bounds)
     }
 
     /// Counts a search that a bound on memory has refused before its gate, so that it is reported like the gate's own refusals.

@@ -150,6 +150,14 @@ impl RunQueue {
         self.0.state.lock().refuses(tenant, now, self.0.wait_max)
     }
 
+    /// True if requests have just been refused at once.
+    pub(crate) fn is_refusing(&self) -> bool {
+        self.is_active() && {
+            let state = self.0.state.lock();
+            state.refused_at.is_some_and(|at| state.now.since(at) < self.0.wait_max)
+        }
+    }
+
     pub(crate) fn is_active(&self) -> bool {
         self.0.is_active.load(Ordering::Relaxed)
     }

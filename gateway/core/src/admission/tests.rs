@@ -6,12 +6,13 @@ use futures_util::{FutureExt, StreamExt};
 use proptest::prelude::*;
 
 use super::*;
+use crate::outcomes::IfAbandoned;
 
 const DEADLINE: Duration = Duration::from_secs(5);
 const ATTEMPT: Duration = Duration::from_secs(2);
 const CONFIG: Config = Config {
     in_flight_max: 4096,
-    in_flight_min: 16,
+    in_flight_min: 8,
     in_flight_per_node_max: 2048,
     in_flight_per_entity_max: 2048,
     entity_share: None,
@@ -19,8 +20,10 @@ const CONFIG: Config = Config {
     waiting_max: 4096,
 };
 /// Twice what the node can serve.
-const FLOOD: Traffic = Traffic { kind: "busy", rate: 400, work_micros: 5000, bytes: 0, tenants: (100, 5000) };
-const QUIET: Traffic = Traffic { kind: "quiet", rate: 20, work_micros: 500, bytes: 0, tenants: (0, 50) };
+const FLOOD: Traffic =
+    Traffic { kind: "busy", rate: 400, work_micros: 5000, bytes: 0, tenants: (100, 5000), patience: DEADLINE };
+const QUIET: Traffic =
+    Traffic { kind: "quiet", rate: 20, work_micros: 500, bytes: 0, tenants: (0, 50), patience: DEADLINE };
 
 #[derive(Clone, Copy)]
 struct Traffic {
@@ -30,6 +33,7 @@ struct Traffic {
     bytes: usize,
     /// The first, and their number.
     tenants: (u64, u64),
+    patience: Duration,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -62,7 +66,7 @@ impl World {
     async fn offer(&self, traffic: Traffic, seconds: u64) -> Vec<End> {
         let send = async |number| {
             self.seams.spawner.sleep(Duration::from_micros(number * 1_000_000 / traffic.rate)).await;
-            self.send(traffic, number).await
+            self.seams.spawner.timeout(traffic.patience, self.send(traffic, number)).await.unwrap_or(End::TimedOut)
         };
         tokio::task::unconstrained(stream::iter(0..traffic.rate * seconds).map(send).buffered(usize::MAX).collect())
             .await
@@ -83,7 +87,9 @@ impl World {
         let done = began.max(*self.busy_until.lock()) + Duration::from_micros(traffic.work_micros);
         *self.busy_until.lock() = done;
         let (took, time) = (done.since(began) + self.disk + self.distance, ATTEMPT + self.distance);
+        let awaited = IfAbandoned::new(|| slot.abandon(began, began + time));
         self.seams.spawner.sleep(took.min(time)).await;
+        awaited.finish();
 
         let answer_bytes = (took <= time).then_some(0);
         slot.observe(Outcome { began, now: clock.now(), answer_bytes, distance: self.distance });
@@ -108,6 +114,7 @@ async fn a_flood_is_served_at_capacity_whatever_it_costs() {
     for (gateways, capacity, bytes) in [(1, 200, 0), (4, 200, 0), (1, 20, 100_000), (2, 20, 100_000), (1, 20, 0)] {
         let world = World::new(gateways);
         let flood = Traffic { rate: 2 * capacity, work_micros: 1_000_000 / capacity, bytes, ..FLOOD };
+        world.offer(QUIET, 12).await;
         let (flood, quiet) = tokio::join!(world.offer(flood, 30), world.offer(QUIET, 30));
 
         let (flood, case) = (second_half(&flood), (gateways, capacity, bytes));
@@ -127,6 +134,19 @@ async fn a_busy_class_keeps_its_rate_beside_a_flood() {
         let later = world.seams.spawner.sleep(Duration::from_secs(12)).then(|()| world.offer(flood, 15));
         let (flood, other) = tokio::join!(later, world.offer(Traffic { rate: 400, ..QUIET }, 27));
         assert!(served(&other) >= 1.0 && served(&flood) > 0.35, "{}", served(&other));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn clients_that_give_up_harm_nobody_else() {
+    for (millis, served_min) in [(2000, 0.4), (300, 0.1)] {
+        let (world, flood) = (World::new(2), Traffic { patience: Duration::from_millis(millis), ..FLOOD });
+        let (ends, quiet) = tokio::join!(world.offer(flood, 20), world.offer(QUIET, 20));
+        let shares = [served(second_half(&ends)), served(second_half(&quiet))];
+        assert!(shares[0] > served_min && shares[1] >= 1.0, "{millis} ms: {shares:?}");
+
+        let after = served(second_half(&world.offer(Traffic { rate: 100, ..flood }, 10).await));
+        assert!(after >= 1.0, "{millis} ms: {after}");
     }
 }
 
@@ -179,7 +199,7 @@ async fn slow_disks_and_distance_are_no_overload() {
 async fn a_family_gets_the_share_that_it_finishes_quickly() {
     let world = World::new(0);
     for (entity_share, round_trip, millis, has_competition, expected) in [
-        (None, RoundTrip::ZERO, 2, true, 32),
+        (None, RoundTrip::ZERO, 2, true, 64),
         (None, RoundTrip::ZERO, 200, true, 4),
         (None, RoundTrip::ZERO, 200, false, 64),
         (None, RoundTrip::MAX, 200, true, 64),

@@ -56,8 +56,11 @@ pub(super) struct Window {
     round: Round,
     /// The mean latency of the last round.
     latency: Duration,
+    /// The last rounds that were all late, during an overload.
     late_rounds: i32,
-    /// A latency that was too long even at the floor. Its cause is not this window's load, but perhaps a slow disk.
+    /// The load and the latency of an earlier one of those rounds.
+    before_cuts: (f64, Duration),
+    /// A latency that cuts have not lowered. Its cause is not this window's load, but perhaps a slow disk.
     base: Duration,
 }
 
@@ -75,8 +78,8 @@ struct Round {
 
 impl Window {
     pub(super) fn new(range: Range, target: Duration) -> Self {
-        let (round, latency, late_rounds, base) = Default::default();
-        Self { range, target, limit: range.start, round, latency, late_rounds, base }
+        let (round, latency, late_rounds, before_cuts, base) = Default::default();
+        Self { range, target, limit: range.start, round, latency, late_rounds, before_cuts, base }
     }
 
     pub(super) fn limit(&self) -> u64 {
@@ -109,6 +112,16 @@ impl Window {
         }
     }
 
+    /// True if halving the load has hardly changed the latency.
+    fn judge_cuts(&mut self, load: f64) -> bool {
+        let (load_before, latency_before) = self.before_cuts;
+        let is_halved = self.late_rounds > 1 && 2.0 * load <= load_before;
+        if is_halved || self.late_rounds == 1 {
+            self.before_cuts = (load, self.latency);
+        }
+        is_halved && self.latency.abs_diff(latency_before) < latency_before / 8
+    }
+
     fn goal(&self, demand: Demand) -> Duration {
         let least = match demand {
             Demand::Usual => return self.target * 5 / 2,
@@ -129,14 +142,19 @@ impl Window {
         self.base = self.base.min(delay);
         self.late_rounds =
             if headroom < 1.0 && demand == Demand::Excessive { self.late_rounds.saturating_add(1) } else { 0 };
+        let are_cuts_useless = self.judge_cuts(load) || round.load <= self.range.floor * u64::from(round.samples);
+
         // The last request exceeds a limit by half of its weight, on average.
         let overshoot = (round.weight / u64::from(round.samples) / 2) as f64;
         let next = if headroom >= 1.0 {
             let ceiling = if round.was_full { (2.0 * load) as u64 } else { self.range.start };
             self.limit.max(ceiling.min((load * headroom + 2.0 * load.sqrt() - overshoot) as u64))
-        } else if round.load <= self.range.floor * u64::from(round.samples) {
+        } else if are_cuts_useless {
             self.base = delay;
             self.limit
+        } else if demand != Demand::Excessive {
+            // The root spares small windows, whose latency is more likely the work of others.
+            self.limit.min((load * headroom + load.sqrt() - overshoot) as u64)
         } else {
             self.limit.min((load * headroom.min(CUT.powi(self.late_rounds / 3)) - overshoot) as u64)
         };

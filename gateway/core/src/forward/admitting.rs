@@ -24,7 +24,7 @@ use crate::nodes::Nodes;
 #[derive(Debug)]
 pub(super) struct Admitted {
     pub(super) node: NodePermit,
-    slot: Slot,
+    pub(super) slot: Slot,
 }
 
 /// The node to which an attempt goes.

@@ -22,6 +22,7 @@ use super::{ATTEMPT_TIME_MIN, ATTEMPT_TRIPS, Acting, Forward, Reply};
 use crate::admission::NodePermit;
 use crate::metrics::CallResult;
 use crate::nodes::{CallError, Nodes};
+use crate::outcomes::IfAbandoned;
 use crate::router::Table;
 
 /// Upper bound of the first pause between two attempts. It doubles with each further pause.
@@ -189,7 +190,11 @@ impl<N: Nodes> Forward<N> {
         let until = time.of_attempt(operation, target, now, self.attempt_time());
         let settled = admitted.as_ref().filter(|_| is_sheddable).map(|admitted| &admitted.node);
         let moved = self.until_moved(target, address, settled);
+        // A node ends a long read when its caller leaves.
+        let lasting = admitted.as_ref().filter(|_| operation != Operation::LongRead);
+        let awaited = IfAbandoned::new(|| lasting.iter().for_each(|admitted| admitted.slot.abandon(now, until)));
         let result = self.send(target, address, payload, until, pin!(moved), time.wait_until.is_some()).await;
+        awaited.finish();
         Call { shard, asked, span: [now, until], result }
     }
 

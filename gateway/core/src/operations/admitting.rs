@@ -99,7 +99,8 @@ impl<N: Nodes> Operations<N> {
         let refuse = |refused| self.refuse_excess(refused, class, family);
         let deadline = self.seams.clock.now() + time;
         let of_family = family.map(|key| self.admit_entity(key, Access::Read)).transpose()?;
-        let mut slot = self.join_search(class, family, &caller.name, false).map_err(refuse)?;
+        let (class, arrival) = self.arrive(class, family, caller);
+        let mut slot = self.admission.join_search(class, arrival).map_err(refuse)?;
         let time = slot.wait(&self.seams, time).await.map_err(refuse)?;
 
         let pages = self.seams.spawner.timeout(time / 2, self.reserve_pages(family)).await;
@@ -118,8 +119,8 @@ impl<N: Nodes> Operations<N> {
         family: Option<&EntityKey>,
         caller: &Principal,
     ) -> Option<Search<'_, N>> {
-        let class = Class { sort: Sort::LiveQueries, ..class };
-        let mut slot = self.join_search(class, family, &caller.name, true).ok()?;
+        let (class, arrival) = self.arrive(Class { sort: Sort::LiveQueries, ..class }, family, caller);
+        let mut slot = self.admission.join_search(class, Arrival { is_admitted: true, ..arrival }).ok()?;
         slot.turn().await;
 
         let pages = self.reserve_pages(family).await;
@@ -133,20 +134,19 @@ impl<N: Nodes> Operations<N> {
         })
     }
 
-    /// Waits for the turn of a batch that can run this many `items` at once. Batches take turns by their `route`.
+    /// Waits for the turn of a batch that can run this many `items` at once.
     pub(crate) async fn admit_batch(
         &self,
-        sort: Sort,
-        route: &str,
+        class: Class<'_>,
+        family: Option<&EntityKey>,
+        caller: &Principal,
         items: usize,
         deadline: BootInstant,
     ) -> Result<Slot, Problem> {
-        let refuse = |refused| self.refuse_excess(refused, Class::new(sort, ""), None);
-        let now = self.seams.clock.now();
-        let arrival = Arrival { tenant: self.admission.tenant(route_of(route)), now, is_admitted: false };
-
-        let mut slot = self.admission.join_batch(sort, arrival, items).map_err(refuse)?;
-        slot.wait(&self.seams, deadline.since(now)).await.map_err(refuse)?;
+        let refuse = |refused| self.refuse_excess(refused, class, family);
+        let (class, arrival) = self.arrive(class, family, caller);
+        let mut slot = self.admission.join_batch(class, arrival, items).map_err(refuse)?;
+        slot.wait(&self.seams, deadline.since(arrival.now)).await.map_err(refuse)?;
         Ok(slot)
     }
 
@@ -156,17 +156,11 @@ impl<N: Nodes> Operations<N> {
         self.forward.enter_replication().ok_or_else(refuse)
     }
 
-    fn join_search(
-        &self,
-        class: Class<'_>,
-        family: Option<&EntityKey>,
-        caller: &str,
-        is_admitted: bool,
-    ) -> Result<Slot, Refused> {
+    /// The requests of one family go to the gate of its shard, where families take turns. At other gates, callers do.
+    fn arrive<'a>(&self, class: Class<'a>, family: Option<&EntityKey>, caller: &Principal) -> (Class<'a>, Arrival) {
         let shard = family.and_then(|key| Some(self.forward.nodes().table().part_of(key)?.shard()));
-        let tenant = family.map_or_else(|| self.admission.tenant(caller), EntityKey::hash64);
-        self.admission
-            .join_search(Class { shard, ..class }, Arrival { tenant, now: self.seams.clock.now(), is_admitted })
+        let tenant = family.map_or_else(|| self.admission.tenant(&*caller.name), EntityKey::hash64);
+        (Class { shard, ..class }, Arrival { tenant, now: self.seams.clock.now(), is_admitted: false })
     }
 
     /// A search within one family asks one node, and so buffers nothing while it waits.

@@ -81,6 +81,24 @@ pub(super) fn parse(sort: Sort, text: &Bytes, prefix: Option<&Prefix>) -> Result
     Ok(chains)
 }
 
+/// The kind of a batch's first item, and that entity if the last chain is in its family too. Batches take turns by these.
+pub(super) fn subject(chains: &[Chain]) -> (String, Option<EntityKey>) {
+    let [first, last] =
+        [chains.first(), chains.last()].map(|chain| Resource::parse(chain?.first()?.request.uri().path()).ok());
+
+    match first {
+        Some(Resource::Entity(key) | Resource::Command(key, _)) => {
+            let is_one_family = matches!(
+                last,
+                Some(Resource::Entity(other) | Resource::Command(other, _)) if other.hash64() == key.hash64()
+            );
+            (key.kind().to_owned(), is_one_family.then_some(key))
+        }
+        Some(Resource::Listing(kind)) => (kind.to_string(), None),
+        _ => (String::new(), None),
+    }
+}
+
 fn open(json: &RawValue, text: &Bytes, prefix: Option<&Prefix>) -> Result<Request<Full<Bytes>>, Problem> {
     let members: Members<'_> = object("the request", json.get().as_bytes())?;
     // The `Location` of a creation has the prefix.

@@ -34,7 +34,7 @@ use super::prefer::{PREFER, Preferences, TimeLeft};
 use super::prefix::Prefix;
 use super::socket::Ticket;
 use super::{Api, Body, Identity, accept, header, query_string};
-use crate::admission::{self, Slot, as_admitted};
+use crate::admission::{self, Class, Slot, as_admitted};
 use crate::nodes::Nodes;
 use crate::operations::body;
 use crate::operations::header::{BERTH_SESSION, IDEMPOTENCY_KEY, TRACEPARENT, TRACESTATE};
@@ -98,9 +98,9 @@ impl<N: Nodes> Api<N> {
         let chains = items::parse(sort, &body::without_mark(&text)?, prefix)?;
 
         let sort = if sort == Sort::Reads { admission::Sort::ReadBatches } else { admission::Sort::WriteBatches };
-        let first_path = chains.iter().flatten().next().map_or("", |item| item.request.uri().path());
-        let deadline = began + time;
-        let slot = operations.admit_batch(sort, first_path, chains.len(), deadline).await?;
+        let ((kind, family), deadline) = (items::subject(&chains), began + time);
+        let class = Class::new(sort, &kind);
+        let slot = operations.admit_batch(class, family.as_ref(), principal, chains.len(), deadline).await?;
 
         let now = operations.seams.clock.now();
         let batch = Batch {
@@ -143,6 +143,10 @@ impl<'a, N: Nodes> Batch<'a, N> {
 
     /// Runs chains until none is left. There is usually a slot for each.
     async fn run_chains(&self, chains: &Mutex<IntoIter<Chain>>, slot: Slot) {
+        // If no room comes in time, the items are refused for being late.
+        let (operations, patience) = (&self.api.operations, self.last_start.since(self.now()));
+        let _room = operations.seams.spawner.timeout(patience, operations.admission.reserve_item()).await;
+
         let next = || chains.lock().next();
         while let Some(chain) = next() {
             self.run_chain(chain, &slot).await;

@@ -42,6 +42,8 @@ const CONTROLS_PER_SECOND: u32 = 200;
 const CONTROLS_BURST: u32 = 2048;
 /// Rounds after which other tasks get the thread.
 const ROUNDS_MAX: usize = 32;
+/// The time for which a socket of an overloaded gateway lets its work gather.
+const REST: Duration = Duration::from_millis(150);
 /// Close codes. Those of problems are this base plus their status.
 const GOING_AWAY: u16 = 1001;
 const PROBLEM_BASE: u16 = 4000;
@@ -56,6 +58,7 @@ struct Session<'a, N> {
     /// Completes when the gateway shuts down. `None` once the client was told to leave.
     ending: Option<BoxFuture<'static, ()>>,
     tick: BoxFuture<'static, ()>,
+    rest: Option<BoxFuture<'static, ()>>,
     controls: Pace,
     requests: Requests<N>,
     watches: Watches,
@@ -130,6 +133,7 @@ impl<'a, N: Nodes> Session<'a, N> {
             joins: Joins::new(operations.seams.clock.now()),
             subscriptions: Subscriptions::default(),
             frames: Frames::new(),
+            rest: None,
             has_chosen: false,
             _permit: permit,
             caller,
@@ -138,13 +142,25 @@ impl<'a, N: Nodes> Session<'a, N> {
     }
 
     async fn run(mut self: Box<Self>) -> End {
-        let end = poll_fn(|context| self.poll(context).map(|polled| polled.err().unwrap_or(End::Left))).await;
+        let end =
+            poll_fn(|context| self.poll_after_rest(context).map(|polled| polled.err().unwrap_or(End::Left))).await;
         if matches!(end, End::Closed) {
             self.unsubscribe();
             let spawner = self.api.operations.seams.spawner;
             Box::pin(spawner.timeout(FINISH_TIME, poll_fn(|context| self.poll_finish(context)))).await;
         }
         end
+    }
+
+    /// While the gateway is overloaded, a socket rests between its turns, so that several messages share their system calls.
+    fn poll_after_rest(&mut self, context: &mut Context<'_>) -> Poll<Result<(), End>> {
+        if let Some(rest) = &mut self.rest {
+            std::task::ready!(rest.poll_unpin(context));
+        }
+
+        let operations = &self.api.operations;
+        self.rest = operations.admission.run_queue.is_refusing().then(|| operations.seams.spawner.sleep(REST).boxed());
+        self.poll(context)
     }
 
     /// Ready once the client was told to leave, and has all its answers.

@@ -71,6 +71,17 @@ async fn nodes_learn_the_source_of_lasting_refusals() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn commands_of_clients_that_have_left_still_fill_the_window() {
+    let api = roomy();
+    takes(&api, 1500);
+    for _ in 0..100 {
+        api.operations.seams.spawner.timeout(Duration::from_millis(10), ask(&api, "POST", ADD, &[], "")).await;
+    }
+    assert_eq!(api.operations.forward.nodes().asked(), 16);
+    assert_eq!(ask(&api, "POST", ADD, &[], "").await.status, 200);
+}
+
+#[tokio::test(start_paused = true)]
 async fn older_nodes_get_no_reports() {
     let api = roomy();
     *api.operations.forward.nodes().version.lock() = ClusterVersion::LOAD_SHEDDING;

@@ -121,10 +121,11 @@ async fn entities_run_at_once_and_share_one_deadline() {
 async fn batches_leave_half_of_the_permits_to_others() {
     let api = api_with(16, Box::new(content));
     *api.operations.forward.nodes().takes.lock() = Duration::from_millis(20);
-    let batches = futures_util::future::join_all((0..5).map(|_| send(&api, READS, &[], (0..100).map(read).collect())));
+    let of_kind = |kind| vec![json!({"method": "GET", "path": format!("/v1/entities/kind{kind}/a")}); 100];
+    let batches = futures_util::future::join_all((0..5).map(|kind| send(&api, READS, &[], of_kind(kind))));
     let single = async {
         api.operations.seams.spawner.sleep(Duration::from_millis(50)).await;
-        assert_eq!(api.operations.admission.taken(), 4, "batches of commands may take as many");
+        assert_eq!(api.operations.admission.taken(), 8);
         ask(&api, "POST", ADD, &[], "").await
     };
 
