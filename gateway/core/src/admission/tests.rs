@@ -162,9 +162,17 @@ async fn the_tenants_that_use_most_are_refused_first() {
 
 #[tokio::test(start_paused = true)]
 async fn a_flood_leaves_the_last_places_to_others() {
-    let (world, flood) = (World::new(1), Traffic { rate: 4000, work_micros: 500, ..FLOOD });
-    let (flood, quiet) = tokio::join!(world.offer(flood, 3), world.offer(QUIET, 3));
-    assert!(served(&quiet) >= 1.0 && served(&flood) < 0.8, "{}", served(&quiet));
+    let world = World::new(1);
+    let join = |kind, tenant| {
+        let (gateway, arrival) = (&world.gateways[0], world.arrival(tenant));
+        let node = gateway.enter_node("node", arrival.now)?;
+        let slot = gateway.join_node(&node, Class::new(Sort::Reads, kind), arrival, 0, || 2).ok()?;
+        Some((node, slot))
+    };
+
+    let flood: Vec<_> = std::iter::from_fn(|| join("busy", 1)).collect();
+    assert_eq!(flood.len(), 2048 - 128);
+    assert!(join("quiet", 1).is_some() && join("busy", 2).is_some());
 }
 
 #[tokio::test(start_paused = true)]
