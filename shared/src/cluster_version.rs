@@ -183,6 +183,11 @@ impl ClusterVersion {
     /// Gateways tell nodes which requests they refuse for overload. Nothing is stored, so a gateway tells each node that
     /// supports it.
     pub const OVERLOAD_REPORTS: Self = Self(22);
+    /// Nodes answer with the reports of their recent decisions. Nothing is stored, so a gateway asks each node that
+    /// supports it.
+    pub const DECISION_REPORTS: Self = Self(22);
+    /// Pending messages and calls keep the `tracestate` of their trace, and also a trace that is not sampled.
+    pub const STORED_TRACE_STATE: Self = Self(22);
     /// The newest version that this program supports.
     pub const NEWEST: Self = Self(22);
 

@@ -455,6 +455,7 @@ fn answer(incoming: Incoming) {
         | Request::Penalties(_)
         | Request::Capacity
         | Request::Overload(_)
+        | Request::Activity(_)
         | Request::Changes(_) => return,
         Request::Report | Request::BriefReport | Request::Owners => panic!("these are answered before"),
         Request::Feed(_) | Request::Query(_) | Request::ListStates(_) => panic!("these need `Does::Say`"),

@@ -29,6 +29,7 @@ use crate::protocol::shedding::{Overload, Shed};
 use crate::protocol::tags::{Conditions, History, Survival, Tag};
 use crate::protocol::views::{Bookmark, FamilyNews, ViewId, Viewer};
 use crate::round_trip::RoundTrip;
+use crate::views::activity_view;
 use crate::views::agenda_view;
 use crate::views::balance_view::BalanceView;
 use crate::views::capacity_view::CapacityReport;
@@ -178,6 +179,8 @@ pub enum Request<'a> {
     Undelete { shard: ShardId, principal: &'a str, ask: undeletion_view::Ask },
     /// Answered with no bytes. Since version 22.
     Overload(#[serde(borrow)] Overload<'a>),
+    /// Answered with [`Response::Activity`]. Since version 22.
+    Activity(activity_view::Ask),
 }
 
 impl Request<'_> {
@@ -393,6 +396,8 @@ pub enum Response<'a> {
     /// Since version 21.
     Penalties(Box<penalty_view::Report>),
     Undeletion(Box<UndeletionView>),
+    /// Since version 22.
+    Activity(activity_view::Activity),
 }
 
 /// Response to [`List`].

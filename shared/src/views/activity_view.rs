@@ -1,0 +1,220 @@
+//! The reports of decisions, as a node keeps them for the console and for `berth logs`. Plain values.
+//!
+//! They are on the wire since [`ClusterVersion::DECISION_REPORTS`](crate::cluster_version::ClusterVersion), so a change
+//! is one of [`crate::protocol::message`].
+
+use serde::{Deserialize, Serialize};
+
+/// Limit on the reports that a node keeps, and thus on those of one answer.
+pub const REPORTS_MAX: usize = 1000;
+
+/// A request for the recent reports of one node. It is answered with an [`Activity`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Ask {
+    pub filter: Filter,
+    /// The `cursor` of the same node's previous answer, or 0.
+    pub after: u64,
+    /// If more reports match, the answer has the newest ones.
+    pub limit: u32,
+}
+
+/// Selects the reports that meet all of the given conditions.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Filter {
+    pub kind: Option<String>,
+    pub id: Option<String>,
+    pub outcome: Option<Outcome>,
+    /// A trace id.
+    pub trace: Option<String>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Activity {
+    /// The oldest first.
+    pub reports: Vec<Report>,
+    /// The `time_micros` of the node's newest report, whether it matches or not.
+    pub cursor: u64,
+    /// True if the answer may lack matching reports after a nonzero `after`, because there were too many.
+    pub has_gap: bool,
+    /// True in development. Otherwise the node keeps only the decisions that have failed, were slow, or have logged.
+    pub keeps_all: bool,
+    /// The families with the most decisions on this node within the last minute, the busiest first.
+    pub busiest: Vec<BusyRoot>,
+}
+
+/// The end of one decision. Only its lines and the message of its failure may quote data.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Report {
+    /// The time of its end, since 1970. It is later than that of the node's report before it.
+    pub time_micros: u64,
+    pub kind: String,
+    pub id: String,
+    /// The root of the entity's family, as `kind/id`.
+    pub root: String,
+    /// A declared command, or a name in parentheses for other work, such as `(delete)`.
+    pub command: String,
+    pub cause: Cause,
+    pub shard: u16,
+    /// The number of the deployment, for a kind in TypeScript.
+    pub deployment: Option<u64>,
+    /// The trace id, as 32 hexadecimal digits.
+    pub trace: Option<String>,
+    pub outcome: Outcome,
+    /// The kind's code of a rejection, or else the code of the problem.
+    pub reason: Option<String>,
+    pub failure: Option<Failure>,
+    pub times: Times,
+    pub lines: Vec<Line>,
+}
+
+/// The origin of a decision.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Cause {
+    /// A client's request.
+    #[default]
+    Command,
+    /// Another entity of the family has run the command as a part of its own.
+    Run,
+    Message,
+    /// The answer to a message or to a call.
+    Answer,
+    Timer,
+    /// Berth's own work, such as a migration or the deletion of a descendant.
+    Maintenance,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Outcome {
+    #[default]
+    Ok,
+    /// An earlier attempt was decided already.
+    Replayed,
+    /// The kind, a rule or a condition has said no.
+    Rejected,
+    /// It was not decided, for example because of an overload or a change of the owner.
+    Refused,
+    /// The kind's code has failed.
+    Failed,
+    /// The receiver has put a message off until later.
+    Postponed,
+    /// A message waits for an operator.
+    Parked,
+    /// The owner has lost its shard before it knew whether the decision was committed.
+    Unknown,
+}
+
+/// The parts of the time from a command's arrival at its owner until its answer.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Times {
+    pub waiting_micros: u64,
+    pub loading_micros: u64,
+    pub deciding_micros: u64,
+    pub committing_micros: u64,
+}
+
+/// A failure of a kind's code.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Failure {
+    /// Describes it without any data.
+    pub summary: String,
+    /// Only the frames. It may be empty.
+    pub stack: String,
+    /// The text of the exception or panic. Only a node in development keeps it, and it is never exported.
+    pub message: Option<String>,
+}
+
+/// A line that a kind has logged.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Line {
+    pub level: Level,
+    pub text: String,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Level {
+    Debug,
+    Info,
+    Warn,
+    Error,
+}
+
+/// The load of one family. The figures are estimates.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct BusyRoot {
+    /// As `kind/id`.
+    pub root: String,
+    pub decisions: u64,
+    pub deciding_micros: u64,
+}
+
+impl Filter {
+    pub fn matches(&self, report: &Report) -> bool {
+        self.kind.as_ref().is_none_or(|kind| *kind == report.kind)
+            && self.id.as_ref().is_none_or(|id| *id == report.id)
+            && self.outcome.is_none_or(|outcome| outcome == report.outcome)
+            && (self.trace.is_none() || self.trace == report.trace)
+    }
+}
+
+impl Cause {
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Command => "command",
+            Self::Run => "run",
+            Self::Message => "message",
+            Self::Answer => "answer",
+            Self::Timer => "timer",
+            Self::Maintenance => "maintenance",
+        }
+    }
+}
+
+impl Outcome {
+    pub const ALL: [Self; 8] = [
+        Self::Ok,
+        Self::Replayed,
+        Self::Rejected,
+        Self::Refused,
+        Self::Failed,
+        Self::Postponed,
+        Self::Parked,
+        Self::Unknown,
+    ];
+
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Ok => "ok",
+            Self::Replayed => "replayed",
+            Self::Rejected => "rejected",
+            Self::Refused => "refused",
+            Self::Failed => "failed",
+            Self::Postponed => "postponed",
+            Self::Parked => "parked",
+            Self::Unknown => "unknown",
+        }
+    }
+}
+
+impl Times {
+    pub fn total_micros(self) -> u64 {
+        self.waiting_micros + self.loading_micros + self.deciding_micros + self.committing_micros
+    }
+}
+
+impl Level {
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Debug => "debug",
+            Self::Info => "info",
+            Self::Warn => "warn",
+            Self::Error => "error",
+        }
+    }
+}
