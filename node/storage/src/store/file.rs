@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::{ControlFlow, Deref, RangeBounds};
 use std::sync::Arc;
 
+use parking_lot::Mutex;
 use redb::{
     Builder, Database, Durability, ReadOnlyTable, ReadTransaction, ReadableDatabase, ReadableTable, TableHandle,
     WriteTransaction,
@@ -21,6 +22,7 @@ use super::layer::{Formats, Layer, PendingEntity, SequenceError, ShardLayer};
 use super::layout::{self, EntityHead, RowError};
 use super::model::{Lane, OutcomeRow, ShardHead, Snapshot, StoredEvent};
 use super::place::Place;
+use super::read_ages::ReadAges;
 use super::sums::{Summed, Sums};
 use super::tables::Table;
 use super::{Config, Error, deleted, earlier, origin, rescue, sums};
@@ -35,12 +37,14 @@ pub(super) struct File {
     pub(super) disk: Arc<dyn Disk>,
     /// Cloned by every read, because a database that is closed ends them.
     reads: Arc<Reads>,
+    pub(super) read_ages: Mutex<ReadAges>,
 }
 
 /// A read transaction, and with it the file that it reads.
 pub(super) struct Reading {
     transaction: ReadTransaction,
     read: Arc<Reads>,
+    _age: Arc<()>,
 }
 
 /// What the reads of a file share.
@@ -68,12 +72,12 @@ impl File {
         let database = rescue::without_panic(|| open(Gate::new(summed, gate), config, !is_known))?;
         sums.store().map_err(failed)?;
         let reads = Arc::new(Reads { sums: sums.clone() });
-        Ok((Self { database, size, disk: disk.share(), reads }, sums))
+        Ok((Self { database, size, disk: disk.share(), reads, read_ages: Mutex::default() }, sums))
     }
 
     pub(super) fn begin_read(&self) -> Result<Reading, Error> {
         let transaction = self.database.begin_read().map_err(redb::Error::from)?;
-        Ok(Reading { transaction, read: self.reads.clone() })
+        Ok(Reading { transaction, read: self.reads.clone(), _age: self.read_ages.lock().begin_read() })
     }
 
     pub(super) fn sums(&self) -> &Sums {

@@ -180,6 +180,7 @@ mod place;
 mod plain;
 mod queue;
 mod read;
+mod read_ages;
 mod rescue;
 mod shared;
 mod snapshots;

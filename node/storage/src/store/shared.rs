@@ -2,7 +2,6 @@
 
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::Arc;
 
 use parking_lot::{Mutex, RwLock};
 use redb::Database;
@@ -46,8 +45,6 @@ pub(super) struct Shared {
     pub(super) erasures: Mutex<Erasures>,
     /// The content of their file. Locked while that is written, so only in blocking work.
     pub(super) saved_erasures: Mutex<Option<Record>>,
-    /// Cloned by every read that may keep freed pages from being reused for minutes.
-    pub(super) long_reads: Arc<()>,
     /// Wakes the flusher.
     pub(super) work: Notify,
     /// Wakes tasks that wait for room, for a layer to reach the file, or for rows to be cleared. Also notified when the store
@@ -94,7 +91,6 @@ impl Shared {
             file_size: Mutex::new(file.size.clone()),
             erasures: Mutex::default(),
             saved_erasures: Mutex::default(),
-            long_reads: Arc::default(),
             database: RwLock::new(Some(file)),
             copy: Mutex::default(),
             retired: Mutex::default(),

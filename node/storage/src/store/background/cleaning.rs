@@ -153,7 +153,7 @@ async fn paced<T: Send + 'static>(
         let until = shared.seams.clock.now() + PAUSE;
         if shared.queue.lock().pause_cleaning(Some(until)).is_none() {
             tracing::warn!(
-                "expired and erased rows are removed later, when the disk has more room or no snapshot is read"
+                "expired and erased rows are removed later, when the disk has more room or a long read has ended"
             );
         }
         return Ok(None);

@@ -149,7 +149,10 @@ impl Shared {
                 Err(error) => slot.fail(self, &error),
             }
         }
-        self.with_database(|database| generation::sync(database, heads, stamp))?;
+        self.with_file(|file| {
+            file.read_ages.lock().begin_checkpoint();
+            generation::sync(&file.database, heads, stamp)
+        })?;
         self.measure_allocation();
         Ok(())
     }

@@ -70,7 +70,7 @@ impl Shared {
     /// `None` if removals must wait: nothing fits, or a long read would let them use up the reserve.
     pub(in crate::store) fn allowance(&self) -> Option<Allowance> {
         let space = self.space();
-        let is_read = Arc::strong_count(&self.long_reads) > 1;
+        let is_read = self.with_file(|file| Ok(file.read_ages.lock().has_long_read())).unwrap_or(false);
         let needed = if is_read { space.reserve(self.config.reserve_bytes) / 2 } else { 0 };
         let step_bytes = (space.free / STEPS_PER_FREE_SPACE).clamp(STEP_BYTES_MIN, STEP_BYTES_MAX) as usize;
         (space.free >= needed.max(FREE_BYTES_MIN)).then_some(Allowance { step_bytes, free_bytes: space.free })

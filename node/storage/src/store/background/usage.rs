@@ -87,7 +87,7 @@ impl Usage {
         let growth = shared.counters.growth.load(Ordering::Relaxed);
         let vacuums = shared.counters.vacuums.load(Ordering::Relaxed);
         let mut usage = Self { page_bytes: 0, row_bytes: 0, growth, allocated_bytes: 0, working_bytes_max };
-        let (reading, _long_read) = (shared.begin_read()?, shared.long_reads.clone());
+        let reading = shared.begin_read()?;
         for table in Table::ALL {
             let stats = reading.open_table(table.definition()).map_err(redb::Error::from)?.stats()?;
             // Pages differ in size, so their number would not do. Every byte of a page is in one of these three.

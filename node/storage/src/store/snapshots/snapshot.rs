@@ -28,7 +28,6 @@ pub struct SnapshotReader {
     source: Arc<Source>,
     cursor: Cursor,
     spawner: Spawner,
-    _long_read: Arc<()>,
 }
 
 impl Store {
@@ -59,7 +58,7 @@ impl Store {
             progress.await;
         };
         let cursor = Cursor { number: 0, last: None, content: Content::new(shard), is_ended: false };
-        Ok(SnapshotReader { source: Arc::new(source), cursor, spawner, _long_read: self.shared.long_reads.clone() })
+        Ok(SnapshotReader { source: Arc::new(source), cursor, spawner })
     }
 
     /// Returns when everything written to `shard` is in the file, durable or not.
