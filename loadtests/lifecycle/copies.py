@@ -53,7 +53,7 @@ class Group(Case):
             try:
                 cursor = self.read(number, len(partitions), partitions[number]["cursor"] or "")
             except CursorLost:
-                # The erasures that outlast a restore take readers back, possibly to before a deletion that is forgotten.
+                # A restore takes the group's cursors back, possibly to before a deletion that is forgotten.
                 if not {"restore", "forgetting"} <= self.suffered:
                     raise
                 self.events = {key: event for key, event in self.events.items() if event["partition"] != number}

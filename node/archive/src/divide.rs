@@ -80,7 +80,7 @@ pub async fn divide(
         for ended in breaks::all(from, restored.shard)?.iter().chain(&restored.ended) {
             let is_concerned = |shard| part::Part::new(count, count, shard).is_some_and(|to| ended.concerns_part(to));
             for (_, filling) in filling.iter_mut().filter(|(shard, _)| is_concerned(**shard)) {
-                // Both halves of a split have its earlier breaks, and an erasure may have moved one copy.
+                // Both halves of a split have its earlier breaks, and a restore before 0.6.0 may have moved one copy.
                 let known = filling.breaks.entry(ended.row().key).or_insert_with(|| ended.clone());
                 known.time_micros = known.time_micros.min(ended.time_micros);
             }

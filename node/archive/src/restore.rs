@@ -22,7 +22,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use berth_node_entity::Registry;
 use berth_node_entity::Timestamp;
 use berth_node_shard::Shard;
-use berth_node_shard::reads::breaks::{self, Break};
+use berth_node_shard::reads::breaks::Break;
 use berth_node_shard::state::residency::Residency;
 use berth_node_storage::disk::Disk;
 use berth_node_storage::store::{self, Changes, RowBounds, ShardHead, Store};
@@ -72,7 +72,7 @@ pub struct Restored {
     pub key_micros: BTreeSet<u64>,
     /// Set if something is missing that was archived, and belongs to the wanted time.
     pub lost: Option<Lost>,
-    /// Breaks that the store does not have yet: where the archived history was cut, and earlier breaks that were moved.
+    /// Breaks that the store does not have yet: where the archived history was cut.
     pub ended: Vec<Break>,
     /// The entities that had events at the restored time, and are erased because of a later erasure.
     pub erased_later: Vec<EntityKey>,
@@ -172,7 +172,6 @@ async fn attempt(
         let (mut shards, unwanted) = replay::run(source, growing.into_iter().flatten().collect()).await?;
         delete(unwanted, target).await?;
         for shard in &mut shards {
-            end_before_erased(shard, source, target).await?;
             tombstones::add_missing(shard, source, target).await?;
             sweeps::add_missing(shard.shard, target).await?;
         }
@@ -185,31 +184,6 @@ async fn delete(shards: Vec<ShardId>, target: &Target) -> Result<(), Failed> {
     for shard in shards {
         target.store.delete(shard).await?;
     }
-    Ok(())
-}
-
-/// An entity that was erased after the restored time gets no new tombstone: its restored events become tombstones. All breaks are
-/// moved before the last of them, so that no reader of the feed continues without seeing it. Such entities are noted for the report.
-async fn end_before_erased(restored: &mut Restored, source: &Source, target: &Target) -> Result<(), Failed> {
-    let (store, shard) = (target.store.clone(), restored.shard);
-    let erased = source.erasures.after(restored.time_micros, restored.part);
-    if erased.is_empty() {
-        return Ok(());
-    }
-    let mut ended = std::mem::take(&mut restored.ended);
-    let moved = move || {
-        ended.extend(breaks::all(&store, shard)?);
-        let mut applied = Vec::new();
-        for key in &erased {
-            let Some(stored) = store.entity(shard, key)? else { continue };
-            applied.push(key.clone());
-            for ended in ended.iter_mut().filter(|ended| ended.hashes.contains(&key.hash64())) {
-                ended.time_micros = ended.time_micros.min(stored.last_event_time_micros.saturating_sub(1));
-            }
-        }
-        Ok::<_, store::Error>((ended, applied))
-    };
-    (restored.ended, restored.erased_later) = target.seams.spawner.blocking(moved).await?;
     Ok(())
 }
 

@@ -129,16 +129,23 @@ async fn a_reader_learns_of_an_erasure_that_came_after_the_restored_time() {
     count(&mut gateway).await;
     let (_, cursor) = read(&mut gateway, String::new()).await.unwrap();
     let between = now(&lost);
-    let last = format!("/v1/entities/counter/{}?erase=true", COUNTERS - 1);
-    assert_eq!(gateway.send("DELETE", &last, &[], "").await.status, 204);
+    assert_eq!(gateway.send("DELETE", "/v1/entities/counter/0?erase=true", &[], "").await.status, 204);
+    let (_, late) = read(&mut gateway, cursor.clone()).await.unwrap();
     lost.stop("TERM").await;
 
     printed(&["restore", "--nodes", "1", "--from", &archive, "--at", &between, "--data", &data]).await;
     let (restored, mut gateway) = start(&["--data", &data]).await;
-    let problem = read(&mut gateway, cursor).await.unwrap_err();
-    let page = gateway.get(&format!("/v1/feed?cursor={}", problem["resume"].as_str().unwrap())).await.json();
-    let events = page["events"].as_array().unwrap();
-    assert!(events.last().is_some_and(|event| event["data"]["erased"] == true), "{page}");
+    let problem = read(&mut gateway, late.clone()).await.unwrap_err();
+    let lost_after: Timestamp = problem["time"].as_str().unwrap().parse().unwrap();
+    assert_eq!(lost_after, between.parse::<Timestamp>().unwrap());
+
+    // Both readers get the new tombstone, and none of the first versions again.
+    for cursor in [cursor.as_str(), problem["resume"].as_str().unwrap()] {
+        assert_eq!(read(&mut gateway, cursor.to_owned()).await.unwrap().0, [2]);
+    }
+    let page = gateway.get("/v1/feed?prefix=0").await.json();
+    let [event] = &page["events"].as_array().unwrap()[..] else { panic!("{page}") };
+    assert!(event["data"]["erased"] == true && event["history"].is_string(), "{event}");
     restored.kill();
 }
 
@@ -232,7 +239,7 @@ async fn a_rewound_group_ends_equal_to_the_cluster() {
         drop_later(&mut rows, changed);
         result = group.rewind(changed).await;
     }
-    assert!(rows.len() < COUNTERS, "one shard has events after the other's last");
+    assert_eq!(rows.len(), COUNTERS, "only the lost events are undone");
     consume(&restored, &group, &mut rows).await.unwrap();
     let mut all = Rows::new();
     consume(&restored, &restored.client().feed().group("new"), &mut all).await.unwrap();

@@ -1,10 +1,13 @@
-//! Keeps the erasures of replicated entities that a restore does not otherwise bring back, because they were created after the
-//! restored time. Without a tombstone, a region that has missed the erasure would refill them.
+//! Announces the erasures that came after the restored time. The restore has already removed their data, but readers of
+//! the feed may have passed those events long ago. So each entity gets a new tombstone after the shard's break, where
+//! every reader finds it without going back.
 
 use bytes::Bytes;
 
 use berth_node_storage::record::EventBody;
 use berth_node_storage::store::{self, Changes, EntityChange, RowBounds, StoredEvent};
+use berth_shared::ids::Version;
+use berth_shared::key::{EntityKey, segments_of};
 
 use super::{Failed, Restored, Target};
 use crate::source::Source;
@@ -12,37 +15,29 @@ use crate::source::Source;
 /// Tombstones that are written at once.
 const ENTITIES_AT_ONCE: usize = 4096;
 
-/// Gives each such entity its tombstone as version 1, just after the shard's restored time.
+/// An entity that was erased after the restored time.
+struct Erased {
+    key: EntityKey,
+    tombstone: EventBody,
+    /// `None` if the entity was created after the restored time.
+    restored_version: Option<Version>,
+}
+
+/// Writes the tombstones just after the shard's restored time, and notes the entities for the report.
 pub(super) async fn add_missing(restored: &mut Restored, source: &Source, target: &Target) -> Result<(), Failed> {
-    let (store, shard, since_micros) = (target.store.clone(), restored.shard, restored.time_micros);
-    let erased = source.erasures.after(since_micros, restored.part).into_iter().filter_map(|key| {
-        let tombstone = source.erasures.tombstone(key.as_str(), since_micros)?;
-        // Only a generation is worth keeping.
-        (tombstone != EventBody::erasure()).then_some((key, tombstone))
-    });
-    let erased: Vec<_> = erased.collect();
-    if erased.is_empty() {
-        return Ok(());
-    }
-    let find = move || {
-        let mut missing = Vec::new();
-        for (key, tombstone) in erased {
-            if store.entity(shard, &key)?.is_none() {
-                missing.push((key, tombstone));
-            }
-        }
-        Ok::<_, store::Error>(missing)
-    };
-    for missing in target.seams.spawner.blocking(find).await?.chunks(ENTITIES_AT_ONCE) {
+    let (shard, erased) = (restored.shard, find(restored, source, target).await?);
+    let had_events = erased.iter().filter(|erased| erased.restored_version.is_some());
+    restored.erased_later = had_events.map(|erased| erased.key.clone()).collect();
+
+    for chunk in erased.chunks(ENTITIES_AT_ONCE) {
         let mut head = target.store.shard_head(shard).unwrap_or_default();
-        let mut entities = Vec::with_capacity(missing.len());
-        for (key, EventBody { event_type, data }) in missing.iter().cloned() {
+        let mut entities = Vec::with_capacity(chunk.len());
+        for erased in chunk {
             head.shard_time_micros += 1;
-            let time_micros = head.shard_time_micros;
-            let events = vec![StoredEvent { version: 1, time_micros, event_type, data, metadata: Bytes::new() }];
-            entities.push(EntityChange { key, version: 1, deleted: true, events, snapshot: None, beginning: None });
+            entities.push(erased.change(head.shard_time_micros));
         }
         restored.time_micros = restored.time_micros.max(head.shard_time_micros);
+
         let (outcomes, agenda, rows) = (Vec::new(), Vec::new(), Vec::new());
         target
             .store
@@ -50,4 +45,41 @@ pub(super) async fn add_missing(restored: &mut Restored, source: &Source, target
             .await?;
     }
     Ok(())
+}
+
+/// Finds the entities that need a tombstone. Parents come before their children, as in any erasure.
+async fn find(restored: &Restored, source: &Source, target: &Target) -> Result<Vec<Erased>, store::Error> {
+    let (store, shard, since_micros) = (target.store.clone(), restored.shard, restored.time_micros);
+    let keys = source.erasures.after(since_micros, restored.part).into_iter();
+    let mut marked: Vec<_> =
+        keys.filter_map(|key| Some((source.erasures.tombstone(key.as_str(), since_micros)?, key))).collect();
+    if marked.is_empty() {
+        return Ok(Vec::new());
+    }
+    marked.sort_by_key(|(_, key)| segments_of(key.kind()));
+
+    let read = move || {
+        let (view, mut found) = (store.shard_view(shard)?, Vec::new());
+        for (tombstone, key) in marked {
+            let restored_version = view.version(&key)?.map(|(version, _)| version);
+            // A replicated entity needs the generation in its tombstone even if it did not exist yet. Without that, a
+            // region that has missed the erasure would refill it.
+            if restored_version.is_some() || tombstone != EventBody::erasure() {
+                found.push(Erased { key, tombstone, restored_version });
+            }
+        }
+        Ok::<_, store::Error>(found)
+    };
+    target.seams.spawner.blocking(read).await
+}
+
+impl Erased {
+    /// The change that replaces the entity's history with its tombstone.
+    fn change(&self, time_micros: u64) -> EntityChange {
+        let version = self.restored_version.unwrap_or(0) + 1;
+        let EventBody { event_type, data } = self.tombstone.clone();
+        let event = StoredEvent { version, time_micros, event_type, data, metadata: Bytes::new() };
+        let beginning = Some(event.clone());
+        EntityChange { key: self.key.clone(), version, deleted: true, events: vec![event], snapshot: None, beginning }
+    }
 }

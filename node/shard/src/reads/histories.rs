@@ -1,8 +1,9 @@
 //! Tells the feed in which history an event was written, and up to when an earlier history has survived. Knows nothing of readers.
 //!
-//! A [break](super::breaks) may be earlier than the end of its history: it is at the last write of an idle shard, and before any
-//! entity that was erased after the restored time. So a restore also stores where it has cut the archived cluster, in a row of the
-//! agenda that every release tolerates. Numbers are big-endian:
+//! A [break](super::breaks) may be earlier than the end of its history, because it is at the last write of an idle
+//! shard. Releases before 0.6.0 also moved it before any entity that was erased after the restored time. So a restore
+//! also stores where it has cut the archived cluster, in a row of the agenda that every release tolerates. Numbers are
+//! big-endian:
 //!
 //! | key | row |
 //! | --- | --- |
@@ -66,10 +67,16 @@ impl Histories {
         ends.map(|ended| self.point_of(ended).map_or(ended.time_micros, |point| point.restored_micros)).min()
     }
 
+    /// The time to which `origin` was restored, if it had no event in `hashes` between their break and that time.
+    pub(super) fn idle_until(&self, origin: Origin, hashes: Hashes) -> Option<u64> {
+        let covers = |ended: &Break| ended.hashes.contains(&hashes.first) && ended.hashes.contains(&hashes.last);
+        let ended = self.breaks.iter().find(|ended| ended.origin == origin && covers(ended))?;
+        Some(self.point_of(ended)?.restored_micros).filter(|restored_micros| *restored_micros > ended.time_micros)
+    }
+
     /// The history in which an event was written, unless that is the first one, which has no name.
     ///
-    /// An erasure after a break counts as new. The restore may have put it in place of an event that readers already have, and
-    /// they must not take it for a repetition.
+    /// An erasure after a break was written by the restore, and so counts as new.
     pub(super) fn of_event(&self, hash: u64, time_micros: u64, is_erasure: bool) -> Option<History> {
         let ends = self.breaks.iter().filter(|ended| ended.hashes.contains(&hash)).map(|ended| {
             let point = self.point_of(ended).filter(|_| !is_erasure);
@@ -134,5 +141,12 @@ mod tests {
     fn a_restore_does_not_hide_an_earlier_recovery() {
         let survived = |incarnation| recovered_and_restored().survived_micros(origin(7, incarnation), Hashes::ALL);
         assert_eq!([0, 1, 2].map(survived), [Some(20), Some(90), None]);
+    }
+
+    #[test]
+    fn only_a_restored_range_is_known_to_have_been_idle() {
+        let idle =
+            |incarnation, last| recovered_and_restored().idle_until(origin(7, incarnation), Hashes { first: 0, last });
+        assert_eq!([idle(1, 9), idle(1, 10), idle(0, 9)], [Some(90), None, None]);
     }
 }

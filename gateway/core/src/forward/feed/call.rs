@@ -159,7 +159,12 @@ fn events<'a>(
     let (mut events, mut previous_micros) = (Vec::with_capacity(entries.len()), 0);
     for (entry, history) in entries {
         let time_micros = entry.time_micros;
-        if time_micros <= range.after?.time_micros || !(previous_micros..=end.time_micros).contains(&time_micros) {
+        // A position that was taken back to the time of a restore continues at its shard's break, which is earlier.
+        let after = range.after?;
+        let has_crossed_break = after.origin.is_some() && after.origin != end.origin;
+        if (time_micros <= after.time_micros && !has_crossed_break)
+            || !(previous_micros..=end.time_micros).contains(&time_micros)
+        {
             return None;
         }
         previous_micros = time_micros;

@@ -150,10 +150,7 @@ impl Scan {
     fn check_position(&mut self, view: &View, current: Origin) -> Result<Option<Status>, store::Error> {
         let (present_micros, needed_micros) = (view.head().shard_time_micros, self.position.rests_on_micros());
         let continuity = match self.position.origin {
-            Some(origin) if origin != current => {
-                let hashes = self.hashes.first..=self.hashes.last;
-                breaks::check(&self.shard.store, self.shard.id, origin, hashes, needed_micros)?
-            }
+            Some(origin) if origin != current => self.cross_break(origin, current)?,
             // Only if all replicas were started from older copies of their disks, which leaves no break.
             Some(_) if needed_micros > present_micros => Continuity::ChangedAfter(present_micros),
             _ => Continuity::Unbroken,
@@ -169,6 +166,27 @@ impl Scan {
         self.position.time_micros = self.position.time_micros.min(present_micros);
         self.position.origin = Some(current);
         Ok(None)
+    }
+
+    /// Judges a position in the earlier history `origin`.
+    ///
+    /// A reader that has lost events goes back in all shards to the time that it is told. The break of an idle shard
+    /// may be months before the restored time, so the reader is told the restored time instead. When it returns with
+    /// that time, it continues at the break, because the restore has put its own tombstones just after that.
+    fn cross_break(&mut self, origin: Origin, current: Origin) -> Result<Continuity, store::Error> {
+        let (store, shard, needed_micros) = (&self.shard.store, self.shard.id, self.position.rests_on_micros());
+        let continuity = breaks::check(store, shard, origin, self.hashes.first..=self.hashes.last, needed_micros)?;
+        let Continuity::ChangedAfter(break_micros) = continuity else { return Ok(continuity) };
+
+        Ok(match Histories::read(store, shard, current)?.idle_until(origin, self.hashes) {
+            Some(restored_micros) if needed_micros > restored_micros => Continuity::ChangedAfter(restored_micros),
+            Some(restored_micros) if needed_micros == restored_micros => {
+                self.position.promised_micros = self.position.promised_micros.min(break_micros);
+                self.position = self.position.at(self.position.time_micros.min(break_micros));
+                Continuity::Unbroken
+            }
+            _ => continuity,
+        })
     }
 
     /// Checks that the rows of `kinds` are complete, and raises the reader's horizons to those of this replica that lie ahead.
