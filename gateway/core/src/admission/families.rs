@@ -57,7 +57,13 @@ impl Families {
 
         // The only tenant of a gate gets half of its window.
         let range = Range { floor: 2 * least * heavy, start: 2 * least * heavy, max: 2 * most * heavy };
-        let bounds = Bounds { range, target: self.target, running_max: least * heavy, waiting_max: usize::MAX };
+        let bounds = Bounds {
+            range,
+            target: self.target,
+            running_max: least * heavy,
+            bytes_max: u64::MAX,
+            waiting_max: usize::MAX,
+        };
         self.gates.join(Key { node: None, class: arrival.tenant }, arrival, size, reserve_left, || bounds)
     }
 }

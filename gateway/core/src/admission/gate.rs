@@ -36,6 +36,8 @@ pub(super) struct Bounds {
     pub(super) target: Duration,
     /// Limit on the items in flight, whatever they weigh.
     pub(super) running_max: u64,
+    /// Limit on the bytes of the bodies and expected answers in flight.
+    pub(super) bytes_max: u64,
     /// Limit on the requests that a new one may have to wait for.
     pub(super) waiting_max: usize,
 }
@@ -262,7 +264,10 @@ impl Gate {
 
     /// The last request may exceed the window, so that one of any weight can run.
     fn has_room(&self, tenant: Tenant, size: Size) -> bool {
-        self.load(tenant) < self.window.limit() && self.running + size.items <= self.bounds.running_max
+        let bytes = (self.held - self.running - self.abandoned.len() as u64) * BYTES_PER_WEIGHT;
+        self.load(tenant) < self.window.limit()
+            && bytes < self.bounds.bytes_max
+            && self.running + size.items <= self.bounds.running_max
     }
 
     fn load(&self, tenant: Tenant) -> u64 {

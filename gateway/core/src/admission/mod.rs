@@ -5,9 +5,9 @@
 //!
 //! | | control | test |
 //! | --- | --- | --- |
-//! | 1 | The [`run_queue`], while the gateway lacks processor time. | `busy_threads_get_requests_only_as_others_end` |
+//! | 1 | The [`run_queue`], while the gateway lacks processor time. gRPC and the socket ask it before they decode, and a refused socket is read more slowly. | `busy_threads_get_requests_only_as_others_end` |
 //! | 2 | The limits that an operator sets for [`callers`] and their [`rate`]. | `each_credential_has_a_quota_of_its_own_and_refusals_spend_it` |
-//! | 3 | Bounds on memory: requests in all, per family and per [node](nodes), batches, and buffered pages. | `a_hot_entity_is_429_while_others_are_served`, `batches_leave_half_of_the_permits_to_others`, `a_node_whose_disk_stalls_costs_the_shards_of_others_nothing`, `buffered_pages_are_bounded_over_all_kinds` |
+//! | 3 | Bounds on memory: requests in all, per family and per [node](nodes), batches, buffered pages, and the bytes of a class. | `a_hot_entity_is_429_while_others_are_served`, `batches_leave_half_of_the_permits_to_others`, `a_node_whose_disk_stalls_costs_the_shards_of_others_nothing`, `buffered_pages_are_bounded_over_all_kinds`, `a_class_leaves_room_in_the_connections_queue` |
 //! | 4 | Gates: that of its batch, that of its [family](families) if it is a command, and that of its [`class`]. | `an_admitted_batch_is_finished`, `a_family_gets_the_share_that_it_finishes_quickly`, `a_flood_is_served_at_capacity_whatever_it_costs` |
 //! | 5 | At the node, bounds on the memory of commands and reads. | `node/tests/whole/admission.rs` |
 //! | 6 | At the owner, a command is shed if it cannot start in time, or would not behind slow scripts. | `waiting_commands_are_shed_before_their_deadline`, `excess_of_several_slow_families_is_an_overload` |
@@ -58,6 +58,8 @@ pub(crate) use run_queue::{Excess, Turn};
 const NODE_WINDOW: u64 = 512;
 /// It is divided among at most this many shards, because a small window needs many round trips to grow.
 const SHARING_SHARDS_MAX: u64 = 16;
+/// Limit on the bytes of a class, over all shards of a node. Both queues of a connection hold more, and so keep room for others.
+const NODE_BYTES_MAX: u64 = 12 << 20;
 /// The least window of a class at one shard.
 const SHARD_WINDOW_MIN: u64 = 4;
 /// The windows for listings, queries, totals and pages of the feed, each of which weighs one.
@@ -212,7 +214,9 @@ impl Admission {
         let bounds = || {
             let shards = shards().max(1) as u64;
             let floor = SHARD_WINDOW_MIN.max(self.config.in_flight_min as u64 / shards);
-            self.bounds(Range { floor, start: floor.max(NODE_WINDOW / shards.min(SHARING_SHARDS_MAX)), max: u64::MAX })
+            let sharing = shards.min(SHARING_SHARDS_MAX);
+            let range = Range { floor, start: floor.max(NODE_WINDOW / sharing), max: u64::MAX };
+            Bounds { bytes_max: NODE_BYTES_MAX / sharing, ..self.bounds(range) }
         };
         let size = Size { items: 1, weight: 1 + body_bytes as u64 / BYTES_PER_WEIGHT };
         let reserve_left = self.reserve_left().min(reserve_left(node.taken(), self.config.in_flight_per_node_max));
@@ -294,7 +298,13 @@ impl Admission {
     }
 
     fn bounds(&self, range: Range) -> Bounds {
-        Bounds { range, target: self.config.latency_target, running_max: u64::MAX, waiting_max: usize::MAX }
+        Bounds {
+            range,
+            target: self.config.latency_target,
+            running_max: u64::MAX,
+            bytes_max: u64::MAX,
+            waiting_max: usize::MAX,
+        }
     }
 }
 

@@ -128,6 +128,28 @@ async fn a_flood_is_served_at_capacity_whatever_it_costs() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_class_leaves_room_in_the_connections_queue() {
+    let (world, bytes) = (World::new(1), 1 << 20);
+    let queued = async {
+        world.seams.spawner.sleep(Duration::from_secs(9)).await;
+        world.busy_until.lock().since(world.seams.clock.now()).as_micros() as u64 / FLOOD.work_micros
+    };
+    let (ends, queued) = tokio::join!(world.offer(Traffic { bytes, ..FLOOD }, 10), queued);
+    assert!(served(&ends) > 0.45 && queued * bytes as u64 <= NODE_BYTES_MAX, "{queued} requests");
+}
+
+#[tokio::test(start_paused = true)]
+async fn many_gateways_keep_the_latency_near_its_target() {
+    for gateways in [2, 8] {
+        let flood = Traffic { rate: 150, work_micros: 10_000, ..FLOOD };
+        let ends = World::new(gateways).offer(flood, 60).await;
+        let late =
+            share(second_half(&ends), |end| matches!(end, End::Served(took) if took > 2 * CONFIG.latency_target));
+        assert!(late < 0.4, "{gateways} gateways: {late}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_busy_class_keeps_its_rate_beside_a_flood() {
     for flood in [Traffic { rate: 40, work_micros: 50_000, bytes: 100_000, ..FLOOD }, FLOOD] {
         let world = World::new(1);
@@ -242,7 +264,7 @@ proptest! {
     fn no_waiter_is_forgotten(steps in prop::collection::vec((0..3_u8, 0..3_u64, 1..5_u64, any::<usize>()), 0..200)) {
         let (gates, key) = (Gates::new(CONFIG.latency_target, 0), Key { node: None, class: 0 });
         let range = Range { floor: 8, start: 8, max: 8 };
-        let bounds = Bounds { range, target: CONFIG.latency_target, running_max: 6, waiting_max: usize::MAX };
+        let bounds = Bounds { range, target: CONFIG.latency_target, running_max: 6, bytes_max: u64::MAX, waiting_max: usize::MAX };
         let mut slots: Vec<Slot> = Vec::new();
         for (step, tenant, items, place) in steps {
             if step > 0 {

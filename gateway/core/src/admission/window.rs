@@ -14,8 +14,9 @@ use std::time::Duration;
 const ANSWERS_MIN: u32 = 3;
 /// During an overload, every third late round in a row deepens the cuts by this factor, until they help or reach the floor.
 const CUT: f64 = 0.8;
-/// The goal is at least this multiple of a latency that no cut has lowered.
-const BASE_FACTOR: f64 = 1.5;
+/// The goal is at least this multiple of a latency that no cut has lowered. That may be the load of other gateways, so with a larger
+/// multiple they would drive each other's goals up.
+const BASE_FACTOR: f64 = 1.2;
 
 /// The range of a limit, in weight.
 #[derive(Clone, Copy, Debug)]
