@@ -108,6 +108,6 @@ impl Builder {
         config.connections_max = open_files::connections(config.connections_max, open_files::limit());
 
         let metrics = Metrics::new(&[("role", "gateway")])?;
-        Ok(Gateway(start_with(config, additions, seams, Tracing::OFF, metrics).await?))
+        Ok(Gateway(start_with(config, additions, seams, Tracing::of_process(), metrics).await?))
     }
 }

@@ -19,6 +19,7 @@ pub use berth_gateway_core::{
 };
 #[doc(inline)]
 pub use berth_shared::process::embedding::Error;
+pub use berth_shared::telemetry::Export;
 pub use embedded::{Builder, Gateway};
 
 #[cfg(fuzzing)]

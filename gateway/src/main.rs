@@ -31,7 +31,7 @@ fn main() -> ExitCode {
     match run(Arguments::parse()) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            eprintln!("berth-gateway: {}", in_one_line(&*error));
+            telemetry::print_last_line(&format!("berth-gateway: {}", in_one_line(&*error)));
             ExitCode::FAILURE
         }
     }

@@ -160,7 +160,8 @@ impl Builder {
         let threads = Enclosure::start("berth-node", config.consensus_threads, config.host);
         let threads = threads.context("cannot start threads")?;
         let seams = threads.seams(Seams::system_with_dns(config.dns_servers()));
-        let starting = Running::start((config, self.sources.file()), self.kinds, disk.clone(), seams, Tracing::OFF);
+        let starting =
+            Running::start((config, self.sources.file()), self.kinds, disk.clone(), seams, Tracing::of_process());
         let running = threads.run(starting.boxed()).await??;
 
         let (address, admin_address) = (running.handle.address().to_owned(), running.handle.admin_address().to_owned());

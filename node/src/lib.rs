@@ -64,7 +64,7 @@ pub use berth_node_transport as transport;
 #[doc(inline)]
 pub use berth_shared::process::embedding::Error;
 #[doc(inline)]
-pub use berth_shared::telemetry::NameEntities;
+pub use berth_shared::telemetry::{Export, NameEntities};
 pub use embedded::{Builder, Node};
 #[doc(hidden)]
 pub use program::{Kinds, outside_runtime, run_rehearsal};

@@ -175,7 +175,7 @@ fn run_command(kinds: Kinds<'_>) -> ExitCode {
     match run(&arguments, kinds) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            eprintln!("berth-node: {}", in_one_line(&*error));
+            telemetry::print_last_line(&format!("berth-node: {}", in_one_line(&*error)));
             ExitCode::FAILURE
         }
     }

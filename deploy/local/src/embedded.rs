@@ -157,7 +157,7 @@ impl Builder {
         staging::check_before_start(&data)?;
 
         let never = CancellationToken::new();
-        let running = Box::pin(cluster::Cluster::start(&options, &data, &seams, Tracing::OFF, &never)).await?;
+        let running = Box::pin(cluster::Cluster::start(&options, &data, &seams, Tracing::of_process(), &never)).await?;
         let running = running.context("the start was given up")?;
         let (url, admin_url) = (running.url(&options), running.admin_url(&options));
         let client = key.into_iter().fold(Client::builder(&url), berth_client::Builder::bearer).build()?;

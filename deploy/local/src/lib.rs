@@ -65,6 +65,7 @@ use typescript::watch::Watcher;
 
 #[doc(inline)]
 pub use berth_node::Error;
+pub use berth_shared::telemetry::Export;
 pub use embedded::{Builder, Cluster};
 #[cfg(fuzzing)]
 pub use typescript::fuzz_source_map;
@@ -134,7 +135,7 @@ fn run_command(kinds: Kinds<'_>, indexes: Vec<IndexConfig>, page: Option<site::F
     match ended {
         Ok(code) => code,
         Err(error) => {
-            eprintln!("berth: {}", in_one_line(&*error));
+            telemetry::print_last_line(&format!("berth: {}", in_one_line(&*error)));
             ExitCode::FAILURE
         }
     }

@@ -81,7 +81,10 @@ pub fn main() -> ExitCode {
     match if is_worker { jq::serve().map_err(Into::into) } else { start(Arguments::parse()) } {
         Ok(()) => exit(0),
         Err(error) => {
-            eprintln!("berth-connect: {}", in_one_line(&*anyhow::anyhow!(redact(&format!("{error:#}")))));
+            telemetry::print_last_line(&format!(
+                "berth-connect: {}",
+                in_one_line(&*anyhow::anyhow!(redact(&format!("{error:#}"))))
+            ));
             exit(1)
         }
     }
@@ -161,6 +164,7 @@ fn listen_for_signals() -> anyhow::Result<CancellationToken> {
                 _ = interrupt.recv() => {}
             }
             if token.is_cancelled() {
+                telemetry::flush_log();
                 std::process::exit(1);
             }
             token.cancel();

@@ -121,6 +121,7 @@ impl Diagnosis {
         findings.extend(public.mismatches().into_iter().map(|text| Code::TokensRefused.finding(text)));
         findings.extend(Finding::of_keys(admin, false));
         findings.extend(Finding::of_certificates(&self.certificates));
+        findings.extend(Finding::of_audit_log());
         findings.extend(self.connections.refused_families().into_iter().map(|text| Code::HeavyFamily.finding(text)));
         findings.extend(self.connections.broken_links());
         findings.extend(self.metrics.outcomes.findings(self.seams.clock.now()));

@@ -248,6 +248,7 @@ impl NodeContext {
         notices.of_disk_faults(&self.standing.faults);
         notices.of_keys(&node.guard);
         notices.of_certificates(&node.certificates);
+        notices.of_audit_log();
         notices.of_version(&self.versions);
         notices.add_source(crate::health::broken_links::source(&self.links, &node.seams));
         notices.of_shortage(&self.standing.shortage);

@@ -148,6 +148,10 @@ impl Notices {
         self.add_source(move || Finding::of_certificates(&certificates));
     }
 
+    pub(crate) fn of_audit_log(&self) {
+        self.add_source(|| Vec::from_iter(Finding::of_audit_log()));
+    }
+
     pub(crate) fn of_clock(&self, clock: &Arc<NodeClock>, shard_table: &Arc<ShardTable>) {
         let of = clock.clone();
         self.add(Code::ClockWrong, move || {

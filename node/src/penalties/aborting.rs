@@ -3,7 +3,7 @@
 
 use std::sync::Once;
 
-use berth_shared::running;
+use berth_shared::{running, telemetry};
 
 static ANNOUNCED: Once = Once::new();
 
@@ -21,6 +21,7 @@ pub(crate) fn announce() {
             let entity = running::current();
             let (kind, id) = entity.as_ref().map(|entity| (entity.kind(), entity.id())).unzip();
             tracing::error!(kind, id, "a panic ends the process{}", explanation());
+            telemetry::flush_log();
         }));
     });
 }

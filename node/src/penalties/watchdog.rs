@@ -99,6 +99,7 @@ impl Watchdog {
             self.count(&slots, now.since(std::mem::replace(&mut last, now)));
 
             if self.watched.owns_process && self.report_crashes(&slots).await {
+                berth_shared::telemetry::flush_log();
                 // Nothing is left to watch, because the process ends.
                 return berth_node_crash::release();
             }

@@ -5,6 +5,7 @@ use std::cell::OnceCell;
 use std::sync::Arc;
 
 use berth_shared::seam::simulation;
+use berth_shared::telemetry;
 
 /// Ends all tasks of one node. It takes the cause, and must not wait for the calling thread.
 pub type Diversion = Arc<dyn Fn(&str) + Send + Sync>;
@@ -32,7 +33,7 @@ pub fn end(message: &str) {
     if let Some(diversion) = diversion() {
         return diversion(message);
     }
-    eprintln!("berth: {message}");
+    telemetry::print_last_line(&format!("berth: {message}"));
     std::process::abort();
 }
 

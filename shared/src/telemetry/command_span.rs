@@ -1,9 +1,10 @@
-//! Berth's own attributes of spans, which say what ran and how it ended. They never have an id, a body or a detail.
+//! Berth's own attributes of spans, which say what ran and how it ended. They never have a body or a detail.
 
 use opentelemetry::trace::Status;
 use tracing::Span;
 use tracing_opentelemetry::OpenTelemetrySpanExt;
 
+use crate::key::EntityKey;
 use crate::problem::Code;
 use crate::protocol::message::Response;
 
@@ -12,6 +13,9 @@ pub trait CommandSpan {
     fn set_kind(&self, kind: &str);
 
     fn set_command(&self, kind: &str, command: &str);
+
+    /// Sets the entity's id, and the root of its family as `kind/id`.
+    fn set_entity(&self, key: &EntityKey);
 
     /// `outcome` is `ok` or the code of a problem. `reason` is the kind's own code of a rejection.
     fn set_outcome(&self, outcome: &str, reason: Option<&str>);
@@ -42,6 +46,14 @@ impl CommandSpan for Span {
     fn set_command(&self, kind: &str, command: &str) {
         self.set_kind(kind);
         set(self, "berth.command", command);
+    }
+
+    fn set_entity(&self, key: &EntityKey) {
+        if !self.is_disabled() {
+            let (root_kind, root_id) = key.root();
+            set(self, "berth.id", key.id());
+            set(self, "berth.root", &format!("{root_kind}/{root_id}"));
+        }
     }
 
     fn set_outcome(&self, outcome: &str, reason: Option<&str>) {

@@ -1,4 +1,4 @@
-//! Exports spans and audit lines to an OTLP collector over gRPC or HTTP, through our own network and TLS seams. The SDK produces
+//! Exports spans and log lines to an OTLP collector over gRPC or HTTP, through our own network and TLS seams. The SDK produces
 //! batches on a thread, and a task sends them, because connections need the runtime. An unreachable collector is logged once.
 
 use std::sync::Arc;
@@ -10,13 +10,16 @@ use http::{Request, Response, Uri};
 use opentelemetry::InstrumentationScope;
 use opentelemetry_http::{HttpClient, HttpError};
 use opentelemetry_otlp::{WithExportConfig, WithHttpConfig, WithTonicConfig};
+use opentelemetry_proto::tonic::collector::trace::v1::ExportTraceServiceResponse;
 use opentelemetry_sdk::Resource;
 use opentelemetry_sdk::error::{OTelSdkError, OTelSdkResult};
 use opentelemetry_sdk::logs::{LogBatch, LogExporter, SdkLogRecord};
 use opentelemetry_sdk::trace::{SpanData, SpanExporter};
+use prost::Message;
 use tokio::sync::{mpsc, oneshot};
 use tonic::transport::{Channel, Endpoint};
 
+use super::Loss;
 use super::variables::{Collector, Protocol};
 use crate::net::outgoing::{Client, Connector, Proxies, Server};
 use crate::net::tls::Trust;
@@ -54,15 +57,19 @@ enum Line {
     Http(Box<Client>),
 }
 
+/// Sends batches over HTTP, and counts the items that the collector rejects from a batch that it accepts.
+#[derive(Debug)]
+struct HttpLine(Client, Loss);
+
 /// Builds the library's exporter of a signal. Its builders have no trait in common.
 macro_rules! exporter {
-    ($exporter:ident, $line:expr, $collector:expr, $resource:expr) => {{
+    ($exporter:ident, $line:expr, $collector:expr, $resource:expr, $loss:expr) => {{
         let builder = opentelemetry_otlp::$exporter::builder();
         let built = match $line {
             Line::Grpc(channel) => builder.with_tonic().with_channel(channel).with_timeout($collector.timeout).build(),
             Line::Http(client) => builder
                 .with_http()
-                .with_http_client(*client)
+                .with_http_client(HttpLine(*client, $loss))
                 .with_endpoint(&$collector.url)
                 .with_protocol(opentelemetry_otlp::Protocol::HttpBinary)
                 .with_timeout($collector.timeout)
@@ -83,7 +90,7 @@ impl Exporter<SpanData> {
         seams: &Seams,
     ) -> Result<(Self, Arc<Silence>), String> {
         let (line, silence) = connect(collector, route, "spans", seams)?;
-        let exporter = Arc::new(exporter!(SpanExporter, line, collector, resource));
+        let exporter = Arc::new(exporter!(SpanExporter, line, collector, resource, Loss::Spans));
         let export = move |spans| {
             let exporter = exporter.clone();
             async move { exporter.export(spans).await }
@@ -100,8 +107,8 @@ impl Exporter<LogLine> {
         resource: &Resource,
         seams: &Seams,
     ) -> Result<(Self, Arc<Silence>), String> {
-        let (line, silence) = connect(collector, route, "audit lines", seams)?;
-        let exporter = Arc::new(exporter!(LogExporter, line, collector, resource));
+        let (line, silence) = connect(collector, route, "log lines", seams)?;
+        let exporter = Arc::new(exporter!(LogExporter, line, collector, resource, Loss::Lines));
         let export = move |lines: Vec<LogLine>| {
             let exporter = exporter.clone();
             async move {
@@ -137,25 +144,13 @@ impl<T: Send + 'static> Exporter<T> {
         Self(sender)
     }
 
-    async fn send(&self, batch: Vec<T>) -> OTelSdkResult {
+    pub(super) async fn send(&self, batch: Vec<T>) -> OTelSdkResult {
         let (done, sent) = oneshot::channel();
         let ended = || Err(OTelSdkError::AlreadyShutdown);
         match self.0.send((batch, done)).await {
             Ok(()) => sent.await.unwrap_or_else(|_| ended()),
             Err(_) => ended(),
         }
-    }
-}
-
-impl SpanExporter for Exporter<SpanData> {
-    async fn export(&self, spans: Vec<SpanData>) -> OTelSdkResult {
-        self.send(spans).await
-    }
-}
-
-impl LogExporter for Exporter<LogLine> {
-    async fn export(&self, batch: LogBatch<'_>) -> OTelSdkResult {
-        self.send(batch.iter().map(|(record, scope)| (record.clone(), scope.clone())).collect()).await
     }
 }
 
@@ -201,8 +196,14 @@ impl Silence {
 }
 
 #[async_trait]
-impl HttpClient for Client {
+impl HttpClient for HttpLine {
     async fn send_bytes(&self, request: Request<Bytes>) -> Result<Response<Bytes>, HttpError> {
-        Ok(self.send(request, ANSWER_BYTES_MAX).await?)
+        let response = self.0.send(request, ANSWER_BYTES_MAX).await?;
+        // The responses for all signals have the same layout.
+        let answer = ExportTraceServiceResponse::decode(&response.body()[..]).unwrap_or_default();
+        if let Some(partial) = answer.partial_success.filter(|_| response.status().is_success()) {
+            self.1.count(u64::try_from(partial.rejected_spans).unwrap_or(0));
+        }
+        Ok(response)
     }
 }

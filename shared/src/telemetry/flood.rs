@@ -14,7 +14,7 @@ use tracing::{Event, Level, Metadata};
 use tracing_subscriber::filter::LevelFilter;
 use tracing_subscriber::layer::{Context, Filter};
 
-use super::AUDIT;
+use super::{AUDIT, Loss};
 use crate::seam::Spawner;
 
 /// Limit on the lines of one [`Cause`] in a [`PERIOD`]. So a flood of one failure hides no other.
@@ -61,6 +61,7 @@ impl<S> Filter<S> for FloodLimit {
         }
         let count = counts.entry(cause).or_default();
         *count += 1;
+        Loss::Lines.count(u64::from(*count > LINES_MAX));
         *count <= LINES_MAX
     }
 

@@ -12,12 +12,17 @@ use std::time::Duration;
 
 use opentelemetry::KeyValue;
 use opentelemetry::metrics::{Meter, MeterProvider};
-use opentelemetry_sdk::metrics::SdkMeterProvider;
+use opentelemetry_sdk::metrics::{Instrument, SdkMeterProvider, Stream};
 use parking_lot::Mutex;
 use prometheus::proto::MetricFamily;
 use prometheus::{Registry, TextEncoder};
 
-use super::Error;
+use super::{Error, process_metrics};
+
+/// The scope of the metrics that may have a series for each command. The SDK's default is 2,000 series per metric. It
+/// reserves memory for a metric's whole limit, so only these get the higher one.
+const WIDE: &str = "berth-wide";
+const WIDE_SERIES_MAX: usize = 25_000;
 
 /// Bucket bounds for latencies, in seconds: dense where an answer from memory or one disk flush lies, up to the longest
 /// deadline.
@@ -41,6 +46,7 @@ pub struct Metrics {
 struct Inner {
     registry: Registry,
     meter: Meter,
+    wide_meter: Meter,
     /// Keeps the meter alive.
     _provider: SdkMeterProvider,
     counters: Mutex<HashMap<&'static str, Series<Arc<AtomicU64>>>>,
@@ -88,17 +94,28 @@ impl Metrics {
             .scope_info_enabled(false)
             .build()
             .map_err(|error| failed(&error))?;
-        let provider = SdkMeterProvider::builder().with_reader(exporter).build();
+        let widen = |instrument: &Instrument| match instrument.scope().name() {
+            WIDE => Stream::builder().with_cardinality_limit(WIDE_SERIES_MAX).build().ok(),
+            _ => None,
+        };
+        let provider = SdkMeterProvider::builder().with_reader(exporter).with_view(widen).build();
         let meter = provider.meter("berth");
         let inner = Inner {
             registry,
             meter,
+            wide_meter: provider.meter(WIDE),
             _provider: provider,
             counters: Mutex::default(),
             gauges: Mutex::default(),
             histograms: Mutex::default(),
         };
-        Ok(Self { inner: Arc::new(inner) })
+        let metrics = Self { inner: Arc::new(inner) };
+        process_metrics::register(&metrics);
+        Ok(metrics)
+    }
+
+    fn meter_for(&self, labels: &[(&'static str, &str)]) -> &Meter {
+        if labels.iter().any(|(name, _)| *name == "command") { &self.inner.wide_meter } else { &self.inner.meter }
     }
 
     /// `help` is one sentence; the first one given for a name stays.
@@ -114,7 +131,8 @@ impl Metrics {
                 }
             };
             // The handle is only a token: the provider keeps the instrument.
-            let _ = self.inner.meter.u64_observable_counter(name).with_description(help).with_callback(look).build();
+            let _ =
+                self.meter_for(labels).u64_observable_counter(name).with_description(help).with_callback(look).build();
             series
         });
         let labels = key_values(labels);
@@ -133,7 +151,7 @@ impl Metrics {
         let look = move |observer: &dyn opentelemetry::metrics::AsyncInstrument<f64>| {
             read(&mut |labels, value| observer.observe(value, &key_values(labels)));
         };
-        let _ = self.inner.meter.f64_observable_counter(name).with_description(help).with_callback(look).build();
+        let _ = self.inner.wide_meter.f64_observable_counter(name).with_description(help).with_callback(look).build();
     }
 
     /// The same for a gauge. A series that `read` leaves out is gone from the page.
@@ -211,7 +229,7 @@ impl Metrics {
     ) -> Histogram {
         let mut histograms = self.inner.histograms.lock();
         let instrument = histograms.entry(name).or_insert_with(|| {
-            let builder = self.inner.meter.f64_histogram(name).with_description(help);
+            let builder = self.meter_for(labels).f64_histogram(name).with_description(help);
             builder.with_boundaries(bounds.to_vec()).build()
         });
         Histogram { instrument: instrument.clone(), labels: key_values(labels).into() }
@@ -405,6 +423,18 @@ mod tests {
         let lines = check(&metrics.render().unwrap());
         assert_eq!(lines[r#"berth_x_total{a="1",b="2",instance="a"}"#], "5");
         assert_eq!(lines[r#"berth_y{instance="a"}"#], "5");
+    }
+
+    #[test]
+    fn thousands_of_commands_keep_their_series() {
+        let metrics = part("a");
+        for number in 0..2100 {
+            let command = number.to_string();
+            metrics.counter("berth_x_total", "X.", &[("command", &command)]).increment();
+            metrics.histogram("berth_x_seconds", "X.", &[0.3], &[("command", &command)]).record(0.1);
+        }
+        let page = metrics.render().unwrap();
+        assert_eq!((page.matches("berth_x_total{command").count(), page.matches("le=\"0.3\"").count()), (2100, 2100));
     }
 
     #[test]

@@ -1,42 +1,25 @@
-//! Sets up `tracing`: logs as text or JSON, and spans and audit lines to an OTLP collector if one is configured. Without a
-//! collector no spans are created, but trace context is still passed from client to owner.
+//! Sets up `tracing` for a program of Berth: its log as text or JSON, and the export to a collector if one is configured.
 
-use std::collections::BTreeSet;
 use std::io::IsTerminal;
-use std::str::FromStr;
-use std::sync::Arc;
-use std::time::Duration;
 
 use futures_util::future::LocalBoxFuture;
-use opentelemetry::Context;
-use opentelemetry::trace::{
-    SpanContext, SpanId, TraceContextExt, TraceFlags, TraceId, TraceState, TracerProvider as _,
-};
-use opentelemetry_appender_tracing::layer::OpenTelemetryTracingBridge;
-use opentelemetry_sdk::error::OTelSdkResult;
-use opentelemetry_sdk::logs::SdkLoggerProvider;
-use opentelemetry_sdk::trace::SdkTracerProvider;
 use serde::{Deserialize, Serialize};
 use tracing::subscriber::NoSubscriber;
-use tracing::{Dispatch, Span, Subscriber};
-use tracing_opentelemetry::OpenTelemetrySpanExt;
-use tracing_subscriber::filter::{FilterExt, LevelFilter, Targets};
+use tracing::{Dispatch, Subscriber};
+use tracing_subscriber::filter::FilterExt;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::registry::LookupSpan;
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{Layer, fmt};
 
 use super::entity_names::NameEntities;
-use super::exporter::{Exporter, Route, Silence};
 use super::filter::Filter;
 use super::flood::FloodLimit;
-use super::variables::{Collector, Export, OWN_ENDPOINT, Signal, Variables};
-use super::{AUDIT, Error, TraceContext, Traceparent};
-use crate::net::outgoing::Proxies;
-use crate::net::tls::Trust;
-use crate::process::cause::in_one_line;
-use crate::process::config::{self, Environment, Validate};
-use crate::seam::{Random, Seams, Spawner};
+use super::log_queue::LogQueue;
+use super::variables::Variables;
+use super::{Error, Export, Tracing, loss};
+use crate::process::config::{self, Validate};
+use crate::seam::{Seams, Spawner};
 
 /// The table `telemetry` of a program's configuration.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -74,9 +57,11 @@ impl Default for Config {
 impl Config {
     /// For a program that sets up its log itself: warns if these settings or OpenTelemetry's variables ask for anything.
     pub fn warn_if_unused(&self) {
-        let variables = Variables(&|name| std::env::var(name).ok());
-        if variables.export(self).is_some() {
-            tracing::warn!("Berth exports no traces and no audit lines, because this program sets up its own log");
+        if Variables::OF_PROCESS.traces(self).is_some() && !Tracing::of_process().exports() {
+            tracing::warn!(
+                "Berth exports no traces and no audit lines, because this program sets up its own log; add the layer of \
+                 Berth's `Export` to it, and set OTEL_EXPORTER_OTLP_ENDPOINT"
+            );
         } else if *self != Self::default() {
             tracing::warn!("Berth's settings for the log have no effect, because this program sets up its own");
         }
@@ -91,56 +76,26 @@ impl Validate for Config {
         if let Some(endpoint) = &self.otlp_endpoint {
             let addresses = "addresses such as \"http://127.0.0.1:4317\"";
             let is_address = endpoint.starts_with("http://") || endpoint.starts_with("https://");
-            config::allow(is_address, "otlp_endpoint", format!("{endpoint:?}"), addresses)?;
+            let without_password = endpoint.rsplit('@').next().unwrap_or_default();
+            config::allow(is_address, "otlp_endpoint", format!("{without_password:?}"), addresses)?;
         }
         self.sample_ratio.map_or(Ok(()), |ratio| config::within("sample_ratio", ratio, 0.0..=1.0))
     }
 }
 
-/// Selects what is exported.
-#[derive(Debug, Default)]
-struct Exporting {
-    spans: Option<(SdkTracerProvider, Arc<Silence>)>,
-    audit: Option<(SdkLoggerProvider, Arc<Silence>)>,
-}
-
-/// Exports spans and audit lines in the background. Hold it until the process ends, then call [`Telemetry::shutdown`].
+/// Writes the log and exports in the background. Hold it until the process ends, then call [`Telemetry::shutdown`].
+/// Dropping it flushes the log.
 #[derive(Debug)]
 pub struct Telemetry {
-    exporting: Exporting,
+    export: Export,
+    tracing: Tracing,
+    /// `None` if the program has its own subscriber.
+    log: Option<LogQueue>,
 }
-
-/// Makes the spans of requests, if spans are exported. Every part that serves requests has a copy.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Tracing {
-    exports: bool,
-}
-
-/// Role of a span in a request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Role {
-    /// Answers the request.
-    Server,
-    /// Sends a request to another process.
-    Client,
-    /// Does a part of the work.
-    Internal,
-}
-
-/// The span of one request, and the trace context to pass on with it.
-#[derive(Clone, Debug)]
-pub struct RequestSpan {
-    /// Disabled if nothing is exported. Enter it around the work, or instrument the work's future with it.
-    pub span: Span,
-    pub traceparent: Traceparent,
-}
-
-/// Time limit for the last export, so that a silent collector delays the end of a process by less than a second.
-const FLUSH_TIMEOUT: Duration = Duration::from_millis(800);
 
 /// Sets up logs for this process, and the export of spans and audit lines if the configuration or OpenTelemetry's own variables
 /// name a collector. `service_name` and `instance` identify them, unless the variables do. A program that has a subscriber already
-/// keeps it, and nothing is exported.
+/// keeps it, and exports only through an [`Export`] of its own.
 pub fn init<'a>(
     config: &'a Config,
     service_name: &'a str,
@@ -153,18 +108,20 @@ pub fn init<'a>(
 async fn set_up(config: &Config, service_name: &str, instance: &str, seams: &Seams) -> Result<Telemetry, Error> {
     if !tracing::dispatcher::get_default(Dispatch::is::<NoSubscriber>) {
         config.warn_if_unused();
-        return Ok(Telemetry { exporting: Exporting::default() });
+        return Ok(Telemetry { export: Export::default(), tracing: Tracing::of_process(), log: None });
     }
 
-    let variables = Variables(&|name| std::env::var(name).ok());
-    let (exporting, ignored) = exporting(&variables, config, service_name, instance, seams).await?;
+    let export = Export::new(&Variables::OF_PROCESS, config, service_name, instance, seams).await?;
     let flood_limit = FloodLimit::default();
-    let (subscriber, telemetry) = build(config, exporting, flood_limit.clone())?;
+    let (subscriber, telemetry) = build(config, export, flood_limit.clone())?;
     // This fails if the program has a logger for the crate `log`. The subscriber is installed by then, and both are kept.
     drop(subscriber.try_init());
+    telemetry.log.iter().for_each(LogQueue::install);
     seams.spawner.spawn(flood_limit.run(seams.spawner));
+    seams.spawner.spawn(loss::report(seams.spawner));
+
     let of_filter = Filter::parse(&config.filter).ok().and_then(|filter| filter.warning);
-    ignored.iter().chain(&of_filter).for_each(|warning| tracing::warn!("{warning}"));
+    telemetry.export.ignored.iter().chain(&of_filter).for_each(|warning| tracing::warn!("{warning}"));
     Ok(telemetry)
 }
 
@@ -177,214 +134,60 @@ pub fn instance_at(listen: &str) -> String {
 
 fn build(
     config: &Config,
-    exporting: Exporting,
+    export: Export,
     flood_limit: FloodLimit,
 ) -> Result<(impl Subscriber + Send + Sync + use<>, Telemetry), Error> {
     let Filter { filter, .. } =
         Filter::parse(&config.filter).map_err(|detail| Error::Filter { filter: config.filter.clone(), detail })?;
-    let spans = exporting.spans.as_ref().map(|(provider, _)| {
-        // Only our own spans: those of the exporter's connection would cause more spans with every export.
-        let ours = Targets::new().with_target("berth", LevelFilter::INFO);
-        let layer = tracing_opentelemetry::layer().with_tracer(provider.tracer("berth")).with_location(false);
-        layer.with_threads(false).with_tracked_inactivity(false).with_filter(ours)
-    });
-    // Whatever the filter of the other log says.
-    let audit = exporting.audit.as_ref().map(|(provider, _)| {
-        OpenTelemetryTracingBridge::new(provider).with_filter(Targets::new().with_target(AUDIT, LevelFilter::INFO))
-    });
-    let log = log_layer(config.format).with_filter(filter.and(flood_limit));
-    let subscriber = tracing_subscriber::registry().with(log).with(spans).with(audit);
-    Ok((subscriber, Telemetry { exporting }))
+    // Logs go to standard error, so that standard output stays for what a program says to its user.
+    let queue = LogQueue::start(std::io::stderr()).map_err(Error::Thread)?;
+    let log = log_layer(config.format, queue.clone()).with_filter(filter.and(flood_limit));
+    let subscriber = tracing_subscriber::registry().with(log).with(export.layer());
+    Ok((subscriber, Telemetry { tracing: export.tracing(), export, log: Some(queue) }))
 }
 
-fn log_layer<S>(format: LogFormat) -> Box<dyn Layer<S> + Send + Sync>
+fn log_layer<S>(format: LogFormat, queue: LogQueue) -> Box<dyn Layer<S> + Send + Sync>
 where
     S: Subscriber + for<'a> LookupSpan<'a>,
 {
-    // Logs go to standard error, so that standard output stays for what a program says to its user.
     match format {
         LogFormat::Pretty => {
             let colours = std::io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none_or(|v| v.is_empty());
-            fmt::layer().with_writer(std::io::stderr).with_ansi(colours).map_event_format(NameEntities).boxed()
+            fmt::layer().with_writer(queue).with_ansi(colours).map_event_format(NameEntities).boxed()
         }
         LogFormat::Json => {
-            fmt::layer().json().flatten_event(true).with_writer(std::io::stderr).map_event_format(NameEntities).boxed()
-        }
-    }
-}
-
-/// Starts the exports, and lists the settings that are ignored. An unusable address is an error only if it is our own setting.
-async fn exporting(
-    variables: &Variables<'_>,
-    config: &Config,
-    service_name: &str,
-    instance: &str,
-    seams: &Seams,
-) -> Result<(Exporting, Vec<String>), Error> {
-    let resource = variables.resource(service_name, instance);
-    let (mut exporting, mut ignored) = (Exporting::default(), Vec::new());
-    if let Some(Export { collector, sampler, ignored: settings }) = variables.export(config) {
-        ignored.extend(settings);
-        let exporter = route(&collector, &mut ignored, seams).await;
-        let exporter = exporter.and_then(|route| Exporter::spans(&collector, route, &resource, seams));
-        exporting.spans = usable(exporter, &collector, &mut ignored)?.map(|(exporter, silence)| {
-            // The SDK queues at most 2,048 spans and drops beyond, on a thread of its own.
-            let provider = SdkTracerProvider::builder().with_batch_exporter(exporter).with_resource(resource.clone());
-            (provider.with_sampler(sampler).build(), silence)
-        });
-    }
-    if let Some(collector) = variables.collector(Signal::Logs, config, &mut ignored) {
-        let exporter = route(&collector, &mut ignored, seams).await;
-        let exporter = exporter.and_then(|route| Exporter::lines(&collector, route, &resource, seams));
-        exporting.audit = usable(exporter, &collector, &mut ignored)?.map(|(exporter, silence)| {
-            let provider = SdkLoggerProvider::builder().with_batch_exporter(exporter).with_resource(resource);
-            (provider.build(), silence)
-        });
-    }
-    // What is wrong with the variables for all signals was noted twice.
-    let mut told = BTreeSet::new();
-    ignored.retain(|line| told.insert(line.clone()));
-    Ok((exporting, ignored))
-}
-
-/// The authorities that the collector's certificate may come from, and the proxies on the way to it.
-async fn route(collector: &Collector, ignored: &mut Vec<String>, seams: &Seams) -> Result<Route, String> {
-    let (environment, warnings) = crate::net::outgoing::usable(Environment::of_process(), seams).await;
-    ignored.extend(warnings);
-    let trust = Trust::file_or_system(collector.certificate.as_deref(), &environment, seams).await;
-    let trust = trust.map_err(|error| in_one_line(&error))?;
-    Ok(Route { trust, proxies: Proxies::of(&environment).map_err(|error| error.to_string())? })
-}
-
-fn usable<T>(
-    exporter: Result<T, String>,
-    collector: &Collector,
-    ignored: &mut Vec<String>,
-) -> Result<Option<T>, Error> {
-    match exporter {
-        Ok(exporter) => Ok(Some(exporter)),
-        Err(detail) if collector.said_by == OWN_ENDPOINT => {
-            Err(Error::Endpoint { endpoint: collector.url.clone(), detail })
-        }
-        Err(detail) => {
-            ignored.push(format!("nothing is exported, because {} cannot be used: {detail}", collector.said_by));
-            Ok(None)
+            fmt::layer().json().flatten_event(true).with_writer(queue).map_event_format(NameEntities).boxed()
         }
     }
 }
 
 impl Telemetry {
     pub fn tracing(&self) -> Tracing {
-        Tracing { exports: self.exporting.spans.is_some() }
+        self.tracing
     }
 
-    /// Exports what is left, for less than a second. Logs a failure, unless the collector has failed before.
-    pub async fn shutdown(self, spawner: Spawner) {
-        let Exporting { spans, audit } = self.exporting;
-        let spans = spans.map(|(provider, silence)| {
-            let end: Box<dyn FnOnce() -> OTelSdkResult + Send> =
-                Box::new(move || provider.shutdown_with_timeout(FLUSH_TIMEOUT));
-            (end, silence)
-        });
-        let audit = audit.map(|(provider, silence)| {
-            let end: Box<dyn FnOnce() -> OTelSdkResult + Send> =
-                Box::new(move || provider.shutdown_with_timeout(FLUSH_TIMEOUT));
-            (end, silence)
-        });
-        let ends = spans
-            .into_iter()
-            .chain(audit)
-            .map(|(end, silence)| async move { silence.note(&spawner.blocking(end).await) });
-        futures_util::future::join_all(ends).await;
+    /// Exports what is left, and flushes the log. Each takes at most a second.
+    pub async fn shutdown(mut self, spawner: Spawner) {
+        std::mem::take(&mut self.export).shutdown_on(spawner).await;
     }
 }
 
-impl RequestSpan {
-    /// Adds an attribute to the span. Never an id of an entity.
-    pub fn tell(&self, name: &'static str, value: String) {
-        self.span.set_attribute(name, value);
+impl Drop for Telemetry {
+    fn drop(&mut self) {
+        self.log.iter().for_each(LogQueue::end);
     }
-}
-
-impl Tracing {
-    /// Makes no spans.
-    pub const OFF: Self = Self { exports: false };
-
-    pub fn exports(self) -> bool {
-        self.exports
-    }
-
-    /// Makes the span of a part of a request with the trace `parent`, if that is exported. It ends when it is dropped.
-    pub fn part(name: &'static str, role: Role, parent: Traceparent, random: &dyn Random) -> RequestSpan {
-        let received = TraceContext { parent, state: "" };
-        Self { exports: parent.is_sampled() }.request(name, role, Some(received), random)
-    }
-
-    /// Makes an internal span below `parent`, which must be recorded.
-    pub fn step(name: &'static str, parent: Traceparent) -> RequestSpan {
-        let span = open(name, Role::Internal, Some(TraceContext { parent, state: "" }));
-        RequestSpan { traceparent: traceparent_of(&span).unwrap_or(parent), span }
-    }
-
-    /// Makes the span of one request, which continues the trace `received` or starts one. `name` is one of few, such as
-    /// `POST /v1/entities/{kind}/{id}/{command}`: no ids in it.
-    ///
-    /// Without export it makes no span, and passes on the received trace.
-    pub fn request(
-        self,
-        name: &'static str,
-        role: Role,
-        received: Option<TraceContext<'_>>,
-        random: &dyn Random,
-    ) -> RequestSpan {
-        if !self.exports {
-            let traceparent = received.map_or_else(|| Traceparent::start(random), |received| received.parent);
-            return RequestSpan { span: Span::none(), traceparent };
-        }
-        let span = open(name, role, received);
-        let made = traceparent_of(&span);
-        let traceparent =
-            made.or(received.map(|received| received.parent)).unwrap_or_else(|| Traceparent::start(random));
-        RequestSpan { span, traceparent }
-    }
-}
-
-fn open(name: &'static str, role: Role, received: Option<TraceContext<'_>>) -> Span {
-    let kind = match role {
-        Role::Server => "server",
-        Role::Client => "client",
-        Role::Internal => "internal",
-    };
-    let span = tracing::info_span!(target: "berth", "request", otel.name = name, otel.kind = kind);
-    if let Some(received) = received {
-        // Fails only if the span is disabled or not exported, and then there is no trace to continue.
-        let _ = span.set_parent(Context::new().with_remote_span_context(remote(received)));
-    }
-    span
-}
-
-fn remote(TraceContext { parent, state }: TraceContext<'_>) -> SpanContext {
-    let flags = if parent.is_sampled() { TraceFlags::SAMPLED } else { TraceFlags::NOT_SAMPLED };
-    let trace_id = TraceId::from(parent.trace_id());
-    // A malformed one is dropped, as the standard demands.
-    let state = TraceState::from_str(state).unwrap_or_default();
-    SpanContext::new(trace_id, SpanId::from(parent.parent_id()), flags, true, state)
-}
-
-fn traceparent_of(span: &Span) -> Option<Traceparent> {
-    let context = span.context();
-    let context = context.span().span_context().clone();
-    let (trace_id, span_id) = (context.trace_id().to_bytes(), context.span_id().to_bytes());
-    Traceparent::new(u128::from_be_bytes(trace_id), u64::from_be_bytes(span_id), context.is_sampled())
 }
 
 #[cfg(test)]
 mod tests {
+    use opentelemetry::trace::TraceContextExt;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tracing_opentelemetry::OpenTelemetrySpanExt;
 
     use super::*;
     use crate::seam::Seams;
     use crate::seam::random::SeededRandom;
+    use crate::telemetry::{AUDIT, Role, TraceContext, Traceparent};
 
     const RECEIVED: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
 
@@ -392,15 +195,15 @@ mod tests {
     async fn exporting_to(endpoint: &str, seams: &Seams) -> (impl Subscriber + Send + Sync + 'static, Telemetry) {
         let config = Config { otlp_endpoint: Some(endpoint.to_owned()), ..Config::default() };
         let variables = Variables(&|_| None);
-        let (exporting, ignored) = exporting(&variables, &config, "berth-probe", "instance-7", seams).await.unwrap();
-        assert!(ignored.is_empty());
-        build(&config, exporting, FloodLimit::default()).unwrap()
+        let export = Export::new(&variables, &config, "berth-probe", "instance-7", seams).await.unwrap();
+        assert!(export.ignored.is_empty());
+        build(&config, export, FloodLimit::default()).unwrap()
     }
 
     #[test]
     fn without_a_collector_a_request_makes_no_span_and_passes_the_trace_on() {
         let random = SeededRandom::new(1);
-        let (subscriber, telemetry) = build(&Config::default(), Exporting::default(), FloodLimit::default()).unwrap();
+        let (subscriber, telemetry) = build(&Config::default(), Export::default(), FloodLimit::default()).unwrap();
         tracing::subscriber::with_default(subscriber, || {
             let received = TraceContext::parse(RECEIVED);
             let request = telemetry.tracing().request("GET", Role::Server, received, &random);

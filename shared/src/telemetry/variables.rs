@@ -19,13 +19,15 @@ use crate::process::config::without_line_end;
 pub(super) const OWN_ENDPOINT: &str = "telemetry.otlp_endpoint";
 /// Time limit for one export, unless a variable sets another.
 const EXPORT_TIMEOUT: Duration = Duration::from_secs(5);
+/// The default of the specification.
+const QUEUE_SIZE: usize = 2048;
 
 /// Looks up environment variables by name.
-pub(super) struct Variables<'a>(pub(super) &'a dyn Fn(&str) -> Option<String>);
+pub(super) struct Variables<'a>(pub(super) &'a (dyn Fn(&str) -> Option<String> + Sync));
 
 /// Collector and sampling of the exported spans.
 #[derive(Debug)]
-pub(super) struct Export {
+pub(super) struct Traces {
     pub(super) collector: Collector,
     pub(super) sampler: Sampler,
     /// Settings that are ignored, as sentences for the log.
@@ -58,17 +60,36 @@ pub(super) enum Protocol {
 }
 
 impl Variables<'_> {
+    pub(super) const OF_PROCESS: Self = Self(&|name| std::env::var(name).ok());
+
+    pub(super) fn is_disabled(&self) -> bool {
+        self.get("OTEL_SDK_DISABLED").is_some_and(|value| value.eq_ignore_ascii_case("true"))
+    }
+
+    /// True if the variable `name` lists the exporter `otlp`.
+    pub(super) fn names_otlp(&self, name: &str) -> bool {
+        self.get(name).is_some_and(|listed| listed.split(',').any(|choice| choice.trim().eq_ignore_ascii_case("otlp")))
+    }
+
+    /// The number of items that may wait for their export.
+    pub(super) fn queue_size(&self, signal: Signal) -> usize {
+        let name = match signal {
+            Signal::Traces => "OTEL_BSP_MAX_QUEUE_SIZE",
+            Signal::Logs => "OTEL_BLRP_MAX_QUEUE_SIZE",
+        };
+        self.get(name).and_then(|size| size.parse().ok()).unwrap_or(QUEUE_SIZE)
+    }
+
     /// `None` if no spans are to be exported.
-    pub(super) fn export(&self, config: &Config) -> Option<Export> {
+    pub(super) fn traces(&self, config: &Config) -> Option<Traces> {
         let mut ignored = Vec::new();
         let collector = self.collector(Signal::Traces, config, &mut ignored)?;
-        Some(Export { collector, sampler: self.sampler(config, &mut ignored), ignored })
+        Some(Traces { collector, sampler: self.sampler(config, &mut ignored), ignored })
     }
 
     /// The collector for `signal`; `None` if it is not to be exported.
     pub(super) fn collector(&self, signal: Signal, config: &Config, ignored: &mut Vec<String>) -> Option<Collector> {
-        let is_off = self.get("OTEL_SDK_DISABLED").is_some_and(|value| value.eq_ignore_ascii_case("true"));
-        let (said_by, protocol, url) = self.address(signal, config, ignored).filter(|_| !is_off)?;
+        let (said_by, protocol, url) = self.address(signal, config, ignored).filter(|_| !self.is_disabled())?;
         let written = self.of(signal, "TIMEOUT");
         let timeout = written.as_ref().and_then(|value| value.parse().ok()).filter(|millis| *millis > 0);
         if let (Some(value), None) = (written, timeout) {
@@ -198,7 +219,7 @@ impl Variables<'_> {
     }
 
     /// An empty variable counts as unset, as the specification demands.
-    fn get(&self, name: &str) -> Option<String> {
+    pub(super) fn get(&self, name: &str) -> Option<String> {
         let value = (self.0)(name)?;
         let value = without_line_end(&value).trim();
         (!value.is_empty()).then(|| value.to_owned())
@@ -215,8 +236,8 @@ mod tests {
         read(&Variables(&find))
     }
 
-    fn export(variables: &[(&str, &str)], config: &Config) -> Option<Export> {
-        with(variables, |variables| variables.export(config))
+    fn export(variables: &[(&str, &str)], config: &Config) -> Option<Traces> {
+        with(variables, |variables| variables.traces(config))
     }
 
     #[test]
@@ -324,7 +345,7 @@ mod tests {
             (("OTEL_EXPORTER_OTLP_CLIENT_CERTIFICATE", "a.crt"), "CLIENT_CERTIFICATE"),
             (("OTEL_EXPORTER_OTLP_PROTOCOL", "GRPC"), "port 4318"),
         ] {
-            let Export { collector, ignored, .. } = export(&[ENDPOINT, variable], &Config::default()).unwrap();
+            let Traces { collector, ignored, .. } = export(&[ENDPOINT, variable], &Config::default()).unwrap();
             assert!(ignored.len() == 1 && ignored[0].contains(part), "{ignored:?}");
             assert_eq!(collector.timeout, EXPORT_TIMEOUT);
         }

@@ -175,6 +175,8 @@ codes! {
     KeysOutdated: "keys-outdated", Warning, "token-keys.md";
     /// A certificate will soon expire.
     CertificateExpiring: "certificate-expiring", Warning, "certificates.md";
+    /// A program has dropped audit lines within the last hour.
+    AuditLinesLost: "audit-lines-lost", Warning, "monitoring.md#lost-telemetry";
     /// A node's clock differs from the others, or from the time of its shards.
     ClockWrong: "clock-wrong", Warning, "wrong-clock.md";
     /// A round trip is longer than `cluster.round_trip`.

@@ -1,0 +1,135 @@
+//! Counts the spans and lines that never reach the collector. The SDK's batch processors drop an item silently if
+//! their queue is full, so an [`ExportQueue`] in front of each admits only as many as fit.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use opentelemetry::logs::{AnyValue, LogRecord};
+use opentelemetry::trace::{SpanId, TraceId};
+use opentelemetry::{Context, InstrumentationScope};
+use opentelemetry_sdk::error::OTelSdkResult;
+use opentelemetry_sdk::logs::{self, BatchLogProcessor, LogBatch, LogExporter, LogProcessor, SdkLogRecord};
+use opentelemetry_sdk::trace::{self, BatchSpanProcessor, SpanData, SpanExporter, SpanProcessor};
+
+use super::exporter::{Exporter, LogLine};
+use super::{AUDIT, Loss};
+
+/// The entrance of a batch processor.
+#[derive(Debug)]
+pub(super) struct ExportQueue<P> {
+    processor: P,
+    /// Invariant: at least the length of the processor's queue, which has room for `capacity` items.
+    length: Arc<AtomicUsize>,
+    capacity: usize,
+}
+
+/// The exit of a batch processor.
+#[derive(Debug)]
+struct Outlet<T> {
+    exporter: Exporter<T>,
+    length: Arc<AtomicUsize>,
+}
+
+impl ExportQueue<BatchSpanProcessor> {
+    pub(super) fn of_spans(exporter: Exporter<SpanData>, capacity: usize) -> Self {
+        let length = Arc::new(AtomicUsize::new(0));
+        let config = trace::BatchConfigBuilder::default().with_max_queue_size(capacity).build();
+        let builder = BatchSpanProcessor::builder(Outlet { exporter, length: length.clone() });
+        Self { processor: builder.with_batch_config(config).build(), length, capacity }
+    }
+}
+
+impl ExportQueue<BatchLogProcessor> {
+    /// Only audit lines may use the second half of the queue, so that other lines cannot push them out.
+    pub(super) fn of_lines(exporter: Exporter<LogLine>, half: usize) -> Self {
+        let (length, capacity) = (Arc::new(AtomicUsize::new(0)), half.saturating_mul(2));
+        let config = logs::BatchConfigBuilder::default().with_max_queue_size(capacity).build();
+        let builder = BatchLogProcessor::builder(Outlet { exporter, length: length.clone() });
+        Self { processor: builder.with_batch_config(config).build(), length, capacity }
+    }
+}
+
+impl<P> ExportQueue<P> {
+    /// Takes a place in the queue, or counts the loss.
+    fn admit(&self, loss: Loss) -> bool {
+        let limit = if loss == Loss::Lines { self.capacity / 2 } else { self.capacity };
+        let has_room = self.length.fetch_add(1, Ordering::AcqRel) < limit;
+        if !has_room {
+            self.length.fetch_sub(1, Ordering::AcqRel);
+            loss.count(1);
+        }
+        has_room
+    }
+}
+
+impl SpanProcessor for ExportQueue<BatchSpanProcessor> {
+    fn on_start(&self, _: &mut trace::Span, _: &Context) {}
+
+    fn on_end(&self, span: SpanData) {
+        if self.admit(Loss::Spans) {
+            self.processor.on_end(span);
+        }
+    }
+
+    fn force_flush(&self) -> OTelSdkResult {
+        self.processor.force_flush()
+    }
+
+    fn shutdown_with_timeout(&self, timeout: Duration) -> OTelSdkResult {
+        self.processor.shutdown_with_timeout(timeout)
+    }
+}
+
+impl LogProcessor for ExportQueue<BatchLogProcessor> {
+    fn emit(&self, line: &mut SdkLogRecord, scope: &InstrumentationScope) {
+        if self.admit(loss_of(line)) {
+            join_named_trace(line);
+            self.processor.emit(line, scope);
+        }
+    }
+
+    fn force_flush(&self) -> OTelSdkResult {
+        self.processor.force_flush()
+    }
+
+    fn shutdown_with_timeout(&self, timeout: Duration) -> OTelSdkResult {
+        self.processor.shutdown_with_timeout(timeout)
+    }
+}
+
+impl SpanExporter for Outlet<SpanData> {
+    async fn export(&self, spans: Vec<SpanData>) -> OTelSdkResult {
+        let count = spans.len();
+        self.length.fetch_sub(count, Ordering::AcqRel);
+        self.exporter.send(spans).await.inspect_err(|_| Loss::Spans.count(count as u64))
+    }
+}
+
+impl LogExporter for Outlet<LogLine> {
+    async fn export(&self, batch: LogBatch<'_>) -> OTelSdkResult {
+        let lines: Vec<_> = batch.iter().map(|(line, scope)| (line.clone(), scope.clone())).collect();
+        self.length.fetch_sub(lines.len(), Ordering::AcqRel);
+        self.exporter.send(lines).await.inspect_err(|_| batch.iter().for_each(|(line, _)| loss_of(line).count(1)))
+    }
+}
+
+fn loss_of(line: &SdkLogRecord) -> Loss {
+    if line.target().is_some_and(|target| target == AUDIT) { Loss::Audit } else { Loss::Lines }
+}
+
+/// Many lines are written outside their span, and name it in the fields `trace_id` and `span_id`.
+fn join_named_trace(line: &mut SdkLogRecord) {
+    let Some(trace_id) = field(line, "trace_id").and_then(|text| TraceId::from_hex(text).ok()) else { return };
+    let span_id = field(line, "span_id").and_then(|text| SpanId::from_hex(text).ok());
+    if span_id.is_some() || line.trace_context().is_none_or(|current| current.trace_id != trace_id) {
+        line.set_trace_context(trace_id, span_id.unwrap_or(SpanId::INVALID), None);
+    }
+}
+
+fn field<'a>(line: &'a SdkLogRecord, name: &str) -> Option<&'a str> {
+    line.attributes_iter().find_map(|(key, value)| match value {
+        AnyValue::String(text) if key.as_str() == name => Some(text.as_str()),
+        _ => None,
+    })
+}
