@@ -167,11 +167,18 @@ impl Message {
         Self { if_exists: true, ..self }
     }
 
-    /// Sends the message even if the receiver's kind refuses its body, in which case it is parked. Without this, the sender's command
-    /// is rejected with `invalid-message`. For a sender that serves many receivers, none of which may hold up the others.
+    /// Sends the message even if the receiver's kind refuses its body. Its [answer](Self::answer) is then the rejection
+    /// `invalid-message`, and a message that asks for no answer is parked. Without this, the sender's own command is
+    /// rejected. For a sender that serves many receivers, none of which may hold up the others.
     #[must_use]
     pub fn unchecked(self) -> Self {
         Self { is_checked: false, ..self }
+    }
+
+    /// True if a receiver that refuses the body answers with `invalid-message`, instead of parking the message.
+    #[doc(hidden)]
+    pub fn hears_if_invalid(&self) -> bool {
+        !self.is_checked && self.answer.is_some()
     }
 }
 
@@ -182,7 +189,8 @@ pub enum Outcome {
     /// The command was executed. This is its reply.
     Accepted(Value),
     /// It was refused, with this code: one of the receiver's own rejections, `not-found`, `too-large`, `invalid-message` if
-    /// the receiver would have sent one, or `failed` for a command that an operator has dropped.
+    /// the receiver would have sent one or has refused an unchecked body, or `failed` for a command that an operator has
+    /// dropped.
     Rejected(String),
 }
 

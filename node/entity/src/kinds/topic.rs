@@ -8,7 +8,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::{Context, Decision, Entity, Message, rejection_codes};
+use crate::{Context, Decision, Entity, Message, Outcome, rejection_codes};
 
 /// Limit on subscribers, because the state has at most 1 MiB.
 pub const SUBSCRIBERS_MAX: usize = 10_000;
@@ -42,6 +42,10 @@ pub enum Command {
     Forward {
         data: Value,
         after: String,
+    },
+    /// A subscriber's answer to a publication. One that was deleted or erased loses its subscription.
+    Delivered {
+        outcome: Outcome,
     },
 }
 
@@ -77,7 +81,7 @@ impl Entity for Topic {
     const IS_BUILT_IN: bool = true;
     const REJECTIONS: &'static [&'static str] = Refusal::CODES;
     const REFUSES_ALTERED_NUMBERS: bool = true;
-    const INTERNAL: &'static [&'static str] = &["subscribe", "unsubscribe", "forward"];
+    const INTERNAL: &'static [&'static str] = &["subscribe", "unsubscribe", "forward", "delivered"];
     type State = State;
     type Command = Command;
     type Event = Event;
@@ -103,7 +107,8 @@ impl Entity for Topic {
                     _ => Ok(Decision::event(Event::Subscribed { subscriber, command: command.clone() })),
                 }
             }
-            Command::Unsubscribe {} => {
+            Command::Delivered { outcome } if !is_gone(outcome) => Ok(Decision::no_change()),
+            Command::Unsubscribe {} | Command::Delivered { .. } => {
                 let subscriber = sender()?;
                 let is_known = state.subscribers.contains_key(&subscriber);
                 Ok(if is_known { Decision::event(Event::Unsubscribed { subscriber }) } else { Decision::no_change() })
@@ -122,6 +127,10 @@ impl Entity for Topic {
     }
 }
 
+fn is_gone(outcome: &Outcome) -> bool {
+    matches!(outcome, Outcome::Rejected(code) if code == "not-found")
+}
+
 /// Sends `data` to the next subscribers after this one.
 fn send_page(
     state: &State,
@@ -135,8 +144,9 @@ fn send_page(
     let body = json!({ "topic": topic, "data": data });
     let sent = following().take(PAGE).fold(decision, |decision, (subscriber, command)| {
         let (kind, id) = subscriber.split_once('/').unwrap_or_default();
-        // Unchecked, or one subscriber that refuses the data would keep it from all.
-        decision.send(Message::new(kind, id, command, body.clone()).if_exists().unchecked())
+        // Unchecked, or one subscriber that refuses the data would keep it from all. Without an answer, such a message
+        // would be parked, and all later publications to that subscriber would wait behind it.
+        decision.send(Message::new(kind, id, command, body.clone()).if_exists().unchecked().answer("delivered"))
     });
     match following().nth(PAGE - 1) {
         Some((last, _)) if following().nth(PAGE).is_some() => {

@@ -222,6 +222,12 @@ impl Runner {
         message: &Message,
         effects: &mut Effects,
     ) -> Result<Outcome, Error> {
+        if message.hears_if_invalid()
+            && let Err(CommandError::Invalid { detail, .. }) =
+                self.kind.decode(&message.command, message.body_json().as_bytes())
+        {
+            return Ok(effects.reject("invalid-message", detail));
+        }
         let command = decode(&*self.kind, &message.command, &message.body_json())?;
         if message.if_exists && !self.exists {
             // On a node, an answer to a deleted entity is dropped.
@@ -234,7 +240,13 @@ impl Runner {
         if self.erase_deleted(&command, (&principal, None), None, effects)? {
             return Ok(Outcome::Accepted(Value::Null));
         }
-        self.execute(&command, &principal, message.answer.is_some(), effects)
+        match self.execute(&command, &principal, message.answer.is_some(), effects) {
+            // A library such as zod judges the body only when the script runs.
+            Err(Error::Kind(erased::Error::Invalid { detail, .. })) if message.hears_if_invalid() => {
+                Ok(effects.reject("invalid-message", detail))
+            }
+            outcome => outcome,
+        }
     }
 
     pub(super) fn answer(

@@ -56,6 +56,8 @@ pub(super) enum Undecided {
     Postponed(u64),
     /// The message is dropped, and its sender is told.
     Discarded,
+    /// Likewise, because its receiver refuses its body for this reason.
+    Invalid(String),
     /// The entity cannot handle it now. A message is parked, a timer is put off, and a client is refused.
     Failed(Code, &'static str),
     /// Likewise, for an obstacle that passes by itself, so the command is tried again soon.
@@ -147,6 +149,9 @@ impl Executor {
         loaded: &Loaded,
     ) -> Result<Decision, Undecided> {
         self.check_internal(command, loaded)?;
+        if let Action::Invalid { detail, .. } = &command.action {
+            return Err(Undecided::Invalid(detail.clone()));
+        }
         if computed.is_none() {
             self.check_penalty(command)?;
         }

@@ -14,9 +14,14 @@ use crate::executor::command::{Action, Command};
 impl Executor {
     /// Answers an admitted command whose body is invalid, and stores nothing for it. Returns any other.
     pub(super) fn check_body(&self, term: Term, command: Command) -> Option<Command> {
+        // A message is answered or parked when it is decided.
+        if command.internal.is_some() {
+            return Some(command);
+        }
+
         // A library such as zod judges the body only when the script runs.
         let own = command.ahead.prepared.as_ref().and_then(|prepared| prepared.own.as_ref());
-        let scripted = own.filter(|_| command.internal.is_none()).and_then(|own| own.result.as_ref().err());
+        let scripted = own.and_then(|own| own.result.as_ref().err());
         let ((Action::Invalid { detail, violations }, _)
         | (_, Some(Stop::Failed(erased::Error::Invalid { detail, violations })))) = (&command.action, scripted)
         else {

@@ -308,6 +308,25 @@ async fn no_subscriber_holds_up_a_topic() {
     receive(&stage, 0, 1, format!(r#"{{{fields},"body":{{"command":"deposit"}}}}"#).as_bytes());
     stage.apply_all().await;
     assert_eq!(stage.run(Ask::new("topic", "news", "publish", r#"{"data":1}"#)).await.version(), 2);
+
+    // The account refuses this body.
+    let [(_, publication)] = &sent(&stage).await[..] else { panic!("there is one subscriber") };
+    receive(&stage, 1, 2, &serde_json::to_vec(publication).unwrap());
+    stage.apply_all().await;
+    assert_eq!(stage.shard.machine().agenda.parked(), 0);
+    let (_, answer) = sent(&stage).await.pop().unwrap();
+    assert_eq!(answer.body.get(), r#"{"outcome":{"rejected":"invalid-message"}}"#);
+
+    // Only a subscriber that is gone gets no further publication.
+    for (number, code, copies) in [(3, "invalid-message", 1), (4, "not-found", 0)] {
+        let answer = serde_json::to_string(&answer).unwrap().replace("invalid-message", code);
+        receive(&stage, number - 1, number, answer.as_bytes());
+        stage.apply_all().await;
+
+        let before = sent(&stage).await.len();
+        stage.run(Ask::new("topic", "news", "publish", r#"{"data":2}"#).key(code)).await;
+        assert_eq!(sent(&stage).await.len() - before, copies, "{code}");
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -127,8 +127,9 @@ impl Executor {
                     self.report_discarded(internal);
                 }
                 let time_micros = self.next_time();
-                (self.discarded(&queued, time_micros).unwrap_or_default(), time_micros)
+                (self.discarded(&queued, "failed", None, time_micros).unwrap_or_default(), time_micros)
             }
+            Undecided::Invalid(detail) => self.reject_invalid(&queued, detail),
             Undecided::Postponed(at_micros) => {
                 let time_micros = self.next_time();
                 let row = queued.internal().and_then(|internal| {
@@ -287,7 +288,13 @@ impl Executor {
     }
 
     /// The rows that remove a message and tell its sender.
-    fn discarded(&self, queued: &Queued, time_micros: u64) -> Option<Vec<AgendaChange>> {
+    fn discarded(
+        &self,
+        queued: &Queued,
+        code: &str,
+        detail: Option<String>,
+        time_micros: u64,
+    ) -> Option<Vec<AgendaChange>> {
         let internal = queued.internal()?;
         let part = self.shard.part();
         let told = internal.envelope().and_then(Envelope::receiver).and_then(|receiver| {
@@ -300,9 +307,18 @@ impl Executor {
                 part,
                 trace: queued.answer().sampled_trace(),
             };
-            sending.answer(Err("failed"), None)
+            sending.answer(Err(code), detail)
         });
         Some(internal.settled_with(told))
+    }
+
+    /// The rows that reject a message whose body its receiver refuses, and the time of their record.
+    fn reject_invalid(&mut self, queued: &Queued, detail: String) -> (Vec<AgendaChange>, u64) {
+        if let Some(envelope) = queued.internal().and_then(InternalCommand::envelope) {
+            tracing::warn!(id = envelope.id(), to = envelope.to, "an unchecked message is rejected for its body");
+        }
+        let time_micros = self.next_time();
+        (self.discarded(queued, "invalid-message", Some(detail), time_micros).unwrap_or_default(), time_micros)
     }
 
     /// True if a message may be parked or postponed in this shard. Only then does an erasure cost a row.

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use berth_node_entity::erased::Kind;
+use berth_node_entity::erased::{CommandError, Kind};
 use berth_node_entity::uniqueness::Notice;
 use berth_node_entity::{Start, call};
 use berth_node_storage::record::{AgendaChange, Fingerprint, KeyOrigin, Received, RequestKey, Scope};
@@ -233,6 +233,9 @@ impl InternalMailbox {
         };
         let watched = || self.shard.penalties().run(&key, &envelope.command, decode);
         let decoded = match self.seams.spawner.in_place(body.len(), watched) {
+            Ok(Err(CommandError::Invalid { detail, violations })) if envelope.hears_if_invalid => {
+                return Some(Handler { key, kind, action: Action::Invalid { detail, violations } });
+            }
             Ok(decoded) => decoded,
             Err(ruling) => return Some(Handler { key, kind, action: Action::Penalized(ruling) }),
         };

@@ -308,6 +308,11 @@ impl Executor {
                 Undecided::Failed(Code::Unavailable, "an entity that it would remove is not deletable")
             }
             Stop::Waits => self.ring_again(command),
+            Stop::Failed(erased::Error::Invalid { detail, .. })
+                if command.envelope().is_some_and(|envelope| envelope.hears_if_invalid) =>
+            {
+                Undecided::Invalid(detail)
+            }
             // A script's message may quote hidden fields, which the log must not get.
             Stop::Failed(error) if command.kind.script().is_some() || matches!(error, erased::Error::Script { .. }) => {
                 self.failed(command, error)

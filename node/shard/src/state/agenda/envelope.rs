@@ -42,6 +42,9 @@ pub struct Envelope {
     pub at_micros: Option<u64>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub if_exists: bool,
+    /// True if a body that the receiver refuses is answered with `invalid-message`. Releases before 0.6.0 park it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub hears_if_invalid: bool,
     /// True if it is the answer to a message of `to`, whose version and place it has.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub answers: bool,
