@@ -277,6 +277,18 @@ class Cases(unittest.TestCase):
             self.repair(connector, "reset")
             self.await_written(channel, 1, 2, 3)
 
+    def test_a_sink_may_be_emptied_after_its_reset(self) -> None:
+        channel = self.broker.create()
+        self.add(1, 2)
+        with self.writer_to(channel) as connector:
+            self.await_written(channel, 1, 2)
+            for _ in range(2):
+                self.assertEqual(connector.stop(), 0)
+                self.assertEqual(connector.run("reset", self.flow).returncode, 0)
+                self.broker.remove_all(channel)
+                connector.start()
+                self.await_written(channel, 1, 2)
+
     @unittest.skipUnless(EARLIER, "needs --earlier, the folder of an earlier release's programs")
     def test_flows_survive_an_upgrade_and_a_rollback(self) -> None:
         incoming, outgoing, earlier = self.broker.create(), self.broker.create(), f"{EARLIER}/berth-connect"

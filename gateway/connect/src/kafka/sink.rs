@@ -69,10 +69,18 @@ impl Sink for TopicSink {
         Box::pin(self.0.positions.check(&self.0.topic))
     }
 
-    fn accept_loss<'a>(&'a self, partition: &'a str, _is_reset: bool) -> Reply<'a, Option<String>> {
+    fn accept_loss<'a>(&'a self, partition: &'a str, is_reset: bool) -> Reply<'a, Option<String>> {
         // The partitions from which a doubled one inherits are opened later.
         self.0.accepts_loss.store(true, Ordering::Relaxed);
-        Box::pin(async move { Ok(self.open_partition(partition).await?.1) })
+        Box::pin(async move {
+            let loss = self.open_partition(partition).await?.1;
+            // The operator may also empty the topic after the reset.
+            if is_reset && let Some(mut trail) = self.0.ledger.load(partition).await? {
+                trail.last = None;
+                self.0.ledger.save(partition, trail).await?;
+            }
+            Ok(loss)
+        })
     }
 
     fn open<'a>(&'a self, partition: &'a str) -> Reply<'a, Opened> {

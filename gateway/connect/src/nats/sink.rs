@@ -18,6 +18,7 @@ use serde::Deserialize;
 use serde_json::json;
 use tokio::time::Instant;
 
+use super::direct;
 use super::server::{Access, Auth, Connection, Server, StreamInfo, check_subject};
 use super::trail::{Mark, REPLACED, Trail};
 use crate::broker::{Addresses, CHECK_INTERVAL, Ledger, sink_gap};
@@ -112,7 +113,8 @@ impl Sink for Publisher {
             }
             if is_reset {
                 let StreamInfo { config, state, .. } = self.existing_stream().await?;
-                trail.purged = if config.retention == "limits" { state.first_seq.saturating_sub(1) } else { 0 };
+                // The operator may empty the stream before the reset or after it.
+                trail = Trail { last: None, purged: if config.retention == "limits" { state.last_seq } else { 0 } };
             }
             self.ledger.save(partition, trail).await?;
             Ok(loss)
@@ -235,9 +237,16 @@ impl Publisher {
         while let Some(record) = lane.waiting.front() {
             let mut id = record.id(self.server.flow());
             let mut confirmed = self.publish(connection, record, &id).await;
-            if confirmed.as_ref().is_ok_and(|ack| ack.duplicate && (1..=purged).contains(&ack.sequence)) {
-                id = format!("{id}-{purged}");
-                confirmed = self.publish(connection, record, &id).await;
+            match repeats_purged(connection, confirmed.as_ref().ok(), purged).await {
+                Ok(false) => {}
+                Ok(true) => {
+                    id = format!("{id}-{purged}");
+                    confirmed = self.publish(connection, record, &id).await;
+                }
+                Err(outage) => {
+                    lane.outage = Some(outage);
+                    break;
+                }
             }
             let what = || format!("cannot publish to {}", self.subject);
             match confirmed {
@@ -284,6 +293,12 @@ impl Publisher {
         let limit = self.existing_stream().await.map_or(0, |stream| stream.config.max_bytes);
         limit > 0 && size > limit.unsigned_abs()
     }
+}
+
+/// True if the stream has dropped a record as the duplicate of a message from before the last reset, which is gone.
+async fn repeats_purged(connection: &Connection, ack: Option<&PublishAck>, purged: u64) -> Result<bool, Error> {
+    let Some(ack) = ack.filter(|ack| ack.duplicate && (1..=purged).contains(&ack.sequence)) else { return Ok(false) };
+    Ok(direct::message(connection, &ack.stream, &json!({ "seq": ack.sequence })).await?.is_none())
 }
 
 fn code(error: &PublishError) -> Option<ErrorCode> {

@@ -16,7 +16,8 @@ const CLOCK_MARGIN: Duration = Duration::from_secs(60);
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Trail {
     pub(super) last: Option<Mark>,
-    /// The messages up to this one were gone at the last reset. The stream may still drop their records as duplicates.
+    /// The messages up to this one are from before the last reset, and may be purged. Even then, the stream may drop
+    /// their records as duplicates.
     pub(super) purged: u64,
 }
 
