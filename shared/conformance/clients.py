@@ -15,7 +15,7 @@ HERE = Path(__file__).resolve().parent
 ROOT = HERE.parents[1]
 # What each client lacks. A scenario that needs it is left out.
 LACKS = {
-    "rust": {"token-function", "watch", "reroute", "slow-answers", "close", "two-classes", "service", "parsed-times"},
+    "rust": {"token-function", "watch", "reroute", "slow-answers", "close", "two-classes", "service"},
     "typescript": {"sequence", "group", "slow-answers", "service"},
     "typescript-socket": {"sequence", "group", "slow-answers", "service", "connections"},
     "python": {"older-gateways", "cancel"},

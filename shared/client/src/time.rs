@@ -50,3 +50,14 @@ pub(crate) async fn timeout<T>(time: Duration, future: impl Future<Output = T>) 
 pub(crate) fn random() -> u64 {
     rand::rng().next_u64()
 }
+
+/// Orders two times of the feed. They are in UTC, but their fractions of a second have any number of digits.
+pub(crate) fn compare(one: &str, other: &str) -> std::cmp::Ordering {
+    seconds_and_fraction(one).cmp(&seconds_and_fraction(other))
+}
+
+fn seconds_and_fraction(time: &str) -> (&str, &str) {
+    let time = time.trim_end_matches('Z');
+    let (seconds, fraction) = time.split_once('.').unwrap_or((time, ""));
+    (seconds, fraction.trim_end_matches('0'))
+}

@@ -194,7 +194,8 @@ impl Holdings {
         let Some(slot) = self.slots.get_mut(&grant).or(lost.map(|(_, slot)| slot)) else { return };
         if is_committed {
             slot.commits += 1;
-            slot.up_to = page.events.into_iter().map(|event| event.time).max().or(slot.up_to.take());
+            let times = page.events.into_iter().map(|event| event.time);
+            slot.up_to = times.max_by(|one, other| crate::time::compare(one, other)).or(slot.up_to.take());
             (slot.cursor, slot.stage) = (Some(page.cursor), Stage::Reading);
         } else {
             slot.stage = Stage::Ready(Ok(page));

@@ -43,8 +43,7 @@ impl Group {
 
 /// Passes the breaks of one cursor that are not before `time`, and then takes it back to that time.
 async fn rewound(feed: Feed, mut cursor: String, time: &str) -> Result<String, Error> {
-    // The feed writes times in UTC, and without trailing zeros.
-    let is_covered = |lost: &str| lost.trim_end_matches('Z') >= time.trim_end_matches('Z');
+    let is_covered = |lost: &str| crate::time::compare(lost, time).is_ge();
     while let Err(error) = feed.clone().cursor(&cursor).next_raw().await {
         match error.history_changed() {
             Some(HistoryChanged { time: Some(lost), resume: Some(resume) })
