@@ -11,8 +11,8 @@ use berth_shared::part::Part;
 use berth_shared::problem::Code;
 use berth_shared::protocol::message::{Consistency, ReadPosition, Request, Response};
 use berth_shared::protocol::query::{
-    self, Aggregates, Condition, Coverage, Definition, GROUPS_MAX, Group, Included, Includes, Match, PAGE_BYTES_MAX,
-    Paging, Selection,
+    self, Aggregates, Condition, Coverage, Definition, GROUPS_MAX, Group, Included, Includes, Match, Operator,
+    PAGE_BYTES_MAX, Paging, Selection,
 };
 use berth_shared::protocol::views::{ViewId, Viewer};
 use berth_shared::seam::BootInstant;
@@ -25,6 +25,13 @@ use crate::nodes::Nodes;
 
 /// Limit on the reads for the page of a live query. Each covers up to 65,536 rows per node.
 const READS_MAX: usize = 8;
+/// The same for a search, which no index can narrow. One read covers only about 2,000 long texts.
+const SEARCH_READS_MAX: usize = 1024;
+
+const NEEDS_INDEX: &str = "this live query reads too many rows that do not match; declare an index that begins with the \
+    fields of all its eq conditions, and order by the field of any other condition";
+const SEARCHES_TOO_MUCH: &str = "this live search cannot read all its texts in time; limit it with a condition on the \
+    field that it is ordered by, such as a recent @updated, or send it as an ordinary query and follow `next`";
 
 /// The rows to read.
 #[derive(Clone, Copy)]
@@ -94,6 +101,18 @@ impl Page {
 }
 
 impl Rows<'_> {
+    fn is_search(&self) -> bool {
+        self.conditions.iter().any(|condition| condition.operator == Operator::Has)
+    }
+
+    /// True if the run of a live query may go on after this many reads. A search may use three quarters of its time,
+    /// except in a view: the family's other watches would wait for it, so it must run by itself.
+    fn allows_read(&self, reads: usize, start: BootInstant, now: BootInstant) -> bool {
+        let is_in_view = self.sharing.is_some_and(|sharing| sharing.view.is_some());
+        let has_time = now.since(start) < 3 * self.deadline.since(now);
+        reads < if self.is_search() && has_time && !is_in_view { SEARCH_READS_MAX } else { READS_MAX }
+    }
+
     fn encode(&self, request: query::Request) -> Option<Bytes> {
         self.acting.encode(&match self.sharing {
             None => Request::Query(request),
@@ -212,7 +231,9 @@ impl<N: Nodes> Forward<N> {
         paging.limit += 1;
         let (mut entities, mut ids, mut all) = (Vec::new(), BTreeSet::new(), Sources::new());
         let mut included = BTreeMap::new();
-        for _ in 0..READS_MAX {
+        let (start, mut reads) = (self.now(), 0);
+        while rows.allows_read(reads, start, self.now()) {
+            reads += 1;
             let (mut page, Sources { seen, lag_micros, unreadable }) = self.query(rows, &paging).await?;
             let is_reached = through.is_some_and(|through| page.cut(through, &paging));
             all.add(Coverage { seen, lag_micros, ..Coverage::default() });
@@ -242,8 +263,7 @@ impl<N: Nodes> Forward<N> {
                 }
             }
         }
-        let detail = "this live query reads too many rows that do not match; declare an index that begins with the \
-            fields of all its eq conditions, and order by the field of any other condition";
+        let detail = if rows.is_search() { SEARCHES_TOO_MUCH } else { NEEDS_INDEX };
         Err(Failure::Refused(Code::TooBroad, detail.to_owned()))
     }
 

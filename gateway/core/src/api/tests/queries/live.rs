@@ -124,6 +124,19 @@ async fn a_live_query_fills_its_page_or_is_refused_as_too_broad() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_live_search_reads_further_than_other_queries() {
+    let world = World::new(&[by_total()]);
+    let api = World::gateway(&world);
+    *api.operations.forward.nodes().version.lock() = berth_shared::cluster_version::ClusterVersion::FAMILIES;
+    world.lock().rows_max = 3;
+    world.lock().carts.extend((0..200).map(|n| (n.to_string(), json!({ "status": "closed", "total": 1 }))));
+
+    let mut body = open(&api, &format!("{CARTS}?where=status:has:open&order=total&limit=30")).await;
+    let first = messages(&api, &mut body).await.concat();
+    assert!(first.contains("c29") && first.ends_with(r#""next":null}"#), "{first}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_long_outage_ends_a_live_query_with_its_cause() {
     let world = World::new(&[by_total()]);
     let api = World::gateway(&world);

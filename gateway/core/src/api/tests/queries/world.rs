@@ -86,6 +86,7 @@ impl World {
             Question::Query(
                 request @ (wire::Request::Page { selection, .. } | wire::Request::Totals { selection, .. }),
             ) => (request, selection),
+            Question::Changes(_) => return Err(CallError::NotExecuted),
             other => panic!("{other:?}"),
         };
         self.asked.push((node, selection.clone()));
