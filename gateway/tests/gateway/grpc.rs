@@ -211,7 +211,7 @@ async fn fields_that_are_no_good_are_named_and_reach_no_node() {
     let status = client.execute(ExecuteRequest { kind: text("Counter"), ..add() }).await.unwrap_err();
     assert_eq!((status.code(), reason(&status).as_str()), (GrpcCode::NotFound, "unknown-kind"));
     for (name, value, code) in
-        [("grpc-timeout", "5", GrpcCode::InvalidArgument), ("x", &*"y".repeat(8192), GrpcCode::ResourceExhausted)]
+        [("grpc-timeout", "5", GrpcCode::InvalidArgument), ("x", &*"y".repeat(64 * 1024), GrpcCode::ResourceExhausted)]
     {
         let mut request = tonic::Request::new(add());
         request.metadata_mut().insert(name, value.parse().unwrap());

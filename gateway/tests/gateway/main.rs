@@ -142,7 +142,9 @@ async fn what_is_not_http_is_turned_away() {
 async fn long_headers_are_431_and_a_long_body_413() {
     let seams = Seams::simulated(1);
     let (node, _gateway) = node_and_gateway(&seams, Config::default()).await;
-    let long = ask(&seams, "GET", PUBLIC, ALICE, &[("x", &"x".repeat(9 * 1024))], "").await;
+    let cookies = ask(&seams, "GET", PUBLIC, "/docs", &[("cookie", &"x".repeat(63 * 1024))], "").await;
+    assert_eq!(cookies.status, 200);
+    let long = ask(&seams, "GET", PUBLIC, ALICE, &[("x", &"x".repeat(64 * 1024))], "").await;
     assert_eq!((long.status, long.code().as_str()), (431, "too-large"));
     let head = format!("GET {ALICE} HTTP/1.1\r\nhost: x\r\nx: {}\r\n\r\n", "x".repeat(160 * 1024));
     assert!(raw(&seams, head.as_bytes()).await.starts_with("HTTP/1.1 431"), "beyond what is buffered");

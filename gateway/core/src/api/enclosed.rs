@@ -13,7 +13,7 @@ use super::Body;
 use super::answer::{put_number, put_text};
 use crate::operations::problem::Problem;
 
-/// Limit on the JSON of the headers, which bounds their number too. Requests have a lower limit of their own.
+/// Limit on the JSON of the headers, which bounds their number too.
 const HEADERS_BYTES_MAX: usize = 16 * 1024;
 /// Limit on the part of a parser's error that is repeated, since it may quote the input.
 const ERROR_CHARS_MAX: usize = 300;
@@ -40,7 +40,7 @@ pub(super) fn headers(json: Option<&str>, reserved: fn(&HeaderName) -> Problem) 
     let mut headers = HeaderMap::new();
     let Some(json) = json else { return Ok(headers) };
     if json.len() > HEADERS_BYTES_MAX {
-        return Err(Problem::headers_too_large());
+        return Err(Problem::enclosed_headers_too_large());
     }
 
     let texts: BTreeMap<String, String> =

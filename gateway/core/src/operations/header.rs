@@ -19,9 +19,11 @@ pub(crate) const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event
 pub const TRACEPARENT: HeaderName = HeaderName::from_static("traceparent");
 pub const TRACESTATE: HeaderName = HeaderName::from_static("tracestate");
 
-/// Maximum total size of a request's path, query and headers. `Authorization` does not count: a caller cannot shorten its
-/// token, and the guard has a limit for it.
-const HEADER_BYTES_MAX: usize = 8 * 1024;
+/// Maximum size of a request's path and query.
+const TARGET_BYTES_MAX: usize = 8 * 1024;
+/// Maximum total size of a request's headers, with room for the cookies of a sign-in proxy. `Authorization` does not
+/// count: a caller cannot shorten its token, and the guard has a limit for it.
+const HEADER_BYTES_MAX: usize = 64 * 1024;
 /// Maximum length of a key, without the quotes around it.
 pub(crate) const IDEMPOTENCY_KEY_BYTES_MAX: usize = 255;
 /// The separators of a header line: a colon, a space and the end of the line.
@@ -41,7 +43,7 @@ fn fits<'a>(uri: &http::Uri, headers: impl Iterator<Item = (&'a HeaderName, &'a 
     let target = uri.path_and_query().map_or(0, |target| target.as_str().len());
     let counted = headers.filter(|(name, _)| **name != AUTHORIZATION);
     let lines = counted.map(|(name, value)| name.as_str().len() + value.len() + LINE_OVERHEAD_BYTES);
-    target + lines.sum::<usize>() <= HEADER_BYTES_MAX
+    target <= TARGET_BYTES_MAX && lines.sum::<usize>() <= HEADER_BYTES_MAX
 }
 
 /// Returns whether a client may choose this key, given without quotes.
@@ -86,10 +88,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_request_head_has_8_kib() {
+    fn headers_have_64_kib_and_the_target_has_8() {
         let uri = http::Uri::from_static("/v1/kinds");
         let headers = |length| HeaderMap::from_iter([(TRACESTATE, "x".repeat(length).parse().unwrap())]);
-        assert!(check_size(&uri, &headers(8 * 1024 - 23)).is_ok());
-        assert!(check_size(&uri, &headers(8 * 1024 - 22)).is_err());
+        assert!(check_size(&uri, &headers(64 * 1024 - 14)).is_ok());
+        assert!(check_size(&uri, &headers(64 * 1024 - 13)).is_err());
+
+        let target = |length| "/".repeat(length).parse::<http::Uri>().unwrap();
+        assert!(check_size(&target(8 * 1024), &headers(60_000)).is_ok());
+        assert!(check_size(&target(8 * 1024 + 1), &headers(0)).is_err());
     }
 }

@@ -113,12 +113,16 @@ impl Problem {
     pub(crate) fn headers_too_large() -> Self {
         Self::of(
             ProblemCode::HeadersTooLarge,
-            "the request line and headers together exceed 8 KiB, not counting Authorization",
+            "the path and query exceed 8 KiB, or the headers 64 KiB, not counting Authorization",
         )
     }
 
+    pub(crate) fn enclosed_headers_too_large() -> Self {
+        Self::of(ProblemCode::HeadersTooLarge, "the member `headers` exceeds 16 KiB")
+    }
+
     pub(crate) fn feed_request_too_large() -> Self {
-        let detail = "the request line and headers together exceed 8 KiB. A cursor grows with the shards: use POST /v1/feed, with \
+        let detail = "the path and query exceed 8 KiB, or the headers 64 KiB. A cursor grows with the shards: use POST /v1/feed, with \
                       the cursor and the other parameters as a JSON object, or send the cursor in the header Last-Event-ID";
         Self::of(ProblemCode::HeadersTooLarge, detail)
     }

@@ -23,7 +23,7 @@ async fn a_request_is_answered_as_in_rest() {
         ("headers", json!({ "origin": "http://gateway:80" }), 400, "must not set origin"),
         ("headers", json!({ "a b": "c" }), 400, "invalid name"),
         ("headers", json!({ "a": 1 }), 400, "object of strings"),
-        ("headers", json!({ "a": "x".repeat(9000) }), 431, "8 KiB"),
+        ("headers", json!({ "a": "x".repeat(17_000) }), 431, "16 KiB"),
         ("headers", json!({ "accept": "text/event-stream" }), 406, "no streams"),
         ("path", json!("/v1/watch"), 406, "no streams"),
         ("path", json!("/v1/batch/commands"), 400, "no batches"),

@@ -75,7 +75,7 @@ pub(crate) fn errors() -> Vec<Line> {
         ("POST", "/v1/entities/document/large/put", [JSON], format!("{{\"value\":{}}}", member("a", 1024 * 1024 - 100)) => 200 "", [("/version", "1")]),
         ("POST", "/v1/entities/document/large/merge", [JSON], format!("{{\"patch\":{}}}", member("b", 200)) => 413 "too-large", []),
         ("GET", "/v1/entities/document/large/events?after=1", [], "" => 200 "", [("/events", "[]")]),
-        ("GET", entity, [("x-long", &"x".repeat(8 * 1024))], "" => 431 "too-large", []),
+        ("GET", entity, [("x-long", &"x".repeat(64 * 1024))], "" => 431 "too-large", []),
         // 422 rejected: the kind's own reason, and nothing is written
         ("POST", "/v1/entities/account/errors/withdraw", [JSON], r#"{"amountCents":1}"# => 422 "rejected", [("/reason", r#""not-open""#)]),
         ("POST", "/v1/entities/account/errors/open", [], "" => 200 "", [("/version", "1")]),

@@ -76,7 +76,7 @@ pub(super) const REFUSALS: [Refusal; 28] = [
         "in a batch, an earlier request for the same entity has failed, so this one was not run; `retry` is that of the earlier one",
     ),
     refusal(429, "overloaded", "a limit is reached; this attempt was not applied, retry after `Retry-After`"),
-    refusal(431, "too-large", "the request line and headers together exceed 8 KiB"),
+    refusal(431, "too-large", "the path and query exceed 8 KiB, or the headers 64 KiB"),
     refusal(500, "internal", "the kind's code failed; nothing was written"),
     refusal(
         503,

@@ -521,7 +521,7 @@ async fn each_credential_has_a_quota_of_its_own_and_refusals_spend_it() {
 #[tokio::test(start_paused = true)]
 async fn unauthenticated_requests_share_one_separate_quota() {
     let api = guarded(3).await;
-    let long = "x".repeat(9000);
+    let long = "x".repeat(64 * 1024);
     let wrong = ("authorization", "Bearer guess");
     for (headers, status, left) in [
         (&[][..], 401, "r=2;"),

@@ -8,7 +8,7 @@ async fn what_is_malformed_or_not_served_is_refused_without_asking_a_node() {
     let long = format!("/v1/entities/counter/{}/add", "x".repeat(513));
     let deep = "[".repeat(65);
     let huge = " ".repeat(1024 * 1024 + 1);
-    let wide = "x".repeat(9 * 1024);
+    let wide = "x".repeat(64 * 1024);
     let cases: [Case<'_>; 44] = [
         ("GET", "/nowhere", &[], "", 404, "not-found"),
         ("GET", "/v1/entities/counter/alice/add/more", &[], "", 404, "not-found"),
