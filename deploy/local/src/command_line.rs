@@ -120,6 +120,14 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_typo_is_named_with_the_nearest_word() {
+        for (typo, right) in [("stauts", "'status'"), ("--ephemerl", "'--ephemeral'")] {
+            let error = CommandLine::try_parse_from(["berth", typo]).unwrap_err().to_string();
+            assert!(error.contains(typo) && error.contains(right), "{error}");
+        }
+    }
+
+    #[test]
     fn the_command_line_is_consistent_and_its_defaults_are_allowed() {
         CommandLine::command().debug_assert();
         let arguments = CommandLine::parse_from(["berth"]).cluster;

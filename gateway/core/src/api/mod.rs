@@ -28,6 +28,7 @@ mod queries;
 mod query_string;
 mod replicas;
 pub(crate) mod socket;
+mod typos;
 mod watch;
 
 use std::pin::pin;

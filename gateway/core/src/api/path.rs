@@ -8,7 +8,7 @@ use std::borrow::Cow;
 use berth_shared::key::{EntityKey, segments_of};
 use berth_shared::problem::Code;
 
-use super::{batch, docs, listing, socket, watch};
+use super::{batch, docs, listing, socket, typos, watch};
 use crate::operations::parse::{check_kind, entity_key, id_form};
 use crate::operations::problem::Problem;
 
@@ -91,9 +91,9 @@ impl<'a> Resource<'a> {
             Some("") => Ok(Self::Kinds),
             Some(rest) => match rest.strip_prefix('/') {
                 Some(kind) if !kind.contains('/') => Ok(Self::Kind(parse_kind(kind)?)),
-                _ => Err(unknown_path()),
+                _ => Err(typos::unknown_path(path)),
             },
-            None => Err(unknown_path()),
+            None => Err(typos::unknown_path(path)),
         }
     }
 
@@ -183,10 +183,6 @@ pub(super) fn of_entity(key: &EntityKey) -> String {
         listing::put_encoded(&mut path, segment);
     }
     path
-}
-
-fn unknown_path() -> Problem {
-    Problem::new(Code::NotFound, "nothing is served at this path; /docs describes the API")
 }
 
 fn parse_kind(segment: &str) -> Result<Cow<'_, str>, Problem> {

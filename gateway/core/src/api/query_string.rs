@@ -6,7 +6,7 @@ use std::time::Duration;
 use berth_shared::protocol::message::Consistency;
 use berth_shared::protocol::tags::Tag;
 
-use super::{header, path};
+use super::{header, path, typos};
 use crate::forward::Page;
 use crate::operations::Counted;
 use crate::operations::header::parse_history;
@@ -151,7 +151,7 @@ pub(super) fn with_lists<const N: usize, const M: usize>(
             continue;
         }
         let Some(position) = names.iter().position(|known| *known == name) else {
-            return Err(unknown(&name));
+            return Err(typos::unknown_parameter(&name, &[&names[..], &lists[..]].concat()));
         };
         if values[position].replace(path::decode(&spaced)?.into_owned()).is_some() {
             return Err(Problem::invalid(format!("the parameter {name} is given twice")));
@@ -167,17 +167,6 @@ type Decoded<const N: usize, const M: usize> = ([Option<String>; N], [Vec<String
 pub(super) fn has_any(query: Option<&str>, names: &[&str]) -> bool {
     let given = query.unwrap_or_default().split('&').map(|pair| pair.split_once('=').map_or(pair, |(name, _)| name));
     given.filter_map(|name| path::decode(name).ok()).any(|name| names.contains(&&*name))
-}
-
-fn unknown(name: &str) -> Problem {
-    match name {
-        "consistency" | "after" | "limit" | "wait" | "version" | "at" | "prefix" | "cursor" | "lastEventId"
-        | "where" | "order" | "include" | "group" | "sum" | "min" | "max" | "kind" | "from" | "partition" | "view"
-        | "upcast" | "command" | UNTIL | ACCESS_TOKEN | SEQUENCED => {
-            Problem::invalid(format!("the parameter {name} does not apply here"))
-        }
-        _ => Problem::invalid("the query has an unknown parameter; /docs lists the supported ones"),
-    }
 }
 
 pub(super) fn number(text: &str) -> Option<u64> {
