@@ -47,12 +47,15 @@ impl<N: Nodes> Api<N> {
 
     /// Returns the OpenAPI document, with the kinds that the caller may see.
     pub(super) async fn openapi(&self, parts: &Parts, principal: &Principal) -> Result<Response<Body>, Problem> {
-        query_string::none(parts.uri.query())?;
+        let [tool] = query_string::parameters(parts.uri.query(), ["for"])?;
+        if tool.as_deref().is_some_and(|tool| tool != "postman") {
+            return Err(Problem::invalid("the parameter for must be postman, or be left out"));
+        }
         accept::check_json(&parts.headers)?;
         let preferences = Preferences::of(&parts.headers);
         let _permit = self.operations.admit()?;
         let (forward, prefix) = (&self.operations.forward, parts.extensions.get());
-        Ok(uncached(self.openapi.answer(forward, preferences.deadline(), principal, prefix).await?))
+        Ok(uncached(self.openapi.answer(forward, preferences.deadline(), principal, prefix, tool.is_some()).await?))
     }
 }
 

@@ -16,7 +16,7 @@ entity, and succeeds once a majority of the replicas have stored its events. The
 whether a command may have been applied. After a lost connection or an error without these, the outcome is unknown: retry with the same `Idempotency-Key`, which the response contains if you sent none. If rate limits are configured, `RateLimit` and \
 `RateLimit-Policy` show the remaining quota. Web pages from configured origins may call the API (CORS) and read all headers \
 described here. Responses over 1 KiB may be compressed, which does not change the `ETag`. Live histories are never \
-compressed.";
+compressed. For Postman, import `/openapi.json?for=postman`, which leaves out the optional parameters.";
 /// Name of the security scheme.
 const BEARER: &str = "bearer";
 

@@ -11,8 +11,13 @@ const UNSUPPORTED: [&str; 8] =
 
 /// A value with only the required members.
 pub(super) fn of(schema: &Value) -> Option<Value> {
+    within(schema, schema)
+}
+
+/// Like [`of`], for a schema whose references lead into `root`.
+pub(super) fn within(schema: &Value, root: &Value) -> Option<Value> {
     let mut steps = STEPS_MAX;
-    part(schema, schema, &mut steps)
+    part(schema, root, &mut steps)
 }
 
 fn part(schema: &Value, root: &Value, steps: &mut usize) -> Option<Value> {
@@ -46,6 +51,14 @@ fn part(schema: &Value, root: &Value, steps: &mut usize) -> Option<Value> {
                 schema["minLength"].as_u64().unwrap_or(0).max(schema["maxLength"].as_u64().unwrap_or(7).min(7));
             (length <= 256).then(|| "example".chars().cycle().take(length as usize).collect::<String>().into())
         }
+        "string" => match schema["format"].as_str()? {
+            "date-time" => Some("2030-01-31T12:00:00Z".into()),
+            "date" => Some("2030-01-31".into()),
+            "email" => Some("ann@example.com".into()),
+            "uri" => Some("https://example.com/".into()),
+            "uuid" => Some("00000000-0000-4000-8000-000000000000".into()),
+            _ => None,
+        },
         "integer" | "number" => {
             let above = number("exclusiveMinimum").map_or(1.0, |bound| bound + 1.0);
             let value = number("minimum").unwrap_or(1.0).max(above).max(1.0).ceil();

@@ -8,6 +8,7 @@ mod generators;
 mod kind;
 mod operation;
 mod parameter;
+mod postman;
 mod response;
 mod schema;
 
@@ -53,6 +54,7 @@ impl OpenApi {
         deadline: Duration,
         principal: &Principal,
         prefix: Option<&Prefix>,
+        is_for_postman: bool,
     ) -> Result<Response<Body>, Problem> {
         let document = self.newest(forward, deadline).await?;
         let bad_response = |_| Problem::new(Code::Unavailable, BAD_NODE_RESPONSE);
@@ -60,6 +62,7 @@ impl OpenApi {
             Cow::Borrowed(_) => document.json.clone(),
             Cow::Owned(kinds) => document::compose(&kinds).map_err(bad_response)?,
         };
+        let json = if is_for_postman { postman::reduce(&json).map_err(bad_response)? } else { json };
         let json = match prefix {
             Some(prefix) => prefix.add_to_document(&json).map_err(bad_response)?,
             None => json,
