@@ -156,7 +156,7 @@ fn with_user(request: Request) -> Request {
 
 /// Runs the program's code. A panic fails only its request.
 async fn run(service: Next, request: Request) -> Response {
-    direct::before_long_work().await;
+    direct::leave_runs().await;
     let answered = AssertUnwindSafe(service.oneshot(request)).catch_unwind();
     answered.await.map_or_else(|_| Refusal::mistake(&"it has panicked").into_response(), infallible)
 }

@@ -9,7 +9,8 @@
 //! 1. A woken task is in the queue of exactly one run, or its host is woken.
 //! 2. A run ends after [`POLLS_MAX`] polls, and hands the rest of its queue to their hosts.
 //! 3. A run has only tasks of one runtime, so threads for consensus never run a command.
-//! 4. No other thread can take a task from a run's queue. So a task calls [`before_long_work`] before it runs users' code.
+//! 4. No other thread can take a task from a run's queue. So a task calls [`before_long_work`] before it runs a kind's code.
+//! 5. A task that blocks in a run also holds up the host of that run. So a task calls [`leave_runs`] before it awaits users' code.
 
 use std::any::Any;
 use std::cell::RefCell;
@@ -38,13 +39,15 @@ const QUEUE_MAX: usize = 6;
 static WAITING: AtomicUsize = AtomicUsize::new(0);
 
 thread_local! {
-    static RUN: RefCell<Run> = const { RefCell::new(Run { runtime: None, queue: VecDeque::new() }) };
+    static RUN: RefCell<Run> = const { RefCell::new(Run { runtime: None, queue: VecDeque::new(), is_left: false }) };
 }
 
 struct Run {
     /// `None` between runs.
     runtime: Option<runtime::Id>,
     queue: VecDeque<Arc<Task>>,
+    /// True if the task that is being polled has called [`leave_runs`].
+    is_left: bool,
 }
 
 struct Task {
@@ -57,6 +60,8 @@ struct Task {
 struct State {
     phase: Phase,
     host: Waker,
+    /// False if only the host may poll the task, and outside any run.
+    joins_runs: bool,
 }
 
 enum Phase {
@@ -116,6 +121,22 @@ pub async fn before_long_work() {
     }
 }
 
+/// Leaves the scheduling of the calling task to tokio for the rest of its life, so that it may use `block_in_place`. It still counts
+/// among the tasks that wait for a thread.
+pub async fn leave_runs() {
+    // The caller may poll this again before its task has yielded.
+    while queued().is_some() {
+        RUN.with_borrow_mut(|run| run.is_left = true);
+        go_to_the_back().await;
+    }
+}
+
+/// Ends this thread's run early, for a task that is about to block and cannot yield first.
+pub(super) fn end_run() {
+    RUN.with_borrow_mut(|run| run.runtime = None);
+    hand_queue_to_hosts();
+}
+
 /// Calls `wake` on a thread for blocking work, and runs the direct tasks that it wakes.
 pub(super) fn after_blocking(wake: impl FnOnce()) {
     let runtime = Handle::current();
@@ -130,7 +151,7 @@ async fn host(future: BoxFuture<'static, ()>, counted: Counted) {
         drop(counted);
         return future.await;
     }
-    let state = Mutex::new(State { phase: Phase::Waiting(counted), host: Waker::noop().clone() });
+    let state = Mutex::new(State { phase: Phase::Waiting(counted), host: Waker::noop().clone(), joins_runs: true });
     Host(Arc::new(Task { runtime: runtime.id(), state, future: Mutex::new(Some(future)) })).await;
 }
 
@@ -172,8 +193,7 @@ fn run(runtime: runtime::Id, first: impl FnOnce()) {
             task.poll();
         }
     }
-    RUN.with_borrow_mut(|run| run.runtime = None);
-    hand_queue_to_hosts();
+    end_run();
 }
 
 fn next_in_queue() -> Option<Arc<Task>> {
@@ -222,6 +242,7 @@ impl Task {
             slot.is_some()
         }));
         let mut state = self.state.lock();
+        state.joins_runs &= !RUN.with_borrow_mut(|run| mem::take(&mut run.is_left));
         let Phase::Running { is_woken } = state.phase else { return };
         let host = match polled {
             Ok(true) if is_woken => self.schedule(&mut state),
@@ -249,7 +270,7 @@ impl Task {
             has_room
         };
         // A thread that ends may wake tasks after its locals are gone.
-        if RUN.try_with(queue) == Ok(true) {
+        if state.joins_runs && RUN.try_with(queue) == Ok(true) {
             state.phase = Phase::Queued;
             return None;
         }
@@ -286,8 +307,13 @@ impl Future for Host {
         state.host.clone_from(context.waker());
         if matches!(state.phase, Phase::Waiting(_)) {
             state.phase = Phase::Running { is_woken: false };
+            let joins_runs = state.joins_runs;
             drop(state);
-            run(task.runtime, || task.poll());
+            if joins_runs {
+                run(task.runtime, || task.poll());
+            } else {
+                task.poll();
+            }
             state = task.state.lock();
         }
         let Phase::Ended(panic) = &mut state.phase else { return Poll::Pending };

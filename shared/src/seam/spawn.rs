@@ -126,6 +126,7 @@ impl Spawner {
         if input_bytes <= Self::LARGE_INPUT_BYTES || matches!(self, Self::Inline) || !has_threads() {
             return work();
         }
+        direct::end_run();
         #[expect(clippy::disallowed_methods, reason = "this is the seam")]
         tokio::task::block_in_place(work)
     }

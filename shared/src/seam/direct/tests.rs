@@ -125,6 +125,35 @@ fn long_work_on_a_worker_leaves_queued_tasks_to_another() {
 }
 
 #[test]
+fn a_task_that_has_left_joins_no_run() {
+    finish(&runtime(2), async {
+        let witness = spawn_witness();
+        move_to_blocking_thread().await;
+        leave_runs().await;
+        for _ in 0..100 {
+            assert_eq!(queued(), None);
+            ask(&witness).await;
+        }
+    });
+}
+
+#[test]
+fn work_in_place_holds_no_queued_task() {
+    finish(&runtime(2), async {
+        for _ in 0..20 {
+            let (wake, told) = oneshot::channel();
+            let (ran, runs) = blocking::channel();
+            SPAWNER.spawn_direct(told.map(move |_| ran.send(()).unwrap()));
+            move_to_blocking_thread().await;
+            wake.send(()).unwrap();
+            SPAWNER
+                .in_place(usize::MAX, || runs.recv_timeout(PATIENCE / 2))
+                .expect("the task is stuck behind this one");
+        }
+    });
+}
+
+#[test]
 fn endless_wake_ups_leave_room_for_timers() {
     finish(&runtime(1), async {
         SPAWNER.spawn_direct(async {
