@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use berth_gateway_core::{Config, Handle};
-use berth_shared::process::embedding::{Error, Sources, Toml};
+use berth_shared::process::embedding::{Error, NODE_SETTINGS, Sources, Toml};
 use berth_shared::process::{open_files, private};
 use berth_shared::seam::Seams;
 use berth_shared::telemetry::{Metrics, Tracing};
@@ -81,7 +81,8 @@ impl Builder {
         self
     }
 
-    /// Lets the variables `BERTH_…` override the settings, and `BERTH_CONFIG` name the file, as for `berth-gateway`.
+    /// Lets the variables `BERTH_…` override the settings, and `BERTH_CONFIG` name the file, as for `berth-gateway`. Variables that only
+    /// a node knows are ignored.
     pub fn environment(mut self) -> Self {
         self.sources.has_environment = true;
         self
@@ -100,7 +101,7 @@ impl Builder {
 
     async fn try_start(self) -> anyhow::Result<Gateway> {
         let additions = Additions::at_most_one(self.additions).map_err(anyhow::Error::msg)?;
-        let mut config: Config = self.sources.load()?;
+        let mut config: Config = self.sources.load(NODE_SETTINGS)?;
         let seams = Seams::system_with_dns(config.dns_servers());
         config.telemetry.warn_if_unused();
         config.warnings().iter().for_each(|warning| tracing::warn!("{warning}"));

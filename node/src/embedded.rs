@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
-use berth_shared::process::embedding::{Error, Host, Sources, Toml};
+use berth_shared::process::embedding::{Error, GATEWAY_SETTINGS, Host, Sources, Toml};
 use berth_shared::seam::{Seams, Spawner};
 use berth_shared::telemetry::Tracing;
 use futures_util::future::BoxFuture;
@@ -140,7 +140,8 @@ impl Builder {
         self
     }
 
-    /// Lets the variables `BERTH_…` override the settings, and `BERTH_CONFIG` name the file, as for `berth-node`.
+    /// Lets the variables `BERTH_…` override the settings, and `BERTH_CONFIG` name the file, as for `berth-node`. Variables that only a
+    /// gateway knows are ignored.
     pub fn environment(mut self) -> Self {
         self.sources.has_environment = true;
         self
@@ -152,7 +153,7 @@ impl Builder {
     }
 
     async fn try_start(self) -> anyhow::Result<Node> {
-        let config = Config { host: Host::Embedded, ..self.sources.load()? };
+        let config = Config { host: Host::Embedded, ..self.sources.load(GATEWAY_SETTINGS)? };
         config.telemetry.warn_if_unused();
         let data_dir = config.data_dir.clone();
         let disk = Arc::new(Spawner::Threads.blocking(move || DirectoryDisk::open(data_dir)).await?);

@@ -111,6 +111,9 @@ async fn begin(
     config.peer = peer;
     // Ports come first: a node that cannot bind them must not touch its data directory.
     let (listener, address) = listen(&config.listen, &peer_seams).await?;
+    if config.listen.ends_with(":0") {
+        config.listen.clone_from(&address);
+    }
     let (admin_listener, admin_address) = listen(&config.admin_listen, &seams).await?;
     let identity = open_identity(&config, &*disk, &seams)?;
     let metrics = Metrics::new(&identity.node.to_string())?;

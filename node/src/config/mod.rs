@@ -46,7 +46,7 @@ pub const SOFTWARE: &str = concat!("berth-node/", env!("CARGO_PKG_VERSION"));
 pub struct Config {
     /// Directory of the journal, the store and the identity. It belongs to one node.
     pub data_dir: PathBuf,
-    /// Address of the peer port for gateways and other nodes, `host:port`. Port 0 picks a free port and needs an `advertise`.
+    /// Address of the peer port for gateways and other nodes, `host:port`. Port 0 picks a free port.
     pub listen: String,
     /// Address by which others reach `listen`. Default: `listen`.
     pub advertise: Option<String>,
@@ -203,8 +203,8 @@ impl Config {
 
 impl Validate for Config {
     fn validate(&self) -> Result<(), config::Error> {
-        // Port 0 picks another port at every start, and others need an address that stays.
-        let listen_port_min = u16::from(self.advertise.is_none());
+        // Port 0 picks another port at every start, so the seeds of a cluster could not name this node.
+        let listen_port_min = u16::from(self.advertise.is_none() && !self.cluster.seeds.is_empty());
         config::address("listen", &self.listen, listen_port_min)?;
         config::address("admin_listen", &self.admin_listen, 0)?;
         let is_reachable = match &self.advertise {

@@ -128,7 +128,7 @@ fn a_node_without_seeds_is_its_own_and_every_seed_is_expected() {
 fn a_bad_value_is_named_with_what_is_allowed() {
     for (file, parts) in [
         ("listen = \"7400\"", ["listen", "\"7400\"", "127.0.0.1:8080"]),
-        ("listen = \"127.0.0.1:0\"", ["listen", "\"127.0.0.1:0\"", "addresses"]),
+        ("listen = \"127.0.0.1:0\"\ncluster.seeds = [\"a:1\"]", ["listen", "\"127.0.0.1:0\"", "addresses"]),
         ("listen = \"0.0.0.0:7400\"", ["advertise", "no value", "addresses that others reach"]),
         ("advertise = \"a\"", ["advertise", "\"a\"", "addresses"]),
         ("admin_listen = \"a:65536\"", ["admin_listen", "\"a:65536\"", "addresses"]),

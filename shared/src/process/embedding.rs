@@ -1,5 +1,6 @@
 //! What the builders of a node, a gateway and a local cluster share when they run inside a user's program. It starts nothing.
 
+use std::ffi::OsStr;
 use std::fmt;
 use std::path::PathBuf;
 
@@ -43,6 +44,57 @@ pub enum Toml {
 /// Names settings in errors if they come from no file.
 pub const TEXT_NAME: &str = "the text of Builder::config";
 
+/// The top-level settings that a node has and a gateway lacks. Neither crate may import the other, so a test compares these lists.
+pub const NODE_SETTINGS: &[&str] = &[
+    "advertise",
+    "app",
+    "archive",
+    "cluster",
+    "consensus_threads",
+    "data_dir",
+    "endpoints",
+    "feed",
+    "indexes",
+    "journal",
+    "query",
+    "scripts",
+    "shard",
+    "store",
+    "weight",
+];
+/// The top-level settings that a gateway has and a node lacks, including earlier names.
+pub const GATEWAY_SETTINGS: &[&str] = &[
+    "allowed_hosts",
+    "attempt_timeout",
+    "auth",
+    "body_timeout",
+    "caller_limits",
+    "cloud_events",
+    "cluster_id",
+    "connections_max",
+    "cors_origins",
+    "drain_timeout",
+    "entity_share",
+    "header_timeout",
+    "in_flight_max",
+    "in_flight_min",
+    "in_flight_per_entity_max",
+    "in_flight_per_node_max",
+    "latency_target",
+    "leave_delay",
+    "live_queries_max",
+    "mcp",
+    "nodes",
+    "nodes_max",
+    "path_prefix",
+    "rate_limit",
+    "stream_secret",
+    "streams_max",
+    "tls",
+    "watched_entities_max",
+    "watches_max",
+];
+
 impl Error {
     #[doc(hidden)]
     pub fn of(error: &(dyn std::error::Error + 'static)) -> Self {
@@ -67,18 +119,40 @@ impl Sources {
         }
     }
 
-    pub fn load<T: DeserializeOwned + Serialize + Default + Validate>(&self) -> Result<T, config::Error> {
+    /// Ignores the variables for the `foreign` settings, which are meant for another part of the same process.
+    pub fn load<T: DeserializeOwned + Serialize + Default + Validate>(
+        &self,
+        foreign: &[&str],
+    ) -> Result<T, config::Error> {
         let file = self.file().as_deref().map(config::read_named).transpose()?;
         let named = match &self.toml {
             Some(Toml::Text(text)) => Some((TEXT_NAME, text.as_str())),
             _ => file.as_ref().map(|(name, text)| (name.as_str(), text.as_str())),
         };
-        config::load_from(named, config::PREFIX, std::env::vars_os().filter(|_| self.has_environment))
+        let variables = std::env::vars_os().filter(|(name, _)| self.has_environment && !sets_any(name, foreign));
+        config::load_from(named, config::PREFIX, variables)
     }
 }
 
 impl fmt::Debug for Sources {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Sources").finish_non_exhaustive()
+    }
+}
+
+/// True if the variable sets one of these top-level settings, or something inside one.
+fn sets_any(variable: &OsStr, settings: &[&str]) -> bool {
+    let path = variable.to_str().and_then(|name| config::path_of(name, config::PREFIX)).unwrap_or_default();
+    path.first().is_some_and(|top| settings.contains(&top.as_str()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn misspelt_variables_are_not_foreign() {
+        let names = ["BERTH_CLUSTER__REPLICAS", "BERTH_DATA_DIR", "BERTH_CLUSTER_ID", "BERTH_DATADIR", "BERTH_ZONE"];
+        assert_eq!(names.map(|name| sets_any(OsStr::new(name), NODE_SETTINGS)), [true, true, false, false, false]);
     }
 }

@@ -37,7 +37,7 @@ pub(super) enum Target<'a> {
 }
 
 /// The path of keys that `name` stands for; `None` when the variable is not ours.
-pub(super) fn path_of(name: &str, prefix: &str) -> Option<Vec<String>> {
+pub(crate) fn path_of(name: &str, prefix: &str) -> Option<Vec<String>> {
     let rest = name.strip_prefix(prefix)?.strip_prefix('_')?;
     if RESERVED.contains(&rest) || is_client_variable(name) {
         return None;

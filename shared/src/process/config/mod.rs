@@ -24,6 +24,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 pub use app::{AppTable, is_app_variable, load_app};
+pub(super) use environment::path_of;
 pub use environment::{CLIENT_VARIABLES, is_client_variable};
 use environment::{Target, Variable};
 pub use names::{

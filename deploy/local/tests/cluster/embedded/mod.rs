@@ -8,6 +8,7 @@ mod routes;
 #[expect(unreachable_pub, reason = "it is the root of a library")]
 mod template;
 
+use std::collections::BTreeSet;
 use std::future::pending;
 use std::path::Path;
 
@@ -17,6 +18,7 @@ use berth_local::Cluster;
 use berth_node::Node;
 use berth_node::entity::kinds::Counter;
 use berth_node::entity::{Context, Decision, Entity, Registry};
+use berth_shared::process::embedding::{GATEWAY_SETTINGS, NODE_SETTINGS};
 use berth_shared::seam::Seams;
 use berth_testkit::TIMEOUT;
 use berth_testkit::http::{Answer, Connection};
@@ -82,7 +84,7 @@ async fn blow(url: &str) {
     drop(client.entity("fuse", "a").execute("blow", ()).await);
 }
 
-/// A node's address must stay the same, so it cannot listen on port 0.
+/// An address for a node that its gateway must find again after a restart.
 async fn free_address() -> String {
     Seams::system().network.listen("127.0.0.1:0").await.unwrap().local_address().unwrap()
 }
@@ -128,6 +130,29 @@ async fn a_cart_follows_its_cookie_through_two_gateways() {
     one.shutdown().await;
     other.shutdown().await;
     node.shutdown().await.unwrap();
+}
+
+#[tokio::test]
+async fn a_lone_node_restarts_on_any_port() {
+    let data = tempfile::tempdir().unwrap();
+    for version in 1..=2 {
+        let node = node(data.path(), "127.0.0.1:0").await;
+        let gateway = gateway(&node, Gateway::builder()).await;
+        let counter = patient(&format!("http://{}", gateway.address())).entity("counter", "a");
+        assert_eq!(counter.execute("add", json!({ "by": 1 })).await.unwrap().version, version);
+        node.shutdown().await.unwrap();
+    }
+}
+
+#[test]
+fn builders_know_each_others_settings() {
+    let (node, gateway) = (json!(berth_node::config::Config::default()), json!(berth_gateway::Config::default()));
+    let [node, mut gateway] =
+        [&node, &gateway].map(|table| table.as_object().unwrap().keys().map(String::as_str).collect::<BTreeSet<_>>());
+    gateway.insert("watches_max");
+
+    assert_eq!(node.difference(&gateway).copied().collect::<Vec<_>>(), NODE_SETTINGS);
+    assert_eq!(gateway.difference(&node).copied().collect::<Vec<_>>(), GATEWAY_SETTINGS);
 }
 
 #[tokio::test]
