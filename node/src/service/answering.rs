@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use berth_shared::key::EntityKey;
-use berth_shared::problem::Code;
+use berth_shared::problem::{Code, NEEDS_REPAIR};
 use berth_shared::protocol::message::{Consistency, Event, Refusal, Response};
 use berth_shared::protocol::peer::{self, Reply};
 use berth_shared::seam::{BootInstant, Clock};
@@ -93,7 +93,8 @@ impl Answering {
         // With it, a gateway also passes on a failed migration, instead of trying again.
         let is_sight = matches!(error, Error::NotFound | Error::Deleted | Error::MigrationFailed(_));
         let seen = is_sight.then(|| self.reader.shard.seen());
-        let (detail, reason, current_version, replayed) = (error.to_string(), None, None, false);
+        let reason = matches!(error, Error::MigrationFailed(_)).then_some(NEEDS_REPAIR);
+        let (detail, current_version, replayed) = (error.to_string(), None, false);
         let refusal =
             Refusal { code, detail: &detail, reason, current_version, replayed, seen, violations: Vec::new() };
         self.send(reply, &Response::Refused(refusal));

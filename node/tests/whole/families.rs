@@ -140,7 +140,7 @@ async fn queries_of_scripts_see_only_migrated_entities() {
     assert_eq!(take("t/new", 1099).await.json()["reason"], "taken");
     assert_eq!(take("t/new", 99).await.status, 200);
     let refused = take("u/b", 1777).await;
-    assert!(refused.status == 503 && refused.text().contains("cannot be migrated"), "{}", refused.text());
+    assert!(refused.status == 503 && refused.json()["reason"] == "needs-repair", "{}", refused.text());
     assert_eq!(post(&cluster, "team.seat/u/c/set", json!({ "n": 5 })).await.status, 200);
 
     deploy(&cluster, seats("stateVersion: 1, migrate: ({ n }) => ({ n: n + 1000 })")).await;

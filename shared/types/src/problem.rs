@@ -2,6 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 
+/// The `reason` of an `unavailable` that lasts until somebody repairs an entity or its kind, while other entities work.
+pub const NEEDS_REPAIR: &str = "needs-repair";
+
 /// Reason why a request has no result. `as_str` is the `code` of the public problem document.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Code {

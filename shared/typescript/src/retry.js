@@ -19,8 +19,6 @@ const NOT_PASSED_ON = [
 ];
 /** With these, it has no route to a gateway. */
 const NO_ROUTE = [0, 301, 302, 303, 307, 308, 404, 405, 410, 421];
-/** A 503 for an entity whose migration has failed has no code or reason of its own. */
-const UNMIGRATED = /migration [\w ]*has failed|cannot be migrated/;
 /** Browsers silently send a request again if its connection breaks, so a refusal may answer only the second copy. */
 const HIDES_ATTEMPTS = globalThis.location !== undefined;
 
@@ -78,7 +76,7 @@ export class Failure extends Error {
 
   /** True if the refusal lasts until somebody repairs an entity or its kind, while other entities work. */
   get needsRepair() {
-    return this.problem?.code === "unavailable" && UNMIGRATED.test(this.problem.detail ?? "");
+    return this.problem?.code === "unavailable" && this.problem.reason === "needs-repair";
   }
 
   get isRetryable() {

@@ -62,9 +62,11 @@ pub(super) enum Undecided {
     Failed(Code, &'static str),
     /// Likewise, for an obstacle that passes by itself, so the command is tried again soon.
     Delayed(&'static str),
-    /// Likewise, for the seconds after a script has passed a limit, until a relative's migration is repaired, or until a sweep
-    /// has ended. Waiting for that would use up the request's time.
+    /// Likewise, for the seconds after a script has passed a limit, or until a sweep has ended. Waiting for that would use up the
+    /// request's time.
     Penalized(&'static str),
+    /// Likewise, until a relative's migration is repaired.
+    Unmigrated(&'static str),
     /// Likewise, until this relative has its index rows again.
     Unindexed(EntityKey),
     Refused(Code, &'static str),

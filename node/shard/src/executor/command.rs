@@ -311,15 +311,15 @@ impl Answer {
 
     /// Refuses a command before any decision: it was not applied.
     pub fn refuse(self, code: Code, detail: &str) {
-        self.refuse_at(code, detail, None);
+        self.refuse_at(code, detail, None, None);
     }
 
     /// With `seen`, the refusal counts as the entity's own, so a gateway delivers it instead of trying again.
-    pub(super) fn refuse_at(self, code: Code, detail: &str, seen: Option<ReadPosition>) {
+    pub(super) fn refuse_at(self, code: Code, detail: &str, reason: Option<&str>, seen: Option<ReadPosition>) {
         self.send(Response::Refused(Refusal {
             code,
             detail,
-            reason: None,
+            reason,
             current_version: None,
             replayed: false,
             seen,

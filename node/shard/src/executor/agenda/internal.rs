@@ -6,7 +6,7 @@ use berth_shared::cluster_version::ClusterVersion;
 use berth_shared::key::EntityKey;
 use berth_shared::part::Part;
 use berth_shared::planted::{self, Bug};
-use berth_shared::problem::Code;
+use berth_shared::problem::{Code, NEEDS_REPAIR};
 use berth_shared::views::deployment_view::DeploymentId;
 use bytes::Bytes;
 
@@ -151,13 +151,18 @@ impl Executor {
             }
             Undecided::Penalized(detail) => match self.set_aside(&queued, FAILED_TIMER_MICROS) {
                 Some(record) => record,
-                None => return self.refuse_finally(queued, detail),
+                None => return self.refuse_finally(queued, detail, None),
+            },
+            Undecided::Unmigrated(detail) => match self.set_aside(&queued, FAILED_TIMER_MICROS) {
+                Some(record) => record,
+                None => return self.refuse_finally(queued, detail, Some(NEEDS_REPAIR)),
             },
             Undecided::Unindexed(key) => match self.set_aside(&queued, FAILED_TIMER_MICROS) {
                 Some(record) => record,
                 None => {
                     let is_end_user = queued.command().is_some_and(Command::needs_rule);
-                    return self.refuse_finally(queued, &unindexed_detail((!is_end_user).then_some(&key)));
+                    let detail = unindexed_detail((!is_end_user).then_some(&key));
+                    return self.refuse_finally(queued, &detail, Some(NEEDS_REPAIR));
                 }
             },
             Undecided::Refused(code, detail) => return queued.into_answer().refuse(code, detail),
@@ -184,10 +189,10 @@ impl Executor {
     }
 
     /// Refuses a command so that its gateway does not try again.
-    fn refuse_finally(&self, queued: Queued, detail: &str) {
+    fn refuse_finally(&self, queued: Queued, detail: &str, reason: Option<&str>) {
         // The relay would take a refusal with a position for a decision.
         let seen = queued.internal().is_none().then(|| self.shard.seen());
-        queued.into_answer().refuse_at(Code::Unavailable, detail, seen);
+        queued.into_answer().refuse_at(Code::Unavailable, detail, reason, seen);
     }
 
     /// Checks that the command's row still exists (rule M3), because an operator or the relay of an earlier term may have read

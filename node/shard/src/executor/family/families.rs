@@ -263,7 +263,7 @@ impl Executor {
 
     /// The pass reports the failure under the relative's own name, so the command's kind is not blamed.
     fn unmigrated(&self, command: &Command, error: erased::Error) -> Undecided {
-        if error.is_passing() { self.failed(command, error) } else { Undecided::Penalized(UNMIGRATED) }
+        if error.is_passing() { self.failed(command, error) } else { Undecided::Unmigrated(UNMIGRATED) }
     }
 
     /// Has the relay build the family's rows of this kind before any others.
@@ -288,7 +288,7 @@ impl Executor {
             Stop::Crowded => Undecided::Delayed(CROWDED),
             Stop::Unreadable => Undecided::Failed(Code::Unavailable, UNREADABLE),
             Stop::GuardOutdated(key) if self.has_failed_replay(&key) => Undecided::Lacks(Fact::Unmigrated(key)),
-            Stop::Outdated(key) if self.has_failed_replay(&key) => Undecided::Penalized(UNMIGRATED),
+            Stop::Outdated(key) if self.has_failed_replay(&key) => Undecided::Unmigrated(UNMIGRATED),
             Stop::Outdated(key) | Stop::GuardOutdated(key) => {
                 if let Some(kind) = self.families.registry.get(key.kind()).cloned() {
                     self.queue.arrive([Command::migration(key, kind, command.deadline, Answer::new(|_| {}))]);

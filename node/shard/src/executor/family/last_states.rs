@@ -100,7 +100,7 @@ impl Executor {
         });
         match found {
             Some(Found::State(last)) => return Undecided::Lacks(Fact::LastState(key, tombstone, last)),
-            Some(Found::Unmigrated) => return Undecided::Penalized(UNMIGRATED),
+            Some(Found::Unmigrated) => return Undecided::Unmigrated(UNMIGRATED),
             Some(Found::NotNow) => self.last_states.forget(&key),
             None => {}
         }
