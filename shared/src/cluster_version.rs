@@ -188,6 +188,8 @@ impl ClusterVersion {
     pub const DECISION_REPORTS: Self = Self(22);
     /// Pending messages and calls keep the `tracestate` of their trace, and also a trace that is not sampled.
     pub const STORED_TRACE_STATE: Self = Self(22);
+    /// A deployed kind may declare `shownPast`.
+    pub const HIDDEN_PAST: Self = Self(22);
     /// The newest version that this program supports.
     pub const NEWEST: Self = Self(22);
 

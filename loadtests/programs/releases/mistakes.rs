@@ -167,6 +167,7 @@ impl<M: Mistake> Entity for Faulty<M> {
     const ACCESS: &'static [Allow] = M::Kind::ACCESS;
     const SHOWN_STATE: &'static [&'static str] = M::SHOWN_STATE;
     const SHOWN_EVENTS: &'static [&'static str] = M::Kind::SHOWN_EVENTS;
+    const SHOWN_PAST: bool = M::Kind::SHOWN_PAST;
     type State = StateOf<M>;
     type Command = M::Command;
     type Event = M::Event;

@@ -245,6 +245,10 @@ pub trait Entity: Send + Sync + 'static {
     /// `berth-hidden`, without data.
     const SHOWN_EVENTS: &'static [&'static str] = &[];
 
+    /// Whether callers with the role `use` may read the shown fields of earlier states, by version, by time, or in the summaries of
+    /// a history. Set it to `false` unless every reader may see all values that those fields have ever had.
+    const SHOWN_PAST: bool = true;
+
     /// The value that each member of an entity shows to its readers, such as a cursor. It is never stored, and `decide` does not see
     /// it. Callers with the role `use` need [`Allow::signal`] to set one.
     const PRESENCE: Option<Presence> = None;

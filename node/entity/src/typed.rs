@@ -41,7 +41,12 @@ impl<E: Entity> Erased<E> {
     pub(super) fn new(entity: E, known: &super::Registry) -> Result<Self, describe::Error> {
         let rules = Rules { kind: E::KIND, internal: E::INTERNAL, refuses_altered_numbers: E::REFUSES_ALTERED_NUMBERS };
         let (description, commands) = describe::entity::<E>(rules)?;
-        let declared = Declared { rules: E::ACCESS, shown_state: E::SHOWN_STATE, shown_events: E::SHOWN_EVENTS };
+        let declared = Declared {
+            rules: E::ACCESS,
+            shown_state: E::SHOWN_STATE,
+            shown_events: E::SHOWN_EVENTS,
+            shown_past: E::SHOWN_PAST,
+        };
         let described = serde_json::from_slice(&description.json)?;
         let access = Access::with_ancestors(declared, &described, &|name| known.state_schema(name))?.map(Arc::new);
         let signals = Signals::new(&described, BodySchema::with_formats)?;

@@ -19,6 +19,9 @@ pub(crate) struct Outline {
     pub(crate) description: Value,
     /// The same as end users get it; `null` if the kind has no rules.
     pub(crate) shown: Value,
+    /// True if end users may read only the present state.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) hides_past: bool,
     /// The users who may `read`, `delete`, `signal` and `run/COMMAND`, as [`berth_node_entity::access::Audience::names`] names them.
     pub(crate) rules: BTreeMap<String, BTreeSet<String>>,
     /// The fields of the state that the rules of descendants name.
@@ -63,6 +66,7 @@ impl Outline {
         outline.inherited = named.filter(|(of, _)| *of == kind.name()).map(|(_, path)| path.to_string()).collect();
         if let Some(access) = kind.access() {
             outline.shown = parse(access.description());
+            outline.hides_past = !access.shows_past();
             let runners = names(&outline.shown["commands"]).map(|name| (format!("run/{name}"), access.runners(name)));
             let others = [("read", access.readers()), ("delete", access.deleters()), ("signal", access.signallers())];
             let others = others.map(|(action, users)| (action.to_owned(), users.clone()));

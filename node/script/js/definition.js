@@ -8,7 +8,7 @@ const FUNCTIONS = ["decide", "evolve", "due", "deletable", "migrate"];
 const OPTIONAL = [
   ...["internal", "reply", "rejections", "due", "deletable", "stateVersion", "migrate", "retention", "indexes"],
   ...["unique", "start", "endpoints", "access", "shownState", "shownEvents", "erasing"],
-  ...["presence", "broadcasts", "forgetAfter"],
+  ...["presence", "broadcasts", "forgetAfter", "shownPast"],
 ];
 /** The members of the elements of lists. */
 const ELEMENTS = {

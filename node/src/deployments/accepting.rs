@@ -27,6 +27,7 @@ struct Case {
     /// The setting `scripts.examples`.
     examples: Vec<String>,
     lacks_decimal_bounds: bool,
+    lacks_hidden_past: bool,
     has_older_nodes: bool,
     lacks_trials: bool,
     lacks_full_trials: bool,
@@ -73,6 +74,7 @@ impl Deployments {
             host,
             examples: self.config.scripts.examples.clone(),
             lacks_decimal_bounds: !self.committed.allows(ClusterVersion::DECIMAL_BOUNDS),
+            lacks_hidden_past: !self.committed.allows(ClusterVersion::HIDDEN_PAST),
             has_older_nodes: !self.committed.allows(ClusterVersion::DEPLOYMENT_HISTORY),
             lacks_trials: !self.committed.allows(ClusterVersion::DEPLOYMENT_TRIALS),
             lacks_full_trials: !self.committed.allows(ClusterVersion::FULL_TRIALS),
@@ -106,6 +108,7 @@ impl Case {
             is_rollback: restores.is_some(),
             is_development: self.host.options().is_development,
             lacks_decimal_bounds: self.lacks_decimal_bounds,
+            lacks_hidden_past: self.lacks_hidden_past,
             has_older_nodes: self.has_older_nodes,
             lacks_trials: self.lacks_trials,
             restores_earlier_rules: history.as_ref().is_some_and(|it| it.restores_earlier_rules(&proposal.modules)),

@@ -82,6 +82,7 @@ impl Answering {
             Error::Unconfirmed | Error::Late | Error::Migrating(_) | Error::MigrationFailed(_) => Code::Unavailable,
             Error::NotFound | Error::Removed { .. } => Code::NotFound,
             Error::Deleted => Code::Deleted,
+            Error::PastHidden => Code::Forbidden,
             Error::Unreadable | Error::NoView => Code::Internal,
             Error::Store(error) => {
                 tracing::error!(%error, "cannot read the store");

@@ -139,7 +139,9 @@ impl Service {
                             spawner.sleep(MIGRATION_PAUSE).await;
                             barred = user.barred_at(&reader, &key, Consistency::Stale, version).await;
                         }
-                        let state = matches!(barred, Ok(None)).then_some(&*state);
+                        let is_shown = matches!(barred, Ok(None))
+                            && (!replayed || user.may_see_version(&reader, &key, version).await);
+                        let state = is_shown.then_some(&*state);
                         answer.send(Response::Executed(Executed { version, reply: &reply, state, replayed, seen }));
                     });
                 }

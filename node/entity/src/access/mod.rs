@@ -21,7 +21,7 @@ use bytes::Bytes;
 use serde_json::{Value, json};
 
 use berth_types::access::HIDDEN;
-use berth_types::event::EventBody;
+use berth_types::event::{EventBody, SUMMARY};
 use berth_types::field_path::FieldPath;
 use berth_types::index;
 use berth_types::schema::{Forms, Schema};
@@ -49,6 +49,7 @@ pub struct Declared<'a> {
     pub rules: &'a [Allow],
     pub shown_state: &'a [&'a str],
     pub shown_events: &'a [&'a str],
+    pub shown_past: bool,
 }
 
 /// What callers with the role `use` may do and see in one kind. The default allows nothing.
@@ -60,6 +61,7 @@ pub struct Access {
     signallers: Audience,
     names: Names,
     shown: Shown,
+    shows_past: bool,
     /// Set for a script kind, whose stored states and events keep the state version of the code that wrote them.
     state_version: Option<u32>,
     /// Each entry holds from its state version up to the next entry's.
@@ -125,7 +127,7 @@ impl Access {
         description: &'a Value,
         state_of: &dyn Fn(&str) -> Option<&'a Value>,
     ) -> Result<Option<Self>, Error> {
-        let Declared { rules, shown_state, shown_events } = declared;
+        let Declared { rules, shown_state, shown_events, shown_past } = declared;
         let kind = description["kind"].as_str().unwrap_or_default();
         let state = &description["state"];
         let resolve = |ancestor: Option<&str>, spelling: &str| match ancestor.map_or(Some(state), state_of) {
@@ -176,6 +178,7 @@ impl Access {
             signallers: of(&|action| action == Action::Signal, false),
             names,
             shown,
+            shows_past: shown_past,
             ..Self::default()
         }))
     }
@@ -279,7 +282,26 @@ impl Access {
 
     /// Like [`Self::shown_state`], for an event.
     pub fn shown_event(&self, event: EventBody) -> EventBody {
-        self.shown.event(event)
+        self.shown_event_at(event, self.state_version)
+    }
+
+    /// The shown part of a stored event with this state version. A summary is a past state.
+    pub fn shown_event_at(&self, event: EventBody, state_version: Option<u32>) -> EventBody {
+        let is_hidden = !self.shows_past && event.event_type == SUMMARY;
+        let shown = if is_hidden { &self.nothing } else { self.shown_at(state_version) };
+        shown.event(event)
+    }
+
+    /// True if readers may see other states than the present one.
+    pub fn shows_past(&self) -> bool {
+        self.shows_past
+    }
+
+    /// True if past states show readers the effects of events that are hidden from them. `description` is that of the whole kind.
+    pub fn reveals_hidden_events(&self, description: &Value) -> bool {
+        let mut events = description["events"].as_object().into_iter().flatten();
+        let hides_events = events.any(|(name, _)| !self.names.events.contains(name));
+        hides_events && self.shows_past && !self.readers.is_nobody() && !self.names.state.is_empty()
     }
 }
 

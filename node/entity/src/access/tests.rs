@@ -117,7 +117,7 @@ impl Entity for Room {
 fn declare(rules: &[Allow], shown_state: &[&str], shown_events: &[&str]) -> Result<Option<Access>, Error> {
     let registry = Registry::new().add(Room).unwrap();
     let description = serde_json::from_slice(registry.get("room").unwrap().description()).unwrap();
-    Access::new(Declared { rules, shown_state, shown_events }, &description)
+    Access::new(Declared { rules, shown_state, shown_events, shown_past: true }, &description)
 }
 
 fn showing(fields: &[&str]) -> Access {
@@ -190,9 +190,12 @@ fn only_described_parts_are_copied() {
 fn outcome(schema: &Value, field: &'static str, state: &Value) -> (Option<Value>, Option<Vec<String>>) {
     let description = json!({ "kind": "a", "state": schema, "commands": {}, "events": {} });
     let declare = |who, shown_state| {
-        Access::new(Declared { rules: &[Allow::read(who)], shown_state, shown_events: &[] }, &description)
-            .ok()
-            .flatten()
+        Access::new(
+            Declared { rules: &[Allow::read(who)], shown_state, shown_events: &[], shown_past: true },
+            &description,
+        )
+        .ok()
+        .flatten()
     };
     let (state, key, shown) = (state.to_string(), crate::EntityKey::new("a", "x").unwrap(), [field]);
     let seen =

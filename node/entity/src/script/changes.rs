@@ -271,6 +271,7 @@ fn notes(before: &Definition, after: &Definition) -> Vec<String> {
         ("access", before.access != after.access),
         ("shownState", before.shown_state != after.shown_state),
         ("shownEvents", before.shown_events != after.shown_events),
+        ("shownPast", before.shown_past != after.shown_past),
         ("presence", before.presence != after.presence),
         ("broadcasts", before.broadcasts != after.broadcasts),
         ("due", before.has_due() != after.has_due()),

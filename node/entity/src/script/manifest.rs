@@ -77,6 +77,9 @@ pub struct Definition {
     pub(super) access: Vec<Rule>,
     pub(super) shown_state: Vec<String>,
     pub(super) shown_events: Vec<String>,
+    /// `None` if the kind does not say, which shows the past.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub shown_past: Option<bool>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) presence: Option<Value>,
     #[serde(skip_serializing_if = "Map::is_empty")]
@@ -205,6 +208,9 @@ impl Manifest {
             );
             after.shown_earlier = before.shown_below(after.state_version);
             after.renews_timers = !terms.lacks_trials && (before.has_had_due() || after.has_due());
+        }
+        if terms.lacks_hidden_past {
+            older_nodes::refuse_shown_past(&manifest)?;
         }
         if terms.lacks_decimal_bounds {
             older_nodes::refuse_new_decimals(&manifest, modules)?;

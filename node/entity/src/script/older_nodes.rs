@@ -76,6 +76,15 @@ pub(super) fn refuse_new_decimals(manifest: &Manifest, modules: &Modules) -> Res
     }
 }
 
+/// Refuses `shownPast` while a node of release 0.5.0 would ignore it.
+pub(super) fn refuse_shown_past(manifest: &Manifest) -> Result<(), Failure> {
+    let Some((name, kind)) = manifest.kinds.iter().find(|(_, kind)| kind.shown_past.is_some()) else { return Ok(()) };
+    let message = format!(
+        "the kind {name} has `shownPast`; that needs release 0.6.0, so finish the upgrade of the cluster first"
+    );
+    Err(Failure::invalid(message).at(kind.place.clone()))
+}
+
 /// Refuses `forgetAfter` while a node of release 0.4.0 may have to load the code.
 pub(super) fn refuse_forgetting(manifest: &Manifest) -> Result<(), Failure> {
     let Some((name, kind)) = manifest.kinds.iter().find(|(_, kind)| kind.forget_after.is_some()) else { return Ok(()) };

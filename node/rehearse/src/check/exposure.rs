@@ -65,6 +65,9 @@ pub(crate) fn between(before: &Outline, after: &Outline) -> Vec<Exposure> {
             subject,
         });
     };
+    if before.hides_past && !after.hides_past && after.rules.contains_key("read") {
+        see("past".to_owned(), "past states", &Path::new(), Subject::All);
+    }
     // A state without shown fields is an empty object.
     let nothing = serde_json::json!({ "type": "object" });
     let old_state = if before.shown.is_null() { &nothing } else { &before.shown["state"] };
@@ -240,6 +243,15 @@ mod tests {
             outline(json!({ "read": ["id"], "run/say": ["in:members", "claim:roles=staff"], "delete": ["id"] }));
         let names: Vec<String> = between(&before, &after).into_iter().map(|exposure| exposure.name).collect();
         assert_eq!(names, ["delete/id", "run/say/claim:roles=staff"]);
+    }
+
+    #[test]
+    fn an_opened_past_needs_a_review() {
+        let rules = || serde_json::from_value(json!({ "read": ["id"] })).unwrap();
+        let [hidden, shown] =
+            [true, false].map(|hides_past| Outline { hides_past, rules: rules(), ..Outline::default() });
+        assert_eq!(between(&hidden, &shown)[0].text, "end users would newly see past states");
+        assert!(between(&shown, &hidden).is_empty());
     }
 
     #[test]

@@ -238,11 +238,23 @@ impl EndUser {
     ) -> Result<EntityState, Error> {
         // Also checked first, so that a stranger cannot make the node fold a history.
         self.check_content(reader, key, consistency, 0).await?;
+        self.check_past()?;
         let past = reader.past(key, moment, consistency, deadline).await;
         self.catch_up(&reader.shard, key);
         let version = past.as_ref().map_or(0, |past| past.version);
         self.check_content(reader, key, Consistency::Stale, version).await?;
+        self.check_past()?;
         past.map(|past| EntityState { state: self.access.shown_at(past.state_version).state(&past.state), ..past })
+    }
+
+    fn check_past(&self) -> Result<(), Error> {
+        if self.access.shows_past() { Ok(()) } else { Err(Error::PastHidden) }
+    }
+
+    /// True if a reader may see the state at `version`, because the kind shows its past or the entity has not changed since.
+    pub async fn may_see_version(&self, reader: &Reader, key: &EntityKey, version: Version) -> bool {
+        self.access.shows_past()
+            || reader.present(key, Consistency::Stale, Duration::ZERO).await.is_ok_and(|now| now.version == version)
     }
 
     /// Like [`Reader::poll`]. The events must then pass [`Self::shown_events`]. A stranger waits as for an entity that does not
@@ -295,8 +307,11 @@ impl EndUser {
             let is_summary = event.event_type == SUMMARY;
             let state_version = if is_summary { summary::state_version(event) } else { state_version_of(&event.data) };
             let stored = EventBody { event_type: event.event_type.clone(), data: event.data.clone() };
-            let shown = if self.hides_events { &nothing } else { self.access.shown_at(state_version) };
-            let EventBody { event_type, data } = shown.event(stored);
+            let EventBody { event_type, data } = if self.hides_events {
+                nothing.event(stored)
+            } else {
+                self.access.shown_event_at(stored, state_version)
+            };
             (event.event_type, event.data, event.metadata) = (event_type, data, Bytes::new());
         }
         polled
@@ -415,6 +430,7 @@ fn concerns_entity(error: &Error) -> bool {
         Error::NotOwner
         | Error::Unconfirmed
         | Error::Behind
+        | Error::PastHidden
         | Error::Migrating(_)
         | Error::MigrationFailed(_)
         | Error::Store(_) => false,

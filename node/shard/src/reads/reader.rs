@@ -71,6 +71,8 @@ pub enum Error {
     NoView,
     #[error("the history up to that point is too long to replay within the deadline")]
     Late,
+    #[error("this kind shows its users only the present state; an earlier one needs the role read")]
+    PastHidden,
     #[error("the access rules need the state of an entity of the kind {0}, which is being migrated; try again")]
     Migrating(String),
     #[error(

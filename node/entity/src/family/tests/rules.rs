@@ -13,7 +13,7 @@ use crate::{Allow, Who};
 fn declare(rules: &[Allow]) -> Result<Access, String> {
     let kinds = all();
     let description = serde_json::from_slice(kinds.get("org.seat").unwrap().description()).unwrap();
-    let access = Access::new(Declared { rules, shown_state: &[], shown_events: &[] }, &description);
+    let access = Access::new(Declared { rules, shown_state: &[], shown_events: &[], shown_past: true }, &description);
     let access = access.map_err(|error| error.to_string())?.unwrap();
     access.check_ancestors(|kind| Some(kinds.get(kind)?.state_schema())).map_err(|error| error.to_string())?;
     Ok(access)
