@@ -42,6 +42,10 @@ pub type Service = BoxCloneSyncService<Request, Response, Infallible>;
 /// A response of the REST API. Unlike that of axum, it is `Sync`.
 pub type RestResponse = http::Response<BoxBody<Bytes, String>>;
 
+/// Marks a request that has come through a program's layers, which may name its caller.
+#[derive(Clone, Copy, Debug)]
+pub struct Layers;
+
 /// The checks, the limits and the REST API of a running gateway.
 #[derive(Clone)]
 pub struct Core(pub(crate) Arc<Api<Connections>>);
@@ -84,9 +88,14 @@ impl Core {
     /// Makes the REST API take a request for one of `user`, whatever credential it has.
     pub fn sign(&self, parts: &mut Parts, user: Principal) {
         parts.headers.remove(AUTHORIZATION);
-        let credential = Credential::of_layer(&self.0.operations.guard, parts, &user);
-        parts.extensions.insert(credential);
+        self.limit_lifetime(parts);
         parts.extensions.insert(Identity::User(user));
+    }
+
+    /// Ends the request's stream or socket after [`LAYER_LIFETIME`], because a layer has vouched for its caller.
+    pub fn limit_lifetime(&self, parts: &mut Parts) {
+        let credential = Credential::of_layer(&self.0.operations.guard, parts);
+        parts.extensions.insert(credential);
     }
 
     /// Reads a body within the REST API's limits on size and time.

@@ -51,6 +51,8 @@ pub(super) struct Link {
     pub(super) core: Core,
     /// False if any web page may have made the user's browser send the request.
     pub(super) takes_user: bool,
+    /// The header `Authorization` before any layer has run.
+    pub(super) sent_authorization: Option<HeaderValue>,
     /// The client of the newest [`Caller`], for its session.
     pub(super) client: Arc<Mutex<Option<Client>>>,
     pub(super) writes: Arc<Mutex<Writes>>,

@@ -14,7 +14,7 @@ use axum::body::Body;
 use axum::extract::{ConnectInfo, Request};
 use axum::response::{IntoResponse, Response};
 use berth_gateway_core::Config;
-use berth_gateway_core::extension::{self, BERTH_SESSION, Core, IDEMPOTENCY_KEY, LAYER_LIFETIME, Problem};
+use berth_gateway_core::extension::{self, BERTH_SESSION, Core, IDEMPOTENCY_KEY, LAYER_LIFETIME, Layers, Problem};
 use berth_shared::net::http_port::Connection;
 use berth_shared::net::http_port::origin::{ANY_ORIGIN, Origins};
 use berth_shared::problem::Code;
@@ -22,7 +22,7 @@ use berth_shared::seam::direct;
 use bytes::Bytes;
 use futures_util::{FutureExt, StreamExt};
 use http::HeaderValue;
-use http::header::{CONTENT_TYPE, COOKIE};
+use http::header::{AUTHORIZATION, CACHE_CONTROL, CONTENT_TYPE, COOKIE};
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tower::{ServiceExt, service_fn};
@@ -77,7 +77,8 @@ impl Front {
         let (mut parts, body) = request.into_parts();
         let writes = Arc::new(Mutex::new(Writes::new(format!("{} {}", parts.method, parts.uri.path()))));
         let takes_user = !extension::is_foreign(&self.listed, &parts);
-        let link = Link { core: self.core.clone(), takes_user, client: Arc::default(), writes };
+        let sent_authorization = parts.headers.get(AUTHORIZATION).cloned();
+        let link = Link { core: self.core.clone(), takes_user, sent_authorization, client: Arc::default(), writes };
         if !is_grpc && let Err(problem) = self.core.check(&parts) {
             return self.core.refuse(link.refuse(problem, &parts).into_response(), &parts, body).await;
         }
@@ -96,6 +97,8 @@ impl Front {
         }
         if let Some(token) = link.session_token().and_then(|token| HeaderValue::try_from(token).ok()) {
             response.headers_mut().entry(BERTH_SESSION).or_insert(token);
+            // The response rests on what this caller may see.
+            response.headers_mut().entry(CACHE_CONTROL).or_insert(HeaderValue::from_static("no-store"));
         }
         if let Some(key) = link.writes.lock().key() {
             response.headers_mut().entry(IDEMPOTENCY_KEY).or_insert(key);
@@ -146,10 +149,13 @@ fn limit_stream(link: &Link, response: Response) -> Response {
 fn with_user(request: Request) -> Request {
     let is_rest = !extension::is_grpc(&request) && !extension::is_mcp(&request);
     let (mut parts, body) = request.into_parts();
-    if let Some(link) = parts.extensions.get::<Link>().filter(|_| is_rest).cloned()
-        && let Some(user) = link.user(&parts)
-    {
-        link.core.sign(&mut parts, user);
+    if let Some(link) = parts.extensions.get::<Link>().filter(|_| is_rest).cloned() {
+        parts.extensions.insert(Layers);
+        if let Some(user) = link.user(&parts) {
+            link.core.sign(&mut parts, user);
+        } else if parts.headers.get(AUTHORIZATION) != link.sent_authorization.as_ref() {
+            link.core.limit_lifetime(&mut parts);
+        }
     }
     Request::from_parts(parts, body)
 }

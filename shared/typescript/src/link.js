@@ -98,7 +98,8 @@ export class Link {
   get takesRequests() {
     const [{ socket }, { followsCookie, userName }] = [this, this.#route.credentials];
     if (socket === undefined) return false;
-    return Boolean(socket.grant.token) || !socket.principal || (followsCookie && userName !== undefined);
+    const hasNoUsers = !socket.principal && !socket.readsCookies;
+    return Boolean(socket.grant.token) || hasNoUsers || (followsCookie && userName !== undefined);
   }
 
   get isEnabled() {

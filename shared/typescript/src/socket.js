@@ -57,6 +57,8 @@ export class Socket {
   renewAt = Infinity;
   /** @type {string | undefined} The gateway's name for the user. */
   principal;
+  /** True if the gateway may take the user from a cookie, even though the handshake had none. */
+  readsCookies = false;
   /** @type {string | undefined} The latest token to which the gateway has given that name. */
   confirmedToken;
   /** @type {(string | undefined)[]} The tokens that await their greetings, oldest first. */
@@ -348,10 +350,11 @@ export class Socket {
     else if (user !== undefined) this.#greeted(message);
   }
 
-  /** @param {{ user: string, expiresIn?: number, features?: string[], keySeconds?: number }} greeting */
-  #greeted({ user, expiresIn, features = [], keySeconds }) {
+  /** @param {{ user: string, expiresIn?: number, features?: string[], keySeconds?: number, cookies?: boolean }} greeting */
+  #greeted({ user, expiresIn, features = [], keySeconds, cookies = false }) {
     const { outbox } = this.#owner;
     this.principal = user;
+    this.readsCookies = cookies;
     this.confirmedToken = this.#unconfirmed.shift();
     outbox.keySeconds = keySeconds ?? outbox.keySeconds;
     // Libraries hand out the next token only shortly before the last one expires.

@@ -60,6 +60,7 @@ use self::prefer::{Preferences, TimeLeft};
 use crate::admission::rate::Quota;
 use crate::admission::{Excess, Turn};
 use crate::config::CloudEventsConfig;
+use crate::extension::Layers;
 use crate::forward::{Action, Page};
 use crate::metrics::Route;
 use crate::nodes::{Histories, Nodes};
@@ -140,7 +141,8 @@ impl<N: Nodes> Api<N> {
             .set_outcome(problem.map_or("ok", |problem| problem.code().as_str()), problem.and_then(Problem::reason));
         let mut refused_with = None;
         let mut response = match served {
-            Ok(response) => response,
+            Ok(response) if self.operations.guard.is_off() && parts.extensions.get::<Layers>().is_none() => response,
+            Ok(response) => unstored(response),
             Err(problem) => {
                 problem.log(trace.traceparent.trace_id());
                 let pause = problem.retry_after().filter(|_| follows);
@@ -523,6 +525,17 @@ fn options(resource: &Resource<'_>) -> Response<Body> {
 /// Makes caches revalidate, for which they have the entity tag.
 fn uncached(mut response: Response<Body>) -> Response<Body> {
     response.headers_mut().insert(names::CACHE_CONTROL, HeaderValue::from_static("no-cache"));
+    response
+}
+
+/// Forbids storing a response, for a port whose callers differ in what they see. All views of an entity have the same tag, so a cache that
+/// revalidated one caller's view would be told that it fits the next caller too. Browsers do that in spite of `Vary`.
+fn unstored(mut response: Response<Body>) -> Response<Body> {
+    if let Some(control) = response.headers_mut().get_mut(names::CACHE_CONTROL)
+        && *control == "no-cache"
+    {
+        *control = HeaderValue::from_static("no-store");
+    }
     response
 }
 

@@ -50,9 +50,9 @@ impl Credential {
         Self { guard: guard.clone(), secret, is_of_layer: false, principal: principal.clone(), about }
     }
 
-    /// The same for a user whom a layer has named.
-    pub(crate) fn of_layer(guard: &Arc<Guard>, parts: &Parts, principal: &Principal) -> Self {
-        Self { secret: None, is_of_layer: true, ..Self::of(guard, parts, principal) }
+    /// Stands for the check that a layer has made.
+    pub(crate) fn of_layer(guard: &Arc<Guard>, parts: &Parts) -> Self {
+        Self { secret: None, is_of_layer: true, ..Self::of(guard, parts, &Principal::nobody()) }
     }
 
     /// The same for a caller that has shown a token for the history of `key`.
@@ -64,10 +64,7 @@ impl Credential {
     pub(crate) fn lapse(self, spawner: Spawner) -> BoxFuture<'static, Problem> {
         let Self { guard, secret, is_of_layer, principal, about } = self;
         if is_of_layer {
-            return Box::pin(async move {
-                spawner.sleep(LAYER_LIFETIME).await;
-                Problem::new(Code::Unavailable, "the session must be checked again; try again")
-            });
+            return end_of_session(spawner);
         }
         let Some(secret) = secret.filter(|_| !guard.is_off()) else { return Box::pin(pending()) };
         Box::pin(async move {
@@ -93,6 +90,14 @@ impl fmt::Debug for Credential {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Credential").field("principal", &self.principal.name).finish_non_exhaustive()
     }
+}
+
+/// Completes when a caller must show its cookie again.
+pub(crate) fn end_of_session(spawner: Spawner) -> BoxFuture<'static, Problem> {
+    Box::pin(async move {
+        spawner.sleep(LAYER_LIFETIME).await;
+        Problem::new(Code::Unavailable, "the session must be checked again; try again")
+    })
 }
 
 /// Runs a request that may wait, and refuses it if the credential lapses first.

@@ -6,17 +6,20 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use berth_shared::auth::Principal;
 use berth_shared::net::http_port::Connection;
+use berth_shared::seam::Spawner;
 use bytes::Bytes;
-use futures_util::future::BoxFuture;
-use http::header::{AUTHORIZATION, HOST, HeaderMap, HeaderValue};
+use futures_util::FutureExt;
+use futures_util::future::{BoxFuture, Shared, select};
+use http::header::{AUTHORIZATION, COOKIE, HOST, HeaderMap, HeaderValue, ORIGIN};
 use http::request::Parts;
 use http::{Request, Uri};
 use serde::Deserialize;
 
 use super::{PATH, message};
 use crate::api::Identity;
+use crate::extension::Layers;
 use crate::nodes::Nodes;
-use crate::operations::credential::Credential;
+use crate::operations::credential::{Credential, end_of_session};
 use crate::operations::problem::Problem;
 use crate::operations::{Operations, guard};
 
@@ -29,6 +32,10 @@ pub(super) struct Opening {
     authorization: Option<HeaderValue>,
     /// Likewise, the user whom a layer of the program has named.
     user: Option<Principal>,
+    /// Set if either of those may stand for a cookie, which only a new handshake can check. No message prolongs it.
+    session_end: Option<Shared<BoxFuture<'static, Problem>>>,
+    /// True if a program's layers may name the callers of this port.
+    has_layers: bool,
 }
 
 /// An authenticated caller. Cheap to clone.
@@ -40,12 +47,14 @@ pub(super) struct Caller {
     authorization: Option<HeaderValue>,
     /// True for the user of the handshake, who has no credential.
     is_of_layer: bool,
+    /// False while the credential is that of the handshake.
+    has_token: bool,
 }
 
 impl Opening {
     /// Browsers send a site's cookies with the handshake of any page. So a header that a proxy may have made from them counts only
     /// if the page `is_own`, as it does for other requests.
-    pub(super) fn of(parts: &Parts, is_own: bool) -> Self {
+    pub(super) fn of(parts: &Parts, is_own: bool, spawner: Spawner) -> Self {
         // Copies, because the values share the buffer of the connection.
         let copy = |name| HeaderValue::from_bytes(parts.headers.get(name)?.as_bytes()).ok();
         let authorization = copy(AUTHORIZATION).filter(|_| is_own).map(sensitive);
@@ -53,7 +62,19 @@ impl Opening {
             Some(Identity::User(user)) => Some(user.clone()),
             Some(Identity::ViewAs(_)) | None => None,
         };
-        Self { connection: parts.extensions.get::<Connection>().cloned(), host: copy(HOST), authorization, user }
+
+        // A page cannot give a handshake the header `Authorization`, so a proxy has added it.
+        let is_of_page = parts.headers.contains_key(COOKIE) || parts.headers.contains_key(ORIGIN);
+        let is_vouched_for = parts.extensions.get::<Credential>().is_some();
+        let is_session = user.is_some() || (authorization.is_some() && (is_of_page || is_vouched_for));
+        Self {
+            connection: parts.extensions.get::<Connection>().cloned(),
+            host: copy(HOST),
+            authorization,
+            user,
+            session_end: is_session.then(|| end_of_session(spawner).shared()),
+            has_layers: parts.extensions.get::<Layers>().is_some(),
+        }
     }
 }
 
@@ -64,7 +85,13 @@ impl Caller {
         opening: Arc<Opening>,
         token: Option<String>,
     ) -> Result<Self, Problem> {
-        let user = opening.user.clone().filter(|_| token.is_none());
+        // The first poll starts the session's timer, so it is made also for a token.
+        let (has_token, ended) = (token.is_some(), opening.session_end.clone().and_then(FutureExt::now_or_never));
+        if let Some(problem) = ended.filter(|_| !has_token) {
+            return Err(problem);
+        }
+
+        let user = opening.user.clone().filter(|_| !has_token);
         let authorization = match token {
             // The guard refuses an empty credential as malformed.
             Some(token) => {
@@ -74,7 +101,7 @@ impl Caller {
             None => opening.authorization.clone(),
         };
         let (authorization, is_of_layer) = (authorization.map(sensitive), user.is_some());
-        let caller = Self { principal: Principal::nobody(), opening, authorization, is_of_layer };
+        let caller = Self { principal: Principal::nobody(), opening, authorization, is_of_layer, has_token };
         let principal = match user {
             Some(user) => Ok(user),
             None => guard::authenticate(&operations.guard, &caller.parts(HeaderMap::new())).await,
@@ -108,17 +135,22 @@ impl Caller {
         request.into_parts().0
     }
 
-    /// Completes with the reason once the token no longer holds.
+    /// Completes with the reason once the token or the session no longer holds.
     pub(super) fn lapse<N>(&self, operations: &Operations<N>) -> BoxFuture<'static, Problem> {
-        let credential = if self.is_of_layer { Credential::of_layer } else { Credential::of };
-        credential(&operations.guard, &self.parts(HeaderMap::new()), &self.principal).lapse(operations.seams.spawner)
+        let credential = Credential::of(&operations.guard, &self.parts(HeaderMap::new()), &self.principal);
+        let lapse = credential.lapse(operations.seams.spawner);
+        match self.opening.session_end.clone().filter(|_| !self.has_token) {
+            Some(end) => select(end, lapse).map(|first| first.factor_first().0).boxed(),
+            None => lapse,
+        }
     }
 
     /// The answer to `auth`.
     pub(super) fn greeting<N: Nodes>(&self, operations: &Operations<N>) -> Bytes {
         let now_seconds = operations.seams.clock.wall_micros() / 1_000_000;
         let expires_in = self.expiry().map(|expiry| expiry.saturating_sub(now_seconds));
-        message::user(&self.principal.name, expires_in, operations.forward.nodes().key_lifetime())
+        let reads_cookies = self.opening.has_layers && !self.has_token;
+        message::user(&self.principal.name, expires_in, operations.forward.nodes().key_lifetime(), reads_cookies)
     }
 
     /// The claim `exp` of a JWT that the guard has verified, in seconds since 1970.

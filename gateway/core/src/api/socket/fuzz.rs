@@ -34,7 +34,7 @@ pub fn socket(data: &[u8]) {
             }
         },
         Ok(Incoming::Watch(_, _, headers)) => _ = headers.parse().map_err(|problem| refuse(problem, "")),
-        Ok(Incoming::Join(_, join)) => check(message::user(&[join.kind, join.id, join.key].concat(), None, None)),
+        Ok(Incoming::Join(_, join)) => check(message::user(&[join.kind, join.id, join.key].concat(), None, None, true)),
         Ok(Incoming::Presence(id, json)) => check(message::with_member(id, "presence", json.get().as_bytes())),
         Ok(Incoming::Broadcast(id, _, json)) => check(message::with_member(id, "data", json.get().as_bytes())),
         Ok(_) => {}

@@ -278,8 +278,8 @@ pub(super) fn with_member(id: Id, name: &str, json: &[u8]) -> Bytes {
     end(out)
 }
 
-/// `{"user","expiresIn"?,"features","keySeconds"?}`
-pub(super) fn user(name: &str, expires_in: Option<u64>, key_lifetime: Option<Duration>) -> Bytes {
+/// `{"user","expiresIn"?,"features","keySeconds"?,"cookies"?}`
+pub(super) fn user(name: &str, expires_in: Option<u64>, key_lifetime: Option<Duration>, reads_cookies: bool) -> Bytes {
     let mut out = BytesMut::from("{\"user\":\"");
     put_text(&mut out, name);
     out.put_u8(b'"');
@@ -290,6 +290,9 @@ pub(super) fn user(name: &str, expires_in: Option<u64>, key_lifetime: Option<Dur
     out.put_slice(Features::OFFERED.as_bytes());
     if let Some(lifetime) = key_lifetime {
         put_number(&mut out, ",\"keySeconds\":", lifetime.as_secs());
+    }
+    if reads_cookies {
+        out.put_slice(b",\"cookies\":true");
     }
     end(out)
 }

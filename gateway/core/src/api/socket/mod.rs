@@ -79,7 +79,7 @@ impl<N: Nodes> Api<N> {
             return Err(Problem::new(Code::Unavailable, "this gateway is shutting down; try again"));
         }
         let api = parts.extensions.get::<Arc<Self>>().cloned().ok_or_else(|| not_upgradable("not on this port"))?;
-        let opening = Opening::of(parts, !Origins::new(&[]).is_foreign(parts));
+        let opening = Opening::of(parts, !Origins::new(&[]).is_foreign(parts), self.operations.seams.spawner);
         if !http_port::take_over(parts, Box::new(move |stream: Stream| session::serve(api, opening, stream).boxed())) {
             return Err(not_upgradable("the connection is not HTTP/1.1"));
         }
