@@ -46,6 +46,11 @@ pub type RestResponse = http::Response<BoxBody<Bytes, String>>;
 #[derive(Clone, Copy, Debug)]
 pub struct Layers;
 
+/// Marks a command whose idempotency key follows from the request to a program's route. It has the key that release 0.5.0 gives the
+/// same command.
+#[derive(Clone, Debug)]
+pub struct EarlierKey(pub String);
+
 /// The checks, the limits and the REST API of a running gateway.
 #[derive(Clone)]
 pub struct Core(pub(crate) Arc<Api<Connections>>);

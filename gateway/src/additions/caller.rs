@@ -6,22 +6,24 @@ use std::ops::Deref;
 use std::sync::Arc;
 
 use axum::extract::FromRequestParts;
-use berth_client::{Client, Network};
+use berth_client::{Client, KeyTurn, Network};
 use berth_gateway_core::extension::{
-    self, BERTH_SESSION, Core, LAYER_LIFETIME, Problem, RestResponse, TRACEPARENT, TRACESTATE,
+    self, BERTH_SESSION, Core, EarlierKey, IDEMPOTENCY_KEY, LAYER_LIFETIME, Problem, RestResponse, TRACEPARENT,
+    TRACESTATE,
 };
 use berth_shared::auth::{self, Principal};
 use berth_shared::net::http_port::Connection;
+use berth_shared::protocol::idempotency_key;
 use berth_shared::seam::BootInstant;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use http::header::{AUTHORIZATION, HOST, HeaderMap, HeaderName, HeaderValue};
 use http::request::Parts;
-use http::{Method, Request, Response, StatusCode};
+use http::{Method, Request, Response};
 use http_body_util::BodyExt;
 use parking_lot::Mutex;
 
-use super::writes::Writes;
+use super::writes::{self, Sent, Writes};
 use super::{Refusal, User};
 
 /// Begins the paths of all commands, creations and deletions.
@@ -37,8 +39,11 @@ const PASSED_ON: [HeaderName; 3] = [AUTHORIZATION, TRACEPARENT, TRACESTATE];
 /// failover, but a refusal such as 429 is returned at once. Reads see the earlier writes of the request, and those of its header
 /// `Berth-Session`, which the response renews.
 ///
-/// A command without a key of its own gets one that follows from the request's `Idempotency-Key` and from the command's path and
-/// body. So a repeated request applies it only once. The caller of a `User` works for five minutes, because only a new request passes the layers.
+/// A command without a key of its own gets one that follows from the request's `Idempotency-Key` and from its position among the
+/// request's commands to the same entity, which run one at a time. So a repeated request applies it only once, and gets `key-reused`
+/// if it has another command in that position.
+///
+/// The caller of a `User` works for five minutes, because only a new request passes the layers.
 #[derive(Clone, Debug)]
 pub struct Caller {
     client: Client,
@@ -142,13 +147,12 @@ impl Link {
     pub(super) fn refusal(&self, problem: Problem, parts: &Parts) -> Refusal {
         let trace_id = self.core.seams().random.next_u128();
         problem.log(trace_id);
+        if self.writes.lock().may_have_applied() {
+            // A layer has sent commands before.
+            return Refusal::without_outcome(&problem);
+        }
         Refusal::new(problem, parts.uri.path(), trace_id)
     }
-}
-
-/// A 409 may say that an earlier attempt is still running.
-fn is_unapplied(status: StatusCode) -> bool {
-    (status.is_client_error() && status != StatusCode::CONFLICT) || status == StatusCode::SERVICE_UNAVAILABLE
 }
 
 fn passed_on(headers: &HeaderMap) -> HeaderMap {
@@ -192,20 +196,34 @@ impl Network for InProcess {
         }
 
         let is_write = parts.method != Method::GET && parts.uri.path().starts_with(ENTITIES);
-        let writes = is_write.then(|| self.writes.clone()).inspect(|writes| writes.lock().note_sent());
-        let answered = self.core.answer(Request::from_parts(parts, body));
+        let key = idempotency_key::read(
+            parts.headers.get(IDEMPOTENCY_KEY).and_then(|key| key.to_str().ok()).unwrap_or_default(),
+        );
+        let sent = is_write.then(|| self.writes.lock().note_sent(&key));
+        if let Some(earlier) = sent.as_ref().and_then(Sent::earlier_key) {
+            parts.extensions.insert(EarlierKey(earlier));
+        }
+
+        let (answered, writes) = (self.core.answer(Request::from_parts(parts, body)), self.writes.clone());
         Box::pin(async move {
             let response = answered.await;
-            if let Some(writes) = writes.filter(|_| is_unapplied(response.status())) {
-                writes.lock().note_refused();
+            if let Some(sent) = sent {
+                writes.lock().note_answer(sent, &response);
             }
             Ok(response)
         })
     }
 
-    fn key_for(&self, path: &str, body: &[u8]) -> Option<String> {
-        let make = || HeaderValue::from_str(&format!("{:032x}", self.core.seams().random.next_u128()));
-        Some(self.writes.lock().next_key(path, body, || make().expect("hexadecimal digits are a valid value")))
+    fn key_for(&self, target: &str, path: &str, body: &[u8]) -> Option<KeyTurn> {
+        let (turn, content) = (self.writes.lock().turn(target), writes::content(path, body));
+        let (target, writes, random) = (target.to_owned(), self.writes.clone(), self.core.seams().random.next_u128());
+        Some(Box::pin(async move {
+            let guard: Box<dyn Send> = Box::new(turn.lock_owned().await);
+            let make =
+                || HeaderValue::try_from(format!("{random:032x}")).expect("hexadecimal digits are a valid value");
+            let key = writes.lock().next_key(target, content, make);
+            (key, guard)
+        }))
     }
 
     fn random(&self) -> u64 {

@@ -9,10 +9,10 @@ use std::net::SocketAddr;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 
-use axum::Router;
 use axum::body::Body;
 use axum::extract::{ConnectInfo, Request};
 use axum::response::{IntoResponse, Response};
+use axum::{Extension, Router};
 use berth_gateway_core::Config;
 use berth_gateway_core::extension::{self, BERTH_SESSION, Core, IDEMPOTENCY_KEY, LAYER_LIFETIME, Layers, Problem};
 use berth_shared::net::http_port::Connection;
@@ -48,11 +48,18 @@ struct Dispatcher {
     places: Semaphore,
 }
 
+/// Marks a response of Berth's protocols. It states the outcome of its own command, whatever a layer has sent besides.
+#[derive(Clone)]
+struct OfBerth;
+
 impl Front {
     /// `own` serves Berth's protocols.
     pub(super) fn new(additions: Additions, own: Next, core: Core, config: &Config) -> Self {
         let Additions { mut routes, layers } = additions;
-        let own = Next::new(own.map_request(with_user));
+        let own = Next::new(
+            own.map_request(with_user)
+                .map_response(|response: Response| (Extension(OfBerth), response).into_response()),
+        );
         if paths::lacks_fallback(&routes) {
             routes = routes.fallback_service(own.clone());
         }
@@ -92,7 +99,7 @@ impl Front {
         parts.extensions.insert(link.clone());
 
         let mut response = run(self.layered.clone(), Request::from_parts(parts, body)).await;
-        if link.writes.lock().may_have_applied() {
+        if link.writes.lock().may_have_applied() && response.extensions().get::<OfBerth>().is_none() {
             response = Refusal::after_writes(response);
         }
         if let Some(token) = link.session_token().and_then(|token| HeaderValue::try_from(token).ok()) {

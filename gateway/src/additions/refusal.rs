@@ -15,8 +15,12 @@ use serde_json::{Value, json};
 
 /// An error that a handler or a layer may return. Its response is a problem document, with the status and the code that Berth's own
 /// API would have. The operator `?` makes one from an error of a [`Caller`](super::Caller).
-#[derive(Debug)]
-pub struct Refusal(Box<RestResponse>);
+#[derive(Debug, thiserror::Error)]
+#[error("{}: {detail}", .response.status())]
+pub struct Refusal {
+    response: Box<RestResponse>,
+    detail: String,
+}
 
 /// Marks the response of a refusal for which the request is not to blame. It has the refusal's code.
 #[derive(Clone)]
@@ -24,7 +28,8 @@ struct Interrupted(Value);
 
 impl Refusal {
     pub(super) fn new(problem: Problem, path: &str, trace_id: u128) -> Self {
-        Self(Box::new(problem_response(problem, path, trace_id)))
+        let detail = problem.detail().to_owned();
+        Self { response: Box::new(problem_response(problem, path, trace_id)), detail }
     }
 
     /// For a fault of the program, whose cause only the log shows.
@@ -33,9 +38,14 @@ impl Refusal {
         Self::plain(Code::Internal, "a route or a layer has failed; the gateway's log has the cause")
     }
 
-    /// Corrects the response to a request of which some commands may have been applied. 429, 500 and 503 would promise that none was.
+    /// Corrects the response to a request of which some commands may have been applied. 408, 429, 500 and 503 would promise that none
+    /// was, also if they are the program's own.
     pub(super) fn after_writes(response: Response) -> Response {
-        let Some(Interrupted(code)) = response.extensions().get() else { return response };
+        let code = match (response.extensions().get(), response.status().as_u16()) {
+            (Some(Interrupted(code)), _) => code.clone(),
+            (None, status @ (408 | 429 | 500 | 503)) => json!(status),
+            (None, _) => return response,
+        };
 
         let detail = format!(
             "this request has ended with the code {code} after some of its commands may have been applied; retry with the same \
@@ -45,19 +55,23 @@ impl Refusal {
         let mut parts = response.into_parts().0;
         parts.headers.remove(CONTENT_LENGTH);
         parts.headers.remove(CONTENT_ENCODING);
+        parts.headers.extend(std::mem::take(corrected.headers_mut()));
         *corrected.headers_mut() = parts.headers;
         corrected
     }
 
     fn plain(code: Code, detail: &str) -> Self {
-        let problem = Problem::new(code, detail.to_owned());
+        Self::without_outcome(&Problem::new(code, detail.to_owned()))
+    }
+
+    pub(super) fn without_outcome(problem: &Problem) -> Self {
         let document = json!({
-            "type": format!("urn:berth:problem:{}", code.as_str()),
+            "type": format!("urn:berth:problem:{}", problem.code_text()),
             "title": problem.title(),
             "status": problem.status().as_u16(),
-            "detail": detail,
-            "code": code.as_str(),
-            "retry": code.is_retryable(),
+            "detail": problem.detail(),
+            "code": problem.code_text(),
+            "retry": problem.is_retryable(),
         });
         Self::of_handler(&document, problem.status(), problem.retry_after())
     }
@@ -100,7 +114,7 @@ impl Refusal {
         headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/problem+json"));
         headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
         headers.extend(retry_after.map(|time| (RETRY_AFTER, time.as_secs().into())));
-        Self(Box::new(response))
+        Self { response: Box::new(response), detail: document["detail"].as_str().unwrap_or_default().to_owned() }
     }
 }
 
@@ -112,14 +126,22 @@ impl From<Error> for Refusal {
                 Self::plain(Code::UnknownOutcome, "the command may or may not have been applied")
             }
             Error::Unavailable { .. } => Self::plain(Code::Unavailable, "no answer came in time; try again"),
+            Error::NotSent(cause) => Self::plain(Code::Unavailable, &format!("a command was not sent: {cause}")),
             Error::Invalid(detail) => Self::plain(Code::InvalidRequest, &detail),
             other => Self::mistake(&other),
         }
     }
 }
 
+/// The client returns this error if a state, a reply or an event does not fit its type.
+impl From<serde_json::Error> for Refusal {
+    fn from(error: serde_json::Error) -> Self {
+        Self::mistake(&error)
+    }
+}
+
 impl IntoResponse for Refusal {
     fn into_response(self) -> Response {
-        self.0.map(Body::new)
+        self.response.map(Body::new)
     }
 }

@@ -245,17 +245,27 @@ impl Service {
             Write::Delete => ("", execute.command.as_bytes()),
             Write::Erase => (" erase", execute.command.as_bytes()),
         };
+        let scope = |idempotency_key: &str| Scope::new(execute.principal, key, idempotency_key);
+        let (scope, other_scope) = match idempotency_key::unpair(execute.idempotency_key) {
+            Some((newer, earlier)) if self.versions.committed.allows(ClusterVersion::KEY_PAIRS) => {
+                (scope(newer), Some(scope(earlier)))
+            }
+            // A retry may still reach a program that knows only the earlier key.
+            Some((newer, earlier)) => (scope(earlier), Some(scope(newer))),
+            // Only a key that may have been sent before can be known in its other spelling.
+            None => (
+                scope(execute.idempotency_key),
+                (execute.attempt > 1).then(|| scope(&idempotency_key::other_spelling(execute.idempotency_key))),
+            ),
+        };
         let request = RequestKey {
-            scope: Scope::new(execute.principal, key, execute.idempotency_key),
+            scope,
             fingerprint: Fingerprint::new(name, body, precondition),
             origin: match execute.key_origin {
                 KeyOrigin::Client | KeyOrigin::Internal => self.client_keys,
                 origin => origin,
             },
         };
-        // Only a key that may have been sent before can be known in its other spelling.
-        let other_scope = (execute.attempt > 1)
-            .then(|| Scope::new(execute.principal, key, &idempotency_key::other_spelling(execute.idempotency_key)));
         (request, other_scope)
     }
 

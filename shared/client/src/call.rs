@@ -137,6 +137,12 @@ impl Call {
         self.path.split('/').take(4 + segments).collect::<Vec<_>>().join("/")
     }
 
+    /// Like [`Self::entity`], followed by the prefix of an id that is to be generated. Stored idempotency keys follow from this text.
+    pub(crate) fn target(&self) -> String {
+        let prefix = self.query.split('&').find_map(|pair| pair.strip_prefix("prefix="));
+        format!("{}?{}", self.entity(), prefix.unwrap_or_default())
+    }
+
     /// Tells the observer that an attempt has worked, or how it has failed.
     pub(crate) fn report(&self, failure: Option<&Failure>) {
         if let Some(observer) = &self.observer {

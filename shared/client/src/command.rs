@@ -225,9 +225,7 @@ fn write_in_order<T: Send + 'static>(
             return Err(Error::NotSent("an earlier command to this entity has an unknown outcome".to_owned()));
         }
         if left.is_zero() {
-            return Err(Error::NotSent(
-                "its deadline passed while it waited for earlier ones to this entity".to_owned(),
-            ));
+            return Err(late());
         }
         (call.deadline, turn.is_in_doubt) = (Some(left), true);
         let result = write(&client, call, read).await;
@@ -242,12 +240,31 @@ async fn write<T>(
     mut call: Call,
     read: impl FnOnce(&Answer, &str) -> Result<T, Error>,
 ) -> Result<T, Error> {
-    if call.idempotency_key.is_none() && !call.is_sequenced {
-        call.idempotency_key = Some(client.shared.transport.key_for(&call.path, &call.body).unwrap_or_else(new_key));
-    }
+    let _turn = give_key(client, &mut call).await?;
     let key = call.idempotency_key.clone().unwrap_or_default();
     let answer = client.call(&call).await?;
     read(&answer, &key).map_err(|error| Error::UnknownOutcome { idempotency_key: key, last: error.to_string() })
+}
+
+/// Gives a write an idempotency key if it needs one. The result must be kept until the write has ended.
+async fn give_key(client: &Client, call: &mut Call) -> Result<Option<Box<dyn Send>>, Error> {
+    if call.idempotency_key.is_some() || call.is_sequenced {
+        return Ok(None);
+    }
+    let Some(turn) = client.shared.transport.key_for(&call.target(), &call.path, &call.body) else {
+        call.idempotency_key = Some(new_key());
+        return Ok(None);
+    };
+
+    let time = call.deadline.unwrap_or(client.shared.deadline);
+    let deadline = time::now() + time;
+    let (key, guard) = time::timeout(time, turn).await.ok_or_else(late)?;
+    (call.idempotency_key, call.deadline) = (Some(key), Some(deadline.saturating_duration_since(time::now())));
+    Ok(Some(guard))
+}
+
+fn late() -> Error {
+    Error::NotSent("its deadline passed while it waited for earlier ones to this entity".to_owned())
 }
 
 /// 128 bits of chance: nobody else's, ever.

@@ -85,7 +85,7 @@ pub use feed::{Feed, FeedEvent, FeedPage, RawFeedPage};
 pub use group::{Assignment, Group, GroupStatus, HeldPartition, ManualMember, Member, Page, Report};
 pub use live::Live;
 #[doc(hidden)]
-pub use network::Network;
+pub use network::{KeyTurn, Network};
 pub use problem::{Code, HistoryChanged, Problem, Violation};
 pub use query::{Included, Match, Matches, Operator, Query, ReadTotals, Total, Totals};
 pub use read::{Consistency, Get, List, ReadHistory};

@@ -13,6 +13,9 @@ use http_body_util::{BodyExt, Full};
 use crate::retry::Failure;
 use crate::transport::{Broken, Sent, Transport};
 
+/// Completes with an idempotency key, and with a guard that the client keeps until the command has ended.
+pub type KeyTurn = BoxFuture<'static, (String, Box<dyn Send>)>;
+
 /// Replaces a client's connections, and the source of the pauses between its attempts.
 pub trait Network: Send + Sync + fmt::Debug {
     /// Sends a request with an absolute URI, and returns the whole response or the reason why there is none.
@@ -24,8 +27,9 @@ pub trait Network: Send + Sync + fmt::Debug {
         Box::pin(async move { Ok(sent.await?.map(|body| Full::new(body).map_err(|never| match never {}).boxed())) })
     }
 
-    /// The idempotency key for a command that has none, if it is not to be a random one.
-    fn key_for(&self, _path: &str, _body: &[u8]) -> Option<String> {
+    /// The idempotency key for a command that has none, if it is not to be a random one. `target` names its entity, or the kind and
+    /// the prefix of a new one.
+    fn key_for(&self, _target: &str, _path: &str, _body: &[u8]) -> Option<KeyTurn> {
         None
     }
 
@@ -41,8 +45,8 @@ impl Transport for Arc<dyn Network> {
         })
     }
 
-    fn key_for(&self, path: &str, body: &[u8]) -> Option<String> {
-        Network::key_for(&**self, path, body)
+    fn key_for(&self, target: &str, path: &str, body: &[u8]) -> Option<KeyTurn> {
+        Network::key_for(&**self, target, path, body)
     }
 
     fn random(&self) -> u64 {

@@ -15,6 +15,7 @@ use hyper_util::rt::{TokioExecutor, TokioTimer};
 use parking_lot::RwLock;
 
 use crate::error::UNTRUSTED;
+use crate::network::KeyTurn;
 use crate::retry::Failure;
 
 /// How long it may take to connect to an address.
@@ -39,7 +40,7 @@ pub(crate) trait Transport: Send + Sync + fmt::Debug {
     fn renew_connections(&self) {}
 
     /// The idempotency key for a command that has none, if it is not to be a random one.
-    fn key_for(&self, _path: &str, _body: &[u8]) -> Option<String> {
+    fn key_for(&self, _target: &str, _path: &str, _body: &[u8]) -> Option<KeyTurn> {
         None
     }
 

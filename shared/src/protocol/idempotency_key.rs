@@ -14,6 +14,17 @@ pub fn other_spelling(key: &str) -> String {
     unquoted(key).unwrap_or_else(|| format!("\"{}\"", key.replace('\\', "\\\\").replace('"', "\\\"")))
 }
 
+/// Joins the key of a handler's command with the one that release 0.5.0 gives the same command. Nodes look up both. No header can
+/// have a line break, so no client can send a pair. Since [`crate::cluster_version::ClusterVersion::KEY_PAIRS`].
+pub fn pair(key: &str, earlier: &str) -> String {
+    format!("{key}\n{earlier}")
+}
+
+/// The two keys of a [`pair`].
+pub fn unpair(text: &str) -> Option<(&str, &str)> {
+    text.split_once('\n')
+}
+
 /// The content of a structured string. An empty one is no key, so its two quotes are taken literally.
 fn unquoted(text: &str) -> Option<String> {
     let inside = text.strip_prefix('"')?.strip_suffix('"').filter(|inside| !inside.is_empty())?;

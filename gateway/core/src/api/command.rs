@@ -2,6 +2,7 @@
 
 use berth_shared::auth::{Principal, Role, Target};
 use berth_shared::key::EntityKey;
+use berth_shared::problem::Code;
 use bytes::Bytes;
 use http::header::{HeaderValue, LOCATION};
 use http::request::Parts;
@@ -11,12 +12,13 @@ use super::prefer::{PREFERENCE_APPLIED, Preferences};
 use super::socket::Ticket;
 use super::{Api, Body, accept, answer, condition, header, path, query_string};
 use crate::admission::Access;
+use crate::extension::EarlierKey;
 use crate::forward::{Action, Command};
 use crate::nodes::Nodes;
 use crate::operations::body::{self, BODY_BYTES_MAX};
 use crate::operations::creation::Creation;
 use crate::operations::header::{IDEMPOTENCY_KEY, IDEMPOTENCY_REPLAYED};
-use crate::operations::problem::Problem;
+use crate::operations::problem::{Problem, ProblemCode};
 use crate::operations::{self, Executed, guard};
 
 /// The parts of a command that the address of its request states.
@@ -51,7 +53,13 @@ impl<N: Nodes> Api<N> {
         B: hyper::body::Body<Data = Bytes> + Unpin,
     {
         let (name, prefix, until) = query_string::creation(parts.uri.query())?;
-        let creation = self.operations.choose_id(kind, &prefix, principal, header::idempotency_key(&parts.headers)?)?;
+        let mut creation =
+            self.operations.choose_id(kind, &prefix, principal, header::idempotency_key(&parts.headers)?)?;
+        if let Some(EarlierKey(earlier)) = parts.extensions.get() {
+            let earlier = self.operations.choose_id(kind, &prefix, principal, HeaderValue::from_str(earlier).ok())?;
+            let time = Preferences::of_request(parts).deadline();
+            creation = self.operations.choose_among(creation, earlier, traceparent, time).await?;
+        }
         let key = &creation.key;
         guard::authorize_or_use(
             &self.operations.guard,
@@ -113,6 +121,7 @@ impl<N: Nodes> Api<N> {
             false => Some(Box::new(Box::pin(operations.prepare_wait(key, until, principal, left())).await?)),
         };
         let entity_permit = operations.admit_entity(key, Access::Command)?;
+        let earlier_key = parts.extensions.get::<EarlierKey>().map(|key| key.0.as_str());
         let mut command = Command {
             key,
             action,
@@ -121,6 +130,7 @@ impl<N: Nodes> Api<N> {
             body: &body,
             precondition,
             idempotency_key: clients_key,
+            earlier_key: earlier_key.filter(|_| creation.is_none()),
             sequence,
             wants_state: (!preferences.minimal || wait.is_some()) && matches!(action, Action::Run(_)),
             time: left(),
@@ -134,7 +144,7 @@ impl<N: Nodes> Api<N> {
         if let Some(ticket) = ticket {
             ticket.note(&result);
         }
-        let mut executed = result?;
+        let mut executed = if earlier_key.is_some() { result.map_err(for_whole_request) } else { result }?;
         drop((permit, entity_permit, body));
         let is_created = creation.is_some() && executed.version > 0;
         let is_met = match wait {
@@ -143,6 +153,13 @@ impl<N: Nodes> Api<N> {
         };
         Ok(self.tagged(key, executed.history, response(&addressed, executed, preferences.minimal, is_created, is_met)))
     }
+}
+
+/// A node knows the fate of only one command of a handler, so its advice to use a new key does not hold for the handler's request.
+fn for_whole_request(problem: Problem) -> Problem {
+    let detail = "an earlier request with this idempotency key has led to other commands. Those may have been applied, so a new key \
+                  may have a second effect";
+    if problem.code() == ProblemCode::Shared(Code::KeyReused) { problem.with_detail(detail) } else { problem }
 }
 
 fn response(

@@ -18,6 +18,15 @@ impl Problem {
         status_and_title(self.code()).0
     }
 
+    /// The member `code` of the document.
+    pub fn code_text(&self) -> &'static str {
+        self.code().as_str()
+    }
+
+    pub fn is_retryable(&self) -> bool {
+        self.code().is_retryable()
+    }
+
     pub fn title(&self) -> &'static str {
         status_and_title(self.code()).1
     }

@@ -53,20 +53,21 @@ impl<N: Nodes> Forward<N> {
         acting: Acting<'_>,
         target: Target<'_>,
         time: Time<'_>,
-        encode: impl FnMut(ShardId, u32) -> Option<Bytes>,
+        mut encode: impl FnMut(ShardId, u32) -> Option<Bytes>,
         fits: impl Fn(&Response<'_>) -> bool,
     ) -> impl Future<Output = Result<Reply, Code>> {
+        let encode = move |shard, attempt, _: &str| encode(shard, attempt);
         self.attempt_after((None, operation), acting, target, time, encode, fits)
     }
 
-    /// Like [`Self::attempt`], but continues the `earlier` attempts.
+    /// Like [`Self::attempt`], but continues the `earlier` attempts. `encode` also gets the address of the node.
     pub(super) async fn attempt_after(
         &self,
         (earlier, operation): (Option<Unsettled>, Operation),
         acting: Acting<'_>,
         target: Target<'_>,
         time: Time<'_>,
-        mut encode: impl FnMut(ShardId, u32) -> Option<Bytes>,
+        mut encode: impl FnMut(ShardId, u32, &str) -> Option<Bytes>,
         fits: impl Fn(&Response<'_>) -> bool,
     ) -> Result<Reply, Code> {
         let mut history = AttemptHistory::new(operation, earlier.is_some());
@@ -140,7 +141,7 @@ impl<N: Nodes> Forward<N> {
         attempt: u32,
         time: Time<'_>,
         admitted: &mut Option<Admitted>,
-        encode: &mut impl FnMut(ShardId, u32) -> Option<Bytes>,
+        encode: &mut impl FnMut(ShardId, u32, &str) -> Option<Bytes>,
     ) -> Call {
         let (operation, mut target) = (history.operation(), target);
         let (shard, asked) = match target {
@@ -183,7 +184,8 @@ impl<N: Nodes> Forward<N> {
             false => acting.wrap(request, || self.nodes.version(address)),
         };
         // Another cluster may have taken the address while the request waited.
-        let payload = encode(shard, attempt).and_then(wrap).filter(|_| replacements == self.nodes.replacements());
+        let payload =
+            encode(shard, attempt, address).and_then(wrap).filter(|_| replacements == self.nodes.replacements());
         let Some(payload) = payload else { return unsent(asked, Attempt::NotExecuted) };
 
         let now = self.now();

@@ -3,11 +3,13 @@
 use std::time::Duration;
 
 use berth_shared::auth::{Principal, Role};
+use berth_shared::cluster_version::ClusterVersion;
 use berth_shared::ids::{RequestId, ShardId};
 use berth_shared::key::EntityKey;
 use berth_shared::planted::{self, Bug};
 use berth_shared::problem::Code;
 use berth_shared::protocol::access::FORCE;
+use berth_shared::protocol::idempotency_key::{pair, read};
 use berth_shared::protocol::message::{
     ATTEMPT_OF_RETURNED_KEY, Execute, KeyOrigin, Precondition, Request, Response, Write,
 };
@@ -48,6 +50,8 @@ pub(crate) struct Command<'a> {
     pub(crate) precondition: Precondition,
     /// The client's key as it was written, if it has sent one. An earlier request may have used it.
     pub(crate) idempotency_key: Option<HeaderValue>,
+    /// The key that release 0.5.0 gives this command, if a program's handler has sent it.
+    pub(crate) earlier_key: Option<&'a str>,
     pub(crate) sequence: Option<Sequence<'a>>,
     pub(crate) wants_state: bool,
     pub(crate) time: Duration,
@@ -72,6 +76,23 @@ impl Action<'_> {
 }
 
 impl<N: Nodes> Forward<N> {
+    /// Asks the owner of `key` whether the cluster has committed `version`.
+    pub(crate) async fn has_committed(
+        &self,
+        version: ClusterVersion,
+        key: &EntityKey,
+        time: Duration,
+    ) -> Result<bool, Code> {
+        let encode = |_, _| peer::encode(&Request::Version).ok();
+        let fits = |response: &Response<'_>| matches!(response, Response::Version(_));
+        let time = Time { load: None, ..Time::until(self.now() + time) };
+        let reply = self.attempt(Operation::Read, Acting::Trusted, Target::Owner(key), time, encode, fits).await?;
+        match reply.response() {
+            Response::Version(report) => Ok(report.committed >= version),
+            _ => Err(Code::Unavailable),
+        }
+    }
+
     /// Runs a command under this idempotency key: the client's, a new one, or an empty one if a sequence number takes its place.
     /// Returns [`Response::Executed`] or [`Response::Refused`].
     pub(crate) async fn execute(
@@ -82,8 +103,8 @@ impl<N: Nodes> Forward<N> {
         earlier: Option<Unsettled>,
     ) -> Result<Reply, Code> {
         // Visible ASCII: the key was either checked or made here.
-        let idempotency_key =
-            berth_shared::protocol::idempotency_key::read(idempotency_key.to_str().unwrap_or_default());
+        let idempotency_key = read(idempotency_key.to_str().unwrap_or_default());
+        let paired = command.earlier_key.map(|earlier| (pair(&idempotency_key, earlier), earlier));
         let make_other = || idempotency_key::make(self.seams.clock.wall_micros(), self.seams.random.next_u128());
         let other = (planted::is(Bug::RetryWithoutKey) && command.sequence.is_none()).then(make_other);
         let acting = command.acting().with_creation(creation);
@@ -107,7 +128,7 @@ impl<N: Nodes> Forward<N> {
             traceparent: command.traceparent,
         };
         let capacity = REQUEST_BYTES + command.body.len();
-        let encode = |shard, attempt| {
+        let encode = |shard, attempt, address: &str| {
             execute.shard = shard;
             // A key that the client has sent counts as used before, even if a gateway made it. Refusals are then stored, so that
             // a late earlier attempt cannot execute after them.
@@ -116,6 +137,10 @@ impl<N: Nodes> Forward<N> {
                 (Some(_), KeyOrigin::Gateway { .. }) => ATTEMPT_OF_RETURNED_KEY,
                 (Some(_), _) => attempt + 1,
             };
+            if let Some((both, earlier)) = &paired {
+                let takes_pairs = self.nodes.version(address)? >= ClusterVersion::KEY_PAIRS;
+                execute.idempotency_key = if takes_pairs { both.as_str() } else { *earlier };
+            }
             if let Some(other) = other.as_ref().filter(|_| attempt > 1) {
                 execute.idempotency_key = other.to_str().unwrap_or_default();
             }

@@ -95,6 +95,7 @@ impl Exchange {
             key,
             action: Action::Run(call.name),
             is_forced: false,
+            earlier_key: None,
             principal: &self.principal,
             body: &call.body,
             precondition,

@@ -1,10 +1,14 @@
 //! Generated ids. An id follows from the caller, the kind and the idempotency key, so a retry reaches the same entity through any
 //! gateway.
 
+use std::time::Duration;
+
 use berth_shared::auth::Principal;
+use berth_shared::cluster_version::ClusterVersion;
 use berth_shared::key::{self, EntityKey, ID_BYTES_MAX};
+use berth_shared::problem::Code;
 use berth_shared::protocol::idempotency_key::read;
-use berth_shared::protocol::message::Precondition;
+use berth_shared::protocol::message::{Consistency, Precondition, Response};
 use http::HeaderValue;
 
 use super::Operations;
@@ -12,7 +16,7 @@ use super::execute::Executed;
 use super::parse::{check_kind, entity_key, id_form};
 use super::problem::Problem;
 use super::session::Session;
-use crate::forward::{Command, idempotency_key};
+use crate::forward::{Acting, Command, idempotency_key};
 use crate::nodes::Nodes;
 
 /// Hexadecimal digits of an id after its prefix.
@@ -55,6 +59,27 @@ impl<N: Nodes> Operations<N> {
             .unwrap_or_else(|| idempotency_key::make(self.seams.clock.wall_micros(), self.seams.random.next_u128()));
         let id = generated_id(prefix, &principal.name, kind, idempotency_key.to_str().unwrap_or_default());
         Ok(Creation { key: entity_key(kind, &id)?, idempotency_key, is_key_made })
+    }
+
+    /// Chooses between the ids that follow from the two keys of a handler's command. They may be in different shards, so no node can
+    /// look up both. An entity that an earlier attempt has created comes first, and otherwise the cluster version decides.
+    pub(crate) async fn choose_among(
+        &self,
+        newer: Creation,
+        earlier: Creation,
+        traceparent: &str,
+        time: Duration,
+    ) -> Result<Creation, Problem> {
+        let is_upgraded = self.forward.has_committed(ClusterVersion::KEY_PAIRS, &newer.key, time).await;
+        let (usual, other) = if is_upgraded.map_err(Problem::given_up)? { (newer, earlier) } else { (earlier, newer) };
+
+        let read = self.forward.read(Acting::Trusted, &other.key, Consistency::Linearizable, traceparent, time).await;
+        let reply = read.map_err(Problem::given_up)?;
+        match reply.response() {
+            Response::Refused(refusal) if matches!(refusal.code, Code::NotFound | Code::UnknownKind) => Ok(usual),
+            Response::Refused(refusal) if refusal.code != Code::Deleted => Err(Problem::refused(&refusal)),
+            _ => Ok(other),
+        }
     }
 
     /// Runs `command` as the first one of the entity.

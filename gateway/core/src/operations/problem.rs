@@ -363,6 +363,10 @@ impl Problem {
         self.0.current_version
     }
 
+    pub fn detail(&self) -> &str {
+        &self.0.detail
+    }
+
     pub(crate) fn reason(&self) -> Option<&str> {
         self.0.reason.as_deref()
     }
