@@ -52,6 +52,8 @@ pub(crate) struct Edge {
     /// Set if responses depend on `Origin`.
     varies_by_origin: bool,
     allowed: Vec<String>,
+    /// True if a program's layers may allow further origins, so their requests are passed on as they are.
+    has_additions: bool,
     /// The refused origins that were logged, at most [`LOGGED_ORIGINS_MAX`].
     logged: Mutex<Vec<HeaderValue>>,
     compression: CompressionLayer<And<SizeAbove, NotForContentType>>,
@@ -82,6 +84,7 @@ impl Edge {
             cors: allows_any.then_some(cors),
             varies_by_origin: allows_any && !is_any,
             allowed: origins.to_vec(),
+            has_additions: false,
             logged: Mutex::default(),
             compression,
         }
@@ -91,7 +94,11 @@ impl Edge {
     pub(crate) fn with_additions(self) -> Self {
         let methods = [Method::GET, Method::HEAD, Method::POST, Method::PUT, Method::PATCH, Method::DELETE];
         let cors = self.cors.map(|cors| cors.allow_methods(methods).allow_credentials(self.varies_by_origin));
-        Self { cors, ..self }
+        Self { cors, has_additions: true, ..self }
+    }
+
+    fn allows(&self, origin: &HeaderValue) -> bool {
+        self.allowed.iter().any(|allowed| allowed == ANY_ORIGIN || origin == allowed.as_str())
     }
 
     /// Logs the remedy when a page of another origin calls in vain. The browser hides the response from the page and its developer.
@@ -99,7 +106,7 @@ impl Edge {
         let Some(origin) = headers.get(header::ORIGIN) else { return };
         let is_foreign = headers.contains_key(header::ACCESS_CONTROL_REQUEST_METHOD)
             || headers.get("sec-fetch-site").is_some_and(|site| site == "cross-site" || site == "same-site");
-        if !is_foreign || self.allowed.iter().any(|allowed| allowed == ANY_ORIGIN || origin == allowed.as_str()) {
+        if !is_foreign || self.allows(origin) {
             return;
         }
         let mut logged = self.logged.lock();
@@ -120,9 +127,9 @@ impl Edge {
         B: hyper::body::Body + Default,
     {
         let (crosses, takes_gzip) = (crosses(&request), takes_gzip(request.headers()));
-        if crosses {
-            self.note_refused_origin(request.headers());
-        }
+        let is_unlisted = crosses && request.headers().get(header::ORIGIN).is_some_and(|origin| !self.allows(origin));
+        let unlisted = is_unlisted.then(|| Box::new(request.headers().clone()));
+        let crosses = crosses && !(is_unlisted && self.has_additions);
         let is_head = request.method() == Method::HEAD;
         let service = service_fn(|request| {
             let answered = answer(request);
@@ -140,6 +147,11 @@ impl Edge {
             let response = service.oneshot(request).await.unwrap_or_else(|never| match never {});
             response.map(Either::Right)
         };
+        if let Some(headers) =
+            unlisted.filter(|_| !response.headers().contains_key(header::ACCESS_CONTROL_ALLOW_ORIGIN))
+        {
+            self.note_refused_origin(&headers);
+        }
         if is_head && takes_gzip {
             say_compressed(response.headers_mut());
         }

@@ -3,38 +3,44 @@
 //! A browser adds a site's cookies to a request whichever page has made it, and a layer may turn them into a credential. So a change
 //! or a WebSocket that a foreign page asks for is refused before any layer runs. With `cors_origins = ["*"]` every page may ask, but
 //! then only the gateway's own pages and those of listed origins have cookies and a [`User`](super::User).
+//! For its own routes, the program can allow further pages by an [`Invitation`].
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use axum::body::Body;
-use axum::extract::{ConnectInfo, Request};
+use axum::extract::{ConnectInfo, DefaultBodyLimit, Request};
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Router};
 use berth_gateway_core::Config;
 use berth_gateway_core::extension::{self, BERTH_SESSION, Core, IDEMPOTENCY_KEY, LAYER_LIFETIME, Layers, Problem};
+use berth_shared::BODY_BYTES_MAX;
 use berth_shared::net::http_port::Connection;
 use berth_shared::net::http_port::origin::{ANY_ORIGIN, Origins};
 use berth_shared::problem::Code;
 use berth_shared::seam::direct;
-use bytes::Bytes;
 use futures_util::{FutureExt, StreamExt};
 use http::HeaderValue;
 use http::header::{AUTHORIZATION, CACHE_CONTROL, CONTENT_TYPE, COOKIE};
+use http::request::Parts;
 use parking_lot::Mutex;
-use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::sync::Semaphore;
 use tower::{ServiceExt, service_fn};
 
 use super::caller::Link;
+use super::invitation::{self, Invitation};
+use super::paths::{self, Paths};
 use super::writes::Writes;
-use super::{Additions, Next, Refusal, paths};
+use super::{Additions, Next, Refusal};
 
 pub(super) struct Front {
     core: Core,
     /// The allowed origins without the wildcard.
     listed: Origins,
+    paths: Paths,
     /// The layers around a [`Dispatcher`].
     layered: Next,
 }
@@ -43,6 +49,7 @@ pub(super) struct Front {
 struct Dispatcher {
     own: Next,
     routes: Router,
+    paths: Paths,
     /// Bounds the requests in the routes, and so their bodies in memory. These are not the permits of admission, which the handlers'
     /// calls need: handlers that held those could keep each other's calls out.
     places: Semaphore,
@@ -63,14 +70,24 @@ impl Front {
         if paths::lacks_fallback(&routes) {
             routes = routes.fallback_service(own.clone());
         }
+        let paths = Paths::new(&routes);
         // `with_state` builds the handlers and their layers now, and not for each request.
-        let dispatcher =
-            Arc::new(Dispatcher { own, routes: routes.with_state(()), places: Semaphore::new(config.in_flight_max) });
+        let dispatcher = Arc::new(Dispatcher {
+            own,
+            routes: routes.with_state(()),
+            paths: paths.clone(),
+            places: Semaphore::new(config.in_flight_max),
+        });
         let innermost =
             Next::new(service_fn(move |request| dispatcher.clone().answer(request).map(Ok::<_, Infallible>)));
 
         let listed: Vec<String> = config.origins().into_iter().filter(|origin| origin != ANY_ORIGIN).collect();
-        Self { core, listed: Origins::new(&listed), layered: layers.iter().fold(innermost, |next, layer| layer(next)) }
+        Self {
+            core,
+            listed: Origins::new(&listed),
+            paths,
+            layered: layers.iter().fold(innermost, |next, layer| layer(next)),
+        }
     }
 
     pub(super) fn into_service(self) -> Next {
@@ -79,26 +96,20 @@ impl Front {
     }
 
     async fn answer(self: Arc<Self>, request: Request) -> Response {
-        // gRPC has checks and refusals of its own.
         let is_grpc = extension::is_grpc(&request);
-        let (mut parts, body) = request.into_parts();
-        let writes = Arc::new(Mutex::new(Writes::new(format!("{} {}", parts.method, parts.uri.path()))));
-        let takes_user = !extension::is_foreign(&self.listed, &parts);
-        let sent_authorization = parts.headers.get(AUTHORIZATION).cloned();
-        let link = Link { core: self.core.clone(), takes_user, sent_authorization, client: Arc::default(), writes };
-        if !is_grpc && let Err(problem) = self.core.check(&parts) {
+        let (parts, body) = request.into_parts();
+        let is_own = self.paths.is_own(parts.uri.path(), is_grpc);
+        let is_foreign = extension::is_foreign(&self.listed, &parts);
+        let invitation = if is_foreign && !is_own { self.ask_program(&parts).await } else { Invitation::None };
+        let link = self.link(&parts, !is_foreign || invitation == Invitation::WithCookies);
+        // Berth's gRPC has checks and refusals of its own.
+        if !(is_grpc && is_own)
+            && let Err(problem) = self.core.check(&parts, invitation != Invitation::None)
+        {
             return self.core.refuse(link.refuse(problem, &parts).into_response(), &parts, body).await;
         }
 
-        if !link.takes_user {
-            parts.headers.remove(COOKIE);
-        }
-        if let Some(from) = parts.extensions.get::<Connection>().and_then(|connection| connection.from().parse().ok()) {
-            parts.extensions.insert(ConnectInfo::<SocketAddr>(from));
-        }
-        parts.extensions.insert(link.clone());
-
-        let mut response = run(self.layered.clone(), Request::from_parts(parts, body)).await;
+        let mut response = self.pass_to_layers(link.clone(), parts, body).await;
         if link.writes.lock().may_have_applied() && response.extensions().get::<OfBerth>().is_none() {
             response = Refusal::after_writes(response);
         }
@@ -112,32 +123,61 @@ impl Front {
         }
         response
     }
+
+    fn link(&self, parts: &Parts, takes_user: bool) -> Link {
+        let writes = Arc::new(Mutex::new(Writes::new(format!("{} {}", parts.method, parts.uri.path()))));
+        let sent_authorization = parts.headers.get(AUTHORIZATION).cloned();
+        Link { core: self.core.clone(), takes_user, sent_authorization, client: Arc::default(), writes }
+    }
+
+    async fn ask_program(&self, request: &Parts) -> Invitation {
+        if self.core.refuses_host(request) {
+            return Invitation::None;
+        }
+        let preflight = invitation::preflight(request);
+        let response = self.pass_to_layers(self.link(&preflight, false), preflight, Body::empty()).await;
+        Invitation::of(&response, request)
+    }
+
+    async fn pass_to_layers(&self, link: Link, mut parts: Parts, body: Body) -> Response {
+        if !link.takes_user {
+            parts.headers.remove(COOKIE);
+        }
+        if let Some(from) = parts.extensions.get::<Connection>().and_then(|connection| connection.from().parse().ok()) {
+            parts.extensions.insert(ConnectInfo::<SocketAddr>(from));
+        }
+        parts.extensions.insert(link);
+
+        let mut request = Request::from_parts(parts, body);
+        DefaultBodyLimit::max(BODY_BYTES_MAX).apply(&mut request);
+        run(self.layered.clone(), request).await
+    }
 }
 
 impl Dispatcher {
     async fn answer(self: Arc<Self>, request: Request) -> Response {
-        if extension::is_grpc(&request) || paths::is_own(request.uri().path()) {
+        let is_grpc = extension::is_grpc(&request);
+        if self.paths.is_own(request.uri().path(), is_grpc) {
             return infallible(self.own.clone().oneshot(request).await);
         }
 
-        let (parts, mut body) = request.into_parts();
+        let (parts, body) = request.into_parts();
         let Some(link) = parts.extensions.get::<Link>().cloned() else {
             return Refusal::mistake(&"a layer has removed the extensions of a request").into_response();
         };
-        match self.admit(&link, &mut body).await {
-            Ok((_place, bytes)) => {
-                let request = Request::from_parts(parts, Body::from(bytes));
-                limit_stream(&link, infallible(self.routes.clone().oneshot(request).await))
-            }
-            Err(problem) => link.core.refuse(link.refusal(problem, &parts).into_response(), &parts, body).await,
-        }
-    }
+        let Ok(_place) = self.places.try_acquire() else {
+            let busy = "this gateway's own routes have reached its limit of requests (in_flight_max); try again later";
+            let refusal = link.refusal(Problem::new(Code::Overloaded, busy), &parts);
+            return link.core.refuse(refusal.into_response(), &parts, body).await;
+        };
 
-    /// Takes a place, and reads the body within the limits of the REST API.
-    async fn admit(&self, link: &Link, body: &mut Body) -> Result<(SemaphorePermit<'_>, Bytes), Problem> {
-        let busy = "this gateway's own routes have reached its limit of requests (in_flight_max); try again later";
-        let place = self.places.try_acquire().map_err(|_| Problem::new(Code::Overloaded, busy))?;
-        Ok((place, link.core.read_body(body).await?))
+        // A stream of gRPC messages may pause for any time.
+        let (body, is_late) = if is_grpc { (body, Arc::default()) } else { link.core.time_body(&parts, body) };
+        let response = infallible(self.routes.clone().oneshot(Request::from_parts(parts, body)).await);
+        if is_late.load(Ordering::Relaxed) && !response.status().is_success() {
+            return Refusal::without_outcome(&Problem::request_timeout()).into_response();
+        }
+        limit_stream(&link, response)
     }
 }
 

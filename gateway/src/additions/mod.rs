@@ -8,6 +8,7 @@
 
 mod caller;
 mod front;
+mod invitation;
 mod paths;
 mod refusal;
 mod user;
@@ -59,11 +60,12 @@ pub struct Additions {
 }
 
 impl Additions {
-    /// Serves `routes` on all paths but Berth's: `/v1`, `/docs`, `/openapi.json`, `/mcp`, `/readyz`,
-    /// `/.well-known/oauth-protected-resource`, and what is below them. A gateway refuses to start with a route that names one of those.
+    /// Serves `routes`, including gRPC services, on all paths but Berth's: its resources in `/v1`, such as `/v1/entities`, and `/docs`,
+    /// `/openapi.json`, `/mcp`, `/readyz` and `/.well-known/oauth-protected-resource`, each with all paths below it. A gateway refuses
+    /// to start with a route that names one of those.
     ///
-    /// The routes get Berth's checks of `Host` and `Origin`, and its limits on the size and time of a body. They need no credential
-    /// unless their handler takes a [`Caller`].
+    /// The routes get Berth's checks of `Host` and `Origin`, and their own CORS layer may allow further origins. axum's
+    /// `DefaultBodyLimit` is 1 MiB unless they set another. They need no credential unless their handler takes a [`Caller`].
     ///
     /// A gateway with additions is not open to everybody, even if its table `auth` is empty: a request without a [`User`] or a
     /// credential gets 401 from Berth's API and from a `Caller`. `auth.anonymous_roles` gives such requests some rights.

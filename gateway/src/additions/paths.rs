@@ -6,7 +6,32 @@
 use axum::Router;
 
 /// Berth's paths, each with everything below it.
-const OWN: [&str; 6] = ["/v1", "/docs", "/openapi.json", "/mcp", "/readyz", "/.well-known/oauth-protected-resource"];
+const OWN: [&str; 13] = [
+    "/v1/batch",
+    "/v1/entities",
+    "/v1/feed",
+    "/v1/kinds",
+    "/v1/replicas",
+    "/v1/socket",
+    "/v1/totals",
+    "/v1/watch",
+    "/docs",
+    "/openapi.json",
+    "/mcp",
+    "/readyz",
+    "/.well-known/oauth-protected-resource",
+];
+/// Begins the paths of Berth's gRPC services.
+const OWN_PACKAGE: &str = "/berth.v1.";
+/// Begins the paths of gRPC's standard services, for health and reflection.
+const STANDARD_PACKAGE: &str = "/grpc.";
+
+/// Tells Berth's requests from those for a program's routes.
+#[derive(Clone)]
+pub(super) struct Paths {
+    /// The standard gRPC services that the program serves itself.
+    replaced: Vec<String>,
+}
 
 /// A route that no request could reach.
 #[derive(Debug, thiserror::Error)]
@@ -21,16 +46,30 @@ pub(super) enum Collision {
     Prefix { route: String, prefix: String },
 }
 
-/// True if Berth answers this path, whatever routes there are.
-pub(super) fn is_own(path: &str) -> bool {
-    OWN.iter().any(|own| is_within(path, own))
+impl Paths {
+    pub(super) fn new(routes: &Router) -> Self {
+        let standard = list(routes).into_iter().filter(|route| route.starts_with(STANDARD_PACKAGE));
+        Self { replaced: standard.filter_map(|route| Some(format!("/{}", route.split('/').nth(1)?))).collect() }
+    }
+
+    /// True if Berth answers this request, whatever wildcards and fallback the program has.
+    pub(super) fn is_own(&self, path: &str, is_grpc: bool) -> bool {
+        let is_standard =
+            || path.starts_with(STANDARD_PACKAGE) && !self.replaced.iter().any(|service| is_within(path, service));
+        owner(path).is_some() || (is_grpc && is_standard())
+    }
+}
+
+/// The path of Berth's that `path` lies in.
+fn owner(path: &str) -> Option<&'static str> {
+    OWN.into_iter().find(|own| is_within(path, own)).or(path.starts_with(OWN_PACKAGE).then_some(OWN_PACKAGE))
 }
 
 /// A route that only overlaps with Berth's, such as `/{page}`, is no collision. As in axum, the fixed path wins.
 pub(super) fn check(routes: &Router, path_prefix: &str) -> Result<(), Collision> {
     let prefix = path_prefix.trim_end_matches('/');
     for route in list(routes) {
-        if let Some(own) = OWN.into_iter().find(|own| is_within(&route, own)) {
+        if let Some(own) = owner(&route) {
             return Err(Collision::Own { route, own });
         }
         if !prefix.is_empty() && is_within(&route, prefix) {
@@ -77,7 +116,8 @@ mod tests {
         for (routes, named) in [
             (at("/v1/entities/cart/{id}/checkout"), "/v1/entities/cart/{id}/checkout"),
             (at("/cart").merge(at("/readyz")), "/readyz"),
-            (Router::new().nest("/v1", at("/cart")), "/v1/cart"),
+            (Router::new().nest("/v1", at("/feed")), "/v1/feed"),
+            (at("/berth.v1.Entities/Get"), "/berth.v1.Entities/Get"),
             (Router::new().nest_service("/docs", at("/")), "/docs"),
             (Router::new().nest("/mcp", Router::new().fallback(async || "")), "/mcp"),
             (at("/shop/cart"), "/shop/cart begins with the path_prefix /shop"),
@@ -88,11 +128,35 @@ mod tests {
     }
 
     #[test]
+    fn a_program_may_replace_standard_services() {
+        let paths = Paths::new(&at("/grpc.health.v1.Health/{*rest}"));
+        assert!(!paths.is_own("/grpc.health.v1.Health/Check", true));
+        assert!(paths.is_own("/grpc.reflection.v1.ServerReflection/ServerReflectionInfo", true));
+    }
+
+    #[test]
+    fn all_documented_paths_are_ours() {
+        let document: serde_json::Value = serde_json::from_str(include_str!("../../openapi.json")).unwrap();
+        for path in document["paths"].as_object().unwrap().keys() {
+            assert!(owner(path).is_some(), "{path}");
+        }
+    }
+
+    #[test]
     fn similar_paths_and_wildcards_are_accepted() {
-        for path in
-            ["/", "/v10", "/docs-old", "/mcp-help", "/shopping", "/{page}", "/{*rest}", "/.well-known/security.txt"]
-        {
-            assert!(check(&at(path), "/shop").is_ok() && !is_own(path), "{path}");
+        for path in [
+            "/",
+            "/v10",
+            "/v1/cart",
+            "/v1/feedback",
+            "/docs-old",
+            "/mcp-help",
+            "/shopping",
+            "/{page}",
+            "/{*rest}",
+            "/.well-known/security.txt",
+        ] {
+            assert!(check(&at(path), "/shop").is_ok() && !Paths::new(&at(path)).is_own(path, false), "{path}");
         }
         assert!(lacks_fallback(&at("/")) && !lacks_fallback(&at("/").fallback(async || "")));
     }

@@ -127,7 +127,7 @@ impl Problem {
         Self::of(ProblemCode::HeadersTooLarge, detail)
     }
 
-    pub(crate) fn request_timeout() -> Self {
+    pub fn request_timeout() -> Self {
         Self::of(ProblemCode::RequestTimeout, "the body did not arrive in time")
     }
 

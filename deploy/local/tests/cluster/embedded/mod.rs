@@ -227,7 +227,7 @@ async fn own_metrics_appear_beside_ours() {
 
 #[tokio::test]
 async fn mistakes_of_builders_name_their_cause() {
-    let route = axum::Router::new().route("/v1/cart", axum::routing::get(async || ""));
+    let route = axum::Router::new().route("/v1/feed", axum::routing::get(async || ""));
     let ports = format!("listen = '127.0.0.1:0'\nadmin_listen = '127.0.0.1:0'\nnodes = ['{}']", free_address().await);
     let errors = [
         Node::builder(kinds()).config("cluster.shard = 1").start().await.unwrap_err(),
@@ -240,7 +240,7 @@ async fn mistakes_of_builders_name_their_cause() {
     let causes = [
         "cluster.shard is not a key",
         "missing.toml",
-        "the route /v1/cart collides",
+        "the route /v1/feed collides",
         "1 to 64 nodes",
         "method ports",
         "called twice",

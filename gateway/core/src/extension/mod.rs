@@ -1,9 +1,12 @@
 //! The interface for the crate `berth-gateway`, which puts a user's routes and layers in front of Berth's protocols. That crate is
 //! compiled again after every edit of the entity crate. So nothing here is generic, and all futures are boxed.
 
+mod upload;
+
 use std::convert::Infallible;
 use std::fmt;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use axum::body::Body;
 use axum::extract::Request;
@@ -20,11 +23,12 @@ use http_body_util::{BodyExt, Full};
 use tokio_util::sync::CancellationToken;
 use tower::util::BoxCloneSyncService;
 
+use self::upload::Upload;
 use crate::api::{self, Api, Identity};
 use crate::config::Config;
 use crate::metrics::Route;
 use crate::nodes::Connections;
-use crate::operations::body::{self, BODY_BYTES_MAX};
+use crate::operations::body;
 use crate::operations::credential::Credential;
 use crate::operations::guard::{self, about, check_framing, check_host};
 use crate::{grpc, mcp};
@@ -65,18 +69,24 @@ impl Core {
         self.0.operations.streams.ending().clone()
     }
 
-    /// Refuses a request with a foreign host, from a foreign page, or with ambiguous framing.
-    pub fn check(&self, parts: &Parts) -> Result<(), Problem> {
+    /// Refuses a request with a foreign host, from a foreign page, or with ambiguous framing. `is_invited` says that the program
+    /// itself allows the page.
+    pub fn check(&self, parts: &Parts, is_invited: bool) -> Result<(), Problem> {
         check_host(parts)?;
         check_framing(parts)?;
 
-        let problem = match (self.0.hosts.refuse(parts), is_foreign(&self.0.origins, parts)) {
+        let problem = match (self.0.hosts.refuse(parts), !is_invited && is_foreign(&self.0.origins, parts)) {
             (true, _) => Problem::foreign_host(),
             (_, true) => Problem::cross_origin(),
             _ => return Ok(()),
         };
         self.0.operations.guard.note_foreign_page(&about(parts));
         Err(problem)
+    }
+
+    /// True if browsers may not use the host name of this request.
+    pub fn refuses_host(&self, parts: &Parts) -> bool {
+        self.0.hosts.refuse(parts)
     }
 
     /// Finds the owner of the request's credential.
@@ -103,13 +113,11 @@ impl Core {
         parts.extensions.insert(credential);
     }
 
-    /// Reads a body within the REST API's limits on size and time.
-    pub fn read_body<'a>(&'a self, body: &'a mut Body) -> BoxFuture<'a, Result<Bytes, Problem>> {
-        Box::pin(async move {
-            let reading = body::collect(body, BODY_BYTES_MAX);
-            let read = self.seams().spawner.timeout(self.0.operations.body_timeout, reading).await;
-            read.ok_or_else(Problem::request_timeout)?
-        })
+    /// Limits the time that a body may take to arrive. The flag is set if it has come too slowly.
+    pub fn time_body(&self, parts: &Parts, body: Body) -> (Body, Arc<AtomicBool>) {
+        let upload = Upload::new(parts, body, self.seams().clone(), self.0.operations.body_timeout);
+        let is_late = upload.is_late.clone();
+        (Body::new(upload), is_late)
     }
 
     /// Answers a REST request that has come without a socket.
