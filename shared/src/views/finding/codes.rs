@@ -40,6 +40,8 @@ macro_rules! codes {
 codes! {
     /// No node of a cluster answers.
     NoCluster: "no-cluster", Critical, "unreachable.md";
+    /// A gateway serves nothing, because its configured nodes belong to different clusters.
+    ClustersMixed: "clusters-mixed", Critical, "unreachable.md";
     /// Too few replicas of a shard answer to elect an owner.
     QuorumLost: "quorum-lost", Critical, "lost-quorum.md";
     /// A shard has no owner that answers.
@@ -123,7 +125,7 @@ codes! {
     OlderCopy: "older-copy", Warning, "old-disk-copy.md";
     /// Replicas on an older copy of a disk do not vote until other nodes have confirmed what they lack.
     OlderCopyWaits: "older-copy-waits", Warning, "old-disk-copy.md";
-    /// A node leaves its shards to others, because they cannot reach it or it lacks processor time.
+    /// A node leaves its shards to others, because they cannot reach it or it serves much worse.
     NodeGivesWay: "node-gives-way", Warning, "unreachable.md#a-node-gives-way";
     /// A disk has less room than `store.reserve`.
     DiskFull: "disk-full", Warning, "full-disk.md";
@@ -181,6 +183,8 @@ codes! {
     ClockWrong: "clock-wrong", Warning, "wrong-clock.md";
     /// A round trip is longer than `cluster.round_trip`.
     SlowLink: "slow-link", Warning, "stretched-cluster.md";
+    /// More nodes than replicas have no zone, so shards may not survive the loss of one.
+    ZonesMissing: "zones-missing", Warning, "sizing.md";
     /// Shards may not survive the loss of a region.
     RegionsUnsafe: "regions-unsafe", Warning, "stretched-cluster.md";
 

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use super::{Code, Finding};
 use crate::ids::NodeId;
 use crate::views::cluster_view::{ClusterView, GroupView, MemberView, ShardView};
+use crate::views::report::NodeState;
 
 const SYSTEM: u16 = u16::MAX;
 /// A text names this many shards, and counts the rest.
@@ -32,6 +33,7 @@ pub fn diagnose(evidence: Evidence<'_>) -> Vec<Finding> {
         findings.extend(evidence.cluster.members.iter().filter_map(|member| evidence.silence(member)));
         findings.extend(evidence.incomplete());
         findings.extend(evidence.differing());
+        findings.extend(evidence.without_zones());
     }
     for finding in evidence.reported.into_iter().filter(|finding| !finding.is(Code::ReplicasDiffer)) {
         // Every node reports each penalty.
@@ -106,6 +108,24 @@ impl<'a> Evidence<'a> {
         });
         about(Code::ReplicasMissing, shards, |shards| {
             format!("there are fewer replicas of {shards} than cluster.replicas")
+        })
+    }
+
+    /// A region keeps replicas apart as a zone does. Nodes that come or go do not count, so a replacement raises nothing.
+    fn without_zones(&self) -> Option<Finding> {
+        let replicas = self.replicas.filter(|replicas| *replicas > 1)?;
+        // The zone is known from gossip, like the load.
+        let stays =
+            |member: &&MemberView| member.answered && member.load.is_some() && member.state == Some(NodeState::Ready);
+        let members = self.cluster.members.iter().filter(stays);
+        let count = members.filter(|member| member.zone.is_none() && member.region.is_none()).count();
+
+        (count > usize::from(replicas)).then(|| {
+            Code::ZonesMissing.finding(format!(
+                "{count} nodes have no zone, so most of a shard's {replicas} replicas may be in one zone, and fail with it. \
+                 Set zone on every node, or nodes.zoneLookupImage in the chart. If there is only one zone, give all nodes \
+                 the same"
+            ))
         })
     }
 

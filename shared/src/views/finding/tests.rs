@@ -3,9 +3,9 @@
 use super::*;
 use crate::ids::NodeId;
 use crate::protocol::peer;
-use crate::views::cluster_view::Gathered;
 use crate::views::cluster_view::tests::{gathered, replica, report};
-use crate::views::report::Placement;
+use crate::views::cluster_view::{Gathered, MemberView};
+use crate::views::report::{Load, Placement};
 
 /// One shard and the system shard have the voters 1 to 3, of which these answer.
 fn answering(nodes: &[u64], owner: Option<u64>) -> Gathered {
@@ -46,6 +46,24 @@ fn voters_are_counted_against_the_setting() {
         let (view, shards) = (cluster.cluster(), cluster.shards(1).shards);
         let found = diagnose(Evidence { cluster: &view, shards: &shards, reported: vec![], replicas: Some(3) });
         assert_eq!(found.iter().any(|finding| finding.is(Code::ReplicasMissing)), is_missing, "{nodes} nodes");
+    }
+}
+
+#[test]
+fn more_nodes_than_replicas_need_zones() {
+    let mut view = answering(&[1, 2, 3], Some(1)).cluster();
+    let plain = MemberView { load: Some(Load::default()), zone: None, ..view.members[0].clone() };
+    for (case, fourth, replicas, warns) in [
+        ("no zone", plain.clone(), 3, true),
+        ("a replica on each node", plain.clone(), 5, false),
+        ("no replication", plain.clone(), 1, false),
+        ("a zone", MemberView { zone: Some("a".to_owned()), ..plain.clone() }, 3, false),
+        ("a region", MemberView { region: Some("a".to_owned()), ..plain.clone() }, 3, false),
+        ("a replaced node", MemberView { answered: false, ..plain.clone() }, 3, false),
+    ] {
+        view.members = vec![plain.clone(), plain.clone(), plain.clone(), fourth];
+        let found = diagnose(Evidence { cluster: &view, shards: &[], reported: vec![], replicas: Some(replicas) });
+        assert_eq!(found.iter().any(|finding| finding.is(Code::ZonesMissing)), warns, "{case}");
     }
 }
 
