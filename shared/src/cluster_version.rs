@@ -192,6 +192,9 @@ impl ClusterVersion {
     pub const HIDDEN_PAST: Self = Self(22);
     /// A command may have a pair of idempotency keys, and its outcome is stored under the newer one.
     pub const KEY_PAIRS: Self = Self(22);
+    /// Gateways tell nodes how their requests have fared, and nodes pass that on. Nothing is stored, so each node that
+    /// supports it is told.
+    pub const RESULTS: Self = Self(22);
     /// The newest version that this program supports.
     pub const NEWEST: Self = Self(22);
 

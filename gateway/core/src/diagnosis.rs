@@ -123,6 +123,7 @@ impl Diagnosis {
         findings.extend(Finding::of_certificates(&self.certificates));
         findings.extend(Finding::of_audit_log());
         findings.extend(self.connections.refused_families().into_iter().map(|text| Code::HeavyFamily.finding(text)));
+        findings.extend(self.connections.mixed_clusters());
         findings.extend(self.connections.broken_links());
         findings.extend(self.metrics.outcomes.findings(self.seams.clock.now()));
         findings.extend(self.metrics.admission.finding(self.seams.clock.now()));

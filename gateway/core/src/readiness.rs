@@ -6,11 +6,13 @@ use std::sync::Arc;
 use berth_shared::auth::{Guard, KeyState};
 use tokio::sync::watch;
 
+use crate::nodes::{MIXED_CLUSTERS, Routing};
+
 #[derive(Clone, Debug)]
 pub(crate) struct Readiness {
     /// Guard of the public port.
     guard: Arc<Guard>,
-    routable: watch::Receiver<bool>,
+    routable: watch::Receiver<Routing>,
     leaving: tokio_util::sync::CancellationToken,
     /// True while the program that embeds the gateway waits for its kinds to be deployed.
     lacks_kinds: watch::Sender<bool>,
@@ -18,7 +20,7 @@ pub(crate) struct Readiness {
 }
 
 impl Readiness {
-    pub(crate) fn new(guard: Arc<Guard>, routable: watch::Receiver<bool>, lacks_kinds: bool) -> Self {
+    pub(crate) fn new(guard: Arc<Guard>, routable: watch::Receiver<Routing>, lacks_kinds: bool) -> Self {
         let (leaving, lacks_kinds) = (tokio_util::sync::CancellationToken::new(), watch::Sender::new(lacks_kinds));
         Self { guard, routable, leaving, kinds_seen: lacks_kinds.subscribe(), lacks_kinds }
     }
@@ -40,18 +42,21 @@ impl Readiness {
         if *self.lacks_kinds.borrow() {
             return Some("the folder of --kinds is not served yet, or has a mistake");
         }
+        if *self.routable.borrow() == Routing::MixedClusters {
+            return Some(MIXED_CLUSTERS);
+        }
         (!self.is_routable())
             .then_some("no node is connected, the cluster is still starting, or this gateway is shutting down")
     }
 
     /// Returns whether requests can be routed, and no shutdown has begun.
     pub(crate) fn is_routable(&self) -> bool {
-        *self.routable.borrow() && !self.leaving.is_cancelled()
+        *self.routable.borrow() == Routing::Possible && !self.leaving.is_cancelled()
     }
 
     /// Waits until requests can be routed; false when the gateway has ended instead.
     pub(crate) async fn routable(&self) -> bool {
-        self.routable.clone().wait_for(|routable| *routable).await.is_ok()
+        self.routable.clone().wait_for(|routing| *routing == Routing::Possible).await.is_ok()
     }
 
     /// Waits for a possible change of [`Self::obstacle`]. Returns false once no change can follow.

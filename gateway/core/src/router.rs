@@ -55,6 +55,11 @@ impl Table {
         self.shards().is_some_and(|founded| self.learn(founded, vec![owner]).is_ok_and(|news| !news.is_empty()))
     }
 
+    /// Removes an owner, and returns whether it was the known one.
+    pub(crate) fn forget(&mut self, owner: &ShardOwner) -> bool {
+        self.map.as_mut().is_some_and(|map| map.forget(owner))
+    }
+
     /// Takes in recovered parts, and returns the shards that have lost their owners. `None` if nothing is new.
     pub(crate) fn learn_recoveries(&mut self, parts: &[(Part, Term)]) -> Option<Vec<ShardId>> {
         let founded = parts.first()?.0.founded();

@@ -5,6 +5,7 @@ mod certificates;
 mod closed;
 mod console;
 mod creations;
+mod disagreement;
 mod edge;
 mod encryption;
 mod entities;
@@ -287,7 +288,8 @@ async fn nodes_of_another_cluster_or_number_of_shards_are_not_listened_to() {
 
     let seams = Seams::simulated(2);
     let first = ScriptedNode::start(&seams, "node-1:1", CLUSTER, SHARDS, owners("node-1:1", 1)).await;
-    let nodes = vec!["node-1:1".to_owned(), "stranger:1".to_owned()];
+    let _second = ScriptedNode::start(&seams, "node-2:1", CLUSTER, SHARDS, Vec::new()).await;
+    let nodes = ["node-1:1", "node-2:1", "stranger:1"].map(str::to_owned).into();
     let gateway = gateway(&seams, Config { nodes, ..Config::default() }).await;
     gateway.ready().await;
     let stranger = ScriptedNode::start(&seams, "stranger:1", ClusterId(8), SHARDS, owners("stranger:1", 9)).await;

@@ -99,13 +99,16 @@ async fn the_gateway_does_not_alternate_between_two_clusters() {
     pass(&seams, 40).await;
     let old = old_node(&seams).await;
     pass(&seams, 2).await;
-    assert_eq!((add(&seams).await, old.asked(), new.asked()), (200, 1, 0), "it was only cut off");
+    assert_eq!((add(&seams).await, old.asked(), new.asked()), (503, 0, 0), "neither cluster has most seeds");
+    drop(new);
+    pass(&seams, 15).await;
+    assert_eq!((add(&seams).await, old.asked()), (200, 1), "it was only cut off");
 
+    let new = new_node(&seams, SECOND, cluster("shop", 2)).await;
     drop(old);
     pass(&seams, 65).await;
+    assert_eq!((add(&seams).await, new.asked()), (200, 1));
     let old = old_node(&seams).await;
-    pass(&seams, 2).await;
-    assert_eq!((add(&seams).await, old.asked(), new.asked()), (200, 0, 1));
 
     drop(new);
     pass(&seams, 90).await;

@@ -290,6 +290,7 @@ impl Handler for Script {
             Request::Report | Request::BriefReport if self.hides.load(Ordering::Relaxed) => {
                 return self.hanging.lock().push(incoming);
             }
+            Request::Results(_) => return incoming.reply.send(Bytes::new()),
             Request::Via { .. } => return incoming.reply.send(Outcome::NotSent.encode().unwrap()),
             Request::BriefReport => return send_report(incoming, self.report().brief()),
             Request::Report => {
@@ -457,7 +458,9 @@ fn answer(incoming: Incoming) {
         | Request::Overload(_)
         | Request::Activity(_)
         | Request::Changes(_) => return,
-        Request::Report | Request::BriefReport | Request::Owners => panic!("these are answered before"),
+        Request::Report | Request::BriefReport | Request::Owners | Request::Results(_) => {
+            panic!("these are answered before")
+        }
         Request::Feed(_) | Request::Query(_) | Request::ListStates(_) => panic!("these need `Does::Say`"),
         Request::Replica { .. }
         | Request::Merge(_)

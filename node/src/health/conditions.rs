@@ -5,10 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use berth_shared::ids::NodeId;
+use berth_shared::protocol::results::Results;
 use berth_shared::seam::BootInstant;
 use berth_shared::views::finding::{Code, Finding};
 use parking_lot::Mutex;
 
+use super::results::{Rating, Reports};
 use super::strain::THROTTLED_FROM;
 use crate::transport::poll::{Cause, Condition};
 
@@ -21,6 +23,7 @@ pub(crate) struct Conditions(Mutex<Known>);
 #[derive(Debug, Default)]
 struct Known {
     own: Condition,
+    reports: Reports,
     /// The peers that are polled every second.
     watched: BTreeSet<NodeId>,
     /// Each with the time of its arrival. Bounded by the nodes that were heard within [`REMEMBERED_FOR`].
@@ -46,6 +49,15 @@ impl Conditions {
         self.0.lock().peers.insert(node, (now, condition));
     }
 
+    pub(crate) fn hear_results(&self, results: Results, now: BootInstant) {
+        self.0.lock().reports.hear(results, now);
+    }
+
+    /// How well this node serves, as the gateways see it.
+    pub(crate) fn rating(&self, now: BootInstant) -> Rating {
+        self.0.lock().reports.rating(now)
+    }
+
     /// The conditions that have arrived within `age`.
     pub(crate) fn peers(&self, age: Duration, now: BootInstant) -> BTreeMap<NodeId, Condition> {
         let known = self.0.lock();
@@ -55,7 +67,7 @@ impl Conditions {
 
     /// True if this node or `peer` is so busy that the time of an answer says nothing about the link between them.
     pub(crate) fn is_either_strained(&self, peer: Option<NodeId>) -> bool {
-        let is_strained = |condition: &Condition| condition.is_behind || condition.lateness >= THROTTLED_FROM;
+        let is_strained = |condition: &Condition| condition.lateness >= THROTTLED_FROM;
         let known = self.0.lock();
 
         is_strained(&known.own)
@@ -100,9 +112,9 @@ pub(crate) fn explained(cause: Cause) -> &'static str {
             "is unreachable: it can call other nodes, but they cannot connect to its peer port, so it leaves its shards to \
              them. Check firewalls and network policies, or replace the node"
         }
-        Cause::Starved => {
-            "is starved: it could not keep up, while it used less processor time than other nodes, so it leaves its shards to \
-             them for a while. Check its processor limit, and what else runs on its machine"
+        Cause::Slow => {
+            "is slow: far more of its requests were late or failed than at other nodes, although it did no more work, so it \
+             leaves its shards to them for a while. Check its disk, its network, and its limits on processor time and open files"
         }
     }
 }

@@ -22,6 +22,7 @@ pub(crate) mod poll;
 pub(crate) mod pressure;
 mod raising;
 pub(crate) mod refolds;
+pub(crate) mod results;
 pub(crate) mod round_trips;
 pub(crate) mod shard_sizes;
 pub(crate) mod shortage;

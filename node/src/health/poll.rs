@@ -11,6 +11,7 @@ use std::time::Duration;
 use berth_shared::cluster_version::ClusterVersion;
 use berth_shared::ids::NodeId;
 use berth_shared::protocol::peer::{self, Class};
+use berth_shared::protocol::results::Results;
 use berth_shared::round_trip::TimeLimit;
 use berth_shared::seam::Seams;
 use futures_util::StreamExt;
@@ -75,6 +76,16 @@ impl Poll {
 
         self.hear(from, greeting);
         Some(self.greeting(from))
+    }
+
+    /// Takes a gateway's report about this node, or passes one about a peer on to it.
+    pub(crate) async fn deliver(self: Arc<Self>, results: Results) {
+        let node = results.node;
+        if node == self.links.node {
+            self.conditions.hear_results(results, self.seams.clock.now());
+        } else if self.links.peers.version(node) >= Some(ClusterVersion::RESULTS) {
+            self.ask::<()>(node, &NodeRequest::Results(results)).await;
+        }
     }
 
     /// A journal does not go back while its node runs. So a caller whose mark exceeds it only after the first exchange has

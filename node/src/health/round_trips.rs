@@ -1,6 +1,6 @@
 //! Measures the round trips to other nodes, and reports links that are slower than `cluster.round_trip`. Only the fastest of many
 //! answers counts, because load delays single answers, and distance delays all of them. A node that lacks processor time delays
-//! all of them too, so a slow round is discarded while either end is behind or throttled, together with the rounds before it.
+//! all of them too, so a slow round is discarded while either end is throttled, together with the rounds before it.
 //!
 //! A node that is too far for the greeting's time limit has no connection. It is measured over one of its own with more
 //! patience, so that the report also comes when the distance keeps the cluster from forming.

@@ -19,7 +19,8 @@ use crate::cluster::membership::DiskHealth;
 use crate::entity::script::Host;
 use crate::health::conditions::{REMEMBERED_FOR, explained};
 use crate::health::load::processor_time;
-use crate::health::strain::{Meter, Sample, THROTTLED_FROM};
+use crate::health::results::Rating;
+use crate::health::strain::{Meter, THROTTLED_FROM};
 use crate::links::Links;
 use crate::shard::table::Replica;
 use crate::transport::poll::{Cause, Condition};
@@ -65,21 +66,22 @@ impl Comparison {
 
     fn check(&mut self, standing: &Standing, now: BootInstant, passed: Duration) {
         let (links, conditions) = (&standing.links, &standing.conditions);
-        let queues =
-            links.shard_table.all().iter().map(|hosted| (hosted.shard.id(), hosted.shard.read_queue())).collect();
-        let processor = processor_time(&self.seams, self.scripts.as_deref());
-        let strain = self.meter.add(Sample { at: now, processor, queues });
+        let millicores = self.meter.add_use(processor_time(&self.seams, self.scripts.as_deref()), now);
+        let rating = conditions.rating(now);
+        let members = links.gossip.members().borrow().clone();
 
         let (groups, recent) = (groups(links), conditions.peers(REMEMBERED_FOR, now));
         let lateness = self.meter.lateness();
         let view = View {
             this: links.node,
-            is_behind: strain.is_widespread,
-            millicores: strain.millicores,
-            // A node that is starting has yet to get its shards.
-            lateness: if standing.is_integrated.load(Ordering::Relaxed) { lateness } else { Duration::ZERO },
+            // An unusable disk has its own remedy, which ends as soon as the disk works.
+            rating: if standing.faults.is_unusable() { Rating::Good } else { rating },
+            millicores,
+            is_any_peer_overloaded: members
+                .iter()
+                .any(|member| member.node != links.node && member.facts.is_overloaded),
             peers: &conditions.peers(self.seams.time(CURRENT_FOR), now),
-            starved_peer: recent.iter().find(|(_, peer)| peer.gives_way == Some(Cause::Starved)).map(|(node, _)| *node),
+            slow_peer: recent.iter().find(|(_, peer)| peer.gives_way == Some(Cause::Slow)).map(|(node, _)| *node),
             groups: &groups,
         };
         let verdict = self.policy.decide(&view, passed);
@@ -94,8 +96,8 @@ impl Comparison {
         voters.remove(&links.node);
         let own = Condition {
             is_fit: self.is_fit(standing),
-            is_behind: strain.is_behind,
-            millicores: strain.millicores,
+            is_behind: rating >= Rating::Behind,
+            millicores,
             lateness,
             unreached: voters.iter().copied().filter(|voter| !links.peers.is_connected(*voter)).collect(),
             gives_way: self.verdict.cause,

@@ -1,5 +1,5 @@
 //! Leaves a node's shards to nodes that are better off: if it cannot use its disk, or if [`super::worse_off`] finds it unreachable or
-//! starved. It announces that it is slow, transfers its shards, and stands for no election while the others have a majority. It
+//! slow. It announces that it is slow, transfers its shards, and stands for no election while the others have a majority. It
 //! keeps voting.
 //!
 //! A node announces a slow disk well before it gives way, and nobody gives way to such a node. So if all disks are slow, every shard
@@ -57,7 +57,7 @@ pub(crate) async fn run(
             slow_until = now + SLOW_FOR;
         }
         let verdict = comparison.verdict(&standing);
-        let health = match (now < slow_until || verdict.cause == Some(Cause::Starved), is_worn_out) {
+        let health = match (now < slow_until || verdict.cause == Some(Cause::Slow), is_worn_out) {
             (true, _) => DiskHealth::Slow,
             (false, true) => DiskHealth::WornOut,
             (false, false) => DiskHealth::Fine,

@@ -5,44 +5,43 @@
 //!
 //! - A node is *unreachable* if the other voters of a shard reach each other, but none of them reaches it. Its own calls still keep
 //!   them from electing anybody.
-//! - A node is *starved* if it is behind, the other voters are not, and it uses clearly less processor time than they do. A hot
-//!   entity raises the use of its owner, and equally slow nodes are all behind, so neither moves a shard.
-//! - A node may be too starved to fall behind, because it loses each shard in an election before a queue can form. It would be handed
-//!   its shards again and again. So it also counts as behind while it lacks a planned shard, and its timers wake much later than
-//!   those of the others.
+//! - A node is *slow* if its [results](crate::health::results) are much worse than those of the others, whatever the cause,
+//!   unless it does more work than they do. Counts of requests do not show the work for expensive entities, messages or
+//!   queries, so using more processor time excuses a node too. Such work would only follow the shards to their next owner.
 //!
-//! Without shards, a starved node looks healthy. So it returns after a period that doubles with each relapse. It returns early if
+//! Without shards, a slow node looks healthy. So it returns after a period that doubles with each relapse. It returns early if
 //! its successors cannot carry the load, and then keeps its shards for that period.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use berth_shared::ids::{NodeId, ShardId};
+use berth_shared::protocol::results;
 
-use crate::health::strain::THROTTLED_FROM;
+use crate::health::results::Rating;
 use crate::transport::poll::{Cause, Condition};
 
 /// Time for which a cause must last.
 const LASTS: Duration = Duration::from_secs(10);
-/// The first and the longest period for which a starved node stands aside. After the longest without a relapse, it begins anew.
+/// The first and the longest period for which a slow node stands aside. After the longest without a relapse, it begins anew.
 const PERIOD_MIN: Duration = Duration::from_mins(5);
 const PERIOD_MAX: Duration = Duration::from_hours(1);
-/// A starved node uses less than this share of each better voter's processor time. Equal quotas never differ by that much.
-const USE_PERCENT_MAX: u64 = 80;
-/// Its timers wake at least this many times as late as those of each other voter, if they are the only sign.
-const LATENESS_FACTOR: u32 = 3;
+/// Bad results must last longer, because the reports still show a fault that has ended.
+const SLOW_LASTS: Duration = LASTS.saturating_add(results::WINDOW);
+/// Equal work takes processor times that differ by up to this factor, and by this much on nearly idle nodes.
+const USE_FACTOR: f64 = 1.25;
+const IDLE_MILLICORES: f64 = 10.0;
 
 #[derive(Debug)]
 pub(super) struct View<'a> {
     pub(super) this: NodeId,
-    /// True if most of this node's busy shards are behind.
-    pub(super) is_behind: bool,
+    pub(super) rating: Rating,
     pub(super) millicores: u32,
-    pub(super) lateness: Duration,
+    pub(super) is_any_peer_overloaded: bool,
     /// What peers have said within the last few seconds.
     pub(super) peers: &'a BTreeMap<NodeId, Condition>,
-    /// The lowest id among all other nodes that give way because they are starved.
-    pub(super) starved_peer: Option<NodeId>,
+    /// The lowest id among all other nodes that give way because they are slow.
+    pub(super) slow_peer: Option<NodeId>,
     /// The groups in which this node votes.
     pub(super) groups: &'a [Group],
 }
@@ -73,7 +72,7 @@ pub(super) struct Policy {
 #[derive(Debug)]
 enum Phase {
     Serving {
-        starved_for: Duration,
+        slow_for: Duration,
         lasted: Duration,
     },
     /// `given` are the shards that were this node's when it gave way.
@@ -90,7 +89,7 @@ enum Phase {
 
 impl Default for Phase {
     fn default() -> Self {
-        Self::Serving { starved_for: Duration::ZERO, lasted: Duration::ZERO }
+        Self::Serving { slow_for: Duration::ZERO, lasted: Duration::ZERO }
     }
 }
 
@@ -99,33 +98,33 @@ impl Policy {
     pub(super) fn decide(&mut self, view: &View<'_>, passed: Duration) -> Verdict {
         let is_unreachable = view.groups.iter().any(|group| view.is_unreachable_in(group));
         self.unreachable_for = if is_unreachable { self.unreachable_for + passed } else { Duration::ZERO };
-        self.follow_starvation(view, passed);
+        self.follow_results(view, passed);
 
         let cause = match self.phase {
             _ if self.unreachable_for >= LASTS => Cause::Unreachable,
-            Phase::Aside { .. } => Cause::Starved,
+            Phase::Aside { .. } => Cause::Slow,
             _ => return Verdict::default(),
         };
-        let concerned = view.groups.iter().filter(|group| cause == Cause::Starved || view.is_unreachable_in(group));
+        let concerned = view.groups.iter().filter(|group| cause == Cause::Slow || view.is_unreachable_in(group));
         let left = concerned.filter_map(|group| Some((group.shard, view.majority(group, |peer| peer.is_fit)?)));
         Verdict { cause: Some(cause), left: left.collect() }
     }
 
-    fn follow_starvation(&mut self, view: &View<'_>, passed: Duration) {
+    fn follow_results(&mut self, view: &View<'_>, passed: Duration) {
         match &mut self.phase {
-            Phase::Serving { starved_for, lasted } => {
+            Phase::Serving { slow_for, lasted } => {
                 *lasted += passed;
                 if *lasted >= PERIOD_MAX {
                     self.period = Duration::ZERO;
                 }
 
-                // A starved node loses an election now and then, and is briefly not behind. That only delays the verdict.
-                *starved_for = match (view.is_behind || view.is_too_slow_to_own(), view.has_better_peers()) {
-                    (true, true) => *starved_for + passed,
-                    (true, false) => Duration::ZERO,
-                    (false, _) => starved_for.saturating_sub(passed),
+                // A slow node loses its shards or misses a poll now and then. That only delays the verdict.
+                *slow_for = match view.is_slow() {
+                    Some(true) => *slow_for + passed,
+                    Some(false) => slow_for.saturating_sub(2 * passed),
+                    None => *slow_for,
                 };
-                if *starved_for >= LASTS {
+                if *slow_for >= SLOW_LASTS {
                     self.period = (self.period * 2).clamp(PERIOD_MIN, PERIOD_MAX);
                     let given = view.owned().map(|group| group.shard).collect();
                     self.phase = Phase::Aside { lasted: Duration::ZERO, given, successor_behind_for: Duration::ZERO };
@@ -138,7 +137,7 @@ impl Policy {
 
                 if *successor_behind_for >= LASTS {
                     self.phase = Phase::Barred { lasted: Duration::ZERO };
-                } else if *lasted >= self.period || view.starved_peer.is_some_and(|peer| peer < view.this) {
+                } else if *lasted >= self.period || view.slow_peer.is_some_and(|peer| peer < view.this) {
                     self.phase = Phase::default();
                 }
             }
@@ -158,11 +157,25 @@ impl View<'_> {
         self.groups.iter().filter(|group| [group.owner, group.planned_owner].contains(&Some(self.this)))
     }
 
-    fn is_too_slow_to_own(&self) -> bool {
-        let is_prompt = |peer: &Condition| peer.lateness.saturating_mul(LATENESS_FACTOR) <= self.lateness;
-        let is_lost = |group: &Group| group.owner != Some(self.this) && self.majority(group, is_prompt).is_some();
+    /// `None` if gateways or peers have said too little.
+    fn is_slow(&self) -> Option<bool> {
+        let is_heard = |group: &Group| self.others(group).count() > group.voters.len() / 2;
+        match self.rating {
+            Rating::Unknown => None,
+            Rating::Good | Rating::Behind => Some(false),
+            Rating::Slow | Rating::Failing => self.owned().any(is_heard).then(|| self.has_better_peers()),
+        }
+    }
 
-        self.lateness >= THROTTLED_FROM && self.owned().any(is_lost)
+    /// The more the results look like those of an overload, the less work excuses them. In a flood of requests to all shards,
+    /// the whole queue forms at one node, although the others work just as hard.
+    fn is_excused_beside(&self, peer: &Condition) -> bool {
+        let (own, theirs) = (f64::from(self.millicores), f64::from(peer.millicores));
+        match self.rating {
+            Rating::Failing => own > theirs * USE_FACTOR + IDLE_MILLICORES,
+            _ if self.is_any_peer_overloaded => own * USE_FACTOR >= theirs,
+            _ => own > theirs,
+        }
     }
 
     /// The other voters of a group that have said how they are.
@@ -188,14 +201,13 @@ impl View<'_> {
 
     /// True if most of this node's shards have voters that would serve them better, and no other node has given way to them.
     fn has_better_peers(&self) -> bool {
-        let uses_more =
-            |peer: &Condition| u64::from(self.millicores) * 100 < u64::from(peer.millicores) * USE_PERCENT_MAX;
         let is_better_served = |group: &&Group| {
             self.others(group).all(|(_, peer)| !peer.is_behind)
-                && self.majority(group, |peer| peer.is_fit && uses_more(peer)).is_some()
+                && !self.others(group).all(|(_, peer)| self.is_excused_beside(peer))
+                && self.majority(group, |peer| peer.is_fit).is_some()
         };
 
-        self.starved_peer.is_none() && self.owned().filter(is_better_served).count() * 2 > self.owned().count()
+        self.slow_peer.is_none() && self.owned().filter(is_better_served).count() * 2 > self.owned().count()
     }
 
     fn is_any_owner_behind(&self, shards: &BTreeSet<ShardId>) -> bool {

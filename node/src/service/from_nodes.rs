@@ -9,6 +9,7 @@ use berth_shared::ids::{NodeId, ShardId, Term};
 use berth_shared::key::EntityKey;
 use berth_shared::part::Part;
 use berth_shared::protocol::peer::{self, Incoming, Reply};
+use berth_shared::protocol::results::Results;
 
 use super::{Service, deliveries};
 use crate::cluster::reconcile::{Admission, prepare_split};
@@ -68,6 +69,7 @@ impl Service {
             Ok(NodeRequest::Incarnation { shard }) => send(reply, &self.incarnations.latest(shard)),
             Ok(NodeRequest::JournalProgress) => send(reply, &self.poll.own.progress()),
             Ok(NodeRequest::Poll(greeting)) => self.answer_poll(peer.node, greeting, reply),
+            Ok(NodeRequest::Results(results)) => self.take_results(results, reply),
             Ok(NodeRequest::Positions { shards }) => self.report_positions(&shards, reply),
             Ok(NodeRequest::PrepareSplit { part }) => self.prepare_split(part, reply),
             Ok(NodeRequest::Splits(ask)) => self.send_later(reply, (self.splits)(ask)),
@@ -95,11 +97,18 @@ impl Service {
         }
     }
 
+    /// A report is passed on only once. It may be about a former node at this address.
+    fn take_results(&self, results: Results, reply: Reply) {
+        if results.node == self.owners.node() {
+            self.send_later(reply, self.poll.clone().deliver(results));
+        }
+    }
+
     fn report_positions(&self, shards: &[ShardId], reply: Reply) {
         send(reply, &confirming::positions(&self.shard_table, &self.journal, &self.groups.gate(), shards));
     }
 
-    fn send_later<T: Serialize>(&self, reply: Reply, answer: impl Future<Output = T> + Send + 'static) {
+    pub(super) fn send_later<T: Serialize>(&self, reply: Reply, answer: impl Future<Output = T> + Send + 'static) {
         self.seams.spawner.spawn(async move { send(reply, &answer.await) });
     }
 

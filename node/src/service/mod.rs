@@ -310,6 +310,7 @@ impl Service {
                 self.respond_later(reply, self.deployments.clone().answer(ask), Response::Deployment);
             }
             Request::Undelete { shard, principal, ask } => self.undelete(shard, principal, ask, reply),
+            Request::Results(results) => self.send_later(reply, self.poll.clone().deliver(results)),
             Request::Overload(report) => {
                 overload::note(&self.shard_table, report, self.seams.clock.now());
                 self.metrics.shed_commands.add(report.commands);

@@ -35,11 +35,11 @@ pub struct Mark {
 pub struct Condition {
     /// True if it is ready, and nothing speaks against giving it shards.
     pub is_fit: bool,
-    /// True if its commands wait longer than the gateways accept, or it refuses some for that reason.
+    /// True if many of its requests are late, refused or unanswered.
     pub is_behind: bool,
     /// Its recent use of the processor, in thousandths of a core.
     pub millicores: u32,
-    /// How late its timers usually wake. That shows a lack of processor time even on a node without shards.
+    /// How late its timers usually wake. If they are late, so are its answers, whatever the link.
     pub lateness: Duration,
     /// The other voters of its shards to which it has no connection; ascending.
     pub unreached: Vec<NodeId>,
@@ -51,8 +51,8 @@ pub struct Condition {
 pub enum Cause {
     /// It can call other nodes, but they cannot call it.
     Unreachable,
-    /// It gets less processor time than it needs, while the others have enough.
-    Starved,
+    /// Its results are much worse than those of the others, although it does no more work.
+    Slow,
 }
 
 /// How far one replica has come.

@@ -101,6 +101,8 @@ pub enum NodeRequest<'a> {
     Positions { shards: Vec<ShardId> },
     /// A request of the node's module `penalties`, about commands that hang or crash a node. Since version 21.
     Penalties(&'a [u8]),
+    /// A gateway's report about the receiver, which the sender passes on. Answered with nothing. Since version 22.
+    Results(berth_shared::protocol::results::Results),
 }
 
 /// The newest events of a replica.

@@ -22,6 +22,7 @@ use crate::protocol::peer;
 use crate::protocol::presence;
 use crate::protocol::query;
 use crate::protocol::replicas;
+use crate::protocol::results::Results;
 use crate::protocol::sequence::Sequence;
 use crate::protocol::shard_map::ShardOwner;
 use crate::protocol::shard_set::ShardSet;
@@ -181,6 +182,8 @@ pub enum Request<'a> {
     Overload(#[serde(borrow)] Overload<'a>),
     /// Answered with [`Response::Activity`]. Since version 22.
     Activity(activity_view::Ask),
+    /// Answered with no bytes. Since version 22.
+    Results(Results),
 }
 
 impl Request<'_> {

@@ -11,6 +11,7 @@ pub mod presence;
 pub mod query;
 pub mod relay;
 pub mod replicas;
+pub mod results;
 pub mod sequence;
 pub mod session;
 pub mod shard_map;

@@ -11,6 +11,10 @@ use crate::ids::{LogIndex, NodeId, ShardId, Term};
 use crate::part::Part;
 use crate::planted::{self, Bug};
 
+/// Terms per incarnation of a shard, as a power of two: more elections than any has. The consensus adapter accepts terms up
+/// to 2³² ahead of its own, so a new member can join after some thousands of recoveries.
+pub const INCARNATION_BITS: u32 = 20;
+
 /// One row of the shard map.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ShardOwner {
@@ -34,6 +38,8 @@ pub struct ShardMap {
     known: u16,
     /// Parts that were recovered, each with the first term that counts for its keys.
     recovered: BTreeMap<Part, Term>,
+    /// The incarnation of the last forgotten owner of each shard.
+    forgotten: BTreeMap<ShardId, u64>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -47,7 +53,7 @@ impl ShardMap {
     /// The map of a cluster that was founded with `founded` shards, from 1 to [`crate::part::SHARDS_MAX`].
     pub fn new(founded: u16) -> Self {
         let shards = Part::all(founded, founded).map(|part| Some(ShardEntry { part, owner: None })).collect();
-        Self { founded, shards, known: founded, recovered: BTreeMap::new() }
+        Self { founded, shards, known: founded, recovered: BTreeMap::new(), forgotten: BTreeMap::new() }
     }
 
     /// The number of shards with which the cluster was founded.
@@ -112,7 +118,9 @@ impl ShardMap {
 
     /// Takes in that the shard of `owner` exists, and `owner` if it is newer than the known one. True if the map changed.
     pub fn learn(&mut self, owner: ShardOwner) -> bool {
-        if owner.term < self.first_term(owner.shard) {
+        let is_outlived =
+            self.forgotten.get(&owner.shard).is_some_and(|known| (owner.term >> INCARNATION_BITS) < *known);
+        if is_outlived || owner.term < self.first_term(owner.shard) {
             return false;
         }
         self.grow_to(owner.shard);
@@ -124,6 +132,17 @@ impl ShardMap {
             *slot = Some(owner);
         }
         newer
+    }
+
+    /// Removes `owner`, so that one of an older term can follow. It must still be of the same incarnation, because former
+    /// members may serve a shard as it was before a recovery. True if the map changed.
+    pub fn forget(&mut self, owner: &ShardOwner) -> bool {
+        let Some(Some(entry)) = self.shards.get_mut(usize::from(owner.shard.0)) else { return false };
+        let was_known = entry.owner.take_if(|known| *known == *owner).is_some();
+        if was_known {
+            self.forgotten.insert(owner.shard, owner.term >> INCARNATION_BITS);
+        }
+        was_known
     }
 
     /// Takes in that `part` holds all its keys from `term` on, and returns the shards whose owners are void because of that.

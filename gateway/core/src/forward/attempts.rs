@@ -16,6 +16,7 @@ use bytes::Bytes;
 
 use super::acting::would_create;
 use super::admitting::{Admitted, Destination};
+use super::scoring::Score;
 use super::target::{Target, Time, at_owner_too, busy, is_at_replica};
 use super::verdict::{Attempt, AttemptHistory, Operation, Verdict};
 use super::{ATTEMPT_TIME_MIN, ATTEMPT_TRIPS, Acting, Forward, Reply};
@@ -84,6 +85,7 @@ impl<N: Nodes> Forward<N> {
                 break;
             }
             attempts += 1;
+            let score = if attempts == 1 { Score::begin(self, operation, target, time) } else { None };
             let Call { shard, asked, span, result } =
                 self.call((history, acting, replacements), target, attempts, time, &mut admitted, &mut encode).await;
             let attempt = match &result {
@@ -100,6 +102,9 @@ impl<N: Nodes> Forward<N> {
             let owner = owner(&table, target);
             // After a split, the key's new shard often has the same owner.
             let moved = owner.is_some_and(|owner| owner.shard != shard || Some(&owner.address) != asked.as_ref());
+            if let Some(score) = score {
+                score.end(attempt, moved);
+            }
             let verdict = history.judge(attempt, moved);
             // A request that a node may still be working on keeps its place, also during pauses. So a silent node cannot
             // accumulate more requests than its limit.

@@ -15,6 +15,7 @@ pub(crate) mod query;
 mod reads;
 pub(crate) mod replicas;
 pub(crate) mod scatter;
+mod scoring;
 mod survival;
 mod target;
 mod verdict;

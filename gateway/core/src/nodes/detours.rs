@@ -139,6 +139,7 @@ impl Connections {
         let relayed = relay::open(&frame).ok()?;
 
         let Ok(Response::Owners { shards, owners }) = peer::decode(&relayed.answer) else { return None };
+        self.drop_denied(address, &owners);
         self.take_in_owners(through.address(), shards, owners);
 
         Some(Detour {

@@ -1,15 +1,19 @@
 //! Asks nodes for shard owners when the gateway's map may be stale. Owners push changes themselves, so this only repairs lost
-//! pushes. All waiting requests share one inquiry.
+//! pushes, and drops owners that are [denied](super::denials). All waiting requests share one inquiry.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use berth_shared::protocol::message::{Request, Response};
 use berth_shared::protocol::peer::{self, Client};
+use berth_shared::protocol::shard_map::ShardOwner;
 use berth_shared::round_trip::TimeLimit;
 use futures_util::future::join_all;
+use parking_lot::Mutex;
 
-use super::Connections;
+use super::denials::Denials;
+use super::{Change, Connections};
 
 /// Minimum time between two inquiries.
 const INQUIRY_INTERVAL: Duration = Duration::from_millis(250);
@@ -25,6 +29,7 @@ pub(super) struct Inquiry {
     began: AtomicU64,
     /// Rotation through the nodes, [`ASKED_MAX`] per inquiry.
     turn: AtomicUsize,
+    denials: Mutex<Denials>,
 }
 
 impl Connections {
@@ -58,10 +63,28 @@ impl Connections {
             let answer = client.call(request.clone(), deadline).await.ok()?;
             let Ok(Response::Owners { shards, owners }) = peer::decode(&answer) else { return None };
             // Each response is processed as it arrives, so that a stopped node delays only itself.
+            self.drop_denied(client.address(), &owners);
             self.take_in_owners(client.address(), shards, owners);
             Some(())
         });
         join_all(asked).await;
+    }
+
+    /// Takes all owners that the node at `from` knows, and drops those that have been denied for long enough.
+    pub(super) fn drop_denied(&self, from: &str, named: &[ShardOwner]) {
+        self.change(|snapshot| {
+            let is_reachable = |address: &str| snapshot.line(address).is_some_and(|line| line.version().is_some());
+            let now = self.seams.clock.now();
+            let mut denied = self.inquiry.denials.lock().hear((from, named), &snapshot.table, is_reachable, now);
+            denied.retain(|owner| Arc::make_mut(&mut snapshot.table).forget(owner));
+            if denied.is_empty() {
+                return Change::Nothing;
+            }
+
+            tracing::info!(node = %from, shards = denied.len(), "forgetting owners that a node keeps denying");
+            self.metrics.map_changes.increment();
+            Change::Owners(denied.iter().map(|owner| owner.shard).collect())
+        });
     }
 
     pub(super) fn connected_clients(&self) -> Vec<Client> {

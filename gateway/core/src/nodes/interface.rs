@@ -5,8 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use berth_shared::cluster_version::ClusterVersion;
-use berth_shared::ids::{ClusterId, ShardId};
+use berth_shared::ids::{ClusterId, NodeId, ShardId};
 use berth_shared::key::EntityKey;
+use berth_shared::protocol::results::Tally;
 use berth_shared::protocol::shard_map::ShardOwner;
 use berth_shared::seam::BootInstant;
 use bytes::Bytes;
@@ -31,6 +32,14 @@ pub(crate) trait Nodes: Send + Sync + 'static {
     /// Reports that an owner is unknown or could not be reached where the map has it, so that a change may have been missed.
     /// Returns at once; the inquiry that follows updates the map.
     fn report_stale_map(&self);
+
+    /// Counts a request towards the results of the node that owned its shard.
+    fn count_result(&self, _node: NodeId, _shard: ShardId, _tally: Tally) {}
+
+    /// True while no call is made, because the configured nodes belong to different clusters.
+    fn has_mixed_clusters(&self) -> bool {
+        false
+    }
 
     /// The address of some node. Every `turn` selects another one, if there are more.
     fn anyone(&self, turn: u32) -> Option<String>;

@@ -1,9 +1,11 @@
 //! Connections to nodes: one data connection per address, from the configuration, the members that nodes report, and the shard
 //! map. Also holds the snapshot of the map that requests are routed by.
 //!
-//! Of two updates for a shard, the one with the higher term and index wins.
+//! Of two updates for a shard, the one with the higher term and index wins, unless it keeps being [denied](denials).
 
+mod census;
 mod count;
+mod denials;
 mod detours;
 mod inquiry;
 mod interface;
@@ -13,6 +15,7 @@ mod polls;
 mod pushes;
 mod replicas;
 mod reports;
+mod results;
 mod seeds;
 mod startup;
 mod successor;
@@ -21,16 +24,17 @@ mod watch;
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::pin::pin;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use berth_shared::cluster_version::ClusterVersion;
-use berth_shared::ids::{ClusterId, ShardId};
+use berth_shared::ids::{ClusterId, NodeId, ShardId};
 use berth_shared::key::EntityKey;
 use berth_shared::net::seeds::Seeds;
 use berth_shared::protocol::peer::{self, Class, Client, Identity, Pushed, Role};
+use berth_shared::protocol::results::Tally;
 use berth_shared::protocol::shard_map::ShardOwner;
 use berth_shared::seam::{BootInstant, Seams};
 use bytes::Bytes;
@@ -39,6 +43,8 @@ use tokio::sync::{Notify, mpsc};
 
 use crate::metrics::Metrics;
 use crate::router::Table;
+use census::Census;
+pub(crate) use census::MIXED_CLUSTERS;
 use inquiry::Inquiry;
 pub(crate) use interface::{CallError, Histories, Nodes};
 use line::{Detour, Line};
@@ -47,6 +53,7 @@ use polls::Polls;
 use replicas::Replicas;
 use startup::Startup;
 use successor::Succession;
+pub(crate) use watch::Routing;
 
 /// The implementation of [`Nodes`] over the network.
 #[derive(Debug)]
@@ -62,11 +69,15 @@ pub(crate) struct Connections {
     pushes: mpsc::Sender<Pushed>,
     /// True while the snapshot has `news`.
     mapped: tokio::sync::watch::Sender<bool>,
-    routable: tokio::sync::watch::Sender<bool>,
+    routable: tokio::sync::watch::Sender<Routing>,
     /// True when no node has been connected for a while.
     lost: AtomicBool,
     /// Why the gateway follows none of the clusters at its seeds, while its own is gone.
     refusal: Mutex<Option<String>>,
+    census: Mutex<Census>,
+    /// True while the census forbids serving.
+    is_mixed: AtomicBool,
+    results: Mutex<results::Round>,
     inquiry: Inquiry,
     polls: Polls,
     metrics: Arc<Metrics>,
@@ -154,9 +165,12 @@ impl Connections {
             changing: Mutex::new(()),
             pushes,
             mapped: tokio::sync::watch::Sender::new(false),
-            routable: tokio::sync::watch::Sender::new(false),
+            routable: tokio::sync::watch::Sender::new(Routing::NoCluster),
             lost: AtomicBool::new(false),
             refusal: Mutex::new(None),
+            census: Mutex::default(),
+            is_mixed: AtomicBool::new(false),
+            results: Mutex::default(),
             inquiry: Inquiry::default(),
             polls: Polls::default(),
             metrics,
@@ -167,6 +181,7 @@ impl Connections {
         seams.spawner.spawn(watch::watch(Arc::downgrade(&connections), seams.clone()));
         seams.spawner.spawn(count::remind(Arc::downgrade(&connections), seams.clone()));
         seams.spawner.spawn(detours::maintain(Arc::downgrade(&connections), seams.clone()));
+        seams.spawner.spawn(results::report(Arc::downgrade(&connections), seams.clone()));
         if connections.config.installation.is_some() {
             seams.spawner.spawn(successor::follow(Arc::downgrade(&connections), seams.clone()));
         }
@@ -195,6 +210,8 @@ impl Connections {
             Change::Owners(shards) => shards,
         };
         self.seams.round_trip.set(snapshot.replicas.round_trip());
+        // First, because the connections to nodes of other clusters are about to be closed.
+        self.take_census(&snapshot);
         self.connect(&mut snapshot);
         snapshot.judge_startup();
         let has_other_shards = snapshot.table.known() != known_before;
@@ -247,6 +264,11 @@ impl Connections {
         }
         snapshot.clients = Arc::new(clients);
         self.polls.retain(|address| snapshot.clients.contains_key(address));
+    }
+
+    /// The line for the requests of clients. Every address in the map has one, except those over `nodes_max`.
+    fn serving_line(&self, snapshot: &Snapshot, address: &str) -> Result<Line, CallError> {
+        snapshot.line(address).filter(|_| !self.has_mixed_clusters()).ok_or(CallError::NotExecuted)
     }
 
     fn client(&self, address: String, cluster: Option<ClusterId>) -> Client {
@@ -325,6 +347,15 @@ impl Nodes for Connections {
         self.inquire();
     }
 
+    fn count_result(&self, node: NodeId, shard: ShardId, tally: Tally) {
+        *self.results.lock().entry((node, shard)).or_default() += tally;
+    }
+
+    fn has_mixed_clusters(&self) -> bool {
+        // If its own cluster is gone, requests wait for a successor.
+        self.is_mixed.load(Ordering::Relaxed) && self.snapshot.load().reaches_cluster()
+    }
+
     fn connected(&self) -> Vec<String> {
         let lines = self.snapshot.load().lines();
         lines.iter().filter(|line| line.version().is_some()).map(|line| line.address().to_owned()).collect()
@@ -385,8 +416,7 @@ impl Nodes for Connections {
         deadline: BootInstant,
         given_up: impl Future<Output = ()> + Send,
     ) -> Result<Bytes, CallError> {
-        // Every address in the map has a client, except those over `nodes_max`.
-        let line = self.snapshot.load().line(address).ok_or(CallError::NotExecuted)?;
+        let line = self.serving_line(&self.snapshot.load(), address)?;
         line.call_unless(payload, false, deadline, given_up).await.map_err(|error| failed(address, &error))
     }
 
@@ -399,7 +429,7 @@ impl Nodes for Connections {
     ) -> Result<Bytes, CallError> {
         let line = {
             let snapshot = self.snapshot.load();
-            let Line { client, detour } = snapshot.line(address).ok_or(CallError::NotExecuted)?;
+            let Line { client, detour } = self.serving_line(&snapshot, address)?;
             let next = client.address();
             Line { client: self.polls.client(next, || self.poll_client(next.to_owned(), snapshot.cluster)), detour }
         };

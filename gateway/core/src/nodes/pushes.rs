@@ -41,7 +41,7 @@ impl Connections {
     /// Processes a push.
     fn take_in(&self, pushed: &Pushed) {
         match peer::decode(&pushed.payload) {
-            Ok(Push::Owners { shards, owners }) => self.take_in_owners(&pushed.from, shards, owners),
+            Ok(Push::Owners { shards, owners }) => self.take_in_claims(&pushed.from, shards, owners),
             Ok(Push::Members { members }) => {
                 self.change_as_told(&pushed.from, |snapshot| {
                     let is_connected =
@@ -99,6 +99,19 @@ impl Connections {
 
     fn take_in_replicas(&self, from: &str, shards: u16, report: Report) {
         self.change_as_told(from, |snapshot| Ok(snapshot.hear_replicas(from, shards, report)));
+    }
+
+    /// Learns the shards that the node at `from` owns. If the map contradicts it, the map may be the one that is wrong.
+    fn take_in_claims(&self, from: &str, shards: u16, claims: Vec<ShardOwner>) {
+        let table = self.snapshot.load().table.clone();
+        let is_contradicted = |claim: &ShardOwner| {
+            let differs = |known: &ShardOwner| (known.term, known.node) != (claim.term, claim.node);
+            table.knows(claim) && table.owner(claim.shard).is_some_and(differs)
+        };
+        if claims.iter().any(is_contradicted) {
+            self.inquire();
+        }
+        self.take_in_owners(from, shards, claims);
     }
 
     /// Learns the owners that the node at `from` has named.

@@ -1,5 +1,5 @@
-//! Decides whether requests can be routed: the gateway has started, and a node is connected. Losing all nodes counts only after
-//! a second, because they usually come back at once.
+//! Decides whether requests can be routed: the gateway has started, a node is connected, and the
+//! [census](super::census) allows it. Losing all nodes counts only after a second, because they usually come back at once.
 
 use std::sync::Weak;
 use std::sync::atomic::Ordering;
@@ -16,14 +16,28 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(250);
 /// Time without a connected node after which all nodes count as lost.
 const LOST_AFTER: TimeLimit = TimeLimit::from_secs(1).plus_trips(5);
 
+/// Whether requests can be routed, or why not.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Routing {
+    Possible,
+    NoCluster,
+    MixedClusters,
+}
+
 impl Connections {
     /// Follows whether requests can be routed.
-    pub(crate) fn routable(&self) -> tokio::sync::watch::Receiver<bool> {
+    pub(crate) fn routable(&self) -> tokio::sync::watch::Receiver<Routing> {
         self.routable.subscribe()
     }
 
     pub(super) fn judge_routable(&self) {
-        let routable = self.snapshot.load().has_started() && !self.lost.load(Ordering::Relaxed);
+        let routable = if !self.snapshot.load().has_started() || self.lost.load(Ordering::Relaxed) {
+            Routing::NoCluster
+        } else if self.is_mixed.load(Ordering::Relaxed) {
+            Routing::MixedClusters
+        } else {
+            Routing::Possible
+        };
         self.routable.send_if_modified(|known| std::mem::replace(known, routable) != routable);
     }
 }
@@ -40,11 +54,12 @@ pub(super) async fn watch(connections: Weak<Connections>, seams: Seams) {
             connected_at = now;
         }
         let lost = now.since(connected_at) >= seams.time(LOST_AFTER);
-        if connections.lost.swap(lost, Ordering::Relaxed) != lost {
-            if lost {
-                tracing::warn!("no node connected; the gateway is not ready");
-            }
-            connections.judge_routable();
+        if !connections.lost.swap(lost, Ordering::Relaxed) && lost {
+            tracing::warn!("no node connected; the gateway is not ready");
         }
+
+        let _changing = connections.changing.lock();
+        connections.take_census(&connections.snapshot.load());
+        connections.judge_routable();
     }
 }

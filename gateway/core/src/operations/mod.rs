@@ -55,7 +55,7 @@ use crate::admission::rate::{Quota, Rates};
 use crate::admission::{Access, Admission, LimitReached, Permit};
 use crate::forward::{Forward, Reply};
 use crate::metrics::Metrics;
-use crate::nodes::Nodes;
+use crate::nodes::{MIXED_CLUSTERS, Nodes};
 
 pub(crate) use self::execute::{Executed, arguments};
 pub(crate) use self::read::{HistoryRequest, State, StateRequest};
@@ -96,6 +96,9 @@ pub(crate) struct Operations<N> {
 impl<N: Nodes> Operations<N> {
     /// Admits a request to the gateway. Call it before the body is read, so that bodies in memory are bounded too.
     pub(crate) fn admit(&self) -> Result<Permit, Problem> {
+        if self.forward.nodes().has_mixed_clusters() {
+            return Err(Problem::new(Code::Unavailable, MIXED_CLUSTERS));
+        }
         self.admission.enter().map_err(|limit| self.refuse(limit))
     }
 

@@ -2,10 +2,7 @@
 //! has seen, because lost members may have seen later ones. Pure.
 
 use berth_shared::ids::Term;
-
-/// Terms per block, as a power of two: more elections than any incarnation has. The consensus adapter accepts terms up to 2³²
-/// ahead of its own, so a new member can join after some thousands of recoveries.
-const BLOCK_BITS: u32 = 20;
+use berth_shared::protocol::shard_map::INCARNATION_BITS;
 
 /// True if `term` belongs to an earlier incarnation of a shard than `than`. A replica that has seen the later one does not
 /// answer messages of the earlier one.
@@ -15,12 +12,12 @@ pub fn is_of_earlier_incarnation(term: Term, than: Term) -> bool {
 
 /// The first term of the incarnation after that of `seen`.
 pub fn first_term_after(seen: Term) -> Term {
-    (block(seen) + 1) << BLOCK_BITS
+    (block(seen) + 1) << INCARNATION_BITS
 }
 
 /// The first term of the incarnation that `term` belongs to.
 pub fn first_term_of(term: Term) -> Term {
-    block(term) << BLOCK_BITS
+    block(term) << INCARNATION_BITS
 }
 
 /// Number of recoveries between the incarnations of `term` and of `later`.
@@ -29,7 +26,7 @@ pub fn recoveries_between(term: Term, later: Term) -> u32 {
 }
 
 fn block(term: Term) -> u64 {
-    term >> BLOCK_BITS
+    term >> INCARNATION_BITS
 }
 
 #[cfg(test)]

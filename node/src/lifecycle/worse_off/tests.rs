@@ -10,16 +10,14 @@ const HOUR: u64 = 3600;
 
 struct World {
     policy: Policy,
-    /// True if this node is behind while it owns the shard.
-    is_slow: bool,
+    /// The rating of this node while it owns the shard.
+    rating: Rating,
     millicores: u32,
-    lateness: Duration,
-    /// True if this node has lost the shard in an election.
-    is_deposed: bool,
+    is_any_peer_overloaded: bool,
     peers: BTreeMap<NodeId, Condition>,
     /// True if the first node is behind while it owns the shard.
     is_successor_slow: bool,
-    starved_peer: Option<NodeId>,
+    slow_peer: Option<NodeId>,
     verdict: Verdict,
     /// The seconds at which the shard has changed its owner.
     moves: Vec<u64>,
@@ -31,25 +29,24 @@ impl World {
         let peer = Condition { is_fit: true, millicores: 400, ..Condition::default() };
         Self {
             policy: Policy::default(),
-            is_slow: false,
-            lateness: Duration::ZERO,
-            is_deposed: false,
+            rating: Rating::Good,
+            is_any_peer_overloaded: false,
             millicores: 400,
             peers: BTreeMap::from([(FIRST, peer.clone()), (THIRD, peer)]),
             is_successor_slow: false,
-            starved_peer: None,
+            slow_peer: None,
             verdict: Verdict::default(),
             moves: Vec::new(),
             second: 0,
         }
     }
 
-    fn starved() -> Self {
-        Self { is_slow: true, millicores: 200, ..Self::healthy() }
+    fn slow() -> Self {
+        Self { rating: Rating::Slow, ..Self::healthy() }
     }
 
-    fn deposed() -> Self {
-        Self { is_deposed: true, lateness: Duration::from_millis(40), millicores: 200, ..Self::healthy() }
+    fn failing() -> Self {
+        Self { rating: Rating::Failing, ..Self::healthy() }
     }
 
     fn unreachable() -> Self {
@@ -71,14 +68,14 @@ impl World {
             let owns = self.verdict.left.is_empty();
             let mut peers = self.peers.clone();
             peers.entry(FIRST).and_modify(|first| first.is_behind |= self.is_successor_slow && !owns);
-            let owner = Some(if owns && !self.is_deposed { THIS } else { FIRST });
+            let owner = Some(if owns { THIS } else { FIRST });
             let view = View {
                 this: THIS,
-                is_behind: self.is_slow && owns,
+                rating: if owns { self.rating } else { Rating::Unknown },
                 millicores: self.millicores,
-                lateness: self.lateness,
+                is_any_peer_overloaded: self.is_any_peer_overloaded,
                 peers: &peers,
-                starved_peer: self.starved_peer,
+                slow_peer: self.slow_peer,
                 groups: &[Group { shard: SHARD, voters: vec![FIRST, THIS, THIRD], owner, planned_owner: Some(THIS) }],
             };
 
@@ -93,13 +90,15 @@ impl World {
 }
 
 #[test]
-fn both_causes_must_last_ten_seconds() {
-    for (world, cause) in [
-        (World::starved(), Cause::Starved),
-        (World::deposed(), Cause::Starved),
-        (World::unreachable(), Cause::Unreachable),
+fn every_cause_must_last() {
+    for (world, cause, seconds) in [
+        (World::slow(), Cause::Slow, 13),
+        (World::slow().with(THIRD, |peer| peer.millicores = 100), Cause::Slow, 13),
+        (World { is_any_peer_overloaded: true, millicores: 200, ..World::slow() }, Cause::Slow, 13),
+        (World { is_any_peer_overloaded: true, millicores: 480, ..World::failing() }, Cause::Slow, 13),
+        (World::unreachable(), Cause::Unreachable, 10),
     ] {
-        let world = world.after(9);
+        let world = world.after(seconds - 1);
         assert_eq!(world.verdict, Verdict::default());
 
         let left = BTreeMap::from([(SHARD, vec![FIRST, THIRD])]);
@@ -113,17 +112,16 @@ fn nothing_moves_without_better_peers() {
     for (case, world) in [
         ("no fault", World::healthy()),
         ("an idle node", World { millicores: 10, ..World::healthy() }),
-        ("equal starvation", World::starved().with(FIRST, is_behind).with(THIRD, is_behind)),
-        ("one more node is behind", World::starved().with(THIRD, is_behind)),
-        ("a hot entity", World { millicores: 900, ..World::starved() }),
-        ("nearly equal use", World { millicores: 350, ..World::starved() }),
-        ("late timers alone", World { is_deposed: false, ..World::deposed() }),
-        ("a lost election alone", World { lateness: Duration::from_millis(2), ..World::deposed() }),
-        ("a crowded machine", World::deposed().with(THIRD, |peer| peer.lateness = Duration::from_millis(20))),
-        ("a peer restarts", World::starved().with(THIRD, |peer| peer.is_fit = false)),
-        ("a peer is silent", World::starved().without(THIRD)),
-        ("the peers miss each other", World::starved().with(FIRST, |peer| peer.unreached = vec![THIRD])),
-        ("another node gives way", World { starved_peer: Some(NodeId(9)), ..World::starved() }),
+        ("all are behind", World::slow().with(FIRST, is_behind).with(THIRD, is_behind)),
+        ("one more node is behind", World::slow().with(THIRD, is_behind)),
+        ("bad results everywhere", World { rating: Rating::Behind, millicores: 100, ..World::healthy() }),
+        ("an expensive entity", World { millicores: 900, ..World::failing() }),
+        ("the first to be saturated", World { millicores: 420, ..World::slow() }),
+        ("a flood of queries", World { is_any_peer_overloaded: true, millicores: 350, ..World::slow() }),
+        ("a peer restarts", World::slow().with(THIRD, |peer| peer.is_fit = false)),
+        ("a peer is silent", World::slow().without(THIRD)),
+        ("the peers miss each other", World::slow().with(FIRST, |peer| peer.unreached = vec![THIRD])),
+        ("another node gives way", World { slow_peer: Some(NodeId(9)), ..World::slow() }),
         ("one peer reaches it", World::unreachable().with(THIRD, |peer| peer.unreached.clear())),
         ("the other peer is gone", World::unreachable().without(THIRD)),
         ("nobody reaches anybody", World::unreachable().with(FIRST, |peer| peer.unreached.push(THIRD))),
@@ -135,8 +133,8 @@ fn nothing_moves_without_better_peers() {
 
 #[test]
 fn a_node_stands_again_when_it_is_needed() {
-    for world in [World::starved(), World::unreachable()] {
-        assert_eq!(world.after(20).without(THIRD).after(1).moves, [10, 21]);
+    for (world, left_at) in [(World::slow(), 13), (World::unreachable(), 10)] {
+        assert_eq!(world.after(20).without(THIRD).after(1).moves, [left_at, 21]);
     }
 }
 
@@ -147,30 +145,41 @@ fn a_reachable_node_returns_at_once() {
 }
 
 #[test]
-fn an_hour_of_starvation_moves_a_shard_seven_times() {
-    assert_eq!(World::starved().after(HOUR).moves, [10, 310, 320, 920, 930, 2130, 2140]);
+fn an_hour_of_slowness_moves_a_shard_seven_times() {
+    assert_eq!(World::slow().after(HOUR).moves, [13, 313, 326, 926, 939, 2139, 2152]);
 }
 
 #[test]
 fn an_overloaded_successor_brings_the_node_back() {
-    let world = World { is_successor_slow: true, ..World::starved() }.after(HOUR);
-    assert_eq!(world.moves, [10, 20, 330, 340, 950, 960, 2170, 2180]);
+    let world = World { is_successor_slow: true, ..World::slow() }.after(HOUR);
+    assert_eq!(world.moves, [13, 23, 336, 346, 959, 969, 2182, 2192]);
 }
 
 #[test]
 fn periods_are_limited_and_forgotten() {
-    let world = World::starved().after(6 * HOUR);
+    let world = World::slow().after(6 * HOUR);
     assert_eq!(world.moves.windows(2).map(|pair| pair[1] - pair[0]).max(), Some(HOUR));
 
-    let calm = World { is_slow: false, ..world }.after(2 * HOUR);
-    let relapsed = World { is_slow: true, moves: Vec::new(), second: 0, ..calm };
-    assert_eq!(relapsed.after(315).moves, [10, 310]);
+    let calm = World { rating: Rating::Good, ..world }.after(2 * HOUR);
+    let relapsed = World { rating: Rating::Slow, moves: Vec::new(), second: 0, ..calm };
+    assert_eq!(relapsed.after(315).moves, [13, 313]);
 }
 
 #[test]
 fn the_lower_id_wins_a_tie() {
-    for (peer, cause) in [(FIRST, None), (THIRD, Some(Cause::Starved))] {
-        let world = World { starved_peer: Some(peer), ..World::starved().after(10) };
+    for (peer, cause) in [(FIRST, None), (THIRD, Some(Cause::Slow))] {
+        let world = World { slow_peer: Some(peer), ..World::slow().after(13) };
         assert_eq!(world.after(1).verdict.cause, cause);
+    }
+}
+
+#[test]
+fn spells_add_up_unless_good_results_part_them() {
+    for (between, moves) in [(Rating::Unknown, vec![18]), (Rating::Good, vec![])] {
+        let mut world = World::healthy();
+        for (rating, seconds) in [(Rating::Failing, 8), (between, 5)].repeat(10) {
+            world = World { rating, ..world }.after(seconds);
+        }
+        assert_eq!(world.moves, moves);
     }
 }

@@ -293,6 +293,12 @@ impl Client {
         }
     }
 
+    /// True if the last attempt to connect has met a peer of another cluster.
+    pub fn is_refused_for_cluster(&self) -> bool {
+        let state = self.handle.shared.state.lock();
+        matches!(&state.link, Link::Down(NotSent::Refused(refusal)) if refusal.code == RefusalCode::Cluster)
+    }
+
     /// Watches whether there is a connection. The last value is `false`, when the client is closed.
     pub fn connected(&self) -> watch::Receiver<bool> {
         self.handle.shared.connected.subscribe()
