@@ -61,7 +61,9 @@ pub fn is_http(stream: &TcpStream) -> bool {
 impl Network for HostNetwork {
     fn connect<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Stream>> {
         Box::pin(async move {
-            if address.split_once(':').is_some_and(|(host, _)| self.host.is_blocked_from(host)) {
+            let host = address.split_once(':').map_or(address, |(host, _)| host);
+            let is_refused = self.host.refusing.lock().contains(host);
+            if is_refused || self.host.is_blocked_from(host) {
                 return std::future::pending().await;
             }
             self.stream(TcpStream::connect(address).await?, true)
@@ -160,6 +162,10 @@ impl Noted {
         let (from, to) =
             (End { host: &self.sender, address: self.ends[0] }, End { host: &self.host.name, address: self.ends[1] });
         self.host.trace.meter.count(from, to, frame);
+        if let Some((_, length)) = self.host.delays.lock().iter().find(|(from, _)| *from == self.sender) {
+            self.withheld.lock().push(Withheld { frame: frame.to_vec(), delay: delay(*length) });
+            return 0;
+        }
         match self.host.filter_for(&self.sender, frame) {
             None => return 1 + usize::from(self.host.repeats_frame()),
             Some((filter, _)) if filter.is_lost => {}

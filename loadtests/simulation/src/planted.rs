@@ -100,8 +100,12 @@ pub fn cases() -> Vec<Case> {
 pub fn directed_plans() -> BTreeMap<&'static str, Directed> {
     let of_load = [plan!(shifts::skewed_load), plan!(shifts::even_load), plan!(shifts::old_plans_are_removed)];
     let plans = cases().into_iter().map(|case| case.plan).chain(splits::plain()).chain(of_load);
-    let of_gray_failures =
-        [plan!(gray::lasting_partitions), plan!(gray::older_disks), plan!(gray::older_disk_beside_a_lagging_voter)];
+    let of_gray_failures = [
+        plan!(gray::bad_results),
+        plan!(gray::lasting_partitions),
+        plan!(gray::older_disks),
+        plan!(gray::older_disk_beside_a_lagging_voter),
+    ];
     let plans = plans.chain(of_gray_failures);
     let plans = plans.chain([plan!(raising::replicas_rise)]);
     let of_families = [

@@ -62,6 +62,10 @@ pub struct Host {
     pub trace: Arc<Trace>,
     /// The hosts to which its own connections are blocked.
     pub blocked: Mutex<BTreeSet<String>>,
+    /// The hosts whose frames arrive here late, each with its delay.
+    pub delays: Mutex<Vec<(String, Duration)>>,
+    /// The hosts to which it can open no further connections.
+    pub refusing: Mutex<BTreeSet<String>>,
     random: SeededRandom,
     clock: Mutex<Rate>,
     /// Latest time that was read, for destructors that run outside of a host.
@@ -254,6 +258,8 @@ impl Host {
             name,
             trace,
             blocked: Mutex::default(),
+            delays: Mutex::default(),
+            refusing: Mutex::default(),
             random: SeededRandom::new(seed),
             clock: Mutex::new(rate),
             newest_nanos: AtomicU64::new(0),

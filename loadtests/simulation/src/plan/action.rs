@@ -43,6 +43,21 @@ pub enum Action {
         from: String,
         to: String,
     },
+    /// All frames in one direction arrive this much later, until everything is mended.
+    Delay {
+        from: String,
+        to: String,
+        by: Duration,
+    },
+    /// A host accepts no further connections until everything is mended, as if it had no file descriptors left.
+    StopAccepting {
+        host: String,
+    },
+    /// The run fails unless the node owns a shard at this moment, or unless it owns none.
+    ExpectOwner {
+        host: String,
+        owns: bool,
+    },
     /// Blocking work takes up to twice this long.
     SlowDisk {
         host: String,
@@ -247,6 +262,8 @@ impl Action {
             Self::Stop { host, .. }
             | Self::PowerGoesAfter { host, .. }
             | Self::Start { host }
+            | Self::StopAccepting { host }
+            | Self::ExpectOwner { host, .. }
             | Self::SlowDisk { host, .. }
             | Self::DiskFails { host, .. }
             | Self::Join { host }
@@ -268,7 +285,10 @@ impl Action {
             | Self::LimitDisk { host, .. } => vec![host],
             Self::On { trigger, .. } => trigger.host.iter_mut().collect(),
             Self::Withhold(Filter { to, from, .. }) => std::iter::once(to).chain(from).collect(),
-            Self::Cut(Cut { from, to, .. }) | Self::Mend(Cut { from, to, .. }) | Self::Block { from, to } => {
+            Self::Cut(Cut { from, to, .. })
+            | Self::Mend(Cut { from, to, .. })
+            | Self::Block { from, to }
+            | Self::Delay { from, to, .. } => {
                 vec![from, to]
             }
             Self::Split { .. }
@@ -299,6 +319,8 @@ impl Action {
             Self::Cut(Cut { how: How::OneWay, .. }) => "links cut one way",
             Self::Cut(Cut { how: How::Held, .. }) => "links held",
             Self::Block { .. } => "links blocked for one caller",
+            Self::Delay { .. } => "slow links",
+            Self::StopAccepting { .. } => "nodes that accept no connections",
             Self::CutGossip { .. } => "nodes cut off from gossip",
             Self::Lose { per_million: 1.. } => "spans of lost messages",
             Self::Repeat { percent: 1.., .. } => "spans of repeated frames",
@@ -316,6 +338,7 @@ impl Action {
             Self::Withhold(Filter { is_lost: false, .. }) => "spans of late frames of one kind",
             Self::Start { .. }
             | Self::On { .. }
+            | Self::ExpectOwner { .. }
             | Self::LimitDisks { .. }
             | Self::Damage(_)
             | Self::CopyDisk { .. }

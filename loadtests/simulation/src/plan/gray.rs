@@ -1,15 +1,18 @@
-//! Draws gray failures: partitions that leave every process running and last to the end, and starts from older disks. Besides
+//! Draws gray failures: partitions and half-broken nodes that last to the end, and starts from older disks. Besides
 //! keeping all other promises, the cluster must serve and deliver messages while the fault lasts. Times are in milliseconds since
 //! the clients began. Pure.
 
 use std::ops::Range;
 
+use berth_shared::ids::ShardId;
+use berth_shared::key::EntityKey;
+use berth_shared::part::Part;
 use berth_shared::seam::random::SeededRandom;
 
-use super::directed::{cuts, millis};
-use super::{Action, Draw, Ending, How, Plan};
-use crate::client::{Client, Style};
-use crate::cluster::{NODES, node_name};
+use super::directed::{cuts, lose, millis};
+use super::{Action, Draw, Ending, FOLLOWERS, How, OWNER, Plan, Stop, Traffic};
+use crate::client::{Client, Style, entities};
+use crate::cluster::{NODES, gateway_name, node_name};
 use crate::history::Resumed;
 use crate::script;
 
@@ -67,6 +70,13 @@ impl Plan {
         }
     }
 
+    /// Delays the frames from each of `senders` to each of `receivers` until the healing.
+    fn delay(&mut self, at: u64, senders: &[&str], receivers: &[&str], by: u64) {
+        for link in cuts(senders, receivers, How::OneWay) {
+            self.at(at, Action::Delay { from: link.from, to: link.to, by: millis(by) });
+        }
+    }
+
     /// Kills a node, and starts it again on the copy of its disk.
     pub fn restore(&mut self, at: u64, host: &str) {
         self.at(at, Action::RestoreDisk { host: host.to_owned() });
@@ -118,6 +128,53 @@ pub fn lasting_partitions(seed: u64) -> Plan {
     plan
 }
 
+/// The seed modulo 6 selects the fault. In the first four, one node must give way. In the others, none may.
+pub fn bad_results(seed: u64) -> Plan {
+    let mut draw = Draw(SeededRandom::new(seed));
+    let mut plan = Plan { gateways: 2, clients: 6, ..Plan::gray(seed) };
+    plan.style = Style { writes_documents: true, reads_percent: 70, sessions_percent: 0, ..plan.style };
+    plan.ending.settling = millis(4000);
+    let (at, late) = (between(&mut draw, 3000..4000), between(&mut draw, 550..900));
+    plan.at(at, Action::AssignRolesOf(busiest_shard(plan.shards)));
+
+    let other_gateway = gateway_name(1);
+    let (gateways, nodes) = ([GATEWAY, other_gateway.as_str()], [OWNER, FOLLOWERS[0], FOLLOWERS[1]]);
+    match seed % 6 {
+        // Requests hang, as behind slow reads of a disk, while consensus works.
+        0 => {
+            for name in ["Execute", "Sequenced", "Read"] {
+                plan.at(at, lose(OWNER, Traffic::Named(name), 2 * GIVING_WAY_TIME));
+            }
+        }
+        1 => plan.delay(at, &[OWNER], &gateways, late),
+        // Everything queues at a narrow link, but heartbeats still fit through.
+        2 => {
+            let others = [gateways, FOLLOWERS].concat();
+            plan.delay(at, &others, &[OWNER], 200);
+            plan.delay(at, &[OWNER], &others, 200);
+        }
+        // One gateway restarts, and neither it nor a relay can connect. The other one notices nothing.
+        3 => {
+            plan.at(at, Action::StopAccepting { host: OWNER.to_owned() });
+            plan.stop(at..at + 100, &other_gateway, Stop::Kill);
+        }
+        4 => plan.delay(at, &[OWNER], &[GATEWAY], late),
+        _ => plan.delay(at, &nodes, &gateways, late),
+    }
+
+    let (gives_way, decided_at) = (seed % 6 < 4, at + GIVING_WAY_TIME + DETOUR_TIME);
+    for host in nodes {
+        plan.at(decided_at, Action::ExpectOwner { host: host.to_owned(), owns: !gives_way || host != OWNER });
+    }
+    plan.heal_at = millis(decided_at);
+    if gives_way {
+        plan.expect_progress(decided_at);
+        // Without a restart, the node would stand aside for minutes.
+        plan.at(decided_at + PROOF_LASTS, Action::Stop { host: OWNER.to_owned(), how: Stop::Kill });
+    }
+    plan
+}
+
 /// One node starts from a copy of its disk. The seed modulo 3 selects the state of the others.
 pub fn older_disks(seed: u64) -> Plan {
     let mut draw = Draw(SeededRandom::new(seed));
@@ -153,6 +210,14 @@ pub fn older_disks(seed: u64) -> Plan {
     };
     plan.expect_progress(calm_from + DETOUR_TIME);
     plan
+}
+
+/// The shard with the most of the clients' entities. Harm to only one or two would not count against its owner.
+fn busiest_shard(shards: u16) -> ShardId {
+    let keys: Vec<EntityKey> =
+        entities().iter().filter_map(|entity| EntityKey::new(entity.kind.name(), &entity.id).ok()).collect();
+    let busiest = Part::all(shards, shards).max_by_key(|part| keys.iter().filter(|key| part.holds(key)).count());
+    busiest.map_or(ShardId(0), Part::shard)
 }
 
 /// The nodes in a random order.

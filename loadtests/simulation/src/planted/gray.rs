@@ -4,7 +4,7 @@
 use crate::client::Style;
 use crate::plan::directed::millis;
 use crate::plan::gray::{DETOUR_TIME, GATEWAY, MARK_TIME};
-pub(super) use crate::plan::gray::{lasting_partitions, older_disks};
+pub(super) use crate::plan::gray::{bad_results, lasting_partitions, older_disks};
 use crate::plan::{Action, FOLLOWERS, How, OWNER, Plan, Stop};
 
 /// The gateway reaches the owner only through a relay. The owner is killed while commands are on their way to a commit, and the

@@ -7,7 +7,7 @@ use berth_shared::ids::ShardId;
 
 use super::Run;
 use crate::check;
-use crate::history::History;
+use crate::history::{History, Violation};
 use crate::plan::{Action, FOLLOWERS, OWNER, Scheduled};
 use crate::situation::Situation;
 
@@ -31,6 +31,15 @@ impl Run<'_> {
         if assigned.len() == self.roles.len() {
             self.roles = assigned;
             (0..self.plan.machines.len()).for_each(|number| self.set_clock_rate(number));
+        }
+    }
+
+    pub(super) fn expect_owner(&mut self, host: &str, owns: bool) {
+        let reports = self.reports.iter().filter(|report| self.host_of(report.node).as_deref() == Some(host));
+        let owned = reports.flat_map(|report| &report.replicas).filter(|replica| replica.owns).count();
+        if (owned > 0) != owns {
+            let what = format!("{host} owns {owned} shards at {:.3?}", self.sim.elapsed());
+            self.note_broken(Violation::new("giving way", what));
         }
     }
 

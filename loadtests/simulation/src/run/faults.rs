@@ -37,6 +37,9 @@ impl Run<'_> {
             Action::Cut(cut) => self.cut(cut),
             Action::Mend(cut) => self.mend(cut),
             Action::Block { from, to } => self.block(from, to),
+            Action::Delay { from, to, by } => self.world.host(to).delays.lock().push((from.clone(), *by)),
+            Action::StopAccepting { host } => self.stop_accepting(host),
+            Action::ExpectOwner { host, owns } => self.expect_owner(host, *owns),
             Action::SlowDisk { host, pause_max } => self.world.host(host).set_disk_pause_max(*pause_max),
             Action::Join { host } => self.join(host),
             Action::Leave { host } => self.leave(host)?,
@@ -85,7 +88,11 @@ impl Run<'_> {
         for cut in self.cuts.clone() {
             self.mend(&cut);
         }
-        self.world.hosts().iter().for_each(|host| host.blocked.lock().clear());
+        for host in self.world.hosts() {
+            host.blocked.lock().clear();
+            host.delays.lock().clear();
+            host.refusing.lock().clear();
+        }
         self.sim.set_fail_rate(0.0);
         *self.world.mishaps.lock() = Mishaps::default();
         let happened = std::mem::take(&mut *self.world.happened.lock());
@@ -182,6 +189,12 @@ impl Run<'_> {
             && others.all(|other| self.world.host(&other).is_blocked_from(to))
         {
             self.gossip.borrow().set_deaf(&cluster::peer_address(number), true);
+        }
+    }
+
+    fn stop_accepting(&self, name: &str) {
+        for caller in self.world.hosts() {
+            caller.refusing.lock().insert(name.to_owned());
         }
     }
 
