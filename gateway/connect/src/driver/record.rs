@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use berth_shared::telemetry::TraceContext;
 use serde_json::value::RawValue;
 
 /// JSON as text, which keeps every digit of a number and takes a fraction of the memory of a tree. It may contain line breaks.
@@ -44,6 +45,10 @@ impl Record {
     /// A source's record without sequence number or trace.
     pub fn new(value: Json, key: impl Into<String>, position: impl Into<String>) -> Self {
         Self { value, key: key.into(), position: position.into(), output: 0, sequence: None, traceparent: None }
+    }
+
+    pub(crate) fn trace(&self) -> Option<TraceContext<'_>> {
+        TraceContext::parse(self.traceparent.as_deref()?)
     }
 
     /// 32 hexadecimal digits that are the same in every repetition of this output, and differ from those of all others. They

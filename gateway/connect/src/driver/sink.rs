@@ -16,6 +16,11 @@ pub trait Sink: Send + Sync {
         false
     }
 
+    /// For the spans of a message broker: the name of the system, and the topic or subject.
+    fn destination(&self) -> Option<(&'static str, &str)> {
+        None
+    }
+
     fn receipts(&self) -> Receipts {
         Receipts::UntilReset
     }

@@ -61,6 +61,10 @@ pub(crate) async fn sink(settings: Settings, context: &Context) -> Result<Box<dy
 }
 
 impl Sink for TopicSink {
+    fn destination(&self) -> Option<(&'static str, &str)> {
+        Some(("kafka", self.0.topic.as_str()))
+    }
+
     fn stores_positions(&self) -> bool {
         true
     }

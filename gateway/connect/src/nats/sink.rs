@@ -78,6 +78,10 @@ pub(crate) async fn sink(settings: Settings, context: &Context) -> Result<Box<dy
 }
 
 impl Sink for Publisher {
+    fn destination(&self) -> Option<(&'static str, &str)> {
+        Some(("nats", self.subject.as_str()))
+    }
+
     fn stores_positions(&self) -> bool {
         false
     }

@@ -4,7 +4,8 @@ use std::collections::HashMap;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
-use berth_shared::telemetry::{Metrics, Tracing};
+use berth_shared::seam::random::SystemRandom;
+use berth_shared::telemetry::{Metrics, Role, Tracing};
 use jiff::Timestamp;
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -56,6 +57,31 @@ impl Runtime {
         let meters = Meters::new(metrics, &flow.name);
         flow.incidents.observe(metrics);
         Self::new(flow, meters, tracing)
+    }
+
+    /// A page has the records of many requests, so it begins a trace of its own with links to theirs. Each record
+    /// carries only its own trace to the sink.
+    pub(super) fn page_span(&self, records: &[Record]) -> tracing::Span {
+        if !self.tracing.exports() || records.is_empty() {
+            return tracing::Span::none();
+        }
+        let mut causes: Vec<_> = records.iter().filter_map(|record| Some(record.trace()?.parent)).collect();
+        causes.dedup();
+        let trace = self.tracing.linked("write page", Role::Client, causes, &SystemRandom);
+        trace.tell("berth.flow", self.flow.name.clone());
+        trace.tell_count("berth.records", records.len());
+
+        if let Some((system, destination)) = self.flow.sink.destination() {
+            let attributes = [
+                ("messaging.system", system),
+                ("messaging.destination.name", destination),
+                ("messaging.operation.name", "send"),
+                ("messaging.operation.type", "send"),
+            ];
+            trace.describe(format!("send {destination}"), &attributes);
+            trace.tell_count("messaging.batch.message_count", records.len());
+        }
+        trace.span
     }
 
     pub(crate) fn unobserved(flow: Flow) -> Self {

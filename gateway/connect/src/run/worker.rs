@@ -5,8 +5,7 @@ use std::pin::pin;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use berth_shared::seam::random::SystemRandom;
-use berth_shared::telemetry::{Role, TraceContext};
+use berth_shared::telemetry::CommandSpan;
 use futures_util::future::{self, maybe_done};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -304,25 +303,15 @@ impl<'a> Worker<'a> {
     async fn write(
         &mut self,
         writer: &mut dyn Writer,
-        mut records: Vec<Record>,
+        records: Vec<Record>,
         position: Option<&str>,
         held: &mut Vec<Entry>,
     ) -> Result<u64, Error> {
         let runtime = self.runtime;
-        let mut span = tracing::Span::none();
-        if runtime.tracing.exports() && !records.is_empty() {
-            // A span has one parent. Each record still carries its own trace to the sink.
-            let parent = records.iter().find_map(|record| TraceContext::parse(record.traceparent.as_deref()?));
-            let request = runtime.tracing.request("write page", Role::Client, parent, &SystemRandom);
-            request.tell("berth.flow", runtime.flow.name.clone());
-            request.tell("berth.records", records.len().to_string());
-            for record in &mut records {
-                record.traceparent.get_or_insert_with(|| request.traceparent.text().as_str().to_owned());
-            }
-            span = request.span;
-        }
+        let span = runtime.page_span(&records);
         let (delivery, began) = (runtime.handle(None).holding(), Instant::now());
-        writer.write(Batch { records: &records, position, delivery: &delivery }).instrument(span).await?;
+        let written = writer.write(Batch { records: &records, position, delivery: &delivery }).instrument(span.clone());
+        written.await.inspect_err(|_| span.set_failure("sink-failed"))?;
         runtime.meters.write_time.as_ref().inspect(|time| time.record_duration(began.elapsed()));
         self.stored_at = Instant::now();
         let (rejected, handed_back) = (delivery.rejected(), delivery.into_held());

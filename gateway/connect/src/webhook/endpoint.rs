@@ -4,6 +4,8 @@
 use std::time::Duration;
 
 use berth_shared::net::outgoing;
+use berth_shared::seam::random::SystemRandom;
+use berth_shared::telemetry::{HttpAttempt, RequestSpan, Role, Tracing};
 use bytes::Bytes;
 use http::header::{AUTHORIZATION, CONTENT_TYPE};
 use http::{HeaderValue, Request, Response, Uri};
@@ -45,13 +47,31 @@ pub(super) enum Attempt {
 }
 
 impl Endpoint {
-    pub(super) async fn send(&self, id: &str, record: &Record) -> Attempt {
+    /// `resends` is the number of earlier attempts.
+    pub(super) async fn send(&self, id: &str, record: &Record, resends: u32) -> Attempt {
         let failed = |cause| Attempt::Failed { cause, retry_after: Duration::ZERO };
-        let request = match self.request(id, record) {
+        let mut request = match self.request(id, record) {
             Ok(request) => request,
             Err(error) => return failed(error.to_string()),
         };
-        match tokio::time::timeout(self.timeout, self.client.send_bounded(request, ANSWER_BYTES_MAX)).await {
+
+        let (trace, url) = (span_of(record), request.uri().clone());
+        if let Some(parent) =
+            trace.as_ref().and_then(|trace| HeaderValue::from_str(trace.traceparent.text().as_str()).ok())
+        {
+            request.headers_mut().insert("traceparent", parent);
+        }
+        let sent = tokio::time::timeout(self.timeout, self.client.send_bounded(request, ANSWER_BYTES_MAX)).await;
+        if let Some(trace) = trace {
+            let status = match &sent {
+                Ok(Ok(response)) => Ok(response.status().as_u16()),
+                Ok(Err(_)) => Err("connection"),
+                Err(_) => Err("timeout"),
+            };
+            trace.sent(&HttpAttempt { method: "POST", url: &url, resends, status });
+        }
+
+        match sent {
             Ok(Ok(response)) => judge(response, &self.accept, jiff::Timestamp::now()),
             Ok(Err(error)) => failed(format!("the webhook has failed: {error}")),
             Err(_) => failed(format!("the webhook has not answered within {:?}", self.timeout)),
@@ -68,10 +88,16 @@ impl Endpoint {
         if let Some(authorization) = &self.authorization {
             request = request.header(AUTHORIZATION, &*authorization.get()?);
         }
-        if let Some(parent) = record.traceparent.as_deref().and_then(|parent| HeaderValue::from_str(parent).ok()) {
-            request = request.header("traceparent", parent);
-        }
         Ok(request.body(Bytes::copy_from_slice(body))?)
+    }
+}
+
+/// An attempt continues the trace of its record, or else begins its own. It never joins that of its page.
+fn span_of(record: &Record) -> Option<RequestSpan> {
+    let tracing = Tracing::of_process();
+    match record.trace() {
+        Some(cause) => Some(tracing.request("POST", Role::Client, Some(cause), &SystemRandom)),
+        None => tracing.exports().then(|| tracing.linked("POST", Role::Client, None, &SystemRandom)),
     }
 }
 

@@ -158,7 +158,8 @@ impl Shared {
             retry_place = Some(self.retries.acquire().await);
         }
         let (id, place) = (record.id(&self.flow), self.in_flight.acquire().await);
-        let refusal = match (self.endpoint.send(&id, record).await, &self.answer) {
+        let resends = earlier.as_ref().map_or(0, |earlier| earlier.failures);
+        let refusal = match (self.endpoint.send(&id, record, resends).await, &self.answer) {
             (Attempt::Delivered { status, body }, Some(answer)) => {
                 answer.feed_back(About { id: &id, record, delivery }, status, body).await?
             }
