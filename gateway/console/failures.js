@@ -5,7 +5,7 @@ import { h, render } from "./dom.js";
 import { time } from "./format.js";
 import { badge, card, empty, heading, progressOf, table, verbatim } from "./notices.js";
 import { poll } from "./poll.js";
-import { entityLink } from "./routes.js";
+import { entityLink, link } from "./routes.js";
 
 /**
  * @typedef {object} Command
@@ -69,7 +69,7 @@ function list(title, tone, commands, advice) {
       h("td", null, verbatim(command)),
       h("td", null, principal ? verbatim(principal) : h("span.muted", null, "anonymous")),
       h("td", null, badge(tone, outcome), reason && [" ", verbatim(reason)]),
-      h("td", null, h("code", null, traceId)),
+      h("td", null, h("a", { href: link(["activity"], { trace: traceId }) }, h("code", null, traceId))),
     ),
   );
   return rows.length ? card(title, advice, table(title, COLUMNS, rows)) : card(title, null, empty("None so far"));

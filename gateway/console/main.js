@@ -1,5 +1,6 @@
 // Starts the console: draws the top bar, and shows the view that the URL names if the caller may see it.
 
+import { activityView } from "./activity.js";
 import { currentCredentials, fetchAccess } from "./api.js";
 import { capacityView } from "./capacity.js";
 import { clusterView } from "./cluster.js";
@@ -36,6 +37,7 @@ const SECTIONS = [
   { name: "cluster", title: "Cluster", needs: "cluster", views: [clusterView] },
   { name: "capacity", title: "Capacity", needs: "cluster", views: [capacityView] },
   { name: "entities", title: "Entities", needs: "entities", views: [entitiesView, entitiesView, entityView] },
+  { name: "activity", title: "Activity", needs: "messages", views: [activityView] },
   { name: "feed", title: "Feed", needs: "entities", views: [feedView] },
   { name: "consumers", title: "Consumers", needs: "entities", views: [consumersView] },
   { name: "messages", title: "Messages", needs: "cluster", views: [messagesView] },

@@ -1,27 +1,23 @@
-// The view of running scripts: each command's rate, errors and processor time, and what they write with `console`.
+// The view of running scripts: each command's rate, errors and processor time.
 
 import { call } from "./api.js";
-import { h, render, withValue } from "./dom.js";
-import { count, plural, rate, some, time } from "./format.js";
-import { badge, card, empty, heading, paged, progressOf, table, verbatim } from "./notices.js";
+import { h, render } from "./dom.js";
+import { count, rate, some } from "./format.js";
+import { badge, card, empty, heading, paged, progressOf, table } from "./notices.js";
 import { poll } from "./poll.js";
 import { link } from "./routes.js";
 
 /**
  * @typedef {{ runs: number, failures: number, processorMicros: number }} Totals
  * @typedef {Totals & { kind: string, command: string }} Command
- * @typedef {{ timeMicros: number, warning: boolean, kind: string, entity: string | null, command: string, text: string }} Line
- * @typedef {Line & { node: string }} NodeLine
  * @typedef {{ timeMicros: number, commands: Command[] }} Sample
- * @typedef {{ showsOutput: boolean, nodes: Record<string, (Sample & { lines: Line[] }) | null> }} Answer
+ * @typedef {{ nodes: Record<string, Sample | null> }} Answer
  * @typedef {Command & { perSecond: Totals }} Row
  */
 
 const POLL_MS = 500;
 /** Rates are averages over this time. */
 const WINDOW_MICROS = 10_000_000;
-/** Limit on the lines that the page keeps. */
-const LINES_MAX = 500;
 const PAGE_SIZE = 20;
 const FIGURES = /** @type {const} */ (["runs", "failures", "processorMicros"]);
 
@@ -31,7 +27,6 @@ export function scriptsView({ root, signal }) {
   let loaded = {};
   /** @type {Map<string, Sample[]>} The samples of each node within the window, the oldest first. */
   let samples = new Map();
-  const output = outputCard(draw);
 
   function draw() {
     const { data } = loaded;
@@ -42,20 +37,17 @@ export function scriptsView({ root, signal }) {
       heading("Scripts"),
       progressOf(loaded, "the scripts"),
       silent.length > 0 && h("div.notice.warn", { role: "status" }, missing),
-      data && [commandsCard(rowsOf(samples)), output.card(data.showsOutput)],
+      data && commandsCard(rowsOf(samples)),
     );
   }
   draw();
   poll(
     signal,
     POLL_MS,
-    (visible) => /** @type {Promise<Answer>} */ (call(`scripts?after=${output.cursors()}`, { signal: visible })),
+    (visible) => /** @type {Promise<Answer>} */ (call("scripts", { signal: visible })),
     (result) => {
       loaded = result;
-      if (result.data && !result.error) {
-        samples = withSamples(samples, result.data);
-        output.add(result.data);
-      }
+      if (result.data && !result.error) samples = withSamples(samples, result.data);
       draw();
     },
   );
@@ -113,6 +105,7 @@ function rowsOf(samples) {
 function commandsCard(all) {
   const { shown, pager } = paged(all, PAGE_SIZE);
   const rows = shown.map(({ kind, command, runs, failures, processorMicros, perSecond }) => {
+    const href = link(["activity"], { kind, outcome: "failed" });
     const timed = perSecond.runs > 0 ? perSecond : { runs, processorMicros };
     return h(
       "tr",
@@ -123,90 +116,11 @@ function commandsCard(all) {
       h("td.number", null, `${(perSecond.processorMicros / 10_000).toFixed(1)} %`),
       h("td.number", null, `${(timed.processorMicros / 1000 / (timed.runs || 1)).toFixed(2)} ms`),
       h("td.number", null, count(runs)),
-      h("td.number", null, failures > 0 ? h("a", { href: link(["deployment"]) }, count(failures)) : "0"),
+      h("td.number", null, failures > 0 ? h("a", { href }, count(failures)) : "0"),
     );
   });
   const columns = ["Command", ">Runs/s", ">Errors/s", ">Of one core", ">Time per run", ">Runs", ">Errors"];
   const none = empty("No script has run", "The commands of kinds in TypeScript appear here when they first run.");
   const aside = "Rates of the last 10 s, and totals since each node's start";
   return card("Commands", aside, rows.length > 0 ? table("Commands", columns, rows) : none, pager);
-}
-
-/** @param {() => void} draw */
-function outputCard(draw) {
-  /** @type {NodeLine[]} The newest first. */
-  let lines = [];
-  /** @type {NodeLine[] | null} What is shown during a pause. */
-  let paused = null;
-  /** @type {Map<string, number>} The time of each node's last line. */
-  let cursors = new Map();
-  let filter = "";
-
-  const setFilter = withValue((text) => {
-    filter = text;
-    draw();
-  });
-  function togglePause() {
-    paused = paused ? null : lines;
-    draw();
-  }
-  function clear() {
-    lines = [];
-    paused &&= [];
-    draw();
-  }
-
-  return {
-    cursors: () => encodeURIComponent([...cursors].map((cursor) => cursor.join("@")).join()),
-
-    /** @param {Answer} answer */
-    add({ nodes }) {
-      const fresh = Object.entries(nodes).flatMap(([node, it]) => it?.lines.map((line) => ({ ...line, node })) ?? []);
-      // A node that returns after an absence repeats its lines.
-      const all = new Map([...lines, ...fresh].map((line) => [keyOf(line), line]));
-      lines = [...all.values()].sort((one, other) => other.timeMicros - one.timeMicros).slice(0, LINES_MAX);
-      cursors = new Map([...cursors].filter(([node]) => node in nodes));
-      for (const { node, timeMicros } of fresh) cursors.set(node, timeMicros);
-    },
-
-    /** @param {boolean} isAllowed */
-    card(isAllowed) {
-      if (!isAllowed) {
-        return card("Output", null, empty("The output needs the role admin", "It may quote the data of entities."));
-      }
-      const matches = (/** @type {NodeLine} */ { kind, entity, command, text }) =>
-        `${kind}/${entity ?? ""} ${command} ${text}`.toLowerCase().includes(filter.toLowerCase());
-      const rows = (paused ?? lines).filter(matches).map(lineRow);
-      const controls = [
-        h("span", null, plural(rows.length, "line")),
-        h("input", { type: "search", "aria-label": "Filter", placeholder: "Filter", oninput: setFilter }),
-        h("button", { type: "button", onclick: togglePause }, paused ? "Resume" : "Pause"),
-        h("button", { type: "button", onclick: clear }, "Clear"),
-      ];
-      const advice = ["What kinds write with ", h("code", null, "console.log"), " appears here, from all nodes."];
-      const none = filter ? empty("No line matches the filter") : empty("No output yet", advice);
-      const columns = ["Time", "Entity", "Command", "Node", "Text"];
-      return card("Output", controls, rows.length > 0 ? table("Output", columns, rows) : none);
-    },
-  };
-}
-
-/** @param {NodeLine} line */
-function keyOf({ node, timeMicros }) {
-  return `${node}@${timeMicros}`;
-}
-
-/** @param {NodeLine} line */
-function lineRow(line) {
-  const { timeMicros, warning, kind, entity, command, node, text } = line;
-  const href = link(entity === null ? ["entities", kind] : ["entities", kind, entity]);
-  return h(
-    "tr",
-    { key: keyOf(line) },
-    h("td.muted", null, time(new Date(timeMicros / 1000).toISOString())),
-    h("td.id", null, kind && h("a", { href }, verbatim(entity === null ? kind : `${kind}/${entity}`))),
-    h("td", null, command),
-    h("td.muted", null, node),
-    h("td.wide", null, warning && [badge("warn", "Warning"), " "], h("code", null, verbatim(text))),
-  );
 }

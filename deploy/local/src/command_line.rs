@@ -42,6 +42,7 @@ pub(crate) enum Command {
     Types(types::Arguments),
     K6(k6::Arguments),
     Status(status::Arguments),
+    Logs(crate::logs::Arguments),
     Node(nodes::command::Arguments),
     Split(split::Arguments),
     Calls(calls::Arguments),

@@ -16,6 +16,7 @@ mod fixture;
 mod init;
 mod k6;
 mod listen;
+mod logs;
 mod names;
 mod nodes;
 mod output;
@@ -168,6 +169,7 @@ fn run(
             Command::Entities(command) => runtime.block_on(entities::run(command)).map(|()| ExitCode::SUCCESS),
             Command::Completions { shell } => command_line::print_completions(*shell).map(|()| ExitCode::SUCCESS),
             Command::Status(arguments) => runtime.block_on(status::run(arguments)),
+            Command::Logs(arguments) => runtime.block_on(logs::run(arguments)).map(|()| ExitCode::SUCCESS),
             Command::Node(arguments) => runtime.block_on(nodes::command::run(arguments)).map(|()| ExitCode::SUCCESS),
             Command::Split(arguments) => runtime.block_on(split::run(arguments)),
             Command::Undelete(arguments) => runtime.block_on(undelete::run(arguments)),

@@ -123,12 +123,18 @@ pub(crate) struct Metrics {
     pub(crate) sockets: Gauge,
     /// Requests of sockets that were returned to their clients without being started.
     pub(crate) socket_requests_held: Counter,
-    /// Commands and deletions, for the console.
+    /// Commands and deletions.
     pub(crate) commands: Traffic,
-    /// Reads that never wait for news, likewise.
+    /// Reads that never wait for news.
     pub(crate) reads: Traffic,
     pub(crate) outcomes: Outcomes,
     pub(crate) failed_commands: FailedCommands,
+}
+
+impl CallResult {
+    pub(crate) fn label(self) -> &'static str {
+        CALL_RESULTS[self as usize].1
+    }
 }
 
 impl Route {
@@ -185,7 +191,7 @@ impl Route {
 impl Metrics {
     pub(crate) fn new(registry: telemetry::Metrics, admission: &Arc<Admission>, streams: &Streams) -> Self {
         let duration = |route: Route| {
-            let help = "Time from a request's headers to its answer.";
+            let help = "Time from a request's headers to its answer or refusal. A wait for until is left out, except in batches and MCP.";
             registry.histogram("berth_gateway_request_seconds", help, &LATENCY_SECONDS, &[("route", route.label())])
         };
         let call = |(_, label): (CallResult, &'static str)| {
@@ -243,8 +249,8 @@ impl Metrics {
                 "Requests of sockets that were returned unstarted, because an earlier command had failed or the gateway was leaving.",
                 &[],
             ),
-            commands: Traffic::default(),
-            reads: Traffic::default(),
+            commands: Traffic::new(&registry, "command"),
+            reads: Traffic::new(&registry, "read"),
             outcomes: Outcomes::new(&registry),
             failed_commands: FailedCommands::default(),
             registry,
@@ -267,9 +273,11 @@ impl Metrics {
         if route != Route::Batch || !status.is_success() {
             self.outcomes.count(outcome, now);
         }
+        // An owner has worked on these, also if it has rejected the request, has failed, or was too slow.
+        let latency = matches!(status.as_u16(), 200..=304 | 404 | 410 | 412 | 422 | 500 | 504).then_some(duration);
         match route {
-            Route::Command | Route::Create | Route::Delete => self.commands.count(outcome, duration),
-            Route::State | Route::Listing | Route::Query | Route::Totals => self.reads.count(outcome, duration),
+            Route::Command | Route::Create | Route::Delete => self.commands.count(outcome, latency),
+            Route::State | Route::Listing | Route::Query | Route::Totals => self.reads.count(outcome, latency),
             _ => {}
         }
     }

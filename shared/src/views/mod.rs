@@ -1,5 +1,6 @@
 //! The cluster as operators see it, and the reports of nodes from which these views are built. Plain values, without I/O.
 
+pub mod activity_page;
 pub mod activity_view;
 pub mod agenda_view;
 pub mod balance_view;

@@ -92,7 +92,7 @@ pub(super) async fn files(
     }
 }
 
-fn is_trusted(admin: &Admin, caller: &Principal, parts: &Parts) -> bool {
+pub(super) fn is_trusted(admin: &Admin, caller: &Principal, parts: &Parts) -> bool {
     let is_local = || !admin.is_exposed && has_loopback_host(parts);
     caller.grants.allow(Role::Admin, Target::Everything) && (!caller.name.is_empty() || is_local())
 }

@@ -1,6 +1,7 @@
 //! The admin port: liveness, readiness, metrics, the cluster views built from the nodes' reports, splits, calls and deployments. Not for clients.
 //! The paths of the console never get here.
 
+mod activity;
 pub(crate) mod clock;
 mod deployment;
 mod local;
@@ -28,7 +29,7 @@ use berth_shared::seam::Seams;
 use berth_shared::telemetry::{self, Traceparent};
 use berth_shared::views::calls_view::Ask;
 use berth_shared::views::split_view::{Refusal, SplitRequest};
-use berth_shared::views::undeletion_view;
+use berth_shared::views::{activity_page, undeletion_view};
 use serde::Serialize;
 
 use crate::calls;
@@ -79,6 +80,7 @@ pub(crate) fn router(admin: Admin) -> Router {
         .route("/v1/cluster/explain/{kind}/{*id}", get(explain))
         .route(SPLIT, post(split))
         .route(undeletion_view::PATH, post(undelete::answer).layer(DefaultBodyLimit::max(undelete::BODY_BYTES_MAX)))
+        .route(activity_page::PATH, get(activity::list))
         .route("/v1/calls", get(survey_calls))
         .route(RELEASE, post(release_calls))
         .route("/v1/calls/endpoints/{name}", delete(end_calls))

@@ -69,7 +69,10 @@ fn prefix(text: &str) {
 pub fn query(data: &[u8]) {
     const NOW_MICROS: u64 = 1_767_225_600_000_000;
     let Ok(text) = std::str::from_utf8(data) else { return };
+    let redacted = super::redaction::redact(&format!("{text}&where=name:eq:{}", text.replace('&', "")));
+    assert!(redacted.ends_with("REDACTED"), "{text:?}");
     let text = Some(text);
+    let _ = crate::console::activity::Query::parse(text);
     for request in [super::feed::Request::of_query(text), super::feed::Request::of_body(data)] {
         let _ = request.and_then(super::feed::Request::into_parameters).and_then(|(given, _)| given.check(NOW_MICROS));
     }

@@ -25,7 +25,8 @@ pub(crate) mod prefer;
 pub(crate) mod prefix;
 mod problem;
 mod queries;
-mod query_string;
+pub(crate) mod query_string;
+mod redaction;
 mod replicas;
 pub(crate) mod socket;
 mod typos;
@@ -41,7 +42,7 @@ use berth_shared::net::http_port::host::Hosts;
 use berth_shared::net::http_port::origin::Origins;
 use berth_shared::protocol::tags::History;
 use berth_shared::seam::BootInstant;
-use berth_shared::telemetry::{CommandSpan, Role, TraceContext};
+use berth_shared::telemetry::{CommandSpan, RequestSpan, Role, TraceContext};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use http::header::{self as names, HeaderValue};
@@ -72,6 +73,7 @@ use crate::operations::header::{check_feed_size, check_size, put_history, trace_
 use crate::operations::problem::Problem;
 use crate::operations::{self, HistoryRequest, Operations, StateRequest};
 use crate::outcomes::IfAbandoned;
+use crate::traffic;
 
 /// Serves the requests of the public port. Holds no state of any client.
 #[derive(Debug)]
@@ -112,7 +114,7 @@ impl<N: Nodes> Api<N> {
         let state = tracestate(&parts.headers);
         let received = trace_context(&parts.headers, &state);
         let trace = tracing.request(route.span(), Role::Server, received, &*seams.random);
-        trace.asked(&parts, route.template());
+        describe(&trace, &parts, route);
         let traceparent = trace.traceparent.text();
         let passed_on = TraceContext::text_with(&traceparent, received.map_or("", |received| received.state));
         // Clients that ask for an event stream get a temporary refusal as a stream, unless they take problem documents.
@@ -122,7 +124,7 @@ impl<N: Nodes> Api<N> {
             && !accept::names_problems(&parts.headers);
         let mut quota = None;
         let unanswered = IfAbandoned::new(|| self.note_abandoned(route, &parts, started, &trace.span));
-        let served = pin!(async {
+        let serving = async {
             let _turn = self.take_turn(&parts, route, started).await?;
             let (principal, spent) = self.check_caller(&parts, resource.as_ref().ok(), started).await;
             quota = spent;
@@ -131,9 +133,8 @@ impl<N: Nodes> Api<N> {
                 Ok(response) => Ok(response),
                 Err(problem) => Err(self.operations.with_known_kinds(problem, &principal).await),
             }
-        })
-        .instrument(trace.span.clone())
-        .await;
+        };
+        let (served, waited) = traffic::with_waits(pin!(serving).instrument(trace.span.clone())).await;
         unanswered.finish();
         let problem = served.as_ref().err();
         trace
@@ -169,7 +170,7 @@ impl<N: Nodes> Api<N> {
             response.headers_mut().insert(names::CONNECTION, HeaderValue::from_static("close"));
         }
         let status = refused_with.unwrap_or(response.status());
-        metrics.count_request(route, status, started, seams.clock.now());
+        metrics.count_request(route, status, started + waited, seams.clock.now());
         trace.answered(status);
         // A client that sent `Expect: 100-continue` has not sent its body yet, and reading would ask for it.
         if !body.is_end_stream() && !parts.headers.contains_key(http::header::EXPECT) {
@@ -461,6 +462,15 @@ impl<N: Nodes> Api<N> {
             // The gateway shuts down before the wait ends.
             None => at_once,
         }
+    }
+}
+
+/// Describes a request in its span, by OpenTelemetry's conventions for HTTP servers.
+fn describe(trace: &RequestSpan, parts: &Parts, route: Route) {
+    trace.name_by_route(&parts.method, route.template());
+    trace.asked(parts, route.template());
+    if let Some(query) = parts.uri.query().filter(|_| !trace.span.is_disabled()) {
+        trace.tell("url.query", redaction::redact(query));
     }
 }
 

@@ -126,7 +126,7 @@ pub(crate) fn none(query: Option<&str>) -> Result<(), Problem> {
 }
 
 /// Decodes the parameters `names`, each of which may be given once; any other is an error.
-pub(super) fn parameters<const N: usize>(
+pub(crate) fn parameters<const N: usize>(
     query: Option<&str>,
     names: [&str; N],
 ) -> Result<[Option<String>; N], Problem> {

@@ -43,7 +43,7 @@ pub(crate) struct Access {
 pub(super) enum Right {
     /// Nodes, shards, rates, and the numbers of messages.
     Cluster,
-    /// Parked messages, which name entities, with retry and drop. Also failed commands, the errors and the output of scripts,
+    /// Parked messages, which name entities, with retry and drop. Also failed commands, decisions, the errors of scripts,
     /// rollbacks, and undeletions.
     Messages,
     /// Changes of the nodes of a one-process cluster.
@@ -168,7 +168,7 @@ impl Access {
             let needed = match right {
                 Right::Cluster => "the cluster needs a credential of [admin_auth] with the role read",
                 Right::Messages => {
-                    "failed commands, parked messages and rollbacks need a credential of [admin_auth] with the role admin"
+                    "decisions, failed commands, parked messages and rollbacks need a credential of [admin_auth] with the role admin"
                 }
                 Right::Nodes => "changes of nodes need a credential of [admin_auth] with the role admin",
                 Right::Entities => "entities need a credential of [admin_auth] with the role admin",

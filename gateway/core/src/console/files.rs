@@ -20,6 +20,8 @@ macro_rules! embed {
 const PAGES: &[(&str, &str)] = embed!(
     "../../../console/",
     [
+        "activity.css",
+        "activity.js",
         "api.js",
         "capacity.js",
         "causes.js",

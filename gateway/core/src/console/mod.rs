@@ -5,6 +5,7 @@
 //! The pages never turn text into markup, and keep credentials only in memory.
 
 mod access;
+pub(crate) mod activity;
 mod asking;
 mod capacity;
 mod files;
@@ -161,7 +162,15 @@ impl Console {
                 self.access.require(Right::Messages, parts).await?;
                 Ok(json(&self.api.operations.metrics.failed_commands.lists()))
             }
-            "/scripts" => self.scripts(parts).await,
+            "/activity" => {
+                self.access.require(Right::Messages, parts).await?;
+                Ok(json(&activity::survey(self.connections(), &self.api.operations.seams, parts.uri.query()).await?))
+            }
+            "/scripts" => {
+                self.access.require(Right::Cluster, parts).await?;
+                let nodes = self.deployments.scripts().await;
+                Ok(json(&json!({ "nodes": nodes })))
+            }
             "/messages" => {
                 let operator = self.access.require(Right::Cluster, parts).await?;
                 let is_listed = self.access.allows(Right::Messages, &operator);
@@ -203,15 +212,6 @@ impl Console {
         // It would lead to a path of the public port.
         response.headers_mut().remove(header::LINK);
         Ok(response)
-    }
-
-    /// The output of scripts may quote any entity, so only an administrator gets it.
-    async fn scripts(&self, parts: &Parts) -> Result<Response<Body>, Problem> {
-        let operator = self.access.require(Right::Cluster, parts).await?;
-        let cursors = decode(parts.uri.query().and_then(|query| query.strip_prefix("after=")).unwrap_or_default())?;
-        let shows_output = self.access.allows(Right::Messages, &operator);
-        let nodes = self.deployments.scripts(shows_output.then_some(&*cursors)).await;
-        Ok(json(&json!({ "showsOutput": shows_output, "nodes": nodes })))
     }
 
     /// Retries or drops a parked message.

@@ -1,4 +1,4 @@
-//! Asks all nodes what their scripts do. The gateway keeps nothing: the caller says how far it has read each node's output.
+//! Asks all nodes what their scripts do.
 
 use std::collections::BTreeMap;
 
@@ -11,15 +11,10 @@ use super::{Deployments, SURVEY_TIME};
 use crate::nodes::Nodes;
 
 impl Deployments {
-    /// The answer of each node by its address; `None` if it is silent, or of an earlier release. `cursors` is a list such as
-    /// `ADDRESS@MICROS,ADDRESS@MICROS`. Without one, there are no lines, and a node that it lacks gives all of its own.
-    pub(crate) async fn scripts(&self, cursors: Option<&str>) -> BTreeMap<String, Option<ScriptsView>> {
+    /// The answer of each node by its address; `None` if it is silent, or of an earlier release.
+    pub(crate) async fn scripts(&self) -> BTreeMap<String, Option<ScriptsView>> {
         let ask = |node: String| async move {
-            let after = |cursors: &str| {
-                let mut all = cursors.split(',').filter_map(|cursor| cursor.rsplit_once('@'));
-                all.find(|(address, _)| *address == node).and_then(|(_, micros)| micros.parse().ok()).unwrap_or(0)
-            };
-            let ask = Ask::Scripts { lines_after_micros: cursors.map(after) };
+            let ask = Ask::Scripts { lines_after_micros: None };
             let is_able = self.nodes().version(&node) >= Some(ClusterVersion::SCRIPT_OUTPUT);
             let answer = if is_able { self.ask(&node, ask, SURVEY_TIME).await } else { None };
             (node, if let Some(Answer::Scripts(view)) = answer { Some(view) } else { None })

@@ -12,6 +12,7 @@ use berth_shared::protocol::peer;
 use berth_shared::protocol::shard_map::ShardOwner;
 use berth_shared::round_trip::TimeLimit;
 use berth_shared::seam::BootInstant;
+use berth_shared::telemetry::Tracing;
 use bytes::Bytes;
 
 use super::acting::would_create;
@@ -106,6 +107,9 @@ impl<N: Nodes> Forward<N> {
                 score.end(attempt, moved);
             }
             let verdict = history.judge(attempt, moved);
+            if matches!(verdict, Verdict::RetryAtOnce | Verdict::RetryAfterPause) {
+                note_retry(asked.as_deref(), attempt);
+            }
             // A request that a node may still be working on keeps its place, also during pauses. So a silent node cannot
             // accumulate more requests than its limit.
             admitted = admitted.filter(|_| attempt == Attempt::MaybeExecuted || history.is_unsettled());
@@ -344,6 +348,16 @@ pub(super) fn pause(earlier: u32, random: u64) -> Duration {
     let longest = PAUSE_FIRST.saturating_mul(1 << earlier.min(16)).min(PAUSE_MAX);
     let half = longest / 2;
     half + Duration::from_nanos(random % (half.as_nanos() as u64 + 1))
+}
+
+/// Notes in the request's span that an attempt at `node` has to be repeated.
+pub(super) fn note_retry(node: Option<&str>, attempt: Attempt) {
+    let cause = match attempt {
+        Attempt::Refused { code, .. } => code.as_str(),
+        Attempt::Shed { .. } => Code::Overloaded.as_str(),
+        _ => call_result(attempt).label(),
+    };
+    Tracing::add_event("retry", &[("berth.node", node.unwrap_or_default()), ("berth.cause", cause)]);
 }
 
 pub(super) fn call_result(attempt: Attempt) -> CallResult {

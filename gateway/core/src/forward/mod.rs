@@ -37,7 +37,7 @@ use crate::metrics::Metrics;
 use crate::nodes::Nodes;
 pub(crate) use acting::{Acting, Creation};
 pub(crate) use attempts::Unsettled;
-use attempts::{call_result, pause};
+use attempts::{call_result, note_retry, pause};
 pub(crate) use command::{Action, Command};
 pub(crate) use reads::Page;
 use target::Target;

@@ -24,7 +24,7 @@ use futures_util::future::join_all;
 
 use super::target::{is_at_replica, of_attempt};
 use super::verdict::Attempt;
-use super::{ATTEMPT_TIME_MIN, Forward, call_result, pause};
+use super::{ATTEMPT_TIME_MIN, Forward, call_result, note_retry, pause};
 use crate::nodes::{CallError, Nodes};
 
 /// Silence after which a node is given up if some of the requested shards have another owner.
@@ -117,8 +117,14 @@ impl<N: Nodes> Forward<N> {
             }
             round = Round::default();
             let mut outcome = Ok(());
-            for (share, result) in shares.values().zip(results) {
-                outcome = outcome.and(self.take_in((share, request.version), result, gather, open, &mut round));
+            for ((address, share), result) in shares.iter().zip(results) {
+                outcome = outcome.and(self.take_in(
+                    (address.as_str(), share, request.version),
+                    result,
+                    gather,
+                    open,
+                    &mut round,
+                ));
             }
             outcome?;
             if open.is_empty() {
@@ -187,7 +193,7 @@ impl<N: Nodes> Forward<N> {
     /// Passes a node's result to `gather`, and removes the parts that it covers from `open`.
     fn take_in(
         &self,
-        (share, needed): (&Share, ClusterVersion),
+        (address, share, needed): (&str, &Share, ClusterVersion),
         result: Option<Result<Bytes, CallError>>,
         gather: Gather<'_>,
         open: &mut BTreeSet<Part>,
@@ -235,6 +241,9 @@ impl<N: Nodes> Forward<N> {
             },
         };
         self.metrics.count_call(call_result(attempt));
+        if attempt != Attempt::Answered && failure.is_none() {
+            note_retry(Some(address), attempt);
+        }
         round.is_crowded |= matches!(attempt, Attempt::NodeBusy | Attempt::Refused { code: Code::Overloaded, .. });
         failure.filter(|_| !share.is_replica).map_or(Ok(()), Err)
     }

@@ -15,6 +15,7 @@ mod method;
 pub mod protobuf;
 mod queries;
 mod service;
+mod span;
 mod status;
 mod stream;
 mod workflows;
@@ -23,7 +24,7 @@ use std::sync::{Arc, OnceLock};
 
 use berth_shared::auth::{self, Principal};
 use berth_shared::seam::BootInstant;
-use berth_shared::telemetry::{CommandSpan, Role, TraceContext, Traceparent};
+use berth_shared::telemetry::{CommandSpan, RequestSpan, Role, TraceContext, Traceparent};
 use bytes::Bytes;
 use http::request::Parts;
 use http::{HeaderMap, HeaderName, Request, Response, Version, header as names};
@@ -57,7 +58,7 @@ use crate::operations::streams::StreamPermit;
 use crate::operations::{Operations, guard, header};
 use crate::outcomes::IfAbandoned;
 use crate::readiness::Readiness;
-use crate::traffic::Outcome;
+use crate::traffic::{self, Outcome};
 
 /// Invalid descriptors of the services, which only a broken build can cause.
 pub use tonic_reflection::server::Error;
@@ -144,7 +145,7 @@ impl<N: Nodes> Grpc<N> {
         let state = header::tracestate(&parts.headers).into_owned();
         let received = header::trace_context(&parts.headers, &state);
         let trace = self.operations.tracing.request(method.span(), Role::Server, received, &*seams.random);
-        trace.asked(&parts, None);
+        span::describe_call(&trace, method);
         let traceparent = trace.traceparent.text();
         let passed_on = TraceContext::text_with(&traceparent, received.map_or("", |received| received.state));
         let mut quota = None;
@@ -172,8 +173,9 @@ impl<N: Nodes> Grpc<N> {
             }
             self.serve(method, Request::from_parts(parts, body), call).await
         };
-        let unanswered = IfAbandoned::new(|| self.note_abandoned(method, started, &trace.span));
-        let mut response = match served.instrument(trace.span.clone()).await {
+        let unanswered = IfAbandoned::new(|| self.note_abandoned(method, started, &trace));
+        let (served, waited) = traffic::with_waits(served.instrument(trace.span.clone())).await;
+        let mut response = match served {
             Ok(response) => response,
             Err(problem) => trace.span.in_scope(|| status::of(problem, None, trace.traceparent)).into_http(),
         };
@@ -187,11 +189,8 @@ impl<N: Nodes> Grpc<N> {
         if code == Code::Ok {
             trace.span.set_outcome("ok", None);
         }
-        self.count(method, code, started);
-        trace.answered(response.status());
-        if let Some(code) = status::fault(response.headers()) {
-            trace.failed(code);
-        }
+        self.count(method, code, started + waited);
+        span::describe_end(&trace, code);
         response
     }
 
@@ -204,20 +203,32 @@ impl<N: Nodes> Grpc<N> {
             Code::Unknown | Code::DeadlineExceeded | Code::Internal | Code::Unavailable => Outcome::Failed,
             _ => Outcome::Answered,
         };
+        // As in REST, a rejection or a failure has a latency, and a refusal has none.
+        let is_refused = matches!(
+            code,
+            Code::ResourceExhausted
+                | Code::Unavailable
+                | Code::Unauthenticated
+                | Code::PermissionDenied
+                | Code::InvalidArgument
+                | Code::Unimplemented
+        );
+        let latency = (!is_refused).then_some(duration);
         if method.is_ours() {
             metrics.outcomes.count(outcome, now);
         }
         if matches!(method, Method::Execute | Method::Delete | Method::Erase | Method::Create | Method::ExecuteUntil) {
-            metrics.commands.count(outcome, duration);
+            metrics.commands.count(outcome, latency);
         } else if method.is_plain_read() {
-            metrics.reads.count(outcome, duration);
+            metrics.reads.count(outcome, latency);
         }
     }
 
     /// Counts a call whose client has left. That is the normal end of a wait, and commands judge it themselves.
-    fn note_abandoned(&self, method: Method, started: BootInstant, span: &tracing::Span) {
+    fn note_abandoned(&self, method: Method, started: BootInstant, trace: &RequestSpan) {
         let now = self.operations.seams.clock.now();
-        span.set_outcome(ABANDONED, None);
+        trace.span.set_outcome(ABANDONED, None);
+        span::describe_end(trace, Code::Cancelled);
         self.counts.count(method, Code::Cancelled, now.since(started));
         if method.is_plain_read() {
             self.operations.metrics.outcomes.count_abandoned(started, now);

@@ -62,19 +62,6 @@ impl From<Problem> for Refusal {
     }
 }
 
-/// The code in the headers of a response, if it is a fault of the server by OpenTelemetry's conventions.
-pub(super) fn fault(headers: &HeaderMap) -> Option<&'static str> {
-    match Code::from_bytes(headers.get(Status::GRPC_STATUS)?.as_bytes()) {
-        Code::Unknown => Some("UNKNOWN"),
-        Code::DeadlineExceeded => Some("DEADLINE_EXCEEDED"),
-        Code::Unimplemented => Some("UNIMPLEMENTED"),
-        Code::Internal => Some("INTERNAL"),
-        Code::Unavailable => Some("UNAVAILABLE"),
-        Code::DataLoss => Some("DATA_LOSS"),
-        _ => None,
-    }
-}
-
 /// Converts a problem to the status of a call in the trace of `traceparent`, and notes it in the log and the current span.
 pub(super) fn of(problem: Problem, field: Option<&'static str>, traceparent: Traceparent) -> Status {
     problem.log(traceparent.trace_id());

@@ -1,5 +1,6 @@
 //! Collects the reports of all nodes for the admin views, and passes on requests for more shards.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use berth_shared::cluster_version::{ClusterVersion, VersionReport};
@@ -40,6 +41,26 @@ impl Connections {
     /// The addresses of all known nodes.
     pub(crate) fn addresses(&self) -> Vec<String> {
         self.snapshot.load().clients.values().map(|client| client.address().to_owned()).collect()
+    }
+
+    /// One address of each connected node, which may be connected both by its name and by an address from DNS. The
+    /// owners without a connection follow.
+    pub(crate) fn distinct_addresses(&self) -> Vec<String> {
+        let mut lines = self.snapshot.load().lines();
+        lines.retain(|line| line.version().is_some());
+        // Names sort after numbers, so the same name is chosen every time.
+        lines.sort_by(|one, other| other.address().cmp(one.address()));
+
+        let mut absent: BTreeSet<String> = self.table().owners().map(|owner| owner.address.clone()).collect();
+        let (mut seen, mut addresses) = (BTreeSet::new(), Vec::new());
+        for line in &lines {
+            absent.remove(line.address());
+            if line.node().is_none_or(|node| seen.insert(node)) {
+                addresses.push(line.address().to_owned());
+            }
+        }
+        addresses.extend(absent);
+        addresses
     }
 
     async fn gather_waiting(&self, awaits_connections: bool) -> Gathered {

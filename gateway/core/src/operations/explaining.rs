@@ -1,10 +1,10 @@
-//! Leaves what explains a failed request: a log line with its trace id, and for a command an entry in the console's lists.
+//! Explains requests: names their work in spans, logs a failure with its trace id, and lists failed commands for the console.
 
 use berth_shared::auth::Principal;
 use berth_shared::key::EntityKey;
 use berth_shared::problem::Code;
 use berth_shared::seam::BootInstant;
-use berth_shared::telemetry::{CommandSpan, TraceContext};
+use berth_shared::telemetry::{CommandSpan, Role, TraceContext};
 
 use super::Operations;
 use super::problem::{Problem, ProblemCode};
@@ -38,6 +38,14 @@ impl Problem {
         )
     }
 
+    /// Makes this the outcome of a span that no request ends.
+    pub(super) fn mark(&self, span: &tracing::Span) {
+        match self.is_failure() {
+            true => span.set_failure(self.code().as_str()),
+            false => span.set_outcome(self.code().as_str(), self.reason()),
+        }
+    }
+
     /// Logs a problem that a client gets with this trace id. Only the detail of a failure is logged, because others may quote
     /// the request or a state.
     pub fn log(&self, trace_id: u128) {
@@ -64,9 +72,32 @@ impl<N: Nodes> Operations<N> {
             Action::Erase => "(erase)",
         };
         if self.tracing.exports() {
-            tracing::Span::current().set_command(key.kind(), name);
+            let span = tracing::Span::current();
+            span.set_command(key.kind(), name);
+            span.set_entity(key);
         }
         Running { key, name, principal, traceparent, started: self.seams.clock.now() }
+    }
+
+    /// Names the entity of a read in the request's span.
+    pub(super) fn begin_read(&self, key: &EntityKey) {
+        if self.tracing.exports() {
+            let span = tracing::Span::current();
+            span.set_kind(key.kind());
+            span.set_entity(key);
+        }
+    }
+
+    /// Begins the trace of one run of a live query, and returns its span with the context for nodes. Runs are shared and
+    /// go on for hours, so they only link to the request that has started the query.
+    pub(super) fn begin_live_run(&self, kind: &str, cause: &str) -> (tracing::Span, String) {
+        if !self.tracing.exports() {
+            return (tracing::Span::none(), String::new());
+        }
+        let cause = TraceContext::parse(cause).map(|cause| cause.parent);
+        let trace = self.tracing.linked("live query", Role::Internal, cause, &*self.seams.random);
+        trace.span.set_kind(kind);
+        (trace.span, trace.traceparent.to_string())
     }
 
     pub(super) fn note_problem(&self, running: &Running<'_>, problem: Problem) -> Problem {

@@ -105,6 +105,7 @@ impl<N: Nodes> Operations<N> {
     pub(crate) async fn read(&self, request: StateRequest<'_>) -> Result<State, Problem> {
         let StateRequest { principal, key, moment, consistency, if_match, if_none_match, session, time, traceparent } =
             request;
+        self.begin_read(key);
         let (acting, began) = (Acting::reading(principal, key), self.seams.clock.now());
         let (reply, lag_of_past) = match moment {
             None => {
@@ -145,6 +146,7 @@ impl<N: Nodes> Operations<N> {
     /// Reads a page of the history. The read must be admitted or, if it waits, hold a permit for long polls.
     pub(crate) async fn history(&self, request: HistoryRequest<'_>) -> Result<History, Problem> {
         let HistoryRequest { key, page, counted, principal, session, time, traceparent } = request;
+        self.begin_read(key);
         let began = self.seams.clock.now();
         let (acting, shows_principals) = (Acting::reading(principal, key), request.shows_principals());
         let page = Page { consistency: self.consistency(key, page.consistency, session), ..page };

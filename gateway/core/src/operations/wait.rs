@@ -10,6 +10,7 @@ use berth_shared::protocol::message::{Consistency, Response};
 use berth_shared::protocol::tags::Tag;
 use berth_shared::round_trip::TimeLimit;
 use berth_shared::seam::BootInstant;
+use berth_shared::telemetry::Role;
 use bytes::Bytes;
 use futures_util::StreamExt;
 use http::HeaderValue;
@@ -24,6 +25,7 @@ use super::{Operations, State, StateRequest};
 use crate::forward::Acting;
 use crate::forward::catalog::{Asked, Subject};
 use crate::nodes::Nodes;
+use crate::traffic;
 
 /// Time before the deadline at which a wait ends, so that the response arrives in time. At most a quarter of the request's time.
 const MARGIN: TimeLimit = TimeLimit::from_millis(250).plus_trips(2);
@@ -126,7 +128,14 @@ impl<N: Nodes> Operations<N> {
 
     /// Updates `seen` until the conditions are met or cannot be met, the time is over, or the gateway shuts down.
     async fn follow(&self, wait: &Wait<'_>, seen: &mut Seen) {
-        let left = wait.ends.since(self.seams.clock.now());
+        let began = self.seams.clock.now();
+        let left = wait.ends.since(began);
+        // It becomes a child of the request's span, which is the current one.
+        let _span = self
+            .tracing
+            .exports()
+            .then(|| self.tracing.request("wait until", Role::Internal, None, &*self.seams.random));
+
         let following = async {
             let mut changes = self.watches.watch(
                 vec![WatchTarget { key: wait.key.clone(), version: None }],
@@ -154,6 +163,7 @@ impl<N: Nodes> Operations<N> {
         };
         let ended = wait.permit.ending().run_until_cancelled(self.seams.spawner.timeout(left, following)).await;
         seen.refusal = ended.flatten().and_then(Result::err);
+        traffic::note_wait(self.seams.clock.now().since(began));
     }
 
     /// A session token that includes everything acknowledged so far on the entity's shard. Followers do not tell their position, so

@@ -75,7 +75,9 @@ impl<R: Shareable> Replicas<R> {
             }
             let _turn = shared.live_queries.replica_turns.acquire().await;
             let began = shared.seams.clock.now();
-            let answer = shared.run(&request, &question, caller).await?;
+            let (span, traceparent) = shared.begin_live_run(request.kind(), &traceparent);
+            let caller = Caller { traceparent: &traceparent, ..caller };
+            let answer = shared.run(&request, &question, caller).await.inspect_err(|problem| problem.mark(&span))?;
             Ok((answer, shared.seams.clock.now().since(began)))
         });
         let result = read.await.unwrap_or_else(|_| Err(Problem::new(Code::Internal, "the query has failed")));

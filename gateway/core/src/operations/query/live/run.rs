@@ -23,6 +23,7 @@ pub(super) struct Run<'a, N, R> {
     pub(super) interest: &'a Interest,
     /// Without one, the newest data is read.
     pub(super) view: Option<ViewId>,
+    /// The trace of the request that has started the query, or empty.
     pub(super) traceparent: &'a str,
 }
 
@@ -65,9 +66,11 @@ impl<N: Nodes, R: Shareable> Run<'_, N, R> {
     async fn read(&self, principal: &Principal, sharing: Option<&Sharing<'_>>) -> Result<Answer<R::Content>, Problem> {
         let Key { request, viewer, time, .. } = self.key;
         let question = Question { is_live: true, interest: Some(self.interest), sharing, ..request.question()? };
-        let caller = Caller { principal, session: &Session::none(), time: *time, traceparent: self.traceparent };
+        let (span, traceparent) = self.operations.begin_live_run(request.kind(), self.traceparent);
+        let caller = Caller { principal, session: &Session::none(), time: *time, traceparent: &traceparent };
         self.operations.metrics.live_query_runs.increment();
-        self.operations.run_as(viewer.acting(principal), &**request, &question, caller).await
+        let result = self.operations.run_as(viewer.acting(principal), &**request, &question, caller).await;
+        result.inspect_err(|problem| problem.mark(&span))
     }
 }
 

@@ -1,0 +1,38 @@
+//! The admin route for recent decisions. They may quote any entity, so they need the role `admin`, unlike other reads.
+
+use std::sync::Arc;
+
+use axum::Extension;
+use axum::extract::State;
+use axum::http::request::Parts;
+use axum::response::Response;
+use berth_shared::auth::{Principal, Role, Target};
+
+use super::deployment::is_trusted;
+use super::{Admin, json};
+use crate::console::activity;
+use crate::operations::guard;
+use crate::operations::problem::Problem;
+
+const NO_CREDENTIAL: &str = "without a credential, a gateway shows decisions only if admin_listen is a loopback address, \
+    and only under the name localhost or a loopback address. Configure [admin_auth] with a key that has the role admin";
+
+pub(super) async fn list(
+    State(admin): State<Arc<Admin>>,
+    Extension(caller): Extension<Principal>,
+    parts: Parts,
+) -> Response {
+    if let Err(problem) =
+        guard::authorize(&admin.guard, &caller, Role::Admin, Target::Everything, &guard::about(&parts))
+    {
+        return admin.problem(problem, &parts.uri);
+    }
+    if !is_trusted(&admin, &caller, &parts) {
+        return admin.problem(Problem::out_of_scope(NO_CREDENTIAL.to_owned()), &parts.uri);
+    }
+
+    match activity::survey(&admin.connections, &admin.seams, parts.uri.query()).await {
+        Ok(page) => json(&page),
+        Err(problem) => admin.problem(problem, &parts.uri),
+    }
+}
