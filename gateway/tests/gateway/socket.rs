@@ -197,6 +197,21 @@ async fn a_token_is_renewed_for_the_same_user_only() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn no_message_prolongs_a_cookies_socket() {
+    let (world, header) = (World::start(Config::default()).await, ("authorization", "Bearer any"));
+    let mut of_page = world.upgrade(&[header, ("cookie", "session=1")]).await.unwrap();
+    let mut of_server = world.upgrade(&[header]).await.unwrap();
+    for token in [Some("other"), None, Some("other"), None, None] {
+        for socket in [&mut of_page, &mut of_server] {
+            assert_eq!(socket.ask(json!({ "auth": token })).await["user"], "");
+        }
+        assert_eq!(tokio::join!(of_page.within(59 * SECOND), of_server.within(59 * SECOND)), (vec![], vec![]));
+    }
+    let (told, ()) = tokio::join!(of_server.within(90 * SECOND), assert_closed(&mut of_page, 4503, "checked again"));
+    assert!(told.is_empty(), "{told:?}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn watches_begin_and_end_one_by_one() {
     let world = World::start(Config { watched_entities_max: 2, ..Config::default() }).await;
     let mut socket = world.socket().await;

@@ -18,10 +18,14 @@ import { launch, until } from "../../../loadtests/javascript/harness.js";
 
 let browser, club, files, site;
 
+/** The staff sees all fields, and everybody else is an end user. */
+const tokenOf = (who) => signedToken(who, 3600, who === "staff" ? { berth: ["write"] } : {});
+
 /** Serves the client and the gateway at one origin, and turns the cookie `who` into a credential. */
 async function serveSite() {
-  const signed = ({ headers }) => ({ ...headers, ...(headers.cookie && { authorization: `Bearer ${signedToken(headers.cookie.slice(4))}` }) });
+  const signed = ({ headers }) => ({ ...headers, ...(headers.cookie && { authorization: `Bearer ${tokenOf(headers.cookie.slice(4))}` }) });
   const server = http.createServer((request, response) => {
+    if (request.url === "/cached") return response.writeHead(200, { "cache-control": "max-age=600" }).end(String(performance.now()));
     const { url } = request.url.startsWith("/v1/") ? club : files;
     const pass = (answer) => answer.pipe(response.writeHead(answer.statusCode, answer.headers));
     const upstream = http.request(url + request.url, { method: request.method, headers: signed(request) }, pass);
@@ -92,6 +96,57 @@ for (const options of [{}, { socket: true }, { hasUser: true }, { hasUser: true,
   });
 }
 
+/** Runs in a page. Each caller in turn reads one post in every way, and writes another. Returns what each has seen. */
+async function takeTurns({ credential, socket, hasUser, tokens, id, prefix }) {
+  let who;
+  const token = credential === "token" ? () => tokens[who] : undefined;
+  const berth = (await import("/index.js")).connect({ url: "/", socket, token, tokenReuseMs: 0, user: hasUser ? () => who : undefined });
+  const [kind, turns] = ["club.room.post", []];
+  const get = (path, cache) => fetch(`/v1/entities/${kind}${path}`, { cache, headers: token ? { authorization: `Bearer ${token()}` } : {} }).then((it) => it.json());
+
+  for (who of ["staff", "ann", "staff", "bob"]) {
+    if (!token) document.cookie = `who=${who}`;
+    const views = {
+      fetched: await get(`/${id}`),
+      past: await get(`/${id}?version=1`),
+      // Browsers use this mode when their user goes back.
+      listed: (await get(`?prefix=${id}&include=state`, "force-cache")).entities[0],
+      read: await berth.entity(kind, id).get(),
+      batched: (await berth.getMany(kind, [id]))[0],
+      written: await berth.createEntity(kind, "write", { text: "hi" }, { prefix }),
+    };
+    // Without either function, the client cannot know that its watches have another user.
+    if (token || hasUser) views.watched = await new Promise((seen) => berth.entity(kind, id).watch(seen));
+    turns.push({ who, views: Object.entries(views).map(([way, { state }]) => [way, state]) });
+  }
+  return turns;
+}
+
+test("no caller gets another's view, with the browser's cache on", { timeout: 120_000 }, async (context) => {
+  await club.deploy(['shownState: ["by", "text",', 'shownState: ["by",']);
+  context.after(() => club.deploy());
+  const { prefix, write } = await club.room();
+  const { id } = await write();
+  const tokens = Object.fromEntries(["staff", "ann", "bob"].map((who) => [who, tokenOf(who)]));
+
+  for (const signIn of [{ credential: "cookie" }, { credential: "cookie", hasUser: true }, { credential: "token" }]) {
+    const page = await browser.newPage();
+    context.after(() => page.close());
+    for (const socket of [false, true, undefined]) {
+      await page.goto(site.url);
+      const probe = () => page.evaluate(async () => (await fetch("/cached")).text());
+      assert.equal(await probe(), await probe(), "the cache is off");
+
+      for (const { who, views } of await page.evaluate(takeTurns, { ...signIn, socket, tokens, id, prefix })) {
+        for (const [way, state] of views) {
+          const expected = [who === "staff", way === "written" ? `jwt:${who}` : "jwt:cy"];
+          assert.deepEqual(["text" in state, state.by], expected, JSON.stringify({ ...signIn, socket, who, way }));
+        }
+      }
+    }
+  }
+});
+
 test("an unsent command never takes the next user's cookie", async (context) => {
   let [who, sent] = ["ann", 0];
   const berth = connect({ url: club.url, user: () => who, fetch: (...request) => ((sent += 1), fetch(...request)) });
@@ -153,7 +208,7 @@ test("a failed migration holds up no later command of a page", { timeout: 60_000
     const berth = club.as("ann", { socket, ordered: "family" });
     const write = ({ prefix }) => berth.createEntity(POST, "write", { text: "hi" }, { prefix, [OF_HOOK]: true }).catch((error) => error);
     const [refusal, result] = await Promise.all([broken, healthy].map(write));
-    assert.deepEqual([refusal.code, refusal.isRetryable, result.ok], ["unavailable", true, true], refusal.message);
+    assert.deepEqual([refusal.problem.reason, refusal.isRetryable, result.ok], ["needs-repair", true, true], refusal.message);
   }
   const outcomes = await page.evaluate(async (prefixes) => {
     const how = { [(await import("/outbox.js")).OF_HOOK]: true };

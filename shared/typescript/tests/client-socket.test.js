@@ -61,6 +61,14 @@ test("the token is in the first message, and marks are echoed", async (context) 
   assert.deepEqual([(await read).state, mark, request.headers.authorization, requests], [2n ** 60n, { read: 65_536 }, undefined, []]);
 });
 
+test("a visitor's requests use HTTP if the gateway reads cookies", async (context) => {
+  const { requests, say, taken, seat } = await opened(context, {}, () => Response.json({ version: 1, state: 10 }));
+  await say({ user: "", cookies: true });
+  const read = seat.get();
+  assert.deepEqual(await taken(), []);
+  assert.deepEqual([(await read).state, requests.length], [10, 1]);
+});
+
 test("32 commands go without waiting, and held ones follow a retry", async (context) => {
   const { berth, seat, say, taken } = await opened(context);
   const calls = Array.from({ length: 34 }, (_, by) => caught(seat.add({ by })));

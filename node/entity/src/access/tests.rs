@@ -264,6 +264,13 @@ fn summaries_are_filtered_like_states() {
 }
 
 #[test]
+fn a_hidden_past_empties_summaries() {
+    let access = Access { shows_past: false, ..showing(&["members"]) };
+    let summary = EventBody { event_type: SUMMARY.into(), data: r#"{"members":["ann"]}"#.into() };
+    assert_eq!(access.shown_event(summary).data, "{}");
+}
+
+#[test]
 fn scenarios_act_as_users() {
     Scenario::new(Room)
         .as_anonymous()

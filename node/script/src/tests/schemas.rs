@@ -184,3 +184,10 @@ fn new_readings_wait_for_the_upgrade() {
     let added = [source("referring", "", ""), source("referring", "visits: t.integer({ default: 7 })", "")];
     assert!(deploy(&earlier, &added).unwrap_err().contains("needs cluster version 20"));
 }
+
+#[test]
+fn a_hidden_past_waits_for_the_upgrade() {
+    let terms = Terms { lacks_hidden_past: true, ..Terms::default() };
+    let refused = deploy(&terms, &[source("inline", "", "shownPast: false")]);
+    assert!(refused.unwrap_err().contains("needs release 0.6.0"));
+}

@@ -3,6 +3,8 @@
 #[path = "../../../examples/cart/main.rs"]
 #[expect(dead_code, reason = "the tests take the place of its `main`")]
 mod cart;
+mod ordinary;
+mod retries;
 mod routes;
 #[path = "../../../template/rust/src/lib.rs"]
 #[expect(unreachable_pub, reason = "it is the root of a library")]

@@ -26,9 +26,9 @@ use super::{FOREIGN, TEA, is_closed, kinds, send};
 use crate::JSON;
 
 const BEARER: &str = "Bearer the-key-of-the-staff-of-this-shop";
-const ANN: (&str, &str) = ("cookie", "user=ann");
+pub(super) const ANN: (&str, &str) = ("cookie", "user=ann");
 /// The layer makes the API key of it.
-const STAFF: (&str, &str) = ("cookie", "staff");
+pub(super) const STAFF: (&str, &str) = ("cookie", "staff");
 
 async fn sign_in(mut request: Request, next: Next) -> Result<Response, Refusal> {
     let cookie = request.headers().get(COOKIE).map(|cookie| cookie.to_str().unwrap().to_owned()).unwrap_or_default();
@@ -47,7 +47,7 @@ async fn sign_in(mut request: Request, next: Next) -> Result<Response, Refusal> 
     Ok(next.run(request).await)
 }
 
-async fn add(caller: Caller, Path(id): Path<String>) -> Result<String, Refusal> {
+pub(super) async fn add(caller: Caller, Path(id): Path<String>) -> Result<String, Refusal> {
     caller.entity("cart", id).execute("add", serde_json::from_str::<Value>(TEA).unwrap()).await?;
     Ok(caller.principal().to_owned())
 }
@@ -96,7 +96,7 @@ fn routes() -> Router {
         .route("/panic", get(panics))
 }
 
-async fn start(routes: Router, settings: &str) -> Cluster {
+pub(super) async fn start(routes: Router, settings: &str) -> Cluster {
     let hash = blake3::hash(BEARER.trim_start_matches("Bearer ").as_bytes());
     let key = format!("auth.keys = [{{ name = 'staff', hash = 'blake3:{hash}', roles = ['write'] }}]");
     let builder = Cluster::builder(kinds()).config(format!("node.cluster.shards = 1\n[gateway]\n{key}\n{settings}"));
@@ -124,10 +124,12 @@ async fn handlers_have_the_rights_of_their_caller() {
 
     let get = async |path| send(cluster.url(), "GET", path, &[ANN], "").await;
     assert_eq!(get("/v1/entities/cart/ann").await.json()["state"], json!({ "items": { "tea": 2 } }));
+    assert_eq!(get("/v1/entities/cart/ann").await.header("cache-control"), "no-store");
     assert_eq!(get("/v1/entities/cart/bob").await.status, 404);
     assert_eq!(send(cluster.url(), "GET", "/v1/entities/cart/bob", &[("cookie", "auditor")], "").await.status, 200);
     let mut socket = socket(cluster.url(), &[ANN]).await.unwrap();
-    assert_eq!(socket.ask(json!({ "auth": null })).await["user"], "user:ann");
+    let greeting = socket.ask(json!({ "auth": null })).await;
+    assert_eq!((&greeting["user"], &greeting["cookies"]), (&json!("user:ann"), &json!(true)));
     assert_eq!(socket.ask(json!({ "id": 1, "method": "GET", "path": "/v1/entities/cart/ann" })).await["status"], 200);
 }
 
@@ -206,12 +208,13 @@ async fn a_repeated_request_applies_its_commands_once() {
 }
 
 #[tokio::test]
-async fn a_repetition_may_reorder_its_commands() {
+async fn a_repetition_completes_only_the_same_commands() {
     let cluster = start(routes(), "").await;
     let post = async |body| send(cluster.url(), "POST", "/each", &[STAFF, ("event-id", "one")], body).await;
 
     assert_eq!(post("700 panic").await.code(), "unknown-outcome");
-    assert_eq!(post("5 700").await.text(), "705");
+    assert_eq!(post("5 700").await.code(), "key-reused");
+    assert_eq!(post("700 5").await.text(), "705");
     assert_eq!(post("700 5").await.text(), "705");
 }
 
@@ -293,7 +296,7 @@ async fn routes_get_the_prefix_and_the_limits() {
     assert_eq!(send(cluster.url(), "GET", "/shop/nothing", &[ANN], "").await.code(), "not-found");
 
     let mut connection = Connection::open(&Seams::system(), cluster.url()).await;
-    assert_eq!(connection.post("/carts/ann", &[ANN], &"x".repeat((1 << 20) + 1)).await.status, 413);
+    assert_eq!(connection.post("/each", &[ANN], &"x".repeat((1 << 20) + 1)).await.status, 413);
     let panicked = connection.get("/panic").await;
     assert_eq!((panicked.status, panicked.json().get("outcome")), (500, None));
     assert_eq!(connection.post("/carts/ann", &[ANN], "").await.status, 200);

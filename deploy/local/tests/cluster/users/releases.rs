@@ -79,6 +79,29 @@ async fn types(caller: Caller<'_>, entity: &str) -> Value {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_hidden_past_shows_on_no_route() {
+    let cluster = planted().await;
+    let (bob, server) = (Caller(&cluster, "bob"), Caller(&cluster, "server"));
+    for id in ["a", "b"] {
+        server.run(&format!("card/{id}/set-code"), json!({ "code": "redacted" })).await;
+    }
+    let shown = r#"shownState: ["owner", "topic", "doorCode"]"#;
+    let retry = async || request(bob, "POST card/a/say AGAIN".to_owned(), r#"{"text":"hi"}"#.into()).await.1;
+    deploy(&cluster, shown).await;
+    assert_eq!(bob.get("card/a?version=1").await["state"]["doorCode"], HIDDEN);
+    assert!(retry().await.contains(HIDDEN));
+
+    deploy(&cluster, &format!("{shown}, shownPast: false")).await;
+    assert_eq!(bob.get("card/a").await["state"]["doorCode"], "redacted");
+    assert_eq!(bob.status("GET card/a?version=1").await, 403);
+    assert_eq!(server.get("card/a?version=1").await["state"]["doorCode"], HIDDEN);
+    assert!(!retry().await.contains(HIDDEN));
+    for (request, text) in sweep(bob).await {
+        assert!(!text.contains(HIDDEN), "{request}: {text}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn earlier_state_versions_stay_hidden() {
     let cluster = planted().await;
     let (bob, server) = (Caller(&cluster, "bob"), Caller(&cluster, "server"));
