@@ -11,7 +11,12 @@ from pathlib import Path
 
 SOURCES = Path(__file__).resolve().parent.parent / "node/shard/src"
 # From the bottom up. `lib.rs` holds them together, and belongs to none.
-LAYERS = [["state", "group", "work", "derived", "kinds"], ["reads"], ["executor", "metrics"], ["messaging", "maintenance", "table"]]
+LAYERS = [
+    ["state", "group", "work", "derived", "kinds", "reports"],
+    ["reads"],
+    ["executor", "metrics"],
+    ["messaging", "maintenance", "table"],
+]
 LEVELS = {module: level for level, modules in enumerate(LAYERS) for module in modules}
 SHARD_METHODS = re.compile(r"^impl Shard \{.*?^\}", re.MULTILINE | re.DOTALL)
 PATH = re.compile(r"\b(crate::|(?:super::)+)(\{[^;]*\}|\w+)")

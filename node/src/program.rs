@@ -113,9 +113,8 @@ pub fn run_rehearsal(
 
 fn release(kinds: Registry, mut config: Config, modules: Option<Modules>) -> anyhow::Result<Release> {
     config.scripts.enabled |= modules.is_some();
-    let program = app::declare(&config, kinds)?;
-    let options =
-        Options { time_max: config.scripts.time_max.0, workers: rehearse::THREADS_MAX, is_development: false };
+    let program = app::declare(&config, kinds, telemetry::Tracing::OFF)?;
+    let options = Options { time_max: config.scripts.time_max.0, workers: rehearse::THREADS_MAX, ..Options::default() };
     let host = || crate::scripts_host(options).ok_or(app::Error::NoEngine);
     let scripts = modules.map(|modules| anyhow::Ok(Scripts { modules, host: host()?, previous_host: host()? }));
     let archive = rehearse::Archive {

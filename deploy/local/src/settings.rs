@@ -74,8 +74,9 @@ impl Settings {
             node.feed.kinds = vec!["*".to_owned()];
         }
         node.scripts.enabled |= arguments.scripts;
-        if arguments.kinds.is_some() {
-            node.scripts.enabled = true;
+        node.scripts.enabled |= arguments.kinds.is_some();
+        // Kinds that are deployed by hand are checked as in production.
+        if arguments.kinds.is_some() || !node.scripts.enabled {
             node.scripts.development |= !has(&document, "node.scripts.development");
         }
         // The example kinds give way to deployments, and their indexes would wait for them.

@@ -39,6 +39,10 @@ impl<C: DeserializeOwned + Send + Sync + 'static> Commands<C> {
         Self { rules, schemas, names, checked_first, command: PhantomData }
     }
 
+    pub(super) fn declared(&self, command: &str) -> Option<&'static str> {
+        self.names.iter().copied().find(|name| *name == command)
+    }
+
     pub(super) fn decode(&self, command: &str, body: &[u8]) -> Result<Command, CommandError> {
         let Some((name, (_, schema))) = self.names.iter().zip(&self.schemas).find(|(name, _)| **name == command) else {
             return Err(self.unknown_command());

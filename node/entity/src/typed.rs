@@ -128,6 +128,10 @@ impl<E: Entity> Kind for Erased<E> {
         self.commands.unenforced_formats()
     }
 
+    fn declared_command(&self, command: &str) -> Option<&'static str> {
+        self.commands.declared(command)
+    }
+
     fn is_internal(&self, command: &str) -> bool {
         E::INTERNAL.contains(&command)
     }

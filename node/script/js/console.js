@@ -49,18 +49,18 @@ function line(values) {
   return [filled, ...rest.map(show)].join(" ");
 }
 
-/** @type {(isWarning: boolean) => (...values: unknown[]) => void} */
+/** @type {(level: number) => (...values: unknown[]) => void} Levels count from debug up to error. */
 const logger =
-  (isWarning) =>
+  (level) =>
   (...values) => {
-    if (!isRepetition()) native.log(isWarning, line(values));
+    if (!isRepetition()) native.log(level, line(values));
   };
-const [log, warn] = [logger(false), logger(true)];
+const [debug, log, warn, error] = [logger(0), logger(1), logger(2), logger(3)];
 /** Counters would outlive a command, and the clock stands still during one. */
 const ignore = () => {};
 
 globalThis.console = {
-  ...{ debug: log, log, info: log, warn, error: warn, group: log, groupCollapsed: log },
+  ...{ debug, log, info: log, warn, error, group: log, groupCollapsed: log },
   ...{ groupEnd: ignore, clear: ignore, countReset: ignore, time: ignore, timeLog: ignore, timeEnd: ignore },
   count: (label = "default") => log(label),
   dir: (/** @type {unknown} */ value) => log(value),

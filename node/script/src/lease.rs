@@ -11,8 +11,10 @@ use std::sync::{Arc, Weak};
 use parking_lot::Mutex;
 
 use berth_node_entity::script::{Answer, BATCH_TIME_MAX, Cause, Code, Failure, Host, Invocation, Pace, Paused, Ran};
+use berth_types::kind_log;
 
 use crate::calls::Exchange;
+use crate::natives::now;
 use crate::places::Place;
 use crate::pool::Workers;
 use crate::worker::{Death, Stop, Worker};
@@ -69,7 +71,9 @@ fn with_lease(workers: &Arc<Workers>, pace: Pace, work: impl FnOnce(&mut Lease, 
 impl Lease {
     /// Blocks until there is a place.
     fn new(workers: &Arc<Workers>, pace: Pace) -> Self {
+        let began = now();
         let entered = workers.places.enter(pace);
+        kind_log::with(|collected| collected.waited += now().duration_since(began));
         Self { workers: workers.clone(), worker: None, pauses: Vec::new(), code: 0, last_pause: 0, _place: entered }
     }
 

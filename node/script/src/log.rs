@@ -1,21 +1,20 @@
-//! What scripts write with `console`, the limit on how much of it reaches a node's log, and the last lines for the console.
+//! The lines that scripts write with `console`, and the limits on them. A line goes to the report of its decision, or
+//! straight to the log if it belongs to none.
 
-use std::collections::VecDeque;
-use std::time::{Duration, Instant, SystemTime};
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use tracing::level_filters::LevelFilter;
 
-use berth_node_entity::script::{Function, Invocation, Output};
+use berth_node_entity::script::{Function, Invocation, Options};
+use berth_types::kind_log::{self, LINE_BYTES_MAX, Level};
 
 use crate::natives::now;
 
-/// Limit on the lines that the scripts of a node log per second.
-const LINES_MAX: u32 = 20;
-const LINE_BYTES_MAX: usize = 2 * 1024;
-/// Limit on the lines that a node keeps for the console.
-const KEPT_MAX: usize = 200;
+/// Limit on the lines of one level that a worker sends for one step of a script, so that a loop cannot flood its node.
+const SENT_MAX: u64 = 1000;
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Line {
@@ -25,135 +24,136 @@ pub(crate) struct Line {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Sort {
-    Info,
-    Warning,
+    Console(Level),
     /// Berth's own warning about a likely mistake, in development.
     Advice,
     /// Output of a program of tests, which has no limit.
     Printed,
 }
 
+/// A worker's count of the lines of the present step, by level.
+#[derive(Debug, Default)]
+pub(crate) struct Step([u64; Level::ALL.len()]);
+
+/// A node's count of the lines of the present second.
 #[derive(Debug, Default)]
 pub(crate) struct Log {
     since: Option<Instant>,
-    /// Those of the second that began at `since`.
-    lines: u32,
-    /// Invariant: their times rise, and none is later than `last_micros`.
-    kept: VecDeque<Output>,
-    last_micros: u64,
+    /// By kind and level, so that chatter hides neither an error nor the lines of another kind.
+    counts: BTreeMap<(String, Level), u32>,
+    /// The dropped lines that no collector has learned of yet.
+    dropped: u64,
+}
+
+impl Step {
+    /// Returns the line if a worker should send it.
+    pub(crate) fn admit(&mut self, mut line: Line) -> Option<Line> {
+        let Sort::Console(level) = line.sort else { return Some(line) };
+        line.text.truncate(line.text.floor_char_boundary(LINE_BYTES_MAX));
+        self.0[level as usize] += 1;
+        (self.0[level as usize] <= SENT_MAX).then_some(line)
+    }
+
+    /// Begins the next step. Returns the number of lines that this one has dropped.
+    pub(crate) fn end(&mut self) -> u64 {
+        std::mem::take(&mut self.0).iter().map(|count| count.saturating_sub(SENT_MAX)).sum()
+    }
 }
 
 impl Log {
-    /// Returns the line if a worker should send it. The first one beyond the limit is sent too, so that the node notices.
-    pub(crate) fn admit(&mut self, mut line: Line) -> Option<Line> {
-        if line.sort == Sort::Printed {
-            return Some(line);
-        }
-        line.text.truncate(line.text.floor_char_boundary(LINE_BYTES_MAX));
-        (line.sort == Sort::Advice || self.count() <= LINES_MAX + 1).then_some(line)
-    }
-
     /// `running` is the invocation that has written the line.
-    pub(crate) fn write(&mut self, Line { sort, mut text }: Line, mut running: Option<&Invocation<'_>>) {
-        match sort {
+    pub(crate) fn write(&mut self, Line { sort, text }: Line, running: Option<&Invocation<'_>>, options: Options) {
+        let kind = running.map_or("", |invocation| invocation.kind);
+        let level = match sort {
             Sort::Printed => return println!("{text}"),
-            // `berth check` and `berth deploy` have no log.
-            Sort::Advice if LevelFilter::current() == LevelFilter::OFF => eprintln!("warning: {text}"),
-            Sort::Advice => tracing::warn!("{text}"),
-            // As a field, so that its line breaks cannot pass for further entries of the log.
-            Sort::Info | Sort::Warning => match self.count() {
-                ..=LINES_MAX if sort == Sort::Warning => tracing::warn!(text, "a script says"),
-                ..=LINES_MAX => tracing::info!(text, "a script says"),
-                lines if lines == LINES_MAX + 1 => {
-                    text = format!("scripts log more than {LINES_MAX} lines a second; the rest is dropped");
-                    running = None;
-                    tracing::warn!("{text}");
+            Sort::Advice => {
+                // `berth check` and `berth deploy` have no log.
+                match LevelFilter::current() {
+                    LevelFilter::OFF => eprintln!("warning: {text}"),
+                    _ => tracing::warn!("{text}"),
                 }
-                _ => return,
-            },
+                Level::Warn
+            }
+            Sort::Console(level) if options.is_development || self.count(kind, level) <= options.lines_max => level,
+            Sort::Console(_) => return self.count_dropped(1),
+        };
+
+        let entity = running.and_then(command_and_id).map(|(_, id)| format!("{kind}/{id}"));
+        let line = kind_log::Line { level, text, entity, is_logged: sort == Sort::Advice };
+        let Some(kind_log::Line { text, is_logged: false, .. }) = kind_log::add(line) else { return };
+        // The text is a field, so that its line breaks cannot pass for further entries of the log.
+        match level {
+            Level::Debug => tracing::debug!(text, entity.kind = kind, "a script says"),
+            Level::Info => tracing::info!(text, entity.kind = kind, "a script says"),
+            Level::Warn => tracing::warn!(text, entity.kind = kind, "a script says"),
+            Level::Error => tracing::error!(text, entity.kind = kind, "a script says"),
         }
-        #[expect(clippy::disallowed_methods, reason = "only the console reads it, and scripts have no seams")]
-        let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-        self.last_micros = (self.last_micros + 1).max(now.as_micros() as u64);
-        if self.kept.len() == KEPT_MAX {
-            self.kept.pop_front();
-        }
-        let is_warning = sort != Sort::Info || self.lines > LINES_MAX;
-        let author = running.map(author).unwrap_or_default();
-        self.kept.push_back(Output { time_micros: self.last_micros, is_warning, text, ..author });
     }
 
-    pub(crate) fn after(&self, time_micros: u64) -> Vec<Output> {
-        self.kept.iter().filter(|line| line.time_micros > time_micros).cloned().collect()
-    }
-
-    pub(crate) fn forget(&mut self, kind: &str, id: &str) {
-        self.kept.retain(|line| !line.may_quote(kind, id));
+    pub(crate) fn count_dropped(&mut self, lines: u64) {
+        self.dropped += lines;
+        kind_log::with(|collected| collected.dropped += std::mem::take(&mut self.dropped));
     }
 
     /// Counts a line, and returns its number in the present second.
-    fn count(&mut self) -> u32 {
+    fn count(&mut self, kind: &str, level: Level) -> u32 {
         let now = now();
         if self.since.is_none_or(|since| now.duration_since(since) >= Duration::from_secs(1)) {
-            (self.since, self.lines) = (Some(now), 0);
+            self.since = Some(now);
+            self.counts.clear();
         }
-        self.lines = self.lines.saturating_add(1);
-        self.lines
+
+        let count = self.counts.entry((kind.to_owned(), level)).or_default();
+        *count = count.saturating_add(1);
+        *count
     }
 }
 
 /// The input of a decision begins with its body, its command, its time and its id.
-pub(crate) fn author(invocation: &Invocation<'_>) -> Output {
-    let input = Some(invocation.input).filter(|_| invocation.function == Function::Decide);
-    let input: Vec<&RawValue> = input.and_then(|input| serde_json::from_str(input).ok()).unwrap_or_default();
+pub(crate) fn command_and_id(invocation: &Invocation<'_>) -> Option<(String, String)> {
+    let input = Some(invocation.input).filter(|_| invocation.function == Function::Decide)?;
+    let input: Vec<&RawValue> = serde_json::from_str(input).ok()?;
     let text = |place: usize| serde_json::from_str::<String>(input.get(place)?.get()).ok();
-    let action = text(1).unwrap_or_else(|| format!("{:?}", invocation.function).to_lowercase());
-    Output { kind: invocation.kind.to_owned(), id: text(3), action, ..Output::default() }
+    text(1).zip(text(3))
 }
 
 #[cfg(test)]
 mod tests {
+    use berth_types::kind_log::{Collector, Occasion};
+
     use super::*;
 
-    #[test]
-    fn kept_lines_are_bounded_and_leave_with_their_entity() {
-        let mut log = Log::default();
-        let mut write = |function, input| {
-            let invocation = Invocation { kind: "seat", function, state: "", input, seed: 0 };
-            log.write(Line { sort: Sort::Advice, text: String::new() }, Some(&invocation));
-        };
-        (0..2 * KEPT_MAX).for_each(|_| write(Function::Decide, r#"[{},"hold",0,"a",0]"#));
-        write(Function::Due, "null");
-        write(Function::Decide, r#"[{},"buy",0,"b",0]"#);
-        let all = log.after(0);
-        assert_eq!((all.len(), &*all[KEPT_MAX - 2].action), (KEPT_MAX, "due"));
-        assert_eq!(log.after(all[KEPT_MAX - 3].time_micros), all[KEPT_MAX - 2..]);
-        log.forget("seat", "a");
-        let left: Vec<_> = log.after(0).into_iter().map(|line| (line.id, line.action)).collect();
-        assert_eq!(left, [(Some("b".to_owned()), "buy".to_owned())]);
+    fn line(level: Level) -> Line {
+        Line { sort: Sort::Console(level), text: String::new() }
     }
 
     #[test]
-    fn lines_leave_with_an_ancestor() {
-        let mut log = Log::default();
-        for (kind, id) in [
-            ("hall.seat", "a/1"),
-            ("hall.seat.hold", "a/1/2"),
-            ("hall.seat", "ab/1"),
-            ("hall", "a/1"),
-            ("halls.seat", "a/1"),
-        ] {
-            let input = format!(r#"[{{}},"hold",0,"{id}",0]"#);
-            let invocation = Invocation { kind, function: Function::Decide, state: "", input: &input, seed: 0 };
-            log.write(Line { sort: Sort::Advice, text: String::new() }, Some(&invocation));
+    fn chatter_hides_no_other_level_or_kind() {
+        let _collector = Collector::begin(Occasion::default());
+        for (is_development, kept) in [(false, 20), (true, 1000)] {
+            // The second never ends, however slow the machine is.
+            let mut log = Log { since: Some(now() + Duration::from_secs(3600)), ..Log::default() };
+            let mut write = |kind, level| {
+                let input = r#"[{},"hold",0,"a",0]"#;
+                let invocation = Invocation { kind, function: Function::Decide, state: "", input, seed: 0 };
+                log.write(line(level), Some(&invocation), Options { is_development, ..Options::default() });
+            };
+            (0..1000).for_each(|_| write("seat", Level::Debug));
+            write("seat", Level::Error);
+            write("hall", Level::Debug);
+
+            let collected = kind_log::take();
+            let last: Vec<_> = collected.lines[kept..].iter().map(|it| (it.entity.as_deref(), it.level)).collect();
+            assert_eq!(last, [(Some("seat/a"), Level::Error), (Some("hall/a"), Level::Debug)]);
+            assert_eq!(collected.dropped, 1000 - kept as u64);
         }
-        let left = |log: &Log| {
-            log.after(0).iter().map(|line| format!("{}/{}", line.kind, line.id.as_ref().unwrap())).collect::<Vec<_>>()
-        };
-        // A root whose id has a slash has no descendants.
-        log.forget("hall", "a/1");
-        assert_eq!(left(&log), ["hall.seat/a/1", "hall.seat.hold/a/1/2", "hall.seat/ab/1", "halls.seat/a/1"]);
-        log.forget("hall", "a");
-        assert_eq!(left(&log), ["hall.seat/ab/1", "halls.seat/a/1"]);
+    }
+
+    #[test]
+    fn a_worker_counts_its_unsent_lines() {
+        let mut step = Step::default();
+        assert_eq!((0..1007).filter_map(|_| step.admit(line(Level::Info))).count(), 1000);
+        assert!(step.admit(line(Level::Error)).is_some());
+        assert_eq!([step.end(), step.end()], [7, 0]);
     }
 }

@@ -12,6 +12,7 @@ use berth_node_entity::ambient::random_value;
 use berth_node_entity::script::outline::Outline;
 use berth_node_entity::script::{Answer, Invocation, Ran};
 use berth_node_entity::{Cron, Timestamp};
+use berth_types::kind_log::Level;
 
 use crate::calls::{Asking, Exchange};
 use crate::collation::Collation;
@@ -204,10 +205,9 @@ pub(crate) fn install<'js>(ctx: &Ctx<'js>, shared: &Shared, setting: Setting) ->
     };
     let own = write.clone();
     native.set("advise", Function::new(ctx.clone(), move |text: rquickjs::String<'_>| own(Sort::Advice, text))?)?;
-    let log = move |is_warning: bool, text: rquickjs::String<'_>| match (purpose, is_warning) {
-        (Purpose::Tests, _) => write(Sort::Printed, text),
-        (_, true) => write(Sort::Warning, text),
-        (_, false) => write(Sort::Info, text),
+    let log = move |level: u8, text: rquickjs::String<'_>| match purpose {
+        Purpose::Tests => write(Sort::Printed, text),
+        _ => write(Sort::Console(Level::ALL.get(usize::from(level)).copied().unwrap_or(Level::Error)), text),
     };
     native.set("log", Function::new(ctx.clone(), log)?)?;
     ctx.globals().set("berthNative", native.clone())?;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use berth_node_entity::script::{Activity, Cause, Code, Engine, Failure, Invocation, Options, Output, Pace, Ran};
+use berth_node_entity::script::{Activity, Cause, Code, Engine, Failure, Invocation, Options, Pace, Ran};
 
 use crate::lease;
 use crate::places::Places;
@@ -100,14 +100,6 @@ impl Engine for Pool {
 
     fn invoke_awaited(&self, code: &Code, invocation: Invocation<'_>, pace: Pace) -> Vec<Ran> {
         lease::invoke_awaited(&self.0, code, invocation, pace)
-    }
-
-    fn output(&self, after_micros: u64) -> Vec<Output> {
-        self.0.books.log.lock().after(after_micros)
-    }
-
-    fn forget(&self, kind: &str, id: &str) {
-        self.0.books.log.lock().forget(kind, id);
     }
 
     fn activity(&self) -> Activity {

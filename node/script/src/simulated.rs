@@ -108,7 +108,7 @@ impl Paused for Pause {
 
 impl Outside for Around {
     fn log(&self, line: Line) {
-        self.log.lock().write(line, None);
+        self.log.lock().write(line, None, Options::default());
     }
 
     fn watch(&self, _: Option<Duration>) {}

@@ -18,7 +18,7 @@ use serde_json::Value;
 use berth_node_entity::script::{Code, Failure, Invocation, Options};
 
 use crate::calls::{Asking, Exchange, is_accepted, is_spent};
-use crate::log::author;
+use crate::log::command_and_id;
 use crate::machine::{Machine, Purpose};
 use crate::natives::Outside;
 
@@ -76,7 +76,7 @@ impl Witness {
         if !is_development && doubt.is_none() {
             return Ok(());
         }
-        let (kind, command) = (decision.kind.to_owned(), author(&decision).action);
+        let (kind, command) = (decision.kind.to_owned(), command_and_id(&decision).unwrap_or_default().0);
         let case = Case { kind, command, is_accepted: is_accepted(output), doubt };
         if !is_development && doubt == Some(Doubt::Reordered) && self.confirmed.contains(&case) {
             return Ok(());

@@ -2,7 +2,8 @@
 //!
 //! The crate has four layers. Each imports only from those before it, which `.ci/layers.py` checks.
 //!
-//! 1. [`state`] has what every replica applies, and [`group`] is the seam to consensus.
+//! 1. [`state`] has what every replica applies, and [`group`] is the seam to consensus. [`reports`] has the
+//!    telemetry of decisions.
 //! 2. [`reads`] answers from that state.
 //! 3. [`executor`] decides commands at the owner.
 //! 4. [`messaging`] and [`maintenance`] are the background tasks. [`table`] has the entry points of a node's shards.
@@ -13,6 +14,7 @@ pub mod maintenance;
 pub mod messaging;
 pub mod metrics;
 pub mod reads;
+pub mod reports;
 pub mod state;
 pub mod table;
 pub mod work;

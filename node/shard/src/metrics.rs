@@ -18,8 +18,6 @@ pub struct Batches {
     pub stopped_messages: Counter,
     pub orphaned_results: Counter,
     pub unheard_rejections: Counter,
-    /// By kind and command.
-    pub(crate) failures: Counts<2>,
 }
 
 /// Counters by the values of `N` labels, each of which begins with its first count. They do not keep the page of metrics alive.
@@ -38,7 +36,6 @@ impl Batches {
         let queue =
             "Time for which commands wait for their decisions. Of those that are decided together, the longest counts.";
         Self {
-            failures: command_failures(page),
             queue_seconds: page.histogram("berth_node_queue_seconds", queue, &LATENCY_SECONDS, &[]),
             unheard_rejections: page.counter("berth_node_unheard_rejections_total", unheard, &[]),
             orphaned_results: page.counter("berth_node_orphaned_call_results_total", orphaned, &[]),
@@ -48,22 +45,6 @@ impl Batches {
             commit_seconds: page.histogram("berth_node_commit_seconds", help, &LATENCY_SECONDS, &[]),
         }
     }
-}
-
-fn command_failures(page: &telemetry::Metrics) -> Counts<2> {
-    let failures = Counts::<2>::default();
-    let observed = failures.clone();
-    let help = "Commands, messages and timers for which a kind's code has failed, in either language. Rejections do not count.";
-    page.observed_counters(
-        "berth_node_command_failures_total",
-        help,
-        Box::new(move |report| {
-            for ([kind, command], count) in observed.all() {
-                report(&[("kind", &kind), ("command", &command)], count as f64);
-            }
-        }),
-    );
-    failures
 }
 
 impl<const N: usize> Counts<N> {

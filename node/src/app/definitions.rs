@@ -5,6 +5,7 @@ use std::sync::Arc;
 use berth_shared::planted::{self, Bug};
 use berth_shared::process::memory;
 use berth_shared::seam::simulation;
+use berth_shared::telemetry::Tracing;
 
 use crate::config::{Config, IndexConfig, ScriptsConfig};
 use crate::entity::indexes::Cause;
@@ -16,6 +17,7 @@ use crate::entity::{Entity, Registry};
 use crate::error::Error;
 use crate::shard::derived::{Definitions, Settings};
 use crate::shard::kinds::{ConfiguredIndex, Program};
+use crate::shard::reports;
 
 /// Slow scripts must leave a worker to the others.
 const WORKERS_MIN: usize = 2;
@@ -25,7 +27,7 @@ const WORKER_BYTES: u64 = 96 << 20;
 const WORKERS_SHARE: u64 = 4;
 
 /// Fails if the settings or a reaction name a kind or a field that the program does not have. With scripts, settings wait for their kinds.
-pub(crate) fn declare(config: &Config, mut registry: Registry) -> Result<Program, Error> {
+pub(crate) fn declare(config: &Config, mut registry: Registry, tracing: Tracing) -> Result<Program, Error> {
     // Consumer groups and the ledgers of imports come with the feed, in every program.
     if !config.feed.kinds.is_empty() && registry.get(Consumer::KIND).is_none() {
         registry = registry.add(Consumer::with_planted_bug(|| planted::is(Bug::StaleSyncMovesCursor)))?;
@@ -59,7 +61,8 @@ pub(crate) fn declare(config: &Config, mut registry: Registry) -> Result<Program
         Some(_) => Definitions::awaiting(&registry, &settings)?,
         None => Definitions::new(&registry, &settings)?,
     };
-    let program = Program::new(Arc::new(registry), definitions).with_scripts(host, indexes);
+    let reports = reports::Options { tracing, tracer: tracing.tracer(), is_development: config.scripts.development };
+    let program = Program::new(Arc::new(registry), definitions).with_scripts(host, indexes).with_reports(reports);
     Ok(if config.scripts.enabled { program.with_only_examples(&config.scripts.examples) } else { program })
 }
 
@@ -75,7 +78,12 @@ fn host(config: &ScriptsConfig, registry: &Registry) -> Result<Option<Arc<Host>>
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     // A simulation must not depend on the machine that runs it.
     let workers = if simulation::current().is_some() { WORKERS_MIN } else { workers(cores, memory::available()) };
-    let options = Options { time_max: config.time_max.0, workers, is_development: config.development };
+    let options = Options {
+        time_max: config.time_max.0,
+        workers,
+        lines_max: config.lines_max,
+        is_development: config.development,
+    };
     crate::scripts_host(options).map(Some).ok_or(Error::NoEngine)
 }
 

@@ -104,7 +104,7 @@ async fn begin(
     tracing: Tracing,
 ) -> Result<Handle, Error> {
     let seams = seams.with_round_trip(config.cluster.round_trip());
-    let program = Arc::new(definitions::declare(&config, registry)?);
+    let program = Arc::new(definitions::declare(&config, registry, tracing)?);
     let registry = program.own().registry.clone();
     // These seams secure connections between pods. The admin port uses the plain ones and TLS of its own.
     let (peer, peer_seams, peer_expiry) = std::mem::take(&mut config.peer).start(&seams).await?;
@@ -116,7 +116,7 @@ async fn begin(
     }
     let (admin_listener, admin_address) = listen(&config.admin_listen, &seams).await?;
     let identity = open_identity(&config, &*disk, &seams)?;
-    let metrics = Metrics::new(&identity.node.to_string())?;
+    let metrics = Metrics::new(&identity.node.to_string(), program.reports())?;
     let guard = Arc::new(Guard::start(&config.admin_auth, &metrics.page, REFUSALS, "admin", &seams).await?);
     let endpoints = calls::endpoints(&config.endpoints, &registry, &metrics.page, &seams).await?;
     let (stage_sender, stage) = watch::channel(Stage::default());

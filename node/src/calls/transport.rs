@@ -11,7 +11,7 @@ use berth_shared::net::tls::Trust;
 use berth_shared::process::cause::in_one_line;
 use berth_shared::process::config::Environment;
 use berth_shared::seam::Seams;
-use berth_shared::telemetry::Traceparent;
+use berth_shared::telemetry::{HttpAttempt, TraceContext};
 
 use super::aws::Signer;
 use super::content::{Secrets, content, named_headers};
@@ -21,7 +21,7 @@ use super::secret::Secret;
 use crate::config::EndpointConfig;
 use crate::entity::call::{Content, RESPONSE_BYTES_MAX, Received, check_header_name, check_target};
 use crate::shard::messaging::agenda::Request;
-use crate::shard::messaging::calls::{CallTransport, Failure, Refusal, Response};
+use crate::shard::messaging::calls::{AttemptTrace, CallTransport, Failure, Refusal, Response};
 
 #[derive(Debug)]
 pub(super) struct HttpTransport {
@@ -82,7 +82,7 @@ impl HttpTransport {
     }
 
     /// Builds the HTTP request. It checks the stored one again, because that may come from an archive.
-    pub(super) fn build(&self, call: &Request, trace: Option<Traceparent>) -> Option<http::Request<Bytes>> {
+    pub(super) fn build(&self, call: &Request, trace: Option<TraceContext<'_>>) -> Option<http::Request<Bytes>> {
         check_target(&call.target).ok()?;
         let base = if call.target.starts_with('/') { self.url.path().trim_end_matches('/') } else { self.url.path() };
         let mut url = self.url.clone().into_parts();
@@ -114,13 +114,16 @@ impl HttpTransport {
         // These are not signed, because proxies change them.
         let headers = request.headers_mut();
         headers.entry(header::ACCEPT_ENCODING).or_insert(HeaderValue::from_static("gzip"));
-        if let Some(trace) = trace {
-            headers.entry("traceparent").or_insert(trace.text().as_str().parse().ok()?);
+        if let Some(trace) = trace.filter(|_| !headers.contains_key("traceparent")) {
+            headers.insert("traceparent", trace.parent.text().as_str().parse().ok()?);
+            if !trace.state.is_empty() {
+                headers.entry("tracestate").or_insert(trace.state.parse().ok()?);
+            }
         }
         Some(request)
     }
 
-    async fn attempt(&self, call: &Request, trace: Option<Traceparent>) -> Result<Response, Failure> {
+    async fn attempt(&self, call: &Request, trace: Option<TraceContext<'_>>) -> Result<Response, Failure> {
         let invalid =
             || Failure { may_have_arrived: false, cause: "the stored request is invalid".to_owned(), head: None };
         let request = self.build(call, trace).ok_or_else(invalid)?;
@@ -177,8 +180,22 @@ impl CallTransport for HttpTransport {
         })
     }
 
-    fn send<'a>(&'a self, call: &'a Request, trace: Option<Traceparent>) -> BoxFuture<'a, Result<Response, Failure>> {
-        Box::pin(self.attempt(call, trace))
+    fn send<'a>(
+        &'a self,
+        call: &'a Request,
+        trace: Option<AttemptTrace<'a>>,
+    ) -> BoxFuture<'a, Result<Response, Failure>> {
+        Box::pin(async move {
+            let sent = self.attempt(call, trace.map(|trace| trace.context)).await;
+            if let Some(AttemptTrace { span, resends, .. }) = trace {
+                let status = match &sent {
+                    Ok(response) => Ok(response.received.status),
+                    Err(failure) => Err(if failure.may_have_arrived { "interrupted" } else { "unsent" }),
+                };
+                span.sent(&HttpAttempt { method: &call.method, url: &self.url, resends, status });
+            }
+            sent
+        })
     }
 }
 

@@ -12,6 +12,8 @@ pub struct ScriptsConfig {
     pub enabled: bool,
     /// Limit on the processor time of one call of a script.
     pub time_max: HumanDuration,
+    /// Limit on the lines that a kind logs per level and second, except in development.
+    pub lines_max: u32,
     /// Runs each command twice to expose variables in modules, and logs whole error messages, which may quote data.
     pub development: bool,
     /// The example kinds that stay beside the deployed ones.
@@ -21,13 +23,14 @@ pub struct ScriptsConfig {
 impl Default for ScriptsConfig {
     fn default() -> Self {
         let time_max = HumanDuration(Duration::from_millis(500));
-        Self { enabled: false, time_max, development: false, examples: Vec::new() }
+        Self { enabled: false, time_max, lines_max: 20, development: false, examples: Vec::new() }
     }
 }
 
 impl Validate for ScriptsConfig {
     fn validate(&self) -> Result<(), config::Error> {
         let millis = |millis| HumanDuration(Duration::from_millis(millis));
+        within("lines_max", self.lines_max, 0..=10_000)?;
         within("time_max", self.time_max, millis(10)..=millis(5000))
     }
 }

@@ -121,7 +121,7 @@ impl Service {
 
     /// Makes the answer to a command include only the shown fields, and those only if the user may read the entity now.
     pub(super) fn shown_to(&self, mut user: EndUser, reader: Reader, key: EntityKey, answer: Answer) -> Answer {
-        let (trace, spawner) = (answer.trace(), self.seams.spawner);
+        let spawner = self.seams.spawner;
         let send = move |response: Response<'_>, state_version: Option<u32>| {
             user.catch_up(&reader.shard, &key);
             match response {
@@ -158,7 +158,7 @@ impl Service {
                 response => answer.send(response),
             }
         };
-        Answer::with_state_version(send).traced(trace)
+        Answer::with_state_version(send)
     }
 }
 

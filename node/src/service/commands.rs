@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use berth_shared::cluster_version::ClusterVersion;
 use berth_shared::entity_permits::EntityPermit;
+use berth_shared::ids::ShardId;
 use berth_shared::key::EntityKey;
 use berth_shared::problem::Code;
 use berth_shared::protocol::message::{self, CREATION_NOT_YET, Execute, Precondition, Response, Write};
@@ -13,10 +14,10 @@ use berth_shared::protocol::sequence::{self, Sequence};
 use berth_shared::protocol::{canonical, idempotency_key};
 use berth_shared::replicated::{self, Invalid};
 use berth_shared::seam::{BootInstant, Spawner};
-use berth_shared::telemetry::{CommandSpan, Counter, TraceContext};
+use berth_shared::telemetry::{Counter, TraceContext};
+use berth_shared::views::activity_view::Cause;
 use bytes::Bytes;
 use tokio::sync::mpsc::error::TrySendError;
-use tracing::Span;
 
 use super::backlog::Room;
 use super::callers::Rights;
@@ -29,6 +30,8 @@ use crate::record::{Fingerprint, KeyOrigin, RequestKey, Scope, SequenceRow};
 use crate::shard::Shard;
 use crate::shard::executor::command::{self, Action, Ahead, Answer, Command};
 use crate::shard::executor::shedding::Arrival;
+use crate::shard::kinds::penalties::{DELETION, ERASURE, MERGE};
+use crate::shard::reports::{OpenReport, Origin, Subject, UNKNOWN, failure_of};
 use crate::shard::table::Replica;
 
 /// Limit on a credential's name, which every event keeps. Gateways let in none that is longer.
@@ -108,9 +111,10 @@ impl Service {
             return refuse(reply, Code::InvalidRequest, "the name of the credential is too long");
         }
         let arrival = Arrival { now: self.seams.clock.now(), deadline, latency_target };
+        let report = begin_report(&hosted.shard, (&key, &**kind), write, execute, arrival.now);
         let (room, permit) = match self.reserve(&key, execute, &hosted.shard, arrival.now) {
             Ok(reserved) => reserved,
-            Err(detail) => return refuse(reply, Code::Overloaded, detail),
+            Err(detail) => return refuse_excess(reply, report, detail),
         };
         let keyed = write.filter(|_| sequence.is_none() || !execute.idempotency_key.is_empty());
         let precondition = encode_precondition(&execute.precondition);
@@ -129,7 +133,7 @@ impl Service {
         let sequence = sequence.map(|Sequence { sender, number }| {
             Box::new(command::Sequence { key: SequenceRow::key(&key, execute.principal, sender), number })
         });
-        let mut answer = self.answer(write, execute, key.hash64(), (room, permit), reply);
+        let mut answer = self.answer(execute.shard, key.hash64(), (room, permit), reply);
         if let Some(user) = user {
             answer = self.shown_to(user, hosted.reader.clone(), key.clone(), answer);
         }
@@ -151,7 +155,7 @@ impl Service {
             attempt: execute.attempt,
             wants_state: execute.wants_state,
             deadline,
-            answer: answer.admitted(hosted.shard.admit(arrival)),
+            answer: answer.reported(report).admitted(hosted.shard.admit(arrival)),
         };
         self.pass_on(submission, command, execute, hosted);
     }
@@ -269,42 +273,20 @@ impl Service {
         (request, other_scope)
     }
 
-    /// Creates the channel for a command's answer, with a span of its own if traces are exported. The resources in `taken` are
-    /// released with the answer, or when the command is dropped.
-    fn answer(
-        &self,
-        write: Option<Write>,
-        execute: &Execute<'_>,
-        hash: u64,
-        taken: (Room, EntityPermit),
-        reply: Reply,
-    ) -> Answer {
-        let &Execute { shard, kind, command, traceparent, .. } = execute;
-        let (span, trace) = match self.tracing.exports().then(|| self.trace("execute", traceparent)) {
-            Some(traced) => (traced.span, Some(traced.traceparent)),
-            // The log line of a failure names the trace even so.
-            None => (Span::none(), TraceContext::parse(traceparent).map(|trace| trace.parent.unsampled())),
-        };
-        let command = match write {
-            Some(Write::Execute) => command,
-            Some(Write::Delete) => "(delete)",
-            Some(Write::Erase) => "(erase)",
-            None => "(merge)",
-        };
-        span.set_command(kind, command);
+    /// Creates the channel for a command's answer. The resources in `taken` are released with the answer, or when the
+    /// command is dropped.
+    fn answer(&self, shard: ShardId, hash: u64, taken: (Room, EntityPermit), reply: Reply) -> Answer {
         let owners = self.owners.clone();
-        let answer = Answer::new(move |response| {
-            span.set_response(&response);
-            span.in_scope(|| match response {
+        Answer::new(move |response| {
+            match response {
                 // The executor knows only that the key does not belong here.
                 Response::WrongOwner { owner: None } => {
                     send(reply, &Response::WrongOwner { owner: owners.redirect(shard, hash) });
                 }
                 response => send(reply, &response),
-            });
+            }
             drop(taken);
-        });
-        answer.traced(trace)
+        })
     }
 }
 
@@ -331,7 +313,7 @@ impl Submission {
             Err(CommandError::Invalid { detail, violations }) if self.write.is_some() && self.may_be_repeated => {
                 Action::Invalid { detail, violations }
             }
-            Err(error) => return refuse_undecoded(command.answer, command.kind.name(), error),
+            Err(error) => return refuse_undecoded(command.answer, error),
         };
         if let Some(detail) = self.lack_of_room {
             return command.answer.refuse(Code::Overloaded, detail);
@@ -345,6 +327,30 @@ impl Submission {
             Err(TrySendError::Closed(command)) => command.answer.send(Response::WrongOwner { owner: None }),
         }
     }
+}
+
+/// The report measures from the same moment as load shedding does.
+fn begin_report(
+    shard: &Arc<Shard>,
+    (key, kind): (&EntityKey, &dyn Kind),
+    write: Option<Write>,
+    execute: &Execute<'_>,
+    arrived: BootInstant,
+) -> OpenReport {
+    let command = match write {
+        Some(Write::Execute) => kind.declared_command(execute.command).unwrap_or(UNKNOWN),
+        Some(Write::Delete) => DELETION,
+        Some(Write::Erase) => ERASURE,
+        None => MERGE,
+    };
+    let subject = Subject { key, kind: Some(kind), command, cause: Cause::Command };
+    OpenReport::begin(shard, subject, Origin::Request(TraceContext::parse(execute.traceparent)), arrived)
+}
+
+fn refuse_excess(reply: Reply, report: OpenReport, detail: &str) {
+    let response = refusal(Code::Overloaded, detail);
+    report.end(&response);
+    send(reply, &response);
 }
 
 /// Stands in for the key of a merge, or of a command that has only a sequence number. Nothing is stored under it.
@@ -375,12 +381,12 @@ fn decode(write: Option<Write>, name: &str, body: &[u8], kind: &dyn Kind) -> Res
     }
 }
 
-fn refuse_undecoded(answer: Answer, kind: &str, error: CommandError) {
+fn refuse_undecoded(answer: Answer, error: CommandError) {
     match error {
         CommandError::Unknown(detail) => answer.refuse(Code::UnknownCommand, &detail),
         CommandError::Invalid { detail, violations } => refuse_body(answer, Code::InvalidRequest, &detail, &violations),
         CommandError::Failed(error) => {
-            tracing::error!(kind, %error, trace_id = answer.trace_id(), "a kind failed to parse a command");
+            answer.note_failure(failure_of(&error));
             answer.refuse(Code::Internal, "the entity's code failed; nothing was written");
         }
     }

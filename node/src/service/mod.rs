@@ -40,7 +40,7 @@ use berth_shared::protocol::peer::{self, Class, Handler, Identity, Incoming, Pus
 use berth_shared::protocol::shard_map::ShardOwner;
 use berth_shared::refused_families::RefusedFamilies;
 use berth_shared::seam::{BootInstant, Seams};
-use berth_shared::telemetry::{self, CommandSpan, RequestSpan, TraceContext, Tracing};
+use berth_shared::telemetry::{self, CommandSpan, TraceContext, Tracing};
 use berth_shared::views::agenda_view;
 use berth_shared::views::capacity_view::CapacityReport;
 use berth_shared::views::finding::Finding;
@@ -321,6 +321,9 @@ impl Service {
                 self.respond_later(reply, (self.capacity)(), |report| Response::Capacity(Box::new(report)));
             }
             Request::Penalties(ask) => send(reply, &Response::Penalties(Box::new(self.penalties.keeper.answer(&ask)))),
+            Request::Activity(ask) => {
+                send(reply, &Response::Activity(self.program.reports().activity(&ask, self.seams.clock.now())))
+            }
             Request::Balance => send(reply, &Response::Balance(self.load.view().map(Box::new))),
             Request::Report => send(reply, &Response::Report(Box::new(self.reporter.report()))),
             Request::BriefReport => send(reply, &Response::Report(Box::new(self.reporter.report().brief()))),
@@ -352,9 +355,12 @@ impl Service {
         self.seams.spawner.spawn(async move { send(reply, &response(answer.await)) });
     }
 
-    /// Span of a request; disabled if traces are not exported.
+    /// Span of a request; disabled if traces are not exported. Only a gateway begins the trace of a request.
     fn span(&self, name: &'static str, traceparent: &str) -> Span {
-        if self.tracing.exports() { self.trace(name, traceparent).span } else { Span::none() }
+        match self.tracing.exports().then(|| TraceContext::parse(traceparent)).flatten() {
+            None => Span::none(),
+            received => self.tracing.request(name, telemetry::Role::Server, received, &*self.seams.random).span,
+        }
     }
 
     fn read_span(&self, name: &'static str, kind: &str, traceparent: &str) -> Span {
@@ -366,11 +372,6 @@ impl Service {
     /// The findings as sentences, for programs of release 0.3.0 and earlier.
     fn notices(&self) -> Vec<String> {
         (self.findings)().iter().filter_map(Finding::notice).collect()
-    }
-
-    fn trace(&self, name: &'static str, traceparent: &str) -> RequestSpan {
-        let received = TraceContext::parse(traceparent);
-        self.tracing.request(name, telemetry::Role::Server, received, &*self.seams.random)
     }
 
     /// Runs a read in a task of its own, until `deadline`. Nobody waits for it then, so a read that is still queued does not

@@ -5,8 +5,6 @@ use tracing::Span;
 use tracing_opentelemetry::OpenTelemetrySpanExt;
 
 use crate::key::EntityKey;
-use crate::problem::Code;
-use crate::protocol::message::Response;
 
 /// Describes the work of a span. Each method does nothing if the span is disabled.
 pub trait CommandSpan {
@@ -22,20 +20,6 @@ pub trait CommandSpan {
 
     /// Sets an outcome that is no fault of the caller, and marks the span as failed.
     fn set_failure(&self, outcome: &str);
-
-    /// Sets the outcome from a node's response to a command.
-    fn set_response(&self, response: &Response<'_>) {
-        match response {
-            Response::Refused(refusal) => match refusal.code {
-                Code::Internal | Code::Unavailable | Code::UnknownOutcome => self.set_failure(refusal.code.as_str()),
-                code => self.set_outcome(code.as_str(), refusal.reason),
-            },
-            Response::Shed(_) => self.set_outcome(Code::Overloaded.as_str(), None),
-            Response::WrongOwner { .. } => self.set_outcome("wrong-owner", None),
-            Response::Executed(executed) if executed.replayed => self.set_outcome("replayed", None),
-            _ => self.set_outcome("ok", None),
-        }
-    }
 }
 
 impl CommandSpan for Span {

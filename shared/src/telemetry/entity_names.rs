@@ -1,18 +1,21 @@
-//! Adds the entity to the log lines that a kind's code writes. It does its work only when such a line is written.
+//! Adds the entity, the command and the trace to the log lines of a kind in Rust, and copies them for the report of its
+//! decision. It does its work only when such a line is written.
 
 use std::fmt;
 
 use serde_json::Value;
 use tracing::{Event, Subscriber};
-use tracing_subscriber::fmt::format::Writer;
+use tracing_subscriber::fmt::format::{DefaultFields, Writer};
 use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields};
 use tracing_subscriber::registry::LookupSpan;
 
 use crate::key::EntityKey;
+use crate::kind_log::{self, Level, Line};
 use crate::running;
 
 /// Wraps a format of `tracing_subscriber`, and adds the fields `entity.kind` and `entity.id` to each line that a kind writes, in
-/// text or in JSON. Berth's own log has it. For yours, write `tracing_subscriber::fmt().map_event_format(NameEntities)`.
+/// text or in JSON. During a decision it adds `command` and `trace_id` too, and the console shows the line. Berth's own
+/// log has it. For yours, write `tracing_subscriber::fmt().map_event_format(NameEntities)`.
 #[derive(Clone, Copy, Debug)]
 pub struct NameEntities<F>(pub F);
 
@@ -27,24 +30,52 @@ where
             return self.0.format_event(context, writer, event);
         };
 
+        copy_for_report(event)?;
         let mut line = String::new();
         self.0.format_event(context, Writer::new(&mut line), event)?;
-        write_named(&mut writer, line.trim_end(), &entity)
+        write_named(&mut writer, line.trim_end(), event, &entity)
     }
 }
 
-/// Berth's own lines leave ids out, because those may be personal data.
 fn is_of_berth(target: &str) -> bool {
     let name = target.split("::").next().unwrap_or(target);
     matches!(name, "berth" | "berth_shared" | "berth_node") || name.starts_with("berth_node_")
 }
 
-fn write_named(writer: &mut Writer<'_>, line: &str, entity: &EntityKey) -> fmt::Result {
-    let (kind, id) = (entity.kind(), Value::from(entity.id()));
-    match line.strip_suffix('}').filter(|line| line.starts_with("{\"")) {
-        Some(members) => writeln!(writer, r#"{members},"entity.kind":"{kind}","entity.id":{id}}}"#),
-        None => writeln!(writer, r#"{line} entity.kind="{kind}" entity.id={id}"#),
+fn copy_for_report(event: &Event<'_>) -> fmt::Result {
+    let level = match *event.metadata().level() {
+        tracing::Level::ERROR => Level::Error,
+        tracing::Level::WARN => Level::Warn,
+        tracing::Level::INFO => Level::Info,
+        _ => Level::Debug,
+    };
+    let mut text = String::new();
+    DefaultFields::new().format_fields(Writer::new(&mut text), event)?;
+    kind_log::add(Line { level, text, entity: None, is_logged: true });
+    Ok(())
+}
+
+fn write_named(writer: &mut Writer<'_>, line: &str, event: &Event<'_>, entity: &EntityKey) -> fmt::Result {
+    let occasion = kind_log::occasion().unwrap_or_default();
+    let trace_id = occasion.trace_id.map(|id| format!("{id:032x}")).unwrap_or_default();
+    let fields = [
+        ("entity.kind", entity.kind()),
+        ("entity.id", entity.id()),
+        ("command", occasion.command),
+        ("trace_id", trace_id.as_str()),
+    ];
+
+    let members = line.strip_suffix('}').filter(|line| line.starts_with("{\""));
+    writer.write_str(members.unwrap_or(line))?;
+    // A kind's own field keeps its value.
+    let is_free = |name: &str| event.fields().all(|field| field.name() != name);
+    for (name, value) in fields.into_iter().filter(|(name, value)| !value.is_empty() && is_free(name)) {
+        match members {
+            Some(_) => write!(writer, r#","{name}":{}"#, Value::from(value))?,
+            None => write!(writer, " {name}={}", Value::from(value))?,
+        }
     }
+    writer.write_str(if members.is_some() { "}\n" } else { "\n" })
 }
 
 #[cfg(test)]

@@ -1,8 +1,7 @@
 //! Connects `tracing` to an OTLP collector. Berth's programs and those that use its builders install the same layer.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use opentelemetry::InstrumentationScope;
@@ -19,7 +18,7 @@ use super::export_queue::ExportQueue;
 use super::exporter::{Exporter, Route, Silence};
 use super::filter::Filter;
 use super::variables::{Collector, OWN_ENDPOINT, Signal, Variables};
-use super::{AUDIT, Config, Error, Tracing, instance_at, loss, unused_variables};
+use super::{AUDIT, Config, Error, Tracer, Tracing, instance_at, loss, unused_variables};
 use crate::net::outgoing::Proxies;
 use crate::net::tls::Trust;
 use crate::process::cause::in_one_line;
@@ -35,7 +34,7 @@ const TRANSPORT: [&str; 8] =
 const FLUSH_TIMEOUT: Duration = Duration::from_millis(800);
 
 /// Set once the subscriber of this process has a layer that exports spans.
-static EXPORTS_SPANS: AtomicBool = AtomicBool::new(false);
+static TRACER: OnceLock<Tracer> = OnceLock::new();
 
 /// Exports Berth's spans and log lines in the background, as OpenTelemetry's `OTEL_*` variables say. A program with its
 /// own subscriber adds [`Export::layer`] to it before it starts a node or a gateway.
@@ -69,7 +68,7 @@ impl Export {
         S: Subscriber + for<'a> LookupSpan<'a> + Send + Sync,
     {
         let spans = self.spans.as_ref().map(|(provider, _)| {
-            EXPORTS_SPANS.store(true, Ordering::Relaxed);
+            TRACER.get_or_init(|| Tracer::new(provider.tracer_with_scope(scope())));
             // Log lines stay out of spans, because a kind's lines may quote data.
             let ours = filter_fn(|about| about.is_span() && about.target() == "berth" && *about.level() <= Level::INFO);
             let tracer = provider.tracer_with_scope(scope());
@@ -158,7 +157,12 @@ impl Export {
 impl Tracing {
     /// Makes spans if the program has installed the layer of an [`Export`] that has a collector.
     pub fn of_process() -> Self {
-        Self { exports: EXPORTS_SPANS.load(Ordering::Relaxed) }
+        Self { exports: TRACER.get().is_some() }
+    }
+
+    /// Makes spans from measured times. `None` if no spans are exported.
+    pub fn tracer(self) -> Option<Tracer> {
+        TRACER.get().filter(|_| self.exports).cloned()
     }
 }
 

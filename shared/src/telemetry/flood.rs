@@ -1,5 +1,5 @@
 //! Limits the log lines about failed requests, so that an outage under load neither fills a disk nor pushes out other lines. These
-//! are the warnings and errors with a field `trace_id`. The audit log is never limited.
+//! are the warnings and errors with a field `trace_id`. The audit log is never limited, and scripts have a limit of their own.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -15,6 +15,7 @@ use tracing_subscriber::filter::LevelFilter;
 use tracing_subscriber::layer::{Context, Filter};
 
 use super::{AUDIT, Loss};
+use crate::kind_log::SCRIPT_TARGET;
 use crate::seam::Spawner;
 
 /// Limit on the lines of one [`Cause`] in a [`PERIOD`]. So a flood of one failure hides no other.
@@ -23,7 +24,7 @@ const PERIOD: Duration = Duration::from_secs(10);
 /// Limit on the causes that are counted in a period. Lines of further ones share one count per statement.
 const CAUSES_MAX: usize = 100;
 /// The fields that tell causes apart.
-const FIELDS: [&str; 2] = ["code", "kind"];
+const FIELDS: [&str; 3] = ["code", "kind", "entity.kind"];
 
 /// A statement that logs, and the values of its [`FIELDS`].
 type Cause = (Identifier, String);
@@ -50,7 +51,10 @@ impl FloodLimit {
 impl<S> Filter<S> for FloodLimit {
     fn event_enabled(&self, event: &Event<'_>, _: &Context<'_, S>) -> bool {
         let about = event.metadata();
-        if *about.level() > Level::WARN || about.target() == AUDIT || about.fields().field("trace_id").is_none() {
+        if *about.level() > Level::WARN
+            || [AUDIT, SCRIPT_TARGET].contains(&about.target())
+            || about.fields().field("trace_id").is_none()
+        {
             return true;
         }
         let mut values = Values::default();

@@ -23,6 +23,7 @@ use super::{Error, process_metrics};
 /// reserves memory for a metric's whole limit, so only these get the higher one.
 const WIDE: &str = "berth-wide";
 const WIDE_SERIES_MAX: usize = 25_000;
+use super::observed_histogram::{ObservedHistogram, ReadDistributions};
 
 /// Bucket bounds for latencies, in seconds: dense where an answer from memory or one disk flush lies, up to the longest
 /// deadline.
@@ -160,6 +161,19 @@ impl Metrics {
             read(&mut |labels, value| observer.observe(value, &key_values(labels)));
         };
         let _ = self.inner.meter.f64_observable_gauge(name).with_description(help).with_callback(look).build();
+    }
+
+    /// The same for a histogram with these upper bounds.
+    pub fn observed_histogram(
+        &self,
+        name: &str,
+        help: &str,
+        bounds: &[f64],
+        read: ReadDistributions,
+    ) -> Result<(), Error> {
+        let histogram = ObservedHistogram::new(name, help, bounds, read);
+        let registered = histogram.and_then(|histogram| self.inner.registry.register(Box::new(histogram)));
+        registered.map_err(|error| Error::Metrics(error.to_string()))
     }
 
     /// Returns a function that reads the highest series of a gauge, once that is registered. It does not keep the metrics alive.

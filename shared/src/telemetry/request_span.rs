@@ -65,12 +65,6 @@ impl Tracing {
         Self { exports: parent.is_sampled() }.request(name, role, Some(received), random)
     }
 
-    /// Makes an internal span below `parent`, which must be recorded.
-    pub fn step(name: &'static str, parent: Traceparent) -> RequestSpan {
-        let span = open(name, Role::Internal, Some(TraceContext { parent, state: "" }));
-        RequestSpan { traceparent: traceparent_of(&span).unwrap_or(parent), span }
-    }
-
     /// Begins the trace of later or shared work, with a link to each of its recorded causes.
     pub fn linked(
         self,

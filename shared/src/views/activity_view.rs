@@ -3,10 +3,17 @@
 //! They are on the wire since [`ClusterVersion::DECISION_REPORTS`](crate::cluster_version::ClusterVersion), so a change
 //! is one of [`crate::protocol::message`].
 
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
+
+pub use crate::kind_log::Level;
 
 /// Limit on the reports that a node keeps, and thus on those of one answer.
 pub const REPORTS_MAX: usize = 1000;
+/// Limit on the busiest families in a list.
+pub const BUSIEST_MAX: usize = 10;
 
 /// A request for the recent reports of one node. It is answered with an [`Activity`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -99,7 +106,7 @@ pub enum Outcome {
     Refused,
     /// The kind's code has failed.
     Failed,
-    /// The receiver has put a message off until later.
+    /// A message or a timer runs later.
     Postponed,
     /// A message waits for an operator.
     Parked,
@@ -124,7 +131,7 @@ pub struct Failure {
     pub summary: String,
     /// Only the frames. It may be empty.
     pub stack: String,
-    /// The text of the exception or panic. Only a node in development keeps it, and it is never exported.
+    /// The text of the exception or panic. Only a node in development keeps it, and no span has it.
     pub message: Option<String>,
 }
 
@@ -133,15 +140,6 @@ pub struct Failure {
 pub struct Line {
     pub level: Level,
     pub text: String,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Level {
-    Debug,
-    Info,
-    Warn,
-    Error,
 }
 
 /// The load of one family. The figures are estimates.
@@ -208,13 +206,56 @@ impl Times {
     }
 }
 
-impl Level {
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Debug => "debug",
-            Self::Info => "info",
-            Self::Warn => "warn",
-            Self::Error => "error",
+impl BusyRoot {
+    /// Adds up the entries of each family, and returns the busiest first.
+    pub fn busiest(all: impl IntoIterator<Item = Self>) -> Vec<Self> {
+        let mut sums: BTreeMap<String, Self> = BTreeMap::new();
+        for Self { root, decisions, deciding_micros } in all {
+            let sum = sums.entry(root.clone()).or_insert(Self { root, decisions: 0, deciding_micros: 0 });
+            sum.decisions += decisions;
+            sum.deciding_micros += deciding_micros;
         }
+
+        let mut busiest: Vec<Self> = sums.into_values().collect();
+        busiest.sort_by_key(|busy| Reverse(busy.decisions));
+        busiest.truncate(BUSIEST_MAX);
+        busiest
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::peer;
+
+    #[test]
+    fn sent_bytes_stay_the_same() {
+        let filter = Filter { kind: Some("k".into()), outcome: Some(Outcome::Parked), ..Filter::default() };
+        assert_eq!(
+            peer::encode(&Ask { filter, after: 7, limit: 9 }).unwrap(),
+            &b"\x01\x01k\x00\x01\x06\x00\x07\x09"[..]
+        );
+
+        let report = Report {
+            time_micros: 7,
+            kind: "k".into(),
+            id: "i".into(),
+            root: "r".into(),
+            command: "m".into(),
+            cause: Cause::Timer,
+            shard: 2,
+            deployment: Some(3),
+            trace: Some("t".into()),
+            outcome: Outcome::Failed,
+            reason: None,
+            failure: Some(Failure { summary: "s".into(), ..Failure::default() }),
+            times: Times { waiting_micros: 1, loading_micros: 2, deciding_micros: 3, committing_micros: 4 },
+            lines: vec![Line { level: Level::Warn, text: "x".into() }],
+        };
+        let busiest = vec![BusyRoot { root: "r".into(), decisions: 5, deciding_micros: 6 }];
+        let activity = Activity { reports: vec![report], cursor: 7, has_gap: true, keeps_all: false, busiest };
+        let sample = b"\x01\x07\x01k\x01i\x01r\x01m\x04\x02\x01\x03\x01\x01t\x04\x00\x01\x01s\x00\x00\
+                       \x01\x02\x03\x04\x01\x02\x01x\x07\x01\x00\x01\x01r\x05\x06";
+        assert_eq!(peer::encode(&activity).unwrap(), &sample[..]);
     }
 }

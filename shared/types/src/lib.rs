@@ -13,6 +13,7 @@ pub mod field_path;
 pub mod ids;
 pub mod index;
 pub mod key;
+pub mod kind_log;
 pub mod part;
 pub mod problem;
 pub mod replicated;

@@ -36,7 +36,7 @@ async fn spans_go_where_the_variables_of_opentelemetry_say() {
     assert_eq!(answer.status, 200);
     // Spans of the gateway and of the node.
     let wanted =
-        ["POST /v1/traces", "tried-out", "POST /v1/entities/{kind}/{id}/{command}", "execute", "commit", "append"];
+        ["POST /v1/traces", "tried-out", "POST /v1/entities/{kind}/{id}/{command}", "counter/add", "batch", "append"];
     seams.spawner.timeout(TIMEOUT, collected(collector, &wanted)).await.expect("no spans");
     let mut process = local.process;
     process.signal("INT");

@@ -253,7 +253,8 @@ impl Driver<'_> {
             Err(message) => return Err(mistake(asker.kind.name(), message)),
         };
         check_size(asker.kind.name(), "the nesting of the runs of a command", self.deciding.len(), NESTING_MAX)?;
-        (self.observer)(RunStep::Began { kind: &run.kind, command: &run.command });
+        let entry = &self.entries[place];
+        (self.observer)(RunStep::Began { key: &entry.key, kind: &*entry.kind, command: &run.command });
         let reply = self.run_at(asker, place, run);
         (self.observer)(reply.as_ref().map_or_else(End::step, |_| RunStep::Accepted));
         reply

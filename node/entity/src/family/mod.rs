@@ -111,16 +111,17 @@ pub struct Relative {
     pub json: Option<Bytes>,
 }
 
-/// The beginning or the end of a `run`, for traces. An end belongs to the latest `run` that has not ended.
+/// The beginning or the end of a `run`, for its report. An end belongs to the latest `run` that has not ended.
 #[derive(Clone, Copy, Debug)]
 pub enum RunStep<'a> {
     Began {
-        kind: &'a str,
+        key: &'a EntityKey,
+        kind: &'a dyn Kind,
         command: &'a str,
     },
     Accepted,
     Rejected {
-        reason: &'a str,
+        reason: &'static str,
     },
     Failed,
     /// The whole command is decided again, for example once a relative is loaded.

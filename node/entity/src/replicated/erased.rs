@@ -93,6 +93,10 @@ impl<R: Replicated> Kind for Erased<R> {
         self.commands.unenforced_formats()
     }
 
+    fn declared_command(&self, command: &str) -> Option<&'static str> {
+        self.commands.declared(command)
+    }
+
     fn is_internal(&self, command: &str) -> bool {
         R::INTERNAL.contains(&command)
     }

@@ -39,14 +39,6 @@ pub trait Engine: fmt::Debug + Send + Sync {
     }
 
     fn activity(&self) -> Activity;
-
-    /// The lines of `console` that it still has, and whose time is later than `after_micros`. The oldest is first.
-    fn output(&self, _after_micros: u64) -> Vec<Output> {
-        Vec::new()
-    }
-
-    /// Forgets the lines that [may quote](Output::may_quote) the data of this entity or of its descendants.
-    fn forget(&self, _kind: &str, _id: &str) {}
 }
 
 /// A decision that waits in its engine for the answer to `run` or `read`. Dropping it ends the decision.
@@ -65,31 +57,6 @@ pub struct Answer {
     pub has_newer_fields: bool,
 }
 
-/// A line that a script has written with `console`.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Output {
-    /// Later than that of the engine's line before it.
-    pub time_micros: u64,
-    pub is_warning: bool,
-    /// Empty while modules load.
-    pub kind: String,
-    /// Only a decision knows it.
-    pub id: Option<String>,
-    /// The command's name, or that of the function.
-    pub action: String,
-    pub text: String,
-}
-
-impl Output {
-    /// True if the line may be about this entity or a descendant. One without an id may be about any entity of its kind.
-    pub fn may_quote(&self, kind: &str, id: &str) -> bool {
-        match &self.id {
-            Some(own) => is_erased_with((&self.kind, own), (kind, id)),
-            None => self.kind == kind || is_ancestor_kind(kind, &self.kind),
-        }
-    }
-}
-
 /// True if `entity` is `erased`, or a descendant of it. Each is a kind and an id.
 pub(super) fn is_erased_with(entity: (&str, &str), erased: (&str, &str)) -> bool {
     let ancestor = || EntityKey::new(entity.0, entity.1).ok()?.ancestor(erased.0);
@@ -102,6 +69,8 @@ pub struct Options {
     pub time_max: Duration,
     /// Limit on the worker processes. Slow scripts leave one of them to the others.
     pub workers: usize,
+    /// Limit on the lines that a kind logs per level and second, except in development.
+    pub lines_max: u32,
     /// Each decision then runs again in a second runtime, likely mistakes get a warning, and the log has the messages of failures.
     pub is_development: bool,
 }
@@ -180,7 +149,7 @@ pub struct Activity {
 
 impl Default for Options {
     fn default() -> Self {
-        Self { time_max: Duration::from_millis(500), workers: 2, is_development: false }
+        Self { time_max: Duration::from_millis(500), workers: 2, lines_max: 20, is_development: false }
     }
 }
 

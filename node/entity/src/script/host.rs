@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::engine::is_erased_with;
 use super::penalties::Penalties;
 use super::usage::{BusyEntity, CommandTotals, Usage};
-use super::{Activity, Cause, Code, Engine, Failure, Invocation, Options, Output, Pace, Ran};
+use super::{Activity, Cause, Code, Engine, Failure, Invocation, Options, Pace, Ran};
 
 /// Limit on the failures that a node remembers.
 const INCIDENTS_MAX: usize = 100;
@@ -108,11 +108,6 @@ impl Host {
         lock(&self.incidents).iter().cloned().collect()
     }
 
-    /// The latest lines of `console` after this time, oldest first. They may quote data.
-    pub fn output(&self, after_micros: u64) -> Vec<Output> {
-        self.engine.output(after_micros)
-    }
-
     /// Records a failure. One that has cost a runtime also gets a penalty.
     pub fn note(&self, attempt: Attempt<'_>, failure: Failure, time_micros: u64) {
         if matches!(failure.cause, Cause::Time | Cause::Memory | Cause::Crash) {
@@ -132,14 +127,13 @@ impl Host {
         lock(&self.penalties).has(attempt, time_micros)
     }
 
-    /// Forgets an erased entity and its descendants, because their failures and their output may quote their data. That includes
+    /// Forgets an erased entity and its descendants, because their failures may quote their data. That includes
     /// children whose creation was refused, which get no erasure of their own.
     pub fn forget(&self, entity: &str) {
         let (kind, id) = entity.split_once('/').unwrap_or_default();
         lock(&self.incidents)
             .retain(|incident| !is_erased_with(incident.entity.split_once('/').unwrap_or_default(), (kind, id)));
         lock(&self.usage).forget(entity);
-        self.engine.forget(kind, id);
     }
 
     /// Runs one invocation, as part of what this thread [measures](Self::measure).

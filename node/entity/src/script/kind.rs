@@ -297,6 +297,10 @@ impl Kind for ScriptKind {
         self.access.as_ref()
     }
 
+    fn declared_command(&self, command: &str) -> Option<&'static str> {
+        self.schemas.commands.get_key_value(command).map(|(name, _)| *name)
+    }
+
     fn is_internal(&self, command: &str) -> bool {
         self.definition.internal.iter().any(|name| name == command)
     }

@@ -43,7 +43,7 @@ pub use changes::Change;
 pub use delta::{is_splice, shown, shown_slice, state_version_of};
 pub use deployment::{Deployment, Modules, Unreadable};
 pub use engine::{
-    Activity, Answer, BATCH_TIME_MAX, Code, Engine, Function, Invocation, Options, Output, Pace, Paused, RUNTIME, Ran,
+    Activity, Answer, BATCH_TIME_MAX, Code, Engine, Function, Invocation, Options, Pace, Paused, RUNTIME, Ran,
     STRICT_RUNTIME,
 };
 pub use evolution::Terms;

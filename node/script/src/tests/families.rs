@@ -47,12 +47,14 @@ fn reply_to(session: &mut Session, code: &str) -> Result<Value, String> {
 
 #[test]
 fn a_decision_runs_once_however_often_it_asks() {
+    let _collector = Collector::begin(Occasion::default());
     let host = crate::host(Options { workers: 1, ..PATIENT });
     let mut session = nesting(&host);
     let code = "console.log('begun'); calls++; add(run, 1); read('a', 'x'); nest('console.log(`inner`); 0'); console.log('ended'); calls";
     assert_eq!(reply_to(&mut session, code), Ok(json!(1)));
-    let lines: Vec<_> = host.output(0).into_iter().map(|line| format!("{} {}", line.id.unwrap(), line.text)).collect();
-    assert_eq!(lines, ["x/1 begun", "x/11 inner", "x/1 ended"]);
+    let lines: Vec<_> =
+        kind_log::take_lines().into_iter().map(|line| format!("{} {}", line.entity.unwrap(), line.text)).collect();
+    assert_eq!(lines, ["a.b/x/1 begun", "a.b/x/11 inner", "a.b/x/1 ended"]);
 }
 
 #[test]
@@ -113,6 +115,7 @@ fn each_run_takes_one_trip() {
 
 #[test]
 fn a_refused_result_stops_the_waiting_decision() {
+    let _collector = Collector::begin(Occasion::default());
     let host = crate::host(Options { workers: 1, ..PATIENT });
     let decide = "(_, { n }, { run }) => { add(run, 1); console.log('went on'); if (n) add(run, 1); return set(1); }";
     let source = family(decide, "").replacen("evolve:", "reply: t.string(), evolve:", 1);
@@ -122,7 +125,7 @@ fn a_refused_result_stops_the_waiting_decision() {
         let error = go(&mut session, json!({ "n": n })).unwrap_err();
         assert!(error.contains("the reply does not fit its schema"), "{error}");
     }
-    assert_eq!((host.output(0).len(), host.activity().workers_lost), (0, 0));
+    assert_eq!((kind_log::take_lines().len(), host.activity().workers_lost), (0, 0));
 }
 
 #[test]

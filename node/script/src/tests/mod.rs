@@ -25,9 +25,11 @@ use serde_json::{Value, json};
 use berth_node_entity::Registry;
 use berth_node_entity::script::{Deployment, Failure, Host, Manifest, Modules, Options, Terms};
 use berth_node_entity::testing::Session;
+use berth_types::kind_log::{self, Collector, Occasion};
 
 /// No busy machine makes a script miss this limit.
-const PATIENT: Options = Options { time_max: Duration::from_secs(60), workers: 2, is_development: false };
+const PATIENT: Options =
+    Options { time_max: Duration::from_secs(60), workers: 2, lines_max: 20, is_development: false };
 
 fn modules(source: &str) -> Modules {
     [("a.ts".to_owned(), source.to_owned())].into()

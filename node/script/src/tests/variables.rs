@@ -119,6 +119,7 @@ fn shared_constants_and_caches_stay_usable() {
 
 #[test]
 fn development_names_a_changed_variable_at_once() {
+    let _collector = Collector::begin(Occasion::default());
     // Repeating a command changes nothing here, a decoy is rejected, and the first ones agree with each other.
     let decide = "(_, { n }) => (['ann', 'bob'].includes(n) ? set([...seen.add(n)]) : reject('unknown'))";
     let source = kind_with(decide, "") + "const seen = new Set();";
@@ -126,7 +127,8 @@ fn development_names_a_changed_variable_at_once() {
     let mut session = Session::new(load(&host, modules(&source)).unwrap(), "a", "x").unwrap();
     for _ in 0..3 {
         go(&mut session, json!({ "n": "ann" })).unwrap();
-        let [warning] = &host.output(0)[..] else { panic!("{:?}", host.output(0)) };
+        let lines = kind_log::with(|collected| collected.lines.clone()).unwrap();
+        let [warning] = &lines[..] else { panic!("{lines:?}") };
         assert!(warning.text.starts_with("a.ts:5:") && warning.text.contains("the variable seen"), "{warning:?}");
     }
     assert!(go(&mut session, json!({ "n": "bob" })).unwrap_err().contains("a variable of its module"));

@@ -67,6 +67,7 @@ fn a_killed_worker_fails_no_command() {
 
 #[test]
 fn a_decision_outlives_the_worker_in_which_it_waits() {
+    let _collector = Collector::begin(Occasion::default());
     let (pool, pid) = warm(Options { workers: 1, ..PATIENT });
     let program = "console.log('once'); [read('a', 'p'), read('a', 'q'), read('a', 'r')]";
     let input = json!([{ "n": program }, "go", 0, "x", 0, "", null, "", ""]).to_string();
@@ -83,7 +84,7 @@ fn a_decision_outlives_the_worker_in_which_it_waits() {
         ran = ran.paused.unwrap().resume(&code(), invocation, answer);
     }
     assert!(ran.paused.is_none() && ran.output.unwrap().contains("[1,2,3]"));
-    assert_eq!((pool.output(0).len(), pool.activity().workers_lost, pool.idle_pids().len()), (1, 1, 1));
+    assert_eq!((kind_log::take_lines().len(), pool.activity().workers_lost, pool.idle_pids().len()), (1, 1, 1));
 }
 
 /// Begins a decision that logs and returns what it reads, and has an awaited one reply 7. Then calls `between`, and resumes the
@@ -111,12 +112,13 @@ fn an_awaited_reply_needs_no_second_trip() {
 
 #[test]
 fn a_step_with_a_wrong_answer_leaves_no_trace() {
+    let _collector = Collector::begin(Occasion::default());
     let pool = Pool::new(Options { workers: 1, ..PATIENT });
     assert!(after_awaited(&pool, || {}, "7").contains("[7]"));
     assert!(after_awaited(&pool, || {}, "8").contains("[8]"));
     assert!(after_awaited(&pool, || assert_eq!(run(&pool, &["1"]), [Ok(json!(1))]), "9").contains("[9]"));
 
-    let lines: Vec<_> = pool.output(0).into_iter().map(|line| line.text).collect();
+    let lines: Vec<_> = kind_log::take_lines().into_iter().map(|line| line.text).collect();
     assert_eq!(lines, ["7", "8", "9"]);
     assert_eq!(pool.activity().workers_lost, 0);
 }

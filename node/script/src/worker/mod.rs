@@ -59,7 +59,7 @@ pub(crate) struct Worker {
     kept: Kept,
     /// Set if the innermost paused decision has gone on with this answer. The replies of that step are still unread.
     taken_answer: Option<String>,
-    time_max: Duration,
+    options: Options,
     /// The processor time that is in `books`.
     booked: Duration,
     is_usable: bool,
@@ -104,10 +104,10 @@ impl Worker {
         let failed = |cause: &dyn fmt::Display| Failure::new(Cause::Busy, format!("cannot start a worker: {cause}"));
         let (child, requests, replies) = spawn().map_err(|error| failed(&error))?;
         books.workers.fetch_add(1, Ordering::Relaxed);
-        let (replies, time_max) = (BufReader::with_capacity(32 * 1024, replies), options.time_max);
+        let replies = BufReader::with_capacity(32 * 1024, replies);
         let (buffer, kept, taken_answer, booked) = Default::default();
         let mut worker =
-            Self { child, requests, replies, buffer, kept, taken_answer, time_max, booked, is_usable: true, books };
+            Self { child, requests, replies, buffer, kept, taken_answer, options, booked, is_usable: true, books };
         worker.ask(&Request::Begin(options), None, &[], &mut Vec::new()).map_err(|death| failed(&death))?;
         Ok(worker)
     }
@@ -174,8 +174,8 @@ impl Worker {
         let mut reply = self.exchange(&Request::Program(Cow::Borrowed(code), entry), &[], &mut results);
         while let Ok(Reply::Question(text)) = &reply {
             // The worker's own limit does not count the time of the host.
-            if now().duration_since(began) > self.time_max {
-                return Err(too_long(self.time_max));
+            if now().duration_since(began) > self.options.time_max {
+                return Err(too_long(self.options.time_max));
             }
             reply = self.exchange(&Request::Answer(host(text)), &[], &mut results);
         }
@@ -236,9 +236,10 @@ impl Worker {
                 Reply::Ran(ran) => results.push(ran),
                 Reply::Log(line) => {
                     if let Some(invocations) = invocations {
-                        self.books.log.lock().write(line, invocations.get(results.len() - earlier));
+                        self.books.log.lock().write(line, invocations.get(results.len() - earlier), self.options);
                     }
                 }
+                Reply::Unsent(lines) => self.books.log.lock().count_dropped(lines),
                 Reply::Alive(total) => self.book(total),
                 reply @ (Reply::Done(total) | Reply::Last(total)) => {
                     self.book(total);

@@ -13,7 +13,7 @@ use berth_node_entity::script::Ran;
 
 use super::wire::{self, Reply};
 use crate::failures::too_long;
-use crate::log::{Line, Log};
+use crate::log::{Line, Step};
 use crate::natives::processor_time;
 
 const INTERVAL: Duration = Duration::from_millis(100);
@@ -26,7 +26,7 @@ struct State {
     socket: UnixStream,
     /// Replies that are sent together, at the end of their request or after [`INTERVAL`].
     unsent: Vec<u8>,
-    log: Log,
+    step: Step,
     running: Option<Running>,
 }
 
@@ -38,7 +38,7 @@ struct Running {
 
 impl Watchdog {
     pub(super) fn new(socket: UnixStream) -> Self {
-        Self(Mutex::new(State { socket, unsent: Vec::new(), log: Log::default(), running: None }))
+        Self(Mutex::new(State { socket, unsent: Vec::new(), step: Step::default(), running: None }))
     }
 
     /// Returns when the process must end.
@@ -81,14 +81,19 @@ impl Watchdog {
 
     pub(super) fn log(&self, line: Line) {
         let mut state = self.0.lock();
-        if let Some(line) = state.log.admit(line) {
+        if let Some(line) = state.step.admit(line) {
             // At once, because the line may explain a crash. A closed socket is noticed with the next reply.
             let _ = state.send(&Reply::Log(line));
         }
     }
 
     pub(super) fn watch(&self, time_max: Option<Duration>) {
-        self.0.lock().running = time_max.map(|time_max| Running { time_max, seen_at: None });
+        let mut state = self.0.lock();
+        state.running = time_max.map(|time_max| Running { time_max, seen_at: None });
+        if let lines @ 1.. = state.step.end() {
+            // A number always encodes.
+            let _ = wire::encode(&Reply::Unsent(lines), &mut state.unsent);
+        }
     }
 }
 

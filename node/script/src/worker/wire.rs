@@ -50,6 +50,8 @@ pub(super) enum Reply {
     /// The worker does not have the code.
     Lacks,
     Log(Line),
+    /// A script has logged this many lines more than were sent.
+    Unsent(u64),
     /// A program has called its host.
     Question(String),
     /// The worker is busy. It has used this much processor time since its start, as in the next two.

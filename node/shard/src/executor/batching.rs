@@ -158,12 +158,14 @@ impl Executor {
             self.check_penalty(command)?;
         }
         let _note = self.shard.penalties().note(&command.key, command.name());
+        let _deciding = command.answer.report().map(|report| report.deciding(computed.is_none()));
         let origin = self.origin_for(command)?;
         let view =
             self.view(command, loaded).ok_or_else(|| Undecided::Missing(Missing::Entity(command.key.clone())))?;
         // The background pass would repeat a migration for ever after any other code.
         let code = if matches!(command.action, Action::Migrate(_)) { Code::Internal } else { Code::Unavailable };
         let view = view.map_err(|detail| Undecided::Failed(code, detail))?;
+        self.link_timer(command, view.version);
         let mut time_micros = self.next_time();
         let (place, has_queried) = computed.as_mut().map_or((None, false), |it| (it.place.take(), it.has_queried));
         let (mut verdict, timers) =

@@ -18,6 +18,7 @@ use berth_shared::protocol::shedding::Shed;
 use berth_shared::replicated;
 use berth_shared::seam::BootInstant;
 use berth_shared::telemetry::Traceparent;
+use berth_shared::views::activity_view::Failure;
 use bytes::Bytes;
 
 use crate::executor::agenda::internal_command::InternalCommand;
@@ -26,6 +27,7 @@ use crate::executor::family::revival::Revival;
 use crate::executor::scripts::computing::Prepared;
 use crate::executor::scripts::migrating::Replayed;
 use crate::executor::shedding::Ticket;
+use crate::reports::OpenReport;
 use crate::state::agenda::{Envelope, Sweep};
 use crate::state::kinds::penalties::Ruling;
 
@@ -159,15 +161,12 @@ impl Command {
         matches!(self.action, Action::Migrate(_))
     }
 
-    /// The name under which its failures are counted. It is the same as in the metrics of scripts.
-    pub(super) fn label(&self) -> &'static str {
-        match &self.action {
-            _ if self.is_timer() => "timer",
-            Action::Run(own) => own.name(),
-            Action::Migrate(_) => "migrate",
-            Action::Delete | Action::Erase => "delete",
-            _ => "other",
+    /// Gives a timer the command for which it is due. That of a kind in Rust has no name.
+    pub(super) fn set_due(&mut self, due: erased::Command) {
+        if let Some(report) = self.answer.report().filter(|_| !due.name().is_empty()) {
+            report.set_command(due.name());
         }
+        self.action = Action::Run(due);
     }
 
     pub(super) fn is_timer(&self) -> bool {
@@ -213,8 +212,9 @@ pub struct Answer {
     send: Sender,
     /// The state version of the state that is sent.
     state_version: Option<u32>,
-    /// The command's span. If that is not exported, this is the caller's, and is not sampled.
-    trace: Option<Traceparent>,
+    report: Option<OpenReport>,
+    /// True if the report is that of another command, whose own answer ends it.
+    is_stand_in: bool,
     /// Set while the command counts towards its shard's load.
     ticket: Option<Ticket>,
 }
@@ -226,7 +226,7 @@ impl Answer {
 
     /// `send` also gets the state version of the state in the response. A script kind's state always has one.
     pub fn with_state_version(send: impl FnOnce(Response<'_>, Option<u32>) + Send + 'static) -> Self {
-        Self { send: Box::new(send), state_version: None, trace: None, ticket: None }
+        Self { send: Box::new(send), state_version: None, report: None, is_stand_in: false, ticket: None }
     }
 
     pub(super) fn at_state_version(self, state_version: Option<u32>) -> Self {
@@ -246,9 +246,17 @@ impl Answer {
         Self { send, ..self }
     }
 
-    /// Attaches the command's span.
-    pub fn traced(self, trace: Option<Traceparent>) -> Self {
-        Self { trace, ..self }
+    pub fn reported(self, report: OpenReport) -> Self {
+        Self { report: Some(report), ..self }
+    }
+
+    pub(super) fn set_report(&mut self, report: Option<OpenReport>) {
+        self.report = report;
+    }
+
+    /// For a part of this command's work. It answers nobody, and adds to the same report.
+    pub(super) fn stand_in(&self) -> Self {
+        Self { report: self.report.clone(), is_stand_in: true, ..Self::new(|_| {}) }
     }
 
     /// Attaches the ticket with which the shard has admitted the command.
@@ -291,21 +299,27 @@ impl Answer {
         self.refuse(Code::Unavailable, "the request's deadline passed before it was decided");
     }
 
-    pub fn trace(&self) -> Option<Traceparent> {
-        self.trace
+    pub(super) fn report(&self) -> Option<&OpenReport> {
+        self.report.as_ref()
     }
 
-    /// The id that the client gets with a problem, for log lines.
-    pub fn trace_id(&self) -> Option<String> {
-        self.trace.map(Traceparent::trace_id_text)
+    /// Notes that the kind's code has failed.
+    pub fn note_failure(&self, failure: Failure) {
+        match &self.report {
+            Some(report) => report.note_failure(failure),
+            None => tracing::error!(error = failure.summary, "a kind failed to handle a command"),
+        }
     }
 
     /// The command's span, if it is recorded.
     pub(super) fn sampled_trace(&self) -> Option<Traceparent> {
-        self.trace.filter(|trace| trace.is_sampled())
+        self.report()?.span()?.traceparent()
     }
 
     pub fn send(self, response: Response<'_>) {
+        if let Some(report) = self.report.filter(|_| !self.is_stand_in) {
+            report.end(&response);
+        }
         (self.send)(response, self.state_version);
     }
 

@@ -9,12 +9,12 @@ use tokio::sync::mpsc;
 use berth_node_storage::record::Outcome;
 use berth_shared::ids::Version;
 use berth_shared::protocol::message::ReadPosition;
-use berth_shared::telemetry::Traceparent;
 
 use crate::executor::command::Command;
 use crate::executor::queued::Queued;
 use crate::executor::speculation::BatchNumber;
 use crate::group::Proposed;
+use crate::reports::OpenReport;
 use crate::state::machine::{Applied, Verdict};
 
 /// A command and its decision, which must not be shown before it is applied.
@@ -143,10 +143,10 @@ impl Recorded {
         }
     }
 
-    pub fn trace(&self) -> Option<Traceparent> {
+    pub(super) fn report(&self) -> Option<&OpenReport> {
         match self {
-            Self::Entity(decided) => decided.command.answer.sampled_trace(),
-            Self::System(queued) => queued.answer().sampled_trace(),
+            Self::Entity(decided) => decided.command.answer.report(),
+            Self::System(queued) => queued.answer().report(),
             Self::Relative => None,
         }
     }

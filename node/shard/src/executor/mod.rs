@@ -14,6 +14,8 @@
 //! 7. [`in_flight`] answers the command once the batch is applied.
 //! 8. [`settling`] releases what has waited for the batch, or queues its commands again if it has failed.
 //!
+//! All stages add to the command's [report](crate::reports), with the help of [`reporting`].
+//!
 //! The folders have what only some commands need: relatives in [`family`], kinds in TypeScript in [`scripts`],
 //! messages, timers and calls in [`agenda`], and numbered commands in [`sequences`].
 //!
@@ -46,6 +48,7 @@ mod proposing;
 mod queue;
 pub mod queued;
 mod replicated;
+mod reporting;
 pub mod scripts;
 mod sequences;
 mod settling;
@@ -60,7 +63,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{Semaphore, mpsc, watch};
 
 use berth_node_storage::record::Record;
 use berth_node_storage::store;
@@ -185,6 +188,8 @@ pub struct Executor {
     time: ShardTime,
     /// Kinds that messages or timers were for, that this program lacks, and that the log has named.
     unknown_kinds: BTreeSet<String>,
+    /// Limits the reads for the links of timers' spans.
+    linking: Arc<Semaphore>,
 }
 
 /// The batch that is being filled.
@@ -238,6 +243,7 @@ impl Executor {
             missing: None,
             time: ShardTime::new(seams.clock.now(), 0),
             unknown_kinds: BTreeSet::new(),
+            linking: Arc::new(Semaphore::new(reporting::LINKING_MAX)),
         };
         seams.spawner.spawn_direct(executor.run());
         Handle { mailbox: mailbox_sender, internal: internal_sender, pause }
@@ -337,10 +343,12 @@ impl Executor {
         }
         self.last_states.expire(|| self.seams.clock.now());
         let count = self.queue.len().min(BATCH_RECORDS_MAX);
+        let began = self.seams.clock.now();
         let mut loaded = match self.load(count).await {
             Ok(loaded) => loaded,
             Err(error) => return self.refuse_unread(count, &error),
         };
+        self.note_loading(count, began);
         direct::before_long_work().await;
         if *self.leading.borrow() != Some(term) {
             // Leadership changed while entities were read.
@@ -397,14 +405,18 @@ impl Executor {
             if loads > MISSING_MAX || (loaded.is_full() && count + 1 < all) {
                 break;
             }
-            let shard = self.shard.clone();
+            let (shard, began) = (self.shard.clone(), self.seams.clock.now());
             match missing {
                 Missing::Entity(key) => match Self::load_missing(&shard, key, loaded).await {
-                    Ok(()) => count += 1,
+                    Ok(()) => {
+                        self.note_loading(1, began);
+                        count += 1;
+                    }
                     Err(error) => self.refuse_unread(1, &error),
                 },
                 Missing::LastState(key, tombstone) => {
                     let fate = Box::pin(self.load_last_state(key, tombstone, loaded)).await;
+                    self.note_loading(1, began);
                     if let Some(queued) = self.queue.take_next() {
                         self.conclude(batch, queued, fate, &mut draft);
                     }

@@ -8,7 +8,7 @@ use berth_shared::ids::Term;
 use berth_shared::planted::{self, Bug};
 use berth_shared::protocol::message::Response;
 use berth_shared::seam::simulation::{self, Mishap};
-use berth_shared::telemetry::{Role, Tracing};
+use berth_shared::telemetry::TimedSpan;
 
 use super::family::grouping::RecordGroup;
 use super::in_flight::{Decided, Recorded};
@@ -24,7 +24,12 @@ impl Executor {
         let seen = records.keys().chain([&decided.command.key]);
         let rests_on = seen.filter_map(|key| self.speculation.rests_on(key)).max();
         match rests_on.filter(|_| !planted::is(Bug::ReleaseRefusalEarly)) {
-            Some(rests_on) => self.pipeline.hold_outcome(rests_on, decided),
+            Some(rests_on) => {
+                if let Some(report) = decided.command.answer.report() {
+                    report.begin_commit(self.seams.clock.now());
+                }
+                self.pipeline.hold_outcome(rests_on, decided);
+            }
             None if self.group.holds_lease(term) && !self.shard.has_lost(&decided.command.key) => {
                 let seen = self.shard.seen();
                 decided.answer(seen);
@@ -45,10 +50,8 @@ impl Executor {
             draft.records[place].base_version += u64::from(u32::MAX);
         }
         self.batches.records.record(draft.records.len() as f64);
-        // The first traced command of a batch shows the commit in its trace.
-        let traced = draft.decided.iter().find_map(Recorded::trace);
-        let commit = traced.map(|parent| Tracing::part("commit", Role::Internal, parent, &*self.seams.random));
-        let batch = self.encode(term, draft.records).traced(commit.as_ref().map(|commit| commit.traceparent));
+        let span = self.note_proposal(&draft.decided, self.seams.clock.now());
+        let batch = self.encode(term, draft.records).traced(span.as_ref().and_then(TimedSpan::traceparent));
         let batch = Arc::new(batch);
         self.shard.machine().expect(batch.clone(), draft.after);
         self.speculation.proposed(number);
@@ -59,7 +62,7 @@ impl Executor {
         let proposed_at = clock.now();
         self.proposed_at = proposed_at;
         let done = move |result| {
-            drop(commit);
+            drop(span);
             if matches!(result, Proposed::Applied(_)) {
                 commit_seconds.record(clock.now().since(proposed_at).as_secs_f64());
             }

@@ -111,9 +111,10 @@ impl Shard {
         Ok(applied)
     }
 
-    /// Drops the output and the failures of the scripts of erased entities. Any replica may have some, from its time as the owner.
+    /// Drops the reports and the failures of erased entities. Any replica may have some, from its time as the owner.
     fn forget_erased(&self, batch: &Batch) {
         for record in batch.records().iter().filter(|record| record.erases()) {
+            self.reports().forget(self.id, &record.key, self.seams.clock.now());
             let registry = self.registry();
             // A parent in Rust may have children in TypeScript.
             let mut kinds = registry.get(record.key.kind()).into_iter().chain(registry.descendant_kinds(&record.key));

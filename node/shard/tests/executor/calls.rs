@@ -8,9 +8,11 @@ use std::time::Duration;
 use berth_node_entity::call::{Content, Received};
 use berth_node_entity::{Call, CallResult, Context, Decision, Entity, Registry};
 use berth_node_shard::messaging::agenda::{Request, Rows};
-use berth_node_shard::messaging::calls::{CallRelay, CallTransport, Endpoints, Failure, Response, Settings};
+use berth_node_shard::messaging::calls::{
+    AttemptTrace, CallRelay, CallTransport, Endpoints, Failure, Response, Settings,
+};
 use berth_node_storage::record::RowSort;
-use berth_shared::telemetry::{Metrics, Traceparent};
+use berth_shared::telemetry::Metrics;
 use futures_util::future::BoxFuture;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -67,7 +69,7 @@ impl Entity for Payer {
 struct Provider(AtomicUsize);
 
 impl CallTransport for Provider {
-    fn send<'a>(&'a self, _: &'a Request, _: Option<Traceparent>) -> BoxFuture<'a, Result<Response, Failure>> {
+    fn send<'a>(&'a self, _: &'a Request, _: Option<AttemptTrace<'a>>) -> BoxFuture<'a, Result<Response, Failure>> {
         self.0.fetch_add(1, Ordering::Relaxed);
         let received = Received::new(200, [].into(), Content::TooLarge);
         Box::pin(async {

@@ -18,6 +18,7 @@ use crate::executor::agenda::internal_command::InternalCommand;
 use crate::executor::batching::Undecided;
 use crate::executor::command::{Action, Command};
 use crate::executor::decide::{Verdict, View};
+use crate::reports::failure_with;
 use crate::state::agenda::{self, CallKey, Envelope, Removal, calls_of};
 
 impl Executor {
@@ -52,8 +53,7 @@ impl Executor {
             *verdict = Verdict::refused(view, Status::Rejected, detail, reason);
             return Ok(());
         }
-        let trace_id = command.answer.trace_id();
-        tracing::error!(kind = command.key.kind(), error = detail, trace_id, "a kind failed to handle a command");
+        command.answer.note_failure(failure_with(format!("its calls do not allow it: {reason}"), detail));
         Err(Undecided::Failed(Code::Internal, "its calls do not allow it"))
     }
 

@@ -15,10 +15,11 @@ use serde_json::value::RawValue;
 
 use crate::executor::agenda::internal_command::InternalCommand;
 use crate::executor::batching::Undecided;
-use crate::executor::command::{Action, Command};
+use crate::executor::command::Command;
 use crate::executor::decide::{Verdict, View};
 use crate::executor::scripts::computing::Timers;
 use crate::executor::{Executor, Loaded};
+use crate::reports::{failure_of, failure_with};
 use crate::state::agenda::{self, Sending, Sweep, TimerMark};
 
 /// Least time between two calls of one entity's timer.
@@ -65,13 +66,7 @@ impl Executor {
         if command.is_heard() {
             return Ok(Verdict::refused(view, Status::Rejected, rejected.detail, rejected.reason));
         }
-        let trace_id = command.answer.trace_id();
-        tracing::error!(
-            kind = command.key.kind(),
-            error = rejected.detail,
-            trace_id,
-            "a kind failed to handle a command"
-        );
+        command.answer.note_failure(failure_with("it sends a message with an invalid body", rejected.detail));
         Err(Undecided::Failed(Code::Internal, "it sends an invalid message"))
     }
 
@@ -128,8 +123,7 @@ impl Executor {
     ) -> Result<(), Undecided> {
         let due = if view.deleted { Ok(None) } else { running::within(&command.key, || command.kind.due(&view.state)) };
         let due = due.map_err(|error| {
-            let trace_id = command.answer.trace_id();
-            tracing::error!(kind = command.key.kind(), %error, trace_id, "a kind cannot say when it is due");
+            command.answer.note_failure(failure_of(&error));
             Undecided::Failed(Code::Internal, "it cannot say when it is due")
         })?;
         self.ring(due, command, time_micros)
@@ -149,7 +143,7 @@ impl Executor {
             Some((at, _)) if at > wall_micros => Some(at),
             Some((at, _)) if at > time_micros => Some(wall_micros + CALLS_MICROS_MIN),
             Some((_, run)) => {
-                command.action = Action::Run(run);
+                command.set_due(run);
                 return Ok(());
             }
             None => None,
@@ -211,7 +205,7 @@ impl Executor {
             time_micros,
             handled: cause.envelope(),
             part: self.shard.part(),
-            trace: cause.answer.sampled_trace(),
+            trace: self.trace_to_store(&cause.answer),
         };
         let mut rows = command.settled_with(None);
         if envelope.is_some_and(|envelope| envelope.answer.is_some()) {
@@ -233,8 +227,7 @@ impl Executor {
             rows.extend(self.claim_mark(command.kind.name()));
             rows.extend(self.removal_rows(&command.key, verdict, time_micros));
             let timers = computed.map_or_else(|| timers_of(view, command, verdict), Ok).map_err(|error| {
-                let trace_id = command.answer.trace_id();
-                tracing::error!(kind = command.key.kind(), %error, trace_id, "a kind cannot say when it is due");
+                command.answer.note_failure(failure_of(&error));
                 Undecided::Failed(Code::Internal, "it cannot say when it is due")
             })?;
             let now = self.present(time_micros);

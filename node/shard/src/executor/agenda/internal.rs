@@ -116,9 +116,7 @@ impl Executor {
         undecided: Undecided,
         draft: &mut Draft,
     ) {
-        if let (Undecided::Failed(Code::Internal, _), Some(command)) = (&undecided, queued.command()) {
-            self.batches.failures.increment([command.key.kind(), command.label()]);
-        }
+        queued.note_fate(&undecided);
 
         let (rows, time_micros) = match undecided {
             Undecided::Rows(rows) => (rows, self.next_time()),
@@ -310,7 +308,7 @@ impl Executor {
                 time_micros,
                 handled: internal.envelope(),
                 part,
-                trace: queued.answer().sampled_trace(),
+                trace: self.trace_to_store(queued.answer()),
             };
             sending.answer(Err(code), detail)
         });

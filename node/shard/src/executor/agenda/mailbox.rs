@@ -14,7 +14,6 @@ use berth_shared::problem::Code;
 use berth_shared::protocol::message::{Precondition, Response};
 use berth_shared::round_trip::TimeLimit;
 use berth_shared::seam::Seams;
-use berth_shared::telemetry::{CommandSpan, Role, Traceparent, Tracing};
 use berth_shared::views::deployment_view::DeploymentId;
 use berth_shared::views::undeletion_view::Reason;
 use bytes::Bytes;
@@ -25,6 +24,7 @@ use crate::executor::agenda::internal_command::InternalCommand;
 use crate::executor::command::{Action, Ahead, Answer, Command};
 use crate::executor::family::revival::{Obstacle, Revival};
 use crate::executor::queued::{AgendaCommand, Queued};
+use crate::reports::{MIGRATION, OpenReport, UNDELETION, failure_of_body};
 use crate::state::agenda::{self, Envelope, Floor, Sweep};
 
 /// Time limit for a decision.
@@ -155,6 +155,7 @@ impl InternalMailbox {
         });
 
         let (id, deadline) = (self.seams.random.next_u128(), self.seams.clock.now() + self.seams.time(TIMEOUT));
+        let answer = answer.reported(OpenReport::of_maintenance(&self.shard, &key, &*revival.kind, UNDELETION));
         let mut command = Command::migration(key, revival.kind.clone(), deadline, answer);
         (command.request_id, command.request.scope) = (RequestId(id), Scope(id.to_le_bytes()));
         command.action = Action::Undelete(Arc::new(revival));
@@ -203,7 +204,9 @@ impl InternalMailbox {
             });
         });
         let deadline = self.seams.clock.now() + self.seams.time(TIMEOUT);
-        self.sender.send(Command::migration(key.clone(), self.kind(key)?, deadline, answer).into()).await.ok()?;
+        let kind = self.kind(key)?;
+        let answer = answer.reported(OpenReport::of_maintenance(&self.shard, key, &*kind, MIGRATION));
+        self.sender.send(Command::migration(key.clone(), kind, deadline, answer).into()).await.ok()?;
         done.await.ok()?
     }
 
@@ -240,6 +243,7 @@ impl InternalMailbox {
             Err(ruling) => return Some(Handler { key, kind, action: Action::Penalized(ruling) }),
         };
         let decoded = decoded.inspect_err(|error| {
+            let error = self.shard.reports().text_of(failure_of_body(error));
             tracing::warn!(id = envelope.id(), to = envelope.to, %error, "a message cannot be read, and is parked");
         });
         Some(Handler { key, kind, action: Action::Run(decoded.ok()?) })
@@ -258,9 +262,9 @@ impl InternalMailbox {
             origin: KeyOrigin::Internal,
         };
         let (envelope, deadline) = (internal.envelope(), self.seams.clock.now() + self.seams.time(TIMEOUT));
-        let (answer, done) = self.answer(envelope);
+        let (answer, done) = Self::answer();
         let Some(Handler { key, kind, action }) = handler else {
-            return (Queued::Agenda(AgendaCommand { internal, request, deadline, answer }), done);
+            return (Queued::Agenda(AgendaCommand { internal, request, deadline, answer }).reported(&self.shard), done);
         };
         let if_exists = envelope.is_some_and(|envelope| envelope.if_exists);
         let command = Command {
@@ -282,17 +286,11 @@ impl InternalMailbox {
             answer,
             internal: Some(Box::new(internal)),
         };
-        (Queued::Entity(command), done)
+        (Queued::Entity(command).reported(&self.shard), done)
     }
 
-    fn answer(&self, envelope: Option<&Envelope>) -> (Answer, Done) {
+    fn answer() -> (Answer, Done) {
         let (sender, done) = oneshot::channel();
-        let parent = envelope.and_then(|envelope| Traceparent::parse(envelope.traceparent.as_ref()?));
-        let span = parent.map(|parent| Tracing::part("message", Role::Internal, parent, &*self.seams.random));
-        if let Some((traced, envelope)) = span.as_ref().zip(envelope) {
-            traced.span.set_command(envelope.receiver().as_ref().map_or("", EntityKey::kind), &envelope.command);
-        }
-        let trace = span.as_ref().map(|span| span.traceparent);
         let answer = Answer::new(move |response| {
             // A refusal by the entity is an outcome, which is recorded; one by the node is not.
             let is_decided = match &response {
@@ -302,10 +300,7 @@ impl InternalMailbox {
             };
             // The caller may have stopped waiting.
             let _ = sender.send(is_decided);
-            if let Some(traced) = span {
-                traced.span.set_response(&response);
-            }
         });
-        (answer.traced(trace), done)
+        (answer, done)
     }
 }

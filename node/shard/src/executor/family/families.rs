@@ -23,12 +23,13 @@ use super::queried::Overlay;
 use super::scanning::Scanner;
 use crate::Shard;
 use crate::executor::batching::{KIND_FAILED, Undecided};
-use crate::executor::command::{Answer, Command};
+use crate::executor::command::Command;
 use crate::executor::decide::{Verdict, View};
 use crate::executor::facts::Fact;
 use crate::executor::loading::Missing;
 use crate::executor::scripts::migrating::REPLAYING;
 use crate::executor::{Executor, Loaded};
+use crate::reports::failure_of;
 use crate::state::derived::wanted::FamilyRows;
 use crate::state::kinds::stored;
 
@@ -291,7 +292,8 @@ impl Executor {
             Stop::Outdated(key) if self.has_failed_replay(&key) => Undecided::Unmigrated(UNMIGRATED),
             Stop::Outdated(key) | Stop::GuardOutdated(key) => {
                 if let Some(kind) = self.families.registry.get(key.kind()).cloned() {
-                    self.queue.arrive([Command::migration(key, kind, command.deadline, Answer::new(|_| {}))]);
+                    let migration = self.separate_migration(key, kind, command.deadline);
+                    self.queue.arrive([migration]);
                 }
                 Undecided::Delayed(REPLAYING)
             }
@@ -318,8 +320,7 @@ impl Executor {
                 self.failed(command, error)
             }
             Stop::Failed(error) => {
-                let trace_id = command.answer.trace_id();
-                tracing::error!(kind = command.key.kind(), %error, trace_id, "a kind failed to handle a command");
+                command.answer.note_failure(failure_of(&error));
                 Undecided::Failed(Code::Internal, KIND_FAILED)
             }
         }

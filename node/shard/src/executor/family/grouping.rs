@@ -13,12 +13,13 @@ use bytes::Bytes;
 
 use super::kin::{Relative, Seen};
 use crate::executor::batching::{Undecided, metadata_of};
-use crate::executor::command::{Action, Ahead, Answer, Command};
+use crate::executor::command::{Action, Ahead, Command};
 use crate::executor::decide::{Verdict, View};
 use crate::executor::in_flight::Recorded;
 use crate::executor::scripts::computing::Timers;
 use crate::executor::speculation::BatchNumber;
 use crate::executor::{Draft, Executor, Loaded};
+use crate::reports::failure_with;
 
 /// Limit on the records of one command, encoded. A frame between nodes has 4 MiB, and the batch may be nearly full already.
 const ENCODED_BYTES_MAX: usize = 3328 * 1024;
@@ -148,8 +149,9 @@ impl Executor {
         self.check_calls(view, follower, &mut change)?;
         if change.outcome.status != Status::Accepted && !command.is_heard() {
             let error = &*String::from_utf8_lossy(&change.outcome.reply);
-            let trace_id = command.answer.trace_id();
-            tracing::error!(kind = follower.key.kind(), error, trace_id, "a kind failed to handle a command");
+            let summary =
+                format!("the messages or calls of a relative of kind {} do not allow it", follower.key.kind());
+            command.answer.note_failure(failure_with(summary, error));
             return Err(Undecided::Failed(Code::Internal, "the messages or calls of a relative do not allow it"));
         }
         Ok(change)
@@ -245,7 +247,7 @@ fn follower(command: &Command, Seen { key, kind, .. }: &Seen) -> Command {
         request: RequestKey { fingerprint: Fingerprint([0; 16]), origin: KeyOrigin::Internal, ..command.request },
         other_scope: None,
         other_fingerprint: None,
-        answer: Answer::new(|_| {}).traced(command.answer.trace()),
+        answer: command.answer.stand_in(),
         internal: None,
         sequence: None,
         ahead: Ahead::default(),

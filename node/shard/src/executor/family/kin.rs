@@ -8,10 +8,11 @@ use bytes::Bytes;
 
 use berth_node_entity::Registry;
 use berth_node_entity::erased::{self, Kind, State};
-use berth_node_entity::family::{self, Deciding, Halt, Life, Member, NO_PARENT_DETAIL, OnLastState, Question};
+use berth_node_entity::family::{self, Deciding, Halt, Life, Member, NO_PARENT_DETAIL, OnLastState, Question, RunStep};
 use berth_node_storage::record::{Outcome, Status};
 use berth_shared::ids::Version;
 use berth_shared::key::{EntityKey, NO_PARENT};
+use berth_shared::kind_log;
 use berth_shared::planted::{self, Bug};
 use berth_shared::protocol::message::Precondition;
 
@@ -281,7 +282,11 @@ impl<'a> Kin<'a> {
             first: Some(ask),
             may_block: self.may_block,
         };
-        let mut observer = super::run_spans::observer(command.answer.sampled_trace());
+        if command.kind.script().is_none() {
+            // A decision in Rust begins again, and repeats its lines.
+            kind_log::take_lines();
+        }
+        let mut observer = |step: RunStep<'_>| command.answer.report().into_iter().for_each(|it| it.note_run(step));
         let mut supplier = Supplier { kin: self, command, stop: None };
         let decided = family::decide_observed(deciding, &mut observer, &mut supplier);
         let stop = supplier.stop;

@@ -8,7 +8,7 @@
 //!    store, and [`queried`] adds the changes that are not applied yet.
 //! 4. [`grouping`] turns the relatives into records, which are applied together or not at all.
 //!
-//! A removal also asks its [`guards`], and may need [`last_states`]. [`busy`] and [`run_spans`] report to operators.
+//! A removal also asks its [`guards`], and may need [`last_states`]. [`busy`] reports to operators.
 
 pub mod busy;
 pub(super) mod families;
@@ -18,6 +18,5 @@ pub(super) mod kin;
 pub(super) mod last_states;
 pub(super) mod queried;
 pub mod revival;
-pub(super) mod run_spans;
 pub(super) mod scanning;
 pub(super) mod supplying;

@@ -15,8 +15,10 @@ use berth_node_entity::script::{BATCH_TIME_MAX, Host, Pace, Ran, Request, Script
 use berth_node_storage::record::Outcome;
 use berth_shared::ids::{RequestId, Version};
 use berth_shared::key::EntityKey;
+use berth_shared::kind_log::{self, Collector, Line, Occasion};
 use berth_shared::running;
 use berth_shared::seam::Clock;
+use berth_shared::telemetry::Loss;
 
 use crate::executor::command::{Action, Command};
 use crate::executor::decide::{Verdict, View, migrate, with_context};
@@ -93,6 +95,27 @@ pub(in crate::executor) struct Timers {
     pub(in crate::executor) after: Option<Timestamp>,
 }
 
+/// The lines and the time of one batch for the engine, which are divided among the reports of its commands.
+#[derive(Default)]
+struct Sent {
+    lines: Vec<Line>,
+    /// By the clock, without the wait for a worker.
+    took: Duration,
+    processor_time: Duration,
+}
+
+impl Sent {
+    /// A batch has each entity once.
+    fn lines_of(&mut self, key: &EntityKey) -> Vec<Line> {
+        self.lines.extract_if(.., |line| line.entity.as_deref().is_none_or(|entity| entity == key.as_str())).collect()
+    }
+
+    fn share_of(&self, processor_time: Duration) -> Duration {
+        let nanos = (self.took.as_nanos() * processor_time.as_nanos()).checked_div(self.processor_time.as_nanos());
+        Duration::from_nanos(nanos.unwrap_or(0) as u64)
+    }
+}
+
 impl Job {
     pub(in crate::executor) fn new(
         commands: Vec<(Command, View)>,
@@ -121,15 +144,15 @@ impl Job {
         let began = self.clock.now();
         while !self.commands.is_empty() {
             let (requests, versions) = self.next_requests();
-            let outputs = self.send(&requests);
+            let (outputs, mut sent) = self.send(&requests);
             let is_paused = outputs.last().is_some_and(|ran| ran.paused.is_some());
             let is_cut_short = outputs.len() < requests.len() && !is_paused;
             self.has_paused |= is_paused;
             if outputs.is_empty() {
-                self.prepare_next(None, penalties);
+                self.prepare_next(None, &mut sent, penalties);
             }
             for ((request, ran), version) in requests.into_iter().zip(outputs).zip(versions) {
-                self.prepare_next(Some((request, ran, version)), penalties);
+                self.prepare_next(Some((request, ran, version)), &mut sent, penalties);
             }
             let time_max = if self.results.len() < RESULTS_ENOUGH { JOB_TIME_MAX } else { BATCH_TIME_MAX };
             if is_cut_short || self.work >= BATCH_TIME_MAX || self.clock.now().since(began) >= time_max {
@@ -178,20 +201,37 @@ impl Job {
         self.changed.get(key).cloned().or_else(|| self.relatives.view(key, kind))
     }
 
-    fn send(&self, requests: &[Request]) -> Vec<Ran> {
+    fn send(&self, requests: &[Request]) -> (Vec<Ran>, Sent) {
         let script = self.commands.front().and_then(|(command, _)| command.kind.script());
-        let Some(script) = script.filter(|_| !requests.is_empty()) else { return Vec::new() };
+        let Some(script) = script.filter(|_| !requests.is_empty()) else { return Default::default() };
+        let (began, _collector) = (self.clock.now(), Collector::begin(Occasion::default()));
         // After a panic, the first command runs by itself, and fails if it was the cause.
-        catch_unwind(AssertUnwindSafe(|| script.run_all(requests, self.pace))).unwrap_or_default()
+        let outputs = catch_unwind(AssertUnwindSafe(|| script.run_all(requests, self.pace))).unwrap_or_default();
+
+        let collected = kind_log::take();
+        if collected.dropped > 0 {
+            Loss::Lines.count(collected.dropped);
+        }
+        let took = self.clock.now().since(began).saturating_sub(collected.waited);
+        let processor_time = outputs.iter().map(|ran| ran.processor_time).sum();
+        (outputs, Sent { lines: collected.lines, took, processor_time })
     }
 
     /// `decided` is set if the next command's script has run already.
-    fn prepare_next(&mut self, decided: Option<(Request, Ran, Version)>, penalties: &Penalties) {
+    fn prepare_next(&mut self, decided: Option<(Request, Ran, Version)>, sent: &mut Sent, penalties: &Penalties) {
         let Some((mut command, view)) = self.commands.pop_front() else { return };
         let _note = penalties.note(&command.key, command.name());
         let mut view = for_script(&command, self.changed.get(&command.key).unwrap_or(&view));
         let earlier = decided.as_ref().map_or(Duration::ZERO, |(_, ran, _)| ran.processor_time);
         let decided = decided.filter(|(.., version)| *version == view.version).map(|(request, ran, _)| (request, ran));
+        let deciding = command.answer.report().map(|report| {
+            let deciding = report.deciding(true);
+            report.add_deciding(
+                sent.share_of(earlier),
+                if decided.is_some() { sent.lines_of(&command.key) } else { Vec::new() },
+            );
+            deciding
+        });
         let source = |key: &EntityKey, kind: &dyn Kind| self.relative(key, kind);
         let has_descendants = |key: &EntityKey| self.relatives.has_descendants(key);
         let mut kin = Kin::new(&self.relatives.registry, &source, true).with_descendants(&has_descendants);
@@ -199,6 +239,7 @@ impl Job {
         let began = self.clock.now();
         let (mut prepared, spent) =
             Host::measure(self.pace, || prepare(&mut view, &mut command, decided, kin, self.time_micros));
+        drop(deciding);
         let took = self.clock.now().since(began);
         let has_queried = prepared.own.as_ref().is_some_and(|own| own.has_queried);
         self.work += earlier + if command.kind.script().is_some() && !has_queried { spent } else { took };
@@ -299,7 +340,7 @@ fn prepare(
         let Some((_, run)) = due.as_ref().filter(|(at, _)| at.as_micros() <= time_micros) else {
             return Ok((Verdict::without_events(view, Outcome::done()), due));
         };
-        command.action = Action::Run(run.clone());
+        command.set_due(run.clone());
         Ok((kin.decide(view, command, time_micros, None)?, due))
     });
     prepared.own = Some(Computed { has_queried: kin.effort.has_queried, ..own });

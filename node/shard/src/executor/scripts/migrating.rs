@@ -28,6 +28,7 @@ use crate::executor::facts::Fact;
 use crate::executor::queued::Queued;
 use crate::executor::speculation::BatchNumber;
 use crate::executor::{Draft, Executor, Loaded};
+use crate::reports::{MIGRATION, OpenReport};
 
 /// Limit on the entities of a shard whose replay waits, runs or has just failed.
 const REPLAYS_MAX: usize = 1024;
@@ -170,7 +171,8 @@ impl Executor {
                 return None;
             }
             Ok(claim) => {
-                self.spawn_replay(Self::migration_for(&command), view.version, claim);
+                let migration = self.separate_migration(command.key.clone(), command.kind.clone(), command.deadline);
+                self.spawn_replay(migration, view.version, claim);
                 Undecided::Delayed(REPLAYING)
             }
             Err(undecided) => command.without_migration(undecided),
@@ -187,7 +189,18 @@ impl Executor {
     }
 
     fn migration_for(command: &Command) -> Command {
-        Command::migration(command.key.clone(), command.kind.clone(), command.deadline, Answer::new(|_| {}))
+        Command::migration(command.key.clone(), command.kind.clone(), command.deadline, command.answer.stand_in())
+    }
+
+    /// A migration that outlasts the command which needs it, and thus has its own report.
+    pub(in crate::executor) fn separate_migration(
+        &self,
+        key: EntityKey,
+        kind: Arc<dyn Kind>,
+        deadline: BootInstant,
+    ) -> Command {
+        let report = OpenReport::of_maintenance(&self.shard, &key, &*kind, MIGRATION);
+        Command::migration(key, kind, deadline, Answer::new(|_| {}).reported(report))
     }
 
     fn claim_replay(&mut self, command: &Command) -> Result<Arc<()>, Undecided> {

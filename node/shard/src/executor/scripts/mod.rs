@@ -28,9 +28,10 @@ use super::facts::Fact;
 use super::family::kin::Seen;
 use super::loading::Missing;
 use super::{Executor, Loaded};
-use crate::executor::command::{Action, Ahead, Answer, Client, Command};
+use crate::executor::command::{Action, Ahead, Client, Command};
 use crate::executor::decide::{Verdict, View};
 use crate::executor::queued::Queued;
+use crate::reports::{failure_of_script, failure_with};
 
 /// A command is refused if it would wait longer than this for slow scripts. Its caller would soon give up.
 const WAIT_MAX: Duration = Duration::from_secs(2);
@@ -264,8 +265,8 @@ impl Executor {
             );
         };
         if failure.cause == Cause::Busy {
-            let trace_id = command.answer.trace_id();
-            tracing::error!(error = failure.message, trace_id, "cannot run a script");
+            // The script has not run, so the message has no data.
+            command.answer.note_failure(failure_with(&failure.message, &failure.message));
             return Undecided::Refused(
                 Code::Unavailable,
                 "the entity's owner cannot start a worker for scripts; try again",
@@ -273,9 +274,7 @@ impl Executor {
         }
         let (attempt, time_micros) = (command.attempt_of(script), self.seams.clock.wall_micros());
         let failure = failure.at(script.place_of(attempt.action));
-        let error = if host.options().is_development { failure.to_string() } else { failure.without_data() };
-        let trace_id = command.answer.trace_id();
-        tracing::error!(kind = attempt.kind, action = attempt.action, %error, trace_id, "a script failed");
+        command.answer.note_failure(failure_of_script(&failure));
         let detail = if failure.needs_newer_rules() { NEEDS_NEWER_RULES } else { KIND_FAILED };
         host.note(attempt, failure, time_micros);
         Undecided::Failed(Code::Internal, detail)
@@ -334,7 +333,7 @@ impl Command {
             precondition: self.precondition.clone(),
             principal: self.principal.clone(),
             client: self.client.clone(),
-            answer: Answer::new(|_| {}).traced(self.answer.trace()),
+            answer: self.answer.stand_in(),
             internal: self.internal.clone(),
             sequence: None,
             ahead: Ahead { prepared: None, facts: self.facts().clone() },

@@ -13,13 +13,13 @@ use berth_shared::cluster_version::ClusterVersion;
 use berth_shared::planted::{self, Bug};
 use berth_shared::round_trip::TimeLimit;
 use berth_shared::seam::Seams;
-use berth_shared::telemetry::{Role, Traceparent, Tracing};
+use berth_shared::telemetry::{CommandSpan, Role, TraceContext};
 
-use super::endpoints::{Endpoint, Settings, Slot, with_reason};
+use super::endpoints::{Endpoint, Settings, Slot};
 use super::judging::Progress;
 use super::operating::submit;
 use super::relay::Run;
-use super::{Failure, Response, pace};
+use super::{AttemptTrace, Failure, Response, pace};
 use crate::executor::agenda::attempts::Running;
 use crate::state::agenda::{CallKey, Envelope, Request};
 
@@ -45,8 +45,9 @@ pub(super) struct Attempting<'a> {
     /// Delays a hand-off while this owner knows more about the call than the log does.
     running: Option<Running<'a>>,
     pause: Duration,
-    /// The last response that was no success, with the provider's reason.
-    refusal: Option<String>,
+    attempts: u32,
+    /// The status of the last response that was no success.
+    refusal: Option<u16>,
 }
 
 impl<'a> Attempting<'a> {
@@ -65,6 +66,7 @@ impl<'a> Attempting<'a> {
             is_marked: (is_new || has_mark).then_some(has_mark),
             running: (is_new && !has_mark).then(|| shard.attempts().delay()),
             pause: RETRY_PAUSE_MIN,
+            attempts: 0,
             refusal: None,
         })
     }
@@ -109,7 +111,7 @@ impl<'a> Attempting<'a> {
         let (ending, asked) = if self.progress.forbids(&request) {
             (Some(self.progress.give_up()), None)
         } else if let Err(cause) = settings.transport.prepare().await {
-            endpoint.note_attempt(Duration::ZERO, Some(&cause));
+            endpoint.note_attempt(Duration::ZERO, Some(&cause), None);
             (None, None)
         } else if self.begin().await {
             let sent = self.send(endpoint, settings, &envelope, &request).await;
@@ -169,14 +171,22 @@ impl<'a> Attempting<'a> {
         request: &Request,
     ) -> Result<Response, Failure> {
         let Seams { clock, random, .. } = self.seams();
-        let parent = envelope.traceparent.as_deref().and_then(Traceparent::parse);
-        let span = parent.map(|parent| Tracing::part("call", Role::Client, parent, &**random));
+        let tracing = self.run.relay.shard.reports().options.tracing;
+        let traced =
+            envelope.trace().map(|sent| (tracing.request("call", Role::Client, Some(sent), &**random), sent.state));
+        let trace = traced.as_ref().map(|(span, state)| AttemptTrace {
+            span,
+            context: TraceContext { parent: span.traceparent, state },
+            resends: self.attempts,
+        });
+        self.attempts += 1;
+
         let began = clock.now();
-        let sent = settings.transport.send(request, span.as_ref().map(|span| span.traceparent)).await;
+        let sent = settings.transport.send(request, trace).await;
         let refused = sent.as_ref().ok().map(|response| &response.received).filter(|received| received.status >= 300);
         let reason = refused.and_then(Received::excerpt);
         if let Some(Received { status, .. }) = refused {
-            self.refusal = Some(with_reason(&format!("status {status}"), reason.as_deref()));
+            self.refusal = Some(*status);
         }
         let failure = match &sent {
             Ok(response) => {
@@ -196,13 +206,13 @@ impl<'a> Attempting<'a> {
             }
             Err(failure) => Some(failure.cause.clone()),
         };
-        // Traces do not get the reason, because it may quote personal data, and they often go to another company.
-        let explained = failure.as_deref().map(|cause| with_reason(cause, reason.as_deref()));
-        endpoint.note_attempt(clock.now().since(began), explained.as_deref());
-        if let Some(span) = span {
+        endpoint.note_attempt(clock.now().since(began), failure.as_deref(), reason.as_deref());
+        if let Some((span, _)) = traced.filter(|(span, _)| !span.span.is_disabled()) {
+            if let Some(key) = envelope.sender() {
+                span.span.set_kind(key.kind());
+                span.span.set_entity(&key);
+            }
             span.tell("berth.endpoint", endpoint.name.clone());
-            span.tell("http.request.method", request.method.clone());
-            sent.iter().for_each(|sent| span.tell("http.response.status_code", sent.received.status.to_string()));
             failure.into_iter().for_each(|cause| span.tell("berth.failure", cause));
         }
         sent
@@ -226,7 +236,7 @@ impl<'a> Attempting<'a> {
         let ending = if is_new { ending } else { ending.without_newer_members() };
         let answer = request.answer(envelope, &ending);
         let status = if let Ending::Response(received) = &ending { Some(received.status) } else { None };
-        let (endpoint, refusal) = (&endpoint.name, self.refusal.as_deref());
+        let (endpoint, refusal) = (&endpoint.name, self.refusal);
         if answer.is_none() && !status.is_some_and(|status| (200..300).contains(&status)) {
             let id = envelope.id();
             tracing::warn!(id, endpoint, status, refusal, "a call without an answering command has not succeeded");

@@ -259,11 +259,12 @@ impl Endpoint {
         self.state.lock().pace.slow_down(self.seams.clock.now(), began, asked);
     }
 
-    pub(super) fn note_attempt(&self, took: Duration, failure: Option<&str>) {
+    /// The provider's `reason` may quote the request, so only `berth calls` shows it, and the log does not.
+    pub(super) fn note_attempt(&self, took: Duration, failure: Option<&str>, reason: Option<&str>) {
         self.seconds.record_duration(took);
         let Some(cause) = failure else { return self.answered.increment() };
         self.failed.increment();
-        if self.note_failure(cause, false) {
+        if self.note_failure(&with_reason(cause, reason), false) {
             tracing::warn!(
                 endpoint = self.name,
                 cause,
@@ -291,8 +292,7 @@ impl Endpoint {
             "status {status}, and no call from this node has succeeded yet; check endpoints.{}.{setting}",
             self.name
         );
-        let cause = with_reason(&cause, reason);
-        if self.note_failure(&cause, true) {
+        if self.note_failure(&with_reason(&cause, reason), true) {
             tracing::warn!(endpoint = self.name, cause, "an endpoint may be configured wrongly");
         }
     }
@@ -359,7 +359,7 @@ impl Endpoint {
 }
 
 /// Adds the excerpt of a provider's response to the cause of a failure.
-pub(super) fn with_reason(cause: &str, reason: Option<&str>) -> String {
+fn with_reason(cause: &str, reason: Option<&str>) -> String {
     reason.map_or_else(|| cause.to_owned(), |reason| format!("{cause}; the provider said: {reason}"))
 }
 

@@ -14,7 +14,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 
 use berth_node_entity::call::Received;
-use berth_shared::telemetry::Traceparent;
+use berth_shared::telemetry::{RequestSpan, TraceContext};
 
 use crate::state::agenda::Request;
 
@@ -30,8 +30,21 @@ pub trait CallTransport: Send + Sync + fmt::Debug {
     }
 
     /// Makes one attempt, within the endpoint's time limit.
-    fn send<'a>(&'a self, request: &'a Request, trace: Option<Traceparent>)
-    -> BoxFuture<'a, Result<Response, Failure>>;
+    fn send<'a>(
+        &'a self,
+        request: &'a Request,
+        trace: Option<AttemptTrace<'a>>,
+    ) -> BoxFuture<'a, Result<Response, Failure>>;
+}
+
+/// The trace of one attempt. The transport describes the span, because only it knows the server.
+#[derive(Clone, Copy, Debug)]
+pub struct AttemptTrace<'a> {
+    pub span: &'a RequestSpan,
+    /// For the request's headers.
+    pub context: TraceContext<'a>,
+    /// The number of earlier attempts by this owner.
+    pub resends: u32,
 }
 
 #[derive(Clone, Debug)]

@@ -10,6 +10,7 @@ use berth_node_entity::{Answer, Entity};
 use berth_node_storage::record::MessageNumber;
 use berth_shared::ids::Version;
 use berth_shared::key::EntityKey;
+use berth_shared::telemetry::TraceContext;
 
 /// Limit on the depth of a chain.
 pub const HOPS_MAX: u32 = 1_000_000;
@@ -59,9 +60,12 @@ pub struct Envelope {
     /// Its depth in the chain, counted from 1. Release 0.1.0 omits it, so read it with [`Self::depth`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hops: Option<u32>,
-    /// The span of the command that sent it, if that is recorded.
+    /// The span of the command that sent it. Before cluster version 22, only a recorded one is stored.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub traceparent: Option<String>,
+    /// The state of that trace, with at most 512 bytes. No event keeps it. Stored from cluster version 22 on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tracestate: Option<String>,
     /// The sender's tag, which the answer carries back.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tag: Option<Box<RawValue>>,
@@ -92,6 +96,10 @@ impl Envelope {
     /// The time of its arrival, or else that of its sending. A later erasure of its receiver covers it.
     pub fn stored_micros(&self, number: MessageNumber) -> u64 {
         self.arrived_micros.unwrap_or_else(|| number.time_micros())
+    }
+
+    pub fn trace(&self) -> Option<TraceContext<'_>> {
+        TraceContext::of_headers(self.traceparent.as_deref()?, self.tracestate.as_deref().unwrap_or_default())
     }
 
     pub fn receiver(&self) -> Option<EntityKey> {
@@ -157,10 +165,10 @@ impl Envelope {
     /// Messages about unique values stay. They have no data of their entities, and a parked one would block the value.
     pub fn erased(self) -> Bytes {
         if [&self.from, &self.to].iter().any(|key| key.split('/').next() == Some(UniqueValue::KIND)) {
-            return Self { traceparent: None, ..self }.write();
+            return Self { traceparent: None, tracestate: None, ..self }.write();
         }
         let (command, body) = (ERASED_COMMAND.to_owned(), RawValue::NULL.to_owned());
-        Self { command, body, traceparent: None, tag: None, detail: None, ..self }.write()
+        Self { command, body, traceparent: None, tracestate: None, tag: None, detail: None, ..self }.write()
     }
 
     /// True if it has [lost its content](Self::erased).
@@ -197,11 +205,12 @@ mod tests {
     fn envelopes_are_read_and_written_as_they_were_first() {
         let traced =
             SHORT.replace(":7}", r#":7,"traceparent":"00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01"}"#);
+        let with_state = traced.replace(r#"-01"}"#, r#"-00","tracestate":"shop=1"}"#);
         let forked = SHORT.replace(":7}", r#":7,"chain":18446744073709551615,"loans":2}"#);
         let deep = SHORT.replace(":7}", r#":7,"chain":1,"hops":3}"#);
         let tagged = SHORT.replace(":7}", r#":7,"tag":{"line":3},"detail":"only 2 are left"}"#);
         let arrived = SHORT.replace(":7}", r#":7,"arrivedMicros":12}"#);
-        for text in [ENVELOPE, SHORT, &traced, &forked, &deep, &tagged, &arrived] {
+        for text in [ENVELOPE, SHORT, &traced, &with_state, &forked, &deep, &tagged, &arrived] {
             assert_eq!(Envelope::read(text.as_bytes()).unwrap().write(), text);
         }
         let with_object = SHORT.replace(":7}", r#":7,"chain":{"id":3,"share":9}}"#);
@@ -215,7 +224,7 @@ mod tests {
     #[test]
     fn erasure_clears_tags_and_keeps_claims() {
         let erased = |text: &str| String::from_utf8(Envelope::read(text.as_bytes()).unwrap().erased().into()).unwrap();
-        let tagged = SHORT.replace(":7}", r#":7,"tag":"secret","detail":"secret"}"#);
+        let tagged = SHORT.replace(":7}", r#":7,"tracestate":"a=secret","tag":"secret","detail":"secret"}"#);
         assert!(!erased(&tagged).contains("secret"));
         let release = SHORT.replace("account/a", "berth-unique/0f").replace("open", "release");
         assert_eq!(erased(&release), release);

@@ -7,7 +7,7 @@ use berth_node_storage::record::{AgendaChange, MessageNumber};
 use berth_shared::ids::Version;
 use berth_shared::key::EntityKey;
 use berth_shared::part::Part;
-use berth_shared::telemetry::Traceparent;
+use berth_shared::telemetry::TraceContext;
 
 use super::envelope::Envelope;
 use super::envelope::MESSAGES_MAX;
@@ -25,7 +25,7 @@ pub struct Sending<'a> {
     pub handled: Option<&'a Envelope>,
     /// The part of the sender's shard. Rows are filed at its count, which most other shards have too.
     pub part: Part,
-    pub trace: Option<Traceparent>,
+    pub trace: Option<TraceContext<'a>>,
 }
 
 impl Sending<'_> {
@@ -52,6 +52,7 @@ impl Sending<'_> {
                 loans: self.handled.and_then(|handled| handled.loans),
                 hops: Some(self.hops()),
                 traceparent: self.traceparent(),
+                tracestate: self.tracestate(),
                 tag: message.tag_json().and_then(|tag| RawValue::from_string(tag).ok()),
                 detail: None,
                 arrived_micros: None,
@@ -86,6 +87,7 @@ impl Sending<'_> {
             loans: self.handled.and_then(|handled| handled.loans),
             hops: Some(self.hops()),
             traceparent: self.traceparent(),
+            tracestate: self.tracestate(),
             tag: question.tag.clone(),
             detail,
             arrived_micros: None,
@@ -112,6 +114,7 @@ impl Sending<'_> {
             loans: self.handled.and_then(|handled| handled.loans),
             hops: Some(self.hops()),
             traceparent: self.traceparent(),
+            tracestate: self.tracestate(),
             tag: None,
             detail: None,
             arrived_micros: None,
@@ -127,7 +130,11 @@ impl Sending<'_> {
     }
 
     fn traceparent(&self) -> Option<String> {
-        self.trace.map(|trace| trace.text().as_str().to_owned())
+        self.trace.map(|trace| trace.parent.text().as_str().to_owned())
+    }
+
+    fn tracestate(&self) -> Option<String> {
+        self.trace.filter(|trace| !trace.state.is_empty()).map(|trace| trace.state.to_owned())
     }
 
     /// `place` is that among all that the record sends.

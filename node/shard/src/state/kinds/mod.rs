@@ -22,6 +22,7 @@ use berth_shared::views::deployment_view::DeploymentId;
 use bytes::Bytes;
 
 use crate::Shard;
+use crate::reports::Reports;
 use crate::state::agenda::{self, MigrationMark};
 use crate::state::derived::Definitions;
 use crate::state::machine::Machine;
@@ -62,6 +63,11 @@ impl Shard {
     /// Those of the whole node.
     pub fn penalties(&self) -> &Arc<penalties::Penalties> {
         self.state.program.penalties()
+    }
+
+    /// Those of the whole node.
+    pub fn reports(&self) -> &Arc<Reports> {
+        self.state.program.reports()
     }
 
     /// The feeds and indexes that the node and the shard's deployment declare.

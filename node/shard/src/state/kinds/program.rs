@@ -15,6 +15,7 @@ use tokio::sync::watch;
 
 use super::penalties::Penalties;
 use super::{Kinds, stored};
+use crate::reports::{self, Reports};
 use crate::state::agenda;
 use crate::state::derived::Definitions;
 
@@ -25,6 +26,7 @@ pub struct Program {
     /// `None` if the node runs no scripts. It still replicates and reads their entities.
     host: Option<Arc<Host>>,
     penalties: Arc<Penalties>,
+    reports: Arc<Reports>,
     indexes: Vec<ConfiguredIndex>,
     /// False for shards that are only restored or repaired.
     derives: bool,
@@ -51,7 +53,19 @@ impl Program {
         let own = Arc::new(Kinds { registry, definitions, ..Kinds::default() });
         let (newest, newest_id) = (ArcSwap::new(own.clone()), watch::Sender::default());
         let (penalties, built, first) = Default::default();
-        Self { own, host: None, penalties, indexes: Vec::new(), derives: true, built, newest, newest_id, first }
+        let reports = Reports::new(reports::Options::default());
+        Self {
+            own,
+            host: None,
+            penalties,
+            reports,
+            indexes: Vec::new(),
+            derives: true,
+            built,
+            newest,
+            newest_id,
+            first,
+        }
     }
 
     /// A program whose shards have no feed and no indexes, whatever is deployed.
@@ -62,6 +76,11 @@ impl Program {
     #[must_use]
     pub fn with_scripts(self, host: Option<Arc<Host>>, indexes: Vec<ConfiguredIndex>) -> Self {
         Self { host, indexes, ..self }
+    }
+
+    #[must_use]
+    pub fn with_reports(self, options: reports::Options) -> Self {
+        Self { reports: Reports::new(options), ..self }
     }
 
     /// Hides the other example kinds from clients, so that no stray request takes a name that a deployment needs. One that has
@@ -110,6 +129,10 @@ impl Program {
 
     pub fn penalties(&self) -> &Arc<Penalties> {
         &self.penalties
+    }
+
+    pub fn reports(&self) -> &Arc<Reports> {
+        &self.reports
     }
 
     pub fn host(&self) -> Option<&Arc<Host>> {

@@ -1,0 +1,130 @@
+//! Every decision ends in one report, whatever has caused it. Nothing here affects a decision, waits, or is stored.
+//!
+//! An [`OpenReport`] travels with its command, and the executor notes in it what happens. Once the command is answered or
+//! dropped, the closed report becomes `spans` and log `lines`, is added to a `tally` for the metrics and the `busiest`
+//! families, and may be kept among the `recent` ones.
+//!
+//! Most decisions succeed quickly, log nothing and are not traced. Such a report is one allocation, copies no text, and
+//! takes no lock that the whole node shares.
+
+mod busiest;
+mod closed;
+mod failures;
+mod lines;
+mod open;
+mod recent;
+mod runs;
+mod spans;
+mod tally;
+
+use std::sync::Arc;
+
+use berth_shared::ids::ShardId;
+use berth_shared::key::EntityKey;
+use berth_shared::seam::BootInstant;
+use berth_shared::telemetry::{self, Metrics, Tracer, Tracing};
+use berth_shared::views::activity_view::{Activity, Ask, BusyRoot, Cause, Failure};
+use parking_lot::Mutex;
+
+use crate::kinds::penalties::ERASURE;
+use busiest::Busiest;
+use closed::Closed;
+use recent::Recent;
+use tally::Tally;
+
+pub use failures::{failure_of, failure_of_body, failure_of_script, failure_with};
+pub use open::{OpenReport, Origin, Subject};
+
+/// The label of a kind or a command that is not declared. Callers could otherwise make any number of series.
+pub const UNKNOWN: &str = "(unknown)";
+pub const MIGRATION: &str = "(migrate)";
+pub const UNDELETION: &str = "(undelete)";
+
+/// Shards are spread over this many locks, so that their threads seldom meet.
+const STRIPES: usize = 64;
+
+/// The reports of one node.
+#[derive(Debug)]
+pub struct Reports {
+    pub(crate) options: Options,
+    stripes: Vec<Mutex<Stripe>>,
+    recent: Mutex<Recent>,
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct Options {
+    /// Makes the spans of calls.
+    pub tracing: Tracing,
+    /// Makes the spans of decisions and commits.
+    pub tracer: Option<Tracer>,
+    /// All reports are then kept, and failures have their messages.
+    pub is_development: bool,
+}
+
+#[derive(Debug, Default)]
+#[repr(align(128))]
+struct Stripe {
+    tally: Tally,
+    busiest: Busiest,
+}
+
+impl Reports {
+    pub fn new(options: Options) -> Arc<Self> {
+        let stripes = std::iter::repeat_with(Mutex::default).take(STRIPES).collect();
+        Arc::new(Self { options, stripes, recent: Mutex::default() })
+    }
+
+    /// Adds the metrics of decisions to a page.
+    pub fn observe(self: &Arc<Self>, page: &Metrics) -> Result<(), telemetry::Error> {
+        let reports = self.clone();
+        tally::observe(page, move || {
+            let mut sum = Tally::default();
+            reports.stripes.iter().for_each(|stripe| sum.merge(&stripe.lock().tally));
+            sum
+        })
+    }
+
+    pub fn activity(&self, ask: &Ask, now: BootInstant) -> Activity {
+        // The reports are copied after the lock is released, because decisions need it.
+        let selection = self.recent.lock().select(ask);
+        Activity {
+            reports: selection.reports.into_iter().map(Arc::unwrap_or_clone).collect(),
+            cursor: selection.cursor,
+            has_gap: selection.has_gap,
+            keeps_all: self.options.is_development,
+            busiest: BusyRoot::busiest(self.stripes.iter().flat_map(|stripe| stripe.lock().busiest.list(now))),
+        }
+    }
+
+    /// The text of a failure that the log may have.
+    pub(crate) fn text_of(&self, failure: Failure) -> String {
+        failure.message.filter(|_| self.options.is_development).unwrap_or(failure.summary)
+    }
+
+    /// Forgets an erased entity and its descendants.
+    pub(crate) fn forget(&self, shard: ShardId, erased: &EntityKey, now: BootInstant) {
+        self.recent.lock().forget(erased, now);
+        self.stripe(shard).lock().busiest.forget(erased);
+    }
+
+    fn publish(&self, report: &Closed<'_>) {
+        {
+            let mut stripe = self.stripe(report.shard.id()).lock();
+            stripe.tally.add(report);
+            // The time of a run is a part of that of its command.
+            if report.cause != Cause::Run && report.command != ERASURE {
+                stripe.busiest.add(report.key, report.times.deciding_micros, report.ended);
+            }
+        }
+
+        lines::write(report);
+        if self.options.is_development || recent::is_notable(report) {
+            let view = recent::view_of(report);
+            self.recent.lock().add(report.key, view, report.began);
+        }
+    }
+
+    fn stripe(&self, shard: ShardId) -> &Mutex<Stripe> {
+        &self.stripes[usize::from(shard.0) % STRIPES]
+    }
+}
