@@ -15,27 +15,33 @@ def link(command: str, text: str) -> str:
 
 
 def sections(words: list[str], help_of: Callable[[list[str]], str], printed: dict[str, str]) -> Iterator[str]:
-    """Describes a command and its subcommands. `printed` maps the text of each option so far to the command that shows it."""
+    """Describes a command and its subcommands. `printed` maps each option and description so far to the command that shows it."""
     command = " ".join(words)
-    shared: dict[str, list[str]] = {}
+    shared: list[str] = []
 
     def once(option: re.Match[str]) -> str:
         if option[1] in EVERYWHERE:
             return ""
         first = printed.setdefault(" ".join(option[0].split()), command)
         if first != command:
-            shared.setdefault(first, []).append(f"`{option[1]}`")
+            shared.append(link(first, option[1]))
         return option[0] if first == command else ""
 
     text = "".join(f"{line.rstrip()}\n" for line in help_of(words).strip().splitlines())
     names = [name for name in re.findall(r"^  ([a-z][\w-]*)", "".join(SUBCOMMANDS.findall(text)), re.MULTILINE) if name != "help"]
     text = re.sub(r"^Options:\n(?! )", "", OPTION.sub(once, SUBCOMMANDS.sub("", text)), flags=re.MULTILINE)
+    about, _, usage = text.partition("Usage:")
+    described = printed.setdefault(about, command) if about and usage else command
+
     yield f"{'##' if len(words) == 1 else '###'} `{command}`"
+    if described != command:
+        text = text.removeprefix(about)
+        yield f"The same as {link(described, described)}."
     if names:
         yield f"Subcommands: {', '.join(link(f'{command} {name}', name) for name in names)}."
     yield f"```text\n{text.strip()}\n```"
     if shared:
-        yield "Further options: " + "; ".join(f"{', '.join(flags)} as in {link(first, first)}" for first, flags in shared.items()) + "."
+        yield f"Further options: {', '.join(shared)}."
     for name in names:
         yield from sections([*words, name], help_of, printed)
 

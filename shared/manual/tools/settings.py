@@ -2,7 +2,7 @@
 
 import re
 from collections.abc import Callable, Iterator
-from itertools import pairwise
+from itertools import groupby, pairwise
 
 from .pages import ROOT, anchors
 
@@ -107,7 +107,24 @@ def sample(lines: list[str]) -> Iterator[str]:
 
 
 def of_chart() -> str:
-    return "\n\n".join(chart_entries((ROOT / "deploy/chart/values.yaml").read_text(encoding="utf-8").splitlines()))
+    entries = list(chart_entries((ROOT / "deploy/chart/values.yaml").read_text(encoding="utf-8").splitlines()))
+    return "\n\n".join(without_those_of_nodes(entries))
+
+
+def without_those_of_nodes(entries: list[str]) -> Iterator[str]:
+    """Joins adjacent values of other pods that have no text, and the same default as the nodes' value of that name."""
+    defaults = {part.partition("\n")[0] for part in entries}
+
+    def is_repeated(part: str) -> bool:
+        of_nodes = re.sub(r"`(gateways|connect|replicate)\.(?=\w+`)", "`nodes.", part, count=1)
+        return of_nodes != part and of_nodes in defaults
+
+    for repeats, group in groupby(entries, is_repeated):
+        parts = list(group)
+        if repeats and len(parts) > 1:
+            yield f"- {', '.join(part.split()[1] for part in parts)}: the same defaults as [for nodes](#nodes)."
+        else:
+            yield from parts
 
 
 def chart_entries(lines: list[str]) -> Iterator[str]:

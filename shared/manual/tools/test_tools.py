@@ -86,7 +86,7 @@ class SharedText(unittest.TestCase):
         text = commands.markdown(["a"], lambda words: helps[" ".join(words)])
         self.assertEqual([text.count(word) for word in ("Where", "When", "Other", "Runs b", "help")], [1, 1, 1, 1, 0])
         self.assertIn("Subcommands: [`b`](#a-b).", text)
-        self.assertIn("Further options: `--url` as in [`a`](#a).", text)
+        self.assertIn("Further options: [`--url`](#a).", text)
 
     def test_equal_settings_are_linked(self):
         node, own = (list(settings.toml_entries(f"[peer]\n# Secret.\nkey = 1\n# Port.\nport = {port}")) for port in (1, 2))
