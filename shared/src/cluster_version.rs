@@ -195,6 +195,8 @@ impl ClusterVersion {
     /// Gateways tell nodes how their requests have fared, and nodes pass that on. Nothing is stored, so each node that
     /// supports it is told.
     pub const RESULTS: Self = Self(22);
+    /// Messages for slow receivers wait in backlogs, and messages name the source of their chain.
+    pub const BACKLOGS: Self = Self(22);
     /// The newest version that this program supports.
     pub const NEWEST: Self = Self(22);
 

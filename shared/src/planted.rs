@@ -57,6 +57,8 @@ pub enum Bug {
     ForgetAgendaInSnapshots,
     /// The first and the last message of a delivery change places.
     SwapMessages,
+    /// A message runs on arrival, although earlier ones wait in the backlog of its receiver.
+    OvertakeBacklog,
     /// A delivery without an answer is not repeated.
     GiveUpDelivery,
     /// A message that is to wait for a time runs when it arrives.
@@ -218,7 +220,7 @@ pub enum Bug {
 }
 
 impl Bug {
-    pub const ALL: [Self; 101] = [
+    pub const ALL: [Self; 102] = [
         Self::SkipFsync,
         Self::AcknowledgeBeforeCommit,
         Self::DropBaseVersionCheck,
@@ -242,6 +244,7 @@ impl Bug {
         Self::ForgetSentMessages,
         Self::ForgetAgendaInSnapshots,
         Self::SwapMessages,
+        Self::OvertakeBacklog,
         Self::GiveUpDelivery,
         Self::IgnoreMessageTime,
         Self::RingAtOnce,
@@ -349,6 +352,7 @@ impl Bug {
             Self::ForgetSentMessages => "forget-sent-messages",
             Self::ForgetAgendaInSnapshots => "forget-agenda-in-snapshots",
             Self::SwapMessages => "swap-messages",
+            Self::OvertakeBacklog => "overtake-backlog",
             Self::GiveUpDelivery => "give-up-delivery",
             Self::IgnoreMessageTime => "ignore-message-time",
             Self::RingAtOnce => "ring-at-once",

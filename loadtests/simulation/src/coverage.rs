@@ -49,6 +49,11 @@ pub fn of(history: &History) -> Vec<(&'static str, usize)> {
         ("entities migrated", history.deployments.tallies.values().map(|tally| tally.migration_events).sum()),
     ];
     counts.extend([
+        ("slow notes", history.agenda.arrivals.iter().filter(|arrival| arrival.note.is_slow).count()),
+        (
+            "notes that were sent back",
+            history.agenda.arrivals.iter().filter(|arrival| arrival.note.returns > 0).count(),
+        ),
         ("commands over sockets", history.sockets.applied.len()),
         ("commands that a socket held", history.sockets.held),
         ("sockets opened", history.sockets.opened),

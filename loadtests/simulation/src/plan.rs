@@ -76,6 +76,8 @@ pub struct Plan {
     pub transfer_pause: Option<Duration>,
     /// Mean pause between two commands that send notes or set reminders; `None` for no such commands.
     pub agenda_pause: Option<Duration>,
+    /// The share of those commands that send slow notes.
+    pub slow_notes_percent: u64,
     /// Mean pause between two commands of a member; `None` for a cluster without unique values and jobs.
     pub lifecycle_pause: Option<Duration>,
     /// Mean pause between two commands of a payer; `None` for a cluster without calls.
@@ -203,6 +205,7 @@ impl Plan {
         plan.balances = matches!(seed % 7, 2..=4) && seed % 10 != 9;
         // These seeds have no unique values and no payers, so all cost about the same.
         plan.family_pause = (seed % 3 == 1).then_some(workloads::FAMILY_PAUSE);
+        plan.slow_notes_percent = if seed % 7 >= 4 { 20 } else { 0 };
         if seed % 3 == 2 {
             plan = plan.with_sockets();
         }
@@ -263,6 +266,7 @@ impl Plan {
             style,
             transfer_pause: Some(Duration::from_millis(500)),
             agenda_pause: Some(Duration::from_millis(350)),
+            slow_notes_percent: 0,
             lifecycle_pause: None,
             call_pause: None,
             deployment_pause: None,

@@ -199,6 +199,7 @@ fn of_bug(bug: Bug) -> Case {
         Bug::DeletionClearsSharedRows => splits::store::deletion_clears_shared_rows(),
         Bug::IgnoreUnknownShardInToken => splits::reads::ignore_unknown_shard_in_token(),
         Bug::ListingAcceptsSplitPart => splits::reads::listing_accepts_split_part(),
+        Bug::OvertakeBacklog => splits::messages::overtake_backlog(),
         Bug::DeliverLanesInTurn => splits::messages::deliver_lanes_in_turn(),
         Bug::AcceptLateParentDelivery => splits::messages::accept_late_parent_delivery(),
         Bug::PruneAncestorBase => splits::archive::prune_ancestor_base(),

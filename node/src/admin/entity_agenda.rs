@@ -34,7 +34,7 @@ pub(super) async fn survey(table: &ShardTable, entity: EntityKey) -> EntityAgend
     // The entity's own shard matters most, so it comes first.
     shards.sort_by_key(|hosted| !hosted.shard.holds(&entity));
     let mut search = Search { entity, found: EntityAgenda::default(), timer_micros: None };
-    let mut rows_left = [ROWS_MAX; 4];
+    let mut rows_left = [ROWS_MAX; 5];
     for hosted in shards {
         match search.shard(&hosted, &mut rows_left).await {
             Ok(()) => search.found.parts.push(hosted.shard.part()),
@@ -45,7 +45,7 @@ pub(super) async fn survey(table: &ShardTable, entity: EntityKey) -> EntityAgend
 }
 
 impl Search {
-    async fn shard(&mut self, hosted: &Replica, rows_left: &mut [usize; 4]) -> Result<(), store::Error> {
+    async fn shard(&mut self, hosted: &Replica, rows_left: &mut [usize; 5]) -> Result<(), store::Error> {
         let is_own = hosted.shard.holds(&self.entity);
         let (has_parked, has_postponed) = {
             let agenda = &hosted.shard.machine().agenda;
@@ -53,13 +53,14 @@ impl Search {
             (agenda.parked() > 0, postponed.is_none_or(|postponed| postponed.messages() > 0))
         };
         let due_micros = if is_own { self.due(hosted).await? } else { None };
-        let [calls, parked, sent, due] = rows_left;
+        let [calls, parked, sent, backlogged, due] = rows_left;
         if is_own {
             self.lane(hosted, Rows { prefix: calls_of(&self.entity), after: Vec::new() }, calls).await?;
         }
         if has_parked {
             self.lane(hosted, Rows::parked(&[]), parked).await?;
         }
+        self.lane(hosted, Rows::under(RowSort::Backlogged), backlogged).await?;
         self.lane(hosted, Rows::under(RowSort::Sent), sent).await?;
         if let Some(micros) = due_micros {
             let row = hosted.shard.agenda_rows(vec![timer(micros, &self.entity)]).await?;

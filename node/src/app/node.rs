@@ -124,6 +124,7 @@ impl Node {
             disk_takes_removals: false,
             full: None,
             agenda_is_full: false,
+            feeders: String::new(),
             calls: String::new(),
             is_stopping: false,
             // Until the replicas are open and tell otherwise.

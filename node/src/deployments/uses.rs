@@ -65,7 +65,9 @@ impl Deployments {
 impl Search<'_> {
     /// Returns false if a limit has ended the search.
     async fn shard(&mut self, shard: &Shard) -> Result<bool, store::Error> {
-        for mut rows in [Rows::under(RowSort::Sent), Rows::under(RowSort::Call), Rows::parked(&[]), Rows::due()] {
+        for mut rows in
+            [RowSort::Sent, RowSort::Call, RowSort::Backlogged, RowSort::Parked, RowSort::Timer].map(Rows::under)
+        {
             loop {
                 let page = shard.agenda(rows.clone(), PAGE_ROWS).await?;
                 let Some((last, _)) = page.last() else { break };

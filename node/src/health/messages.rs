@@ -12,8 +12,6 @@ use crate::config::ShardConfig;
 use crate::shard::messaging::agenda::Tally;
 use crate::shard::table::{Replica, ShardTable};
 
-/// A message that is pending for longer is late.
-const PENDING_SECONDS_MAX: u64 = 60;
 /// A failed timer is tried again within two minutes, so its finding lasts until it succeeds.
 const FAILED_TIMER_SHOWN: Duration = Duration::from_secs(150);
 const DROPPED_MESSAGE_SHOWN: Duration = Duration::from_secs(3600);
@@ -53,7 +51,7 @@ pub(crate) fn limit_parking(table: &ShardTable, config: &ShardConfig) {
     }
 }
 
-/// Age of the oldest message that the receiver's shard has not confirmed.
+/// Age of the oldest message that the receiver's shard has not confirmed, or that waits in a backlog.
 pub(crate) fn delay_seconds(table: &ShardTable, now_micros: u64) -> u64 {
     waiting(table, now_micros).iter().map(|waiting| waiting.seconds).max().unwrap_or(0)
 }
@@ -65,7 +63,15 @@ pub(crate) fn owned(table: &ShardTable) -> impl Iterator<Item = Arc<Replica>> + 
 pub(crate) fn waiting(table: &ShardTable, now_micros: u64) -> Vec<WaitingView> {
     let mut waiting = Vec::new();
     for hosted in owned(table) {
-        waiting.extend(hosted.shard.machine().agenda.pending.iter().filter_map(|(to, pending)| {
+        let agenda = &hosted.shard.machine().agenda;
+        waiting.extend(agenda.backlogs.oldest().map(|(micros, _)| WaitingView {
+            shard: hosted.shard.id().0,
+            to: hosted.shard.id().0,
+            seconds: now_micros.saturating_sub(micros) / 1_000_000,
+            messages: agenda.backlogs.messages(),
+            bytes: agenda.backlogs.bytes(),
+        }));
+        waiting.extend(agenda.pending.iter().filter_map(|(to, pending)| {
             Some(WaitingView {
                 shard: hosted.shard.id().0,
                 to: to.shard().0,
@@ -90,13 +96,6 @@ pub(crate) fn findings(table: &ShardTable, config: &ShardConfig, now_micros: u64
     if is_full(table, config) {
         add(Code::AgendaFull, "shard.agenda_max is reached, so commands that send messages are refused");
     }
-    let waiting = waiting(table, now_micros);
-    let oldest = waiting.iter().max_by_key(|waiting| waiting.seconds);
-    if let Some(WaitingView { to, seconds: seconds @ 1.., .. }) = oldest {
-        let pending: usize = waiting.iter().map(|waiting| waiting.messages).sum();
-        let code = if *seconds > PENDING_SECONDS_MAX { Code::MessagesLate } else { Code::MessagesWaiting };
-        add(code, &format!("{pending} messages are pending, the oldest for {seconds} s, to shard {to}"));
-    }
     if parked > 0 {
         add(Code::MessagesParked, &format!("{parked} messages are parked"));
     }
@@ -105,6 +104,7 @@ pub(crate) fn findings(table: &ShardTable, config: &ShardConfig, now_micros: u64
     if percent >= 25 {
         add(Code::MessagesWaiting, &format!("{postponed} postponed messages take {percent} % of shard.agenda_max"));
     }
+    findings.extend(super::lateness::findings(table, now_micros));
     findings
 }
 

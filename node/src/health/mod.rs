@@ -12,6 +12,7 @@ pub(crate) mod disk_trend;
 pub(crate) mod free_pages;
 pub(crate) mod gather;
 pub(crate) mod journal_marks;
+pub(crate) mod lateness;
 pub(crate) mod load;
 pub(crate) mod messages;
 pub(crate) mod notices;

@@ -126,7 +126,7 @@ pub(crate) fn derived(metrics: &Metrics, definitions: &Arc<Definitions>, shard_t
 
 pub(crate) fn agendas(metrics: &Metrics, shard_table: &Arc<ShardTable>, seams: &Seams) {
     let (of, clock) = (shard_table.clone(), seams.clock.clone());
-    let help = "Age of the oldest message between entities that the receiver's node did not take so far.";
+    let help = "Age of the oldest message between entities that is on its way, or waits for a slow receiver.";
     let oldest = move || messages::delay_seconds(&of, clock.wall_micros()) as f64;
     metrics.page.observed_gauge("berth_node_message_delay_seconds", help, &[], oldest);
     let of = shard_table.clone();
@@ -141,6 +141,7 @@ pub(crate) fn agendas(metrics: &Metrics, shard_table: &Arc<ShardTable>, seams: &
     let help = "Size of the pending, parked and postponed messages, as shard.agenda_max counts it.";
     let bytes = move || messages::totals(&of).bytes as f64;
     metrics.page.observed_gauge("berth_node_agenda_bytes", help, &[], bytes);
+    super::lateness::observe(&metrics.page, shard_table, seams);
 }
 
 pub(crate) fn clock(metrics: &Metrics, clock: &Arc<NodeClock>, shard_table: &Arc<ShardTable>) {

@@ -22,11 +22,12 @@ use crate::config::{Config, SOFTWARE};
 use crate::entity::script::Host;
 use crate::health::load::processor_time;
 use crate::health::stored_size::StoredSize;
-use crate::health::{messages, overload};
+use crate::health::{lateness, messages, overload};
 use crate::links::Links;
 use crate::maintenance::backfill;
 use crate::metrics::Metrics;
 use crate::shard::group::Status;
+use crate::shard::messaging::agenda::BackPressure;
 use crate::shard::messaging::calls::Endpoints;
 use crate::shard::state::residency::Residency;
 use crate::shard::table::Replica;
@@ -86,7 +87,7 @@ impl Announcer {
             let overloaded = overload::overloaded_shards(&self.standing.links.shard_table, clock.now());
             self.readings.is_overloaded.store(!overloaded.is_empty(), Ordering::Relaxed);
             let facts = facts(&self.standing, &self.readings, &self.config, state, load);
-            apply_back_pressure(&self.standing.links, facts.agenda_is_full);
+            apply_back_pressure(&self.standing.links, &facts);
             messages::limit_parking(&self.standing.links.shard_table, &self.config.shard);
             self.share_endpoints();
             self.standing.links.gossip.publish(facts);
@@ -140,6 +141,7 @@ pub(crate) fn facts(
         disk_takes_removals: readings.disk_takes_removals.load(Ordering::Relaxed),
         full: standing.shortage.lock().full.clone(),
         agenda_is_full: messages::is_full(&standing.links.shard_table, &config.shard),
+        feeders: lateness::feeders(&standing.links.shard_table).to_string(),
         calls: readings.endpoints.as_ref().map(|endpoints| endpoints.demands()).unwrap_or_default(),
         is_stopping: standing.stops.load(Ordering::Relaxed) && state != NodeState::Leaving,
         is_building: backfill::building(&standing.links.shard_table) > 0,
@@ -159,14 +161,19 @@ pub(crate) fn facts(
     }
 }
 
-/// Stops new work that sends while any live node is full. Messages never wait for room, so a shard between clients and an absent
-/// one would otherwise grow without bound.
-fn apply_back_pressure(links: &Links, is_full_here: bool) {
+/// Stops new work that feeds a late receiver, and all that sends while any live node is full. Messages never wait for room, so a
+/// shard between clients and an absent one would otherwise grow without bound.
+fn apply_back_pressure(links: &Links, own: &GossipState) {
     let members = links.gossip.members().borrow().clone();
-    let mut others = members.iter().filter(|member| member.node != links.node);
-    let is_congested = is_full_here || others.any(|member| member.suspected.is_none() && member.facts.agenda_is_full);
+    let others = || members.iter().filter(|member| member.node != links.node && member.suspected.is_none());
+    let is_congested = own.agenda_is_full || others().any(|member| member.facts.agenda_is_full);
+    let feeders = others().map(|member| member.facts.feeders.as_str()).chain([own.feeders.as_str()]);
+    let back_pressure = Arc::new(BackPressure::read(feeders));
+
     for hosted in links.shard_table.all() {
-        hosted.shard.machine().agenda.is_congested = is_congested;
+        let agenda = &mut hosted.shard.machine().agenda;
+        agenda.is_congested = is_congested;
+        agenda.back_pressure = back_pressure.clone();
     }
 }
 

@@ -45,7 +45,8 @@ fn effects(Agenda { notes, arrivals, .. }: &Agenda) -> Vec<Violation> {
 fn order(arrivals: &[Arrival]) -> Option<Violation> {
     let mut last = BTreeMap::new();
     arrivals.iter().map(|arrival| arrival.note).filter(|note| note.at.is_none()).find_map(|note| {
-        let later = last.insert((note.from, note.to), note.number).filter(|before| *before > note.number)?;
+        let later =
+            last.insert((note.from, note.to, note.returns), note.number).filter(|before| *before > note.number)?;
         Some(Violation::new(ORDERED, format!("{note:?} has arrived after number {later}")))
     })
 }
@@ -78,7 +79,13 @@ mod tests {
 
     #[test]
     fn each_wrong_arrival_breaks_its_promise() {
-        let note = |number| Note { number, from: 0, to: 1, at: (number == 0).then(|| Timestamp::from_micros(5)) };
+        let note = |number| Note {
+            number,
+            from: 0,
+            to: 1,
+            at: (number == 0).then(|| Timestamp::from_micros(5)),
+            ..Note::default()
+        };
         let arriving = |numbers: &[usize], micros| {
             let time = Timestamp::from_micros(micros);
             let arrivals = numbers.iter().map(|number| Arrival { note: note(*number), time }).collect();

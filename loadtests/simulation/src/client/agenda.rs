@@ -13,6 +13,9 @@ use crate::relay::{self, Note};
 pub(super) const RELAYS: u64 = 3;
 /// Notes per command.
 const NOTES_MAX: u64 = 3;
+/// The same for slow notes, and how often one goes back and forth.
+const SLOW_NOTES_MAX: u64 = 12;
+const RETURNS_MAX: u64 = 2;
 /// How far ahead something is due: far enough that the owner may change meanwhile.
 const AHEAD_MICROS_MAX: u64 = 2_500_000;
 const LOOK_INTERVAL: Duration = Duration::from_millis(500);
@@ -26,10 +29,13 @@ impl Client {
         end: u64,
         pause: Duration,
         timeout: Duration,
+        slow_percent: u64,
     ) -> Result<Agenda, String> {
         let (mut agenda, mut reminders) = (Agenda::default(), 0);
         while self.host.is_before(last) {
-            if self.is_drawn(65) {
+            if slow_percent > 0 && self.is_drawn(slow_percent) {
+                self.send_slow_notes(&mut agenda.notes).await;
+            } else if self.is_drawn(65) {
                 self.send_notes(&mut agenda.notes).await;
             } else {
                 self.set_reminder(reminders).await;
@@ -65,9 +71,28 @@ impl Client {
     async fn send_notes(&mut self, sent: &mut Vec<Note>) {
         let (from, to, first) = (self.draw(RELAYS), self.draw(RELAYS), sent.len());
         for _ in 0..=self.draw(NOTES_MAX) {
-            sent.push(Note { number: sent.len(), from, to, at: self.is_drawn(40).then(|| self.soon()) });
+            sent.push(Note {
+                number: sent.len(),
+                from,
+                to,
+                at: self.is_drawn(40).then(|| self.soon()),
+                ..Note::default()
+            });
         }
         self.tell(&format!("relay/{from}/send"), &format!("notes-{first}"), &json!({ "notes": sent[first..] })).await;
+    }
+
+    /// Sends notes that give their receiver a backlog. Some come back, so that two backlogs feed each other.
+    async fn send_slow_notes(&mut self, sent: &mut Vec<Note>) {
+        let (from, to, first) = (self.draw(RELAYS), self.draw(RELAYS), sent.len());
+        let mut notes = Vec::new();
+        for _ in 0..=self.draw(SLOW_NOTES_MAX) {
+            let returns_max = self.draw(RETURNS_MAX + 1) as u8;
+            let note = Note { number: sent.len(), from, to, is_slow: true, returns_max, ..Note::default() };
+            notes.push(note);
+            sent.extend(std::iter::successors(Some(note), Note::returned));
+        }
+        self.tell(&format!("relay/{from}/send"), &format!("notes-{first}"), &json!({ "notes": notes })).await;
     }
 
     /// Each reminder is a new one, because a later command would repair a timer that was lost.

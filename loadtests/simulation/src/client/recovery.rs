@@ -20,7 +20,8 @@ impl Client {
             let body = json!({ "from": format!("m{from}"), "to": format!("m{to}"), "amountCents": 1 + number });
             self.tell(&format!("transfer/lost-{number}/start"), "start", &body).await;
             let from = number % RELAYS;
-            let notes: Vec<Note> = (0..RELAYS).map(|to| Note { number: usize::MAX, from, to, at: None }).collect();
+            let notes: Vec<Note> =
+                (0..RELAYS).map(|to| Note { number: usize::MAX, from, to, ..Note::default() }).collect();
             self.tell(&format!("relay/{from}/send"), &format!("lost-{number}"), &json!({ "notes": notes })).await;
         }
     }

@@ -34,6 +34,7 @@ impl Plan {
             style: Style { pause: millis(30), deadline: millis(1000), reads_percent: 30, ..Style::default() },
             transfer_pause: None,
             agenda_pause: None,
+            slow_notes_percent: 0,
             lifecycle_pause: None,
             call_pause: None,
             deployment_pause: None,

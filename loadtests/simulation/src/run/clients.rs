@@ -19,7 +19,7 @@ impl Run<'_> {
         let host = self.world.host(CLIENTS).clone();
         let (world, history) = (self.world.clone(), self.history.clone());
         let (count, gateways, style) = (self.plan.clients, self.plan.gateways, self.plan.style);
-        let Plan { family_pause, socket_pause, wards, .. } = *self.plan;
+        let Plan { family_pause, socket_pause, wards, slow_notes_percent, .. } = *self.plan;
         let derived = self.plan.derived.clone();
         self.sim.client(CLIENTS, async move {
             world.run_here(CLIENTS);
@@ -40,7 +40,9 @@ impl Run<'_> {
             let mut scheduling = client(count + 3);
             // It stops with the faults, so that a run seldom has to wait for a timer.
             let agenda = agenda_pause.map(|pause| {
-                seams.spawner.spawn(async move { scheduling.schedule_until(last, end, pause, timeout).await })
+                seams.spawner.spawn(async move {
+                    scheduling.schedule_until(last, end, pause, timeout, slow_notes_percent).await
+                })
             });
             // Its client exists only if it is needed, because making one draws random numbers.
             let competing = lifecycle_pause.map(|pause| {

@@ -40,6 +40,7 @@ enum Restoring {
 fn restoring(sort: RowSort) -> Restoring {
     match sort {
         RowSort::Parked
+        | RowSort::Backlogged
         | RowSort::Timer
         | RowSort::Postponed
         | RowSort::Erasure

@@ -88,6 +88,7 @@ fn sample(sort: RowSort) -> Sample {
         RowSort::Sweep => row(&[b"\x09", own, &nine], &[0], AtEntity, AtEntity),
         RowSort::Undeletion => row(&[b"\x09", own, &nine, b"u"], &nine, AtEntity, AtEntity),
         RowSort::Forgotten => row(&[b"\x0a", other], &nine, Nowhere, Nowhere),
+        RowSort::Backlogged => row(&[b"\x0b", own, &nine, &number], &incoming, AtEntity, AtEntity),
         RowSort::Unknown => row(&[b"\x7f", own], b"later", Everywhere, Nowhere),
     }
 }

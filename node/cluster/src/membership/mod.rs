@@ -83,6 +83,8 @@ pub struct GossipState {
     pub full: Option<crate::plan::Full>,
     /// True if its shards hold more messages than `shard.agenda_max`.
     pub agenda_is_full: bool,
+    /// The sources of the messages for its late receivers, as `Feeders` writes them.
+    pub feeders: String,
     /// Its use of endpoints, as `Endpoints::demands` writes it.
     pub calls: String,
     /// True if the process is about to end. Unless its state is `Leaving`, the node keeps its place in the plan.

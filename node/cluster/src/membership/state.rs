@@ -19,6 +19,7 @@
 //! | `full` | `yes` if the node has no room for more replicas, followed by the words `system`, `paused` and `sheds` as [`Full`] has them; else empty; missing in facts of earlier releases |
 //! | `held.N` | like `counts.N`, for the replicas that a full node can keep; missing or out of date while `full` is empty |
 //! | `agenda` | `full` if too many messages wait there, else empty; missing in facts of earlier releases |
+//! | `feeders` | the sources of messages for its late receivers, as `Feeders` writes them; missing in facts of earlier releases |
 //! | `calls` | its use of endpoints, as `Endpoints::demands` writes it; missing in facts of earlier releases |
 //! | `stopping` | `yes` if the process is about to end, else empty; missing in facts of earlier releases |
 //! | `building` | `yes` while a feed or an index is being built there, else empty; missing in facts of earlier releases |
@@ -55,6 +56,7 @@ const ADDRESS_BYTES_MAX: usize = 300;
 const WORD_BYTES_MAX: usize = 100;
 const BEGINNING_BYTES_MAX: usize = 300;
 const CALLS_BYTES_MAX: usize = 16 << 10;
+const FEEDERS_BYTES_MAX: usize = 8 << 10;
 const PART_BYTES_MAX: usize = 20 << 10;
 /// Shards per part.
 const PART_SHARDS: u16 = 1024;
@@ -82,6 +84,7 @@ pub(super) fn write(facts: &GossipState) -> Vec<(String, String)> {
         ("health".to_owned(), health_name(facts.disk_health).to_owned()),
         ("removals".to_owned(), if facts.disk_takes_removals { "yes" } else { "" }.to_owned()),
         ("agenda".to_owned(), if facts.agenda_is_full { "full" } else { "" }.to_owned()),
+        ("feeders".to_owned(), facts.feeders.chars().take(FEEDERS_BYTES_MAX).collect()),
         ("calls".to_owned(), facts.calls.chars().take(CALLS_BYTES_MAX).collect()),
         ("stopping".to_owned(), if facts.is_stopping { "yes" } else { "" }.to_owned()),
         ("building".to_owned(), if facts.is_building { "yes" } else { "" }.to_owned()),
@@ -136,6 +139,7 @@ pub(super) fn read<'a>(texts: impl Iterator<Item = (&'a str, &'a str)>) -> Optio
         Some(words) => Some(read_full(words, &texts)?),
         None => None,
     };
+    let feeders = texts.get("feeders").filter(|text| is_plain(text, FEEDERS_BYTES_MAX));
     let beginning = texts.get("archive.beginning").filter(|text| is_plain(text, BEGINNING_BYTES_MAX));
     Some(GossipState {
         address: texts.get("address").filter(|text| is_address(text))?.to_string(),
@@ -154,6 +158,7 @@ pub(super) fn read<'a>(texts: impl Iterator<Item = (&'a str, &'a str)>) -> Optio
         disk_health: health_named(word("health")),
         full,
         agenda_is_full: word("agenda") == Some("full"),
+        feeders: feeders.copied().unwrap_or_default().to_owned(),
         calls: texts
             .get("calls")
             .filter(|text| is_plain(text, CALLS_BYTES_MAX))
@@ -329,6 +334,7 @@ mod tests {
             disk_takes_removals: true,
             full: Some(Full { held: vec![(ShardId(7), 12)], holds_system: true, is_paused: true, sheds: true }),
             agenda_is_full: true,
+            feeders: "ledger:1f ".to_owned(),
             calls: "mail:7:2:1:30".to_owned(),
             is_stopping: true,
             is_building: true,
@@ -371,6 +377,7 @@ mod tests {
             ("health", "worn"),
             ("removals", "yes"),
             ("agenda", "full"),
+            ("feeders", "ledger:1f "),
             ("calls", "mail:7:2:1:30"),
             ("stopping", "yes"),
             ("building", "yes"),

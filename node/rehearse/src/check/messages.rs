@@ -33,7 +33,7 @@ struct Expected<'a> {
 impl Walk<'_> {
     pub(super) fn messages(&mut self) -> Result<(), Error> {
         let shard = self.shard;
-        for sort in [RowSort::Sent, RowSort::Postponed] {
+        for sort in [RowSort::Sent, RowSort::Backlogged, RowSort::Postponed] {
             // A timer's row is empty.
             shard.each_row(sort, |_, row| Envelope::read(row).map_or(Ok(()), |envelope| self.message(&envelope)))?;
         }

@@ -70,6 +70,8 @@ pub(super) enum Undecided {
     /// Likewise, until this relative has its index rows again.
     Unindexed(EntityKey),
     Refused(Code, &'static str),
+    /// The command is refused with this text, because too much of the work that it causes is waiting.
+    HeldBack(String),
     /// This is loaded, and the command is decided again before any other.
     Missing(Missing),
     /// The command gets this fact, and is decided again before any other.
@@ -98,6 +100,7 @@ impl Executor {
         }
         let Some(command) = self.take_turn(command, loaded) else { return };
         let Some(mut command) = self.replay_before(batch, command, loaded, draft) else { return };
+        let meter = self.start_meter(&command);
         let (migration, computed) =
             command.ahead.prepared.take().map_or((None, None), |prepared| (prepared.migration, prepared.own));
         if let Some(mut erasure) = self.erasure_before(&command, loaded) {
@@ -111,7 +114,9 @@ impl Executor {
         {
             return self.conclude(batch, command.into(), undecided, draft);
         }
-        match self.decision(&mut command, computed, loaded) {
+        let decision = self.decision(&mut command, computed, loaded);
+        self.charge(meter, &command, decision.as_ref().err());
+        match decision {
             Ok(decision) => {
                 draft.first_arrival = draft.first_arrival.into_iter().chain(command.answer.start()).min();
                 self.count_for_family(&command.key);

@@ -18,7 +18,7 @@ use crate::Shard;
 use crate::executor::command::{Action, Command};
 use crate::executor::decide::View;
 use crate::executor::queued::Queued;
-use crate::state::agenda::{CallKey, Erasure, Rows};
+use crate::state::agenda::{CallKey, Erasure, Rows, is_backlogged};
 use crate::state::allowance::{Allowance, LOADED_BYTES_MAX};
 use crate::state::entities::Resident;
 use crate::state::window::RowId;
@@ -110,8 +110,8 @@ impl Executor {
             machine.window.segments.lookup(scopes, machine.head().shard_time_micros)
         };
         let settled = self.queue.upcoming(count).filter_map(|queued| queued.internal()?.settles().cloned());
-        // The keys of calls are in memory.
-        let settled: Vec<Bytes> = settled.filter(|key| CallKey::read(key).is_none()).collect();
+        // The keys of calls and backlogs are in memory.
+        let settled: Vec<Bytes> = settled.filter(|key| CallKey::read(key).is_none() && !is_backlogged(key)).collect();
         let erases = self.queue.upcoming(count).filter_map(Queued::command).any(Command::may_erase);
         let has_due = erases && !self.shard.agenda(Rows::due(), 1).await?.is_empty();
         if keys.is_empty() && rows.is_empty() && lookup.names.is_empty() && settled.is_empty() && senders.is_empty() {

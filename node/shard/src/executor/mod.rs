@@ -114,6 +114,7 @@ const SWEEP_INTERVAL: Duration = Duration::from_millis(100);
 pub(crate) struct Shared {
     attempts: Attempts,
     pub(crate) awaited_claims: agenda::awaited_claims::AwaitedClaims,
+    pub(crate) costs: parking_lot::Mutex<agenda::costs::Costs>,
     busiest: parking_lot::Mutex<Option<family::busy::Busiest>>,
     overdue_micros: parking_lot::Mutex<Option<u64>>,
     failed_due: parking_lot::Mutex<Option<String>>,
@@ -395,6 +396,9 @@ impl Executor {
                 continue;
             }
             match self.keep_in_order(queued, loaded) {
+                Some(queued) if self.joins_backlog(&queued, loaded) => {
+                    self.join_backlog(batch, queued, loaded, &mut draft)
+                }
                 Some(Queued::Entity(command)) => self.decide_one((term, batch), command, loaded, &mut draft),
                 Some(Queued::Agenda(command)) => self.decide_agenda(batch, command, loaded, &mut draft),
                 None => {}

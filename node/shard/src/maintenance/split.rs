@@ -19,7 +19,7 @@ use crate::Shard;
 use crate::executor::pause::Pause;
 use crate::group::{Group, Observed};
 
-/// Limit on a shard's unsent messages, and likewise on its parked ones. Both are divided during the pause.
+/// Limit on a shard's unsent messages, and likewise on its parked ones and its backlogs. All are divided during the pause.
 const MESSAGES_MAX: usize = 50_000;
 /// Limit on a shard's idempotency keys from before cluster version 9. Their index is copied during the pause.
 const KEYS_IN_MEMORY_MAX: usize = 50_000;
@@ -43,6 +43,8 @@ pub enum Refusal {
     Unsent,
     #[error("more than {MESSAGES_MAX} messages are parked; retry or discard them, see /v1/agenda")]
     Parked,
+    #[error("more than {MESSAGES_MAX} messages wait for slow receivers; `berth status` names one")]
+    Backlogged,
     #[error(
         "it has {0} idempotency keys from an earlier release in memory, too many to copy; they expire within shard.key_lifetime"
     )]
@@ -89,6 +91,9 @@ impl Shard {
         }
         if parked > MESSAGES_MAX {
             return Err(Refusal::Parked);
+        }
+        if self.machine().agenda.backlogs.messages() > MESSAGES_MAX {
+            return Err(Refusal::Backlogged);
         }
         if self.sent_rows_exceed(MESSAGES_MAX).await? {
             return Err(Refusal::Unsent);

@@ -8,8 +8,8 @@ use berth_node_storage::record::{AgendaChange, RowSort, Splitting, read_received
 
 use crate::messaging::calls::sharing::Demand;
 use crate::state::agenda::{
-    Agenda, CallKey, ClaimMark, Floor, MigrationMark, Removal, RenewalMark, Request, ShapeList, Sweep, Undeletion,
-    forgotten, is_deployment, mark, marked_call, read_erasure, read_forgotten, read_sent,
+    Agenda, BackPressure, CallKey, ClaimMark, Floor, MigrationMark, Removal, RenewalMark, Request, ShapeList, Sweep,
+    Undeletion, forgotten, is_deployment, mark, marked_call, read_erasure, read_forgotten, read_sent,
 };
 
 /// Reads a key and a row in every way that the relay does. The first byte is the length of the key.
@@ -50,6 +50,8 @@ pub fn call_rows(data: &[u8]) {
     agenda.apply(&AgendaChange { key: key.clone(), row: Some(Bytes::copy_from_slice(row)) });
     agenda.apply(&AgendaChange { key, row: None });
     assert!(agenda.calls.backlogs().is_empty());
+    assert_eq!((agenda.backlogs.bytes(), agenda.backlogs.oldest()), (0, None));
+    assert!(BackPressure::read([&*String::from_utf8_lossy(row)]).is_empty() || row.contains(&b':'));
     if let Some((envelope, Some(request))) = Request::read(row) {
         let result = Ending::response(Received::new(200, [].into(), Content::Json(request.body.clone())), false);
         assert_eq!(request.answer(&envelope, &result).is_some(), request.fields.get().starts_with('{'));

@@ -7,6 +7,7 @@ pub mod forgetting;
 pub mod fuzz;
 pub mod receiving;
 pub mod relay;
+mod scheduler;
 pub mod undeleting;
 
 pub use crate::executor::agenda::{attempts, chains, internal_command as internal, mailbox};

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use berth_node_entity::{Context, Decision, Due, Entity, Message, Registry, Timestamp};
+use berth_node_shard::executor::agenda::costs;
 use berth_node_shard::group::Group;
 use berth_node_shard::messaging::agenda::Rows;
 use berth_node_shard::messaging::receiving::receive;
@@ -26,7 +27,8 @@ use crate::scripted::{Answered, Ask, Options, Stage, TERM};
 
 pub(crate) const FOUNDED: u16 = 2;
 
-struct Mailer;
+/// Those whose ids begin with `slow` need a whole turn for each message.
+pub(crate) struct Mailer;
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct State {
@@ -42,6 +44,7 @@ pub(crate) struct State {
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 enum Command {
     Send { to: String, count: u32 },
+    SendVia { via: String, to: String, count: u32 },
     Note { from: String, number: u32 },
     SetAlarm { seconds: u64 },
     Ring,
@@ -71,7 +74,12 @@ impl Entity for Mailer {
         command: &Command,
         context: &Context<'_>,
     ) -> Result<Decision<Event>, Self::Rejection> {
+        if context.key.id().starts_with("slow") {
+            costs::pretend(Duration::from_millis(20));
+        }
         Ok(match command {
+            Command::SendVia { via, to, count } => Decision::event(Event::Sent { to: via.clone(), count: 0 })
+                .send(Message::new("mailer", via, "send", json!({ "to": to, "count": count }))),
             Command::Send { to, count } => {
                 let first = state.sent.get(to).copied().unwrap_or(0);
                 let note =

@@ -2,6 +2,7 @@
 //! they are applied, refused, lost, or applied later, and leadership and lease come and go.
 
 mod asking;
+mod backlogs;
 mod busy_states;
 mod mailing;
 mod members;

@@ -90,6 +90,8 @@ row_sorts! {
     Undeletion = b"\x09",
     /// An entity that a record forgets. The row is only in the log, and is never stored. Key: entity.
     Forgotten = b"\x0a",
+    /// A message that waits for a turn of its receiver. Key: receiver, time of arrival (8), number (16).
+    Backlogged = b"\x0b",
     /// A row of a later release, or a malformed one. Replicas store it without reading it.
     Unknown = b"",
 }
@@ -104,6 +106,7 @@ const SEQUENCES: u8 = RowSort::Sequence.lane();
 const CALLS: u8 = RowSort::Call.lane();
 const SWEEPS: u8 = RowSort::Sweep.lane();
 const FORGOTTEN: u8 = RowSort::Forgotten.lane();
+const BACKLOGS: u8 = RowSort::Backlogged.lane();
 
 /// The halves of a split that get a row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -123,7 +126,7 @@ pub enum Erasing {
     Unaffected,
     /// The row is a message, which the relay drops if it is for the entity or a descendant.
     Dropped,
-    /// The row is a message or a call, and the task that sends it decides when it goes.
+    /// The row is a message under way or a call, and the task that sends or runs it decides when it goes.
     LeftToSender,
     /// The row stands for the entity's messages or calls, and goes after the last of them. The store then wipes them.
     Tracks,
@@ -131,7 +134,7 @@ pub enum Erasing {
 
 impl RowSort {
     /// The lanes whose rows a replica reads into memory when it opens, or installs a snapshot.
-    pub const LANES_IN_MEMORY: [u8; 2] = [RECEIVED, PARKED];
+    pub const LANES_IN_MEMORY: [u8; 3] = [RECEIVED, PARKED, BACKLOGS];
 
     /// The sort of the row with this key. It reads only as much as tells the sorts apart, so the key may still be malformed.
     #[inline]
@@ -166,6 +169,7 @@ impl RowSort {
                 _ => Self::Sweep,
             },
             FORGOTTEN => Self::Forgotten,
+            BACKLOGS => Self::Backlogged,
             _ => Self::Unknown,
         }
     }
@@ -197,6 +201,7 @@ impl RowSort {
     pub fn splitting(self) -> Splitting {
         match self {
             Self::Parked
+            | Self::Backlogged
             | Self::Sequence
             | Self::Call
             | Self::CallMark
@@ -232,7 +237,7 @@ impl RowSort {
     pub fn erasing(self) -> Erasing {
         match self {
             Self::Parked | Self::Postponed => Erasing::Dropped,
-            Self::Sent | Self::Call => Erasing::LeftToSender,
+            Self::Sent | Self::Backlogged | Self::Call => Erasing::LeftToSender,
             Self::Erasure | Self::CallerErased => Erasing::Tracks,
             Self::Extensions
             | Self::Received
@@ -269,6 +274,7 @@ impl RowSort {
             Self::Call | Self::CallMark | Self::CallerDeleted | Self::CallerErased => Some(ClusterVersion::CALLS),
             Self::Deployment => Some(ClusterVersion::SCRIPTS),
             Self::Sweep | Self::Undeletion => Some(ClusterVersion::FAMILIES),
+            Self::Backlogged => Some(ClusterVersion::BACKLOGS),
             Self::Floor => Some(ClusterVersion::FORGETTING),
             Self::UndeletionMark => Some(ClusterVersion::UNDELETION),
             Self::Extensions
@@ -341,7 +347,7 @@ mod tests {
     fn similar_and_malformed_keys_are_told_apart() {
         let cases: [(&[u8], RowSort); 12] = [
             (b"", RowSort::Unknown),
-            (b"\x0b", RowSort::Unknown),
+            (b"\x7f", RowSort::Unknown),
             (b"\x01ti", RowSort::Received),
             (b"\x01timers", RowSort::Unknown),
             (b"\x01deployments", RowSort::Unknown),

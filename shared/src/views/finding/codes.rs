@@ -167,6 +167,10 @@ codes! {
     TimersFail: "timers-fail", Warning, "parked-messages.md#messages-are-dropped-or-timers-fail";
     /// A message has been on its way for more than a minute.
     MessagesLate: "messages-late", Warning, "parked-messages.md";
+    /// A receiver is more than a minute behind, so the commands that feed it are refused.
+    ReceiverBehind: "receiver-behind", Warning, "parked-messages.md#commands-that-send-messages-get-429";
+    /// A timer has been due for more than a minute.
+    TimersLate: "timers-late", Warning, "parked-messages.md#messages-wait-without-being-parked";
     /// A node runs no messages or timers.
     AgendaOff: "agenda-off", Warning, "crashing-message.md#nodes-still-crash-in-turn";
     /// Calls wait for an endpoint that fails or is not configured.
@@ -216,6 +220,10 @@ codes! {
     FreePagesKept: "free-pages-kept", Info, "full-disk.md";
     /// Messages are on their way, or many are postponed.
     MessagesWaiting: "messages-waiting", Info, "parked-messages.md";
+    /// Timers wait for their turns.
+    TimersWaiting: "timers-waiting", Info, "parked-messages.md#messages-wait-without-being-parked";
+    /// Calls wait for their turns or their responses.
+    CallsWaiting: "calls-waiting", Info, "endpoints.md";
     /// A restored cluster will hold calls, but has none yet.
     CallsPaused: "calls-paused", Info, "endpoints.md";
     /// The archive is at most a minute behind.

@@ -6,7 +6,7 @@ use berth_shared::key::EntityKey;
 use super::{Exposure, directed};
 use crate::cluster::{NODES, node_name};
 use crate::plan::directed::{after, knob, lose, millis, withhold};
-use crate::plan::{Action, FOLLOWERS, OWNER, Plan, Traffic, Trigger};
+use crate::plan::{Action, FOLLOWERS, OWNER, Plan, Stop, Traffic, Trigger};
 
 const FOUNDED: u16 = 3;
 const DELIVERIES: Traffic = Traffic::Named("Deliver");
@@ -17,6 +17,22 @@ pub(in crate::planted) fn deliver_lanes_in_turn() -> Exposure {
 
 pub(in crate::planted) fn accept_late_parent_delivery() -> Exposure {
     (directed!(late_delivery_of_parent), "every message has one effect")
+}
+
+pub(in crate::planted) fn overtake_backlog() -> Exposure {
+    (directed!(backlogs_fail_over_and_split), "messages keep their order")
+}
+
+/// Slow relays send to each other faster than they run. All shards split meanwhile, and then an owner is killed.
+fn backlogs_fail_over_and_split(seed: u64) -> Plan {
+    let mut plan = Plan { slow_notes_percent: 70, agenda_pause: Some(millis(25)), ..messages(seed, 3000) };
+    let relay = EntityKey::new("relay", "0").map_or(ShardId(0), |key| key.shard(FOUNDED));
+    let killed = 600 + seed % 8 * 100;
+    plan.at(200, Action::AssignRolesOf(relay));
+    plan.split(knob("split", 400), 2 * FOUNDED);
+    plan.stop(killed..2800, OWNER, Stop::Kill);
+    plan.ending.timeout = millis(30_000);
+    plan
 }
 
 /// No delivery between nodes arrives while all shards split, so each receiver has messages in two lanes.

@@ -46,6 +46,7 @@ pub(super) fn facts(number: u64, state: NodeState) -> GossipState {
         disk_takes_removals: false,
         full: None,
         agenda_is_full: false,
+        feeders: String::new(),
         calls: String::new(),
         is_stopping: false,
         is_building: false,

@@ -81,6 +81,7 @@ impl Cluster {
             disk_takes_removals: false,
             full: None,
             agenda_is_full: false,
+            feeders: String::new(),
             calls: String::new(),
             is_stopping: false,
             is_building: false,

@@ -20,7 +20,7 @@ use crate::executor::decide::{Verdict, View};
 use crate::executor::scripts::computing::Timers;
 use crate::executor::{Executor, Loaded};
 use crate::reports::{failure_of, failure_with};
-use crate::state::agenda::{self, Sending, Sweep, TimerMark};
+use crate::state::agenda::{self, Envelope, Sending, Source, Sweep, TimerMark};
 
 /// Least time between two calls of one entity's timer.
 const CALLS_MICROS_MIN: u64 = berth_node_entity::erased::TIMER_INTERVAL_MIN.as_micros() as u64;
@@ -34,22 +34,39 @@ impl Executor {
         if command.envelope().is_some() || command.revival().is_some() {
             return Ok(());
         }
-        let detail = match &self.shard.machine().agenda {
-            agenda if agenda.lacks_room_for(rows) => {
-                "the command sends messages, and too many are pending, parked or postponed; try again later, or ask an operator \
-                 to check /v1/agenda and shard.agenda_max"
-            }
-            agenda if agenda.calls.lacks_room_for(rows) => {
-                "the command calls an endpoint that has too many pending calls; try again later, or ask an operator to check \
-                 /v1/calls"
-            }
-            _ => return Ok(()),
-        };
+        let Some(detail) = self.lack_of_room(rows) else { return Ok(()) };
         if command.is_timer() {
             let later = agenda::put_off(self.seams.clock.wall_micros(), NO_ROOM_MICROS, &command.key);
             return Err(Undecided::Rows(command.settled_with(Some(later))));
         }
-        Err(Undecided::Refused(Code::Overloaded, detail))
+        Err(Undecided::HeldBack(detail))
+    }
+
+    /// The reason why these rows must wait, if there is one.
+    fn lack_of_room(&self, rows: &[AgendaChange]) -> Option<String> {
+        let agenda = &self.shard.machine().agenda;
+        if let Some(kind) = agenda.late_kind_fed_by(rows, || self.seams.clock.wall_micros()) {
+            return Some(format!(
+                "the command causes messages to the kind {kind}, which is more than a minute behind; try again later"
+            ));
+        }
+        if let Some(kind) = agenda.kind_without_room(rows) {
+            return Some(format!(
+                "the command sends messages to the kind {kind}, and too many are pending, parked or postponed; try again \
+                 later, or ask an operator to check /v1/agenda and shard.agenda_max"
+            ));
+        }
+
+        let detail = "the command calls an endpoint that has too many pending calls; try again later, or ask an operator to \
+                      check /v1/calls";
+        agenda.calls.lacks_room_for(rows).then(|| detail.to_owned())
+    }
+
+    /// The source for the messages that this one causes. A message that was parked or postponed passes on none, because
+    /// holding back its producer now would not relieve anybody.
+    fn source_after(&self, handled: &Envelope) -> Option<Source> {
+        let is_passed_on = handled.arrived_micros.is_none() && self.config.version.allows(ClusterVersion::BACKLOGS);
+        is_passed_on.then(|| Source::of(handled))
     }
 
     /// Refuses a decision that sends a message whose body its receiver would refuse. A caller that learns the outcome gets a
@@ -204,6 +221,7 @@ impl Executor {
             incarnation,
             time_micros,
             handled: cause.envelope(),
+            source: cause.envelope().and_then(|handled| self.source_after(handled)),
             part: self.shard.part(),
             trace: self.trace_to_store(&cause.answer),
         };

@@ -164,6 +164,7 @@ impl Executor {
                 }
             },
             Undecided::Refused(code, detail) => return queued.into_answer().refuse(code, detail),
+            Undecided::HeldBack(detail) => return queued.into_answer().refuse(Code::Overloaded, &detail),
             Undecided::Missing(missing) => return self.load_first(queued, missing),
             Undecided::Lacks(fact) => {
                 if let Queued::Entity(command) = &mut queued {
@@ -198,16 +199,23 @@ impl Executor {
     pub(in crate::executor) fn check_row(&self, internal: &InternalCommand, loaded: &Loaded) -> Result<(), Undecided> {
         let erased =
             |key: EntityKey| self.speculation.erased_micros(&key).max(loaded.erased.get(&key).map(|it| it.time_micros));
-        let Some(key) = internal.settles() else {
-            // A message that was under way within an erased family must not reach its successor.
-            let erased_micros = self.erasable_with(internal).into_iter().filter_map(erased).max();
-            let is_erased = erased_micros.is_some_and(|micros| internal.number().time_micros() < micros);
-            return if is_erased { Err(Undecided::Discarded) } else { self.check_answer(internal, loaded) };
-        };
-        let is_applied = || loaded.agenda.contains_key(key) || self.shard.machine().agenda.calls.contains(key);
-        if !self.speculation.has_row(key).unwrap_or_else(is_applied) {
-            return Err(Undecided::Refused(Code::NotFound, "its row is settled already"));
+        if let Some(key) = internal.settles() {
+            let is_applied = || {
+                let agenda = &self.shard.machine().agenda;
+                loaded.agenda.contains_key(key) || agenda.calls.contains(key) || agenda.backlogs.get(key).is_some()
+            };
+            if !self.speculation.has_row(key).unwrap_or_else(is_applied) {
+                return Err(Undecided::Refused(Code::NotFound, "its row is settled already"));
+            }
+            self.check_backlog_order(key)?;
         }
+
+        // A message that was under way within an erased family must not reach its successor.
+        let erased_micros = self.erasable_with(internal).into_iter().filter_map(erased).max();
+        if erased_micros.is_some_and(|micros| internal.number().time_micros() < micros) {
+            return Err(Undecided::Discarded);
+        }
+
         self.check_result(internal)?;
         self.check_answer(internal, loaded)?;
         // The relay drops messages whose receiver or its ancestor was erased while they waited, but a retry may come first.
@@ -231,7 +239,7 @@ impl Executor {
         if erased.is_some_and(|erased| erased >= asked) { Err(Undecided::Discarded) } else { Ok(()) }
     }
 
-    /// The entities with whose erasure a message is dropped that arrives just now. Only one within a family has any.
+    /// The entities with whose erasure a message is dropped that is under way. Only one within a family has any.
     pub(in crate::executor) fn erasable_with(&self, internal: &InternalCommand) -> Vec<EntityKey> {
         if self.families.is_empty() {
             return Vec::new();
@@ -245,6 +253,11 @@ impl Executor {
     pub(in crate::executor) fn check_order(&self, internal: &InternalCommand) -> Result<(), Undecided> {
         let is_result = internal.settles().is_some_and(|key| agenda::is_of_call(key));
         let Some(envelope) = internal.envelope().filter(|_| !is_result) else { return Ok(()) };
+        // A postponed message that could not join the backlog yet stays where it is.
+        if internal.settles().is_some_and(|key| agenda::read_due(key).is_some()) && self.has_backlog(&envelope.to) {
+            return Err(Undecided::Refused(Code::InProgress, "its receiver has a backlog"));
+        }
+
         let between = agenda::parked_between(&envelope.to, &envelope.from);
         let first = self.speculation.first_parked(&self.shard.machine().agenda, &between);
         if first.is_some_and(|first| internal.settles() != Some(&first)) {
@@ -281,10 +294,10 @@ impl Executor {
         Some((internal.settled_with(Some(agenda::park(&envelope, internal.number()))), time_micros))
     }
 
-    /// The command's envelope, with this time of arrival if it arrives just now.
+    /// The command's envelope, with this time of arrival if it has been under way until now.
     fn to_store(&self, internal: &InternalCommand, time_micros: u64) -> Option<Envelope> {
         let mut envelope = internal.envelope()?.clone();
-        if internal.received().is_some() && self.config.version.allows(ClusterVersion::ARRIVAL_TIMES) {
+        if internal.is_under_way() && self.config.version.allows(ClusterVersion::ARRIVAL_TIMES) {
             envelope.arrived_micros = Some(time_micros);
         }
         Some(envelope)
@@ -307,6 +320,7 @@ impl Executor {
                 incarnation: self.shard.machine().head().incarnation,
                 time_micros,
                 handled: internal.envelope(),
+                source: None,
                 part,
                 trace: self.trace_to_store(queued.answer()),
             };

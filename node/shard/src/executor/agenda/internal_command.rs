@@ -1,5 +1,7 @@
 //! Commands that a shard gets from agendas rather than from clients. Pure.
 
+use std::time::Duration;
+
 use berth_node_storage::record::{AgendaChange, MessageNumber, Received};
 use berth_shared::ids::{Term, Version};
 use berth_shared::key::EntityKey;
@@ -11,11 +13,11 @@ use crate::state::agenda::{self, Envelope, Floor, Sweep};
 /// `key` is that of the agenda's row which the command settles.
 #[derive(Clone, Debug)]
 pub enum InternalCommand {
-    /// Runs a message that arrives from another shard.
-    Receive { envelope: Envelope, received: Received },
+    /// Runs a message that arrives from another shard. `held_up` is the shard's sum of such [costs](super::costs) at its arrival.
+    Receive { envelope: Envelope, received: Received, held_up: Duration },
     /// Stores a message that arrives before its time.
     Postpone { envelope: Envelope, received: Received, at_micros: u64 },
-    /// Runs a parked or postponed message, or the result of a call.
+    /// Runs a parked, postponed or backlogged message, or the result of a call.
     Retry { envelope: Envelope, key: Bytes },
     /// Drops a parked or postponed message. A sender that asked for an answer learns that it has failed.
     Discard { envelope: Envelope, key: Bytes },
@@ -63,6 +65,15 @@ impl InternalCommand {
         }
     }
 
+    /// True for a message that arrives just now, or has only waited in a backlog since. A backlog must change nothing but
+    /// the time, so erasures treat both alike.
+    pub(crate) fn is_under_way(&self) -> bool {
+        match self {
+            Self::Retry { envelope, key } => agenda::is_backlogged(key) && envelope.arrived_micros.is_none(),
+            _ => self.received().is_some(),
+        }
+    }
+
     /// The key of the row that the command settles.
     pub(crate) fn settles(&self) -> Option<&Bytes> {
         match self {
@@ -74,7 +85,7 @@ impl InternalCommand {
     /// The receiver of a message that is retried. It may have been erased while the message waited. Calls have rows that tell this.
     pub(crate) fn retried_receiver(&self) -> Option<EntityKey> {
         let Self::Retry { envelope, key } = self else { return None };
-        agenda::CallKey::read(key).is_none().then(|| envelope.receiver())?
+        (agenda::CallKey::read(key).is_none() && !self.is_under_way()).then(|| envelope.receiver())?
     }
 
     /// If this is an answer, the entity that has asked, and its version then. Unique values have their own rule for late answers (U1).
@@ -83,9 +94,9 @@ impl InternalCommand {
         Some((answer.receiver()?, answer.version))
     }
 
-    /// The entities of a family whose erasure removes both the sender and the receiver of a message that arrives just now.
+    /// The entities of a family whose erasure removes both the sender and the receiver of a message under way.
     pub(crate) fn common_lineage(&self) -> Vec<EntityKey> {
-        let envelope = self.envelope().filter(|_| self.received().is_some());
+        let envelope = self.envelope().filter(|_| self.is_under_way());
         let Some((from, to)) = envelope.and_then(|envelope| envelope.sender().zip(envelope.receiver())) else {
             return Vec::new();
         };

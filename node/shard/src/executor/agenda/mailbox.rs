@@ -58,13 +58,16 @@ impl InternalMailbox {
     pub fn message(&self, received: Received, row: &[u8]) -> Option<Done> {
         let envelope = Envelope::read(row)?;
         let now = self.seams.clock.wall_micros();
+        let held_up = self.shard.executor.costs.lock().held_up;
         match envelope.at_micros.filter(|at| *at > now && !planted::is(Bug::IgnoreMessageTime)) {
             Some(at_micros) => self.submit(None, InternalCommand::Postpone { envelope, received, at_micros }),
-            None => self.submit(self.handler(&envelope, false), InternalCommand::Receive { envelope, received }),
+            None => {
+                self.submit(self.handler(&envelope, false), InternalCommand::Receive { envelope, received, held_up })
+            }
         }
     }
 
-    /// Submits a postponed or parked message. Also returns `None` for a parked one that still cannot be decoded.
+    /// Submits a stored message. Also returns `None` for a parked one that still cannot be decoded.
     pub fn again(&self, key: &Bytes, row: &Bytes) -> Option<Done> {
         self.retry(key, Envelope::read(row)?)
     }

@@ -69,6 +69,8 @@ pub(in crate::executor) struct Prepared {
     /// `None` if the migration has failed.
     pub(in crate::executor) own: Option<Computed>,
     pub(in crate::executor) is_heavy: bool,
+    /// Its part of [`Job::work`].
+    pub(in crate::executor) work: Duration,
 }
 
 pub(in crate::executor) struct Computed {
@@ -242,7 +244,8 @@ impl Job {
         drop(deciding);
         let took = self.clock.now().since(began);
         let has_queried = prepared.own.as_ref().is_some_and(|own| own.has_queried);
-        self.work += earlier + if command.kind.script().is_some() && !has_queried { spent } else { took };
+        prepared.work = earlier + if command.kind.script().is_some() && !has_queried { spent } else { took };
+        self.work += prepared.work;
         if took >= SLOW_GROUP && !prepared.seen.is_empty() {
             let (kind, relatives) = (command.key.kind(), prepared.seen.len());
             tracing::warn!(kind, relatives, ?took, "a command with relatives was slow, and may miss its deadline");
@@ -324,7 +327,15 @@ fn prepare(
     let (key, kind) = (command.key.clone(), command.kind.clone());
     let basis = (kind.clone(), view.clone());
     let request_id = command.request_id;
-    let mut prepared = Prepared { request_id, basis, seen: Vec::new(), migration: None, own: None, is_heavy: false };
+    let mut prepared = Prepared {
+        request_id,
+        basis,
+        seen: Vec::new(),
+        migration: None,
+        own: None,
+        is_heavy: false,
+        work: Duration::ZERO,
+    };
     if command.needs_migration(view) && !command.is_migration() {
         let migration = compute(&key, &*kind, view, time_micros, |view| Ok((migrate(view, command, None)?, None)));
         if prepared.migration.insert(migration).result.is_err() {

@@ -139,7 +139,8 @@ impl Executor {
                 command.ahead.facts.add(Fact::NeedsJob);
             }
         }
-        let script = queued.command().and_then(|command| self.script_for(command, loaded));
+        let command = queued.command().filter(|_| !self.joins_backlog(&queued, loaded));
+        let script = command.and_then(|command| self.script_for(command, loaded));
         self.hold(queued, script);
         None
     }
@@ -189,9 +190,14 @@ impl Executor {
             .then_some(Script { view, estimate })
     }
 
-    /// Only clients and timers are refused. Nothing is lost if they come again later.
+    /// True if the command's script is slow, or would wait for a slow one of its family.
+    pub(super) fn would_be_slow(&self, command: &Command, loaded: &Loaded) -> bool {
+        self.script_for(command, loaded).is_some_and(|script| self.turns.work_before(&command.key, &script).is_some())
+    }
+
+    /// Only clients are refused. Messages and timers come here only in their turns.
     fn would_wait_too_long(&self, command: &Command, script: &Script) -> bool {
-        let may_be_refused = command.is_timer() || (command.internal.is_none() && !command.is_migration());
+        let may_be_refused = command.internal.is_none() && !command.is_migration();
         let work = self.turns.work_before(&command.key, script).filter(|_| may_be_refused);
         work.zip(command.kind.script().and_then(ScriptKind::host)).is_some_and(|(work, host)| {
             // The slow entities of other shards have the same workers.

@@ -49,6 +49,8 @@ pub(in crate::executor) struct Turns {
     /// The slow family with the lowest ticket is next, and then gets a new one.
     tickets: HashMap<EntityKey, u64>,
     last_ticket: u64,
+    /// Clients and the shard's own work begin the quick jobs in turn. A job ends after a fixed time, so each gets half of it.
+    are_clients_first: bool,
     is_quick_running: bool,
     is_slow_running: bool,
 }
@@ -168,7 +170,8 @@ impl Turns {
     pub(in crate::executor) fn finish(&mut self, pace: Pace, results: Vec<Prepared>) -> Vec<Queued> {
         *self.is_running(pace) = false;
         let mut running: Vec<_> = self.held.iter_mut().filter(|held| held.is_running && held.pace == pace).collect();
-        running.sort_by_key(|held| held.round);
+        running.sort_by_key(|held| held.rank(self.are_clients_first));
+        self.are_clients_first ^= pace == Pace::Quick;
         let mut results = results.into_iter().peekable();
         for held in running {
             (held.is_running, held.script) = (false, None);
@@ -268,7 +271,7 @@ impl Turns {
     fn quick_ones(&self) -> Vec<usize> {
         let is_quick = |place: &usize| self.held[*place].pace == Pace::Quick && self.held[*place].script.is_some();
         let mut places: Vec<usize> = (0..self.held.len()).filter(is_quick).collect();
-        places.sort_by_key(|place| self.held[*place].round);
+        places.sort_by_key(|place| self.held[*place].rank(self.are_clients_first));
         places.truncate(BATCH_RECORDS_MAX);
         places
     }
@@ -293,6 +296,11 @@ fn root(key: &EntityKey) -> Cow<'_, EntityKey> {
 }
 
 impl Held {
+    /// Its place in a job.
+    fn rank(&self, are_clients_first: bool) -> (usize, bool) {
+        (self.round, self.queued.internal().is_some() == are_clients_first)
+    }
+
     fn start(&mut self) -> Option<(Command, View)> {
         self.is_running = true;
         Some((self.queued.command()?.copy(), self.script.as_ref()?.view.clone()))

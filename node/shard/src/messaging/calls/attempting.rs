@@ -10,6 +10,7 @@ use bytes::Bytes;
 
 use berth_node_entity::call::{Ending, Received};
 use berth_shared::cluster_version::ClusterVersion;
+use berth_shared::key::EntityKey;
 use berth_shared::planted::{self, Bug};
 use berth_shared::round_trip::TimeLimit;
 use berth_shared::seam::Seams;
@@ -21,7 +22,7 @@ use super::operating::submit;
 use super::relay::Run;
 use super::{AttemptTrace, Failure, Response, pace};
 use crate::executor::agenda::attempts::Running;
-use crate::state::agenda::{CallKey, Envelope, Request};
+use crate::state::agenda::{CallKey, Envelope, Request, entity_of};
 
 /// The first and the longest pause between two attempts of a call.
 const RETRY_PAUSE_MIN: Duration = Duration::from_secs(1);
@@ -39,6 +40,7 @@ pub(super) struct Attempting<'a> {
     run: &'a Run<'a>,
     key: &'a Bytes,
     call: CallKey<'a>,
+    caller: EntityKey,
     progress: Progress,
     /// Whether the call has its mark. `None` if an earlier run of the relay may still be writing one.
     is_marked: Option<bool>,
@@ -62,6 +64,7 @@ impl<'a> Attempting<'a> {
             run,
             key,
             call,
+            caller: entity_of(key)?,
             progress: Progress::new(is_new || has_mark || planted::is(Bug::ForgetAttempt)),
             is_marked: (is_new || has_mark).then_some(has_mark),
             running: (is_new && !has_mark).then(|| shard.attempts().delay()),
@@ -83,7 +86,7 @@ impl<'a> Attempting<'a> {
                 Some(_) if !self.run.may_start() => PAUSE,
                 Some(settings) => {
                     let patience = if self.running.is_some() { UNMARKED_MAX } else { Duration::MAX };
-                    match spawner.timeout(self.left().min(patience), endpoint.slot(settings)).await {
+                    match spawner.timeout(self.left().min(patience), endpoint.slot(settings, &self.caller)).await {
                         Some(slot) => match Box::pin(self.attempt(&endpoint, settings, slot)).await {
                             Some(pause) => pause,
                             None => return,

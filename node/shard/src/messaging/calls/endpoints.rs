@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use berth_node_entity::call::Ending;
+use berth_shared::key::EntityKey;
 use berth_shared::part::Part;
 use berth_shared::seam::{BootInstant, Seams};
 use berth_shared::telemetry::{Counter, Gauge, Histogram, Metrics};
@@ -18,6 +19,7 @@ use berth_shared::telemetry::{Counter, Gauge, Histogram, Metrics};
 use super::CallTransport;
 use super::pace::{PAUSE_MAX, Pace};
 use super::sharing::{Demand, Others, WHOLE};
+use super::turnstile::Turnstile;
 use crate::metrics::Counts;
 
 /// Interval at which a waiting attempt checks whether the node's part of a limit has grown.
@@ -62,8 +64,8 @@ pub struct Endpoint {
     /// `None` if this node's configuration lacks the endpoint.
     pub settings: Option<Settings>,
     share: Arc<AtomicU64>,
-    /// Attempts of all shards wait here in the order of their arrival.
-    turn: tokio::sync::Mutex<()>,
+    /// Attempts of all shards wait here.
+    turnstile: Turnstile,
     freed: Notify,
     state: Mutex<State>,
     running: Gauge,
@@ -185,7 +187,7 @@ impl Endpoints {
             name: name.to_owned(),
             settings,
             share: self.share.clone(),
-            turn: tokio::sync::Mutex::default(),
+            turnstile: Turnstile::default(),
             freed: Notify::new(),
             state: Mutex::default(),
             running: page.gauge(
@@ -241,9 +243,9 @@ impl Endpoint {
         self.state.lock().last_failure.clone()
     }
 
-    /// Waits until the limits allow another attempt.
-    pub(super) async fn slot(&self, settings: &Settings) -> Slot<'_> {
-        let _turn = self.turn.lock().await;
+    /// Waits until it is the caller's turn, and the limits allow another attempt.
+    pub(super) async fn slot(&self, settings: &Settings, caller: &EntityKey) -> Slot<'_> {
+        let _turn = self.turnstile.enter(caller).await;
         loop {
             let wait = self.take_slot(settings);
             if wait.is_zero() {

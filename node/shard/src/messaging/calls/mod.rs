@@ -7,6 +7,7 @@ mod operating;
 mod pace;
 mod relay;
 pub(crate) mod sharing;
+mod turnstile;
 
 use std::fmt;
 use std::time::Duration;

@@ -133,7 +133,7 @@ impl Courier<'_> {
                 let counted = {
                     let mut machine = self.relay.shard.machine();
                     let pending = machine.agenda.pending.entry(to).or_default();
-                    pending.arrived(last);
+                    pending.arrived(last, self.relay.seams().clock.now());
                     pending.counted()
                 };
                 let page = self.outbox.page(to, counted.max(skipped), END).await;
@@ -143,7 +143,7 @@ impl Courier<'_> {
                 }
                 let mut machine = self.relay.shard.machine();
                 let pending = machine.agenda.pending.entry(to).or_default();
-                page.messages.iter().for_each(|message| pending.count(message.number, message.row.len()));
+                page.messages.iter().for_each(|message| pending.count(message.number, &message.row));
             }
         }
     }

@@ -14,7 +14,6 @@ mod receivers;
 mod recounting;
 mod renewing;
 mod retrying;
-mod sharing;
 mod starting;
 mod sweeping;
 mod undeleting;

@@ -7,13 +7,14 @@ use std::ops::Bound;
 use bytes::Bytes;
 use tokio::sync::mpsc;
 
-use berth_node_storage::record::{AgendaChange, RowSort};
+use berth_node_storage::record::{AgendaChange, RowSort, agenda_entity_hash};
 use berth_node_storage::store::{self, Scan, Table};
+use berth_shared::key::EntityKey;
 use berth_shared::part::Part;
 
 use super::call_rows::{CallKey, Removal, marked_call};
 use super::hold::Hold;
-use super::keys::is_foreign;
+use super::keys::{entity_of, is_foreign};
 
 /// Calls that may wait for one endpoint in a shard, and their bytes, before clients and timers may make no more.
 const CALLS_MAX: usize = 10_000;
@@ -41,8 +42,10 @@ pub struct CallIndex {
 pub struct Backlog {
     pub calls: usize,
     pub bytes: usize,
-    /// The number of calls by the time of their decision.
-    made: BTreeMap<u64, usize>,
+    /// The keys of the calls, by the time of their decision.
+    made: BTreeSet<(u64, Bytes)>,
+    /// The calls and the bytes of each family.
+    families: BTreeMap<Option<u64>, (usize, usize)>,
 }
 
 #[derive(Debug)]
@@ -173,8 +176,10 @@ impl CallIndex {
 
     /// True if these rows call an endpoint that has too many pending calls.
     pub(crate) fn lacks_room_for(&self, rows: &[AgendaChange]) -> bool {
-        let made = rows.iter().filter(|change| change.row.is_some()).filter_map(|change| CallKey::read(&change.key));
-        made.filter_map(|call| self.backlogs.get(call.endpoint)).any(Backlog::is_full)
+        rows.iter().filter(|change| change.row.is_some()).any(|change| {
+            let backlog = CallKey::read(&change.key).and_then(|call| self.backlogs.get(call.endpoint));
+            backlog.is_some_and(|backlog| backlog.is_full_for(agenda_entity_hash(&change.key)))
+        })
     }
 
     fn insert(&mut self, key: Bytes, bytes: usize) -> Option<CallChange> {
@@ -190,7 +195,9 @@ impl CallIndex {
         let backlog = self.backlogs.entry(call.endpoint.to_owned()).or_default();
         backlog.calls += 1;
         backlog.bytes += bytes;
-        *backlog.made.entry(call.made_micros).or_default() += 1;
+        backlog.made.insert((call.made_micros, key.clone()));
+        let family = backlog.families.entry(agenda_entity_hash(&key)).or_default();
+        *family = (family.0 + 1, family.1 + bytes);
         Some(CallChange::Added(key))
     }
 
@@ -201,9 +208,10 @@ impl CallIndex {
         let backlog = self.backlogs.get_mut(call.endpoint)?;
         backlog.calls -= 1;
         backlog.bytes = backlog.bytes.saturating_sub(bytes);
-        match backlog.made.get_mut(&call.made_micros) {
-            Some(count @ 2..) => *count -= 1,
-            _ => drop(backlog.made.remove(&call.made_micros)),
+        backlog.made.remove(&(call.made_micros, key.clone()));
+        let family = agenda_entity_hash(&key);
+        if let Some((calls @ 2.., size)) = backlog.families.remove(&family) {
+            backlog.families.insert(family, (calls - 1, size.saturating_sub(bytes)));
         }
         if backlog.calls == 0 {
             self.backlogs.remove(call.endpoint);
@@ -215,10 +223,25 @@ impl CallIndex {
 impl Backlog {
     /// When the oldest call was made.
     pub fn since_micros(&self) -> Option<u64> {
-        self.made.keys().next().copied()
+        self.made.first().map(|(micros, _)| *micros)
+    }
+
+    /// The same, with the entity that has made it.
+    pub fn oldest(&self) -> Option<(u64, EntityKey)> {
+        let (micros, key) = self.made.first()?;
+        Some((*micros, entity_of(key)?))
     }
 
     pub fn is_full(&self) -> bool {
         self.calls >= CALLS_MAX || self.bytes >= BYTES_MAX
+    }
+
+    /// A family with most of the calls does not count against the others, which share the same limits once more.
+    fn is_full_for(&self, family: Option<u64>) -> bool {
+        let leaves_room = |(calls, bytes): (usize, usize)| {
+            let (other_calls, other_bytes) = (self.calls - calls, self.bytes.saturating_sub(bytes));
+            (calls > other_calls || bytes > other_bytes) && other_calls < CALLS_MAX && other_bytes < BYTES_MAX
+        };
+        self.is_full() && !self.families.iter().any(|(other, share)| *other != family && leaves_room(*share))
     }
 }

@@ -241,7 +241,16 @@ mod tests {
 
     fn row_of(call: Call, version: u64, time_micros: u64) -> AgendaChange {
         let (from, part) = (EntityKey::new("order", "17").unwrap(), Part::of_hash(1, 1, 0));
-        let sending = Sending { from: &from, version, incarnation: 1, time_micros, handled: None, part, trace: None };
+        let sending = Sending {
+            from: &from,
+            version,
+            incarnation: 1,
+            time_micros,
+            handled: None,
+            source: None,
+            part,
+            trace: None,
+        };
         sending.call_rows(&[call], 2, time_micros, true, false).remove(0)
     }
 

@@ -12,6 +12,8 @@ use berth_shared::ids::Version;
 use berth_shared::key::EntityKey;
 use berth_shared::telemetry::TraceContext;
 
+use super::back_pressure::Source;
+
 /// Limit on the depth of a chain.
 pub const HOPS_MAX: u32 = 1_000_000;
 /// Limit on the messages that the handlers of a chain send, per node.
@@ -75,6 +77,9 @@ pub struct Envelope {
     /// The time at which the receiver's shard has parked or postponed it. Stored from cluster version 20 on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub arrived_micros: Option<u64>,
+    /// Names the first message of its chain, for back-pressure. Stored from cluster version 22 on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub source: Option<Source>,
 }
 
 impl Envelope {
@@ -151,7 +156,7 @@ impl Envelope {
     pub fn cause(&self) -> String {
         match self.chain.filter(|_| self.is_last_hop()) {
             Some(chain) => format!("loop-{chain:016x}"),
-            None => format!("{}:{}", self.to.split('/').next().unwrap_or_default(), self.command),
+            None => format!("{}:{}", kind_of(&self.to), self.command),
         }
     }
 
@@ -185,6 +190,11 @@ impl Envelope {
 /// Some stored envelopes have an object in place of the chain's number.
 fn number_or_none<'de, D: serde::Deserializer<'de>>(field: D) -> Result<Option<u64>, D::Error> {
     Ok(serde_json::Value::deserialize(field)?.as_u64())
+}
+
+/// The kind in `kind/id`.
+pub(super) fn kind_of(text: &str) -> &str {
+    text.split('/').next().unwrap_or_default()
 }
 
 pub(super) fn key_of(text: &str) -> Option<EntityKey> {

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use hashbrown::HashSet;
@@ -12,10 +13,13 @@ use berth_shared::ids::Version;
 use berth_shared::key::EntityKey;
 use berth_shared::part::{Part, PartId};
 
+use super::back_pressure::{BackPressure, Feeders, Source};
+use super::backlogs::Backlogs;
 use super::call_index::CallIndex;
 use super::call_rows::is_of_call;
 use super::claim_mark::ClaimMark;
 use super::deployment::MigrationMark;
+use super::envelope::{Envelope, kind_of};
 use super::floor::Floor;
 use super::keys::{is_foreign, parked_between, read_due, read_sent};
 use super::received::ReceivedNumbers;
@@ -64,8 +68,14 @@ pub struct Agenda {
     sent_to: BTreeSet<PartId>,
     /// The earliest time of the rows that were added to the due lane since the relay looked.
     pub(crate) new_due_micros: Option<u64>,
-    /// The same for messages alone.
-    pub(crate) new_postponed_micros: Option<u64>,
+    /// The time up to which the scheduler may have read the due lane. `None` unless a scheduler runs.
+    scheduled_micros: Option<u64>,
+    /// The keys and sizes of the rows that were added before that time, or to a backlog, since the scheduler looked.
+    new_rows: Vec<(Bytes, usize)>,
+    pub backlogs: Backlogs,
+    pub lateness: Lateness,
+    /// The sources that feed a late receiver on any node.
+    pub back_pressure: Arc<BackPressure>,
     /// True if an entity was erased since the relay looked.
     pub(crate) has_new_erasure: bool,
     /// Likewise for an entity whose descendants are to be swept.
@@ -79,6 +89,16 @@ pub struct Agenda {
     /// True while this node holds at least half of that.
     pub is_half_full: bool,
     pub calls: CallIndex,
+}
+
+/// The findings of the scheduler. Empty unless this node is the owner.
+#[derive(Debug, Default)]
+pub struct Lateness {
+    /// The time and the entity of the oldest timer that is due.
+    pub timer: Option<(u64, EntityKey)>,
+    /// Likewise for postponed messages.
+    pub postponed: Option<(u64, EntityKey)>,
+    pub(crate) feeders: Feeders,
 }
 
 impl Agenda {
@@ -121,10 +141,16 @@ impl Agenda {
             (RowSort::Timer | RowSort::Postponed, Some(row)) => {
                 self.count_due(key, row);
                 self.new_due_micros = self.new_due_micros.into_iter().chain(read_due(key)).min();
-                if !row.is_empty() {
-                    self.new_postponed_micros = self.new_postponed_micros.into_iter().chain(read_due(key)).min();
+                if read_due(key).is_some_and(|at| Some(at) <= self.scheduled_micros) {
+                    self.new_rows.push((Bytes::copy_from_slice(key), row.len()));
                 }
             }
+            (RowSort::Backlogged, Some(row)) => {
+                let key = Bytes::copy_from_slice(key);
+                self.new_rows.extend(self.scheduled_micros.map(|_| (key.clone(), row.len())));
+                self.backlogs.add(key, row);
+            }
+            (RowSort::Backlogged, None) => self.backlogs.remove(key),
             (RowSort::Erasure, Some(_)) => self.has_new_erasure = true,
             (RowSort::Sweep, Some(_)) => self.has_new_sweep = true,
             (RowSort::Undeletion, Some(row)) => match Undeletion::read(key, row) {
@@ -157,6 +183,8 @@ impl Agenda {
             floors: self.floors.clone(),
             parked: self.parked.of_keys(parked_keys.iter().map(|key| &key[..])),
             parked_keys,
+            backlogs: self.backlogs.of_half(half),
+            back_pressure: self.back_pressure.clone(),
             is_congested: self.is_congested,
             is_half_full: self.is_half_full,
             calls: self.calls.of_half(half),
@@ -253,8 +281,22 @@ impl Agenda {
     /// Discards the counts that only an owner keeps. A new owner then passes all due rows to [`Self::count_due_page`].
     pub(crate) fn set_owned(&mut self, is_owned: bool) {
         self.pending.clear();
+        (self.scheduled_micros, self.new_rows, self.lateness) = (None, Vec::new(), Lateness::default());
         self.postponed = is_owned.then(Tally::default);
         self.removed_while_counting = is_owned.then(HashSet::new);
+    }
+
+    /// Begins to collect rows for a new scheduler, with all that are in backlogs.
+    pub(crate) fn begin_scheduling(&mut self) {
+        let sized = self.backlogs.keys().filter_map(|key| Some((key.clone(), self.backlogs.get(key)?.bytes)));
+        self.new_rows = sized.collect();
+        self.scheduled_micros = Some(0);
+    }
+
+    /// The rows that the scheduler would not find by reading on. It may now read the due lane up to `now_micros`.
+    pub(crate) fn take_new_rows(&mut self, now_micros: u64) -> Vec<(Bytes, usize)> {
+        self.scheduled_micros = Some(now_micros);
+        std::mem::take(&mut self.new_rows)
     }
 
     /// Counts a page of the due lane that was read since the last call. An empty page ends the counting.
@@ -274,16 +316,33 @@ impl Agenda {
     /// Size of the messages that are pending, parked or postponed.
     pub fn bytes(&self) -> usize {
         let pending: usize = self.pending.values().map(Pending::bytes).sum();
-        pending + self.parked.bytes() + self.postponed.as_ref().map_or(0, Tally::bytes)
+        pending + self.backlogs.bytes() + self.parked.bytes() + self.postponed.as_ref().map_or(0, Tally::bytes)
     }
 
-    /// True if these rows send a message for which there is no room.
-    pub fn lacks_room_for(&self, rows: &[AgendaChange]) -> bool {
-        let mut sent = rows.iter().filter(|change| change.row.is_some()).filter_map(|change| read_sent(&change.key));
+    /// Adds the sources of the messages that would need more than a minute, in backlogs or on their way to other shards.
+    pub fn add_feeders(&self, feeders: &mut Feeders) {
+        feeders.merge(&self.lateness.feeders);
+        self.pending.values().for_each(|pending| pending.add_feeders(feeders));
+    }
+
+    /// If these rows send a message for which there is no room, the kind of its receiver.
+    pub(crate) fn kind_without_room(&self, rows: &[AgendaChange]) -> Option<String> {
         let overlaps = |lane: PartId, to: Part| Part::of_id(to.founded(), lane).is_some_and(|lane| lane.overlaps(to));
-        sent.any(|(lane, _)| {
-            self.is_congested || self.pending.iter().any(|(to, pending)| pending.is_full() && overlaps(lane, *to))
-        })
+        let is_full = |lane: PartId| self.pending.iter().any(|(to, pending)| pending.is_full() && overlaps(lane, *to));
+
+        let mut sent = rows.iter().filter_map(|change| Some((read_sent(&change.key)?.0, change.row.as_ref()?)));
+        let (_, row) = sent.find(|(lane, _)| self.is_congested || is_full(*lane))?;
+        Some(kind_of(&Envelope::read(row)?.to).to_owned())
+    }
+
+    /// If these rows begin a chain that feeds a late receiver, the kind of that. A message for a later time feeds none.
+    pub(crate) fn late_kind_fed_by(&self, rows: &[AgendaChange], now_micros: impl Fn() -> u64) -> Option<&str> {
+        if self.back_pressure.is_empty() {
+            return None;
+        }
+        let envelopes = rows.iter().filter_map(|change| Envelope::read(change.row.as_ref()?));
+        let mut immediate = envelopes.filter(|envelope| envelope.at_micros.is_none_or(|at| at <= now_micros()));
+        immediate.find_map(|envelope| self.back_pressure.fed_by(Source::of(&envelope)))
     }
 
     /// The parts that [`Self::take_sent_to`] would return.
@@ -309,7 +368,7 @@ mod tests {
     use berth_node_storage::record::MessageNumber;
 
     use super::*;
-    use crate::state::agenda::{Envelope, postpone};
+    use crate::state::agenda::postpone;
 
     #[test]
     fn a_complete_count_tells_the_families_with_postponed_messages() {

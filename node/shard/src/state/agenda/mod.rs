@@ -1,9 +1,12 @@
 //! The agenda of a shard: its messages, timers and calls, stored as rows that records write and remove. Pure.
 
+mod back_pressure;
+mod backlogs;
 mod call_index;
 mod call_rows;
 mod claim_mark;
 mod deployment;
+pub(crate) mod drain;
 mod envelope;
 mod erasure;
 mod floor;
@@ -21,6 +24,9 @@ mod tally;
 mod timer_mark;
 mod undeletion;
 
+pub use back_pressure::{BackPressure, Feeders, Source};
+pub use backlogs::Backlogs;
+pub(crate) use backlogs::is_backlogged;
 pub use call_index::{Backlog, CallChange, CallIndex};
 pub use call_rows::{CallKey, Removal, Request, calls_of, is_of_call, mark, marked_call};
 pub use claim_mark::ClaimMark;
@@ -29,7 +35,7 @@ pub use envelope::{Envelope, HOPS_MAX, MESSAGES_MAX};
 pub(crate) use erasure::Erasure;
 pub use floor::{Floor, forgotten, forgotten_by, read_forgotten};
 pub use hold::Hold;
-pub use index::Agenda;
+pub use index::{Agenda, Lateness};
 pub use keys::{
     Rows, entity_of, erasure, is_foreign, is_parked, number_of, park, parked_between, postpone, put_off, read_due,
     read_erasure, read_sent, received_key, timer,

@@ -9,6 +9,7 @@ use berth_shared::key::EntityKey;
 use berth_shared::part::Part;
 use berth_shared::telemetry::TraceContext;
 
+use super::back_pressure::Source;
 use super::envelope::Envelope;
 use super::envelope::MESSAGES_MAX;
 use super::keys::sent_key;
@@ -23,6 +24,8 @@ pub struct Sending<'a> {
     pub time_micros: u64,
     /// The message that is being handled. Without one, a chain begins.
     pub handled: Option<&'a Envelope>,
+    /// The source that the messages inherit. Without one, each is its own.
+    pub source: Option<Source>,
     /// The part of the sender's shard. Rows are filed at its count, which most other shards have too.
     pub part: Part,
     pub trace: Option<TraceContext<'a>>,
@@ -56,6 +59,7 @@ impl Sending<'_> {
                 tag: message.tag_json().and_then(|tag| RawValue::from_string(tag).ok()),
                 detail: None,
                 arrived_micros: None,
+                source: self.source,
             })
         });
         envelopes.filter_map(|envelope| self.row(&envelope, 1 + envelope.place)).collect()
@@ -91,6 +95,7 @@ impl Sending<'_> {
             tag: question.tag.clone(),
             detail,
             arrived_micros: None,
+            source: self.source,
         };
         self.row(&envelope, 0)
     }
@@ -118,6 +123,7 @@ impl Sending<'_> {
             tag: None,
             detail: None,
             arrived_micros: None,
+            source: self.source,
         }
     }
 

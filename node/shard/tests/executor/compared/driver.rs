@@ -276,7 +276,7 @@ impl Driver {
 
     fn sending<'a>(&self, from: &'a EntityKey, handled: Option<&'a Envelope>) -> Sending<'a> {
         let (part, time_micros) = (self.stage.shard.part(), self.now());
-        Sending { from, version: 1, incarnation: 0, time_micros, handled, part, trace: None }
+        Sending { from, version: 1, incarnation: 0, time_micros, handled, source: None, part, trace: None }
     }
 
     async fn submit(&mut self, row: &[u8]) {

@@ -27,7 +27,10 @@ fn message(name: &str) -> Command {
     let row = br#"{"from":"counter/x","version":1,"place":0,"to":"counter/y","command":"add","body":{},"left":1}"#;
     let (from, number) = (berth_shared::part::Part::all(1, 1).next().unwrap().id(), MessageNumber::new(0, 1, 0));
     let (envelope, received) = (Envelope::read(row).unwrap(), Received { from, previous: number, number });
-    Command { internal: Some(Box::new(InternalCommand::Receive { envelope, received })), ..command(name) }
+    Command {
+        internal: Some(Box::new(InternalCommand::Receive { envelope, received, held_up: Duration::ZERO })),
+        ..command(name)
+    }
 }
 
 fn script(estimate: Option<Duration>) -> Script {
@@ -58,6 +61,18 @@ fn quick_entities_take_turns_within_a_job() {
     hold(&mut turns, command("d1"), None);
     assert!(start(&mut turns, Pace::Quick).is_empty(), "one job at a time");
     assert_eq!(finish(&mut turns, Pace::Quick), ["a1", "a2", "a3", "b1", "c1", "b2", "d1"]);
+}
+
+#[test]
+fn clients_and_messages_begin_jobs_in_turn() {
+    let mut turns = Turns::default();
+    for expected in [["a1", "b1", "c1", "a2"], ["c1", "a1", "b1", "a2"]] {
+        [message("a1"), message("b1"), command("a2"), command("c1")]
+            .into_iter()
+            .for_each(|it| hold(&mut turns, it, None));
+        assert_eq!(start(&mut turns, Pace::Quick), expected);
+        finish(&mut turns, Pace::Quick);
+    }
 }
 
 #[test]

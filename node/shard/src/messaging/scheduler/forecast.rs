@@ -1,0 +1,79 @@
+//! Finds the *late* receivers, whose backlogs would need more than a minute to drain. Pure.
+
+use std::collections::BTreeMap;
+
+use berth_shared::key::EntityKey;
+use berth_shared::seam::BootInstant;
+
+use crate::state::agenda::drain::{DRAIN_TIME_MAX, Drain, MEASURED_MIN};
+
+/// Has only the kinds and receivers with waiting messages.
+#[derive(Debug, Default)]
+pub(super) struct Forecast {
+    kinds: BTreeMap<String, Kind>,
+}
+
+#[derive(Debug)]
+struct Kind {
+    drain: Drain,
+    receivers: BTreeMap<EntityKey, Receiver>,
+}
+
+#[derive(Debug)]
+struct Receiver {
+    drain: Drain,
+    waiting: usize,
+}
+
+impl Forecast {
+    pub(super) fn add(&mut self, receiver: &EntityKey, now: BootInstant) {
+        let drain = Drain::new(now);
+        let kind = self.kinds.entry(receiver.kind().to_owned());
+        let kind = kind.or_insert_with(|| Kind { drain, receivers: BTreeMap::new() });
+        kind.receivers.entry(receiver.clone()).or_insert(Receiver { drain, waiting: 0 }).waiting += 1;
+    }
+
+    /// Notes a message that has left its backlog. One that was never added still shows the pace.
+    pub(super) fn finish(&mut self, receiver: &EntityKey, was_added: bool, now: BootInstant) {
+        let Some(kind) = self.kinds.get_mut(receiver.kind()) else { return };
+        kind.drain.count(1, now);
+
+        let Some(own) = kind.receivers.get_mut(receiver) else { return };
+        own.drain.count(1, now);
+        own.waiting -= usize::from(was_added);
+        if own.waiting == 0 {
+            kind.receivers.remove(receiver);
+        }
+        if kind.receivers.is_empty() {
+            self.kinds.remove(receiver.kind());
+        }
+    }
+
+    /// The late receivers of each kind, those with the longest backlogs first.
+    pub(super) fn late(&self, now: BootInstant) -> Vec<Vec<&EntityKey>> {
+        self.kinds.values().map(|kind| kind.late(now)).collect()
+    }
+}
+
+impl Kind {
+    /// Receivers take turns, so a backlog ends after all shorter ones, and after as many messages of each longer one. A
+    /// receiver's own pace says little at first, because it rises as the others end. Later it reveals a slow receiver among
+    /// quick ones.
+    fn late(&self, now: BootInstant) -> Vec<&EntityKey> {
+        let mut receivers: Vec<_> = self.receivers.iter().collect();
+        receivers.sort_by_key(|(_, receiver)| receiver.waiting);
+
+        let (mut late, mut shorter) = (Vec::new(), 0);
+        for (place, (key, Receiver { drain, waiting })) in receivers.into_iter().enumerate() {
+            let (age, until_end) = (now.since(drain.began), shorter + waiting * (self.receivers.len() - place));
+            if (age >= MEASURED_MIN && self.drain.is_too_slow_for(until_end, now))
+                || (age >= DRAIN_TIME_MAX && drain.is_too_slow_for(*waiting, now))
+            {
+                late.push(key);
+            }
+            shorter += waiting;
+        }
+        late.reverse();
+        late
+    }
+}
