@@ -13,6 +13,7 @@ import { current, link, queryOf } from "./routes.js";
  * @typedef {object} Decision
  * @property {string} node
  * @property {number} shard
+ * @property {number | null} deployment
  * @property {number} timeMicros
  * @property {string} kind
  * @property {string} id
@@ -143,20 +144,28 @@ function row(decision, longest) {
     { key: `${node}@${timeMicros}` },
     h("td.muted", null, time(new Date(timeMicros / 1000).toISOString())),
     h("th.id", { scope: "row" }, h("div.row", null, entity, " ", verbatim(command), origin), logOf(decision)),
-    h("td", null, badge(OUTCOMES[outcome] ?? "plain", outcome), reason && [" ", verbatim(reason)]),
+    h("td", null, badge(OUTCOMES[outcome] ?? "plain", outcome), reason && [" ", h("span.name", null, reason)]),
     h("td.number", null, duration(totalOf(times) / 1e6)),
     h("td", null, bar(times, longest)),
     h("td.muted.name", { title: `Shard ${shard}` }, node),
-    h("td", null, trace && h("a", { href: link(["activity"], { trace }), title: trace }, h("code", null, trace.slice(0, 8)))),
+    h(
+      "td",
+      null,
+      trace && h("a", { href: link(["activity"], { trace }), title: trace }, h("code", null, trace.slice(0, 8))),
+    ),
   );
 }
 
 /** @param {Decision} decision */
-function logOf({ lines, failure }) {
+function logOf({ lines, failure, deployment }) {
   const thrown = failure ? [{ level: "error", text: `${failure.message ?? failure.summary}\n${failure.stack}` }] : [];
   const items = [...lines, ...thrown].map(({ level, text }) =>
     h("li", null, badge(LEVELS[level] ?? "plain", level), " ", h("code", null, verbatim(text.trimEnd()))),
   );
+  // In production, a report lacks the message of a script's exception.
+  if (failure?.message === null && deployment !== null) {
+    items.push(h("li", null, h("a", { href: link(["deployment"]) }, "Show the messages of errors")));
+  }
   return items.length > 0 && h("ul.logged", null, items);
 }
 

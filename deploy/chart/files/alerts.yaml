@@ -247,16 +247,15 @@ groups:
       - alert: BerthCommandsSlow
         expr: |
           histogram_quantile(0.99, sum by (le) (
-            rate(berth_gateway_request_seconds_bucket{namespace="default", service="berth-admin", route="command"}[2m]))) > 1
-          or histogram_quantile(0.99, sum by (le) (
-            rate(berth_gateway_grpc_call_seconds_bucket{namespace="default", service="berth-admin", method="berth.v1.Entities/Execute"}[2m]))) > 1
+            rate(berth_gateway_served_seconds_bucket{namespace="default", service="berth-admin", sort="command"}[2m]))) > 1
         for: 10m
         labels: {severity: warning}
         annotations:
           summary: Commands are slow.
           description: One in a hundred commands has taken more than {{ $value | humanizeDuration }} for 10 minutes.
           runbook: >-
-            A command waits for the disks of a majority of copies. Compare the nodes on the dashboard. One slow node points to its disk or machine: cordon
+            Activity in the console shows whether slow commands wait, load, decide or commit.
+            A commit waits for the disks of a majority of copies. Compare the nodes on the dashboard. One slow node points to its disk or machine: cordon
             the machine, and delete the pod. A volume stays with its pod, so if that is slow, replace it as in shared/manual/operate/full-disk.md.
             If all are slow, add nodes or faster disks.
       - alert: BerthRequestsRefused

@@ -19,8 +19,8 @@ tests:
       - {series: 'berth_gateway_requests_total{namespace="default", service="berth-admin", status="200"}', values: 0+60000x40}
       - {series: 'berth_gateway_requests_total{namespace="default", service="berth-admin", status="503"}', values: 0+60x40}
       - {series: 'berth_gateway_requests_total{namespace="default", service="berth-admin", status="429"}', values: 0+60x40}
-      - {series: 'berth_gateway_request_seconds_bucket{namespace="default", service="berth-admin", route="command", le="0.1"}', values: 0+1000x40}
-      - {series: 'berth_gateway_request_seconds_bucket{namespace="default", service="berth-admin", route="command", le="+Inf"}', values: 0+1000x40}
+      - {series: 'berth_gateway_served_seconds_bucket{namespace="default", service="berth-admin", sort="command", le="0.1"}', values: 0+1000x40}
+      - {series: 'berth_gateway_served_seconds_bucket{namespace="default", service="berth-admin", sort="command", le="+Inf"}', values: 0+1000x40}
       - {series: 'berth_gateway_auth_refusals_total{namespace="default", service="berth-admin", port="public", reason="none"}', values: 0+6x40}
       - {series: 'berth_node_drain_blocked{namespace="default", service="berth-nodes", pod="a"}', values: 0x40}
       - {series: 'berth_gateway_cluster_replaced{namespace="default", service="berth-admin", pod="g", data="empty"}', values: 0x40}
@@ -253,9 +253,9 @@ tests:
       - {series: 'berth_gateway_requests_total{namespace="default", service="berth-admin", status="200"}', values: 0+1000x40}
       - {series: 'berth_gateway_requests_total{namespace="default", service="berth-admin", status="504"}', values: 0+100x40}
       - {series: 'berth_gateway_requests_total{namespace="default", service="berth-admin", status="429"}', values: 0+100x40}
-      - {series: 'berth_gateway_request_seconds_bucket{namespace="default", service="berth-admin", route="command", le="1"}', values: 0+900x40}
-      - {series: 'berth_gateway_request_seconds_bucket{namespace="default", service="berth-admin", route="command", le="2.5"}', values: 0+1000x40}
-      - {series: 'berth_gateway_request_seconds_bucket{namespace="default", service="berth-admin", route="command", le="+Inf"}', values: 0+1000x40}
+      - {series: 'berth_gateway_served_seconds_bucket{namespace="default", service="berth-admin", sort="command", le="1"}', values: 0+900x40}
+      - {series: 'berth_gateway_served_seconds_bucket{namespace="default", service="berth-admin", sort="command", le="2.5"}', values: 0+1000x40}
+      - {series: 'berth_gateway_served_seconds_bucket{namespace="default", service="berth-admin", sort="command", le="+Inf"}', values: 0+1000x40}
       - {series: 'berth_gateway_auth_refusals_total{namespace="default", service="berth-admin", port="public", reason="unknown-key"}', values: 0+600x40}
     promql_expr_test:
       - expr: count(ALERTS{alertstate="firing"})

@@ -19,6 +19,7 @@ const VIEWS = {
   entities: "entities/cart",
   entity: "entities/cart/cart-1?version=6",
   causes: "entities/account/account-4?command=deposit",
+  activity: "activity",
   feed: "feed",
   consumers: "consumers",
 };

@@ -26,9 +26,9 @@ def command_help(programs: Path) -> str:
 
 def metric_tables() -> str:
     found, parts = metrics.everything(), []
-    for program, title in metrics.PROGRAMS.items():
+    for prefix, title in metrics.SECTIONS.items():
         parts.append(f"## {title}\n\n| metric | type | labels | meaning |\n| --- | --- | --- | --- |")
-        for metric in (metric for metric in found if metric.name.startswith(f"berth_{program}_")):
+        for metric in (metric for metric in found if metric.name.startswith(f"{prefix}_")):
             labels = ", ".join(f"`{label}`" for label in metric.labels)
             parts[-1] += f"\n| `{metric.name}` | {metric.type} | {labels} | {settings.markdown(metric.help)} |"
     return "\n\n".join(parts)

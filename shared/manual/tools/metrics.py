@@ -6,9 +6,18 @@ from dataclasses import dataclass
 
 from .pages import ROOT, Defect
 
-PROGRAMS = {"node": "Nodes", "gateway": "Gateways", "auth": "Nodes and gateways", "certificate": "Certificates", "connect": "Connectors"}
+# The title of each section, by the prefix of its metrics.
+SECTIONS = {
+    "berth_node": "Nodes",
+    "berth_gateway": "Gateways",
+    "berth_auth": "Nodes and gateways",
+    "berth_certificate": "Certificates",
+    "berth_connect": "Connectors",
+    "berth_telemetry": "Telemetry",
+    "process": "Processes",
+}
 STRING = r'"(?:[^"\\]|\\.)*"'
-NAME = re.compile(rf'"(berth_(?:{"|".join(PROGRAMS)})_\w+)"')
+NAME = re.compile(rf'"((?:{"|".join(SECTIONS)})_\w+)"')
 CALL = re.compile(r"(\w+)\(\s*$")
 ROW = re.compile(rf",\s*({STRING})", re.DOTALL)
 LOOP = re.compile(r"\.(\w*(?:counter|gauge|histogram))\(name")

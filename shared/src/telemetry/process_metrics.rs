@@ -11,8 +11,6 @@ use super::{Loss, Metrics};
 use crate::process::open_files;
 use crate::seam::simulation;
 
-const PROCESSOR: &str = "process_cpu_seconds_total";
-
 /// The time of the first registration, which a program makes while it starts.
 static STARTED: LazyLock<f64> =
     LazyLock::new(|| SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs_f64());
@@ -28,11 +26,11 @@ pub(super) fn register(metrics: &Metrics) {
     );
 
     // A user's program may export the others already, through the feature `process` of the crate `prometheus`.
-    if prometheus::gather().iter().any(|family| family.name() == PROCESSOR) {
+    if prometheus::gather().iter().any(|family| family.name() == "process_cpu_seconds_total") {
         return;
     }
     let help = "Processor time of the process, without its workers for scripts.";
-    metrics.observed_counters(PROCESSOR, help, Box::new(|report| report(&[], processor_seconds())));
+    metrics.observed_counters("process_cpu_seconds_total", help, Box::new(|report| report(&[], processor_seconds())));
 
     let gauge = |name: &'static str, help: &'static str, read: fn() -> Option<f64>| {
         metrics.observed_gauges(

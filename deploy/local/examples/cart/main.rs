@@ -14,6 +14,8 @@ use berth_node::Node;
 use berth_node::entity::{Allow, Context, Decision, Entity, Registry, Who};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use tracing_subscriber::EnvFilter;
+use tracing_subscriber::prelude::*;
 
 pub(crate) struct Cart;
 
@@ -101,7 +103,9 @@ pub(crate) fn additions() -> Additions {
 /// In production, the node and each gateway are processes of their own, and the gateways need the table `auth`.
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
-    tracing_subscriber::fmt().with_env_filter("warn,openraft=error").init();
+    let log = tracing_subscriber::fmt::layer().with_filter(EnvFilter::new("warn,openraft=error"));
+    let export = berth_node::Export::start("cart").await?;
+    tracing_subscriber::registry().with(log).with(export.layer()).init();
 
     let node = Node::builder(Registry::new().add(Cart)?)
         .config("cluster = { replicas = 1, leave_on_sigterm = false }")
@@ -123,5 +127,7 @@ async fn main() -> anyhow::Result<()> {
         drop(tokio::signal::ctrl_c().await);
         tokio::join!(one.shutdown(), other.shutdown());
     };
-    Ok(node.run_until(stop).await?)
+    let ended = node.run_until(stop).await;
+    export.shutdown().await;
+    Ok(ended?)
 }
