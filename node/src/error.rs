@@ -83,9 +83,10 @@ pub enum Error {
     )]
     CopyInArchive(String),
     #[error(
-        "archive.restore_from was restored before, as the cluster {cluster} in {url}. Restoring it again would undo that \
-         cluster's writes and erasures. To bring that cluster back, remove archive.restore_from, and set archive.restore to \
-         `latest`. To begin anew, set another archive.url, or move that cluster's folder away. To refresh a copy, set archive.copy"
+        "the state named by archive.restore and archive.restore_from was restored before, and has led to the cluster {cluster} in \
+         {url}. Restoring it again would undo all writes since. To bring those back, remove archive.restore_from, and set \
+         archive.restore to `latest`. To give them up, set another archive.url, or name another time of that archive. To refresh \
+         a copy, set archive.copy"
     )]
     RestoredBefore { url: String, cluster: String },
     #[error(transparent)]

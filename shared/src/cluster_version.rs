@@ -197,6 +197,8 @@ impl ClusterVersion {
     pub const RESULTS: Self = Self(22);
     /// Messages for slow receivers wait in backlogs, and messages name the source of their chain.
     pub const BACKLOGS: Self = Self(22);
+    /// A cluster whose nodes all start anew archives into a new timeline, which the system shard remembers.
+    pub const TIMELINES: Self = Self(22);
     /// The newest version that this program supports.
     pub const NEWEST: Self = Self(22);
 

@@ -1,4 +1,5 @@
 //! The commands `restore`, which begins a cluster with what an archive has, and `verify`, which tries that out in a temporary folder.
+//! `choose` says which history of an archive counts.
 
 use std::fmt::Write as _;
 use std::path::PathBuf;
@@ -36,7 +37,7 @@ const PAGE_BYTES: usize = 1 << 20;
 /// An archive, as it was at some time.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Archive {
-    /// The archive: s3://BUCKET/FOLDER, gs://…, az://…, or a folder. The cluster that wrote last is used, unless the URL ends with the id of another one.
+    /// The archive: s3://BUCKET/FOLDER, gs://…, az://…, or a folder. Its current history is used, unless the URL ends with the id of another one.
     #[arg(long, value_name = "URL")]
     from: String,
     /// Use only the writes up to this time, such as 2026-01-31T12:00:00Z.
@@ -82,6 +83,25 @@ pub(crate) struct VerifyArguments {
     /// Instead, print the events of this entity, such as cart/alice, as one JSON object per line.
     #[arg(long, value_name = "KIND/ID", value_parser = entity)]
     entity: Option<EntityKey>,
+}
+
+/// Makes one history of an archive the current one. Restores then use it, and its cluster is released if it was held as replaced.
+/// Stop the other cluster first.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct ChooseArguments {
+    /// The archive's URL with the id of the history, as `berth status` or a refused restore names it.
+    #[arg(value_name = "URL")]
+    history: String,
+}
+
+pub(crate) async fn choose(arguments: &ChooseArguments, seams: &Seams) -> anyhow::Result<()> {
+    let location = Location::existing(&arguments.history, KeyFiles::default(), seams).await?;
+    let location = location.with_context(|| format!("there is no archive at {}", arguments.history))?;
+    let chosen = berth_node::archive::choose(&location).await?;
+    output::line(&format!(
+        "{chosen} is chosen. Its cluster takes new snapshots once it has noticed; watch `berth status`."
+    ))
+    .map(drop)
 }
 
 pub(crate) fn entity(text: &str) -> Result<EntityKey, String> {
@@ -158,7 +178,7 @@ fn passed_over(archive: &Archive, source: &Source) -> String {
     }
 
     format!(
-        "\n\nThe cluster {} was chosen because it wrote last. It does not continue these clusters, which were passed over:\n  {}\n\
+        "\n\nThe cluster {} was chosen. It does not continue these clusters, which were passed over:\n  {}\n\
          If your data is in one of them, use --from {}/ID with its id, or set archive.restore_from to that URL.",
         source.cluster(),
         source.passed_over().join("\n  "),
@@ -174,7 +194,7 @@ fn role(archive: &Archive, archived: &str, is_copy: bool) -> String {
             .to_owned();
     }
 
-    let around = archive.from.trim_end_matches('/').strip_suffix(archived);
+    let around = archive.from.rsplit_once(archived).map(|(around, _)| around);
     let url = match around.filter(|_| archived.parse::<ClusterId>().is_ok()) {
         Some("") => ".",
         Some(around) => around,

@@ -107,6 +107,7 @@ fn shown(view: &CallsView) -> String {
     if view.held_shards > 0 {
         text += "This cluster was restored, and sends no call until `berth calls release --confirm`.\n";
         text += "If it is a copy, as `berth status` tells, its flows and consumer groups wait for that too.\n";
+        text += "A replaced cluster needs `berth choose` instead.\n";
     }
     text
 }

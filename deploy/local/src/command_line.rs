@@ -52,6 +52,7 @@ pub(crate) enum Command {
     Secrets(secure::kubernetes::Arguments),
     Restore(archive::RestoreArguments),
     Verify(archive::VerifyArguments),
+    Choose(archive::ChooseArguments),
     Rehearse(Box<crate::rehearse::Arguments>),
     /// Prints a script that completes commands and options, as in `source <(berth completions bash)`.
     Completions {

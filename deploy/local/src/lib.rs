@@ -181,7 +181,7 @@ fn run(
             Command::Secrets(arguments) => secure::kubernetes::run(arguments).map(|()| ExitCode::SUCCESS),
             Command::Secure(arguments) => secure::run(arguments).map(|()| ExitCode::SUCCESS),
             Command::Rehearse(command) => Ok(rehearse::run(command, arguments, kinds, indexes).into()),
-            Command::Restore(_) | Command::Verify(_) => {
+            Command::Restore(_) | Command::Verify(_) | Command::Choose(_) => {
                 // Only `berth` itself has indexes here.
                 runtime.block_on(read_archive(command, kinds()?, indexes.is_empty())).map(|()| ExitCode::SUCCESS)
             }
@@ -304,6 +304,7 @@ async fn read_archive(command: &Command, kinds: Registry, has_own_kinds: bool) -
     let telemetry = log_of_subcommand("archive", filter, &seams).await?;
     match command {
         Command::Restore(arguments) => archive::restore(arguments, kinds, &seams, telemetry.tracing()).await,
+        Command::Choose(arguments) => archive::choose(arguments, &seams).await,
         Command::Verify(arguments) => {
             archive::verify(arguments, kinds, has_own_kinds, &seams, |text| output::line(text).map(drop)).await
         }

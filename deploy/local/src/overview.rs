@@ -59,6 +59,7 @@ const GROUPS: [(&str, &[Entry]); 7] = [
             ("recover", "Recover shards that have lost their quorum"),
             ("restore", "Restore an archive into a new cluster"),
             ("verify", "Check that an archive can be restored"),
+            ("choose", "Say which history of an archive counts"),
         ],
     ),
     ("to learn more", &[("help", "Describe a command and its options")]),

@@ -1,11 +1,11 @@
-//! The clusters that a cluster was restored from. It takes over the folder of one that has written nothing since; one that has
-//! lived on keeps its own. The ancestors of a copy are its *originals*, which never count as ended, even after its release.
+//! The clusters that a cluster was restored from. It takes their place in the archive.
+//! The ancestors of a copy are its *originals*, which never count as ended, even after its release.
 //!
 //! A cluster may get its archive long after its restore, or change it. So each shard has the list too, as JSON in a row of its
 //! agenda that every release tolerates. The key is `a` in the lane of breaks. Releases before 0.5.0 wrote no such row, but their
 //! breaks name the same clusters.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -18,6 +18,7 @@ use berth_shared::ids::{ClusterId, ShardId};
 use super::folder::Folder;
 use super::location::cluster_id;
 use super::objects::Chunks;
+use super::timelines::survey;
 use super::{Error, Location, Source, names, search};
 
 /// Stands for the time of an original. Earlier releases take it for an ancestor that has lived on.
@@ -71,7 +72,7 @@ impl Ancestors {
             if self.is_copy_of(&other, &theirs) {
                 return Ok(Some(id));
             }
-            if !is_at_home && !theirs.is_copy() && Folder::read(other).await?.life.is_some() {
+            if !is_at_home && !theirs.is_copy() && survey::last_sign_micros(&other).await? > 0 {
                 return Ok(Some(id));
             }
         }
@@ -101,7 +102,7 @@ impl Ancestors {
 
     /// Empty if the object is missing or cannot be read.
     pub(super) async fn read(location: &Location) -> Result<Self, Error> {
-        Ok(location.header(names::ANCESTORS).await?.unwrap_or_default())
+        Ok(location.cluster_folder().header(names::ANCESTORS).await?.unwrap_or_default())
     }
 
     /// Reads them from the smallest base of a folder that lacks the object, as `berth restore` of release 0.4.0 has left it.
@@ -173,6 +174,11 @@ impl Ancestors {
 
     fn is_copy(&self) -> bool {
         self.0.values().any(|micros| *micros == ORIGINAL)
+    }
+
+    /// The ancestors that are no originals.
+    pub(super) fn replaced(&self) -> BTreeSet<String> {
+        self.0.keys().filter(|id| self.replaces(id)).cloned().collect()
     }
 
     pub(super) fn replaces(&self, id: &str) -> bool {

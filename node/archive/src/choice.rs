@@ -1,4 +1,4 @@
-//! Chooses the cluster to restore when an archive has several. Pure.
+//! Chooses the cluster to restore where ranks say nothing: among unrelated clusters, and those before version 22. Pure.
 //!
 //! The cluster that wrote last is chosen. If another one ran at the same time, only an operator knows which of them is the real
 //! one. There are two exceptions: a trial of up to an hour, which began later and ended while the chosen one went on writing, and a cluster that

@@ -21,6 +21,7 @@ use berth_shared::protocol::message::ERASED;
 use berth_shared::seam::Seams;
 
 use super::index::Mentions;
+use super::pack::Key;
 use super::{Error, Location, names};
 
 /// Markers read at the same time.
@@ -109,6 +110,24 @@ impl Erasures {
         mentions
     }
 
+    /// Reads a listed marker, without the erasures of another history. Also returns its key.
+    pub(super) async fn get(location: &Location, name: &str) -> Result<(Self, Option<Key>), Error> {
+        let (mut marker, _, key) = location.get_with_key::<Self>(name).await?;
+        if let Some(last_micros) = location.cut_of(name).map(|cut| cut.last_erasure_micros(name)) {
+            marker.0.retain(|_, erased| erased.micros() <= last_micros);
+        }
+        Ok((marker, key))
+    }
+
+    /// Moves the erasures after `parted_micros` behind the end of another history. That has not seen them, so its later events
+    /// and bases have the entities' data too.
+    pub(super) fn postpone(&mut self, parted_micros: u64, end_micros: u64) {
+        for erased in self.0.values_mut().filter(|erased| erased.micros() > parted_micros) {
+            let (Erasure::Plain(micros) | Erasure::Replicated { micros, .. }) = erased;
+            *micros = end_micros.saturating_add(1).max(*micros);
+        }
+    }
+
     /// Adds the `listed` markers of a folder whose names come after `after`. Returns those that are there, but cannot be read. One that
     /// has vanished may have been merged into another, so the folder is then listed again.
     pub(super) async fn read_all(
@@ -136,7 +155,7 @@ impl Erasures {
         location: &Location,
         names: Vec<String>,
     ) -> Result<Vec<(String, Error)>, Error> {
-        let get = |name: String| async move { (location.get::<Self>(&name).await, name) };
+        let get = |name: String| async move { (Self::get(location, &name).await, name) };
         let (mut read, mut unreadable) = (stream::iter(names).map(get).buffered(READ_AHEAD), Vec::new());
         while let Some((marker, name)) = read.next().await {
             match marker {

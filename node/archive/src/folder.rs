@@ -83,6 +83,11 @@ impl Folder {
         self.life.map_or(0, |life| life.last_sign_micros)
     }
 
+    /// A time after which it has no record. The time of a shard can be ahead of the clocks.
+    pub(super) fn last_record_micros(&self) -> u64 {
+        self.positions.all.iter().map(|(_, at)| at.last_record_micros()).fold(self.last_sign_micros(), u64::max)
+    }
+
     /// False for clusters before release 0.1.0, which write nothing but bases while they are idle.
     pub(super) fn has_heartbeat(&self) -> bool {
         self.positions.heartbeat_micros() > 0

@@ -31,6 +31,8 @@ pub struct Lag {
     /// Why the last round has failed, and why the last base has.
     round_failure: Mutex<Option<Cause>>,
     base_failure: Mutex<Option<Cause>>,
+    /// Why the timelines cannot be read, or none can be opened.
+    timeline_failure: Mutex<Option<Cause>>,
     seams: Seams,
 }
 
@@ -54,6 +56,7 @@ impl Lag {
             fork: Mutex::default(),
             round_failure: Mutex::default(),
             base_failure: Mutex::default(),
+            timeline_failure: Mutex::default(),
             seams,
         }
     }
@@ -89,7 +92,7 @@ impl Lag {
     /// Says why writing fails at present.
     pub fn failure(&self) -> Option<Cause> {
         let of_round = *self.round_failure.lock();
-        of_round.into_iter().chain(*self.base_failure.lock()).min()
+        of_round.into_iter().chain(*self.base_failure.lock()).chain(*self.timeline_failure.lock()).min()
     }
 
     pub(super) fn set_round_failure(&self, cause: Option<Cause>) {
@@ -98,6 +101,18 @@ impl Lag {
 
     pub(super) fn set_base_failure(&self, cause: Option<Cause>) {
         *self.base_failure.lock() = cause;
+    }
+
+    pub(super) fn set_timeline_failure(&self, cause: Option<Cause>) {
+        *self.timeline_failure.lock() = cause;
+    }
+
+    /// Forgets the troubles of a writer that has ended.
+    pub(super) fn end_writer(&self) {
+        self.set_round_failure(None);
+        self.set_base_failure(None);
+        self.set_fork(None);
+        self.set_obstacle(None);
     }
 
     pub(super) fn set_fork(&self, fork: Option<String>) {

@@ -6,7 +6,8 @@
 //!
 //! # Objects
 //!
-//! Names begin with the id of the cluster. Numbers in them have a fixed length, so that they sort; times are microseconds since
+//! Names begin with the id of the cluster, and after a restart of all its nodes with that of a [timeline](timelines).
+//! Numbers in them have a fixed length, so that they sort; times are microseconds since
 //! 1970. [`pack`] has the format of an object.
 //!
 //! | name | content |
@@ -19,6 +20,7 @@
 //! | `erasures/TIME-RANDOM` | a marker: erased entities, each with the shard's time of its erasure. The maintenance merges each hour's markers into one |
 //! | `rewritten` | how far each marker is carried out, and since when a merged one replaces it |
 //! | `ancestors` | clusters that this one was restored from, and which of them it is a copy of |
+//! | `restored` | the time that its restore was asked for. Like `ancestors`, it is shared by all timelines |
 //!
 //! # Invariants
 //!
@@ -41,7 +43,8 @@
 //! 10. A restore skips the log objects of other nodes only if its shards reach their positions without them (see
 //!     `restore/selection.rs`). So it yields the same as one that reads all objects.
 //! 11. A restored cluster notes its ancestors before it writes anything else, and a copy writes nothing to an archive that has its
-//!     original. Nor does a cluster write again once its successor has (see `writer/admission.rs`).
+//!     original.
+//! 12. Only one running cluster adds objects to a timeline, and only one that leads undisputed rewrites or deletes those of others.
 
 mod activity;
 mod ancestors;
@@ -67,12 +70,14 @@ mod positions;
 mod prune;
 mod reach;
 mod redact;
+mod repetition;
 mod restore;
 mod rewrite;
 mod search;
 mod signs;
 mod source;
 mod storage;
+mod timelines;
 pub mod writer;
 
 use std::time::Duration;
@@ -85,7 +90,9 @@ pub use keys::KeyFiles;
 pub use lag::Lag;
 pub use location::{Error, Location, Requests};
 pub use maintenance::maintain;
+pub use repetition::{note_restore, restored_before};
 pub use restore::{Failed, LaterErasures, Lost, Restored, Target, check_whole, restore, restore_aside};
+pub use search::choose;
 pub use signs::{WATCH_MAX, running_cluster};
 pub use source::{Incomplete, Request, Source};
 

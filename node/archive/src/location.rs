@@ -1,5 +1,8 @@
 //! Reads and writes archived objects at one place.
 
+mod inherited;
+
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -21,16 +24,21 @@ use super::keys::{KeyFiles, Keys};
 use super::names;
 use super::pack::{self, Key};
 use super::storage::{self, Storage};
+use super::timelines::TimelineId;
+use inherited::Inherited;
 
 /// Names that S3 lists or deletes with one request.
 pub(super) const NAMES_PER_REQUEST: usize = 1000;
 
-/// The place of an archive, or of one cluster in it.
+/// The place of an archive, of one cluster in it, or of one timeline.
 #[derive(Clone, Debug)]
 pub struct Location {
     /// As the operator wrote it, for messages.
     url: Arc<str>,
     storage: Storage,
+    /// The cluster's folder, if this is a later timeline in it.
+    around: Option<Arc<Storage>>,
+    inherited: Arc<Inherited>,
     keys: Arc<Keys>,
     requests: Option<Arc<Requests>>,
     layout_version: u8,
@@ -80,6 +88,8 @@ impl Location {
             url: url.into(),
             storage,
             keys,
+            around: None,
+            inherited: Arc::default(),
             requests: None,
             layout_version: pack::LAYOUT_VERSION,
             seams: seams.clone(),
@@ -93,6 +103,8 @@ impl Location {
             url: "memory".into(),
             storage: Storage { objects, folder: path::Path::from("archive"), local: None },
             keys: Arc::new(Keys { current: None, old: Vec::new() }),
+            around: None,
+            inherited: Arc::default(),
             requests: None,
             layout_version: pack::LAYOUT_VERSION,
             seams: seams.clone(),
@@ -118,20 +130,45 @@ impl Location {
 
     /// The last part of the path: the cluster's id, if this is the place of one.
     pub(super) fn cluster(&self) -> String {
-        let local = || self.storage.local.as_ref()?.file_name()?.to_str();
-        self.storage.folder.filename().or_else(local).unwrap_or_default().to_owned()
+        let storage = self.around.as_deref().unwrap_or(&self.storage);
+        let local = || storage.local.as_ref()?.file_name()?.to_str();
+        storage.folder.filename().or_else(local).unwrap_or_default().to_owned()
     }
 
     /// The part of the archive that belongs to this cluster.
     pub fn of_cluster(&self, cluster: ClusterId) -> Self {
+        self.down(cluster.to_string())
+    }
+
+    /// The folder of the cluster that this place belongs to.
+    pub(super) fn cluster_folder(&self) -> Self {
+        let storage = self.around.as_deref().unwrap_or(&self.storage).clone();
+        Self { storage, around: None, inherited: Arc::default(), ..self.clone() }
+    }
+
+    /// The folder with the own data of one of that cluster's timelines.
+    pub(super) fn of_timeline(&self, id: TimelineId) -> Self {
+        let cluster = self.cluster_folder();
+        if id == TimelineId::FIRST {
+            return cluster;
+        }
+        Self { around: Some(Arc::new(cluster.storage.clone())), ..cluster.down(id.to_string()) }
+    }
+
+    fn down(&self, name: String) -> Self {
         let Storage { objects, folder, local } = self.storage.clone();
-        let name = cluster.to_string();
         let local = local.map(|local| local.join(&name));
         Self { storage: Storage { objects, folder: folder.join(name), local }, ..self.clone() }
     }
 
     /// The archive around this place, if its name is the id of a cluster.
     pub(super) async fn parent(&self) -> Option<Self> {
+        let (parent, name) = self.up().await?;
+        cluster_id(&name).map(|_| parent)
+    }
+
+    /// The folder around this place, and this place's name in it.
+    pub(super) async fn up(&self) -> Option<(Self, String)> {
         let Storage { mut objects, folder, local } = self.storage.clone();
         let mut parts: Vec<_> = folder.parts().collect();
         let mut name = parts.pop().map(|part| part.as_ref().to_owned());
@@ -139,14 +176,14 @@ impl Location {
         if let Some(local) = local {
             let open = move || {
                 let own = local.canonicalize().ok()?;
-                let objects = LocalFileSystem::new_with_prefix(own.parent()?).ok()?;
+                let objects = LocalFileSystem::new_with_prefix(own.parent()?).ok()?.with_fsync(true);
                 Some((objects, own.parent()?.to_owned(), own.file_name()?.to_str()?.to_owned()))
             };
             let opened = self.seams.spawner.blocking(open).await?;
             (objects, around, name) = (Arc::new(opened.0), Some(opened.1), Some(opened.2));
         }
-        cluster_id(&name?)?;
-        Some(Self { storage: Storage { objects, folder: parts.into_iter().collect(), local: around }, ..self.clone() })
+        let storage = Storage { objects, folder: parts.into_iter().collect(), local: around };
+        Some((Self { storage, ..self.clone() }, name?))
     }
 
     /// The same place, where only objects with the current key can be read.
@@ -176,7 +213,9 @@ impl Location {
     /// show the deltas of its scripted kinds to clients, would take its groups of records for damage, and could not
     /// read its splices.
     pub(super) fn for_cluster(&self, cluster: &super::objects::Cluster) -> Self {
-        if cluster.has_families {
+        if cluster.has_timelines {
+            Self { layout_version: pack::LAYOUT_VERSION_OF_TIMELINES, ..self.clone() }
+        } else if cluster.has_families {
             Self { layout_version: pack::LAYOUT_VERSION_OF_FAMILIES, ..self.clone() }
         } else if cluster.has_scripts {
             Self { layout_version: pack::LAYOUT_VERSION_OF_SCRIPTS, ..self.clone() }
@@ -199,11 +238,17 @@ impl Location {
 
     /// Clusters in this archive.
     pub(super) async fn clusters(&self) -> Result<Vec<ClusterId>, Error> {
+        Ok(self.children().await?.0.iter().filter_map(|name| cluster_id(name)).collect())
+    }
+
+    /// The names of the folders and of the objects directly in this place.
+    pub(super) async fn children(&self) -> Result<(Vec<String>, Vec<String>), Error> {
         self.count(|requests| &requests.list, 1);
         let listed = self.storage.objects.list_with_delimiter(Some(&self.storage.folder)).await;
-        let listed = listed.map_err(|source| self.storage_error("the list of clusters", source))?;
-        let names = listed.common_prefixes.iter().filter_map(path::Path::filename);
-        Ok(names.filter_map(cluster_id).collect())
+        let listed = listed.map_err(|source| self.storage_error("the list of folders", source))?;
+        let folders = listed.common_prefixes.iter().filter_map(path::Path::filename);
+        let objects = listed.objects.iter().filter_map(|object| object.location.filename());
+        Ok((folders.map(str::to_owned).collect(), objects.map(str::to_owned).collect()))
     }
 
     /// Names of the archive's objects in `folder`, sorted. Other files are left out, so that they are never read or deleted.
@@ -212,17 +257,20 @@ impl Location {
     }
 
     pub(super) async fn list_with_sizes(&self, folder: &str) -> Result<Vec<(String, u64)>, Error> {
+        let mut found = self.list_in(&self.storage, folder).await?;
+        self.add_inherited(folder, &mut found).await?;
+        Ok(found.into_iter().collect())
+    }
+
+    async fn list_in(&self, storage: &Storage, folder: &str) -> Result<BTreeMap<String, u64>, Error> {
         let own = |object: ObjectMeta| {
-            let inside = object.location.prefix_match(&self.storage.folder)?;
+            let inside = object.location.prefix_match(&storage.folder)?;
             let name = inside.map(|part| part.as_ref().to_owned()).collect::<Vec<_>>().join("/");
             names::is_ours(&name).then_some((name, object.size))
         };
-        let found = self.storage.objects.list(Some(&self.path(folder))).map_ok(own).try_collect::<Vec<_>>().await;
+        let found = storage.objects.list(Some(&path_in(storage, folder))).map_ok(own).try_collect::<Vec<_>>().await;
         self.count(|requests| &requests.list, found.as_ref().map_or(0, Vec::len) / NAMES_PER_REQUEST + 1);
-        let mut found: Vec<_> =
-            found.map_err(|source| self.storage_error(folder, source))?.into_iter().flatten().collect();
-        found.sort_unstable();
-        Ok(found)
+        Ok(found.map_err(|source| self.storage_error(folder, source))?.into_iter().flatten().collect())
     }
 
     /// Writes an object, and returns its size.
@@ -235,10 +283,14 @@ impl Location {
         let mut packed = self.seams.spawner.blocking(pack).await.map_err(|source| self.object_error(name, source))?;
         pack::mark(&mut packed, self.layout_version);
         let bytes = packed.len();
+        self.upload(name, packed).await?;
+        Ok(bytes)
+    }
+
+    pub(super) async fn upload(&self, name: &str, packed: Vec<u8>) -> Result<(), Error> {
         self.count(|requests| &requests.put, 1);
         let put = self.storage.objects.put(&self.path(name), packed.into()).await;
-        put.map_err(|source| self.storage_error(name, source))?;
-        Ok(bytes)
+        put.map(drop).map_err(|source| self.storage_error(name, source))
     }
 
     /// Fails if so many bytes would take a folder of this machine near the reserve of its disk, which may be the node's own.
@@ -345,7 +397,7 @@ impl Location {
     }
 
     fn path(&self, name: &str) -> path::Path {
-        name.split('/').fold(self.storage.folder.clone(), path::Path::join)
+        path_in(self.home_of(name).map_or(&self.storage, |(storage, _)| storage), name)
     }
 
     fn storage_error(&self, name: &str, source: object_store::Error) -> Error {
@@ -355,6 +407,10 @@ impl Location {
     fn object_error(&self, name: &str, source: pack::Error) -> Error {
         Error::Object { url: self.url.to_string(), name: name.to_owned(), source }
     }
+}
+
+fn path_in(storage: &Storage, name: &str) -> path::Path {
+    name.split('/').fold(storage.folder.clone(), path::Path::join)
 }
 
 pub(super) fn cluster_id(name: &str) -> Option<ClusterId> {

@@ -41,11 +41,11 @@ pub(super) async fn run(location: &Location, markers: Vec<String>) -> Result<Vec
         return Ok(merged);
     }
 
-    let get = |name: String| async move { (location.get_with_key::<Erasures>(&name).await, name) };
+    let get = |name: String| async move { (Erasures::get(location, &name).await, name) };
     let mut read = stream::iter(markers).map(get).buffered(READ_AHEAD);
     while let Some((marker, name)) = read.next().await {
         let Some(micros) = names::time_of_marker(&name) else { continue };
-        let (erasures, _, key) = match marker {
+        let (erasures, key) = match marker {
             Err(error) if error.is_unreadable() => continue,
             marker => marker?,
         };

@@ -14,6 +14,7 @@ pub(super) const ERASURES: &str = "erasures";
 pub(super) const INDEX: &str = "index";
 pub(super) const REWRITTEN: &str = "rewritten";
 pub(super) const ANCESTORS: &str = "ancestors";
+pub(super) const RESTORED: &str = "restored";
 const LAST: &str = "-last";
 
 /// A snapshot of a shard.

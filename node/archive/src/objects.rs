@@ -47,6 +47,9 @@ pub(super) struct Cluster {
     /// True once any shard has applied a group of records, or has a deployment that names its runtime.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) has_families: bool,
+    /// True from cluster version 22 on, which has timelines and new sorts of rows.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) has_timelines: bool,
 }
 
 /// Entries of one shard in a log object, whose body has their rows in the order of these headers.
@@ -113,6 +116,9 @@ async fn content(location: &Location, log: Log, packed: Result<Bytes, Error>) ->
         let rows = body.split_to(stretch.bytes.min(body.len()));
         let entries = journal::rows::read(&rows).map_err(|error| location.invalid(&name, &error))?;
         stretches.push((stretch, entries.into_iter().map(|(_, entry)| entry).collect()));
+    }
+    if let Some(cut) = location.cut_of(&name) {
+        cut.trim(log, &mut stretches);
     }
     Ok(Content { stretches, key })
 }

@@ -3,7 +3,7 @@
 //! | bytes | field |
 //! | --- | --- |
 //! | 8 | `BERTHARC` |
-//! | 1 | layout version: 1; or for objects that describe a cluster, 2 if it has split, 3 if it has made calls, 4 if it has a deployment, and 5 if it has families or a deployment that names its runtime. Nothing else differs |
+//! | 1 | layout version: 1; or for objects that describe a cluster, 2 if it has split, 3 if it has made calls, 4 if it has a deployment, 5 if it has families or a deployment that names its runtime, and 6 from cluster version 22 on. Nothing else differs |
 //! | 1 | 1 if the content is encrypted, else 0 |
 //! | 16 | salt, random; zeros if the content is not encrypted |
 //! | 32 | BLAKE3 of the content |
@@ -27,6 +27,7 @@ pub(super) const LAYOUT_VERSION_OF_SPLITS: u8 = 2;
 pub(super) const LAYOUT_VERSION_OF_CALLS: u8 = 3;
 pub(super) const LAYOUT_VERSION_OF_SCRIPTS: u8 = 4;
 pub(super) const LAYOUT_VERSION_OF_FAMILIES: u8 = 5;
+pub(super) const LAYOUT_VERSION_OF_TIMELINES: u8 = 6;
 const SALT_BYTES: usize = 16;
 const HASH_BYTES: usize = 32;
 const PREFIX_BYTES: usize = 8 + 1 + 1 + SALT_BYTES + HASH_BYTES;
@@ -41,7 +42,7 @@ const COMPRESSION_LEVEL: i32 = 3;
 pub enum Error {
     #[error("it is no object of an archive, or it is cut off")]
     Foreign,
-    #[error("it has layout version {0}, and this program knows none after {LAYOUT_VERSION_OF_FAMILIES}")]
+    #[error("it has layout version {0}, and this program knows none after {LAYOUT_VERSION_OF_TIMELINES}")]
     LayoutVersion(u8),
     #[error("it is damaged: its checksum is wrong")]
     Checksum,
@@ -118,6 +119,10 @@ pub(super) fn pack<H: Serialize>(
     Ok(object)
 }
 
+pub(super) fn layout_version(object: &[u8]) -> Option<u8> {
+    object.get(MAGIC.len()).copied()
+}
+
 /// Sets the layout version of a packed object, so that earlier programs refuse it.
 pub(super) fn mark(object: &mut [u8], layout_version: u8) {
     object[MAGIC.len()] = layout_version;
@@ -131,7 +136,7 @@ pub(super) fn unpack<H: DeserializeOwned>(name: &str, object: &[u8], key: Option
         return Err(Error::Foreign);
     }
     let (version, is_encrypted) = (rest.get_u8(), rest.get_u8() == 1);
-    if !(LAYOUT_VERSION..=LAYOUT_VERSION_OF_FAMILIES).contains(&version) {
+    if !(LAYOUT_VERSION..=LAYOUT_VERSION_OF_TIMELINES).contains(&version) {
         return Err(Error::LayoutVersion(version));
     }
     let (salt, hash) = rest.split_at(SALT_BYTES);

@@ -22,17 +22,19 @@ use super::prune::SKEW_MICROS;
 use super::redact::{Messages, Redactor};
 use super::{Error, Location, coverage, merge};
 
-/// Carries out the markers that are due, and returns how far all are.
+/// Carries out the markers that are due and not `ignored`, and returns how far all are.
 pub(super) async fn run(
     location: &Location,
     cluster: &Cluster,
     now_micros: u64,
     messages: Messages,
     merges: bool,
+    ignored: &BTreeSet<String>,
 ) -> Result<Ledger, Error> {
     let mut ledger = Ledger::read(location).await?;
     let replies_micros = cluster.key_micros_max().saturating_add(SKEW_MICROS);
-    let due = ledger.due(now_micros, replies_micros);
+    let mut due = ledger.due(now_micros, replies_micros);
+    due.retain(|name| !ignored.contains(name));
     if due.is_empty() {
         return Ok(ledger);
     }

@@ -1,106 +1,175 @@
-//! Searches an archive for the cluster to restore, and its other folders for erasures that this cluster does not know of.
+//! Searches an archive for the history to restore, and its other folders for erasures that this history does not know of.
 
 use berth_shared::ids::ClusterId;
 use berth_shared::part::Part;
 use berth_shared::process::cause::in_one_line;
 
 use super::ancestors::Ancestors;
-use super::choice::{Life, choose};
+use super::choice::{self, Life};
 use super::erasures::Erasures;
 use super::folder::{self, Folder};
+use super::timelines::Note;
+use super::timelines::ranking::Timeline;
+use super::timelines::survey::Survey;
 use super::{Error, Incomplete, Location, names};
 
 /// A cluster that is lost within this time, before all its shards have a base, is passed over.
 const BRIEF_MICROS: u64 = 60 * 1_000_000;
 
-/// The cluster that a restore reads.
-pub(super) struct Chosen {
+/// A history that a restore can read.
+pub(super) struct Candidate {
+    pub(super) timeline: Timeline,
     pub(super) folder: Folder,
-    /// Describes each cluster that is passed over although no other one has succeeded it.
-    pub(super) passed_over: Vec<String>,
+    ancestors: Ancestors,
 }
 
-/// Reads the folder of the cluster that counts at `until_micros`; `None` if the archive is empty. `archive` may also be the folder
-/// of one cluster. The cluster `not` does not count.
-pub(super) async fn chosen(
-    archive: &Location,
-    until_micros: Option<u64>,
-    not: Option<ClusterId>,
-) -> Result<Option<Chosen>, Incomplete> {
-    let mut locations = clusters_in(archive, not).await?;
-    if locations.is_empty() {
-        locations.push(archive.clone());
+/// Another history whose erasures count.
+pub(super) struct Successor {
+    location: Location,
+    /// Only markers with later names count.
+    after: String,
+    /// When the two histories have parted.
+    parted_micros: u64,
+}
+
+impl Candidate {
+    async fn read(survey: &Survey, timeline: &Timeline) -> Result<Self, Error> {
+        let folder = survey.folder(timeline).await?;
+        Ok(Self { timeline: timeline.clone(), ancestors: Ancestors::read(&folder.location).await?, folder })
     }
-    let mut folders = Vec::new();
-    for location in locations {
-        let folder = Folder::read(location).await?;
-        if folder.life.is_some() || folder.cluster.is_some() || folder.fault.is_some() {
-            folders.push(folder);
+
+    fn first_micros(&self) -> u64 {
+        self.folder.life.map_or(0, |life| life.first_micros)
+    }
+
+    fn beats(&self, other: &Self) -> bool {
+        self.timeline.outranks(&other.timeline)
+            || (!self.timeline.competes_with(&other.timeline) && self.ancestors.has_ended(&other.folder))
+    }
+
+    fn original<'a>(&self, all: &'a [Self]) -> Option<&'a Self> {
+        all.iter().find(|other| self.ancestors.is_copy_of(&other.folder.location, &other.ancestors))
+    }
+
+    /// Its name in a URL, with what an operator needs to recognize it.
+    fn describe(&self, all: &[Self]) -> String {
+        let Timeline { cluster, origin, .. } = &self.timeline;
+        let mut facts = Vec::new();
+        match (self.original(all), self.ancestors.parent()) {
+            (Some(original), _) => facts.push(format!("a copy of {}", original.timeline.cluster)),
+            (None, Some((parent, _))) => facts.push(format!("restored from {parent}")),
+            (None, None) => {}
         }
+        if origin.parent.is_some() {
+            facts.push(format!("last started at {}", berth_node_entity::Timestamp::from_micros(origin.opened_micros)));
+        }
+        facts.extend(self.folder.life.map(|life| life.to_string()));
+
+        let is_alone = all.iter().filter(|other| other.timeline.cluster == *cluster).count() == 1;
+        format!("{} ({})", if is_alone { cluster.clone() } else { self.timeline.path() }, facts.join(", "))
     }
-    if folders.iter().all(|folder| folder.life.is_none()) {
-        return Ok(folders.pop().map(|folder| Chosen { folder, passed_over: Vec::new() }));
+}
+
+/// Makes the history that `named` leads to the one that counts in its archive. Returns the end of its URL.
+pub async fn choose(named: &Location) -> Result<String, Incomplete> {
+    let survey = Box::pin(Survey::around(named, None)).await?;
+    let candidates = survey.candidates();
+    let Some(chosen) = candidates.first().filter(|first| candidates.len() == 1 && first.is_ranked) else {
+        let paths: Vec<String> = candidates.iter().filter(|one| one.is_ranked).map(|one| one.path()).collect();
+        let choices = if paths.is_empty() { "none".to_owned() } else { paths.join(", ") };
+        return Err(Incomplete::NoChoice { url: named.url().to_owned(), choices });
+    };
+
+    let cluster = survey.own_objects(chosen).cluster_folder();
+    Note::Chosen(survey.ranking.next_choice(chosen)).put(&cluster, chosen.id).await?;
+    Ok(chosen.path())
+}
+
+/// Reads the history that counts at `until_micros`; `None` if the archive is empty. Also describes those that are passed over
+/// although they have writes of their own.
+pub(super) async fn chosen(
+    survey: &Survey,
+    until_micros: Option<u64>,
+) -> Result<Option<(Candidate, Vec<String>)>, Incomplete> {
+    let mut all = Vec::new();
+    for timeline in survey.candidates() {
+        if timeline.notes.contains(&Note::RolledBack) {
+            return Err(Incomplete::RolledBack(timeline.path()));
+        }
+        all.push(Candidate::read(survey, timeline).await?);
     }
-    folders.retain(|folder| folder.life.is_some());
-    if !folders.iter().all(was_never_whole) {
-        for folder in folders.extract_if(.., |folder| was_never_whole(folder)) {
-            let cluster = folder.location.cluster();
+    all.retain(|Candidate { folder, .. }| folder.life.is_some() || folder.cluster.is_some() || folder.fault.is_some());
+    if all.iter().all(|one| one.folder.life.is_none()) {
+        return Ok(all.pop().map(|one| (one, Vec::new())));
+    }
+
+    all.retain(|one| one.folder.life.is_some());
+    if !all.iter().all(|one| was_never_whole(&one.folder)) {
+        for one in all.extract_if(.., |one| was_never_whole(&one.folder)) {
+            let cluster = one.timeline.cluster;
             tracing::warn!(cluster, "a cluster is passed over, because it ended before all its shards were archived");
         }
     }
-    let first_micros = |folder: &Folder| folder.life.map_or(0, |life| life.first_micros);
-    if let Some(until) = until_micros.max(until_micros.and(folders.iter().map(first_micros).min())) {
-        folders.retain(|folder| first_micros(folder) <= until);
+
+    all.sort_by_key(Candidate::first_micros);
+    if let Some(until) = until_micros.map(|until| until.max(all[0].first_micros())) {
+        let begun = all.iter().filter(|one| one.first_micros() <= until);
+        let begun: Vec<String> = begun.map(|one| one.timeline.cluster.clone()).collect();
+        all.retain(|one| begun.contains(&one.timeline.cluster));
     }
-    last_writer(archive, without_ancestors(folders).await?)
+
+    let place = winner(&all)?;
+    let passed_over = passed_over(survey, &all, &all[place].timeline);
+    Ok(Some((all.swap_remove(place), passed_over)))
 }
 
-/// Chooses among folders that all have a life. A copy is never preferred to its original, beside which somebody may have moved it.
-fn last_writer(archive: &Location, mut folders: Vec<(Folder, Ancestors)>) -> Result<Option<Chosen>, Incomplete> {
-    folders.sort_by_key(|(folder, _)| folder.life.map(|life| life.first_micros));
-    let lives: Vec<Life> = folders.iter().filter_map(|(folder, _)| folder.life).collect();
-    let id = |place: usize| folders[place].0.location.cluster();
-    let original_of =
-        |place: usize| folders.iter().position(|(other, theirs)| folders[place].1.is_copy_of(&other.location, theirs));
-
-    let line = |place: usize| {
-        let origin = match (original_of(place), folders[place].1.parent()) {
-            (Some(original), _) => format!("a copy of {}, ", id(original)),
-            (None, Some((parent, _))) => format!("restored from {parent}, "),
-            (None, None) => String::new(),
-        };
-        format!("{} ({origin}{})", id(place), lives[place])
-    };
-
-    let places = match choose(&lives) {
-        None => return Ok(None),
-        Some(Err(places)) => places,
+/// Chooses among candidates that all have a life. A copy is never preferred to its original, beside which somebody may have moved it.
+fn winner(all: &[Candidate]) -> Result<usize, Incomplete> {
+    let left: Vec<usize> = (0..all.len()).filter(|place| !all.iter().any(|other| other.beats(&all[*place]))).collect();
+    let lives: Vec<Life> = left.iter().filter_map(|place| all[*place].folder.life).collect();
+    let listed: Vec<&Candidate> = match choice::choose(&lives) {
+        None => all.iter().collect(),
+        Some(Err(_)) => left.iter().map(|place| &all[*place]).collect(),
         Some(Ok(place)) => {
-            let Some(original) = original_of(place) else {
-                let passed_over: Vec<String> = (0..lives.len()).filter(|other| *other != place).map(line).collect();
-                for other in &passed_over {
-                    tracing::warn!(
-                        "another cluster in the archive is passed over: {other}. To restore that one, add its id to the URL in \
-                         archive.restore_from or --from"
-                    );
-                }
-                return Ok(Some(Chosen { folder: folders.swap_remove(place).0, passed_over }));
-            };
-            vec![original, place]
+            let last = &all[left[place]];
+            let rivals =
+                left.iter().map(|place| &all[*place]).filter(|other| last.timeline.competes_with(&other.timeline));
+            let listed: Vec<&Candidate> = rivals.chain(last.original(all)).chain([last]).collect();
+            if listed.len() == 1 {
+                return Ok(left[place]);
+            }
+            listed
         }
     };
 
-    let clusters = places.into_iter().map(line).collect::<Vec<_>>().join("; ");
-    Err(Incomplete::SideBySide { url: archive.url().to_owned(), clusters })
+    let clusters = listed.iter().map(|one| one.describe(all)).collect::<Vec<_>>().join("; ");
+    Err(Incomplete::SideBySide { url: all[0].folder.location.url().to_owned(), clusters })
 }
 
-/// Says why a restore of `archive` would not bring back `cluster`, if it would not.
-pub(super) async fn obstacle(archive: &Location, cluster: ClusterId) -> Result<Option<String>, Error> {
-    match chosen(archive, None, None).await {
-        Ok(Some(Chosen { folder, .. })) if folder.location.cluster() != cluster.to_string() => Ok(Some(format!(
+fn passed_over(survey: &Survey, all: &[Candidate], chosen: &Timeline) -> Vec<String> {
+    let has_ended = |one: &Candidate| all.iter().any(|other| other.ancestors.has_ended(&one.folder));
+    let others = all.iter().filter(|one| !one.timeline.is(chosen) && !has_ended(one)).map(|one| one.describe(all));
+
+    let mut rolled_back = survey.ranking.of_cluster(&chosen.cluster);
+    rolled_back.retain(|one| one.notes.contains(&Note::RolledBack) && !survey.ranking.is_continued(one));
+    others
+        .chain(rolled_back.iter().map(|one| format!("{} (started from older disks, and not archived)", one.path())))
+        .collect()
+}
+
+/// True if no other cluster would keep a restore of `latest` from reading that of this timeline.
+pub(super) async fn would_restore(survey: &Survey, own: &Timeline) -> Result<bool, Error> {
+    let is_alone = survey.ranking.0.iter().all(|other| other.cluster == own.cluster);
+    Ok(is_alone || obstacle(survey, &own.cluster).await?.is_none())
+}
+
+/// Says why a restore would not bring back `cluster`, if it would not.
+pub(super) async fn obstacle(survey: &Survey, cluster: &str) -> Result<Option<String>, Error> {
+    match Box::pin(chosen(survey, None)).await {
+        Ok(Some((Candidate { timeline, folder, .. }, _))) if timeline.cluster != cluster => Ok(Some(format!(
             "a restore would bring back the cluster {}, which uses the archive {} too",
-            folder.location.cluster(),
-            archive.url()
+            timeline.cluster,
+            folder.location.url()
         ))),
         Ok(_) => Ok(None),
         Err(Incomplete::Archive(error)) => Err(error),
@@ -108,27 +177,41 @@ pub(super) async fn obstacle(archive: &Location, cluster: ClusterId) -> Result<O
     }
 }
 
-/// The folders of the other clusters in the archive, also if `archive` is the folder of `own` itself.
-pub(super) async fn beside(archive: &Location, own: &Folder, not: Option<ClusterId>) -> Result<Vec<Location>, Error> {
-    let mut others = clusters_in(archive, not).await?;
-    if others.is_empty()
-        && let Some(parent) = archive.parent().await
-    {
-        match clusters_in(&parent, not).await {
-            Ok(found) => others = found,
-            // The credentials may be limited to the named folder.
-            Err(error) if error.is_forbidden() => {
-                tracing::warn!("entities that later clusters have erased may come back: {}", in_one_line(&error));
-            }
-            Err(error) => return Err(error),
+/// The histories that have taken the place of `own`.
+pub(super) async fn successors(survey: &Survey, own: &Candidate) -> Result<Vec<Successor>, Error> {
+    let (timeline, mut found) = (&own.timeline, Vec::new());
+    for tip in survey.ranking.tips() {
+        if tip.outranks(timeline) {
+            let parted_micros = survey.ranking.parted_micros(tip, timeline);
+            found.push(Successor { location: survey.history(tip).await?, after: String::new(), parted_micros });
+            continue;
         }
+        if tip.cluster == timeline.cluster || (tip.is_ranked && timeline.is_ranked) || timeline.outranks(tip) {
+            continue;
+        }
+
+        let location = survey.history(tip).await?;
+        if location.list(names::ERASURES).await?.is_empty() {
+            continue;
+        }
+        let after = match has_succeeded(&location, &own.folder).await {
+            Ok(true) => String::new(),
+            Ok(false) => continue,
+            // It may be a successor, so its later markers count.
+            Err(error) if error.is_unreadable() => names::marker(own.folder.last_sign_micros(), u64::MAX),
+            Err(error) => return Err(error),
+        };
+        found.push(Successor { location, after, parted_micros: u64::MAX });
     }
-    others.retain(|other| other.cluster() != own.location.cluster());
-    Ok(others)
+    Ok(found)
 }
 
-/// Reads the markers of a cluster, and of those among `others` that have succeeded it.
-pub(super) async fn erasures(own: &Folder, others: &[Location], until_micros: Option<u64>) -> Result<Erasures, Error> {
+/// Reads the markers of a history and of its successors.
+pub(super) async fn erasures(
+    own: &Folder,
+    successors: &[Successor],
+    until_micros: Option<u64>,
+) -> Result<Erasures, Error> {
     let mut erasures = Erasures::default();
     // The restored entries have the erasures up to the wanted time too.
     let last_restored = names::marker(until_micros.unwrap_or(u64::MAX), u64::MAX);
@@ -140,28 +223,22 @@ pub(super) async fn erasures(own: &Folder, others: &[Location], until_micros: Op
             tracing::warn!("an erasure marker is passed over: {}", in_one_line(&error));
         }
     }
-    for other in others {
-        let markers = other.list(names::ERASURES).await?;
-        if markers.is_empty() {
-            continue;
-        }
-        let after = match has_succeeded(other, own).await {
-            Ok(true) => String::new(),
-            Ok(false) => continue,
-            // It may be a successor, so its later markers count.
-            Err(error) if error.is_unreadable() => names::marker(own.last_sign_micros(), u64::MAX),
-            Err(error) => return Err(error),
-        };
-        if let Some((_, error)) = erasures.read_all(other, markers, &after).await?.pop() {
+
+    for Successor { location, after, parted_micros } in successors {
+        let (mut later, markers) = (Erasures::default(), location.list(names::ERASURES).await?);
+        if let Some((_, error)) = later.read_all(location, markers, after).await?.pop() {
             return Err(error);
         }
+        later.postpone(*parted_micros, own.last_record_micros());
+        erasures.add_all(later);
     }
     Ok(erasures)
 }
 
-/// True if `other` has taken the place of `own`. It may also have begun with an earlier state of `own`, or with an ancestor of it.
+/// True if `other` has taken the place of `own`, where one of them has no rank.
+/// It may also have begun with an earlier state of `own`, or with an ancestor of it.
 async fn has_succeeded(other: &Location, own: &Folder) -> Result<bool, Error> {
-    let noted = match other.get::<Ancestors>(names::ANCESTORS).await {
+    let noted = match other.cluster_folder().get::<Ancestors>(names::ANCESTORS).await {
         Ok((ancestors, _)) if ancestors.has_ended(own) => return Ok(true),
         Ok((ancestors, _)) => Some(ancestors),
         Err(error) if error.is_missing() => None,
@@ -184,36 +261,21 @@ async fn has_succeeded(other: &Location, own: &Folder) -> Result<bool, Error> {
     Ok(ancestors.has_place_of(&own.location, &of_own))
 }
 
-/// The cluster that `own` was restored from, if it is among `others` and its shards can be split into those of `own`.
-pub(super) async fn parent_of(own: &Folder, others: &[Location]) -> Result<Option<Folder>, Error> {
+/// The cluster that `own` was restored from, if the archive has it and its shards can be split into those of `own`.
+pub(super) async fn parent_of(own: &Folder, survey: &Survey) -> Result<Option<Candidate>, Error> {
     let ancestors = Ancestors::read(&own.location).await?;
     let shards = |folder: &Folder| folder.cluster.as_ref().map(|cluster| cluster.shards);
     let fits = |folder: &Folder| shards(own).is_none_or(|founded| folder.count(founded) <= own.count(founded));
     let mut found = Vec::new();
-    for other in others.iter().filter(|other| ancestors.names(other)) {
-        let folder = Folder::read(other.clone()).await?;
-        if ancestors.has_ended(&folder) && shards(&folder) == shards(own) && fits(&folder) {
-            found.push(folder);
+    for tip in survey.ranking.tips() {
+        if ancestors.replaces(&tip.cluster) {
+            found.push(Candidate::read(survey, tip).await?);
         }
     }
-    Ok(found.into_iter().max_by_key(Folder::last_sign_micros))
-}
-
-/// Finds a cluster in `archive`, other than `not`, that descends from `source` and has archived all its shards.
-pub(super) async fn descendant_in(
-    archive: &Location,
-    source: &Location,
-    not: ClusterId,
-) -> Result<Option<String>, Error> {
-    for other in clusters_in(archive, Some(not)).await? {
-        if Ancestors::read(&other).await?.names(source) {
-            let folder = Folder::read(other).await?;
-            if has_all_bases(&folder) {
-                return Ok(Some(folder.location.cluster()));
-            }
-        }
-    }
-    Ok(None)
+    found.retain(|Candidate { folder, .. }| {
+        ancestors.has_ended(folder) && shards(folder) == shards(own) && fits(folder)
+    });
+    Ok(found.into_iter().max_by_key(|parent| parent.folder.last_sign_micros()))
 }
 
 pub(super) async fn clusters_in(archive: &Location, not: Option<ClusterId>) -> Result<Vec<Location>, Error> {
@@ -221,17 +283,7 @@ pub(super) async fn clusters_in(archive: &Location, not: Option<ClusterId>) -> R
     Ok(clusters.into_iter().filter(|id| Some(*id) != not).map(|id| archive.of_cluster(id)).collect())
 }
 
-/// Leaves out the clusters that another one has succeeded, whatever their clocks said. Returns the rest with their ancestors.
-async fn without_ancestors(folders: Vec<Folder>) -> Result<Vec<(Folder, Ancestors)>, Error> {
-    let mut lists = Vec::new();
-    for folder in &folders {
-        lists.push(Ancestors::read(&folder.location).await?);
-    }
-    let is_succeeded = |folder: &Folder| lists.iter().any(|ancestors| ancestors.has_ended(folder));
-    Ok(folders.into_iter().zip(lists.iter().cloned()).filter(|(folder, _)| !is_succeeded(folder)).collect())
-}
-
-fn has_all_bases(folder: &Folder) -> bool {
+pub(super) fn has_all_bases(folder: &Folder) -> bool {
     let Some(cluster) = &folder.cluster else { return false };
     Part::all(cluster.shards, folder.count(cluster.shards))
         .all(|part| !folder::covering(&folder.bases, part).is_empty())

@@ -1,7 +1,7 @@
 //! Watches an archive for signs of life, which tell a copy of a running cluster from a restore after a loss. It only reads.
 //!
 //! A running cluster stores its positions regularly, also while it is idle. So a cluster counts as lost once its next positions
-//! are overdue, or soon after all its nodes have said that they stop. All clusters of the archive are watched, because a restore to
+//! are overdue, or soon after all its nodes have said that they stop. All leading timelines are watched, because a restore to
 //! an earlier time may read the predecessor of the one that runs.
 
 use std::time::Duration;
@@ -12,7 +12,8 @@ use berth_shared::seam::{BootInstant, Seams};
 use super::choice::Life;
 use super::folder::{Folder, Positions};
 use super::positions::Position;
-use super::{Error, Location, Source, search};
+use super::timelines::survey::Survey;
+use super::{Error, Location, Source};
 
 /// Limit on the watch, so that a long `archive.interval` does not prolong an outage by hours.
 pub const WATCH_MAX: Duration = Duration::from_secs(180);
@@ -38,16 +39,16 @@ pub async fn running_cluster(
     watch_max: Duration,
     seams: &Seams,
 ) -> Result<Option<String>, Error> {
+    let (survey, is_same_archive) = (Survey::around(archive, Some(new)).await?, archive.url() == source.url());
     let mut watched = Vec::new();
-    let others = if archive.url() == source.url() {
+    if is_same_archive {
         // Its folder is not read again, so that whatever the restore would miss counts as a sign.
         watched.push(Watched::of(&source.folder, watch_max, seams));
-        search::beside(archive, &source.folder, Some(new)).await?
-    } else {
-        search::clusters_in(archive, Some(new)).await?
-    };
-    for location in others {
-        watched.push(Watched::of(&Folder::read(location).await?, watch_max, seams));
+    }
+    for leader in survey.ranking.leaders() {
+        if !(is_same_archive && leader.is(&source.timeline)) {
+            watched.push(Watched::of(&survey.folder(leader).await?, watch_max, seams));
+        }
     }
 
     let end = watched.iter().map(|cluster| cluster.overdue_at).max();
@@ -66,7 +67,11 @@ pub async fn running_cluster(
 
         watched.retain(|cluster| cluster.overdue_at > now);
         if watched.is_empty() {
-            return Ok(None);
+            // A cluster that has restarted meanwhile gives its signs in a new timeline.
+            let later = Survey::around(archive, Some(new)).await?;
+            let mut opened = later.ranking.leaders();
+            opened.retain(|leader| leader.is_ranked && survey.ranking.get(&leader.cluster, leader.id).is_none());
+            return Ok(opened.first().map(|leader| leader.cluster.clone()));
         }
         seams.spawner.sleep(LOOK_INTERVAL).await;
     }

@@ -15,7 +15,10 @@ use super::names::Base;
 use super::objects::Cluster;
 use super::reach::Reach;
 use super::redact::{Messages, Redactor};
-use super::search::Chosen;
+use super::search::Candidate;
+use super::timelines::TimelineId;
+use super::timelines::ranking::Timeline;
+use super::timelines::survey::Survey;
 use super::{Error, Location, coverage, search};
 
 /// Shards are cut at a common time only if that discards at most this much.
@@ -36,6 +39,7 @@ pub struct Request {
 #[derive(Debug)]
 pub struct Source {
     pub(super) folder: Folder,
+    pub(super) timeline: Timeline,
     pub(super) cluster: Cluster,
     /// The number of shards that a restore yields.
     count: u16,
@@ -67,17 +71,27 @@ pub enum Incomplete {
     )]
     Count { url: String, cluster: String },
     #[error(
-        "several clusters have used the archive {url} at the same time: {clusters}. Name the right one, by adding /ID to the URL \
-         in archive.restore_from or --from, or move the folders of the others away"
+        "several clusters have written their own histories to the archive {url}: {clusters}. Name the right one, by adding its \
+         id to the archive's URL in archive.restore_from or --from"
     )]
     SideBySide { url: String, clusters: String },
+    #[error(
+        "{url} does not name one history. Use the archive's URL, followed by the id of one. The choices there are: {choices}"
+    )]
+    NoChoice { url: String, choices: String },
+    #[error(
+        "{0} has started from older copies of its disks, and was not archived. Leave the id out of the URL to restore the \
+         archived history, or start that cluster and follow its finding `cluster-rolled-back`"
+    )]
+    RolledBack(String),
     #[error(
         "the archive {url} has not reached {wanted}: the last whole time is {reached}, up to which shard {shard} is archived. \
          Restore to that time, or `latest`"
     )]
     NotReached { url: String, wanted: Timestamp, reached: Timestamp, shard: ShardId },
     #[error(
-        "the archive {url} has nothing from that time: the earliest whole time is {earliest}. Name that time, or a later one"
+        "the archive {url} has nothing from that time, because it begins later: the earliest whole time is {earliest}. Name \
+         that time, or a later one"
     )]
     TooEarly { url: String, earliest: Timestamp },
     #[error(
@@ -94,30 +108,36 @@ impl Source {
     }
 
     async fn search(archive: &Location, request: Request) -> Result<Option<Self>, Incomplete> {
-        let Some(Chosen { folder, passed_over }) = search::chosen(archive, request.until_micros, request.not).await?
-        else {
+        let survey = Box::pin(Survey::around(archive, request.not)).await?;
+        let Some((chosen, passed_over)) = Box::pin(search::chosen(&survey, request.until_micros)).await? else {
             return Ok(None);
         };
-        let others = search::beside(archive, &folder, request.not).await?;
-        let mut source = Self::of(folder, &others, request).await?;
+        for other in &passed_over {
+            tracing::warn!(
+                "another cluster in the archive is passed over: {other}. To restore another one, add its id to the URL in \
+                 archive.restore_from or --from"
+            );
+        }
+        let mut source = Self::of(chosen, &survey, request).await?;
         source.passed_over = passed_over;
         let missing = source.parts().filter(|part| source.bases(*part).next().is_none()).count();
         if request.accept_loss {
-            if let Some(parent) = search::parent_of(&source.folder, &others).await? {
-                let others = search::beside(archive, &parent, request.not).await?;
-                let parent = Self::of(parent, &others, request).await?;
+            if let Some(parent) = search::parent_of(&source.folder, &survey).await? {
+                let parent = Self::of(parent, &survey, request).await?;
                 source.parent = Some(Box::new(Self { count: source.count, ..parent }));
             }
-        } else if let Some(earliest) = source.earliest().filter(|_| missing == usize::from(source.shards())) {
+        } else if let Some(earliest) = source.earliest()
+            && request.until_micros.is_some_and(|until| until < earliest.as_micros())
+        {
             return Err(Incomplete::TooEarly { url: archive.url().to_owned(), earliest });
         } else if missing > 0 {
             let (url, shards, cluster) = (archive.url().to_owned(), source.shards(), source.cluster());
             let at = if request.until_micros.is_some() { " to that time" } else { "" };
-            let instead = match search::parent_of(&source.folder, &others).await? {
+            let instead = match search::parent_of(&source.folder, &survey).await? {
                 Some(parent) => format!(
                     "To restore the cluster that it began with, as after a failed restore, add /{} to the URL in \
                      archive.restore_from or --from",
-                    parent.location.cluster()
+                    parent.timeline.cluster
                 ),
                 None => "Without archive.restore, a cluster begins empty".to_owned(),
             };
@@ -162,9 +182,9 @@ impl Source {
         &self.passed_over
     }
 
-    /// The id of a cluster in `archive`, other than `new`, that descends from this one and has archived all its shards.
-    pub async fn descendant_in(&self, archive: &Location, new: ClusterId) -> Result<Option<String>, Error> {
-        search::descendant_in(archive, &self.folder.location, new).await
+    /// The number of its timeline, unless that is the cluster's first.
+    pub fn later_timeline(&self) -> Option<u64> {
+        (self.timeline.id != TimelineId::FIRST).then_some(self.timeline.id.0)
     }
 
     /// The break of a shard that is restored up to `time_micros`. `None` if the cluster's folder was renamed, because only
@@ -232,7 +252,9 @@ impl Source {
         positions.chain(self.bases(part).map(|(base, _)| (base.incarnation, base.index))).max().unwrap_or_default()
     }
 
-    async fn of(mut folder: Folder, others: &[Location], request: Request) -> Result<Self, Incomplete> {
+    async fn of(candidate: Candidate, survey: &Survey, request: Request) -> Result<Self, Incomplete> {
+        let successors = Box::pin(search::successors(survey, &candidate)).await?;
+        let Candidate { timeline, mut folder, .. } = candidate;
         let Request { until_micros, accept_loss, .. } = request;
         let Some(cluster) = folder.cluster.clone().or_else(|| {
             let shards = folder.bases.keys().last()?.0.checked_add(1)?;
@@ -244,9 +266,10 @@ impl Source {
             return Err(fault.map_or(Incomplete::Count { url, cluster }, Incomplete::Archive));
         };
         let count = folder.count(cluster.shards);
-        let erasures = search::erasures(&folder, others, until_micros).await?;
+        let erasures = search::erasures(&folder, &successors, until_micros).await?;
         Ok(Self {
             folder,
+            timeline,
             cluster,
             count,
             erasures,
@@ -261,7 +284,9 @@ impl Source {
     /// The first time for which every shard has a base.
     fn earliest(&self) -> Option<Timestamp> {
         let first = |part| folder::covering(&self.folder.bases, part).iter().map(|(base, _)| base.time_micros).min();
-        self.parts().try_fold(0, |latest, part| Some(first(part)?.max(latest))).map(Timestamp::from_micros)
+        let micros = self.parts().try_fold(0, |latest, part| Some(first(part)?.max(latest)))?;
+        // The bases of empty shards have no time, and would pass for any year.
+        Some(Timestamp::from_micros(if micros > 0 { micros } else { self.folder.life?.first_micros }))
     }
 
     fn has_all_positions(&self) -> bool {

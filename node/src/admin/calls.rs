@@ -19,7 +19,8 @@ pub(super) async fn release(State(admin): State<Admin>, uri: Uri) -> Response {
     if view.is_complete {
         return json(view);
     }
-    let detail = "some shards may still hold their calls, because their owner has not answered; repeat the request";
+    let detail = "some shards may still hold their calls, because their owner has not answered; repeat the request. If \
+        another cluster has replaced this one, follow `berth status` instead";
     unavailable(&admin, detail, &uri)
 }
 

@@ -81,6 +81,9 @@ fn last_state(node: &Node, has_started: bool) -> NodeState {
 async fn live(node: &Node, listener: Box<dyn Listener>, shown: &Shown, running: &mut Running) -> Result<(), Error> {
     let (config, seams, shutdown) = (&node.config, &node.seams, &node.shutdown);
     let archives = Archives::open(&config.archive, &node.identity, &node.metrics, &node.outside_seams).await?;
+    if archives.written.is_some() && node.identity.hosted {
+        node.endpoints.gate.set(crate::shard::messaging::calls::Passage::Undecided);
+    }
     let (identity, disk, archived) = (node.identity.clone(), node.disk.clone(), archives.shards(&config.archive));
     let joining =
         bootstrap::run(config.bootstrap(), identity, disk, listener, archived, node.copy_wait.clone(), seams.clone());

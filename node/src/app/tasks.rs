@@ -17,9 +17,10 @@ use super::node::Node;
 use crate::admin::agenda;
 use crate::admin::agendas::Agendas;
 use crate::archive::Lag;
-use crate::archive::writer::Parts;
+use crate::archive::writer::{self, Parts};
 use crate::backup::archives::Archives;
 use crate::backup::archiving::{self, Archiving};
+use crate::backup::timelines::{self, SystemRegister};
 use crate::cluster::bootstrap::Answerer;
 use crate::cluster::plans;
 use crate::cluster::reconcile::{Departing, Reconciler};
@@ -237,6 +238,7 @@ pub(super) fn serve(
     let (splits, calls) = (context.splits.clone(), context.calls.clone());
     let agendas = Agendas { calls: Arc::new(move || Some(calls.clone())), seams: node.seams.clone() };
     let service = Service {
+        gate: node.endpoints.gate.clone(),
         cluster: context.cluster,
         seams: node.seams.clone(),
         tracing: node.tracing,
@@ -432,9 +434,20 @@ fn archive(node: &Node, context: &NodeContext, archives: &Archives) -> Option<Ar
     let lag = Arc::new(Lag::new(context.links.shard_table.clone(), founded, seams.clone()));
     let activity = context.checks.comparison.archive.clone();
     observe::archive(&node.metrics, &lag);
-    standing.notices.of_archive(&lag);
+    let has_founded = founded.is_some() && context.versions.supported >= ClusterVersion::TIMELINES;
+    let in_archive = Arc::new(writer::Standing::new(archive.url(), context.cluster, has_founded));
+    standing.notices.of_archive(&lag, in_archive.clone());
     context.capacity.lag.get_or_init(|| Arc::downgrade(&lag));
     let (facts, changed) = (context.readings.archive.clone(), standing.facts_changed.clone());
+    let (links, gate) = (context.links.clone(), node.endpoints.gate.clone());
+    node.while_running(timelines::share(
+        links,
+        in_archive.clone(),
+        gate,
+        facts.clone(),
+        changed.clone(),
+        seams.clone(),
+    ));
     node.while_running(archiving::gossip(
         context.links.clone(),
         lag.clone(),
@@ -452,6 +465,9 @@ fn archive(node: &Node, context: &NodeContext, archives: &Archives) -> Option<Ar
         shard_table: context.links.shard_table.clone(),
         lag,
         activity,
+        standing: in_archive,
+        register: Arc::new(SystemRegister { shard_table: context.links.shard_table.clone(), seams: seams.clone() }),
+        version: context.versions.committed.clone(),
         key_lifetime: node.config.shard.key_lifetime.0,
         interval: node.config.archive.interval.0,
         keep: node.config.archive.keep.0,

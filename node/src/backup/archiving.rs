@@ -10,7 +10,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use berth_shared::seam::Seams;
 
-use crate::archive::writer::{Parts, Unarchived, Writer};
+use crate::archive::writer::{self, Parts, Unarchived};
 use crate::archive::{Activity, Lag};
 use crate::cluster::membership::ArchiveGossip;
 use crate::error::Error;
@@ -32,7 +32,7 @@ impl Archiving {
     /// Archives the shards that this node owns.
     pub(crate) fn start(parts: Parts) -> Self {
         let (spawner, stop) = (parts.seams.spawner, CancellationToken::new());
-        Self { task: spawner.spawn(Writer::new(parts).run(stop.clone())), stop: stop.drop_guard() }
+        Self { task: spawner.spawn(writer::run(parts, stop.clone())), stop: stop.drop_guard() }
     }
 
     /// Ends the writer after its last round.

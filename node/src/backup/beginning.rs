@@ -17,6 +17,9 @@ use crate::entity::Timestamp;
 pub(crate) struct Beginning {
     /// The archived cluster; `None` if the new one begins empty.
     cluster: Option<String>,
+    /// Its timeline, unless that is the first.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    timeline: Option<u64>,
     /// The time that the operator has asked for.
     wanted: Option<u64>,
     /// The time at which all shards are cut. Founders may find different ones if the archived cluster still runs.
@@ -71,11 +74,13 @@ impl Beginning {
     pub(crate) fn of(source: Option<&Source>, wanted: Option<u64>) -> Self {
         let cluster = source.map(|source| source.cluster().escape_default().take(NAME_CHARACTERS_MAX).collect());
         let count = source.filter(|source| source.shards() > source.founded()).map(Source::shards);
-        Self { cluster, wanted, until: source.and_then(|source| source.until_micros), count, is_copy: false }
+        let timeline = source.and_then(Source::later_timeline);
+        Self { cluster, timeline, wanted, until: source.and_then(|source| source.until_micros), count, is_copy: false }
     }
 
     pub(crate) fn fits(&self, other: &Self) -> bool {
-        (&self.cluster, self.wanted, self.count) == (&other.cluster, other.wanted, other.count)
+        (&self.cluster, self.timeline, self.wanted, self.count)
+            == (&other.cluster, other.timeline, other.wanted, other.count)
     }
 }
 
@@ -86,6 +91,7 @@ impl std::fmt::Display for Beginning {
             (Some(cluster), None) => write!(f, "the latest state of the cluster {cluster}"),
             (Some(cluster), Some(time)) => write!(f, "the cluster {cluster} at {time}"),
         }?;
+        self.timeline.map_or(Ok(()), |timeline| write!(f, " in the timeline {timeline:016x}"))?;
         self.count.map_or(Ok(()), |count| write!(f, " with {count} shards"))
     }
 }
@@ -147,7 +153,7 @@ mod tests {
     use super::*;
 
     fn of(cluster: &str, until: u64) -> Beginning {
-        Beginning { cluster: Some(cluster.to_owned()), wanted: None, until: Some(until), count: None, is_copy: false }
+        Beginning { cluster: Some(cluster.to_owned()), until: Some(until), ..Beginning::default() }
     }
 
     fn founder(node: u64, stance: Option<Stance>) -> Founder {

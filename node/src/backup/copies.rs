@@ -4,8 +4,8 @@
 use berth_shared::ids::{ClusterId, ShardId};
 use berth_shared::seam::Seams;
 
-use super::archives::Archives;
-use crate::archive::{Ancestors, Source, WATCH_MAX, running_cluster};
+use super::archives::{Archives, request};
+use crate::archive::{Ancestors, Source, WATCH_MAX, note_restore, restored_before, running_cluster};
 use crate::config::ArchiveConfig;
 use crate::error::Error;
 use crate::shard::messaging::agenda::Hold;
@@ -50,16 +50,12 @@ pub(super) async fn check_first_restore(
     new: ClusterId,
     config: &ArchiveConfig,
 ) -> Result<(), Error> {
+    let wanted = request(config, None).until_micros;
+    let is_named = config.restore_from.is_some() || wanted.is_some();
     // A declared copy is refreshed in this way.
-    let Some(written) = archives.written.as_ref().filter(|_| config.restore_from.is_some() && !config.copy) else {
-        return Ok(());
-    };
-    // Within one archive, the operator has chosen among its clusters, and the erasures of successors apply.
-    if source.is_archived_in(written).await? {
-        return Ok(());
-    }
+    let Some(written) = archives.written.as_ref().filter(|_| is_named && !config.copy) else { return Ok(()) };
 
-    match source.descendant_in(written, new).await? {
+    match restored_before(written, source, wanted, new).await? {
         Some(cluster) => Err(Error::RestoredBefore { url: written.url().to_owned(), cluster }),
         None => Ok(()),
     }
@@ -71,6 +67,7 @@ pub(super) async fn note_ancestors(
     source: &Source,
     new: ClusterId,
     is_copy: bool,
+    wanted_micros: Option<u64>,
 ) -> Result<Ancestors, Error> {
     let ancestors = Ancestors::of_restore(source, is_copy).await?;
     if let Some(written) = &archives.written {
@@ -78,6 +75,7 @@ pub(super) async fn note_ancestors(
             return Err(Error::CopyInArchive(written.url().to_owned()));
         }
         ancestors.note(written, new).await?;
+        note_restore(written, new, vec![wanted_micros]).await?;
     }
     Ok(ancestors)
 }

@@ -6,3 +6,4 @@ pub(crate) mod archiving;
 pub(crate) mod beginning;
 mod copies;
 pub(crate) mod restore;
+pub(crate) mod timelines;

@@ -67,6 +67,8 @@ impl Operations {
     async fn change(&self, Replica { shard, internal, .. }: &Replica, ask: &Ask) -> (Option<Part>, usize) {
         let (ended, is_any_left) = match ask {
             Ask::Survey => (0, false),
+            // Only `berth choose` ends the hold of a replaced cluster.
+            Ask::Release if self.survey.is_replaced() => (0, true),
             Ask::Release => (0, !release(shard, internal).await),
             // The name comes from a request, so it must not add an endpoint by itself.
             Ask::End { endpoint } if !shard.machine().agenda.calls.backlogs().contains_key(endpoint) => (0, false),

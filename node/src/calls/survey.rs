@@ -8,7 +8,7 @@ use berth_shared::views::calls_view::{CallsReport, EndpointView, FailureView};
 use berth_shared::views::finding::{Code, Finding};
 
 use crate::health::messages::owned;
-use crate::shard::messaging::calls::{Endpoint, Endpoints};
+use crate::shard::messaging::calls::{Endpoint, Endpoints, Passage};
 use crate::shard::table::ShardTable;
 
 #[derive(Clone, Debug)]
@@ -24,13 +24,18 @@ impl Survey {
         for hosted in owned(&self.shard_table) {
             let machine = hosted.shard.machine();
             report.parts.push(machine.part());
-            report.held_shards += usize::from(machine.agenda.calls.is_held());
+            report.held_shards += usize::from(machine.agenda.calls.is_held() || self.is_replaced());
             names.extend(machine.agenda.calls.backlogs().keys().cloned());
         }
         // Only an earlier release may have known them.
         names.iter().for_each(|name| drop(self.endpoints.named(name)));
         report.endpoints = self.endpoints.all().iter().map(|endpoint| self.view(endpoint)).collect();
         report
+    }
+
+    /// True if all shards are held because another cluster has replaced this one. The archive has the finding for that.
+    pub(super) fn is_replaced(&self) -> bool {
+        self.endpoints.gate.get() == Passage::Held
     }
 
     /// The findings about calls that are held up.
@@ -45,7 +50,7 @@ impl Survey {
 
         let mut add =
             |code: Code, text: String| findings.push(code.finding(text + ": see /v1/calls on its admin port"));
-        if held_shards > 0 && !endpoints.is_empty() {
+        if held_shards > 0 && !endpoints.is_empty() && !self.is_replaced() {
             let held: usize = endpoints.iter().map(|endpoint| endpoint.held).sum();
             let code = if held > 0 { Code::CallsHeld } else { Code::CallsPaused };
             add(code, format!("it sends no calls after a restore until `berth calls release`, and {held} are held"));
@@ -97,7 +102,8 @@ impl Survey {
     }
 
     fn view(&self, endpoint: &Endpoint) -> EndpointView {
-        view(&self.shard_table, endpoint, self.seams.clock.wall_micros())
+        let view = view(&self.shard_table, endpoint, self.seams.clock.wall_micros());
+        EndpointView { held: if self.is_replaced() { view.pending } else { view.held }, ..view }
     }
 }
 

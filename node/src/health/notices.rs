@@ -353,7 +353,11 @@ impl Notices {
         self.add(Code::NoRoomForReplicas, groups.snapshot_notice());
     }
 
-    pub(crate) fn of_archive(&self, lag: &Arc<Lag>) {
+    pub(crate) fn of_archive(&self, lag: &Arc<Lag>, standing: Arc<crate::archive::writer::Standing>) {
+        self.add_source(move || {
+            let code = if standing.is_rolled_back() { Code::ClusterRolledBack } else { Code::ArchiveRefused };
+            standing.conflict().map(|text| code.finding(text))
+        });
         let (of, lag) = (lag.clone(), lag.clone());
         self.add_source(move || {
             let code = if of.is_forked() { Code::ClusterRolledBack } else { Code::ArchiveUnusable };

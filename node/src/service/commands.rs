@@ -94,7 +94,7 @@ impl Service {
         // Only an owner is sure to know a deployment that has brought the kind or the command, the shard's last break, and
         // the end of its hold.
         let has_tags = execute.precondition.has_tags();
-        let held = held_groups::refusal(execute, &hosted.shard);
+        let held = held_groups::refusal(execute, &hosted.shard, &self.gate);
         let needs_owner =
             has_tags || held.is_some() || self.program.host().is_some() || self.program.newest().id.number > 0;
         if needs_owner && hosted.group.term().is_none() {

@@ -98,6 +98,8 @@ pub struct Service {
     pub program: Arc<Program>,
     pub deployments: Arc<Deployments>,
     pub shard_table: Arc<ShardTable>,
+    /// Holds the consumer groups of a cluster that was replaced.
+    pub gate: crate::shard::messaging::calls::Gate,
     pub owners: Arc<Owners>,
     pub metrics: Metrics,
     /// Writes are refused while it is at its size limit.

@@ -130,7 +130,7 @@ impl EntryMark {
 }
 
 impl Taken {
-    fn outdated(self) -> Self {
+    pub(super) fn outdated(self) -> Self {
         Self { micros: 0, permanent_micros: None, ..self }
     }
 }
@@ -159,6 +159,11 @@ impl Position {
     /// The time up to which a restore has all records of the shard; 0 if it is not known.
     pub(super) fn reached(&self) -> u64 {
         if self.reached_micros > 0 { self.reached_micros } else { self.whole_micros }
+    }
+
+    /// The shard's time up to which records may be archived.
+    pub(super) fn last_record_micros(&self) -> u64 {
+        self.reached().max(self.last_entry.map_or(0, |last| last.micros))
     }
 
     /// True if the shard needs a permanent base: it has none, or the one it has is too old or followed by too many bytes.

@@ -1,19 +1,47 @@
 //! Keeps a cluster out of an archive that belongs to another one, and notes its ancestors in any other. This precedes the first
 //! write after each start, because the archive may be switched on or changed long after a restore, and old nodes may come back.
 
+use std::sync::OnceLock;
+
+use futures_util::future::BoxFuture;
+
 use berth_node_shard::reads::restores;
 use berth_node_shard::table::Replica;
 use berth_shared::ids::ShardId;
 
-use super::{Failed, Parts, Writer};
+use super::{Failed, Parts};
 use crate::ancestors::{Ancestors, stored_rows};
-use crate::folder::{Folder, Positions};
-use crate::{Error, Location, search};
+use crate::timelines::ranking::Ranking;
+use crate::timelines::survey::{Survey, last_sign_micros};
+use crate::{Error, names, note_restore};
 
-impl Writer {
+#[derive(Debug)]
+pub(super) struct Admission {
+    parts: Parts,
+    past: OnceLock<(Ancestors, u64)>,
+}
+
+impl Admission {
+    pub(super) fn new(parts: Parts) -> Self {
+        Self { parts, past: OnceLock::new() }
+    }
+
+    /// The cluster's ancestors and the time of its restore, once it is admitted.
+    pub(super) fn past(&self) -> Option<&(Ancestors, u64)> {
+        self.past.get()
+    }
+
+    pub(super) fn can_tell(&self) -> bool {
+        self.past().is_some() || self.parts.shard_table.all().iter().any(|hosted| self.is_current(hosted))
+    }
+
     /// Fails if this cluster must not write to the archive. Returns false if no replica on this node can tell that yet.
-    pub(super) async fn is_admitted(&self) -> Result<bool, Failed> {
-        if self.ancestors.get().is_some() {
+    pub(super) fn check(&self) -> BoxFuture<'_, Result<bool, Failed>> {
+        Box::pin(self.is_admitted())
+    }
+
+    async fn is_admitted(&self) -> Result<bool, Failed> {
+        if self.past().is_some() {
             return Ok(true);
         }
 
@@ -34,15 +62,17 @@ impl Writer {
         if let Some(other) = self.overtaken_by(&ancestors, restores::last_cut_micros(&rows)).await? {
             return Err(Failed::Overtaken { url, other });
         }
-        match Box::pin(self.replaced_by()).await {
-            Ok(Some(successor)) => return Err(Failed::Replaced { url, successor }),
-            // The credentials may be limited to this cluster's folder.
-            Err(error) if !error.is_forbidden() => return Err(error.into()),
-            Ok(None) | Err(_) => {}
+        if let Some(successor) = self.replaced_by().await? {
+            return Err(Failed::Replaced { url, successor });
         }
 
         ancestors.note(archive, *cluster).await?;
-        self.ancestors.get_or_init(|| ancestors);
+        if ancestors.parent().is_some() && !archive.of_cluster(*cluster).has(names::RESTORED).await? {
+            // The restore had no archive, or was made by an earlier release. The rows do not tell whether it asked for `latest`.
+            let wanted = restores::restored_times(&rows).into_iter().map(Some).chain([None]).collect();
+            note_restore(archive, *cluster, wanted).await?;
+        }
+        self.past.get_or_init(|| (ancestors, restores::last_cut_micros(&rows)));
         Ok(true)
     }
 
@@ -66,7 +96,7 @@ impl Writer {
         for id in clusters {
             let other = archive.of_cluster(id);
             if ancestors.has_place_of(&other, &Ancestors::read(&other).await?)
-                && last_sign_micros(other).await? > restored_micros.max(parent_micros)
+                && last_sign_micros(&other).await? > restored_micros.max(parent_micros)
             {
                 return Ok(Some(id.to_string()));
             }
@@ -74,33 +104,26 @@ impl Writer {
         Ok(None)
     }
 
-    /// Finds a cluster that was restored to replace this one and has written to the archive, while this one has been silent ever
-    /// since that restore. One more write would make it the `latest`, and free it from its successor's erasures. A cluster that has
-    /// given any sign of life since the restore goes on, whichever of its nodes gave it.
+    /// Finds a successor that has no rank, because an earlier release has restored it. It counts only as long as this cluster has
+    /// been silent since that restore, so one more write would undo the replacement.
     async fn replaced_by(&self) -> Result<Option<String>, Error> {
-        let Parts { archive, cluster, .. } = &self.parts;
-        for other in search::clusters_in(archive, Some(*cluster)).await? {
-            let (id, theirs) = (other.cluster(), Ancestors::read(&other).await?);
-            if !theirs.replaces(&cluster.to_string()) {
+        let (survey, name) = (
+            Survey::for_writer(&self.parts.archive, self.parts.cluster, &Ranking::default()).await?,
+            self.parts.cluster.to_string(),
+        );
+        let Some(own) = survey.ranking.best_of(&name) else { return Ok(None) };
+        for other in survey.ranking.tips() {
+            if other.is_ranked || !other.origin.replaces.contains(&name) {
                 continue;
             }
 
-            let own = Folder::read(archive.of_cluster(*cluster)).await?;
+            let (own, theirs) = (survey.folder(own).await?, survey.folder(other).await?);
             // Positions that cannot be read may hide a later sign.
-            let has_ended = own.positions.fault.is_none() && theirs.has_ended(&own);
-            if has_ended && Folder::read(other).await?.life.is_some() {
-                return Ok(Some(id));
+            let has_ended = own.positions.fault.is_none() && Ancestors::read(&theirs.location).await?.has_ended(&own);
+            if has_ended && theirs.life.is_some() {
+                return Ok(Some(other.cluster.clone()));
             }
         }
         Ok(None)
     }
-}
-
-/// Lists the whole folder only if its positions cannot be read. The names of objects need no key.
-async fn last_sign_micros(location: Location) -> Result<u64, Error> {
-    let positions = Positions::read(&location).await?;
-    if positions.fault.is_none() {
-        return Ok(positions.heartbeat_micros());
-    }
-    Ok(Folder::read(location).await?.last_sign_micros())
 }

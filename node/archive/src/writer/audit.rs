@@ -81,11 +81,13 @@ impl Writer {
     pub(super) async fn write_cluster(&self, count: u16) -> Result<(), Failed> {
         let Parts { archive, cluster, shard_table, key_lifetime, keep, interval, .. } = &self.parts;
         self.location.prepare().await?;
-        let (stored, is_current) = match archive.of_cluster(*cluster).get_with_key::<Cluster>(names::CLUSTER).await {
-            Ok((stored, _, key)) => (stored, self.location.writes_with(key.as_ref())),
-            Err(error) if error.is_of_object() => (Cluster::default(), false),
-            Err(error) => return Err(error.into()),
-        };
+        let (stored, is_current) =
+            match archive.of_cluster(*cluster).of_timeline(self.timeline).get_with_key::<Cluster>(names::CLUSTER).await
+            {
+                Ok((stored, _, key)) => (stored, self.location.writes_with(key.as_ref())),
+                Err(error) if error.is_of_object() => (Cluster::default(), false),
+                Err(error) => return Err(error.into()),
+            };
         let hosted = shard_table.all().into_iter().map(|hosted| stored_count(Some(hosted.shard.part())));
         let count = hosted.chain([stored.count, self.described_count.load(Ordering::Relaxed)]).fold(count, u16::max);
         let has_calls = stored.has_calls || self.has_described_calls.load(Ordering::Relaxed) || self.has_had_calls();
@@ -94,7 +96,9 @@ impl Writer {
         let has_families = stored.has_families
             || self.has_described_families.load(Ordering::Relaxed)
             || self.needs_layout_of_families();
+        let has_timelines = stored.has_timelines || self.parts.has_timelines();
         let mut cluster = Cluster {
+            has_timelines,
             has_families,
             has_calls,
             has_scripts,
@@ -107,7 +111,7 @@ impl Writer {
         cluster.key_micros.insert(key_lifetime.as_micros() as u64);
         if !is_current || cluster != stored {
             // The whole folder may have vanished.
-            if let Some(ancestors) = self.ancestors.get() {
+            if let Some((ancestors, _)) = self.admission.past() {
                 ancestors.note(archive, self.parts.cluster).await?;
             }
             self.location.for_cluster(&cluster).put(names::CLUSTER, cluster, Vec::new()).await?;
@@ -115,6 +119,7 @@ impl Writer {
         self.described_count.fetch_max(count, Ordering::Relaxed);
         self.has_described_calls.fetch_or(has_calls, Ordering::Relaxed);
         self.has_described_scripts.fetch_or(has_scripts, Ordering::Relaxed);
+        self.has_described_timelines.fetch_or(has_timelines, Ordering::Relaxed);
         self.has_described_families.fetch_or(has_families, Ordering::Relaxed);
         Ok(())
     }
@@ -163,8 +168,9 @@ impl Writer {
     async fn check_bases(&self, audits: &mut Audits) -> Result<bool, Failed> {
         // Before the listing, which may miss a base that is finished meanwhile.
         let mut lacking = self.progress.bases();
-        let parts = self.location.list(names::BASES).await?;
-        audits.more_pages = (parts.len() / NAMES_PER_REQUEST) as u32;
+        let history = self.history().await?;
+        let parts = history.list(names::BASES).await?;
+        audits.more_pages = (parts.len() / NAMES_PER_REQUEST + history.ancestor_count()) as u32;
         let bases = whole_bases(parts);
         lacking.retain(|(shard, taken)| {
             let mut listed = bases.get(shard).into_iter().flatten();

@@ -51,7 +51,7 @@ impl Writer {
                 Some(hosted) => self.write_base(hosted).await,
                 None => Ok(()),
             };
-            self.parts.lag.set_base_failure(self.cause_of(&written));
+            self.parts.lag.set_base_failure(self.parts.cause_of(&written));
             if let Err(error) = &written {
                 tracing::warn!("a base is not archived, and tried again: {}", in_one_line(error));
             }

@@ -26,6 +26,7 @@ impl Writer {
         if has_first_call
             || has_first_deployment
             || has_new_layout
+            || (!self.has_described_timelines.load(Ordering::Relaxed) && self.parts.has_timelines())
             || count > self.described_count.load(Ordering::Relaxed)
         {
             self.write_cluster(count).await?;

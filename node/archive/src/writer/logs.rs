@@ -60,7 +60,7 @@ impl Writer {
                 _ => {}
             }
             has_failed = round.is_err();
-            self.parts.lag.set_round_failure(self.cause_of(&round));
+            self.parts.lag.set_round_failure(self.parts.cause_of(&round));
             self.retain();
             if has_failed {
                 // The folder may be gone when the storage is back.
@@ -86,7 +86,7 @@ impl Writer {
         let Parts { seams, activity, lag, node, shard_table, .. } = &self.parts;
         self.look();
         // Bases wait for this too, because they are taken only of shards that a round has taken over.
-        if !self.is_admitted().await? {
+        if !self.admission.check().await? {
             return Ok(());
         }
         if self.take_over(rounds).await? {
@@ -162,14 +162,17 @@ impl Writer {
             rounds.has_resumed = true;
         }
         let furthest = Positions::read(&self.location).await?.furthest();
+        let cut = self.history().await?.last_cut();
         for shard in new {
             let position = furthest.get(&shard).copied();
+            // The inherited entries must be the shard's own, even if it cannot continue them because the key has changed.
+            if let Some(archived) = position.or_else(|| cut?.ends.get(&shard.0).copied())
+                && let Some(hosted) = self.parts.shard_table.get(shard)
+                && !self.can_continue(&hosted, archived).await?
+            {
+                continue;
+            }
             if let Some(position) = position {
-                if let Some(hosted) = self.parts.shard_table.get(shard)
-                    && !self.can_continue(&hosted, position).await?
-                {
-                    continue;
-                }
                 self.parts.lag.read(shard, position.whole_micros.max(position.base.map_or(0, |base| base.micros)));
             }
             let new = self.parts.shard_table.get(shard).filter(|_| self.progress.get(shard).is_none());

@@ -6,21 +6,24 @@ mod audit;
 mod bases;
 mod forks;
 mod halves;
+mod keeper;
 mod logs;
 mod rivals;
+mod running;
+mod standing;
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU16};
-use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
-use tokio_util::sync::CancellationToken;
+use tokio::sync::OnceCell;
 
 use berth_node_shard::table::{Replica, ShardTable};
 use berth_node_storage::journal::{Entry, Journal, Payload};
 use berth_node_storage::record::SystemRecord;
 use berth_node_storage::store::{self, Store};
+use berth_shared::cluster_version::{ClusterVersion, Committed};
 use berth_shared::ids::{ClusterId, NodeId, ShardId};
 use berth_shared::process::cause::in_one_line;
 use berth_shared::seam::Seams;
@@ -28,8 +31,15 @@ use berth_shared::seam::Seams;
 use super::erasures::Erasures;
 use super::index::{Mentions, Unindexed};
 use super::positions::Progress;
-use super::{Activity, Ancestors, Cause, Error, Lag, Location, maintain, names};
+use super::timelines::TimelineId;
+use super::timelines::ranking::Ranking;
+use super::timelines::survey::Survey;
+use super::{Activity, Cause, Error, Lag, Location, maintenance, names};
+use admission::Admission;
+pub use keeper::{Record, Register};
 use logs::Rounds;
+pub use running::{Unarchived, run};
+pub use standing::Standing;
 
 /// Size at which an object is closed, before compression.
 const OBJECT_BYTES: usize = 16 << 20;
@@ -37,15 +47,13 @@ const OBJECT_BYTES: usize = 16 << 20;
 const LOOK_INTERVAL: Duration = Duration::from_millis(250);
 /// More new entries than this count as writes without being read.
 const QUIET_ENTRIES_MAX: u64 = 2;
-/// Time limit of the last round.
-const LAST_ROUND_MAX: Duration = Duration::from_secs(10);
 /// Interval between two runs of the maintenance …
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(3600);
 /// … and the time before the first one, or after one that has failed.
 const MAINTENANCE_PAUSE: Duration = Duration::from_secs(60);
 
-/// What a [`Writer`] works with.
-#[derive(Debug)]
+/// What the writer works with.
+#[derive(Clone, Debug)]
 pub struct Parts {
     pub archive: Location,
     pub cluster: ClusterId,
@@ -55,6 +63,9 @@ pub struct Parts {
     pub shard_table: Arc<ShardTable>,
     pub lag: Arc<Lag>,
     pub activity: Arc<Activity>,
+    pub standing: Arc<Standing>,
+    pub register: Arc<dyn Register>,
+    pub version: Committed,
     /// How long idempotency keys of clients are kept.
     pub key_lifetime: Duration,
     pub interval: Duration,
@@ -63,14 +74,17 @@ pub struct Parts {
     pub seams: Seams,
 }
 
+/// Writes to one timeline.
 #[derive(Debug)]
-pub struct Writer {
+struct Writer {
     parts: Parts,
-    /// The cluster's folder, with the current key only. So each key has whole bases and logs of its own, and earlier keys can be
+    timeline: TimelineId,
+    /// The timeline's folder, with the current key only. So each key has whole bases and logs of its own, and earlier keys can be
     /// given up.
     location: Location,
-    /// Set once it is known that this cluster may write to the archive.
-    ancestors: OnceLock<Ancestors>,
+    /// The same folder with the objects that it inherits. It is only read.
+    history: OnceCell<Location>,
+    admission: Arc<Admission>,
     progress: Progress,
     unindexed: Mutex<Unindexed>,
     /// The count that the object `cluster` had when this node last looked.
@@ -78,17 +92,7 @@ pub struct Writer {
     has_described_calls: AtomicBool,
     has_described_scripts: AtomicBool,
     has_described_families: AtomicBool,
-}
-
-/// The last round has failed.
-#[derive(Debug, thiserror::Error)]
-#[error(
-    "the node has stopped, but the archive may lack the last writes of {shards} of its shards: {why}. They are on its disk, and \
-     stay unarchived until the shards have an owner that can write to an archive"
-)]
-pub struct Unarchived {
-    shards: usize,
-    why: String,
+    has_described_timelines: AtomicBool,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -105,6 +109,10 @@ enum Failed {
          archive.url to keep the present data and repeat the erasures"
     )]
     Forked(ShardId),
+    #[error("{0}")]
+    Conflict(String),
+    #[error("the leader of the system shard has not opened a timeline in the archive yet")]
+    NoTimeline,
     #[error(
         "this cluster is a copy, so it never writes to {url}, where the cluster {original} is archived. Give it another archive.url \
          or none, also if it has replaced its original"
@@ -124,50 +132,48 @@ enum Failed {
 }
 
 impl Writer {
-    pub fn new(parts: Parts) -> Self {
-        let location = parts.archive.of_cluster(parts.cluster).without_old_keys();
+    fn new(parts: Parts, admission: Arc<Admission>, timeline: TimelineId) -> Self {
+        let location = parts.archive.of_cluster(parts.cluster).of_timeline(timeline).without_old_keys();
         Self {
             parts,
+            timeline,
             location,
-            ancestors: OnceLock::new(),
+            history: OnceCell::new(),
+            admission,
             progress: Progress::default(),
             unindexed: Mutex::default(),
             described_count: AtomicU16::new(0),
             has_described_calls: AtomicBool::new(false),
             has_described_scripts: AtomicBool::new(false),
             has_described_families: AtomicBool::new(false),
+            has_described_timelines: AtomicBool::new(false),
         }
     }
 
-    /// Archives until `stop`, and then once more.
-    pub fn run(self, stop: CancellationToken) -> BoxFuture<'static, Result<(), Unarchived>> {
-        Box::pin(self.write_until(stop))
+    /// Archives until it is dropped.
+    async fn work(&self, rounds: &mut Rounds) {
+        tokio::join!(self.watch(), self.write_logs(rounds), self.write_bases(), self.maintain(), self.watch_rivals());
     }
 
-    async fn write_until(self, stop: CancellationToken) -> Result<(), Unarchived> {
-        let mut rounds = Rounds::default();
-        let work = async {
-            tokio::join!(
-                self.watch(),
-                self.write_logs(&mut rounds),
-                self.write_bases(),
-                self.maintain(),
-                self.watch_rivals()
-            )
-        };
-        stop.run_until_cancelled(Box::pin(work)).await;
-        let why = match self.parts.seams.spawner.timeout(LAST_ROUND_MAX, self.last_round(&mut rounds)).await {
-            Some(Ok(())) => return Ok(()),
-            Some(Err(error)) => in_one_line(&error),
-            None => format!("the storage did not take them within {} s", LAST_ROUND_MAX.as_secs()),
-        };
-        let shards = self.duties().iter().filter(|hosted| !self.is_archived(hosted)).count();
-        if shards == 0 { Ok(()) } else { Err(Unarchived { shards, why }) }
+    async fn history(&self) -> Result<&Location, Error> {
+        self.history.get_or_try_init(|| Box::pin(self.read_history())).await
+    }
+
+    async fn read_history(&self) -> Result<Location, Error> {
+        if self.timeline == TimelineId::FIRST {
+            return Ok(self.location.clone());
+        }
+
+        let survey = Survey::of_cluster(&self.location.cluster_folder()).await?;
+        match survey.ranking.get(&self.location.cluster(), self.timeline) {
+            Some(own) => survey.history(own).await,
+            None => Ok(self.location.clone()),
+        }
     }
 
     async fn last_round(&self, rounds: &mut Rounds) -> Result<(), Failed> {
         let duties = self.duties();
-        if !self.is_admitted().await? {
+        if !self.admission.check().await? {
             return Ok(());
         }
         self.round(rounds, true).await?;
@@ -286,36 +292,56 @@ impl Writer {
 
     /// Maintains the archive, as long as this node leads the system shard.
     async fn maintain(&self) {
-        let Parts { archive, cluster, keep, seams: Seams { clock, spawner, .. }, .. } = &self.parts;
-        let mut last = None;
+        let Seams { clock, spawner, .. } = &self.parts.seams;
+        let mut next = clock.now();
         loop {
             spawner.sleep(MAINTENANCE_PAUSE).await;
             let now = clock.now();
-            let is_due = self.leads() && last.is_none_or(|last| now.since(last) >= MAINTENANCE_INTERVAL);
-            // The folder of a cluster that was replaced is maintained by its successor.
-            if is_due && Box::pin(self.is_admitted()).await.is_ok() {
-                match maintain(archive, *cluster, clock.wall_micros(), *keep).await {
-                    Ok(()) => last = Some(now),
+            if self.parts.leads() && now >= next && self.admission.check().await.is_ok() {
+                match Box::pin(self.maintain_once()).await {
+                    Ok(pause) => next = now + pause,
                     Err(error) => tracing::warn!("old or erased data stays in the archive: {}", in_one_line(&error)),
                 }
             }
         }
     }
 
+    /// Returns the time until the next run.
+    async fn maintain_once(&self) -> Result<Duration, Error> {
+        let Parts { archive, cluster, keep, seams, .. } = &self.parts;
+        let survey = Survey::for_writer(archive, *cluster, &Ranking::default()).await?;
+        let Some(own) = survey.ranking.get(&cluster.to_string(), self.timeline) else { return Ok(Duration::ZERO) };
+
+        let now_micros = seams.clock.wall_micros();
+        let wait = Duration::from_micros(own.origin.maintains_micros.saturating_sub(now_micros));
+        // A longer wait comes from a clock that was wrong.
+        if !wait.is_zero() && wait < 2 * MAINTENANCE_INTERVAL {
+            return Ok(wait);
+        }
+        maintenance::run(&survey, own, now_micros, *keep).await?;
+        Ok(MAINTENANCE_INTERVAL)
+    }
+}
+
+impl Parts {
     /// `None` after a success, and for a fork, which has a finding of its own.
     fn cause_of(&self, result: &Result<(), Failed>) -> Option<Cause> {
         match result.as_ref().err()? {
-            Failed::Archive(error) => Some(Cause::of(error, self.location.is_folder())),
-            Failed::Disk(error) if self.location.is_folder() => Some(Cause::of_folder(error)),
+            Failed::Archive(error) => Some(Cause::of(error, self.archive.is_folder())),
+            Failed::Disk(error) if self.archive.is_folder() => Some(Cause::of_folder(error)),
             Failed::Disk(_) | Failed::Store(_) => Some(Cause::Other),
             Failed::Copy { .. } => Some(Cause::Copy),
             Failed::Overtaken { .. } => Some(Cause::Overtaken),
             Failed::Replaced { .. } => Some(Cause::Replaced),
-            Failed::Forked(_) => None,
+            Failed::Forked(_) | Failed::Conflict(_) | Failed::NoTimeline => None,
         }
     }
 
+    fn has_timelines(&self) -> bool {
+        self.version.allows(ClusterVersion::TIMELINES)
+    }
+
     fn leads(&self) -> bool {
-        self.parts.shard_table.system().is_some_and(|hosted| hosted.group.term().is_some())
+        self.shard_table.system().is_some_and(|hosted| hosted.group.term().is_some())
     }
 }

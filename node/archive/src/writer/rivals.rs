@@ -1,4 +1,4 @@
-//! Looks for other clusters in the archive that would keep `latest` from restoring this one. The leader of the system shard does
+//! Looks for unrelated or unranked clusters that would keep `latest` from restoring this one. The leader of the system shard does
 //! that, and reports a high lag while there is one.
 
 use std::collections::BTreeMap;
@@ -8,7 +8,8 @@ use berth_shared::ids::ClusterId;
 use berth_shared::process::cause::in_one_line;
 
 use super::{MAINTENANCE_PAUSE, Parts, Writer};
-use crate::folder::Positions;
+use crate::timelines::ranking::{Ranking, Verdict};
+use crate::timelines::survey::{self, Survey};
 use crate::{Error, search};
 
 /// Interval between listings of the clusters. Those that are known are checked for signs of life at every sixth.
@@ -24,16 +25,27 @@ impl Writer {
         let (mut harmless, mut listings) = (Heartbeats::new(), 0);
         loop {
             seams.spawner.sleep(MAINTENANCE_PAUSE).await;
-            if !self.leads() {
+            if !self.parts.leads() {
                 lag.set_obstacle(None);
                 continue;
             }
-            if let Err(error) = self.look_for_rivals(&mut harmless, listings % LISTINGS_PER_CHECK == 0).await {
+            if let Err(error) = Box::pin(self.look_for_rivals(&mut harmless, listings % LISTINGS_PER_CHECK == 0)).await
+            {
                 tracing::debug!("other clusters in the archive cannot be read: {}", in_one_line(&error));
             }
             listings += 1;
             seams.spawner.sleep(INTERVAL.saturating_sub(MAINTENANCE_PAUSE)).await;
         }
+    }
+
+    async fn obstacle(&self) -> Result<Option<String>, Error> {
+        let Parts { archive, cluster, .. } = &self.parts;
+        let (survey, name) = (Survey::for_writer(archive, *cluster, &Ranking::default()).await?, cluster.to_string());
+        // The keeper reports what ranks decide.
+        if survey.ranking.get(&name, self.timeline).is_some_and(|own| survey.ranking.verdict(own) != Verdict::Leading) {
+            return Ok(None);
+        }
+        search::obstacle(&survey, &name).await
     }
 
     /// Reading whole folders takes many requests, so that is left out while their heartbeats are those that were `harmless`.
@@ -43,12 +55,12 @@ impl Writer {
         for id in archive.clusters().await?.into_iter().filter(|id| id != cluster) {
             let micros = match harmless.get(&id).filter(|_| !checks_known) {
                 Some(known) => *known,
-                None => Positions::read(&archive.of_cluster(id)).await?.heartbeat_micros(),
+                None => survey::last_sign_micros(&archive.of_cluster(id)).await?,
             };
             heartbeats.insert(id, micros);
         }
         let is_known = heartbeats.is_empty() || heartbeats == *harmless;
-        let obstacle = if is_known { None } else { search::obstacle(archive, *cluster).await? };
+        let obstacle = if is_known { None } else { self.obstacle().await? };
         obstacle.iter().for_each(|obstacle| tracing::error!("{obstacle}"));
         *harmless = if obstacle.is_none() { heartbeats } else { Heartbeats::new() };
         lag.set_obstacle(obstacle);

@@ -149,6 +149,8 @@ pub struct ArchiveGossip {
     pub whole_micros: u64,
     /// What it restores as a founder of the cluster (`backup/beginning.rs`); empty if nothing.
     pub beginning: String,
+    /// The timeline that the cluster writes to, as the archive's `Standing` has it; empty if the node knows none.
+    pub timeline: String,
 }
 
 /// A member of the cluster, as known by this node.

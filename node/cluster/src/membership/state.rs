@@ -28,6 +28,7 @@
 //! | `deployment` | number and time of the highest deployment known to the node, separated by a space; missing if there is none |
 //! | `system` | the term in which the node leads the system shard, or empty |
 //! | `archive.writes`, `archive.whole`, `archive.beginning` | `yes`, a time and a text, or empty: see [`ArchiveGossip`]; missing in release 0.1.0 |
+//! | `archive.timeline` | a text: see [`ArchiveGossip`]; missing if it is empty |
 //! | `planned` | number of shards in its newest plan if that is a doubled one, else empty; missing in facts of earlier releases |
 //! | `split` | shards per node and bytes per shard, separated by a space, if the node wants automatic splits, else empty; missing in facts of earlier releases |
 //! | `split.load` | `yes` if the node also wants splits that relieve the busiest nodes, else empty; missing in facts of earlier releases |
@@ -66,7 +67,7 @@ const PARTS: u16 = 16;
 /// Encodes facts. No name goes away while a node runs.
 pub(super) fn write(facts: &GossipState) -> Vec<(String, String)> {
     let Load { cpu_percent, resident_bytes, requests_per_second } = facts.load;
-    let ArchiveGossip { writes, whole_micros, beginning } = &facts.archive;
+    let ArchiveGossip { writes, whole_micros, beginning, timeline } = &facts.archive;
     let SplitGossip { counts, planned, thresholds, stored_bytes } = &facts.splits;
     let splits_by_load = thresholds.is_some_and(|at| at.follows_load);
     let thresholds = thresholds.map(|at| format!("{} {}", at.shards_per_node, at.shard_bytes));
@@ -101,6 +102,9 @@ pub(super) fn write(facts: &GossipState) -> Vec<(String, String)> {
     ];
     texts.extend(facts.region.clone().map(|region| ("region".to_owned(), region)));
     texts.extend(facts.deployment.map(|id| ("deployment".to_owned(), format!("{} {}", id.number, id.time_micros))));
+    if !timeline.is_empty() {
+        texts.push(("archive.timeline".to_owned(), timeline.clone()));
+    }
     if !facts.preferred_regions.is_empty() {
         texts.push(("preferred".to_owned(), facts.preferred_regions.join(",")));
     }
@@ -140,7 +144,7 @@ pub(super) fn read<'a>(texts: impl Iterator<Item = (&'a str, &'a str)>) -> Optio
         None => None,
     };
     let feeders = texts.get("feeders").filter(|text| is_plain(text, FEEDERS_BYTES_MAX));
-    let beginning = texts.get("archive.beginning").filter(|text| is_plain(text, BEGINNING_BYTES_MAX));
+    let long_text = |name: &str| texts.get(name).copied().filter(|text| is_plain(text, BEGINNING_BYTES_MAX));
     Some(GossipState {
         address: texts.get("address").filter(|text| is_address(text))?.to_string(),
         zone: Some(word("zone")?).filter(|zone| !zone.is_empty()).map(str::to_owned),
@@ -175,7 +179,8 @@ pub(super) fn read<'a>(texts: impl Iterator<Item = (&'a str, &'a str)>) -> Optio
         archive: ArchiveGossip {
             writes: word("archive.writes") == Some("yes"),
             whole_micros: word("archive.whole").and_then(|micros| micros.parse().ok()).unwrap_or(0),
-            beginning: beginning.copied().unwrap_or_default().to_owned(),
+            beginning: long_text("archive.beginning").unwrap_or_default().to_owned(),
+            timeline: long_text("archive.timeline").unwrap_or_default().to_owned(),
         },
         splits: SplitGossip {
             counts,
@@ -350,7 +355,12 @@ mod tests {
             },
             led,
             system: None,
-            archive: ArchiveGossip { writes: true, whole_micros: 15, beginning: "b".to_owned() },
+            archive: ArchiveGossip {
+                writes: true,
+                whole_micros: 15,
+                beginning: "b".to_owned(),
+                timeline: "t".to_owned(),
+            },
         }
     }
 
@@ -392,6 +402,7 @@ mod tests {
             ("stored", "1200"),
             ("region", "eu"),
             ("deployment", "3 17"),
+            ("archive.timeline", "t"),
             ("preferred", "us,eu"),
             ("led.0", "AwAGAAAHAQ"),
             ("led.1", "AQEC"),

@@ -43,6 +43,9 @@ pub(super) enum Body<'a> {
     Restore {
         plan: &'a Plan,
     },
+    Record {
+        timelines: &'a super::Timelines,
+    },
     Raise {
         version: u16,
     },

@@ -15,6 +15,7 @@ pub(super) mod pair;
 mod retention;
 #[cfg(test)]
 mod tests;
+mod timelines;
 mod version;
 
 use berth_shared::key::EntityKey;
@@ -30,6 +31,7 @@ pub use ask::{adopt, initialise, restore};
 pub use follow::{applied_plan, first_plan, follow, stored_shards};
 pub use founding::{Founding, Settings};
 pub use retention::remove_old_plans;
+pub use timelines::{Timelines, applied_timelines, record_timelines};
 pub use version::{applied_version, raise_version};
 
 /// Id of the plan's entity.
@@ -192,7 +194,7 @@ impl Rejection for Refusal {
 
 /// Registry of the system shard, without the users' kinds.
 pub fn registry() -> Result<Registry, registry::Error> {
-    Registry::new().add(Cluster)?.add(version::Version)
+    Registry::new().add(Cluster)?.add(version::Version)?.add(timelines::Archive)
 }
 
 /// Key of the plan's entity.

@@ -34,6 +34,11 @@ pub fn last_cut_micros(rows: &[(Bytes, Bytes)]) -> u64 {
     wall_times(rows).max().unwrap_or(0)
 }
 
+/// The times to which the ancestors were restored.
+pub fn restored_times(rows: &[(Bytes, Bytes)]) -> BTreeSet<u64> {
+    rows.iter().filter_map(|(key, row)| RestorePoint::decode(key, row)).map(|point| point.restored_micros).collect()
+}
+
 fn wall_times(rows: &[(Bytes, Bytes)]) -> impl Iterator<Item = u64> {
     rows.iter().filter_map(|(key, row)| survival::decode(key, row)).map(|(wall_micros, _)| wall_micros)
 }

@@ -97,8 +97,10 @@ impl<'a> Attempting<'a> {
             };
             let until = self.seams().clock.now() + pause;
             Box::pin(self.mark()).await;
+            self.run.relay.endpoints.gate.opened().await;
             spawner.sleep(until.since(self.seams().clock.now()).min(self.left())).await;
         }
+        self.run.relay.endpoints.gate.opened().await;
         let _turn = self.run.expiring.acquire().await;
         Box::pin(self.expire(&endpoint)).await;
     }

@@ -16,10 +16,10 @@ use berth_shared::part::Part;
 use berth_shared::seam::{BootInstant, Seams};
 use berth_shared::telemetry::{Counter, Gauge, Histogram, Metrics};
 
-use super::CallTransport;
 use super::pace::{PAUSE_MAX, Pace};
 use super::sharing::{Demand, Others, WHOLE};
 use super::turnstile::Turnstile;
+use super::{CallTransport, Gate};
 use crate::metrics::Counts;
 
 /// Interval at which a waiting attempt checks whether the node's part of a limit has grown.
@@ -48,6 +48,7 @@ pub struct Settings {
 
 #[derive(Debug)]
 pub struct Endpoints {
+    pub gate: Gate,
     /// Bounded by the names in the configuration and in the kinds of this and earlier releases.
     known: Mutex<BTreeMap<String, Arc<Endpoint>>>,
     /// The hashes of the shards that this node owns, as a part of [`WHOLE`].
@@ -108,6 +109,7 @@ pub(super) struct Share<'a>(&'a AtomicU64, u64);
 impl Endpoints {
     pub fn new(configured: impl IntoIterator<Item = (String, Settings)>, page: &Metrics, seams: &Seams) -> Self {
         let endpoints = Self {
+            gate: Gate::default(),
             known: Mutex::default(),
             share: Arc::default(),
             has_told_hold: AtomicBool::new(false),

@@ -2,6 +2,7 @@
 
 mod attempting;
 mod endpoints;
+mod gate;
 mod judging;
 mod operating;
 mod pace;
@@ -20,6 +21,7 @@ use berth_shared::telemetry::{RequestSpan, TraceContext};
 use crate::state::agenda::Request;
 
 pub use endpoints::{Endpoint, Endpoints, Settings};
+pub use gate::{Gate, Passage};
 pub use operating::{end_calls, release};
 pub use relay::CallRelay;
 
