@@ -37,7 +37,7 @@ where
     }
 }
 
-fn is_of_berth(target: &str) -> bool {
+pub(super) fn is_of_berth(target: &str) -> bool {
     let name = target.split("::").next().unwrap_or(target);
     matches!(name, "berth" | "berth_shared" | "berth_node") || name.starts_with("berth_node_")
 }

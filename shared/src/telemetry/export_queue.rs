@@ -12,8 +12,10 @@ use opentelemetry_sdk::error::OTelSdkResult;
 use opentelemetry_sdk::logs::{self, BatchLogProcessor, LogBatch, LogExporter, LogProcessor, SdkLogRecord};
 use opentelemetry_sdk::trace::{self, BatchSpanProcessor, SpanData, SpanExporter, SpanProcessor};
 
+use super::entity_names::is_of_berth;
 use super::exporter::{Exporter, LogLine};
 use super::{AUDIT, Loss};
+use crate::{kind_log, running};
 
 /// The entrance of a batch processor.
 #[derive(Debug)]
@@ -84,6 +86,7 @@ impl SpanProcessor for ExportQueue<BatchSpanProcessor> {
 impl LogProcessor for ExportQueue<BatchLogProcessor> {
     fn emit(&self, line: &mut SdkLogRecord, scope: &InstrumentationScope) {
         if self.admit(loss_of(line)) {
+            name_entity(line);
             join_named_trace(line);
             self.processor.emit(line, scope);
         }
@@ -118,6 +121,18 @@ fn loss_of(line: &SdkLogRecord) -> Loss {
     if line.target().is_some_and(|target| target == AUDIT) { Loss::Audit } else { Loss::Lines }
 }
 
+/// Gives the line of a kind in Rust the fields that it has in the log.
+fn name_entity(line: &mut SdkLogRecord) {
+    let is_of_kind = line.target().is_some_and(|target| !is_of_berth(target));
+    let Some(entity) = running::current().filter(|_| is_of_kind) else { return };
+    line.add_attribute("entity.kind", entity.kind().to_owned());
+    line.add_attribute("entity.id", entity.id().to_owned());
+
+    let Some(occasion) = kind_log::occasion() else { return };
+    line.add_attribute("command", occasion.command);
+    line.add_attributes(occasion.trace_id.map(|id| ("trace_id", format!("{id:032x}"))));
+}
+
 /// Many lines are written outside their span, and name it in the fields `trace_id` and `span_id`.
 fn join_named_trace(line: &mut SdkLogRecord) {
     let Some(trace_id) = field(line, "trace_id").and_then(|text| TraceId::from_hex(text).ok()) else { return };
@@ -132,4 +147,23 @@ fn field<'a>(line: &'a SdkLogRecord, name: &str) -> Option<&'a str> {
         AnyValue::String(text) if key.as_str() == name => Some(text.as_str()),
         _ => None,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use opentelemetry::logs::{Logger, LoggerProvider};
+
+    use super::*;
+    use crate::key::EntityKey;
+
+    #[test]
+    fn exported_lines_of_kinds_name_their_entity() {
+        let logger = logs::SdkLoggerProvider::builder().build().logger("test");
+        for (target, id) in [("shop", Some("7")), ("berth_node_shard", None)] {
+            let mut line = logger.create_log_record();
+            line.set_target(target);
+            running::within(&EntityKey::new("cart", "7").unwrap(), || name_entity(&mut line));
+            assert_eq!(field(&line, "entity.id"), id);
+        }
+    }
 }
