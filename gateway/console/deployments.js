@@ -15,7 +15,7 @@ import { attempt } from "./poll.js";
  * @property {string | null} message
  * @property {number | null} restores
  * @property {string[]} migratedSince
- * @typedef {{ kind: string | null, text: string, warning: boolean }} Change
+ * @typedef {{ kind: string | null, text: string, warning: boolean, accept: string | null }} Change
  * @typedef {{ tone: "good" | "warn", lines: string[] }} Outcome
  */
 
@@ -36,10 +36,17 @@ export function deploymentHistory(signal, mayRollBack, draw) {
 
   /** @param {number} number */
   async function rollBack(number) {
-    if (isBusy || !(await confirmRollback(number))) return;
+    if (isBusy) return;
+    const { data, error } = await attempt(rollback(number, "GET"));
+    const warnings = data?.changes.filter(({ warning }) => warning) ?? [];
+    const accepted = warnings.flatMap(({ accept }) => accept ?? []);
+    // A second click may have opened the dialog meanwhile.
+    if (signal.aborted || document.querySelector("dialog[open]")) return;
+    if (data && !(await confirmRollback(number, warnings))) return;
+
     isBusy = true;
     draw();
-    outcome = await send(number);
+    outcome = data ? await send(number, accepted) : { tone: "warn", lines: [`Nothing was changed. ${explain(error)}`] };
     isBusy = false;
     draw();
     document.getElementById("rolled-back")?.focus();
@@ -85,15 +92,30 @@ export function deploymentHistory(signal, mayRollBack, draw) {
 }
 
 /**
+ * A GET only tells what would change.
  * @param {number} number
+ * @param {"GET" | "POST"} method
+ * @param {string[]} accepted
+ * @returns {Promise<{ changes: Change[] }>}
+ */
+function rollback(number, method, accepted = []) {
+  return call(`rollback/${number}?${new URLSearchParams(accepted.map((name) => ["accept", name]))}`, { method });
+}
+
+/** @param {Change} change */
+function lineOf({ kind, text }) {
+  return kind === null ? text : `${kind}: ${text}`;
+}
+
+/**
+ * @param {number} number
+ * @param {string[]} accepted
  * @returns {Promise<Outcome>}
  */
-async function send(number) {
-  const answer = /** @type {Promise<{ changes: Change[] }>} */ (call(`rollback/${number}`, { method: "POST" }));
-  const { data, error } = await attempt(answer);
+async function send(number, accepted) {
+  const { data, error } = await attempt(rollback(number, "POST", accepted));
   if (data) {
-    const warnings = data.changes.filter(({ warning }) => warning);
-    const lines = warnings.map(({ kind, text }) => (kind === null ? text : `${kind}: ${text}`));
+    const lines = data.changes.filter(({ warning }) => warning).map(lineOf);
     return { tone: lines.length > 0 ? "warn" : "good", lines: [`The files of deployment ${number} serve.`, ...lines] };
   }
   const isRefused = error instanceof RefusedError && error.status < 500;
@@ -101,16 +123,25 @@ async function send(number) {
   return { tone: "warn", lines: [`${what} ${explain(error)}`] };
 }
 
-/** @param {number} number */
-function confirmRollback(number) {
+/**
+ * @param {number} number
+ * @param {Change[]} warnings
+ */
+function confirmRollback(number, warnings) {
+  const lines = warnings.map((change) =>
+    h("li", null, change.accept ? h("strong", null, "Removes data for good: ") : null, verbatim(lineOf(change))),
+  );
+  const action = warnings.some(({ accept }) => accept) ? "Accept the loss and roll back" : "Roll back";
+
   return dialog(`Roll back to deployment ${number}?`, (draw, close) => {
     draw(
-      h("p", null, "Its files become a new deployment. Later kinds and commands go away. No entity is changed."),
+      h("p", null, "Its files become a new deployment. Later kinds and commands go away."),
+      h("ul", null, lines),
       h(
         "div.actions",
         null,
         h("button", { type: "button", autofocus: true, onclick: () => close("") }, "Cancel"),
-        h("button.danger", { type: "button", onclick: () => close("yes") }, "Roll back"),
+        h("button.danger", { type: "button", onclick: () => close("yes") }, action),
       ),
     );
   });

@@ -21,6 +21,7 @@ use berth_shared::auth::{AUDIT, About, Principal, Role, Target};
 use berth_shared::net::http_port::origin::Origins;
 use berth_shared::problem::Code;
 use berth_shared::telemetry::Traceparent;
+use berth_shared::views::release_view::Proposal;
 use berth_shared::views::{calls_view, undeletion_view};
 use bytes::Bytes;
 use http::header::{self, HeaderName, HeaderValue};
@@ -248,13 +249,21 @@ impl Console {
         Ok(json(&Box::pin(view).await?))
     }
 
+    /// A `GET` only tells what would change. Each `accept` in the query consents to one of those changes.
     async fn roll_back(&self, number: &str, parts: &Parts) -> Result<Response<Body>, Problem> {
-        if parts.method != Method::POST {
-            return Err(Problem::method_not_allowed("POST", "a deployment is brought back with POST"));
+        if !matches!(parts.method, Method::GET | Method::POST) {
+            return Err(Problem::method_not_allowed("GET, POST", "a deployment is brought back with POST"));
         }
-        let operator = self.access.require(Right::Messages, parts).await?;
-        audit(&operator, parts);
-        Ok(json(&Box::pin(self.deployments.roll_back(deployments::number(number)?, &operator.name)).await?))
+        let (operator, dry_run) = (self.access.require(Right::Messages, parts).await?, parts.method == Method::GET);
+        if !dry_run {
+            audit(&operator, parts);
+        }
+
+        let mut proposal = Proposal { dry_run, ..Proposal::default() };
+        for name in parts.uri.query().unwrap_or_default().split('&').filter_map(|pair| pair.strip_prefix("accept=")) {
+            proposal.accept.push(decode(name)?.to_string());
+        }
+        Ok(json(&Box::pin(self.deployments.roll_back(deployments::number(number)?, proposal, &operator.name)).await?))
     }
 
     /// Adds, drains, kills or starts a node of a one-process cluster.

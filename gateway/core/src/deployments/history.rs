@@ -28,10 +28,15 @@ impl Deployments {
         }
     }
 
-    /// Deploys the modules of a kept deployment again.
-    pub(crate) async fn roll_back(&self, number: u64, principal: &str) -> Result<DeploymentView, Problem> {
+    /// Deploys the modules of a kept deployment again, with the options of `proposal`.
+    pub(crate) async fn roll_back(
+        &self,
+        number: u64,
+        proposal: Proposal,
+        principal: &str,
+    ) -> Result<DeploymentView, Problem> {
         let modules = self.modules(number).await?;
-        Ok(self.deploy(Proposal { modules, ..Proposal::default() }, principal).await?)
+        Ok(self.deploy(Proposal { modules, ..proposal }, principal).await?)
     }
 
     async fn ask_newest(&self, ask: Ask) -> Result<Answer, Refusal> {
