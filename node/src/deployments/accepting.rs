@@ -142,6 +142,9 @@ impl Case {
         }
         if !terms.is_development {
             changes.extend(rehearse::new_access(&previous.registry, &kinds));
+            // Like `kinds`, these lack the indexes of the node's settings, which no deployment takes away.
+            let deployed = earlier.and_then(|earlier| rust.with_deployment(earlier, None).ok());
+            changes.extend(deployed.iter().flat_map(|deployed| rehearse::lost_access(deployed, &kinds)));
             changes.extend(Change::of_named_indexes(&previous.registry, &kinds, &terms));
         }
         let changes = review::judged(changes, &terms, &proposal.accept);

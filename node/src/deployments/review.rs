@@ -16,20 +16,27 @@ pub(super) fn of_commands(
         (after.lost_commands(before).collect(), after.stricter_internal_commands(before));
     let mut names: Vec<_> = lost.iter().map(|(kind, command)| format!("{kind}/{command}")).collect();
     names.extend(stricter.iter().map(|(kind, command)| format!("{kind}/{command}{BODIES}")));
+    let ignoring = after.commands_that_ignore_fields(before);
+    names.extend(ignoring.iter().map(|(kind, command)| format!("{kind}/{command}{BODIES}")));
     let is_removed = |kind: &str| after.kinds.get(kind).is_some_and(|it| it.is_removed);
     let removed: Vec<_> = before.kinds.iter().filter(|(kind, it)| !it.is_removed && is_removed(kind)).collect();
     names.extend(removed.iter().map(|(kind, _)| format!("{kind}/{ALL_BODIES}")));
     let found: Option<Vec<&Uses>> = names.iter().map(|name| uses.get(name)).collect();
     let found = found.ok_or(names)?;
     let (of_lost, rest) = found.split_at(lost.len());
-    let (of_stricter, of_removed) = rest.split_at(stricter.len());
+    let (of_stricter, rest) = rest.split_at(stricter.len());
+    let (of_ignoring, of_removed) = rest.split_at(ignoring.len());
+    let ignoring = ignoring.into_iter().zip(of_ignoring).filter_map(|((kind, command), uses)| {
+        let text = format!("the command {command} ignores fields that it had, and {}", affected(uses, "lose values")?);
+        Some(Change::to_accept(kind, &format!("commands/{command}"), text))
+    });
     let lost = lost.into_iter().zip(of_lost).map(|(command, uses)| of_lost_command(command, uses));
     let stricter =
         stricter.into_iter().zip(of_stricter).filter_map(|(command, uses)| of_stricter_command(command, uses));
     let removed = removed.into_iter().zip(of_removed).filter_map(|((kind, _), uses)| {
-        Some(Change::warning(kind, format!("its commands go away, and {}", stranded(uses)?)))
+        Some(Change::warning(kind, format!("its commands go away, and {}", affected(uses, "be parked")?)))
     });
-    Ok(lost.chain(stricter).chain(removed).collect())
+    Ok(lost.chain(stricter).chain(ignoring).chain(removed).collect())
 }
 
 fn of_lost_command((kind, command): (&str, &str), Uses { count, example, is_partial }: &Uses) -> Change {
@@ -49,17 +56,18 @@ fn of_lost_command((kind, command): (&str, &str), Uses { count, example, is_part
 
 /// `None` if nothing waits for the command.
 fn of_stricter_command((kind, command): (&str, &str), uses: &Uses) -> Option<Change> {
-    let text = format!("the command {command} refuses bodies that it took before, and {}", stranded(uses)?);
+    let text =
+        format!("the command {command} refuses bodies that it took before, and {}", affected(uses, "be parked")?);
     Some(Change::to_accept(kind, &format!("commands/{command}"), text))
 }
 
-/// The clause about the results and messages that may be parked; `None` if there are none.
-fn stranded(Uses { count, example, is_partial }: &Uses) -> Option<String> {
+/// The clause about the results and messages that may have this fate; `None` if there are none.
+fn affected(Uses { count, example, is_partial }: &Uses, fate: &str) -> Option<String> {
     let least = if *is_partial { "at least " } else { "" };
     Some(match (example.as_deref().map(str::escape_debug), count) {
-        (Some(entity), 1) => format!("a pending result or message for {entity} may be parked"),
+        (Some(entity), 1) => format!("a pending result or message for {entity} may {fate}"),
         (Some(entity), _) => {
-            format!("{least}{count} pending results or messages may be parked, such as one for {entity}")
+            format!("{least}{count} pending results or messages may {fate}, such as one for {entity}")
         }
         (None, _) if *is_partial => "not all calls and messages could be searched".to_owned(),
         (None, _) => return None,

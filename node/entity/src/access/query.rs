@@ -87,7 +87,7 @@ impl Access {
     }
 
     /// True if the field of an index is a shown field, or lies below one.
-    fn shows(&self, field: &str) -> bool {
+    pub fn shows(&self, field: &str) -> bool {
         let path = FieldPath::parse(field);
         index::is_built_in(field) || self.names.state.iter().any(|shown| path.is_within(&FieldPath::literal(shown)))
     }

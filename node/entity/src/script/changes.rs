@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use serde_json::{Map, Value};
 
+use super::bodies::{ignored_fields, may_be_refused};
 use super::manifest::Kept;
 use super::newer::{self, Field};
 use super::{Definition, Failure, Manifest, Migrate, Modules, Origins, Terms, field_types, widening};
@@ -96,6 +97,16 @@ impl Manifest {
         })
     }
 
+    /// The commands of `previous` that now ignore a field which they had, each with its kind.
+    pub fn commands_that_ignore_fields<'a>(&'a self, previous: &'a Self) -> Vec<(&'a str, &'a str)> {
+        let mut all = Vec::new();
+        for (kind, before) in &previous.kinds {
+            let Some(after) = self.kinds.get(kind) else { continue };
+            all.extend(ignored_by_command(before, after).into_iter().map(|(command, _)| (kind.as_str(), command)));
+        }
+        all
+    }
+
     /// The internal commands of `previous` that may now refuse a body which they took, each with its kind.
     pub fn stricter_internal_commands<'a>(&'a self, previous: &'a Self) -> Vec<(&'a str, &'a str)> {
         let mut all = Vec::new();
@@ -103,7 +114,7 @@ impl Manifest {
             let Some(after) = self.kinds.get(kind).filter(|after| !after.is_removed) else { continue };
             let is_stricter = |name: &&String| {
                 let schemas = before.commands.get(*name).zip(after.commands.get(*name));
-                schemas.is_some_and(|(old, new)| old != new && widening::check(old, new).is_err())
+                schemas.is_some_and(|(old, new)| may_be_refused(old, new))
             };
             all.extend(before.internal.iter().filter(is_stricter).map(|name| (kind.as_str(), name.as_str())));
         }
@@ -157,10 +168,10 @@ fn of_members(kind: &str, before: Option<&Definition>, after: &Definition, terms
     let mut changes = match (before.is_removed, after.is_removed) {
         (true, true) => return Vec::new(),
         (false, true) => {
-            return vec![Change::warning(
-                kind,
-                "the kind is removed; its entities can only be read, deleted and erased, and not by end users",
-            )];
+            let removal =
+                "the kind is removed; its entities can only be read, deleted and erased, and not by end users";
+            let pause = (before.retention != after.retention).then_some("its retention removes no more events");
+            return [removal].into_iter().chain(pause).map(|text| Change::warning(kind, text)).collect();
         }
         (true, false) => vec![Change::note(kind, "the kind is back")],
         (false, false) => notes(before, after).into_iter().map(|text| Change::note(kind, text)).collect(),
@@ -226,7 +237,7 @@ pub(super) fn of_newer_fields(kind: &str, before: &Definition, after: &Definitio
 /// The changes that only a rehearsal can judge.
 fn risks(before: &Definition, after: &Definition) -> Vec<String> {
     let is_stricter = |(name, old): &(&String, &Value)| {
-        !before.is_removed && after.commands.get(*name).is_some_and(|new| widening::check(old, new).is_err())
+        !before.is_removed && after.commands.get(*name).is_some_and(|new| may_be_refused(old, new))
     };
     let stricter = names(before.commands.iter().filter(is_stricter).map(|(name, _)| name));
     let stricter =
@@ -238,14 +249,26 @@ fn risks(before: &Definition, after: &Definition) -> Vec<String> {
     });
     let signals = names(stricter_signals(before, after));
     let signals = signals.map(|it| format!("open pages may send signals that are refused now: {it}"));
-    stricter.into_iter().chain(signals).chain(leftover).collect()
+    let ignored = ignored_by_command(before, after).into_iter().map(|(command, fields)| {
+        format!("the command {command} now ignores these fields, which clients and pending messages may still send: {fields}")
+    });
+    stricter.into_iter().chain(ignored).chain(signals).chain(leftover).collect()
+}
+
+/// The commands that accept and ignore fields which they had before, each with the list of all those fields.
+fn ignored_by_command<'a>(before: &'a Definition, after: &Definition) -> Vec<(&'a str, String)> {
+    let each = before.commands.iter().filter_map(|(name, old)| {
+        let fields = Vec::from_iter(ignored_fields(old, after.commands.get(name).filter(|new| *new != old)?));
+        (!fields.is_empty()).then(|| (name.as_str(), fields.join(", ")))
+    });
+    each.collect()
 }
 
 /// The broadcasts, and `presence`, that go away or may refuse a value which they took.
 fn stricter_signals<'a>(before: &'a Definition, after: &'a Definition) -> impl Iterator<Item = &'a str> {
     let presence = before.presence.iter().map(|old| ("presence", old, after.presence.as_ref()));
     let broadcasts = before.broadcasts.iter().map(|(name, old)| (name.as_str(), old, after.broadcasts.get(name)));
-    let is_stricter = |old, new: Option<&Value>| new.is_none_or(|new| old != new && widening::check(old, new).is_err());
+    let is_stricter = |old, new: Option<&Value>| new.is_none_or(|new| may_be_refused(old, new));
     presence.chain(broadcasts).filter(move |(_, old, new)| is_stricter(*old, *new)).map(|(name, ..)| name)
 }
 

@@ -48,6 +48,21 @@ pub(super) fn opened(schema: &Value) -> Option<Value> {
     Some(with_marked(schema, open)).filter(|opened| opened != schema)
 }
 
+/// The schema in which the objects of libraries have only their declared fields.
+pub(super) fn closed(schema: &Value) -> Value {
+    fn close(part: &mut Value) {
+        // Each part of an intersection also gets the fields of the others.
+        if part.get("allOf").is_some() {
+            return;
+        }
+        inner(part).for_each(close);
+        if let Some(keywords) = part.as_object_mut().filter(|keywords| keywords.contains_key("properties")) {
+            keywords.entry("additionalProperties").or_insert(Value::Bool(false));
+        }
+    }
+    with_marked(schema, close)
+}
+
 /// The schema as clients see it.
 pub(super) fn unmarked(schema: &Value) -> Value {
     with_marked(schema, |part| drop(part.as_object_mut().and_then(|keywords| keywords.remove("$comment"))))

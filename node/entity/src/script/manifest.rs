@@ -327,7 +327,9 @@ impl Manifest {
                      empty, and the entities stay under the old name"
                 )));
             }
-            self.kinds.entry(name.clone()).or_insert_with(|| before.clone().removed());
+            // A kind that a rollback takes away is expected back, and nobody has chosen to let its history run out.
+            let retention = before.retention.filter(|_| before.is_removed || terms.remove.contains(name));
+            self.kinds.entry(name.clone()).or_insert_with(|| Definition { retention, ..before.clone().removed() });
         }
         Ok(())
     }

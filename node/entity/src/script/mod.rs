@@ -1,6 +1,7 @@
 //! Kinds that are written in TypeScript or JavaScript. Scripts run only on the owner, in an [`Engine`] that another crate
 //! provides. Each event carries the change of state as a delta, so replicas and readers need only the [`Manifest`].
 
+mod bodies;
 mod changes;
 mod decision;
 mod defaults;
@@ -39,6 +40,7 @@ mod tests;
 mod usage;
 mod widening;
 
+pub use bodies::ignored_fields;
 pub use changes::Change;
 pub use delta::{is_splice, shown, shown_slice, state_version_of};
 pub use deployment::{Deployment, Modules, Unreadable};

@@ -1,8 +1,9 @@
 //! Compares what two releases declare about a kind. It needs no data.
 
+use berth_node_entity::script::ignored_fields;
 use berth_shared::protocol::query::{Definition, Layout, TypedField};
 
-use super::{Plan, exposure};
+use super::{Plan, exposure, losses};
 use crate::Arguments;
 use crate::findings::{Check, Finding, Findings, Level};
 use crate::outline::{Outline, names};
@@ -45,7 +46,7 @@ fn notes(before: &Outline, after: &Outline, is_script: bool) -> Vec<String> {
         let all = names(&one.description[part]);
         all.filter(|name| other.description[part].get(name).is_none()).map(str::to_owned).collect()
     };
-    let mut notes = Vec::new();
+    let mut notes = losses::of_end_users(before, after);
     // Replicas need no script to apply its events.
     for name in only_in(after, before, "events").into_iter().filter(|_| !is_script) {
         notes.push(format!(
@@ -54,6 +55,12 @@ fn notes(before: &Outline, after: &Outline, is_script: bool) -> Vec<String> {
     }
     for name in only_in(before, after, "commands") {
         notes.push(format!("clients can no longer run the command {name:?}"));
+    }
+    for name in names(&before.description["commands"]) {
+        let exception = if is_script { "" } else { ", unless that is an alias" };
+        for field in ignored_fields(&before.description["commands"][name], &after.description["commands"][name]) {
+            notes.push(format!("the command {name:?} now ignores the field {field:?}{exception}"));
+        }
     }
     for name in only_in(after, before, "commands") {
         notes.push(format!("clients with the role write can newly run the command {name:?}"));

@@ -14,7 +14,7 @@ use crate::outline::{Outline, names, own_field};
 use crate::pointer::below;
 
 /// The event that stands for hidden ones.
-const HIDDEN: &str = "berth-hidden";
+pub(super) const HIDDEN: &str = "berth-hidden";
 /// Limit on the warnings of a deployment about one kind.
 const WARNINGS_MAX: usize = 10;
 
@@ -119,30 +119,44 @@ pub(super) fn quoted(path: &Path, value: &Value) -> String {
     format!("{} has {value}", named(&pointer(path)))
 }
 
-fn new_rules(before: &Outline, after: &Outline) -> Vec<Exposure> {
+/// The actions and users of the rules in `after` that allow more than those in `before`.
+pub(super) fn further_rules<'a>(before: &Outline, after: &'a Outline) -> Vec<(&'a str, &'a str)> {
     let is_child = after.description["kind"].as_str().is_some_and(|kind| kind.contains('.'));
     let mut found = Vec::new();
     for (action, users) in &after.rules {
         let is_old =
             |users: &str| before.rules.get(action).into_iter().flatten().any(|old| covers(old, users, is_child));
-        let verb = match action.strip_prefix("run/") {
-            Some(command) => format!("run {command:?}"),
-            None if action == "signal" => "set a presence and send broadcasts".to_owned(),
-            None => action.clone(),
+        found.extend(users.iter().filter(|users| !is_old(users)).map(|users| (action.as_str(), users.as_str())));
+    }
+    found
+}
+
+pub(super) fn verb_of(action: &str) -> String {
+    match action.strip_prefix("run/") {
+        Some(command) => format!("run {command:?}"),
+        None if action == "signal" => "set a presence and send broadcasts".to_owned(),
+        None => action.to_owned(),
+    }
+}
+
+pub(super) fn who_of(users: &str) -> String {
+    let conditions = users.split('&').filter(|condition| *condition != "new");
+    let who = conditions.map(users_of).collect::<Vec<_>>().join(", if also among ");
+    if who.is_empty() { "every signed-in user".to_owned() } else { who }
+}
+
+fn new_rules(before: &Outline, after: &Outline) -> Vec<Exposure> {
+    let mut found = Vec::new();
+    for (action, users) in further_rules(before, after) {
+        let creates = users.split('&').any(|condition| condition == "new");
+        let subject = match users.split('&').find_map(own_field) {
+            _ if creates => Subject::Future,
+            Some(field) => Subject::State(FieldPath::parse(field).steps().map(name_of).collect()),
+            None => Subject::All,
         };
-        for users in users.iter().filter(|users| !is_old(users)) {
-            let creates = users.split('&').any(|condition| condition == "new");
-            let conditions = users.split('&').filter(|condition| *condition != "new");
-            let who = conditions.map(users_of).collect::<Vec<_>>().join(", if also among ");
-            let who = if who.is_empty() { "every signed-in user" } else { who.as_str() };
-            let subject = match users.split('&').find_map(own_field) {
-                _ if creates => Subject::Future,
-                Some(field) => Subject::State(FieldPath::parse(field).steps().map(name_of).collect()),
-                None => Subject::All,
-            };
-            let text = format!("{who} could newly {verb}{}", if creates { " to create an entity" } else { "" });
-            found.push(Exposure { name: format!("{action}/{users}"), text, subject });
-        }
+        let (who, verb) = (who_of(users), verb_of(action));
+        let text = format!("{who} could newly {verb}{}", if creates { " to create an entity" } else { "" });
+        found.push(Exposure { name: format!("{action}/{users}"), text, subject });
     }
     for command in after.erasing().filter(|command| before.erasing().all(|old| old != *command)) {
         let text = format!("the command {command:?} could newly erase its entity and all below it, for good");
@@ -175,7 +189,7 @@ fn users_of(condition: &str) -> String {
 }
 
 /// The highest places that the schema `after` has, and `before` lacks or restricts to known fields.
-fn new_paths(before: &Value, after: &Value) -> Vec<Path> {
+pub(super) fn new_paths(before: &Value, after: &Value) -> Vec<Path> {
     let (mut found, mut seen) = (Vec::new(), BTreeSet::new());
     let mut open = VecDeque::from([(Path::new(), Forms::new(before), Forms::new(after))]);
     // Breadth first, so that a field of a recursive type is named at its highest place.
@@ -199,7 +213,7 @@ fn name_of(step: Step<'_>) -> Option<String> {
     if let Step::Member(name) = step { Some(name.to_owned()) } else { None }
 }
 
-fn pointer(path: &Path) -> String {
+pub(super) fn pointer(path: &Path) -> String {
     path.iter().fold(String::new(), |pointer, name| below(&pointer, name.as_deref().unwrap_or("*")))
 }
 

@@ -3,6 +3,7 @@
 mod declarations;
 pub(crate) mod exposure;
 mod histories;
+pub(crate) mod losses;
 mod messages;
 mod retiring;
 mod scripts;

@@ -1,0 +1,84 @@
+//! Finds what a release takes away from the clients of a kind: rights, shown fields, events and queries. Pure.
+
+use berth_node_entity::Registry;
+use berth_node_entity::access::Access;
+use berth_node_entity::indexes::Definition;
+use berth_node_entity::script::Change;
+use berth_shared::field_path::FieldPath;
+use serde_json::Value;
+
+use super::exposure::{HIDDEN, further_rules, new_paths, pointer, verb_of, who_of};
+use crate::outline::{Outline, names};
+
+/// Warnings about the deployed kinds of `before` that clients get less of in `after`. It needs no data.
+pub fn lost_access(before: &Registry, after: &Registry) -> Vec<Change> {
+    let mut warnings = Vec::new();
+    // The removal of a whole kind has a warning of its own.
+    for new in after.iter().filter(|kind| kind.script().is_some_and(|script| !script.definition().is_removed)) {
+        let Some(old) = before.get(new.name()).filter(|kind| kind.script().is_some()) else { continue };
+        let (earlier, later) = (Outline::of(&**old, before), Outline::of(&**new, after));
+        let access = old.access().zip(new.access()).map(|(old, new)| [&**old, &**new]);
+
+        let queries = earlier.indexes.iter().filter_map(|index| of_index(index, &later.indexes, access));
+        let texts = of_end_users(&earlier, &later).into_iter().chain(queries);
+        warnings.extend(texts.map(|text| Change::warning(new.name(), text)));
+    }
+    warnings
+}
+
+/// The rights, fields and events that end users lose.
+pub(super) fn of_end_users(before: &Outline, after: &Outline) -> Vec<String> {
+    let rules = further_rules(after, before).into_iter();
+    let mut texts: Vec<_> = rules
+        .map(|(action, users)| format!("the rule by which {} could {} goes away", who_of(users), verb_of(action)))
+        .collect();
+
+    let (old, new) = (&before.shown, &after.shown);
+    if old.is_null() || new.is_null() {
+        return texts;
+    }
+    texts.extend(hidden_parts("the state", &old["state"], &new["state"]));
+    texts.extend((after.hides_past && !before.hides_past).then(|| "end users would lose past states".to_owned()));
+    for event in names(&old["events"]).filter(|name| *name != HIDDEN) {
+        texts.extend(hidden_parts(&format!("the event {event:?}"), &old["events"][event], &new["events"][event]));
+    }
+    if [old, new].iter().all(|shown| names(&shown["commands"]).next().is_some()) {
+        texts.extend(hidden_parts("replies", &old["reply"], &new["reply"]));
+    }
+    texts
+}
+
+fn hidden_parts(whole: &str, before: &Value, after: &Value) -> Option<String> {
+    if after.is_null() {
+        return (!before.is_null()).then(|| format!("end users would no longer see {whole}"));
+    }
+
+    // The empty path only says that the whole value has got a schema.
+    let parts: Vec<_> = new_paths(after, before).iter().filter(|path| !path.is_empty()).map(pointer).collect();
+    (!parts.is_empty()).then(|| format!("end users would no longer see {} of {whole}", parts.join(", ")))
+}
+
+/// `access` has the rules before and after the release.
+fn of_index(index: &Definition, later: &[Definition], access: Option<[&Access; 2]>) -> Option<String> {
+    let successors: Vec<_> = later.iter().filter(|other| serves_queries_of(other, index)).collect();
+    if successors.is_empty() {
+        return Some(format!("queries that need the index {index} would get no-index"));
+    }
+
+    let [old, new] = access.filter(|[old, _]| !old.readers().is_nobody() && old.offers(index))?;
+    let obstacle = |other: &Definition| {
+        // A hidden field of a rule does no harm if the queries had to fix it to the user's name anyway.
+        let is_fixed = |field: &str| new.offers(other) && index.position(field).is_some() && !old.shows(field);
+        let hidden: Vec<_> = other.fields().filter(|field| !new.shows(field) && !is_fixed(field)).collect();
+        (!hidden.is_empty()).then(|| hidden.join(", "))
+    };
+    let obstacles: Vec<_> = successors.into_iter().map(obstacle).collect::<Option<_>>()?;
+    Some(format!("end users would lose queries of the index {index}, because they do not see {}", obstacles.first()?))
+}
+
+/// A further array in `on` would need a condition that the queries lack.
+fn serves_queries_of(index: &Definition, earlier: &Definition) -> bool {
+    let further = index.on.strip_prefix(&earlier.on[..]);
+    further.is_some_and(|fields| !fields.iter().any(|field| FieldPath::parse(field).is_array()))
+        && earlier.fields().all(|field| index.position(field).is_some())
+}
