@@ -1,15 +1,23 @@
 //! Parses the commands of a kind, and checks them against their schemas. Ordinary and replicated kinds share it.
 
+use std::collections::BTreeMap;
 use std::marker::PhantomData;
 
 use serde::de::DeserializeOwned;
 
+use berth_types::schema::Schema;
+
+use super::aliases::listed;
+use super::aliases::survey::{Survey, is_declared};
 use super::erased::{Command, CommandError, DETAIL_BYTES_MAX, contain};
 use super::json::{self, shorten};
 use super::numbers;
 use super::script::interned;
 use super::variant::{self, UnitContent};
 use super::violations::{BodySchema, Violation};
+
+/// Limit on the edited copies of one body that are parsed to find its aliases.
+const SURVEYED_BYTES_MAX: usize = 32 * 1024 * 1024;
 
 /// The constants of a kind that concern its commands.
 #[derive(Clone, Copy)]
@@ -26,6 +34,8 @@ pub(super) struct Commands<C> {
     pub(super) schemas: Vec<(String, BodySchema)>,
     /// The same names, in a form that each parsed command can carry without a copy.
     names: Vec<&'static str>,
+    /// The declared name for each alias of a command.
+    aliases: BTreeMap<&'static str, &'static str>,
     /// The commands whose bodies are checked before they are parsed, because serde would take too long to refuse them.
     checked_first: Vec<String>,
     command: PhantomData<C>,
@@ -35,15 +45,22 @@ impl<C: DeserializeOwned + Send + Sync + 'static> Commands<C> {
     pub(super) fn new(rules: Rules, schemas: Vec<(String, BodySchema)>) -> Self {
         let checked_first = schemas.iter().filter(|(_, schema)| schema.has_branching_recursion());
         let checked_first = checked_first.map(|(name, _)| name.clone()).collect();
-        let names = schemas.iter().map(|(name, _)| interned::text(name)).collect();
-        Self { rules, schemas, names, checked_first, command: PhantomData }
+        let names: Vec<_> = schemas.iter().map(|(name, _)| interned::text(name)).collect();
+        let aliases = listed::variants::<C>(&names);
+        Self { rules, schemas, names, aliases, checked_first, command: PhantomData }
+    }
+
+    pub(super) fn without_alias<'a>(&self, command: &'a str) -> &'a str {
+        self.aliases.get(command).copied().unwrap_or(command)
     }
 
     pub(super) fn declared(&self, command: &str) -> Option<&'static str> {
+        let command = self.without_alias(command);
         self.names.iter().copied().find(|name| *name == command)
     }
 
     pub(super) fn decode(&self, command: &str, body: &[u8]) -> Result<Command, CommandError> {
+        let command = self.without_alias(command);
         let Some((name, (_, schema))) = self.names.iter().zip(&self.schemas).find(|(name, _)| **name == command) else {
             return Err(self.unknown_command());
         };
@@ -69,19 +86,22 @@ impl<C: DeserializeOwned + Send + Sync + 'static> Commands<C> {
         if is_checked_first {
             check_unparsed(schema, arguments)?;
         }
+        let mut respelled = None::<String>;
         let read = match self.read(command, arguments)? {
             Ok(read) => read,
             Err(variant::Error::UnknownVariant) => return Err(self.unknown_command()),
             Err(error) if is_malformed(&error) => return Err(CommandError::invalid(&error.to_string(), Vec::new())),
             Err(error) => match json::with_whole_numbers(arguments) {
                 None => return Err(self.invalid(command, arguments, schema, &error)),
-                Some(arguments) => self
-                    .read(command, &arguments)?
-                    .map_err(|error| self.invalid(command, &arguments, schema, &error))?,
+                Some(arguments) => {
+                    let arguments: &str = respelled.insert(arguments);
+                    self.read(command, arguments)?.map_err(|error| self.invalid(command, arguments, schema, &error))?
+                }
             },
         };
         if schema.is_stricter_than_types && !is_checked_first {
-            refuse_any(schema.violations(arguments))?;
+            let reads = |json: &str| matches!(self.read(command, json), Ok(Ok(_)));
+            check_parsed(schema, respelled.as_deref().unwrap_or(arguments), &reads)?;
         }
         if self.rules.refuses_altered_numbers
             && let Some(pointer) = numbers::altered(arguments)
@@ -124,6 +144,25 @@ impl<C: DeserializeOwned + Send + Sync + 'static> Commands<C> {
 impl CommandError {
     pub(super) fn invalid(detail: &str, violations: Vec<Violation>) -> Self {
         Self::Invalid { detail: shorten(format!("the body is invalid: {detail}"), DETAIL_BYTES_MAX), violations }
+    }
+}
+
+/// Checks arguments that the types have read against the schema, with declared names in the place of aliases.
+fn check_parsed(schema: &BodySchema, arguments: &str, reads: &dyn Fn(&str) -> bool) -> Result<(), CommandError> {
+    let value =
+        serde_json::from_str(arguments).map_err(|error| CommandError::invalid(&error.to_string(), Vec::new()))?;
+    let violations = schema.check(&value, arguments);
+    if violations.is_empty() && is_declared(Schema::new(&schema.schema), &value) {
+        return Ok(());
+    }
+
+    match Survey::new(&schema.schema, arguments, reads, SURVEYED_BYTES_MAX) {
+        Some(survey) if survey.has_aliases() => survey.readings().try_for_each(|it| refuse_any(schema.violations(&it))),
+        None if violations.is_empty() => {
+            let detail = "it has too many aliases for its size; use the names of the command's schema";
+            Err(CommandError::invalid(detail, Vec::new()))
+        }
+        _ => refuse_any(violations),
     }
 }
 

@@ -200,6 +200,16 @@ pub trait Kind: fmt::Debug + Send + Sync {
         Ok(event.clone())
     }
 
+    /// Like [`Self::upcast_event`], but only for an event that is stored under a name that is now an alias.
+    fn without_aliases(&self, _event: &EventBody) -> Option<EventBody> {
+        None
+    }
+
+    /// The path of a field whose value the kind drops when it reads this event, or the state in this summary.
+    fn unread_field(&self, _event: &EventBody) -> Option<String> {
+        None
+    }
+
     /// Checks that the output of [`Self::stored_json`] reads back as the same state.
     fn check_stored(&self, stored: &[u8]) -> Result<(), Error> {
         let again = self.stored_json(&self.state_from_json(stored)?)?;

@@ -192,7 +192,7 @@ impl Indexes {
         (!self.superseded.is_empty()).then(all)
     }
 
-    /// Returns an entity's rows, each with the place of its index in [`Self::iter`]. `updated_micros` is the time of its last event.
+    /// Returns an entity's rows, each with the place of its index in [`Self::iter`]. `updated_micros` is the value of `@updated`.
     ///
     /// This never fails: without a state, or if its serialization fails or panics, the rows mark the entity as
     /// unreadable. An array that is too large does so only in its own indexes, and so does a value of the wrong type.
@@ -229,6 +229,17 @@ impl Indexes {
 
         let marks = self.rows(id, 0, 0, state).into_iter().filter(|(_, row)| row.key.first() == Some(&UNREADABLE));
         marks.filter_map(|(place, _)| self.declared[place].name.as_deref()).collect()
+    }
+
+    /// The field for whose value an index marks this entity as unreadable. If its rows are too large, that is its longest array.
+    pub fn faulty_field(&self, id: &str, state: &State) -> Option<&str> {
+        let fields = self.extract(id, 0, state)?;
+        let slot = self.declared.iter().find_map(|index| {
+            let arrays = index.array.iter().chain(&index.lists).map(|place| index.slots[*place]);
+            let longest = arrays.max_by_key(|slot| fields.elements(*slot).len());
+            index.checks.faulty_slot(&fields).or(longest.filter(|_| index.array_rows(&fields, id, 0).is_err()))
+        })?;
+        Some(&self.fields[slot])
     }
 
     /// Refuses a decision that makes its entity too large for a named index. An entity that the index omits already may

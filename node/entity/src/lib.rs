@@ -8,6 +8,8 @@
 
 #[doc(hidden)]
 pub mod access;
+#[doc(hidden)]
+pub mod aliases;
 mod allow;
 #[doc(hidden)]
 pub mod ambient;
@@ -186,6 +188,8 @@ pub trait Entity: Send + Sync + 'static {
     /// anew from all events, and their timers are set anew.
     ///
     /// A change of the schema of the state or the events has the same effects by itself, so a new field needs no new version.
+    /// Neither does a new `#[serde(alias)]`, unless it comes in a later release than its renaming, and is in a struct that has or
+    /// is a flattened field, or in an enum with `tag` or `untagged`.
     const STATE_VERSION: u32 = 0;
 
     /// True for Berth's own kinds. The cluster version holds back their changes, so they need no shape.
@@ -194,6 +198,10 @@ pub trait Entity: Send + Sync + 'static {
 
     /// How long events are kept. What is removed can neither be read nor folded anew, so another
     /// [`STATE_VERSION`](Self::STATE_VERSION) needs [`upcast_state`](Self::upcast_state).
+    ///
+    /// An entity keeps its events while they or its summary have a value in a field that the types no longer read, and
+    /// `berth status` names that field. Give a renamed field `#[serde(alias)]`. To give up the values, keep the field with
+    /// `#[serde(default, skip_serializing)]`.
     const RETENTION: Retention = Retention::Forever;
 
     /// The time after its deletion or erasure at which an entity is forgotten, with its id and its history. It cannot be undeleted

@@ -53,15 +53,23 @@ impl Checks {
     }
 
     pub(crate) fn find(&self, fields: &Fields) -> Option<Misfit> {
-        let find = |check: &Check| match check.is_array {
-            true => fields.elements(check.slot).into_iter().find_map(|element| check.judge(element)),
-            false => check.judge(fields.get(check.slot)),
-        };
-        self.0.iter().filter_map(find).max()
+        self.0.iter().filter_map(|check| check.find(fields)).max()
+    }
+
+    /// The slot of the first field with a wrong value.
+    pub(crate) fn faulty_slot(&self, fields: &Fields) -> Option<usize> {
+        self.0.iter().find(|check| check.find(fields).is_some()).map(|check| check.slot)
     }
 }
 
 impl Check {
+    fn find(&self, fields: &Fields) -> Option<Misfit> {
+        match self.is_array {
+            true => fields.elements(self.slot).into_iter().find_map(|element| self.judge(element)),
+            false => self.judge(fields.get(self.slot)),
+        }
+    }
+
     /// Null always fits, because no total or range has it under any type.
     fn judge(&self, value: &[u8]) -> Option<Misfit> {
         let mut buffer = [0; TEXT_BYTES_MAX];

@@ -8,7 +8,9 @@
 //! | --- | --- |
 //! | 31 | 1, which tells it from a plain state version |
 //! | 23 to 30 | the low byte of the state version |
-//! | 0 to 22 | a hash of the state version, the unique fields, and the schemas of the state and the events |
+//! | 0 to 22 | a hash of the state version, the unique fields, and the schemas and aliases of the state and the events |
+
+use std::collections::BTreeSet;
 
 use serde_json::Value;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -47,6 +49,13 @@ impl Shape {
         let unique = unique.iter().map(|it| in_order([it.field, it.claimed_from, it.answer].map(hash_text)));
         let all = in_order([state_version.into(), in_any_order(unique), schemas]);
         Self(FLAG | ((state_version & 0xff) << HASH_BITS) | (all >> (64 - HASH_BITS)) as u32)
+    }
+
+    /// Adds the paths of the aliases in the state and in the events. Without any, the shape is that of release 0.5.0.
+    pub(super) fn with_aliases(self, aliases: &[BTreeSet<String>; 2]) -> Self {
+        let paths =
+            (0..).zip(aliases).flat_map(|(part, all)| all.iter().map(move |it| in_order([part, hash_text(it)])));
+        Self(self.0 ^ (in_any_order(paths) >> (64 - HASH_BITS)) as u32)
     }
 }
 
@@ -110,7 +119,6 @@ fn in_any_order(hashes: impl Iterator<Item = u64>) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
     use std::sync::atomic::{AtomicU64, Ordering};
 
     use schemars::JsonSchema;
@@ -153,6 +161,7 @@ mod tests {
         let shape = Shape::new(0x0103, &[Unique::field("tip")], stored_schemas::<Defaulted, Result<Plain, String>>);
         assert_eq!(shape.0 >> HASH_BITS, 0b1_0000_0011);
         assert_eq!(shape, Shape(0x81d3_0117));
+        assert_eq!(shape.with_aliases(&[BTreeSet::new(), BTreeSet::new()]), shape);
     }
 
     #[test]

@@ -5,12 +5,14 @@ use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use serde_json::Value;
 use smallvec::{SmallVec, smallvec};
 
-use berth_types::event::{EventBody, REPLY_BYTES_MAX};
+use berth_types::event::{EventBody, REPLY_BYTES_MAX, SUMMARY};
 use berth_types::running;
 
 use super::access::{Access, Declared};
+use super::aliases::{listed, stored};
 use super::call::check_calls;
 use super::commands::{Commands, Rules};
 use super::describe::{self, Description};
@@ -31,6 +33,8 @@ pub(super) struct Erased<E: Entity> {
     entity: E,
     initial: State,
     description: Description,
+    /// The schemas of the events, by their types.
+    events: Value,
     shape: Option<Shape>,
     commands: Commands<E::Command>,
     access: Option<Arc<Access>>,
@@ -47,12 +51,21 @@ impl<E: Entity> Erased<E> {
             shown_events: E::SHOWN_EVENTS,
             shown_past: E::SHOWN_PAST,
         };
-        let described = serde_json::from_slice(&description.json)?;
+        let described: Value = serde_json::from_slice(&description.json)?;
         let access = Access::with_ancestors(declared, &described, &|name| known.state_schema(name))?.map(Arc::new);
         let signals = Signals::new(&described, BodySchema::with_formats)?;
         let schemas = describe::stored_schemas::<E::State, E::Event>;
-        let shape = (!E::IS_BUILT_IN).then(|| Shape::new(E::STATE_VERSION, E::UNIQUE, schemas));
-        Ok(Self { entity, initial: State::new(E::State::default()), description, shape, access, signals, commands })
+        let shape = (!E::IS_BUILT_IN).then(|| {
+            let [state, events] = schemas();
+            let aliases = [listed::paths::<E::State>(&state), listed::paths::<E::Event>(&events)];
+            Shape::new(E::STATE_VERSION, E::UNIQUE, schemas).with_aliases(&aliases)
+        });
+        let (initial, events) = (State::new(E::State::default()), described["events"].clone());
+        Ok(Self { entity, initial, description, events, shape, commands, access, signals })
+    }
+
+    fn event_schema(&self, event: &EventBody) -> Option<&Value> {
+        self.events.get(std::str::from_utf8(&event.event_type).ok()?)
     }
 }
 
@@ -65,7 +78,7 @@ impl<E: Entity> Kind for Erased<E> {
         &self.description.json
     }
 
-    fn state_schema(&self) -> &serde_json::Value {
+    fn state_schema(&self) -> &Value {
         &self.description.state
     }
 
@@ -98,7 +111,7 @@ impl<E: Entity> Kind for Erased<E> {
     }
 
     fn decode(&self, command: &str, body: &[u8]) -> Result<Command, CommandError> {
-        Ok(self.commands.decode(command, body)?.erasing(E::ERASING.contains(&command)))
+        Ok(self.commands.decode(command, body)?.erasing(E::ERASING.contains(&self.commands.without_alias(command))))
     }
 
     fn decide(&self, state: &State, command: &Command, context: &Context<'_>) -> Result<Verdict, Error> {
@@ -133,7 +146,7 @@ impl<E: Entity> Kind for Erased<E> {
     }
 
     fn is_internal(&self, command: &str) -> bool {
-        E::INTERNAL.contains(&command)
+        E::INTERNAL.contains(&self.commands.without_alias(command))
     }
 
     fn signals(&self) -> Option<&Signals> {
@@ -206,6 +219,37 @@ impl<E: Entity> Kind for Erased<E> {
             event::encode(&read_event::<E>(event)?).map_err(|source| Error::EventUnwritable { kind: E::KIND, source })
         })?
     }
+
+    fn without_aliases(&self, event: &EventBody) -> Option<EventBody> {
+        let written = rewritten::<E>(event).filter(|written| written != event)?;
+        let (schema, json) = (self.event_schema(&written)?, std::str::from_utf8(&event.data).ok()?);
+        let has_aliases = written.event_type != event.event_type
+            || stored::has_aliases(schema, json, &|json| rewritten_data::<E>(event, json));
+        has_aliases.then_some(written)
+    }
+
+    fn unread_field(&self, event: &EventBody) -> Option<String> {
+        let json = std::str::from_utf8(&event.data).ok()?;
+        if event.event_type == SUMMARY {
+            return stored::unread_field(self.state_schema(), json, &|json| {
+                serde_json::from_slice(&self.state_json(&self.state_from_json(json.as_bytes()).ok()?).ok()?).ok()
+            });
+        }
+
+        let written = rewritten::<E>(event).filter(|written| written.data != event.data)?;
+        stored::unread_field(self.event_schema(&written)?, json, &|json| rewritten_data::<E>(event, json))
+    }
+}
+
+/// Reads an event without `upcast`, and writes it again.
+fn rewritten<E: Entity>(event: &EventBody) -> Option<EventBody> {
+    contain(E::KIND, "reading an event", || event::encode(&event::decode::<E::Event>(event).ok()?).ok()).ok()?
+}
+
+/// Like [`rewritten`], with `json` in the place of the event's data.
+fn rewritten_data<E: Entity>(event: &EventBody, json: &str) -> Option<Value> {
+    let edited = EventBody { event_type: event.event_type.clone(), data: json.to_owned().into() };
+    serde_json::from_slice(&rewritten::<E>(&edited)?.data).ok()
 }
 
 /// Writes the events and folds them *as read back from their bytes*, so that the owner's state is by construction the

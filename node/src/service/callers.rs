@@ -83,7 +83,11 @@ impl Service {
         }
         let access = self.access(execute.kind)?;
         client.audience = Some(match write {
-            Write::Execute => access.runners(execute.command),
+            Write::Execute => {
+                let declared =
+                    self.registry().get(execute.kind).and_then(|kind| kind.declared_command(execute.command));
+                access.runners(declared.unwrap_or(execute.command))
+            }
             Write::Delete => access.deleters().clone(),
             Write::Erase => return Err(forbidden("erasing needs the role erase")),
         });

@@ -129,7 +129,7 @@ impl Service {
                 true => polled
                     .and_then(|polled| upcast::page(&answering.reader.shard.registry(), &key, polled, user.is_some())),
                 false if user.is_some() => {
-                    polled.map(|polled| upcast::summaries_of(&answering.reader.shard.registry(), &key, polled))
+                    polled.map(|polled| upcast::for_user(&answering.reader.shard.registry(), &key, polled))
                 }
                 false => polled,
             };

@@ -4,6 +4,7 @@ use berth_shared::key::EntityKey;
 use berth_shared::protocol::message::SUMMARY;
 
 use crate::entity::Registry;
+use crate::record::EventBody;
 use crate::shard::reads::feed::{RangeScan, Status};
 use crate::shard::reads::polling::Polled;
 use crate::shard::reads::reader::Error;
@@ -20,12 +21,22 @@ pub(super) fn page(
     if convert(registry, key, &mut polled.page.events, is_for_user) { Ok(polled) } else { Err(Error::Unreadable) }
 }
 
-/// Converts only the summaries of a page, for end users. As one is stored, a field that the kind shows today may hold a value that
+/// Converts the events that use aliases, because end users see only the names that the kind has today.
+///
+/// It also converts the summaries. As one is stored, a field that the kind shows today may hold a value that
 /// an earlier release hid. One that cannot be converted is left empty.
-pub(super) fn summaries_of(registry: &Registry, key: &EntityKey, mut polled: Polled) -> Polled {
+pub(super) fn for_user(registry: &Registry, key: &EntityKey, mut polled: Polled) -> Polled {
     for summary in polled.page.events.iter_mut().filter(|event| event.event_type == SUMMARY) {
         if !convert(registry, key, std::slice::from_mut(summary), true) {
             summary.data = "{}".into();
+        }
+    }
+
+    let Some(kind) = registry.get(key.kind()) else { return polled };
+    for event in &mut polled.page.events {
+        let stored = EventBody { event_type: event.event_type.clone(), data: event.data.clone() };
+        if let Some(EventBody { event_type, data }) = kind.without_aliases(&stored) {
+            (event.event_type, event.data) = (event_type, data);
         }
     }
     polled

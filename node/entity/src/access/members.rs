@@ -11,12 +11,12 @@ use berth_types::field_path::{FieldPath, Step};
 
 /// Calls `visit` with the name and the value of each member of an object, or with `None` and each element of an array. Both are
 /// JSON. Returns false if `json` is neither, or is malformed.
-pub(super) fn each<'a>(json: &'a str, visit: impl FnMut(Option<&'a str>, &'a str)) -> bool {
+pub(crate) fn each<'a>(json: &'a str, visit: impl FnMut(Option<&'a str>, &'a str)) -> bool {
     serde_json::Deserializer::from_str(json).deserialize_any(Each(visit)).is_ok()
 }
 
 /// The content of a JSON string; `None` for any other value.
-pub(super) fn text(json: &str) -> Option<Cow<'_, str>> {
+pub(crate) fn text(json: &str) -> Option<Cow<'_, str>> {
     let content = json.strip_prefix('"')?.strip_suffix('"')?;
     if content.contains('\\') { serde_json::from_str(json).ok().map(Cow::Owned) } else { Some(content.into()) }
 }

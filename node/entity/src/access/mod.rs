@@ -5,7 +5,7 @@ mod audience;
 mod cache;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
-mod members;
+pub(crate) mod members;
 mod query;
 mod rule;
 mod schema;

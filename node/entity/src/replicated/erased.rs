@@ -98,7 +98,7 @@ impl<R: Replicated> Kind for Erased<R> {
     }
 
     fn is_internal(&self, command: &str) -> bool {
-        R::INTERNAL.contains(&command)
+        R::INTERNAL.contains(&self.commands.without_alias(command))
     }
 
     fn deletable(&self, _state: &State) -> Result<bool, Error> {

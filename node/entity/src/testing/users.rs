@@ -170,7 +170,7 @@ impl Runner {
     /// An event as a reader sees it. Once the entity is deleted, only rules without fields show more than its tombstone.
     pub(super) fn shown_event(&self, caller: &Caller, access: &Access, event: &EventBody) -> EventBody {
         match self.exists || access.readers().includes_reader(caller.user(), &self.key, None, &[]) {
-            true => access.shown_event(event.clone()),
+            true => access.shown_event(self.kind.without_aliases(event).unwrap_or_else(|| event.clone())),
             false => Shown::default().event(event.clone()),
         }
     }
@@ -178,7 +178,7 @@ impl Runner {
     /// The users who may run `command`, or delete the entity without one. `None` if the caller needs no rule.
     pub(super) fn audience_for(&self, caller: &Caller, command: Option<&str>) -> Option<Audience> {
         (!caller.roles.contains("write")).then(|| match (self.kind.access(), command) {
-            (Some(access), Some(command)) => access.runners(command),
+            (Some(access), Some(command)) => access.runners(self.kind.declared_command(command).unwrap_or(command)),
             (Some(access), None) => access.deleters().clone(),
             (None, _) => Audience::default(),
         })

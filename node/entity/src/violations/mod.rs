@@ -67,7 +67,7 @@ impl Violation {
 
 /// The compiled schema of a command's body, or of another value of a script.
 pub(super) struct BodySchema {
-    schema: Value,
+    pub(super) schema: Value,
     library: Library,
     validator: Validator,
     /// Built on first use, because most schemas never need it. `None` if a reference cannot be followed.
