@@ -126,7 +126,7 @@ pub trait Kind: fmt::Debug + Send + Sync {
     /// True if only other entities and timers may run this command.
     fn is_internal(&self, command: &str) -> bool;
 
-    /// Returns the name if the kind has such a command.
+    /// Returns the declared name if the kind has such a command, also for an alias.
     fn declared_command(&self, command: &str) -> Option<&'static str>;
 
     /// The formats that the types of a kind in Rust do not enforce, each after its command and its place in the body.

@@ -28,7 +28,8 @@ use crate::health::capacity::Capacity;
 use crate::health::poll::Poll;
 use crate::health::shortage::Shortage;
 use crate::health::{
-    clocks, conflicts, disk_space, free_pages, observe, open_files, pressure, round_trips, shard_sizes, stored_size,
+    clocks, conflicts, disk_space, free_pages, observe, omitted_rows, open_files, pressure, round_trips, shard_sizes,
+    stored_size,
 };
 use crate::lifecycle::announce::{self, Announcer};
 use crate::lifecycle::comparing::Comparison;
@@ -132,6 +133,7 @@ pub(super) fn as_host(node: &Node, context: &NodeContext, archives: &Archives) -
     node.while_running(retention::run(node.program.clone(), shard_table.clone(), trust, interval, seams.clone()));
     node.while_running(recounting::run(shard_table.clone(), seams.clone()));
     maintain_derived(node, context);
+    node.while_running(omitted_rows::watch(&context.standing.notices, shard_table.clone(), seams.clone()));
     let archiving = archive(node, context, archives);
     let forgetting = Forgetting {
         program: node.program.clone(),

@@ -17,6 +17,7 @@ pub(crate) mod load;
 pub(crate) mod messages;
 pub(crate) mod notices;
 pub(crate) mod observe;
+pub(crate) mod omitted_rows;
 pub(crate) mod open_files;
 pub(crate) mod overload;
 pub(crate) mod poll;

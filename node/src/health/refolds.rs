@@ -16,7 +16,7 @@ const RENEWAL_TIME_MIN: Duration = Duration::from_secs(1);
 pub(crate) fn findings(shard_table: &ShardTable, renewal_time: Duration) -> Vec<Finding> {
     let mut outdated: BTreeMap<String, Vec<u16>> = BTreeMap::new();
     let mut totals: BTreeMap<String, Refolds> = BTreeMap::new();
-    let mut paused = BTreeSet::new();
+    let (mut paused, mut unread) = (BTreeSet::new(), BTreeMap::new());
     for hosted in shard_table.all() {
         for kind in hosted.shard.outdated_kinds() {
             outdated.entry(kind).or_default().push(hosted.shard.id().0);
@@ -26,6 +26,7 @@ pub(crate) fn findings(shard_table: &ShardTable, renewal_time: Duration) -> Vec<
             total.healed += refolds.healed;
             total.adopted += refolds.adopted;
         }
+        unread.extend(hosted.shard.unread_values());
         paused.extend(hosted.shard.kinds_with_paused_retention());
     }
 
@@ -51,6 +52,13 @@ pub(crate) fn findings(shard_table: &ShardTable, renewal_time: Duration) -> Vec<
         Code::RetentionPaused.finding(format!(
             "it removes no old events of {kind}, because a newer release has run. That ends with its update, seven days \
              after a rollback, or when its disk is nearly full"
+        ))
+    }));
+    findings.extend(unread.into_iter().map(|((_, field), key)| {
+        Code::ValuesUnread.finding(format!(
+            "the code no longer reads {field}, in which {} has a value. Such entities keep their old events until the disk is \
+             nearly full. Give a renamed field #[serde(alias)], or keep a removed one with #[serde(default, skip_serializing)]",
+            key.as_str().escape_debug()
         ))
     }));
     findings

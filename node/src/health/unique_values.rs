@@ -12,10 +12,15 @@ const NAMED_MAX: usize = 5;
 
 pub(crate) fn findings(table: &ShardTable) -> Vec<Finding> {
     let (mut running, mut unclaimed, mut has_more) = (BTreeSet::new(), Vec::new(), false);
-    for (kind, mark) in owned(table).flat_map(|hosted| hosted.shard.claim_marks()) {
-        running.extend(mark.after.map(|_| kind));
-        unclaimed.extend(mark.unclaimed.iter().map(|id| format!("{kind}/{}", id.escape_debug())));
-        has_more |= mark.has_more;
+    for hosted in owned(table) {
+        for (kind, mark) in hosted.shard.claim_marks() {
+            running.extend(mark.after.map(|_| kind));
+            unclaimed.extend(mark.unclaimed.iter().map(|id| {
+                let fields = hosted.shard.unclaimed_fields(kind, id).map(|fields| format!(" ({fields})"));
+                format!("{kind}/{}{}", id.escape_debug(), fields.unwrap_or_default())
+            }));
+            has_more |= mark.has_more;
+        }
     }
 
     let mut findings = Vec::new();

@@ -35,6 +35,7 @@ mod process;
 mod recovery;
 mod relays;
 mod releases;
+mod renames;
 mod replicas;
 mod replication;
 mod residency;

@@ -212,7 +212,7 @@ async fn duplicates_are_named_until_they_are_resolved() {
     for _ in 0..2 {
         restart_with(&mut cluster, kinds::<true>()).await;
         let found = await_claims(&cluster).await;
-        assert!(found.contains("user/067, user/068 and at least 27 more"), "{found}");
+        assert!(found.contains("user/067 (email), user/068 (email) and at least 27 more"), "{found}");
     }
 
     for number in 0..39 {
@@ -220,7 +220,7 @@ async fn duplicates_are_named_until_they_are_resolved() {
     }
     cluster.pass(61).await;
     let found = await_claims(&cluster).await;
-    assert!(found.contains("migrated: user/103\""), "{found}");
+    assert!(found.contains("migrated: user/103 (email)\""), "{found}");
     assert!(!gets(&cluster, "bob", "38").await, "the remaining holder has claimed it");
 
     assert_eq!(cluster.ask("DELETE", "/v1/entities/user/103", &[], "").await.status, 204);

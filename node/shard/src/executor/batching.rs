@@ -27,8 +27,8 @@ use crate::executor::decide::{Verdict, View, decide};
 use crate::executor::in_flight::{Decided, Recorded};
 use crate::executor::speculation::BatchNumber;
 use crate::state::agenda::Envelope;
-use crate::state::dropped_results;
 use crate::state::machine::After;
+use crate::state::{dropped_results, updated};
 use berth_node_storage::record::{Agenda, AgendaChange, EventBody, KeyOrigin, Record, metadata};
 
 pub(super) const KIND_FAILED: &str = "the entity's code failed; nothing was written";
@@ -46,6 +46,8 @@ pub(super) struct Decision {
     /// Set if a job has decided, and the family may query.
     place: Option<Place>,
     has_queried: bool,
+    /// Set for a migration: the value of `@updated` that the entity keeps.
+    kept_micros: Option<u64>,
 }
 
 /// The fate of a command that gets no decision of its entity.
@@ -171,6 +173,7 @@ impl Executor {
         let code = if matches!(command.action, Action::Migrate(_)) { Code::Internal } else { Code::Unavailable };
         let view = view.map_err(|detail| Undecided::Failed(code, detail))?;
         self.link_timer(command, view.version);
+        let kept_micros = self.kept_time(&view, command, loaded);
         let mut time_micros = self.next_time();
         let (place, has_queried) = computed.as_mut().map_or((None, false), |it| (it.place.take(), it.has_queried));
         let (mut verdict, timers) =
@@ -219,7 +222,7 @@ impl Executor {
 
         let base_version = self.version_before(&view, &command.key, &verdict);
         let opening = self.opening((&view, command, &verdict), base_version)?;
-        Ok(Decision { verdict, base_version, opening, time_micros, agenda, group, place, has_queried })
+        Ok(Decision { verdict, base_version, opening, time_micros, agenda, group, place, has_queried, kept_micros })
     }
 
     /// The verdict of a kind whose code runs on the executor's task.
@@ -279,8 +282,17 @@ impl Executor {
         decision: Decision,
         draft: &mut Draft,
     ) {
-        let Decision { verdict, mut base_version, opening, time_micros, agenda, mut group, place, has_queried } =
-            decision;
+        let Decision {
+            verdict,
+            mut base_version,
+            opening,
+            time_micros,
+            agenda,
+            mut group,
+            place,
+            has_queried,
+            kept_micros,
+        } = decision;
         let (version, changed) = (base_version + verdict.events.len() as Version, !verdict.events.is_empty());
         let stored = changed
             || !matches!(command.request.origin, KeyOrigin::Gateway { .. } | KeyOrigin::Internal)
@@ -309,7 +321,7 @@ impl Executor {
         }
         let is_erased = verdict.deleted && command.is_run() && verdict.erases();
         let (outcome, json) = (verdict.outcome.clone(), if is_erased { None } else { verdict.served_json(&command) });
-        let metadata = if changed { self.own_metadata(&command) } else { Bytes::new() };
+        let metadata = if changed { self.own_metadata(&command, kept_micros) } else { Bytes::new() };
         let mut events = self.note_effects(batch, &command, verdict, agenda.as_deref(), draft);
         if let Some(opening) = opening {
             draft.bytes += opening.data.len();
@@ -338,8 +350,11 @@ impl Executor {
     }
 
     /// The metadata of the events of the command's own entity. The command's rows must not be noted yet.
-    fn own_metadata(&self, command: &Command) -> Bytes {
+    fn own_metadata(&self, command: &Command, kept_micros: Option<u64>) -> Bytes {
         let metadata = metadata_of(command);
+        if let Some(micros) = kept_micros {
+            return updated::mark(&metadata, micros);
+        }
         if self.drops_result(command) { dropped_results::mark(&metadata) } else { metadata }
     }
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use berth_node_entity::erased::Kind;
 use berth_node_entity::family::Life;
+use berth_shared::cluster_version::ClusterVersion;
 use berth_shared::ids::Version;
 use berth_shared::key::EntityKey;
 use berth_shared::planted::{self, Bug};
@@ -52,6 +53,16 @@ impl Executor {
             false => Life::Deleted,
         };
         Some(View::of(resident, kind, tombstone))
+    }
+
+    /// The value of `@updated` that a migration passes on. `None` for any other command, and if the entity's last event is
+    /// still in flight, so that its time is the present anyway.
+    pub(super) fn kept_time(&self, view: &View, command: &Command, loaded: &Loaded) -> Option<u64> {
+        if !command.is_migration() || !self.config.version.allows(ClusterVersion::MIGRATIONS_KEEP_TIMES) {
+            return None;
+        }
+        let resident = self.shard.resident(&command.key).or_else(|| loaded.entities.get(&command.key).cloned())?;
+        (resident.version == view.version && resident.updated_micros > 0).then_some(resident.updated_micros)
     }
 
     /// Puts a command back at the head of the queue, so that none overtakes it while its data is loaded.

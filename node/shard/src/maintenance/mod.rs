@@ -8,4 +8,5 @@ mod healing;
 pub(crate) mod recounting;
 pub mod split;
 pub(crate) mod trimming;
+mod unread;
 pub(crate) mod warming;

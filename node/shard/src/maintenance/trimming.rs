@@ -9,6 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use berth_node_entity::Retention;
+use berth_node_storage::record::is_tombstone;
 use berth_node_storage::store::{self, Purpose, Span, StoredEvent};
 use berth_shared::ids::Version;
 use berth_shared::key::EntityKey;
@@ -34,25 +35,42 @@ impl Shard {
         if self.definitions().is_in_feed(kind) && self.machine().derived.horizon_micros(kind).is_none() {
             return Ok(None);
         }
-        let (store, id) = (self.store.clone(), self.id);
+        let (store, id, from) = (self.store.clone(), self.id, after.clone());
         let span = Span { kind: kind.to_owned(), prefix: String::new() };
         let list = move || {
             store.check_room(Purpose::Removal)?;
-            let listed = store.list_all(&span, &[(id, after)], AT_ONCE)?;
+            let listed = store.list_all(&span, &[(id, from)], AT_ONCE)?;
             Ok::<_, store::Error>((listed, store.check_room(Purpose::Growth).is_ok()))
         };
         let (listed, has_room) = self.blocking(list).await?;
+        let has_room = has_room && !self.lacks_room();
         // Asked after the listing, because a shape is known by the time that its first event is. No later event is removed.
-        if has_room && !self.lacks_room() && !self.may_trim(&self.machine(), kind) {
+        if has_room && !self.may_trim(&self.machine(), kind) {
             return Ok(None);
         }
         let Some(page) = listed.into_iter().next() else { return Ok(None) };
+
+        // After a rollback, the pause has named the loss of the newer fields for a week.
+        let keeps_unread = has_room && !is_superseded(&self.machine(), kind);
+        let mut held = Vec::new();
         for (entity, version) in page.entities {
             let Some(key) = EntityKey::new(kind, &entity).ok().filter(|key| !self.has_lost(key)) else { continue };
-            if let Some(last) = self.last_removed(&key, version, retention).await? {
-                while self.summarize(&key, last).await?.is_some_and(|reached| reached < last) {}
+            let Some(last) = self.last_removed(&key, version, retention).await? else { continue };
+
+            // A history that ends with a deletion keeps no value anyway.
+            if let Some(field) = self.unread_field(&key, last).await?
+                && self.event(&key, last).await?.is_some_and(|event| !is_tombstone(&event.event_type))
+            {
+                if keeps_unread {
+                    held.push((key, field));
+                    continue;
+                }
+                tracing::warn!(entity = key.as_str(), field, "retention removes a value that the kind does not read");
             }
+            while self.summarize(&key, last).await?.is_some_and(|reached| reached < last) {}
         }
+
+        self.note_unread(kind, (&after, page.more_after.as_deref()), held);
         Ok(page.more_after)
     }
 
@@ -143,9 +161,8 @@ impl Shard {
     pub fn kinds_with_paused_retention(&self) -> Vec<&'static str> {
         let (registry, machine) = (self.registry(), self.machine());
         let paused = registry.iter().filter(|kind| {
-            let list = machine.agenda.shapes.get(kind.name());
             kind.retention() != Retention::Forever
-                && kind.shape().zip(list).is_some_and(|(shape, list)| list.is_superseded(shape))
+                && is_superseded(&machine, kind.name())
                 && !self.may_trim(&machine, kind.name())
         });
         paused.map(|kind| kind.name()).collect()
@@ -163,4 +180,10 @@ impl Shard {
         let page = self.events_within(key, version - 1, 1, 0).await?;
         Ok(page.and_then(|page| page.events.into_iter().next()))
     }
+}
+
+/// True if an owner has run a newer shape of the kind than this program has.
+fn is_superseded(machine: &Machine, kind: &str) -> bool {
+    let shape = machine.registry.get(kind).and_then(|kind| kind.shape());
+    shape.zip(machine.agenda.shapes.get(kind)).is_some_and(|(shape, list)| list.is_superseded(shape))
 }

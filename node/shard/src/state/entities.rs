@@ -27,6 +27,8 @@ pub struct Resident {
     pub unsnapshotted: Unsnapshotted,
     /// The keys of its index rows, by which the next change removes them.
     pub index_keys: Option<IndexKeys>,
+    /// The value of `@updated`, which a migration passes on. It is 0 if it is not known.
+    pub updated_micros: u64,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -61,7 +63,16 @@ impl Resident {
 
     pub fn absent(state: Option<State>) -> Self {
         let unsnapshotted = Unsnapshotted::default();
-        Self { version: 0, deleted: false, is_unverified: false, state, json: None, unsnapshotted, index_keys: None }
+        Self {
+            version: 0,
+            deleted: false,
+            is_unverified: false,
+            state,
+            json: None,
+            unsnapshotted,
+            index_keys: None,
+            updated_micros: 0,
+        }
     }
 
     fn head(&self) -> Head {

@@ -8,6 +8,7 @@ use arc_swap::ArcSwap;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
+use berth_shared::key::EntityKey;
 use berth_shared::protocol::message::ReadPosition;
 
 use super::derived::wanted::Wanted;
@@ -45,6 +46,10 @@ pub(crate) struct Local {
     pub(super) outdated_kinds: Mutex<BTreeSet<String>>,
     /// By kind.
     pub(crate) refolds: Mutex<BTreeMap<String, Refolds>>,
+    /// For each kind and each field that it no longer reads, an entity that keeps its old events because of that.
+    pub(crate) unread_values: Mutex<BTreeMap<(String, String), EntityKey>>,
+    /// The unique fields whose claims were refused, for the entities that the marks of this owner list.
+    pub(crate) unclaimed_fields: Mutex<BTreeMap<EntityKey, Vec<&'static str>>>,
     /// Notified when the machine's unverified kinds change.
     pub(crate) verification_changed: Notify,
     /// For loads that replace a snapshot. Such a load may take one of `fold_turns` too.
@@ -78,6 +83,8 @@ impl Local {
             is_full: AtomicBool::new(false),
             outdated_kinds: Mutex::default(),
             refolds: Mutex::default(),
+            unread_values: Mutex::default(),
+            unclaimed_fields: Mutex::default(),
             verification_changed: Notify::new(),
             refold_turns: FoldTurns::default(),
             fold_turns: FoldTurns::default(),

@@ -31,6 +31,7 @@ mod split_hold;
 pub mod summary;
 pub mod time;
 mod transfer;
+pub(crate) mod updated;
 pub mod waiting;
 pub mod window;
 

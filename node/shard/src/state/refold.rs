@@ -20,6 +20,7 @@ use crate::state::entities::{Resident, Unsnapshotted};
 use crate::state::kinds::Kinds;
 use crate::state::machine::{SNAPSHOT_EVENTS, rehydrate};
 use crate::state::summary::fold_stored;
+use crate::state::updated;
 
 /// Entities renewed per step.
 pub(crate) const RENEWED_AT_ONCE: usize = 64;
@@ -132,13 +133,17 @@ fn read_together(
     let indexed: Vec<_> =
         keys.iter().zip(&stored).filter(|(key, stored)| has_rows(key, stored)).map(|(key, _)| key.clone()).collect();
     let mut index_keys = IndexKeys::read(store, shard, &indexed)?.into_iter();
-    Ok(keys.iter().zip(stored).map(move |(key, stored)| {
+    let times = keys.iter().zip(&stored).map(|(key, stored)| {
+        stored.as_ref().map_or(Ok(0), |stored| updated::of_stored((store, shard), registry, key, stored))
+    });
+    let times = times.collect::<Result<Vec<_>, _>>()?;
+    Ok(keys.iter().zip(stored).zip(times).map(move |((key, stored), updated_micros)| {
         let index_keys = if has_rows(key, &stored) { index_keys.next().flatten() } else { None };
         let (version, deleted) = stored.as_ref().map_or((0, false), |stored| (stored.version, stored.deleted));
         let parse = || match rehydrate(registry, key, stored.as_ref()) {
             Some(resident) => {
                 allowance.charge(resident.state_bytes());
-                Read::Current(Resident { index_keys, ..resident })
+                Read::Current(Resident { index_keys, updated_micros, ..resident })
             }
             None => Read::Outdated { version, deleted, index_keys },
         };

@@ -25,6 +25,7 @@ use berth_shared::replicated::Generation;
 use berth_shared::running;
 
 use crate::state::kinds::penalties::note_reading;
+use crate::state::updated;
 
 #[derive(Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -36,6 +37,9 @@ struct Metadata {
     /// The version of the summary with which the entity began above a floor.
     #[serde(skip_serializing_if = "Option::is_none")]
     created: Option<Version>,
+    /// Set if the last of the removed events was a migration; see [`updated`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    updated_micros: Option<u64>,
 }
 
 /// The place of a tombstone that erases.
@@ -90,8 +94,12 @@ pub(crate) fn of(first: &StoredEvent, last: &StoredEvent, state: Bytes, state_ve
         true => (trimmed_tombstone(last), None),
         false => (EventBody { event_type: SUMMARY.into(), data: state }, Some(state_version)),
     };
-    let metadata =
-        Metadata { state_version, erasure: own.or_else(|| removed_erasure(first)), created: created_at(first) };
+    let metadata = Metadata {
+        state_version,
+        erasure: own.or_else(|| removed_erasure(first)),
+        created: created_at(first),
+        updated_micros: updated::carried(&last.event_type, &last.metadata),
+    };
     // Numbers always encode.
     let metadata = (metadata != Metadata::default()).then(|| serde_json::to_vec(&metadata).unwrap_or_default());
     StoredEvent { event_type, data, metadata: metadata.unwrap_or_default().into(), ..*last }

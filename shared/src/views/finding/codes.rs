@@ -159,6 +159,10 @@ codes! {
     SnapshotsAdopted: "snapshots-adopted", Warning, "refolded-states.md";
     /// Stored entities share a unique value, or cannot be read to claim theirs.
     ValuesUnclaimed: "values-unclaimed", Warning, "deploy-kinds.md#unique-values-are-not-claimed";
+    /// A kind in Rust no longer reads a field that has stored values, so retention keeps their events.
+    ValuesUnread: "values-unread", Warning, "refolded-states.md";
+    /// An index counts entities as unreadable, because an array is too large or a value has the wrong type.
+    RowsOmitted: "rows-omitted", Warning, "deploy-kinds.md#an-index-omits-entities";
     /// Receivers cannot handle some messages.
     MessagesParked: "messages-parked", Warning, "parked-messages.md";
     /// Within the last hour, a message was dropped because it exceeded a limit.

@@ -23,6 +23,7 @@ use crate::state::derived::separation;
 use crate::state::derived::view::damaged;
 use crate::state::entities::Entities;
 use crate::state::machine::rehydrate;
+use crate::state::updated;
 
 enum Step {
     Sweep {
@@ -264,7 +265,8 @@ impl Shard {
             // One at a time, because each may have a large state and many events.
             for (key, old) in keys.iter().zip(IndexKeys::read(&store, id, &keys)?) {
                 let Some(stored) = store.entity(id, key)? else { continue };
-                let (version, updated_micros) = (stored.version, stored.last_event_time_micros);
+                let (version, updated_micros) =
+                    (stored.version, updated::of_stored((&store, id), &registry, key, &stored)?);
                 let rows = if stored.deleted {
                     Vec::new()
                 } else if let Some(resident) = rehydrate(&registry, key, Some(&stored)) {

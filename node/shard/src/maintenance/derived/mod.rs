@@ -2,5 +2,6 @@
 
 mod backfill;
 pub(crate) mod family;
+mod omitted;
 mod removal;
 mod renewal;

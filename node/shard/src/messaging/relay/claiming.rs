@@ -41,6 +41,11 @@ impl Shard {
         };
         served.filter_map(|kind| mark_of(kind.name())).collect()
     }
+
+    /// The fields in which an entity of such a mark has the value of another one, as far as this owner has tried them.
+    pub fn unclaimed_fields(&self, kind: &str, id: &str) -> Option<String> {
+        Some(self.state.unclaimed_fields.lock().get(&EntityKey::new(kind, id).ok()?)?.join(" and "))
+    }
 }
 
 /// The pass over one kind.
@@ -82,6 +87,8 @@ impl Pass<'_> {
                 Some(after) => self.step(mark.clone(), after).await,
                 None => self.retry(&mark).await,
             };
+            let is_listed = |key: &EntityKey| key.kind() != self.kind || next.unclaimed.iter().any(|id| id == key.id());
+            relay.shard.state.unclaimed_fields.lock().retain(|key, _| is_listed(key));
             if next != mark {
                 mark = next;
                 relay.commit_rows(vec![mark.row(self.kind)]).await;
@@ -108,6 +115,7 @@ impl Pass<'_> {
             tracing::warn!(
                 kind,
                 id,
+                fields = shard.unclaimed_fields(kind, id),
                 "this entity shares a unique value with another one, or cannot be read or migrated"
             );
         }
@@ -169,6 +177,12 @@ impl Pass<'_> {
             return None;
         }
         let grants = spawner.timeout(patience, try_join_all(outcomes)).await?.ok()?;
-        Some(!grants.contains(&false))
+        let refused: Vec<_> =
+            held.iter().zip(grants).filter(|(_, is_granted)| !is_granted).map(|((field, _), _)| *field).collect();
+        if refused.is_empty() {
+            return Some(true);
+        }
+        shard.state.unclaimed_fields.lock().insert(key.clone(), refused);
+        Some(false)
     }
 }

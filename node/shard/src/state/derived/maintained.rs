@@ -24,6 +24,7 @@ use super::superseded::Superseded;
 use super::view::damaged;
 use crate::state::entities::Entities;
 use crate::state::machine::Machine;
+use crate::state::updated;
 
 /// The derived rows of one replica. The default declares and maintains nothing.
 #[derive(Debug, Default)]
@@ -336,7 +337,7 @@ impl Maintained {
                 let state = resident.state.as_ref();
                 let rows = match resident.deleted {
                     true => Vec::new(),
-                    false => indexes.declared.rows(key.id(), change.version, first.time_micros, state),
+                    false => indexes.declared.rows(key.id(), change.version, updated::after_event(first), state),
                 };
                 let same_carried = carried_before.get(key).map(|before| indexes.same_carried(before, &rows));
                 let keys = indexes.replace(key, resident.index_keys.as_ref(), rows, range, &mut self.unwritten);

@@ -11,8 +11,8 @@ use berth_shared::running;
 use super::{After, Shapes};
 use crate::state::entities::{Resident, Unsnapshotted};
 use crate::state::kinds::penalties::note_reading;
-use crate::state::refold;
 use crate::state::summary::{Undeleted, fold_event, fold_stored};
+use crate::state::{refold, updated};
 
 /// A snapshot of an entity is stored when folding would take longer than reading it: after this many events …
 pub(crate) const SNAPSHOT_EVENTS: u32 = 256;
@@ -59,7 +59,7 @@ pub fn rehydrate(registry: &Registry, key: &EntityKey, stored: Option<&StoredEnt
     let json = state.as_ref().and_then(State::script_json);
     let is_unverified = state.is_some()
         && kind.zip(stored.snapshot.as_ref()).is_some_and(|(kind, snapshot)| refold::is_unverified(&**kind, snapshot));
-    let mut resident = Resident { version, deleted, is_unverified, state, json, unsnapshotted, index_keys: None };
+    let mut resident = Resident { version, deleted, is_unverified, json, unsnapshotted, ..Resident::absent(state) };
     if let Some(kind) = kind {
         resident.weigh(&**kind);
     }
@@ -86,6 +86,7 @@ pub(super) fn advance(
     let event_bytes = record.events.iter().map(|event| event.data.len()).sum::<usize>();
     resident.json = None;
     (resident.version, resident.deleted) = (record.version(), record.deletes());
+    resident.updated_micros = updated::after_record(record);
     resident.unsnapshotted.events += record.events.len() as u32;
     resident.unsnapshotted.bytes += event_bytes as u64;
     if let Some(After { state, json }) = known {

@@ -1,0 +1,43 @@
+//! Reports the entities that indexes omit because of one of their values, in the shards that this node owns.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use berth_shared::seam::Seams;
+use berth_shared::views::finding::Code;
+use parking_lot::Mutex;
+
+use super::messages::owned;
+use super::notices::Notices;
+use crate::shard::table::ShardTable;
+
+const INTERVAL: Duration = Duration::from_secs(30);
+/// Limit on the entities that the finding names.
+const NAMED_MAX: usize = 5;
+
+/// Adds the finding, and returns the task that keeps it up to date.
+pub(crate) fn watch(notices: &Notices, table: Arc<ShardTable>, seams: Seams) -> impl Future<Output = ()> + use<> {
+    let text = Arc::new(Mutex::new(None::<String>));
+    let shown = text.clone();
+    notices.add(Code::RowsOmitted, move || shown.lock().clone());
+    run(table, text, seams)
+}
+
+async fn run(table: Arc<ShardTable>, text: Arc<Mutex<Option<String>>>, seams: Seams) {
+    loop {
+        seams.spawner.sleep(INTERVAL).await;
+
+        let (mut shards, mut named): (Vec<_>, Vec<String>) = (owned(&table).collect(), Vec::new());
+        while let Some(hosted) = shards.pop().filter(|_| named.len() < NAMED_MAX) {
+            // A read fails while a snapshot is installed, and the next round repeats it.
+            let found = hosted.shard.omitted_entities().await.unwrap_or_default();
+            named.extend(found.iter().map(|(key, field)| format!("{} ({field})", key.as_str().escape_debug())));
+        }
+
+        named.truncate(NAMED_MAX);
+        *text.lock() = (!named.is_empty()).then(|| {
+            let cause = "an indexed array is too large or a value has the wrong type";
+            format!("queries may omit entities in which {cause}, such as {}", named.join(", "))
+        });
+    }
+}
