@@ -6,6 +6,7 @@
 mod after;
 mod before;
 mod item;
+mod names;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,15 +32,18 @@ const TRIM_INTERVAL: Duration = Duration::from_secs(1);
 struct Settings {
     is_changed: bool,
     has_retention: bool,
+    /// Chooses the kinds of `names.rs` instead.
+    names: Option<names::Release>,
 }
 
 fn main() -> anyhow::Result<()> {
     let settings: Settings = config::load_app(None, config::PREFIX)?;
-    let registry = match (settings.is_changed, settings.has_retention) {
-        (false, false) => before::kinds::<false>(),
-        (false, true) => before::kinds::<true>(),
-        (true, false) => after::kinds::<false>(),
-        (true, true) => after::kinds::<true>(),
+    let registry = match (settings.names, settings.is_changed, settings.has_retention) {
+        (Some(release), ..) => names::kinds(release),
+        (None, false, false) => before::kinds::<false>(),
+        (None, false, true) => before::kinds::<true>(),
+        (None, true, false) => after::kinds::<false>(),
+        (None, true, true) => after::kinds::<true>(),
     }?;
 
     let mut config: Config = config::load(None, config::PREFIX)?;
