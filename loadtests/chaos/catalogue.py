@@ -18,6 +18,7 @@ NEEDS = {
     "mount": (disks.can_mount, "root, mkfs.ext4, loop devices"),
     "memory": (lambda: limits.has_controller("memory") > 0, "control groups for memory"),
     "cpu": (lambda: limits.has_controller("cpu") > 0, "control groups for processors"),
+    "cold-data": (lambda: False, "more data than memory, which only `gray` has"),
     "traps": (lambda: False, "the kind `trap`, which only `gray` runs"),
 }
 

@@ -6,7 +6,7 @@ import os
 import shutil
 
 from chaos import disks, shim
-from chaos.scene import row
+from chaos.scene import Scene, row
 from harness import Stuck, cluster_settings, shown_id
 
 SHIM = ("cc",)
@@ -265,6 +265,22 @@ async def slow_down(scene, nodes, seconds):
     await scene.hold(4, 6)
     hits = sum(node.control.remove(rule) for node, rule in rules)
     scene.acted(hits, f"fsyncs {1000 * seconds:.0f} ms slower")
+    scene.end()
+
+
+@row(
+    "slow-reads", "disks",
+    made="every read of an owner's store takes 100 ms longer (`faults.c`)",
+    outcome="It gives way, and others serve its shards.",
+    nodes=1, needs=(*SHIM, "cold-data"),
+)
+async def slow_reads(scene: Scene) -> None:
+    """An owner's disk reads slowly."""
+    node = await scene.owner()
+    scene.begin()
+    rule = node.control.add(shim.DELAY, shim.READ, shim.STORE, seconds=0.1)
+    await scene.hold(4, 6)
+    scene.acted(node.control.remove(rule), "reads 100 ms slower")
     scene.end()
 
 

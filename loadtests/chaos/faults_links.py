@@ -270,7 +270,7 @@ async def slow_gateway_link(scene):
 async def narrow_link(scene):
     """An owner's link carries too little."""
     node, network = await scene.owner(), scene.cluster.network
-    kilobits = scene.chance.randrange(200, 2000)
+    kilobits = scene.link_kilobits()
     scene.found(f"{kilobits} kbit/s")
     scene.begin()
     network.limit(node.host, kilobits)

@@ -32,6 +32,12 @@ TRANSFER_SECONDS = 3
 # Clusters that a row gets for its fault to act. From the second on, it may take this long, which covers three flushes of the store.
 ATTEMPTS_MAX, STRIKE_SECONDS_MAX = 4, 200
 MIX: dict[str, Any] = {"entities": 60, "hot": 0.02}
+# For rows that need reads of the disk: nodes with little memory, and documents that do not fit into it.
+COLD_DATA = "cold-data"
+COLD_SETTINGS = {"BERTH_STORE__CACHE_SIZE": "1MiB", "BERTH_SHARD__RESIDENT_BYTES_MAX": "1MiB"}
+COLD_MIX: dict[str, Any] = MIX | {"documents": 2000, "document_bytes": 2000, "reads": 0.8}
+# A narrow link carries this much for each request of the whole load, which is less than its node needs.
+NARROW_KILOBITS_PER_REQUEST = 2
 COLUMNS = [("row", 22), ("failed %", 8), ("unfinished %", 8), ("p99 ms", 8), ("acked", 7), ("violations", 10)]
 
 
@@ -58,6 +64,9 @@ class HeldScene(Scene):
 
     def some_node(self) -> Node:
         return self.victim
+
+    def link_kilobits(self) -> int:
+        return max(200, round(NARROW_KILOBITS_PER_REQUEST * self.trial.options.rate))
 
     def processor_share(self) -> float:
         return self.trial.options.cores / 5
@@ -123,7 +132,7 @@ def chosen(options: argparse.Namespace) -> list[Row]:
         raise SystemExit(f"--watch needs a first and a last second, which are more than {TRANSFER_SECONDS} s apart")
 
     names = [name for name in options.row or rows if name != KILLED]
-    missing = {name: why for name in names if (why := catalogue.lacking(rows[name], offered=faults_kinds.TRAPS))}
+    missing = {name: why for name in names if (why := catalogue.lacking(rows[name], offered=(*faults_kinds.TRAPS, COLD_DATA)))}
     if missing:
         text = f"cannot be made here: {'; '.join(f'{name} ({why[0]})' for name, why in missing.items())}"
         if options.row:
@@ -139,6 +148,8 @@ async def cluster_for(options: argparse.Namespace, network: Any, row: Row, libra
     shape: dict[str, Any] = {"shim": library, "disk_mib": DISK_MIB if "mount" in row.needs else 0}
     if row.needs == faults_kinds.TRAPS:
         shape |= {"node_program": faults_kinds.PROGRAM, "node_settings": faults_kinds.SETTINGS}
+    if COLD_DATA in row.needs:
+        shape["node_settings"] = COLD_SETTINGS
 
     with contextlib.ExitStack() as groups:
         async with elastic_trial(options, network, name, kind=Campaign, **shape) as trial, trial:
@@ -184,7 +195,8 @@ async def capacity(trial: Campaign) -> float:
 async def suffer(trial: Campaign, row: Row, strike_seconds: float) -> Harm:
     """Holds the fault under load, and measures its harm. Then ends it, and checks that nothing was lost."""
     options, cluster = trial.options, trial.cluster
-    load = clients.Load(cluster, clients.Mix(rate=options.rate, strict=options.strict, **MIX), "gray", options.seed)
+    mix = COLD_MIX if COLD_DATA in row.needs else MIX
+    load = clients.Load(cluster, clients.Mix(rate=options.rate, strict=options.strict, **mix), "gray", options.seed)
     trial.loads.append(load)
     await load.prepare()
     scene = HeldScene(trial, load, row, (await cluster.every_shard_owned())[load.shards[load.hot[0]]])

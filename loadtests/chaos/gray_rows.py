@@ -16,18 +16,18 @@ OF_SEVERAL = {"clock-and-failover", "clock-far-ahead"}
 PULSES = {"crash-loop", "stutter", "flapping-link", "clock-here-and-there"}
 # Rows that cost only a hop, so no node may give way.
 DETOURS = {"gateway-from-owner", "one-link"}
+# Rows in which at most 1 % of the requests may fail, however many do with the node killed.
+JUDGED_BY_RESULTS = {"slow-reads", "narrow-link", "node-without-files"}
 
 # Rows that may do more harm than a dead node, or go unnamed. They must still lose nothing. This list may only shrink.
 EXCEPTIONS = {
     "flapping-link": "an owner gets its shards back between two cuts",
     "lossy-link": "an owner keeps its shards while most packets arrive",
     "messy-link": "an owner keeps its shards while most packets arrive",
-    "narrow-link": "an owner keeps its shards while its heartbeats fit through",
     "slow-link": "an owner keeps its shards while its heartbeats arrive in time",
     "slow-disk": "a disk counts as slow only if one operation takes seconds",
     "stutter": "pauses that are shorter than an election go unnoticed",
     "crash-loop": "a node may get its shards back between two crashes",
-    "node-without-files": "a new gateway and its relay cannot connect, while the other nodes keep their connections",
 }
 
 SILENT = {"node-silent", "replicas-missing"}
@@ -36,6 +36,9 @@ CUT_OFF = SILENT | {"node-cut-off"}
 CAUSES = {
     "blocked-port": {"node-gives-way"},
     "little-time": {"node-gives-way"},
+    "slow-reads": {"node-gives-way"},
+    # The gateway may be unable to ask these for their findings.
+    **dict.fromkeys(("narrow-link", "node-without-files"), {"node-gives-way"} | SILENT),
     "endless-decision": {"command-penalized"},
     "stack-overflow": {"command-penalized"},
     "stuck-disk": {"disk-hangs"},
@@ -73,7 +76,7 @@ def compared() -> list[Row]:
 
 def excesses(name: str, harm: Harm, killed: Harm) -> Iterator[tuple[str, str]]:
     """The checks that a row fails, each with its reason."""
-    if harm.failed_percent > killed.failed_percent + 1:
+    if harm.failed_percent > (1 if name in JUDGED_BY_RESULTS else killed.failed_percent + 1):
         yield "worse", f"{harm.failed_percent:.1f} % of the requests fail, and {killed.failed_percent:.1f} % with the node killed"
     if harm.unfinished_percent > killed.unfinished_percent + 1:
         yield "worse", f"{harm.unfinished_percent:.1f} % of the transfers wait, and {killed.unfinished_percent:.1f} % with the node killed"

@@ -79,6 +79,10 @@ class Scene:
     async def hold(self, least, most):
         await asyncio.sleep(self.chance.uniform(least, most))
 
+    def link_kilobits(self) -> int:
+        """The width of a narrow link, per second."""
+        return self.chance.randrange(200, 2000)
+
     def processor_share(self):
         """The share of one processor that a starved node gets."""
         return self.chance.uniform(0.05, 0.25)

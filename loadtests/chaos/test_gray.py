@@ -16,9 +16,9 @@ from chaos.gray_rows import EXCEPTIONS, Harm  # noqa: E402
 from chaos.scene import ROWS  # noqa: E402
 
 # Remove a name here when it leaves the list. Never add one.
-EXCEPTED_SO_FAR = {"flapping-link", "lossy-link", "messy-link", "narrow-link", "slow-link", "slow-disk", "stutter", "crash-loop"}
-EXCEPTED_SO_FAR |= {"node-without-files"}
+EXCEPTED_SO_FAR = {"flapping-link", "lossy-link", "messy-link", "slow-link", "slow-disk", "stutter", "crash-loop"}
 HEALED = {"blocked-port", "little-time", "one-link", "gateway-from-owner", "endless-decision", "stack-overflow"}
+HEALED |= gray_rows.JUDGED_BY_RESULTS
 KILLED = Harm(0.5, 0, 50, {"node-silent"})
 
 
@@ -40,6 +40,7 @@ class Gray(unittest.TestCase):
     def test_harm_beyond_each_margin_fails(self):
         self.assertEqual(failed(failed_percent=1.5, unfinished_percent=1, p99_ms=200), [])
         self.assertEqual(failed(failed_percent=1.6), ["worse"])
+        self.assertEqual(failed("narrow-link", failed_percent=1.1), ["worse"])
         self.assertEqual(failed(unfinished_percent=1.1), ["worse"])
         self.assertEqual(failed(p99_ms=201), ["too-slow"])
 

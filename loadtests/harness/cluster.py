@@ -239,7 +239,7 @@ class Cluster(Client):
         return bool(shards) and all(shard["owner"] and len(shard["replicas"]) >= copies and not shard["move"] for shard in shards)
 
     def gave_way(self) -> list[Node]:
-        """The nodes that have ever left their shards to others, because they were starved or unreachable."""
+        """The nodes that have ever left their shards to others, because they were slow or unreachable."""
         return [node for node in self.nodes if os.path.exists(node.log_path) and "this node gives way" in node.log()]
 
     def penalized(self) -> list[Node]:

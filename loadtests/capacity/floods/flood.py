@@ -54,6 +54,7 @@ class Flood:
         # A lost owner counts only once its shard has the next one.
         self.rig.limit(self.rig.processes, None)
         until("all shards have owners", lambda: all(shard["owner"] for shard in self.rig.shards()))
+        self.bench.report.require("nodes that have given way", len(self.rig.gave_way()), "at most", 0)
         named = set(print_findings(self.rig)) & set(FINDINGS.values())
         self.bench.report.aim("findings that name the overload", len(named), "at least", 1)
 
