@@ -1250,13 +1250,13 @@ spec:
             findings: calls-fail
             runbook: "`berth calls` shows the last failure. Calls end at their deadlines, or at once with `berth calls end ENDPOINT --confirm`."
         - alert: BerthNodeGivesWay
-          # A starved node takes its shards back now and then, to see whether it has recovered. That must not end the alert.
+          # A slow node takes its shards back now and then, to see whether it has recovered. That must not end the alert.
           expr: |
             max by (node) (max_over_time(berth_gateway_findings{namespace="default", service="berth-admin", code="node-gives-way"}[2m])) > 0
           for: 10m
           labels: {namespace: "default", release: "berth", severity: warning}
           annotations:
-            summary: A node is starved or unreachable, and leaves its shards to the others.
+            summary: A node is slow or unreachable, and leaves its shards to the others.
             description: "{{ $labels.node }} has reported that for 10 minutes."
             findings: node-gives-way
             runbook: >-
