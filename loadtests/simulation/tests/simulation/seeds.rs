@@ -114,6 +114,13 @@ fn broken_links_cost_one_hop() {
     assert_eq!(report.violations, []);
 }
 
+/// In this seed, a node accepts no connections, so a new gateway's reports reach it only through its peers.
+#[test]
+fn a_node_with_bad_results_gives_way() {
+    let report = simulate_plan(planted::directed_plans()["bad_results"].of_seed(3), false).unwrap();
+    assert_eq!(report.violations, []);
+}
+
 #[test]
 fn relayed_commands_keep_unknown_outcomes() {
     let plan = "relayed_answers_are_lost";
