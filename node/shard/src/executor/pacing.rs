@@ -81,10 +81,7 @@ impl Executor {
             return false;
         };
 
-        let is_saturated = saturation.check(&self.seams);
-        self.shard.executor.shedder.set_saturated(is_saturated);
-
-        is_saturated
+        saturation.check(&self.seams)
             && (1..BATCH_COMMANDS_ENOUGH).contains(&self.queue.len())
             && !self.has_scripts_to_run()
             && self.seams.clock.now().since(self.proposed_at) < WAIT_MAX

@@ -1,5 +1,5 @@
 //! Load shedding: refuses the clients' commands that have waited too long at a shard, and knows whether the shard is overloaded.
-//! It counts the waiting commands by their [`Ticket`]s.
+//! It follows the waiting commands by their [`Ticket`]s.
 //!
 //! Gateways keep the queue short, and report what they refuse. So commands expire here only until the gateways have adapted, or
 //! if even a few from each gateway are too many.
@@ -11,7 +11,6 @@ mod ticket;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -39,23 +38,9 @@ pub struct Arrival {
     pub latency_target: Option<Duration>,
 }
 
-/// A shard's queue at one moment, from which its node measures the queueing delay.
-#[derive(Clone, Copy, Debug)]
-pub struct QueueReading {
-    /// The commands that wait for their decision. On a saturated node, those in flight count too.
-    pub waiting: usize,
-    /// All commands that have left the queue so far, except by expiring.
-    pub served: u64,
-    /// That of the last command that had one.
-    pub latency_target: Option<Duration>,
-    /// When a gateway has last reported that it refuses commands.
-    pub refused_at: Option<BootInstant>,
-}
-
 #[derive(Debug, Default)]
 pub(super) struct Shedder {
     counts: Arc<Counts>,
-    is_saturated: AtomicBool,
     signs: Mutex<Signs>,
 }
 
@@ -65,17 +50,13 @@ struct Signs {
     expiries: Expiries,
     /// The requests that gateways refuse, each with the time of its last report. The newest is first.
     sources: VecDeque<(String, BootInstant)>,
-    commands_refused_at: Option<BootInstant>,
-    latency_target: Option<Duration>,
 }
 
 impl Shard {
     /// Counts a command towards the shard's queue. The ticket belongs into the command's answer.
     pub fn admit(&self, Arrival { now, deadline, latency_target }: Arrival) -> Ticket {
-        let Shedder { counts, signs, .. } = &self.executor.shedder;
-        let mut signs = signs.lock();
-        signs.expiries.observe(now, counts.expired());
-        signs.latency_target = latency_target.or(signs.latency_target);
+        let Shedder { counts, signs } = &self.executor.shedder;
+        signs.lock().expiries.observe(now, counts.expired());
 
         // The rest of the attempt is for the commit, or for the refusal's way back.
         let expires = latency_target.map(|_| now + deadline.since(now) * 3 / 4);
@@ -93,9 +74,6 @@ impl Shard {
         signs.sources.retain(|(source, _)| source != overload.source);
         signs.sources.push_front((overload.source.to_owned(), now));
         signs.sources.truncate(SOURCES_MAX);
-        if overload.commands > 0 {
-            signs.commands_refused_at = Some(now);
-        }
     }
 
     /// True if the shard or a gateway has recently kept refusing its requests.
@@ -114,25 +92,5 @@ impl Shard {
             sources.push("commands".to_owned());
         }
         sources
-    }
-
-    pub fn read_queue(&self) -> QueueReading {
-        let Shedder { counts, is_saturated, signs } = &self.executor.shedder;
-        let in_flight = if is_saturated.load(Ordering::Relaxed) { counts.started() } else { 0 };
-        let signs = signs.lock();
-
-        QueueReading {
-            waiting: counts.waiting() + in_flight,
-            served: counts.served(),
-            latency_target: signs.latency_target,
-            refused_at: signs.commands_refused_at,
-        }
-    }
-}
-
-impl Shedder {
-    /// Notes whether the node lacks processor time.
-    pub(super) fn set_saturated(&self, is_saturated: bool) {
-        self.is_saturated.store(is_saturated, Ordering::Relaxed);
     }
 }

@@ -1,22 +1,20 @@
 //! A command's place in the counts of its shard, from its arrival until its answer. It decides nothing about other commands.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use berth_shared::seam::{BootInstant, simulation};
 
 /// The sums over a shard's tickets.
 #[derive(Debug, Default)]
 pub(super) struct Counts {
-    waiting: AtomicUsize,
-    started: AtomicUsize,
     /// The commands that have left the queue in any other way than by expiring.
     served: AtomicU64,
     /// The commands that were shed because they had waited too long, or would have.
     expired: AtomicU64,
 }
 
-/// Counts a command as waiting until its decision starts, and as started until it is dropped.
+/// Counts a command as served or as expired when its wait ends.
 #[derive(Debug)]
 pub struct Ticket {
     counts: Arc<Counts>,
@@ -39,14 +37,6 @@ enum Stage {
 }
 
 impl Counts {
-    pub(super) fn waiting(&self) -> usize {
-        self.waiting.load(Ordering::Relaxed)
-    }
-
-    pub(super) fn started(&self) -> usize {
-        self.started.load(Ordering::Relaxed)
-    }
-
     pub(super) fn served(&self) -> u64 {
         self.served.load(Ordering::Relaxed)
     }
@@ -60,14 +50,12 @@ impl Counts {
     }
 
     fn serve(&self) {
-        self.waiting.fetch_sub(1, Ordering::Relaxed);
         self.served.fetch_add(1, Ordering::Relaxed);
     }
 }
 
 impl Ticket {
     pub(super) fn new(counts: &Arc<Counts>, arrived: BootInstant, expires: Option<BootInstant>) -> Self {
-        counts.waiting.fetch_add(1, Ordering::Relaxed);
         Self { counts: counts.clone(), stage: Stage::Waiting, arrived, expires, served_before: counts.served() }
     }
 
@@ -95,7 +83,6 @@ impl Ticket {
 
         self.stage = Stage::Started;
         self.counts.serve();
-        self.counts.started.fetch_add(1, Ordering::Relaxed);
         Some(self.arrived)
     }
 
@@ -124,11 +111,8 @@ impl Ticket {
 
 impl Drop for Ticket {
     fn drop(&mut self) {
-        match self.stage {
-            Stage::Waiting => self.counts.serve(),
-            Stage::Aside | Stage::AsideBehindOthers => {}
-            Stage::Started => _ = self.counts.started.fetch_sub(1, Ordering::Relaxed),
-            Stage::Expired => _ = self.counts.waiting.fetch_sub(1, Ordering::Relaxed),
+        if self.stage == Stage::Waiting {
+            self.counts.serve();
         }
     }
 }
