@@ -83,6 +83,7 @@ impl Queued {
             Undecided::Rows(rows) if rows.iter().any(|change| change.row.is_some()) => (Outcome::Postponed, None),
             Undecided::Rows(_) => (Outcome::Refused, Some("not-due")),
             Undecided::Postponed(_) => (Outcome::Postponed, None),
+            Undecided::Invalid(_) => (Outcome::Rejected, Some("invalid-message")),
             Undecided::Discarded => (Outcome::Refused, Some("discarded")),
             Undecided::Failed(code, _) if is_timer => (Outcome::Failed, Some(code.as_str())),
             Undecided::Failed(code, _) => (Outcome::Parked, Some(code.as_str())),

@@ -41,6 +41,7 @@ mod reads;
 mod refusals;
 mod releases;
 mod replicated;
+mod reports;
 mod retries;
 mod sequences;
 mod shapes;

@@ -23,6 +23,7 @@ use berth_node_shard::messaging::chains::Chains;
 use berth_node_shard::messaging::mailbox::InternalMailbox;
 use berth_node_shard::metrics::Batches;
 use berth_node_shard::reads::reader::{self, Reader};
+use berth_node_shard::reports;
 use berth_node_shard::state::machine::{Applied, Verdict};
 use berth_node_shard::state::residency::Residency;
 use berth_node_shard::table::Replica;
@@ -244,6 +245,7 @@ pub(crate) struct Options {
     pub(crate) registry: Registry,
     /// Runs the scripts of deployed kinds.
     pub(crate) host: Option<Arc<Host>>,
+    pub(crate) reports: reports::Options,
     pub(crate) shard: ShardId,
     /// The number of shards with which the cluster was founded.
     pub(crate) founded: u16,
@@ -264,6 +266,7 @@ impl Default for Options {
             keys_bytes_max: usize::MAX,
             registry,
             host: None,
+            reports: reports::Options::default(),
             shard,
             founded: 1,
             store: None,
@@ -300,7 +303,11 @@ impl Stage {
         let shard = Shard::open_with(
             options.shard,
             options.founded,
-            Arc::new(Program::new(registry, definitions).with_scripts(options.host, Vec::new())),
+            Arc::new(
+                Program::new(registry, definitions)
+                    .with_scripts(options.host, Vec::new())
+                    .with_reports(options.reports),
+            ),
             store.clone(),
             residency.clone(),
             Seams { spawner: options.spawner, ..seams.clone() },
