@@ -2,10 +2,12 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::activity_view::Report;
+use super::activity_view::{BusyRoot, Report};
 
 /// The path on a gateway's admin port.
 pub const PATH: &str = "/v1/activity";
+/// The path of [`Busiest`].
+pub const BUSIEST_PATH: &str = "/v1/activity/busiest";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -28,4 +30,10 @@ pub struct Decision {
     pub node: String,
     #[serde(flatten)]
     pub report: Report,
+}
+
+/// The families with the most decisions within the last minute, the busiest first.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Busiest {
+    pub roots: Vec<BusyRoot>,
 }

@@ -3,6 +3,7 @@
 use berth_gateway::{LOCAL_NODES_PATH, LocalNodeList, LocalState};
 use berth_shared::cluster_version::ClusterVersion;
 use berth_shared::seam::Seams;
+use berth_shared::views::activity_page::{BUSIEST_PATH, Busiest};
 use berth_shared::views::cluster_view::{ClusterView, ShardsView};
 use berth_shared::views::deployment_view::DeploymentView;
 use berth_shared::views::recovery_view::RecoveryView;
@@ -27,6 +28,7 @@ pub(super) async fn look(seams: &Seams, address: &Address, access: &Access) -> R
             asked_node: None,
             killed: Vec::new(),
             deployment: None,
+            busiest: Vec::new(),
         })
     })
     .await?;
@@ -47,6 +49,11 @@ pub(super) async fn look(seams: &Seams, address: &Address, access: &Access) -> R
         let view =
             ask(seams, address, access, HINT, async |asking| asking.get::<DeploymentView>("/v1/deployment").await);
         seen.deployment = view.await.ok().filter(|view| view.deployment.is_some());
+    }
+    if seen.is_served() && seen.cluster.version.as_ref().is_some_and(|it| it.newest >= ClusterVersion::DECISION_REPORTS)
+    {
+        let view = ask(seams, address, access, HINT, async |asking| asking.get::<Busiest>(BUSIEST_PATH).await);
+        seen.busiest = view.await.unwrap_or_default().roots;
     }
     Ok(seen)
 }

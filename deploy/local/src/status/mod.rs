@@ -1,6 +1,7 @@
 //! The command `status`: shows the state of a cluster, once or every second. It asks the admin port of any gateway or node and
 //! has no other source. Pure functions write the output.
 
+mod busiest;
 mod check;
 mod client;
 mod deployment;
@@ -18,6 +19,7 @@ use std::time::Duration;
 
 use berth_shared::ids::NodeId;
 use berth_shared::seam::Seams;
+use berth_shared::views::activity_view::BusyRoot;
 use berth_shared::views::cluster_view::{ClusterView, GroupView, ShardsView};
 use berth_shared::views::deployment_view::DeploymentView;
 use berth_shared::views::finding::{Evidence, Finding, diagnose};
@@ -74,6 +76,8 @@ struct Seen {
     killed: Vec<String>,
     /// Set if kinds are deployed, and a gateway was asked.
     deployment: Option<DeploymentView>,
+    /// Only a gateway names them, and only to an administrator.
+    busiest: Vec<BusyRoot>,
 }
 
 impl Seen {
@@ -153,6 +157,9 @@ fn json(seen: &Seen) -> serde_json::Result<String> {
     all["shards"] = serde_json::to_value(&seen.shards.shards)?;
     if let Some(deployment) = &seen.deployment {
         all["deployment"] = serde_json::to_value(deployment)?;
+    }
+    if !seen.busiest.is_empty() {
+        all["busiestRoots"] = serde_json::to_value(&seen.busiest)?;
     }
     Ok(format!("{all:#}\n"))
 }

@@ -69,6 +69,7 @@ pub(super) fn show(seen: &Seen, style: Style) -> String {
     balance(&mut out, seen, style);
     moves(&mut out, seen, style);
     seen.deployment.iter().flat_map(super::deployment::summary).for_each(|text| line(&mut out, &text));
+    super::busiest::lines(&seen.busiest).iter().for_each(|text| line(&mut out, text));
     let mut waited_for = waiting(seen);
     waited_for.extend(seen.deployment.iter().flat_map(super::deployment::waiting));
     if waited_for.is_empty() {

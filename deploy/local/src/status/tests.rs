@@ -55,7 +55,15 @@ fn settled() -> Seen {
         notices: vec![],
         findings: None,
     };
-    Seen { cluster, shards: ShardsView { shards }, at_micros: NOW, asked_node: None, killed: vec![], deployment: None }
+    Seen {
+        cluster,
+        shards: ShardsView { shards },
+        at_micros: NOW,
+        asked_node: None,
+        killed: vec![],
+        deployment: None,
+        busiest: vec![],
+    }
 }
 
 fn moving(step: &str, target: u64, matched_index: u64) -> MoveView {
@@ -379,6 +387,7 @@ fn before_there_is_a_cluster_it_is_said_so() {
         asked_node: None,
         killed: vec![],
         deployment: None,
+        busiest: Vec::new(),
     };
     let text = show(&nothing, PLAIN);
     assert!(text.starts_with("No cluster answers: 0 members, 0 shards, plan 0\n"), "{text}");

@@ -7,6 +7,7 @@ use axum::extract::State;
 use axum::http::request::Parts;
 use axum::response::Response;
 use berth_shared::auth::{Principal, Role, Target};
+use berth_shared::views::activity_page::Busiest;
 
 use super::deployment::is_trusted;
 use super::{Admin, json};
@@ -35,4 +36,16 @@ pub(super) async fn list(
         Ok(page) => json(&page),
         Err(problem) => admin.problem(problem, &parts.uri),
     }
+}
+
+/// Others than administrators get an empty list. A refusal would fill the audit log, because `berth status` always asks.
+pub(super) async fn busiest(
+    State(admin): State<Arc<Admin>>,
+    Extension(caller): Extension<Principal>,
+    parts: Parts,
+) -> Response {
+    if !is_trusted(&admin, &caller, &parts) {
+        return json(&Busiest::default());
+    }
+    json(&Busiest { roots: activity::busiest(&admin.connections, &admin.seams).await })
 }

@@ -81,6 +81,7 @@ pub(crate) fn router(admin: Admin) -> Router {
         .route(SPLIT, post(split))
         .route(undeletion_view::PATH, post(undelete::answer).layer(DefaultBodyLimit::max(undelete::BODY_BYTES_MAX)))
         .route(activity_page::PATH, get(activity::list))
+        .route(activity_page::BUSIEST_PATH, get(activity::busiest))
         .route("/v1/calls", get(survey_calls))
         .route(RELEASE, post(release_calls))
         .route("/v1/calls/endpoints/{name}", delete(end_calls))

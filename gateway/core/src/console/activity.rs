@@ -10,7 +10,7 @@ use berth_shared::protocol::message::{Request, Response};
 use berth_shared::protocol::peer;
 use berth_shared::seam::Seams;
 use berth_shared::views::activity_page::{Decision, Page};
-use berth_shared::views::activity_view::{Activity, Ask, Filter, Outcome, REPORTS_MAX};
+use berth_shared::views::activity_view::{Activity, Ask, BusyRoot, Filter, Outcome, REPORTS_MAX};
 use futures_util::future::join_all;
 
 use super::asking::{self, NO_ANSWER, SURVEY_TIME};
@@ -31,14 +31,30 @@ pub(crate) struct Query {
 
 pub(crate) async fn survey(nodes: &Connections, seams: &Seams, query: Option<&str>) -> Result<Page, Problem> {
     let query = Query::parse(query)?;
-    let (addresses, deadline) = (nodes.distinct_addresses(), seams.clock.now() + seams.time(SURVEY_TIME));
-    if addresses.is_empty() {
+    let ask = |address: &str| {
+        let after = query.after.get(address).copied().unwrap_or(0);
+        Ask { filter: query.filter.clone(), after, limit: query.limit as u32 }
+    };
+    let answers = ask_all(nodes, seams, ask).await;
+    if answers.is_empty() {
         return Err(Problem::new(Code::Unavailable, "the gateway is connected to no node; try again"));
     }
+    Ok(query.merge(answers))
+}
 
-    let asked = addresses.into_iter().map(|address| {
-        let after = query.after.get(&address).copied().unwrap_or(0);
-        let request = Request::Activity(Ask { filter: query.filter.clone(), after, limit: query.limit as u32 });
+pub(crate) async fn busiest(nodes: &Connections, seams: &Seams) -> Vec<BusyRoot> {
+    let answers = ask_all(nodes, seams, |_| Ask::default()).await;
+    BusyRoot::busiest(answers.into_iter().flat_map(|(_, answer)| answer.unwrap_or_default().busiest))
+}
+
+async fn ask_all(
+    nodes: &Connections,
+    seams: &Seams,
+    ask: impl Fn(&str) -> Ask,
+) -> Vec<(String, Result<Activity, &'static str>)> {
+    let deadline = seams.clock.now() + seams.time(SURVEY_TIME);
+    let asked = nodes.distinct_addresses().into_iter().map(|address| {
+        let request = Request::Activity(ask(&address));
         async move {
             let frame = asking::ask(nodes, &address, &request, ClusterVersion::DECISION_REPORTS, deadline).await;
             let answer = frame.and_then(|frame| match peer::decode(&frame) {
@@ -48,8 +64,7 @@ pub(crate) async fn survey(nodes: &Connections, seams: &Seams, query: Option<&st
             (address, answer)
         }
     });
-    let answers = join_all(asked.collect::<Vec<_>>()).await;
-    Ok(query.merge(answers))
+    join_all(asked.collect::<Vec<_>>()).await
 }
 
 impl Query {
