@@ -22,7 +22,7 @@
 //! | 19 | 0.3.0 | deployments that name their runtime, requests for the busiest entities, tags that name a history, fingerprints of canonical JSON, presence, and the marks, details and shared limits of calls |
 //! | 20 | 0.4.0 | trials of deployments, marks for the renewed timers of scripts, requests to compare what replicas have stored, answers of the feed that name histories, shared reads and views of families, queries that compare times as instants and decimals as numbers |
 //! | 21 | 0.5.0 | snapshots that name the shape of their kind, trials that cover all entities, relays, bounds of decimals, claims of unique values that are already stored, commands that an overloaded owner may shed, undeleting, forgetting, the holds of copies, and more replicas |
-//! | 22 | 0.6.0 | migrations that keep `@updated`, pairs of idempotency keys, kinds that hide their past, reports of the requests that gateways refuse for overload |
+//! | 22 | 0.6.0 | unsampled traces and `tracestate` in messages and calls, requests for recent decisions, migrations that keep `@updated`, pairs of idempotency keys, kinds that hide their past, reports of the requests that gateways refuse for overload |
 
 use std::fmt;
 use std::sync::Arc;

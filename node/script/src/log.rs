@@ -66,12 +66,13 @@ impl Log {
         let kind = running.map_or("", |invocation| invocation.kind);
         let level = match sort {
             Sort::Printed => return println!("{text}"),
+            // `berth check` and `berth deploy` have no log.
+            Sort::Advice if LevelFilter::current() == LevelFilter::OFF => {
+                eprintln!("warning: {text}");
+                Level::Warn
+            }
             Sort::Advice => {
-                // `berth check` and `berth deploy` have no log.
-                match LevelFilter::current() {
-                    LevelFilter::OFF => eprintln!("warning: {text}"),
-                    _ => tracing::warn!("{text}"),
-                }
+                tracing::warn!("{text}");
                 Level::Warn
             }
             Sort::Console(level) if options.is_development || self.count(kind, level) <= options.lines_max => level,

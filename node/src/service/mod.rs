@@ -324,7 +324,7 @@ impl Service {
             }
             Request::Penalties(ask) => send(reply, &Response::Penalties(Box::new(self.penalties.keeper.answer(&ask)))),
             Request::Activity(ask) => {
-                send(reply, &Response::Activity(self.program.reports().activity(&ask, self.seams.clock.now())))
+                send(reply, &Response::Activity(self.program.reports().activity(&ask, self.seams.clock.now())));
             }
             Request::Balance => send(reply, &Response::Balance(self.load.view().map(Box::new))),
             Request::Report => send(reply, &Response::Report(Box::new(self.reporter.report()))),

@@ -11,7 +11,7 @@ use berth_shared::seam::simulation::{self, Mishap};
 use berth_shared::telemetry::TimedSpan;
 
 use super::family::grouping::RecordGroup;
-use super::in_flight::{Decided, Recorded};
+use super::in_flight::Decided;
 use super::speculation::BatchNumber;
 use super::{Draft, Executor};
 use crate::group::Proposed;
