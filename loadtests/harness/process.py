@@ -1,9 +1,11 @@
 """Child processes, free ports and waiting. Knows nothing of clusters, and ends only processes that it started."""
 
 import atexit
+import contextlib
 import ctypes
 import os
 import random
+import re
 import socket
 import subprocess
 import threading
@@ -173,7 +175,16 @@ class Process:
             self.doom()
             raise RuntimeError(f"{self.name} has ended with status {status}:\n{self.log_tail(20)}")
 
+    def _await_log(self) -> None:
+        """Berth's programs write their log on a thread of its own, which sleeps once it has written all lines so far."""
+        child, deadline = self.child, time.monotonic() + 2
+        with contextlib.suppress(OSError):
+            for status in Path(f"/proc/{child.pid}/task").glob("*/stat") if child else []:
+                while re.search(r"\(berth-log\) [RD]", status.read_text(errors="replace")) and time.monotonic() < deadline:
+                    time.sleep(0.005)
+
     def log(self) -> str:
+        self._await_log()
         return Path(self.log_path).read_text(errors="replace")
 
     def log_since_start(self) -> list[str]:
