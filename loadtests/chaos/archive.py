@@ -72,7 +72,7 @@ async def lose_everything(trial: Trial, folder: Path, cells: dict[str, object]) 
         trial.add("lag", f"the archive lacks the writes of {lag:.1f} s")
     safe = when - lag
     if variant == DAMAGED:
-        damage(trial.chance.choice(sorted(folder.glob("*/log/*"))[-len(cluster.nodes) :]))
+        damage(trial.chance.choice(sorted(folder.glob("**/log/*"), key=lambda path: path.name)[-len(cluster.nodes) :]))
         await until_refused(trial)
     begin = time.monotonic()
     begin_anew(trial)

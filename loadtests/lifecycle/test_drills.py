@@ -11,7 +11,6 @@ from harness import WAIT_SECONDS_MAX, Cluster, Local, Shape, ask, environment, u
 
 COPY = "this cluster is a copy, and archive.url names the archive of its original"
 OVERTAKEN = "another cluster has written to archive.url since this one was restored"
-REPLACED = "a cluster that was restored from this one has taken its place"
 
 
 class Site:
@@ -142,18 +141,21 @@ def test_an_original_that_came_back_keeps_its_archive(site):
     assert f"--archive {site.backups}/\n" in said
 
 
-def test_a_replaced_cluster_stays_out_until_its_successor_is_moved_away(site):
+def test_a_replaced_cluster_counts_again_once_it_is_chosen(site):
     site.restore("successor", site.backups)
     successor = site.start("successor", site.backups)
     successor.delete("document", "diary", erase=True)
     stop(successor)
     [folder] = set(site.backups.iterdir()) - {site.original}
 
-    site.assert_refused("production", site.backups, REPLACED)
+    production = site.start("production", site.backups)
+    production.command("document", "later", "put", {"value": "junk"})
+    until("it is held", lambda: "consumer groups are held" in str(production.view("/v1/cluster")["findings"]))
+    stop(production)
     assert f"Cluster {folder.name}" in site.berth("verify", "--from", site.backups).stdout
     assert not site.has_secret(site.original)
 
-    shutil.move(folder, site.place)
+    assert site.berth("choose", site.original).returncode == 0
     stop(site.start("production", site.backups))
     assert "junk" in site.berth("verify", "--from", site.backups, "--entity", "document/later").stdout
 
@@ -213,7 +215,7 @@ def test_a_restore_to_a_time_is_not_repeated_after_a_loss(site):
         node.doom()
         until("the node ends, or writes to its archive", lambda: not node.is_running() or content(own) != before)
         assert content(own).keys() == before.keys()
-        assert "archive.restore_from was restored before" in node.log()
+        assert "was restored before" in node.log()
 
         # The remedy that the message names.
         del node.settings["BERTH_ARCHIVE__RESTORE_FROM"]
@@ -285,7 +287,8 @@ def test_erasures_count_in_a_successor_of_an_earlier_release(programs, earlier, 
         cluster.delete("document", "diary", erase=True)
         assert node.stop() == 0
         [successor] = set(site.backups.iterdir()) - {original}
-        assert not (successor / "ancestors").exists()
+        # Release 0.4.0 did not write it.
+        (successor / "ancestors").unlink(missing_ok=True)
         assert not site.has_secret(original)
 
         node.use(programs)

@@ -487,10 +487,14 @@ def test_steady_sessions_need_no_larger_archive(start_cluster, shim_library, tmp
             cluster.skip(minutes * 60)
 
     def are_pruned():
-        return all(max(each.archived_minutes("*/bases/*/*/*") + each.archived_minutes("*/log/*")) < 100 for each in clusters)
+        return all(max(each.archived_minutes("**/bases/*/*/*") + each.archived_minutes("**/log/*")) < 100 for each in clusters)
 
     for period in range(1, 11):
         began = time.monotonic()
+        if period in (5, 10):
+            # A node prunes its archive when its clock shows an hour since its start, and then only once in each real hour.
+            for cluster in clusters:
+                cluster.restart(*cluster.nodes)
         open_sessions(clusters, range(period * count, (period + 1) * count), seconds=90 * 60)
         pass_minutes(40)
         until("the earlier sessions have expired", lambda: all(len(list(each.entities("session"))) == count for each in clusters))
@@ -498,14 +502,11 @@ def test_steady_sessions_need_no_larger_archive(start_cluster, shim_library, tmp
         clusters[1].skip(2 * PERIOD)
         pass_minutes(30)
         for cluster in clusters:
-            until("each shard has a new base", lambda c=cluster: sum(age < 10 for age in c.archived_minutes("*/bases/*/*/*-last")) >= 2)
+            until("each shard has a new base", lambda c=cluster: sum(age < 10 for age in c.archived_minutes("**/bases/*/*/*-last")) >= 2)
         # Idempotency keys age only in real time. At this pace, each base has those of two periods.
         time.sleep(max(0, began + 40 - time.monotonic()))
 
         if period in (5, 10):
-            # A node prunes its archive a minute after its start, and then only once in each real hour.
-            for cluster in clusters:
-                cluster.restart(*cluster.nodes)
             until("the archives are pruned", are_pruned, seconds=120)
             sizes[period] = [{"archive": sum(path.stat().st_size for path in each.archived("**/*"))} for each in clusters]
 

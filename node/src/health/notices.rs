@@ -355,7 +355,7 @@ impl Notices {
 
     pub(crate) fn of_archive(&self, lag: &Arc<Lag>, standing: Arc<crate::archive::writer::Standing>) {
         self.add_source(move || {
-            let code = if standing.is_rolled_back() { Code::ClusterRolledBack } else { Code::ArchiveRefused };
+            let code = if standing.is_replaced() { Code::ArchiveRefused } else { Code::ClusterRolledBack };
             standing.conflict().map(|text| code.finding(text))
         });
         let (of, lag) = (lag.clone(), lag.clone());

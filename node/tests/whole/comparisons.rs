@@ -138,7 +138,10 @@ fn node_id(cluster: &TestCluster, place: usize) -> String {
 async fn a_wrong_owner_is_rebuilt_and_archived_anew() {
     let folder = tempfile::tempdir().unwrap();
     let url = Some(folder.path().display().to_string());
-    let mut cluster = start(|_| {}).await;
+    // The leader of the system shard needs some archive, because it announces the timeline.
+    let elsewhere = tempfile::tempdir().unwrap();
+    let other_url = Some(elsewhere.path().display().to_string());
+    let mut cluster = start(move |config| config.archive.url.clone_from(&other_url)).await;
     let owner = cluster.owner_of("meter", "a");
     // Only the wrong replica is ever archived before the repair.
     cluster.machines[owner].config.archive.url.clone_from(&url);

@@ -243,7 +243,7 @@ async fn restores_serve_the_code_of_their_time() {
     deploy(&cluster, upload(TALLY, 2, 2)).await;
     cluster.pass(5).await;
     cluster.shutdown().await;
-    assert_eq!(description(archive.path()).unwrap()[LAYOUT_AT], 5, "earlier programs refuse the archive");
+    assert_eq!(description(archive.path()).unwrap()[LAYOUT_AT], 6, "earlier programs refuse the archive");
     for (restore, shards, release) in [(earlier, 3, 1), (earlier, 5, 1), (Restore::Latest, 2, 2)] {
         let mut restored = build(1, 2, |config| {
             (config.archive.restore_from, config.archive.restore) = (Some(url.clone()), Some(restore));

@@ -293,33 +293,39 @@ impl Writer {
     /// Maintains the archive, as long as this node leads the system shard.
     async fn maintain(&self) {
         let Seams { clock, spawner, .. } = &self.parts.seams;
-        let mut next = clock.now();
+        let (mut last, mut start_micros) = (None, 0);
         loop {
             spawner.sleep(MAINTENANCE_PAUSE).await;
             let now = clock.now();
-            if self.parts.leads() && now >= next && self.admission.check().await.is_ok() {
+            let is_due =
+                !self.waits_for(start_micros) && last.is_none_or(|last| now.since(last) >= MAINTENANCE_INTERVAL);
+            if is_due && self.parts.leads() && self.admission.check().await.is_ok() {
                 match Box::pin(self.maintain_once()).await {
-                    Ok(pause) => next = now + pause,
+                    Ok(None) => last = Some(now),
+                    Ok(Some(micros)) => start_micros = micros,
                     Err(error) => tracing::warn!("old or erased data stays in the archive: {}", in_one_line(&error)),
                 }
             }
         }
     }
 
-    /// Returns the time until the next run.
-    async fn maintain_once(&self) -> Result<Duration, Error> {
+    /// Returns the time to wait for, if the timeline is too new.
+    async fn maintain_once(&self) -> Result<Option<u64>, Error> {
         let Parts { archive, cluster, keep, seams, .. } = &self.parts;
         let survey = Survey::for_writer(archive, *cluster, &Ranking::default()).await?;
-        let Some(own) = survey.ranking.get(&cluster.to_string(), self.timeline) else { return Ok(Duration::ZERO) };
-
-        let now_micros = seams.clock.wall_micros();
-        let wait = Duration::from_micros(own.origin.maintains_micros.saturating_sub(now_micros));
-        // A longer wait comes from a clock that was wrong.
-        if !wait.is_zero() && wait < 2 * MAINTENANCE_INTERVAL {
-            return Ok(wait);
+        let Some(own) = survey.ranking.get(&cluster.to_string(), self.timeline) else { return Ok(Some(0)) };
+        if self.waits_for(own.origin.maintains_micros) {
+            return Ok(Some(own.origin.maintains_micros));
         }
-        maintenance::run(&survey, own, now_micros, *keep).await?;
-        Ok(MAINTENANCE_INTERVAL)
+
+        maintenance::run(&survey, own, seams.clock.wall_micros(), *keep).await?;
+        Ok(None)
+    }
+
+    fn waits_for(&self, micros: u64) -> bool {
+        let wait = Duration::from_micros(micros.saturating_sub(self.parts.seams.clock.wall_micros()));
+        // A longer wait comes from a clock that was wrong.
+        !wait.is_zero() && wait < 2 * MAINTENANCE_INTERVAL
     }
 }
 

@@ -78,8 +78,9 @@ impl Standing {
         let _ = self.known.subscribe().changed().await;
     }
 
-    pub fn is_rolled_back(&self) -> bool {
-        self.get().current().is_some_and(|current| current.verdict == Verdict::RolledBack)
+    /// True if the conflict is that another cluster has a higher rank. Otherwise this one may have gone back to older disks.
+    pub fn is_replaced(&self) -> bool {
+        self.get().current().is_some_and(|current| current.verdict == Verdict::Replaced)
     }
 
     /// Says why a restore would not bring back this cluster, and how to go on.
@@ -88,9 +89,9 @@ impl Standing {
         let (what, otherwise) = match verdict {
             Verdict::Leading => return None,
             Verdict::Disputed => (
-                "another cluster with the same past, such as a clone of the disks, has written to the archive too, so a restore \
-                 of `latest` would be refused",
-                "stop this cluster, and choose the other one",
+                "the archive has another history of this cluster, because either that one or this one has started from copies of the \
+                 disks. Each lacks the other's writes and erasures, and a restore of `latest` would be refused",
+                "stop this cluster, and choose the other history, which `berth verify` lists",
             ),
             Verdict::Replaced => (
                 "another cluster has taken this one's place in the archive, so a restore of `latest` would not bring this one back",

@@ -18,7 +18,7 @@ async fn a_short_trial_is_passed_over() {
     let (seams, folder) = (Seams::simulated(20), tempfile::tempdir().unwrap());
     let production = successor("production", folder.path(), &seams).await;
     count(&production, 1, &seams).await;
-    let trial = successor("trial", folder.path(), &seams).await;
+    let trial = found(&config("trial", 1, SHARDS, folder.path()), &seams).await;
     pass(10, &seams).await;
     end(trial).await;
     pass(60, &seams).await;
@@ -33,8 +33,8 @@ async fn clusters_that_ran_side_by_side_are_listed_and_can_be_named() {
     let production = successor("production", folder.path(), &seams).await;
     count(&production, 1, &seams).await;
     let own = folder.path().join(clusters(folder.path())[0].to_string());
-    let other = successor("other", folder.path(), &seams).await;
-    count(&other, 2, &seams).await;
+    let other = found(&config("other", 1, SHARDS, folder.path()), &seams).await;
+    count(&other, 1, &seams).await;
     count(&production, 2, &seams).await;
     count(&production, 3, &seams).await;
     pass(60, &seams).await;
@@ -134,5 +134,19 @@ async fn nodes_that_do_not_see_the_archive_end_and_can_join_later() {
         settle(&nodes.iter().collect::<Vec<_>>(), SHARDS, &seams).await;
         Client { nodes: &nodes, shards: SHARDS, seams: &seams }.check(2).await;
         end(nodes).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_named_source_or_time_restores_once() {
+    let (seams, folder) = (Seams::simulated(26), tempfile::tempdir().unwrap());
+    let between = lose(folder.path(), &seams).await;
+    let named = folder.path().join(clusters(folder.path())[0].to_string()).display().to_string();
+    for (from, wanted, rounds) in [(None, Restore::Time(between), 1), (Some(named), Restore::Latest, 2)] {
+        let mut config = config("again", 1, SHARDS, folder.path());
+        (config.archive.restore_from, config.archive.restore) = (from, Some(wanted));
+        restore(config.clone(), wanted, rounds, &seams).await;
+        let error = refusal(start(&config, &config.listen, &SimulatedDisk::new(), &seams).await).await;
+        assert!(error.contains("was restored before"), "{error}");
     }
 }

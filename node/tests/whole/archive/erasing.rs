@@ -1,6 +1,7 @@
 //! Erased entities leave the archive, and everything else in it stays.
 
-use berth_node::archive::maintain;
+use berth_node::archive::{Requests, maintain};
+use berth_shared::telemetry::Counter;
 
 use super::*;
 
@@ -266,7 +267,7 @@ async fn foreign_files_in_an_archive_are_never_deleted() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_folder_of_an_ancestor_that_lives_on_is_left_alone() {
+async fn the_folder_of_an_ancestor_is_left_alone_until_it_is_silent() {
     let (seams, folder) = (Seams::simulated(11), tempfile::tempdir().unwrap());
     let archive = folder.path();
     let nodes = found(&config("first", 1, SHARDS, archive), &seams).await;
@@ -276,11 +277,11 @@ async fn the_folder_of_an_ancestor_that_lives_on_is_left_alone() {
     end(nodes).await;
     let content = || files_in(&first).iter().map(|file| std::fs::read(file).unwrap()).collect::<Vec<_>>();
     let untouched = content();
-    for hours in [0, 2, KEEP_HOURS + 1] {
-        maintain_after(hours, archive, second, &seams).await;
-    }
+    maintain_after(1, archive, second, &seams).await;
     assert_eq!(content(), untouched);
-    assert!(contains(&diary(archive, Restore::Time(before), SHARDS, &seams).await, TEXT));
+    stays_erased(archive, before, SHARDS, &seams).await;
+    maintain_after(2, archive, second, &seams).await;
+    assert!(having(archive, TEXT).is_empty());
 }
 
 #[tokio::test(start_paused = true)]
@@ -360,11 +361,11 @@ async fn an_erasure_reads_only_the_objects_that_can_hold_its_entity() {
     client.run(Call::new("document", "diary", "erase", "", "erase")).await;
     end(nodes).await;
     assert!(files(archive, "log").len() > 95 && !having(archive, TEXT).is_empty());
-    let nodes = alone(&config, &disk, &seams).await;
-    pass(70, &seams).await;
-    let read = metric(&nodes, "berth_node_archive_requests_total", "get", &seams).await[0];
-    assert!(having(archive, TEXT).is_empty() && read < 25.0, "{read}");
-    end(nodes).await;
+    let [get, put, list, delete] = [(); 4].map(|()| Counter::default());
+    let requests = Arc::new(Requests { get, put, list, delete });
+    let location = open(archive, KeyFiles::default(), &seams).await.counted(requests.clone());
+    maintain(&location, clusters(archive)[0], seams.clock.wall_micros(), HOUR * KEEP_HOURS).await.unwrap();
+    assert!(having(archive, TEXT).is_empty() && requests.get.value() < 20, "{requests:?}");
 }
 
 #[tokio::test(start_paused = true)]

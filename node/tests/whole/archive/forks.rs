@@ -1,62 +1,195 @@
-//! A cluster starts from an older copy of its disk, and leaves its archive as it is.
+//! Restarts, clones and older disks each get a timeline of their own, and leave the others as they are.
 
+use super::erasing::has;
+use super::sites::{DOCUMENTS, Sites};
 use super::*;
 
-/// Archives two rounds, and returns the disk as it was after the first.
-async fn older_copy(config: &Config, seams: &Seams) -> SimulatedDisk {
-    let disk = SimulatedDisk::new();
-    let mut copies = Vec::new();
-    for round in 1..=2 {
-        let nodes = alone(config, &disk, seams).await;
-        Client { nodes: &nodes, shards: SHARDS, seams }.count(round).await;
-        end(nodes).await;
-        copies.push(disk.process_killed());
+impl Sites {
+    fn assert_restores(&self, place: usize) {
+        assert_eq!(self.restored("", None).as_ref(), Ok(&self.all[place].data.content));
     }
-    copies.remove(0)
+
+    fn restart(&mut self, place: usize) {
+        self.kill(place);
+        self.resume(place);
+    }
+
+    /// Runs the command that the site's finding names.
+    fn follow_finding(&mut self, place: usize, code: &str) {
+        let view = self.view(place);
+        assert!(view.contains(&format!(r#""code":"{code}","severity":"critical""#)), "{view}");
+        self.choose(view.split_once("`berth choose ").unwrap().1.split_once('`').unwrap().0);
+        assert!(!self.view(place).contains("critical"), "{}", self.view(place));
+    }
+
+    fn files_with(&self, text: &str) -> Vec<PathBuf> {
+        files_in(self.archive.path()).into_iter().filter(|file| file.to_str().unwrap().contains(text)).collect()
+    }
+
+    fn has_value(&self, value: u64) -> bool {
+        files_in(self.archive.path()).iter().any(|file| has(file, &format!("#{value}#")))
+    }
 }
 
-async fn end_unarchived(mut nodes: Vec<app::Handle>, seams: &Seams) {
-    assert!(stated(&nodes, seams).await > 3600.0);
-    let view = get(seams, nodes[0].admin_address(), "/v1/cluster").await;
-    assert!(view.text().contains(r#""code":"cluster-rolled-back","severity":"critical""#), "{}", view.text());
-    let error = nodes.remove(0).shutdown().await.unwrap_err().to_string();
-    assert!(error.contains("older copies of its disks"), "{error}");
+#[test]
+fn twenty_restarts_upload_no_data_again() {
+    let mut sites = Sites::new(1);
+    let bytes = |sites: &Sites| sites.files_with("").iter().map(|file| file.metadata().unwrap().len()).sum::<u64>();
+    sites.kill(0);
+    let (bases, before) = (sites.files_with("/bases/"), bytes(&sites));
+    let mut past = Vec::new();
+    for round in 0..20 {
+        sites.restart(0);
+        sites.write(0, [round % DOCUMENTS]);
+        past.push((sites.now_micros, sites.all[0].data.content.clone()));
+    }
+    sites.kill(0);
+
+    assert_eq!(sites.files_with("/bases/"), bases);
+    assert!(bytes(&sites) - before < 20 * 3000, "{before} and {}", bytes(&sites));
+    sites.assert_restores(0);
+    assert_eq!(sites.restored("", Some(past[7].0)).as_ref(), Ok(&past[7].1));
+    assert!(sites.restored("", Some(1)).unwrap_err().contains("because it begins later"));
 }
 
-#[tokio::test(start_paused = true)]
-async fn an_older_copy_needs_a_new_archive() {
-    let (seams, folders) = (Seams::simulated(55), [(); 2].map(|()| tempfile::tempdir().unwrap()));
-    let [old, new] = folders.each_ref().map(|folder| config("aged", 1, SHARDS, folder.path()));
-    let disk = older_copy(&old, &seams).await;
-    // By the last start, the log has grown past the archive's end.
-    for round in 2..=4 {
-        let nodes = alone(&old, &disk, &seams).await;
-        pass(2, &seams).await;
-        Client { nodes: &nodes, shards: SHARDS, seams: &seams }.count(round).await;
-        end_unarchived(nodes, &seams).await;
-    }
-    restore(reader(folders[0].path(), Restore::Latest), Restore::Latest, 2, &seams).await;
+#[test]
+fn earlier_timelines_are_erased_in_and_pruned() {
+    let mut sites = Sites::new(1);
+    sites.restart(0);
+    let erased = sites.erase(0, 0)[0];
+    sites.restart(0);
+    sites.kill(0);
+    assert!(sites.has_value(erased));
+    sites.maintain(Duration::ZERO);
+    assert!(!sites.has_value(erased));
 
-    let nodes = alone(&new, &disk, &seams).await;
-    pass(10, &seams).await;
-    end(nodes).await;
-    restore(reader(folders[1].path(), Restore::Latest), Restore::Latest, 4, &seams).await;
+    let keep = sites.config.archive.keep.0;
+    sites.maintain(2 * keep);
+    sites.assert_restores(0);
+
+    // The inherited bases are old by now, so the shards take their own.
+    sites.now_micros += 2 * keep.as_micros() as u64;
+    sites.resume(0);
+    sites.write(0, [1]);
+    sites.kill(0);
+    sites.maintain(2 * keep);
+    assert_eq!((sites.files_with(".origin").len(), sites.files_with("/bases/").len()), (1, usize::from(SHARDS)));
+    sites.assert_restores(0);
 }
 
-#[tokio::test(start_paused = true)]
-async fn a_copy_that_has_overtaken_its_archive_is_noticed() {
-    let (seams, folder) = (Seams::simulated(56), tempfile::tempdir().unwrap());
-    let archiving = config("aged", 1, SHARDS, folder.path());
-    let (disk, mut apart) = (older_copy(&archiving, &seams).await, archiving.clone());
-    apart.archive.url = None;
-    let nodes = alone(&apart, &disk, &seams).await;
-    for round in 2..=3 {
-        Client { nodes: &nodes, shards: SHARDS, seams: &seams }.count_at_once(round).await;
-    }
-    end(nodes).await;
+#[test]
+fn a_clone_of_an_idle_cluster_erases_nothing_there() {
+    let mut sites = Sites::new(1);
+    sites.pass(15);
+    let clone = sites.start_clone(&sites.all[0].data.copy());
+    sites.erase(clone, 0);
+    sites.pass(30);
 
-    let nodes = alone(&archiving, &disk, &seams).await;
-    pass(10, &seams).await;
-    end_unarchived(nodes, &seams).await;
-    restore(reader(folder.path(), Restore::Latest), Restore::Latest, 2, &seams).await;
+    sites.assert_restores(0);
+    assert!(!sites.view(0).contains("critical") && sites.view(clone).contains("has taken this one's place"));
+}
+
+#[test]
+fn only_the_current_history_erases_in_its_past() {
+    let mut sites = Sites::new(1);
+    let (then, content) = (sites.now_micros - 2_000_000, sites.all[0].data.content.clone());
+    for lost in [0, 1] {
+        sites.kill(lost);
+        sites.restore(content.clone());
+    }
+
+    let clone = sites.start_clone(&sites.all[2].data.copy());
+    sites.erase(clone, 2);
+    sites.write(2, [3]);
+    for replaced in [0, 1] {
+        sites.resume(replaced);
+        sites.erase(replaced, replaced as u64);
+    }
+    sites.maintain(Duration::from_hours(2));
+    assert_eq!(sites.restored("", Some(then)), Ok(content));
+}
+
+#[test]
+fn older_disks_archive_only_once_they_are_chosen() {
+    let mut sites = Sites::new(3);
+    let snapshot = sites.all[0].data.copy();
+    let common_micros = Some(sites.now_micros - 1_000_000);
+    sites.write(0, [0, 0, 0]);
+    sites.kill(0);
+
+    // By the second start, the log has grown past the archive's end.
+    let older = sites.start_clone(&snapshot);
+    sites.write(older, (0..DOCUMENTS).chain([0; 4]));
+    sites.restart(older);
+    sites.assert_restores(0);
+
+    sites.follow_finding(older, "cluster-rolled-back");
+    sites.assert_restores(older);
+    let refusal = sites.restored("", common_micros).unwrap_err();
+    assert_eq!(sites.restored(refusal.rsplit(' ').next().unwrap(), common_micros), Ok(snapshot.content));
+}
+
+#[test]
+fn a_copy_that_has_overtaken_its_archive_is_noticed() {
+    let mut sites = Sites::new(1);
+    let snapshot = sites.all[0].data.copy();
+    sites.write(0, [0]);
+    sites.kill(0);
+
+    let archive = std::mem::take(&mut sites.config.archive);
+    let older = sites.start_clone(&snapshot);
+    sites.write(older, [0; 4]);
+    sites.config.archive = archive;
+    sites.restart(older);
+
+    assert!(sites.view(older).contains("older copies of its disks"));
+    sites.assert_restores(0);
+}
+
+#[test]
+fn a_stopped_cluster_outlasts_the_maintenance_of_its_clone() {
+    let mut sites = Sites::new(1);
+    sites.kill(0);
+    let clone = sites.start_clone(&sites.all[0].data.copy());
+    sites.erase(clone, 0);
+    sites.maintain(Duration::from_hours(2));
+
+    sites.resume(0);
+    assert!(sites.restored("", None).unwrap_err().contains("Name the right one"));
+    assert!(!sites.view(0).contains("are held"));
+    sites.follow_finding(0, "cluster-rolled-back");
+    sites.assert_restores(0);
+}
+
+#[test]
+fn a_thawed_cluster_archives_beside_its_successor() {
+    let mut sites = Sites::new(1);
+    let first = clusters(sites.archive.path())[0].to_string();
+    sites.freeze(0);
+    let successor = sites.restore(sites.all[0].data.content.clone());
+    sites.erase(successor, 0);
+
+    sites.resume(0);
+    sites.write(0, [0, 1]);
+    sites.assert_restores(successor);
+    assert!(!sites.view(0).contains("are held") && !sites.view(successor).contains("critical"));
+    let mut without_erased = sites.all[0].data.content.clone();
+    without_erased.remove(&0);
+    assert_eq!(sites.restored(&first, None), Ok(without_erased));
+
+    sites.follow_finding(0, "archive-refused");
+    sites.assert_restores(0);
+}
+
+#[test]
+fn a_timeline_without_its_origin_is_not_passed_over() {
+    let mut sites = Sites::new(1);
+    sites.restart(0);
+    sites.write(0, [0]);
+    sites.kill(0);
+
+    sites.files_with(".origin").iter().for_each(|file| damage(file));
+    sites.assert_restores(0);
+    sites.files_with("inheritance").iter().for_each(|file| damage(file));
+    assert!(sites.restored("", None).is_err());
 }

@@ -90,6 +90,8 @@ async fn a_folder_whose_key_is_lost_does_not_block_later_clusters() {
 #[tokio::test(start_paused = true)]
 async fn an_erasure_reaches_objects_from_before_the_key() {
     let (seams, folder, keys) = (Seams::simulated(42), tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let clock = berth_testkit::SteppedClock::new(&seams);
+    let seams = Seams { clock: clock.clone(), ..seams };
     let (mut config, disk) = (config("late", 1, 1, folder.path()), SimulatedDisk::new());
     let nodes = alone(&config, &disk, &seams).await;
     let client = Client { nodes: &nodes, shards: 1, seams: &seams };
@@ -103,6 +105,9 @@ async fn an_erasure_reaches_objects_from_before_the_key() {
     config.archive.key_file = Some(key(&keys, "a"));
     let nodes = alone(&config, &disk, &seams).await;
     Client { nodes: &nodes, shards: 1, seams: &seams }.run(Call::new("document", "d", "erase", "", "2")).await;
+    // The maintenance waits for an hour after a restart.
+    pass(5, &seams).await;
+    clock.set(3600);
     pass(70, &seams).await;
     end(nodes).await;
     assert!(!unencrypted.iter().any(|file| erasing::has(file, "personal")));

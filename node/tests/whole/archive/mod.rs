@@ -7,12 +7,14 @@ mod cost;
 mod cutting;
 mod erasing;
 mod forks;
+mod histories;
 mod keys;
 mod lag;
 mod repairing;
 mod replicas;
 mod routed;
 mod sequences;
+mod sites;
 mod splitting;
 mod undeleting;
 
@@ -284,8 +286,11 @@ fn clusters(archive: &Path) -> Vec<ClusterId> {
     names.map(|name| name.to_str().unwrap().parse().unwrap()).collect()
 }
 
+/// The objects in this folder of all timelines of the only cluster.
 fn files(archive: &Path, kind: &str) -> Vec<PathBuf> {
-    files_in(&archive.join(clusters(archive)[0].to_string()).join(kind))
+    let mut found = files_in(&archive.join(clusters(archive)[0].to_string()));
+    found.retain(|file| file.ancestors().any(|folder| folder.ends_with(kind)));
+    found
 }
 
 fn files_in(folder: &Path) -> Vec<PathBuf> {
@@ -422,7 +427,10 @@ async fn an_encrypted_archive_is_restored_with_its_key_only() {
     client.count(1).await;
     client.count(2).await;
     end(nodes).await;
-    for file in files_in(&archive) {
+    // The descriptions of timelines hold no data.
+    for file in
+        files_in(&archive).into_iter().filter(|file| file.extension().is_none() && !file.ends_with("inheritance"))
+    {
         assert!(zstd::decode_all(&std::fs::read(file).unwrap()[PREFIX_BYTES..]).is_err());
     }
     assert!(try_out(&archive, None, &seams).await.unwrap_err().contains("archive.key_file is not set"));

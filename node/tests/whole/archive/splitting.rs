@@ -203,7 +203,10 @@ async fn a_half_with_a_damaged_base_comes_from_its_ancestor_unless_the_split_is_
 async fn objects_change_with_the_first_split_and_the_count_never_goes_back() {
     let (seams, folder) = (Seams::simulated(45), tempfile::tempdir().unwrap());
     let archive = folder.path();
-    let nodes = one_shard(&config("marked", 1, 1, archive), &SimulatedDisk::new(), &seams).await;
+    let mut config = config("marked", 1, 1, archive);
+    // Later versions have a higher layout from the start.
+    config.peer.versions.newest = 21;
+    let nodes = one_shard(&config, &SimulatedDisk::new(), &seams).await;
     let client = Routed { nodes: &nodes, seams: &seams };
     pass(6, &seams).await;
     let layout = |file: &PathBuf| std::fs::read(file).unwrap()[LAYOUT];

@@ -4,6 +4,7 @@
 
 use std::path::Path;
 
+use berth_node::archive::{KeyFiles, Location, choose};
 use berth_node::config::Restore;
 
 use super::*;
@@ -54,6 +55,23 @@ impl Shop {
             assert_eq!((answer.status, names_remedy), if is_held { (503, true) } else { (200, false) }, "{answer:?}");
         }
         assert_eq!(self.admin("GET", "/v1/cluster").await.text().contains("copy-held"), is_held);
+    }
+
+    /// Starts the first node while a file stands in the place of its folder, and makes a call. Returns the status of a group's sync.
+    async fn run_without(&mut self, folder: &Path, id: &str) -> u16 {
+        let away = folder.with_file_name("away");
+        std::fs::rename(folder, &away).unwrap();
+        std::fs::write(folder, "").unwrap();
+        self.cluster.run(0).await.unwrap();
+        self.cluster.ready().await;
+        self.call(id, json!({})).await;
+        self.pass(12).await;
+        let status = self.sync(id, "worker").await.status;
+
+        std::fs::remove_file(folder).unwrap();
+        std::fs::rename(away, folder).unwrap();
+        self.pass(10).await;
+        status
     }
 
     /// Starts the first node, and returns the error that ends it.
@@ -192,4 +210,39 @@ async fn a_declared_copy_stays_held_through_its_own_restores() {
         held.assert_held(true).await;
         held.cluster.shutdown().await;
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_replaced_cluster_is_held_until_it_is_chosen() {
+    let archive = tempfile::tempdir().unwrap();
+    let (mut old, mut new) =
+        (prepared(1, 1, None, Some(archive.path())).await, prepared(2, 1, None, Some(archive.path())).await);
+    old.begin().await;
+    let folder = std::fs::read_dir(archive.path()).unwrap().next().unwrap().unwrap().path();
+
+    // An archive that cannot be used holds nothing.
+    old.cluster.stop(0).await;
+    assert_eq!(old.run_without(&folder, "a").await, 200);
+    assert_eq!(old.provider.counts(), (1, 1));
+
+    old.cluster.stop(0).await;
+    new.begin().await;
+    new.cluster.shutdown().await;
+    old.cluster.run(0).await.unwrap();
+    old.cluster.ready().await;
+    old.call("b", json!({})).await;
+    old.pass(12).await;
+    assert!(old.sync("b", "worker").await.text().contains("has replaced this one"));
+
+    // Nor does it end a hold.
+    old.cluster.stop(0).await;
+    assert_eq!(old.run_without(&folder, "c").await, 503);
+    assert_eq!(old.provider.counts(), (1, 1));
+
+    let named = Location::open(folder.to_str().unwrap(), KeyFiles::default(), &old.cluster.seams).await.unwrap();
+    choose(&named).await.unwrap();
+    old.call("d", json!({})).await;
+    old.pass(15).await;
+    assert_eq!(old.sync("b", "worker").await.status, 200);
+    assert!(old.provider.counts().0 > 1);
 }

@@ -122,7 +122,12 @@ async fn only_automatic_restores_release_themselves() {
 #[tokio::test(start_paused = true)]
 async fn the_first_call_raises_the_layout() {
     let archive = tempfile::tempdir().unwrap();
-    let shop = Shop::start(1, |config| archived(config, archive.path())).await;
+    let shop = Shop::start(1, |config| {
+        archived(config, archive.path());
+        // Later versions have a higher layout from the start.
+        config.peer.versions.newest = 21;
+    })
+    .await;
     for (command, expected) in [("touch", 1), ("call", 3)] {
         shop.run("a", command, json!({})).await;
         shop.pass(10).await;

@@ -1,0 +1,197 @@
+//! Drawn sequences of clones, older disks, frozen sites and restores. After each step, a restore must yield all of the current
+//! cluster's history and nothing else, or offer choices that work.
+
+use berth_testkit::scaled;
+
+use super::sites::{Content, DOCUMENTS, Sites, Snapshot};
+use super::*;
+
+const STEPS: usize = 14;
+/// Further sites only cost time.
+const RUNNING_MAX: usize = 3;
+
+struct Story {
+    sites: Sites,
+    seams: Seams,
+    snapshots: Vec<Snapshot>,
+    /// The site that `latest` must restore.
+    current: usize,
+    /// A clone that has started with all data of the current site while that was away. It may pass for a restart.
+    heir: Option<usize>,
+    /// The values that the current site has erased.
+    erased: Vec<u64>,
+    /// A time at which the first snapshot had all data.
+    first_micros: u64,
+    steps: Vec<String>,
+}
+
+impl Story {
+    fn below(&self, limit: usize) -> usize {
+        self.seams.random.next_u64() as usize % limit
+    }
+
+    /// Usually writes to one document, so that the other shards stay quiet.
+    fn write(&mut self, place: usize) {
+        let document = self.seams.random.next_u64() % DOCUMENTS;
+        let documents = if self.below(4) == 0 { 0..DOCUMENTS } else { document..document + 1 };
+        self.sites.write(place, documents);
+    }
+
+    /// Returns whether a cluster has appeared that may dispute the current one.
+    fn step(&mut self) -> bool {
+        let place = if self.below(2) == 0 { self.current } else { self.below(self.sites.all.len()) };
+        let runs = self.sites.all[place].runs();
+        let has_room = self.sites.all.iter().filter(|site| site.runs()).count() < RUNNING_MAX;
+        let steps = ["write", "erase", "snapshot", "clone", "clone", "go back", "freeze", "kill", "restart", "restore"];
+        let step = match steps[self.below(steps.len())] {
+            "clone" if !has_room => "kill",
+            "write" | "erase" | "freeze" if !runs => "resume",
+            step => step,
+        };
+        self.steps.push(format!("{step} {place}"));
+
+        if matches!(step, "kill" | "restart" | "go back") {
+            self.sites.kill(place);
+        }
+        match step {
+            "write" => self.write(place),
+            "erase" => {
+                let erased = self.sites.erase(place, self.seams.random.next_u64() % DOCUMENTS);
+                self.erased.extend(erased.into_iter().filter(|_| place == self.current));
+            }
+            "snapshot" => self.snapshots.push(self.sites.all[place].data.copy()),
+            "clone" | "go back" => self.start_clone(place, step == "clone"),
+            "freeze" => self.sites.freeze(place),
+            "restart" | "resume" => {
+                self.sites.resume(place);
+                self.write(place);
+            }
+            "restore" => {
+                self.sites.freeze(self.current);
+                self.current = self.sites.restore(self.content(self.current).clone());
+                self.erased = self.sites.erase(self.current, self.steps.len() as u64 % DOCUMENTS);
+                self.write(self.current);
+            }
+            _ => {}
+        }
+        matches!(step, "clone" | "go back" | "restart" | "resume")
+    }
+
+    fn start_clone(&mut self, place: usize, may_be_new: bool) {
+        let snapshot = match may_be_new && self.below(2) == 0 {
+            true => self.sites.all[place].data.copy(),
+            false => self.snapshots[self.below(self.snapshots.len())].copy(),
+        };
+        let clone = self.sites.start_clone(&snapshot);
+        self.write(clone);
+
+        // A cluster looks for clones at once when it writes, but only twice a minute while it is idle.
+        if self.sites.all[self.current].runs() {
+            match self.below(2) {
+                0 => self.write(self.current),
+                _ => self.sites.pass(30),
+            }
+        } else if snapshot.content == *self.content(self.current) {
+            self.heir = Some(clone);
+        }
+    }
+
+    fn check(&mut self, may_be_disputed: bool) -> Result<(), String> {
+        let restored = match self.sites.restored("", None) {
+            Err(refusal) if may_be_disputed && refusal.contains("Name the right one") => {
+                self.choose(&refusal)?;
+                self.sites.restored("", None)?
+            }
+            restored => restored?,
+        };
+        if let Some(heir) = self.heir.take().filter(|heir| *self.content(*heir) == restored) {
+            (self.current, self.erased) = (heir, Vec::new());
+        }
+        if restored != *self.content(self.current) {
+            return Err(format!(
+                "restored {restored:?}, but site {} has {:?}",
+                self.current,
+                self.content(self.current)
+            ));
+        }
+
+        // That time may need a choice too. Otherwise it has each first value that the current site has not erased.
+        if let Ok(past) = self.sites.restored("", Some(self.first_micros)) {
+            let mut kept = self.snapshots[0].content.clone();
+            kept.retain(|document, first| restored.get(document).is_some_and(|values| values.starts_with(first)));
+            if past != kept {
+                return Err(format!("the first time has {past:?} instead of {kept:?}"));
+            }
+        }
+
+        // The histories of a replaced cluster may dispute each other, so that its id alone is refused.
+        for cluster in clusters(self.sites.archive.path()).iter().filter(|_| !self.erased.is_empty()) {
+            let named = self.sites.restored(&cluster.to_string(), None).unwrap_or_default();
+            if named.values().flatten().any(|value| self.erased.contains(value)) {
+                return Err(format!("the cluster {cluster} brings back one of {:?}: {named:?}", self.erased));
+            }
+        }
+        Ok(())
+    }
+
+    /// Restores every offered history, and chooses one.
+    fn choose(&mut self, refusal: &str) -> Result<(), String> {
+        let mut choices = Vec::new();
+        for path in refusal.split(' ').filter(|word| word.len() == 49 && word.as_bytes()[32] == b'/') {
+            let restored = self.sites.restored(path, None)?;
+            let site = self.sites.all.iter().position(|site| site.data.content == restored);
+            choices.push((path, site.ok_or_else(|| format!("restored {restored:?} from {path}, which no site has"))?));
+        }
+        if !choices.iter().any(|(_, site)| *site == self.current) {
+            return Err(format!("site {} is not offered: {refusal}", self.current));
+        }
+
+        choices.sort_by_key(|(_, site)| *site);
+        let (path, site) = choices[self.below(choices.len())];
+        self.steps.push(format!("choose {site}"));
+        self.sites.choose(path);
+        (self.current, self.erased) = (site, Vec::new());
+        Ok(())
+    }
+
+    fn content(&self, place: usize) -> &Content {
+        &self.sites.all[place].data.content
+    }
+}
+
+/// With `lost_notes`, the archive forgets the notes with that extension before each restore, as if nodes did not write them.
+fn run(seed: u64, lost_notes: Option<&str>) -> Result<(), String> {
+    let sites = Sites::new(if seed % 4 == 3 { 3 } else { 1 });
+    let (snapshots, seams) = (vec![sites.all[0].data.copy()], Seams::simulated(seed));
+    let first_micros = sites.now_micros - 2_000_000;
+    let mut story =
+        Story { sites, seams, snapshots, current: 0, heir: None, erased: Vec::new(), first_micros, steps: Vec::new() };
+    for _ in 0..STEPS {
+        let may_be_disputed = story.step();
+        if let Some(lost) = lost_notes {
+            let mut notes = files_in(story.sites.archive.path());
+            notes.retain(|file| file.extension().is_some_and(|extension| extension == lost));
+            notes.iter().for_each(|note| std::fs::remove_file(note).unwrap());
+        }
+        story.check(may_be_disputed).map_err(|error| format!("seed {seed}, after {:?}: {error}", story.steps))?;
+    }
+
+    story.sites.maintain(Duration::from_hours(2));
+    println!("seed {seed}: {:?}", story.steps);
+    story.check(false).map_err(|error| format!("seed {seed}, after {:?} and the maintenance: {error}", story.steps))
+}
+
+#[test]
+fn every_restore_is_one_real_history() {
+    let failures: Vec<String> = (0..scaled(2)).filter_map(|seed| run(seed, None).err()).collect();
+    assert!(failures.is_empty(), "{failures:#?}");
+}
+
+#[test]
+#[ignore = "tries many seeds"]
+fn planted_losses_of_notes_are_caught() {
+    for lost in ["rolled-back", "outlived-1"] {
+        let is_caught = |seed| run(seed, Some(lost)).is_err_and(|error| error.contains("restored {"));
+        assert!((0..20).any(is_caught), "{lost}");
+    }
+}
