@@ -30,11 +30,14 @@ class Figures:
     owner_changes: int
     node_mib: float
     gateway_mib: float
+    probe_seconds: float | None = None  # only beside messages, timers and calls
 
     def judge(self, report: Report) -> None:
         report.require("share of the flood that was sent", self.sent / (FLOOD_FACTOR * self.capacity), "at least", 0.95)
         report.require("served ÷ capacity, against a collapse", self.goodput, "at least", 0.5)
         report.require("changes of owner", self.owner_changes, "at most", 0)
+        if self.probe_seconds is not None:
+            report.require("seconds for a quiet kind's messages, timers and calls", self.probe_seconds, "at most", 10)
 
         report.aim("served ÷ capacity", self.goodput, "at least", 0.8)
         report.aim("share of the quiet caller's requests that succeed", self.quiet_share, "at least", 0.99)

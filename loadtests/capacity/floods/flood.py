@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import Any
 
 from capacity.bench import Bench
-from capacity.floods import data, figures
+from capacity.floods import background, data, figures
 from capacity.floods.figures import FLOOD_FACTOR, Figures
 from capacity.floods.operations import PROTO, operation_of
 from capacity.floods.request import Request
@@ -49,13 +49,16 @@ class Flood:
             load.offer(rate=FLOOD_FACTOR * capacity)
             time.sleep(self.bench.seconds(FLOOD_SETTLING_SECONDS))
             span = self._measure(f"flood of {FLOOD_FACTOR * capacity:.0f}/s", load, FLOOD_SECONDS)
+            probe_seconds = background.probe_seconds(self.rig) if self.row.count_finished else None
+            # A backlog is named only while it lasts.
+            named = set(print_findings(self.rig)) & {self.row.finding} if self.row.finding else set()
             load.offer()
 
         # A lost owner counts only once its shard has the next one.
         self.rig.limit(self.rig.processes, None)
         until("all shards have owners", lambda: all(shard["owner"] for shard in self.rig.shards()))
         self.bench.report.require("nodes that have given way", len(self.rig.gave_way()), "at most", 0)
-        named = set(print_findings(self.rig)) & set(FINDINGS.values())
+        named = named or set(print_findings(self.rig)) & set(FINDINGS.values())
         self.bench.report.aim("findings that name the overload", len(named), "at least", 1)
 
         flooded, beside = arrived_between(load.commands(), start, span.end), arrived_between(quiet.commands(), start, span.end)
@@ -71,6 +74,7 @@ class Flood:
             owner_changes=self._terms_led() - terms_before,
             node_mib=max(node.memory_mib("VmHWM") for node in self.rig.nodes),
             gateway_mib=self.rig.gateway.memory_mib("VmHWM"),
+            probe_seconds=probe_seconds,
         )
 
     def _create_data(self) -> None:

@@ -8,6 +8,7 @@ from dataclasses import dataclass, replace
 from typing import Literal
 
 from capacity.floods import data
+from capacity.floods.background import accepted
 from capacity.floods.data import Data
 from capacity.floods.request import (
     Request,
@@ -53,6 +54,7 @@ class Row:
     setup: Setup = SLOW_NODES
     # For work that goes on after the answer, such as a message: counts the requests whose work is finished. Only those are then served.
     count_finished: Callable[[Rig], float] | None = None
+    finding: str | None = None  # names the flood in `berth status`, if no program is overloaded
 
 
 # Random ids of existing entities.
@@ -124,6 +126,38 @@ ROWS = {
         [command("slow/<2000>/add", ONE)],
         clients=(12, 24),
         setup=MANY_SHARDS,
+    ),
+    "messages": Row(
+        "Commands that each cause 20 quick messages to one receiver, over two hops.",
+        "cheap",
+        [command("sender/<50>/send", {"kind": "quick", "id": "hot", "copies": 20})],
+        clients=(2,),
+        count_finished=accepted("quick", "add", per_request=20),
+        finding="messages-waiting",
+    ),
+    "slow-messages": Row(
+        "Commands that each cause a message to one slow receiver, over two new entities.",
+        "expensive",
+        [command("sender/<new>/send", {"kind": "slow", "id": "hot", "copies": 1})],
+        clients=(1,),
+        count_finished=accepted("slow", "add"),
+        finding="messages-waiting",
+    ),
+    "timers": Row(
+        "Commands that set timers with a long loop, which are due at once.",
+        "expensive",
+        [command("alarm/<new>/set", {})],
+        clients=(4,),
+        count_finished=accepted("alarm", "ring"),
+        finding="timers-waiting",
+    ),
+    "calls": Row(
+        "Commands that call a slow endpoint.",
+        "expensive",
+        [command("caller/<50>/call", ONE)],
+        clients=(1,),
+        count_finished=accepted("caller", "end"),
+        finding="calls-waiting",
     ),
     "write-batches": Row(
         "Batches of 100 small commands.",

@@ -14,7 +14,7 @@ from pathlib import Path
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 from capacity import cgroups, machine
 from capacity.bench import FULL, Bench
-from capacity.floods import summary
+from capacity.floods import background, summary
 from capacity.floods.figures import Figures
 from capacity.floods.flood import Flood
 from capacity.floods.rows import ROWS
@@ -32,10 +32,10 @@ def main() -> int:
 
     machine.check_requirements()
     sys.stdout.reconfigure(line_buffering=True)  # type: ignore[union-attr]
-    programs = Programs(options.programs, dict(options.node_setting), dict(options.gateway_setting))
     options.output.mkdir(parents=True, exist_ok=True)
 
-    with machine.prepared() as prepared:
+    with machine.prepared() as prepared, background.endpoint() as endpoint:
+        programs = Programs(options.programs, endpoint | dict(options.node_setting), dict(options.gateway_setting))
         generator = build_generator(prepared.scratch)
         conditions = {"machine": prepared.describe(), "programs": vars(programs), "quotas": options.quotas, "time": options.time_factor}
         report = Report(options.output / "results.json", conditions)

@@ -61,6 +61,7 @@ def test_unknown_outcomes_count_only_sent_commands():
         ({}, "passes"),
         ({"goodput": 0.49}, "**fails**"),
         ({"owner_changes": 1}, "**fails**"),
+        ({"probe_seconds": 11}, "**fails**"),
         ({"sent": 180}, "**fails**"),
         ({"goodput": 0.5}, "misses a target"),
         ({"quiet_share": 0.98}, "misses a target"),

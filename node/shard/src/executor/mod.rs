@@ -397,7 +397,7 @@ impl Executor {
             }
             match self.keep_in_order(queued, loaded) {
                 Some(queued) if self.joins_backlog(&queued, loaded) => {
-                    self.join_backlog(batch, queued, loaded, &mut draft)
+                    self.join_backlog(batch, queued, loaded, &mut draft);
                 }
                 Some(Queued::Entity(command)) => self.decide_one((term, batch), command, loaded, &mut draft),
                 Some(Queued::Agenda(command)) => self.decide_agenda(batch, command, loaded, &mut draft),

@@ -42,7 +42,7 @@ pub(crate) struct State {
 
 #[derive(Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
-enum Command {
+pub(crate) enum Command {
     Send { to: String, count: u32 },
     SendVia { via: String, to: String, count: u32 },
     Note { from: String, number: u32 },
@@ -52,7 +52,7 @@ enum Command {
 
 #[derive(Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
-enum Event {
+pub(crate) enum Event {
     Sent { to: String, count: u32 },
     Noted { from: String, number: u32 },
     AlarmSet { at: Timestamp },
