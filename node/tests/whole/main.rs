@@ -7,6 +7,7 @@ mod admin;
 mod admission;
 mod archive;
 mod array_queries;
+mod backlogs;
 mod calls;
 mod collations;
 mod comparisons;

@@ -69,3 +69,23 @@ async fn a_secondary_limit_pauses_for_a_minute() {
     shop.pass(10).await;
     assert_eq!(shop.results("a").await, ["200"]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn one_tenant_cannot_fill_an_endpoint() {
+    let shop = Shop::start(1, |config| {
+        config.cluster.shards = Some(1);
+        pay(config).concurrency = 2;
+    })
+    .await;
+    let flood = json!({ "path": "/slow/2", "times": 1020, "unanswered": true });
+    for _ in 0..10 {
+        shop.call("busy", flood.clone()).await;
+    }
+    assert_eq!(shop.send("busy", "call", flood).await.status, 429);
+
+    shop.call("quiet", json!({})).await;
+    shop.pass(8).await;
+    assert_eq!(shop.results("quiet").await, ["200"]);
+    assert!(shop.metric(&["berth_node_oldest_due_seconds", "call", "order"]) >= 8);
+    assert!(shop.admin("GET", "/v1/cluster").await.text().contains("its oldest call, of order/busy"));
+}
