@@ -110,11 +110,8 @@ async fn begin(
     let (peer, peer_seams, peer_expiry) = std::mem::take(&mut config.peer).start(&seams).await?;
     config.peer = peer;
     // Ports come first: a node that cannot bind them must not touch its data directory.
-    let (listener, address) = listen(&config.listen, &peer_seams).await?;
-    if config.listen.ends_with(":0") {
-        config.listen.clone_from(&address);
-    }
-    let (admin_listener, admin_address) = listen(&config.admin_listen, &seams).await?;
+    let (listener, address) = listen(&mut config.listen, &peer_seams).await?;
+    let (admin_listener, admin_address) = listen(&mut config.admin_listen, &seams).await?;
     let identity = open_identity(&config, &*disk, &seams)?;
     let metrics = Metrics::new(&identity.node.to_string(), program.reports())?;
     let guard = Arc::new(Guard::start(&config.admin_auth, &metrics.page, REFUSALS, "admin", &seams).await?);
@@ -377,10 +374,13 @@ fn open_identity(config: &Config, disk: &dyn Disk, seams: &Seams) -> Result<Iden
     Ok(identity)
 }
 
-/// Binds `address`. Also returns the actual address, with the port that was assigned.
-async fn listen(address: &str, seams: &Seams) -> Result<(Box<dyn Listener>, String), Error> {
-    let listen_error = |source| Error::Listen { address: address.to_owned(), source };
+/// Binds `address`, and replaces a port 0 in it by the one that was assigned. Also returns the actual address.
+async fn listen(address: &mut String, seams: &Seams) -> Result<(Box<dyn Listener>, String), Error> {
+    let listen_error = |source| Error::Listen { address: address.clone(), source };
     let listener = seams.network.listen(address).await.map_err(listen_error)?;
     let local_address = listener.local_address().map_err(listen_error)?;
+    if address.ends_with(":0") {
+        address.clone_from(&local_address);
+    }
     Ok((listener, local_address))
 }
