@@ -16,7 +16,7 @@ use super::script::interned;
 use super::variant::{self, UnitContent};
 use super::violations::{BodySchema, Violation};
 
-/// Limit on the edited copies of one body that are parsed to find its aliases.
+/// Limit on the work of finding the aliases in one body.
 const SURVEYED_BYTES_MAX: usize = 32 * 1024 * 1024;
 
 /// The constants of a kind that concern its commands.
@@ -159,7 +159,7 @@ fn check_parsed(schema: &BodySchema, arguments: &str, reads: &dyn Fn(&str) -> bo
     match Survey::new(&schema.schema, arguments, reads, SURVEYED_BYTES_MAX) {
         Some(survey) if survey.has_aliases() => survey.readings().try_for_each(|it| refuse_any(schema.violations(&it))),
         None if violations.is_empty() => {
-            let detail = "it has too many aliases for its size; use the names of the command's schema";
+            let detail = "it has too many aliases or unknown fields; use the names of the command's schema";
             Err(CommandError::invalid(detail, Vec::new()))
         }
         _ => refuse_any(violations),

@@ -17,11 +17,16 @@ use crate::access::members;
 /// A JSON string that no type uses as a name.
 const UNKNOWN_NAME: &str = r#""\u0000""#;
 
+/// Limit on one name in a path. The sender chooses it, and each member below it repeats it.
+const SEGMENT_BYTES_MAX: usize = 64;
+/// The estimated memory of an undeclared name, without its path.
+const NAME_BYTES: usize = 512;
+
 pub(crate) struct Survey<'a> {
     json: &'a str,
     /// Tells whether the type reads a text.
     reads: &'a dyn Fn(&str) -> bool,
-    /// Limit on the edited copies that are still to be parsed.
+    /// Limit on the further names and edited copies.
     bytes_left: usize,
     /// The undeclared names that are not explained yet.
     waiting: Vec<Name<'a>>,
@@ -81,7 +86,7 @@ pub(crate) fn is_declared(schema: Schema<'_>, value: &Value) -> bool {
 }
 
 impl<'a> Survey<'a> {
-    /// Returns `None` if that would parse more than `bytes_max`.
+    /// Returns `None` if its names and edited copies would add up to more than `bytes_max`.
     pub(crate) fn new(
         schema: &'a Value,
         json: &'a str,
@@ -163,10 +168,11 @@ impl<'a> Survey<'a> {
         let is_map = forms.iter().all(|form| form.properties().next().is_none()) && has_entries(forms);
 
         for (name, member) in &all {
+            let segment = &name[..name.floor_char_boundary(SEGMENT_BYTES_MAX)];
             let path = match (is_map, path) {
                 (true, _) => format!("{path}[]"),
-                (false, "") => name.to_string(),
-                (false, _) => format!("{path}.{name}"),
+                (false, "") => segment.to_owned(),
+                (false, _) => format!("{path}.{segment}"),
             };
             let declared: Vec<_> = fitting.iter().filter_map(|form| form.property(name)).collect();
 
@@ -184,9 +190,15 @@ impl<'a> Survey<'a> {
     }
 
     fn note(&mut self, place: Vec<*const Value>, role: Role, forms: &Forms<'a>, path: &str, found: Use<'a>) {
+        // The attempt to explain the waiting names then ends the survey.
+        if self.bytes_left == 0 && !self.waiting.is_empty() {
+            return;
+        }
+
         let key = (place, role, members::text(found.name).unwrap_or_default());
         let position = *self.positions.entry(key).or_insert(self.waiting.len());
         if position == self.waiting.len() {
+            self.bytes_left = self.bytes_left.saturating_sub(NAME_BYTES + path.len());
             self.waiting.push(Name { role, path: path.to_owned(), forms: forms.clone(), uses: Vec::new() });
         }
         self.waiting[position].uses.push(found);

@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 
 use berth_types::event::{EventBody, SUMMARY};
 
+use super::survey::Survey;
 use crate::erased::{CommandError, Kind};
 use crate::{Context, Decision, Entity, Registry, describe};
 
@@ -119,6 +120,12 @@ fn unknown_fields_hide_no_alias() {
         body["motto"] = text.into();
         assert_eq!(board().decode("flat", body.to_string().as_bytes()).is_ok(), is_valid);
     }
+}
+
+#[test]
+fn surveys_end_at_their_limit() {
+    let (schema, body) = (json!({ "properties": { "a": {} } }), r#"{"b":1,"c":2,"d":3}"#);
+    assert_eq!([600, 2000].map(|limit| Survey::new(&schema, body, &|_| true, limit).is_some()), [false, true]);
 }
 
 #[test]
