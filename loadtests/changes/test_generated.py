@@ -5,21 +5,37 @@ the start, and gets the same commands. Both must then answer every read alike, w
 
 The seed chooses the steps, the commands and the reads, but not the timing of the processes. The small size is one run
 with all disturbances. The full size adds runs with some of them, and reads more.
+
+A second test crosses renaming and removing with every place that has a name; see names.py.
 """
 
+from collections.abc import Callable
 from random import Random
 
 import pytest
 
 from changes.comparison import Comparison
 from changes.load import BULK_EVENTS, Load
+from changes.names import COURSES, Course, NamesWorld
 from changes.plan import CHANGES, DISTURBANCES, generate
 from changes.world import World
 from harness import until
 
 
 def pytest_generate_tests(metafunc):
-    metafunc.parametrize("run", range(8 if metafunc.config.option.full else 1))
+    is_full = metafunc.config.option.full
+    if "course" in metafunc.fixturenames:
+        metafunc.parametrize("course", COURSES if is_full else ["late-alias", "final-removal"])
+    else:
+        metafunc.parametrize("run", range(8 if is_full else 1))
+
+
+def test_renamed_values_survive_or_are_named(start_cluster: Callable[..., NamesWorld], seed: int, full: bool, course: str) -> None:
+    world = start_cluster(NamesWorld, nodes=3 if full else 1, shards=3 if full else 1)
+    values = Course(world, Random(f"{seed}/{course}"))
+    for release in COURSES[course]:
+        print(f"The release {release} begins.")
+        values.go_to(release)
 
 
 def test_changed_cluster_answers_like_reference(start_cluster, seed, full, run):

@@ -4,6 +4,7 @@ import hashlib
 import itertools
 import json
 from pathlib import Path
+from typing import Any
 
 from changes.plan import Deploy, Split, Step, Update
 from harness import Client, Cluster, Node, Shape, ask, until
@@ -78,16 +79,20 @@ class World(Cluster):
 
     def deploy(self, changes: tuple[str, ...]) -> None:
         release = f"export const changed = {json.dumps(changes)}, hasRetention = {json.dumps(self.has_retention)};"
-        body = {"modules": {"kinds.js": SCRIPT, "release.js": release}, "accept": ["script.unique/unique"]}
+        self.upload({"modules": {"kinds.js": SCRIPT, "release.js": release}, "accept": ["script.unique/unique"]})
 
-        def is_accepted() -> bool:
+    def upload(self, body: Any) -> Any:
+        """Returns the changes that the deployment names."""
+
+        def accepted() -> Any:
             status, answer = self.admin.call("PUT", "/v1/deployment", body)
             assert status == 200, answer
-            return True
+            return answer
 
         # A new cluster refuses families until it has committed its version.
-        until("the deployment is accepted", is_accepted)
+        answer = until("the deployment is accepted", accepted)
         until("all nodes have the deployment", lambda: self.view("/v1/deployment")["complete"])
+        return answer.get("changes", [])
 
     def split(self) -> None:
         body = {"to": 2 * self.shape.shards, "confirm": True}

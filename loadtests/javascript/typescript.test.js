@@ -57,6 +57,31 @@ test("a new project has sound types and a working page, and the console shows it
   assert.deepEqual(problems, []);
 });
 
+test("the console asks for consent to a rollback that removes events", async (context) => {
+  const { url, admin, stop } = await startBerth({ args: ["--scripts"], config: 'node.scripts.time_max = "5s"' });
+  context.after(stop);
+  const headers = { "content-type": "application/json" };
+  for (const last of [5, 50]) {
+    const source = `import { kind, t } from "berth";
+      const none = t.object({});
+      kind({ name: "bell", state: none, initial: {}, retention: { last: ${last} }, commands: { ring: none }, events: { rung: none },
+        decide: { ring: () => ({ events: [{ type: "rung" }] }) }, evolve: { rung: (state) => state } });`;
+    const body = JSON.stringify({ modules: { "bell.js": source } });
+    await until("the deployment", async () => (await fetch(`${admin}/v1/deployment`, { method: "PUT", headers, body })).ok);
+  }
+  await until("an entity", async () => (await fetch(`${url}/v1/entities/bell/a/ring`, { method: "POST", headers, body: "{}" })).ok);
+
+  const browser = await launch();
+  context.after(() => browser.close());
+  const { page, problems } = await openPage(browser);
+  await page.goto(`${admin}/console/#/deployment`);
+  await page.getByRole("button", { name: "Roll back to deployment 1" }).click();
+  await page.getByRole("dialog").getByText("all but the last 5 events").waitFor();
+  await page.getByRole("button", { name: "Accept the loss and roll back" }).click();
+  await page.getByText("The files of deployment 1 serve.").waitFor();
+  assert.deepEqual(problems, []);
+});
+
 test("the kinds in the manual have sound types", (context) => {
   const folder = mkdtempSync(join(tmpdir(), "berth-pages-"));
   context.after(() => rmSync(folder, { recursive: true }));
