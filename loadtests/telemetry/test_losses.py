@@ -68,6 +68,19 @@ def test_an_unread_log_stops_nothing(start_tickets, full):
         assert process.stop(signal.SIGINT) == 0
 
 
+def test_a_panic_waits_for_no_log(start_cluster):
+    settings = {"SHOP_ROLE": "node", "SHOP_MISTAKE": "poison"}
+    cluster = start_cluster(nodes=1, shards=1, node_program="examples/releases", node_settings=settings)
+    cluster.nodes[0].kill()
+    pipe = Pipe(cluster.nodes[0])
+    cluster.start()
+    pipe.fill()
+
+    assert cluster.send("POST", "/v1/entities/trap/a/panic", {}).status == 500
+    cluster.command("trap", "a", "wait", {"millis": 0})
+    until("the panic is in the log", lambda: b"panicked at" in pipe.read(), 60)
+
+
 @pytest.mark.parametrize("manner", ["accepting", "refusing", "picky"])
 def test_received_and_dropped_spans_add_up(start_cluster, receiver, manner):
     settings = receiver.settings | {"OTEL_BSP_MAX_QUEUE_SIZE": "20", "OTEL_EXPORTER_OTLP_TIMEOUT": "600000"}

@@ -46,6 +46,7 @@ const GROUPS: [(&str, &[Entry]); 7] = [
         "to operate a cluster",
         &[
             ("status", "Show nodes, shards and what needs attention"),
+            ("logs", "Print recent decisions, with their times and log lines"),
             ("node", "Add, drain, kill or start a node of a one-process cluster"),
             ("split", "Double the number of shards"),
             ("calls", "Release or end the calls that a restored cluster holds"),

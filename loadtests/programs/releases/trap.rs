@@ -29,6 +29,8 @@ enum Command {
     Wait { millis: u64 },
     /// Never returns.
     Hang,
+    /// Fails only this command.
+    Panic,
     /// Overflows the stack.
     Overflow,
     /// Overflows the stack while the body is read, if this is true.
@@ -63,6 +65,7 @@ impl<const IS_CHILD: bool> Entity for Trap<IS_CHILD> {
             Command::Hang => loop {
                 sleep(Duration::from_secs(1));
             },
+            Command::Panic => panic!("the trap has sprung"),
             Command::Overflow => overflow(),
             Command::Parse { overflows } => assert!(!overflows),
             Command::Arm => return Ok(Decision::event(Event::Armed)),
