@@ -57,6 +57,18 @@ def sent_rate(window: Window) -> float:
     return len({record.number for record in window.commands if record.status != NOT_SENT}) / window.seconds
 
 
+def sustained_rate(accepted: float, finished: float, drained: float) -> float:
+    """The rate at which requests can be both accepted and finished, if their work goes on after the answer.
+
+    Waiting clients get more accepted than finished, and take time from the work. Without them, the backlog drains faster than any lasting
+    load could be served. The difference tells the cost of accepting a request.
+    """
+    if min(accepted, drained) <= finished:
+        return finished
+    seconds_to_accept = (1 - finished / drained) / accepted
+    return 1 / (seconds_to_accept + 1 / drained)
+
+
 def goodput(rates: Sequence[float], capacity: float) -> float:
     """Served ÷ capacity. No request counts beyond its part of the capacity, so the cheaper ones cannot make up for others that starve."""
     return fmean(min(1, rate * len(rates) / capacity) for rate in rates)

@@ -29,6 +29,7 @@ class Span:
     start: float
     end: float
     served: list[float]  # per second, for each of the row's requests
+    accepted: float  # requests per second, whether their work is finished or not
 
 
 class Flood:
@@ -42,7 +43,7 @@ class Flood:
             quiet.offer(rate=QUIET_REQUESTS_PER_SECOND)
             terms_before = self._terms_led()
             self._warm_up(load)
-            capacity = max(self._rate_with(load, clients) for clients in self.row.clients)
+            capacity = self._capacity(load)
             assert capacity, "the cluster serves nothing"
 
             start = time.monotonic()
@@ -88,10 +89,16 @@ class Flood:
         time.sleep(WARM_UP_SECONDS)
         self.rig.apply_quotas()
 
-    def _rate_with(self, load: Load, clients: int) -> float:
+    def _capacity(self, load: Load) -> float:
+        best = max((self._span_with(load, clients) for clients in self.row.clients), key=lambda span: sum(span.served))
+        if not self.row.count_finished:
+            return sum(best.served)
+        return figures.sustained_rate(best.accepted, sum(best.served), drained=sum(self._span_with(load, 0).served))
+
+    def _span_with(self, load: Load, clients: int) -> Span:
         load.offer(clients=clients)
         time.sleep(self.bench.seconds(CAPACITY_SETTLING_SECONDS))
-        return sum(self._measure(f"{clients} waiting clients", load, CAPACITY_SECONDS).served)
+        return self._measure(f"{clients} waiting clients", load, CAPACITY_SECONDS)
 
     def _measure(self, name: str, load: Load, seconds: float) -> Span:
         requests, count_finished = self.row.requests, self.row.count_finished
@@ -109,7 +116,7 @@ class Flood:
 
         print(f"  {name}, in items: {window}\n    {describe(requests, served)}\n    {usage}")
         self.bench.report.step(name=name, served=served, failures=window.failures(), usage=asdict(usage))
-        return Span(start, end, served)
+        return Span(start, end, served, sum(figures.served_rates(window, requests)))
 
     def _load(self, requests: list[Request]) -> Load:
         words = [*self.rig.generators.launcher(), str(self.generator), str(PROTO)]

@@ -45,6 +45,12 @@ def test_batches_count_their_served_share():
     assert figures.sent_rate(window) == 1
 
 
+def test_capacity_includes_accepting_the_work():
+    # Accepting takes 10 ms, and the work 40 ms.
+    assert figures.sustained_rate(accepted=60, finished=10, drained=25) == pytest.approx(20)
+    assert figures.sustained_rate(accepted=10, finished=10, drained=0) == 10
+
+
 def test_cheap_requests_hide_no_starvation():
     assert figures.goodput([50, 50], capacity=100) == 1
     assert figures.goodput([100, 0], capacity=100) == 0.5
