@@ -68,7 +68,7 @@ pub(crate) fn findings(table: &ShardTable, now_micros: u64) -> Vec<Finding> {
 
     let kinds = feeders(table).kinds().collect::<Vec<_>>().join(", ");
     if !kinds.is_empty() {
-        let text = format!("the messages for {kinds} need more than a minute, so commands that cause more are refused");
+        let text = format!("receivers of {kinds} are too far behind, so the commands that feed them are refused");
         findings.push(Code::ReceiverBehind.finding(text));
     }
     findings

@@ -4,7 +4,7 @@
 //! the cheapest way while messages are quick. The others are only stored, and the scheduler in [`crate::messaging`] gives
 //! them their turns.
 
-use berth_node_storage::record::{AgendaChange, RowSort};
+use berth_node_storage::record::{AgendaChange, Received, RowSort};
 use berth_shared::cluster_version::ClusterVersion;
 use berth_shared::planted::{self, Bug};
 use berth_shared::problem::Code;
@@ -19,6 +19,10 @@ use crate::executor::speculation::BatchNumber;
 use crate::executor::{Draft, Executor, Loaded};
 use crate::state::agenda::Backlogs;
 
+/// A stream lags if its messages are this old on arrival, while so many commands wait.
+const LAG_MICROS_MIN: u64 = 1_000_000;
+const WAITING_MIN: usize = 32;
+
 impl Executor {
     /// True for a message that arrives or is due just now, and must wait for a turn.
     pub(in crate::executor) fn joins_backlog(&self, queued: &Queued, loaded: &Loaded) -> bool {
@@ -28,7 +32,9 @@ impl Executor {
                     let waited = self.shard.executor.costs.lock().held_up.saturating_sub(*held_up);
                     command.ahead.prepared.is_none()
                         && self.config.version.allows(ClusterVersion::BACKLOGS)
-                        && (waited > self.seams.time(TURN) || self.would_be_slow(command, loaded))
+                        && (waited > self.seams.time(TURN)
+                            || self.is_lagging_script(command)
+                            || self.would_be_slow(command, loaded))
                 };
                 self.has_backlog(&envelope.to) || queued.command().is_some_and(would_hold_up)
             }
@@ -71,6 +77,14 @@ impl Executor {
         let prefix = Backlogs::prefix(receiver);
         backlogs.of(receiver).next_back().is_some_and(|(last, _)| self.speculation.has_row(last) != Some(false))
             || self.speculation.rows_under(&prefix).next().is_some()
+    }
+
+    /// Even a quick script costs much more than storing its message, so a stream that lags catches up in this way.
+    fn is_lagging_script(&self, command: &Command) -> bool {
+        let age = |received: Received| self.seams.clock.wall_micros().saturating_sub(received.number.time_micros());
+        command.kind.script().is_some()
+            && self.queue.len() + self.turns.len() >= WAITING_MIN
+            && command.received().map_or(0, age) >= LAG_MICROS_MIN
     }
 
     fn backlog_rows(&mut self, queued: &Queued, loaded: &Loaded) -> Result<Vec<AgendaChange>, Undecided> {

@@ -47,7 +47,7 @@ impl Executor {
         let agenda = &self.shard.machine().agenda;
         if let Some(kind) = agenda.late_kind_fed_by(rows, || self.seams.clock.wall_micros()) {
             return Some(format!(
-                "the command causes messages to the kind {kind}, which is more than a minute behind; try again later"
+                "the command causes messages to the kind {kind}, which is too far behind; try again later"
             ));
         }
         if let Some(kind) = agenda.kind_without_room(rows) {

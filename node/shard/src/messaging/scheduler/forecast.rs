@@ -49,9 +49,10 @@ impl Forecast {
         }
     }
 
-    /// The late receivers of each kind, those with the longest backlogs first.
-    pub(super) fn late(&self, now: BootInstant) -> Vec<Vec<&EntityKey>> {
-        self.kinds.values().map(|kind| kind.late(now)).collect()
+    /// The late receivers of each kind, those with the longest backlogs first. If room is short, every backlog is late
+    /// that has lasted for some seconds.
+    pub(super) fn late(&self, now: BootInstant, is_room_short: bool) -> Vec<Vec<&EntityKey>> {
+        self.kinds.values().map(|kind| kind.late(now, is_room_short)).collect()
     }
 }
 
@@ -59,14 +60,14 @@ impl Kind {
     /// Receivers take turns, so a backlog ends after all shorter ones, and after as many messages of each longer one. A
     /// receiver's own pace says little at first, because it rises as the others end. Later it reveals a slow receiver among
     /// quick ones.
-    fn late(&self, now: BootInstant) -> Vec<&EntityKey> {
+    fn late(&self, now: BootInstant, is_room_short: bool) -> Vec<&EntityKey> {
         let mut receivers: Vec<_> = self.receivers.iter().collect();
         receivers.sort_by_key(|(_, receiver)| receiver.waiting);
 
         let (mut late, mut shorter) = (Vec::new(), 0);
         for (place, (key, Receiver { drain, waiting })) in receivers.into_iter().enumerate() {
             let (age, until_end) = (now.since(drain.began), shorter + waiting * (self.receivers.len() - place));
-            if (age >= MEASURED_MIN && self.drain.is_too_slow_for(until_end, now))
+            if (age >= MEASURED_MIN && (is_room_short || self.drain.is_too_slow_for(until_end, now)))
                 || (age >= DRAIN_TIME_MAX && drain.is_too_slow_for(*waiting, now))
             {
                 late.push(key);

@@ -250,7 +250,12 @@ impl<'a> Scheduler<'a> {
             Some((read_due(&oldest.key)?.max(oldest.added_micros), oldest.entity.clone()))
         });
 
-        let (late, mut feeders) = (self.forecast.late(now), Feeders::default());
+        // Quick or large messages could reach `shard.agenda_max` within a minute, and that would stop all senders.
+        let is_room_short = !self.backlogs.is_empty() && {
+            let agenda = &self.shard.machine().agenda;
+            agenda.is_half_full && agenda.backlogs.bytes() > agenda.bytes() / 2
+        };
+        let (late, mut feeders) = (self.forecast.late(now, is_room_short), Feeders::default());
         let agenda = &mut self.shard.machine().agenda;
         for receivers in late {
             let newest = receivers.into_iter().flat_map(|receiver| {

@@ -135,7 +135,8 @@ fn only_backlogs_beyond_a_minute_are_late() {
             (0..*added).for_each(|_| forecast.add(&receiver, BootInstant(0)));
             (0..*finished).for_each(|_| forecast.finish(&receiver, true, BootInstant(1)));
         }
-        forecast.late(now).concat().iter().map(|key| key.id().to_owned()).collect::<Vec<_>>()
+        assert_eq!(forecast.late(now, true).concat().len(), if seconds < 5 { 0 } else { receivers.len() });
+        forecast.late(now, false).concat().iter().map(|key| key.id().to_owned()).collect::<Vec<_>>()
     };
 
     assert!(late(&[(5000, 0)], 4).is_empty(), "the pace is not known yet");
