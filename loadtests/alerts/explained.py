@@ -16,7 +16,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTraceServiceRequest
 
 from alerts import protocols
-from harness import HOST, Cluster, Shape, add_programs_option, ask, metric, until
+from harness import HOST, Cluster, Process, Shape, add_programs_option, ask, metric, until
 
 # The kinds put this text into a rejection and into an exception.
 PRIVATE = "a private detail"
@@ -37,11 +37,11 @@ class Collector(BaseHTTPRequestHandler):
 
 
 def expect_spans(trace: str, *expected: str) -> None:
-    """A span is written as its name, kind, command, outcome and reason. That of the gateway is called `request`."""
+    """A span is written as its cause, kind, command, outcome and reason. That of the gateway is called `request`."""
 
     def describe(span: Any) -> str:
-        values = [each.value.string_value for each in span.attributes if each.key.startswith("berth.")]
-        return " ".join([span.name if span.name in ("execute", "run", "message") else "request", *values])
+        values = {"berth.cause": "request"} | {each.key: each.value.string_value for each in span.attributes}
+        return " ".join(values.get(f"berth.{name}", "") for name in ("cause", "kind", "command", "outcome", "reason")).strip()
 
     def have_arrived() -> bool:
         found = {describe(span) for span in list(SPANS) if span.trace_id.hex() == trace}
@@ -51,11 +51,15 @@ def expect_spans(trace: str, *expected: str) -> None:
     until(f"the trace has {expected}", have_arrived, 60)
 
 
+def expect_line(process: Process, *words: str) -> None:
+    until(f"a line has {words}", lambda: any(all(word in line for word in words) for line in process.log_since_start()), 30)
+
+
 def check_spans(cluster: Cluster, protocol: str) -> None:
     booked, rejected, failed = (protocols.send(protocol, cluster.address, f"trip/a/{name}")[0] for name in ("book", "overbook", "spoil"))
-    expect_spans(booked, "request trip book ok", "execute trip book ok", "run trip.leg hold ok", "message trip confirm ok")
+    expect_spans(booked, "request trip book ok", "command trip book ok", "run trip.leg hold ok", "message trip confirm ok")
     expect_spans(rejected, "request trip overbook rejected sold-out", "run trip.leg refuse rejected sold-out")
-    expect_spans(failed, "request trip spoil internal", "execute trip spoil internal", "run trip.leg fail internal")
+    expect_spans(failed, "request trip spoil internal", "command trip spoil failed internal", "run trip.leg fail failed internal")
     assert PRIVATE not in str(SPANS)
 
 
@@ -63,7 +67,7 @@ def check_logs_and_console(cluster: Cluster, protocol: str) -> None:
     rejected, failed = (protocols.send(protocol, cluster.address, f"trip/a/{name}")[0] for name in ("overbook", "spoil"))
     for process, trace, words in ((cluster.nodes[0], failed, "trips.ts"), (cluster.gateway, failed, "spoil"),
                                   (cluster.gateway, rejected, "sold-out")):
-        assert any(trace in line and words in line for line in process.log_since_start()), f"{protocol}: {process.log_tail()}"
+        expect_line(process, trace, words)
         assert PRIVATE not in process.log()
     lists = cluster.view("/console/api/failures")
     newest = [[lists[name][0][field] for field in ("entity", "command", "outcome", "traceId")] for name in ("failed", "rejected")]
@@ -102,11 +106,13 @@ def main() -> None:
     with Cluster(Shape(programs, nodes=1, shards=1, node_settings={"BERTH_SCRIPTS__ENABLED": "true"}, gateway_settings=gateway)) as cluster:
         deploy = [f"{programs}/berth", "deploy", str(Path(__file__).with_name("kinds")), "--url", "{}:{}".format(*cluster.gateway.admin)]
         subprocess.run(deploy, check=True)
-        assert "kinds deployed" in cluster.gateway.log(), "the log filter has switched off the audit log"
+        # The filter must not switch off the audit log.
+        expect_line(cluster.gateway, "kinds deployed")
         for protocol in protocols.PROTOCOLS:
             check_logs_and_console(cluster, protocol)
         made = ask(cluster.address, "POST", "/v1/entities/trip/a/spoil", {}).json()["traceId"]
-        assert all(made in process.log() for process in cluster.processes), "a trace that the gateway began is not in the logs"
+        for process in cluster.processes:
+            expect_line(process, made)
         check_waits(cluster)
         check_flood(cluster)
 

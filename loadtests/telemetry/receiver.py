@@ -28,6 +28,7 @@ class Receiver(ThreadingHTTPServer):
         self.lines: list[Any] = []
         # The body and the trace id of each webhook. The first one is answered with 503.
         self.webhooks: list[tuple[Any, str]] = []
+        self.webhook_headers: list[Any] = []
         # With "refusing", batches of spans get 400. With "picky", their first span is rejected.
         self.manner = "accepting"
         # Batches of spans wait while a test holds this.
@@ -65,6 +66,7 @@ class Handler(BaseHTTPRequestHandler):
         else:
             with self.server.gate:
                 status = 200 if self.server.webhooks else 503
+                self.server.webhook_headers.append(self.headers)
                 self.server.webhooks.append((json.loads(body), self.headers["traceparent"][3:35]))
 
         self.send_response_only(status)
