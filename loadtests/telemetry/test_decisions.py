@@ -2,6 +2,7 @@
 
 import http.client
 import json
+import os
 import signal
 import subprocess
 from collections.abc import Callable
@@ -172,3 +173,20 @@ def test_traces_name_the_cause_of_slowness(start_loans: Start, receiver: Receive
     shares = share(slow.result(), "deciding"), share(behind, "waiting")
     print("The causes explain these shares:", shares)
     assert min(shares) > (0.9 if full else 0) and share(cold, "loading") > 0
+
+
+def test_repeated_attempts_share_one_report(start_loans: Start) -> None:
+    cluster = start_loans({})
+    node = cluster.nodes[0]
+    send(cluster, "7/accept")
+    workers = node.workers()
+    with ThreadPoolExecutor(1) as pool:
+        for worker in workers:
+            os.kill(worker, signal.SIGSTOP)
+        stalled = pool.submit(send, cluster, "7/accept")
+        until("the gateway has tried again", lambda: metric(node.admin, "berth_node_decisions_total", default=0, outcome="replayed"), 60)
+        for worker in workers:
+            os.kill(worker, signal.SIGCONT)
+
+    reports = cluster.view(f"/v1/activity?trace={stalled.result()}")["decisions"]
+    assert [(report["outcome"], len(report["lines"])) for report in reports if report["outcome"] != "replayed"] == [("ok", 1)]

@@ -98,7 +98,7 @@ pub enum Cause {
 pub enum Outcome {
     #[default]
     Ok,
-    /// An earlier attempt was decided already.
+    /// It gets the decision of an earlier attempt.
     Replayed,
     /// The kind, a rule or a condition has said no.
     Rejected,

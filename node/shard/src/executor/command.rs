@@ -254,6 +254,14 @@ impl Answer {
         self.report = report;
     }
 
+    /// For another attempt of a request that is under way. Whichever of the two is answered ends the earlier report,
+    /// which has the time and the lines of their one decision.
+    pub(super) fn join_report_of(&mut self, earlier: &Self) {
+        if let Some(own) = std::mem::replace(&mut self.report, earlier.report.clone()) {
+            own.end_as_repetition();
+        }
+    }
+
     /// For a part of this command's work. It answers nobody, and adds to the same report.
     pub(super) fn stand_in(&self) -> Self {
         Self { report: self.report.clone(), is_stand_in: true, ..Self::new(|_| {}) }

@@ -193,6 +193,10 @@ impl OpenReport {
         notes.answered = Some((self.now(), ending));
     }
 
+    pub(crate) fn end_as_repetition(self) {
+        self.0.notes.lock().answered = Some((self.now(), (Outcome::Replayed, None)));
+    }
+
     fn now(&self) -> BootInstant {
         self.0.shard.seams.clock.now()
     }

@@ -144,6 +144,7 @@ impl Turns {
             _ => None,
         });
         let Some(known) = same else { return Some(command) };
+        command.answer.join_report_of(&known.answer);
         if command.attempt >= known.attempt {
             command.ahead = std::mem::take(&mut known.ahead);
             *known = command;
