@@ -270,7 +270,7 @@ async def slow_down(scene, nodes, seconds):
 
 @row(
     "slow-reads", "disks",
-    made="every read of an owner's store takes 100 ms longer (`faults.c`)",
+    made="every read of an owner's store takes 300 ms longer (`faults.c`)",
     outcome="It gives way, and others serve its shards.",
     nodes=1, needs=(*SHIM, "cold-data"),
 )
@@ -278,9 +278,9 @@ async def slow_reads(scene: Scene) -> None:
     """An owner's disk reads slowly."""
     node = await scene.owner()
     scene.begin()
-    rule = node.control.add(shim.DELAY, shim.READ, shim.STORE, seconds=0.1)
+    rule = node.control.add(shim.DELAY, shim.READ, shim.STORE, seconds=0.3)
     await scene.hold(4, 6)
-    scene.acted(node.control.remove(rule), "reads 100 ms slower")
+    scene.acted(node.control.remove(rule), "reads 300 ms slower")
     scene.end()
 
 

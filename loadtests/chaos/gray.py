@@ -34,7 +34,7 @@ ATTEMPTS_MAX, STRIKE_SECONDS_MAX = 4, 200
 MIX: dict[str, Any] = {"entities": 60, "hot": 0.02}
 # For rows that need reads of the disk: nodes with little memory, and documents that do not fit into it.
 COLD_DATA = "cold-data"
-COLD_SETTINGS = {"BERTH_STORE__CACHE_SIZE": "1MiB", "BERTH_SHARD__RESIDENT_BYTES_MAX": "1MiB"}
+COLD_SETTINGS = {"BERTH_STORE__CACHE_SIZE": "1MiB", "BERTH_SHARD__RESIDENT_BYTES_MAX": "1MiB", "BERTH_STORE__CHECKPOINT_INTERVAL": "5s"}
 COLD_MIX: dict[str, Any] = MIX | {"documents": 2000, "document_bytes": 2000, "reads": 0.8}
 # A narrow link carries this much for each request of the whole load, which is less than its node needs.
 NARROW_KILOBITS_PER_REQUEST = 2

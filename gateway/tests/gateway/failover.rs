@@ -319,6 +319,7 @@ async fn what_was_cut_from_the_old_owner_and_found_no_new_one_ends_in_504() {
     let command = cluster.command(&[]);
     cluster.sleep_ms(300).await;
     cluster.nodes[1].does(Does::Redirect(None));
+    cluster.nodes[1].learn(owners(SECOND, 2));
     cluster.nodes[1].push(SHARDS, owners(SECOND, 2));
     let (answer, _) = command.await.unwrap();
     assert_eq!((answer.status, answer.code().as_str()), (504, "unknown-outcome"));

@@ -1,9 +1,9 @@
 //! Keeps what gateways have last [reported](berth_shared::protocol::results) about this node, and rates the node by that.
 //! Pure.
 //!
-//! A fault of the node harms all its callers and shards. So the worst gateway and the worst shard are left out of the rating,
-//! as long as there are others. That excuses one gateway's bad link, and an expensive entity that holds up its shard. Only a
-//! gateway that is cut off counts by itself, because the relays that it has tried could not connect either.
+//! A fault of the node harms all its callers and shards. So the worst of several gateways is left out of the rating, and
+//! the harm must go beyond the worst of several shards. That excuses one gateway's bad link, and an expensive entity
+//! that holds up its shard. Only a gateway that is cut off counts by itself, because its relays could not connect either.
 
 use std::collections::BTreeMap;
 
@@ -11,12 +11,14 @@ use berth_shared::ids::ShardId;
 use berth_shared::protocol::results::{Results, Tally, WINDOW};
 use berth_shared::seam::BootInstant;
 
-/// Harm to fewer families than this is put down to those families.
-const FAMILIES_MIN: u32 = 3;
+/// Harm to a single family is put down to that family.
+const FAMILIES_MIN: u32 = 2;
+/// The share of harmed requests that must remain without the worst shard.
+const SPREAD_MIN: f64 = 0.1;
 /// A node is much worse than the others if its share of harmed requests is this many times theirs.
 const WORSE_FACTOR: f64 = 5.0;
 /// A node that gives this many times the answers of the busiest other one does more work.
-const BUSIER_FACTOR: f64 = 1.5;
+const BUSIER_FACTOR: f64 = 2.0;
 /// Limit on the gateways whose reports are kept.
 const GATEWAYS_MAX: usize = 4096;
 
@@ -26,6 +28,8 @@ pub(crate) enum Rating {
     /// No gateway has had requests for the node.
     Unknown,
     Good,
+    /// Its results are bad, but only for one shard or one family.
+    Confined,
     /// Its results are bad, but so are those of other nodes, or it answers far more requests than they do.
     Behind,
     /// It is much worse than the others, but mostly by late answers and refusals, which an overload causes too.
@@ -61,16 +65,20 @@ fn rate(reports: &[&Results]) -> Rating {
     for (shard, tally) in without_worst(reports.to_vec(), sum).into_iter().flat_map(|results| &results.shards) {
         *shards.entry(*shard).or_default() += *tally;
     }
-    let own: Tally = without_worst(shards.into_values().collect(), |tally: Tally| tally).into_iter().sum();
+    let own: Tally = shards.values().copied().sum();
+    let rest: Tally = without_worst(shards.into_values().collect(), |tally: Tally| tally).into_iter().sum();
 
     let others: Tally = reports.iter().map(|results| results.others).sum();
     let busiest: f64 = reports.iter().map(|results| f64::from(results.others_answered_max)).sum();
-    let is_much_worse = own.harmed_share() >= WORSE_FACTOR * others.harmed_share();
+    let is_much_worse = rest.harmed_share() >= WORSE_FACTOR * others.harmed_share();
+    let is_cut_off = reports.iter().all(|results| results.is_cut_off);
 
     if whole.total() == 0 {
         Rating::Unknown
-    } else if !own.is_bad() || whole.harmed_families.count_ones() < FAMILIES_MIN {
+    } else if !own.is_bad() {
         Rating::Good
+    } else if rest.harmed_share() < SPREAD_MIN || (whole.harmed_families.count_ones() < FAMILIES_MIN && !is_cut_off) {
+        Rating::Confined
     } else if !is_much_worse || f64::from(whole.answered()) > BUSIER_FACTOR * busiest {
         Rating::Behind
     } else if own.is_failing() {
@@ -134,7 +142,7 @@ mod tests {
             ("late answers", tally(50, 50, 0, 0), GOOD, Rating::Slow),
             ("timely within a small window", tally(20, 0, 80, 0), GOOD, Rating::Slow),
             ("a flood", tally(0, 45, 55, 0), tally(50, 10, 40, 0), Rating::Behind),
-            ("a flood of this node", tally(200, 200, 400, 0), GOOD, Rating::Behind),
+            ("a flood of this node", tally(300, 300, 400, 0), GOOD, Rating::Behind),
             ("an outage of all", DEAD, DEAD, Rating::Behind),
             ("idle peers", tally(50, 50, 0, 0), Tally::default(), Rating::Behind),
         ] {
@@ -145,8 +153,9 @@ mod tests {
 
     #[test]
     fn one_expensive_entity_is_excused() {
-        assert_eq!(rating(&[&report(&[tally(0, 0, 9000, 900), GOOD], GOOD)]), Rating::Good);
-        assert_eq!(rating(&[&report(&[Tally { harmed_families: 1, ..DEAD }], GOOD)]), Rating::Good);
+        assert_eq!(rating(&[&report(&[tally(0, 0, 9000, 900), GOOD], GOOD)]), Rating::Confined);
+        assert_eq!(rating(&[&report(&[Tally { harmed_families: 1, ..DEAD }], GOOD)]), Rating::Confined);
+        assert_eq!(rating(&[&report(&[DEAD, tally(85, 15, 0, 0)], GOOD)]), Rating::Failing);
         assert_eq!(rating(&[&report(&[DEAD], GOOD)]), Rating::Failing);
     }
 

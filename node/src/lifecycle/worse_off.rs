@@ -118,12 +118,7 @@ impl Policy {
                     self.period = Duration::ZERO;
                 }
 
-                // A slow node loses its shards or misses a poll now and then. That only delays the verdict.
-                *slow_for = match view.is_slow() {
-                    Some(true) => *slow_for + passed,
-                    Some(false) => slow_for.saturating_sub(2 * passed),
-                    None => *slow_for,
-                };
+                *slow_for = view.weigh(*slow_for, passed);
                 if *slow_for >= SLOW_LASTS {
                     self.period = (self.period * 2).clamp(PERIOD_MIN, PERIOD_MAX);
                     let given = view.owned().map(|group| group.shard).collect();
@@ -157,13 +152,16 @@ impl View<'_> {
         self.groups.iter().filter(|group| [group.owner, group.planned_owner].contains(&Some(self.this)))
     }
 
-    /// `None` if gateways or peers have said too little.
-    fn is_slow(&self) -> Option<bool> {
+    /// Updates the time for which the node counts as slow. A fault comes in spells, and may cost the node a shard or a poll,
+    /// which only delays the verdict. An excuse weighs double, so that an overload does not lead to one by chance.
+    fn weigh(&self, slow_for: Duration, passed: Duration) -> Duration {
         let is_heard = |group: &Group| self.others(group).count() > group.voters.len() / 2;
         match self.rating {
-            Rating::Unknown => None,
-            Rating::Good | Rating::Behind => Some(false),
-            Rating::Slow | Rating::Failing => self.owned().any(is_heard).then(|| self.has_better_peers()),
+            Rating::Unknown | Rating::Confined => slow_for.saturating_sub(passed / 4),
+            Rating::Good => slow_for.saturating_sub(passed),
+            Rating::Slow | Rating::Failing if !self.owned().any(is_heard) => slow_for,
+            Rating::Slow | Rating::Failing if self.has_better_peers() => slow_for + passed,
+            Rating::Behind | Rating::Slow | Rating::Failing => slow_for.saturating_sub(2 * passed),
         }
     }
 

@@ -131,11 +131,11 @@ pub fn lasting_partitions(seed: u64) -> Plan {
 /// The seed modulo 6 selects the fault. In the first four, one node must give way. In the others, none may.
 pub fn bad_results(seed: u64) -> Plan {
     let mut draw = Draw(SeededRandom::new(seed));
-    let mut plan = Plan { gateways: 2, clients: 6, ..Plan::gray(seed) };
+    let mut plan = Plan { gateways: 2, clients: 10, ..Plan::gray(seed) };
     plan.style = Style { writes_documents: true, reads_percent: 70, sessions_percent: 0, ..plan.style };
     plan.ending.settling = millis(4000);
     let (at, late) = (between(&mut draw, 3000..4000), between(&mut draw, 550..900));
-    plan.at(at, Action::AssignRolesOf(busiest_shard(plan.shards)));
+    plan.at(at, Action::AssignRolesOf(median_shard(plan.shards)));
 
     let other_gateway = gateway_name(1);
     let (gateways, nodes) = ([GATEWAY, other_gateway.as_str()], [OWNER, FOLLOWERS[0], FOLLOWERS[1]]);
@@ -212,12 +212,13 @@ pub fn older_disks(seed: u64) -> Plan {
     plan
 }
 
-/// The shard with the most of the clients' entities. Harm to only one or two would not count against its owner.
-fn busiest_shard(shards: u16) -> ShardId {
+/// A shard with an average share of the clients' entities. With many more or fewer, its owner would be excused.
+fn median_shard(shards: u16) -> ShardId {
     let keys: Vec<EntityKey> =
         entities().iter().filter_map(|entity| EntityKey::new(entity.kind.name(), &entity.id).ok()).collect();
-    let busiest = Part::all(shards, shards).max_by_key(|part| keys.iter().filter(|key| part.holds(key)).count());
-    busiest.map_or(ShardId(0), Part::shard)
+    let mut parts: Vec<Part> = Part::all(shards, shards).collect();
+    parts.sort_by_key(|part| keys.iter().filter(|key| part.holds(key)).count());
+    parts[parts.len() / 2].shard()
 }
 
 /// The nodes in a random order.

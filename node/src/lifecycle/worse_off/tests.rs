@@ -115,6 +115,7 @@ fn nothing_moves_without_better_peers() {
         ("all are behind", World::slow().with(FIRST, is_behind).with(THIRD, is_behind)),
         ("one more node is behind", World::slow().with(THIRD, is_behind)),
         ("bad results everywhere", World { rating: Rating::Behind, millicores: 100, ..World::healthy() }),
+        ("one bad shard", World { rating: Rating::Confined, ..World::healthy() }),
         ("an expensive entity", World { millicores: 900, ..World::failing() }),
         ("the first to be saturated", World { millicores: 420, ..World::slow() }),
         ("a flood of queries", World { is_any_peer_overloaded: true, millicores: 350, ..World::slow() }),
@@ -174,8 +175,8 @@ fn the_lower_id_wins_a_tie() {
 }
 
 #[test]
-fn spells_add_up_unless_good_results_part_them() {
-    for (between, moves) in [(Rating::Unknown, vec![18]), (Rating::Good, vec![])] {
+fn spells_add_up_unless_they_are_excused() {
+    for (between, moves) in [(Rating::Unknown, vec![20]), (Rating::Good, vec![33]), (Rating::Behind, vec![])] {
         let mut world = World::healthy();
         for (rating, seconds) in [(Rating::Failing, 8), (between, 5)].repeat(10) {
             world = World { rating, ..world }.after(seconds);
