@@ -1,9 +1,11 @@
 //! Keeps what gateways have last [reported](berth_shared::protocol::results) about this node, and rates the node by that.
 //! Pure.
 //!
-//! A fault of the node harms all its callers and shards. So the worst of several gateways is left out of the rating, and
-//! the harm must go beyond the worst of several shards. That excuses one gateway's bad link, and an expensive entity
-//! that holds up its shard. Only a gateway that is cut off counts by itself, because its relays could not connect either.
+//! The worst of several gateways is left out of the rating, because its own link may be bad. Only a gateway that is cut off
+//! counts by itself, because its relays could not connect either.
+//!
+//! A slow disk may harm only one shard, while the others have their data in memory. An expensive entity that holds up its
+//! shard looks alike. So such harm must reach more families, and never gets the worst rating.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +15,9 @@ use berth_shared::seam::BootInstant;
 
 /// Harm to a single family is put down to that family.
 const FAMILIES_MIN: u32 = 2;
-/// The share of harmed requests that must remain without the worst shard.
+/// Likewise for harm to fewer families than this, if they are in one of several shards.
+const ONE_SHARD_FAMILIES_MIN: u32 = 8;
+/// Harm has spread beyond the worst shard if it reaches this share of the other requests.
 const SPREAD_MIN: f64 = 0.1;
 /// A node is much worse than the others if its share of harmed requests is this many times theirs.
 const WORSE_FACTOR: f64 = 5.0;
@@ -28,11 +32,11 @@ pub(crate) enum Rating {
     /// No gateway has had requests for the node.
     Unknown,
     Good,
-    /// Its results are bad, but only for one shard or one family.
+    /// Its results are bad, but only for a few families.
     Confined,
     /// Its results are bad, but so are those of other nodes, or it answers far more requests than they do.
     Behind,
-    /// It is much worse than the others, but mostly by late answers and refusals, which an overload causes too.
+    /// It is much worse than the others, but as in an overload: by late answers and refusals, or in only one shard.
     Slow,
     /// It is much worse than the others, and leaves many requests unanswered.
     Failing,
@@ -70,18 +74,20 @@ fn rate(reports: &[&Results]) -> Rating {
 
     let others: Tally = reports.iter().map(|results| results.others).sum();
     let busiest: f64 = reports.iter().map(|results| f64::from(results.others_answered_max)).sum();
-    let is_much_worse = rest.harmed_share() >= WORSE_FACTOR * others.harmed_share();
+    let is_much_worse = own.harmed_share() >= WORSE_FACTOR * others.harmed_share();
+    let has_spread = rest.harmed_share() >= SPREAD_MIN;
+    let families_min = if has_spread { FAMILIES_MIN } else { ONE_SHARD_FAMILIES_MIN };
     let is_cut_off = reports.iter().all(|results| results.is_cut_off);
 
     if whole.total() == 0 {
         Rating::Unknown
     } else if !own.is_bad() {
         Rating::Good
-    } else if rest.harmed_share() < SPREAD_MIN || (whole.harmed_families.count_ones() < FAMILIES_MIN && !is_cut_off) {
+    } else if whole.harmed_families.count_ones() < families_min && !is_cut_off {
         Rating::Confined
     } else if !is_much_worse || f64::from(whole.answered()) > BUSIER_FACTOR * busiest {
         Rating::Behind
-    } else if own.is_failing() {
+    } else if own.is_failing() && has_spread {
         Rating::Failing
     } else {
         Rating::Slow
@@ -153,8 +159,14 @@ mod tests {
 
     #[test]
     fn one_expensive_entity_is_excused() {
-        assert_eq!(rating(&[&report(&[tally(0, 0, 9000, 900), GOOD], GOOD)]), Rating::Confined);
+        let shards = [tally(0, 0, 9000, 900), GOOD].map(|shard| Tally { harmed_families: 0b111, ..shard });
+        assert_eq!(rating(&[&report(&shards, GOOD)]), Rating::Confined);
         assert_eq!(rating(&[&report(&[Tally { harmed_families: 1, ..DEAD }], GOOD)]), Rating::Confined);
+    }
+
+    #[test]
+    fn harm_to_one_shard_weighs_less() {
+        assert_eq!(rating(&[&report(&[tally(20, 5, 0, 35), GOOD], GOOD)]), Rating::Slow);
         assert_eq!(rating(&[&report(&[DEAD, tally(85, 15, 0, 0)], GOOD)]), Rating::Failing);
         assert_eq!(rating(&[&report(&[DEAD], GOOD)]), Rating::Failing);
     }

@@ -115,7 +115,7 @@ fn nothing_moves_without_better_peers() {
         ("all are behind", World::slow().with(FIRST, is_behind).with(THIRD, is_behind)),
         ("one more node is behind", World::slow().with(THIRD, is_behind)),
         ("bad results everywhere", World { rating: Rating::Behind, millicores: 100, ..World::healthy() }),
-        ("one bad shard", World { rating: Rating::Confined, ..World::healthy() }),
+        ("one bad family", World { rating: Rating::Confined, ..World::healthy() }),
         ("an expensive entity", World { millicores: 900, ..World::failing() }),
         ("the first to be saturated", World { millicores: 420, ..World::slow() }),
         ("a flood of queries", World { is_any_peer_overloaded: true, millicores: 350, ..World::slow() }),
