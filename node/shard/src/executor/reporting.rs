@@ -87,10 +87,15 @@ impl Queued {
             Undecided::Discarded => (Outcome::Refused, Some("discarded")),
             Undecided::Failed(code, _) if is_timer => (Outcome::Failed, Some(code.as_str())),
             Undecided::Failed(code, _) => (Outcome::Parked, Some(code.as_str())),
-            Undecided::Delayed(_) | Undecided::Penalized(_) | Undecided::Unindexed(_) => {
+            Undecided::Delayed(_) | Undecided::Penalized(_) | Undecided::Unmigrated(_) | Undecided::Unindexed(_) => {
                 (if is_timer { Outcome::Postponed } else { Outcome::Parked }, Some(Code::Unavailable.as_str()))
             }
-            _ => return,
+            Undecided::Refused(..)
+            | Undecided::HeldBack(_)
+            | Undecided::Missing(_)
+            | Undecided::Lacks(_)
+            | Undecided::Later
+            | Undecided::Unsettled => return,
         };
         report.note_fate(outcome, reason);
     }

@@ -133,9 +133,12 @@ impl Executor {
 /// Logs a start that has not created its entity, because no client sees that.
 pub(in crate::executor) fn report_start(view: &View, command: &Command, verdict: &Verdict) {
     if command.is_start() && view.version == 0 && verdict.events.is_empty() {
-        let is_rejected = verdict.outcome.status != Status::Accepted;
-        let cause =
-            if is_rejected { String::from_utf8_lossy(&verdict.outcome.reply) } else { "it wrote no event".into() };
+        let cause = match verdict.outcome.status {
+            Status::Accepted => "it wrote no event".into(),
+            // Only the code, because the text may quote data.
+            Status::Rejected => String::from_utf8_lossy(&verdict.outcome.reason),
+            _ => String::from_utf8_lossy(&verdict.outcome.reply),
+        };
         let (entity, cause) = (command.key.as_str(), &*cause);
         tracing::warn!(
             entity,
