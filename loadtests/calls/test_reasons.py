@@ -1,11 +1,13 @@
 """Checks that operators see why a provider has refused a call that ends as unsent, and that they see no secret."""
 
 import json
+import subprocess
 import threading
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
 
+from agents.support import api_keys
 from harness import HOST, Local, ask, until
 
 KEY = "key-of-the-account"
@@ -18,13 +20,14 @@ export default kind({
   initial: false,
   endpoints: ["post"],
   internal: ["answered"],
-  commands: { send: t.object({}), answered: t.object({ result: t.callResult() }) },
+  commands: { send: t.object({}), jam: t.object({}), answered: t.object({ result: t.callResult() }) },
   events: { marked: t.object({ isUnsent: t.boolean() }) },
   decide: {
     send: () => ({
       events: [{ type: "marked", data: { isUnsent: false } }],
       calls: [{ endpoint: "post", path: "/letters", form: {}, within: 8000, answer: "answered" }],
     }),
+    jam() { throw new Error("jammed"); },
     answered: (_, { result }) => ({ events: [{ type: "marked", data: { isUnsent: result === "unsent" } }] }),
   },
   evolve: { marked: (_, { isUnsent }) => isUnsent },
@@ -67,4 +70,32 @@ def test_refusals_are_shown_without_secrets(start_cluster, provider, tmp_path):
     shown = ask(berth.admin, "GET", "/v1/calls").json()["endpoints"][0]["lastFailure"]["cause"]
     assert "no credit is left for [secret]" in shown and "\n" not in shown and len(shown) < 400, shown
     logged = until("the end is logged", lambda: [line for line in berth.log().splitlines() if "ended as unsent" in line])
-    assert "no credit is left" in logged[0] and KEY not in berth.log(), logged
+    assert "no credit is left" not in berth.log() and KEY not in berth.log(), logged
+
+
+def test_refusals_need_admin_and_leave_with_an_erasure(start_cluster, provider, programs, tmp_path):
+    access = {"BERTH_ADMIN_AUTH__KEYS": api_keys(operator=["admin"]), "BERTH_ADMIN_AUTH__ANONYMOUS_ROLES": "read"}
+    settings = {"BERTH_SCRIPTS__ENABLED": "true", "BERTH_ENDPOINTS__POST__URL": f"http://{HOST}:{provider.server_port}"}
+    cluster = start_cluster(nodes=1, shards=1, node_settings=settings | access, gateway_settings=access)
+    gateway, node, kinds = cluster.gateway.admin, cluster.nodes[0].admin, tmp_path / "kinds"
+    kinds.mkdir()
+    astray = 'messages: [{ kind: "letter", id: "b", command: "jam" }], calls:'
+    (kinds / "letter.ts").write_text(KIND.replace("within: 8000", "within: 600000").replace("calls:", astray))
+    deploy = [f"{programs}/berth", "deploy", str(kinds), "--url", "{}:{}".format(*gateway), "--token-file", "-"]
+    subprocess.run(deploy, input=b"operator", check=True)
+    cluster.command("letter", "a", "send", {})
+
+    admin = {"authorization": "Bearer operator"}
+    routes = [(gateway, "/v1/calls"), (gateway, "/console/api/calls"), (node, "/v1/calls"), (node, "/v1/agenda")]
+
+    def count(text, headers=None):
+        return sum(text in ask(port, "GET", path, headers=headers).body for port, path in routes)
+
+    until("an administrator sees the response", lambda: count(b"no credit", admin) == len(routes))
+    until("an administrator sees the parked message", lambda: count(b"letter/b", admin))
+    assert [count(text) for text in (b"status 429", b"no credit", b"letter/b")] == [len(routes), 0, 0]
+    findings = until("calls fail", lambda: [it for it in cluster.view("/v1/cluster")["findings"] if it["code"] == "calls-fail"])
+    assert "no credit" not in str(findings)
+
+    cluster.delete("letter", "a", erase=True)
+    assert [count(text, admin) for text in (b"status 429", b"no credit")] == [len(routes), 0]

@@ -51,7 +51,7 @@ pub(crate) async fn run(arguments: &Arguments) -> anyhow::Result<()> {
     let (seams, Arguments { address, access, .. }) = (Seams::system(), arguments);
     let (mut cursor, mut told) = (None::<String>, Vec::<String>::new());
     loop {
-        let path = arguments.path(cursor.as_deref());
+        let (path, is_first) = (arguments.path(cursor.as_deref()), cursor.is_none());
         let (decisions, remarks) = match ask(&seams, address, access, HINT, async |port| port.get::<Page>(&path).await)
             .await
         {
@@ -75,6 +75,9 @@ pub(crate) async fn run(arguments: &Arguments) -> anyhow::Result<()> {
 
         remarks.iter().filter(|remark| !told.contains(*remark)).for_each(|remark| eprintln!("berth: {remark}"));
         told = remarks;
+        if is_first && decisions.is_empty() && arguments.id.as_ref().is_some_and(|id| id.contains('/')) {
+            eprintln!("berth: no recent decision has this id. If it begins with the kind, pass that as --kind instead");
+        }
         for decision in &decisions {
             let text = if arguments.json { serde_json::to_string(decision)? } else { shown(decision) };
             if output::line(&text)? == Reader::Gone {

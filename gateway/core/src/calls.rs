@@ -17,6 +17,19 @@ use crate::nodes::{Connections, Nodes};
 const SURVEY_TIME: TimeLimit = TimeLimit::from_secs(2).plus_trips(3);
 /// Time limit for a change.
 const CHANGE_TIME: TimeLimit = TimeLimit::from_secs(8).plus_trips(4);
+/// Nodes put this between the cause of a failure and the provider's response.
+const QUOTE: &str = "; the provider said: ";
+
+/// The providers' responses may quote the data of entities, so only an administrator gets them.
+pub(crate) async fn survey(nodes: &Connections, seams: &Seams, is_admin: bool) -> CallsView {
+    let mut view = ask(nodes, seams, Ask::Survey).await;
+    for failure in view.endpoints.iter_mut().filter_map(|endpoint| endpoint.last_failure.as_mut()) {
+        if !is_admin && let Some(start) = failure.cause.find(QUOTE) {
+            failure.cause.truncate(start);
+        }
+    }
+    view
+}
 
 /// The view is incomplete if an owner does not answer, or is too old to have calls.
 pub(crate) async fn ask(nodes: &Connections, seams: &Seams, ask: Ask) -> CallsView {

@@ -1,5 +1,6 @@
 //! Admin calls for messages between entities: pending, parked and postponed ones.
 
+use axum::Extension;
 use axum::extract::rejection::PathRejection;
 use axum::extract::{Path, State};
 use axum::http::{StatusCode, Uri};
@@ -10,6 +11,7 @@ use berth_shared::views::agenda_view::{Answer, Ask, EntityAgenda, NOT_HANDLED, P
 use berth_shared::views::calls_view::{self, CallsReport, CallsView, EndpointView};
 use futures_util::future::BoxFuture;
 
+use super::guard::IsAdmin;
 use super::{Admin, json};
 use crate::store;
 
@@ -82,9 +84,14 @@ pub(crate) async fn answer(agendas: impl Agendas, ask: Ask) -> Answer {
     }
 }
 
-pub(super) async fn survey(State(admin): State<Admin>) -> Response {
-    let endpoints = admin.agendas.calls(calls_view::Ask::Survey).await.endpoints;
-    json(Survey { messages: admin.agendas.survey().await, endpoints })
+pub(super) async fn survey(State(admin): State<Admin>, Extension(IsAdmin(is_admin)): Extension<IsAdmin>) -> Response {
+    let mut endpoints = admin.agendas.calls(calls_view::Ask::Survey).await.endpoints;
+    let mut messages = admin.agendas.survey().await;
+    if !is_admin {
+        super::calls::hide_quotes(&mut endpoints);
+        messages.parked.clear();
+    }
+    json(Survey { messages, endpoints })
 }
 
 pub(super) async fn retry(State(admin): State<Admin>, Path(id): Path<String>, uri: Uri) -> Response {

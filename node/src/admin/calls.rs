@@ -1,17 +1,31 @@
 //! Admin routes for the calls of the whole cluster: their state, the release after a restore, and ending them.
 
+use axum::Extension;
 use axum::extract::rejection::PathRejection;
 use axum::extract::{Path, State};
 use axum::http::{StatusCode, Uri};
 use axum::response::Response;
 use berth_shared::key;
 use berth_shared::problem::Code;
-use berth_shared::views::calls_view::Ask;
+use berth_shared::views::calls_view::{Ask, EndpointView};
 
+use super::guard::IsAdmin;
 use super::{Admin, json};
+use crate::shard::messaging::calls::Endpoint;
 
-pub(super) async fn survey(State(admin): State<Admin>) -> Response {
-    json(admin.agendas.calls_in_cluster(Ask::Survey).await)
+pub(super) async fn survey(State(admin): State<Admin>, Extension(IsAdmin(is_admin)): Extension<IsAdmin>) -> Response {
+    let mut view = admin.agendas.calls_in_cluster(Ask::Survey).await;
+    if !is_admin {
+        hide_quotes(&mut view.endpoints);
+    }
+    json(view)
+}
+
+pub(super) fn hide_quotes(endpoints: &mut [EndpointView]) {
+    for failure in endpoints.iter_mut().filter_map(|endpoint| endpoint.last_failure.as_mut()) {
+        let length = Endpoint::without_quote(&failure.cause).len();
+        failure.cause.truncate(length);
+    }
 }
 
 pub(super) async fn release(State(admin): State<Admin>, uri: Uri) -> Response {

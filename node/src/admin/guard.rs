@@ -12,6 +12,10 @@ use berth_shared::problem::Code;
 
 use super::Admin;
 
+/// An extension of each authorized request. Only administrators see parked messages, and texts that may quote data.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct IsAdmin(pub(super) bool);
+
 pub(super) async fn guard(State(admin): State<Admin>, request: Request, next: Next) -> Response {
     let (parts, body) = request.into_parts();
     if http_port::is_ambiguous(&parts) {
@@ -48,12 +52,16 @@ pub(super) async fn guard(State(admin): State<Admin>, request: Request, next: Ne
                 let About { method, path, from } = about;
                 tracing::info!(target: AUDIT, principal = &*who.name, method, path, from, "administrative request");
             }
-            allowed
+            allowed.map(|()| IsAdmin(who.grants.allow(Role::Admin, Target::Everything)))
         }
         Err(refusal) => Err(Forbidden { refusal, why: refusal.to_string() }),
     };
     match allowed {
-        Ok(()) => next.run(Request::from_parts(parts, body)).await,
+        Ok(is_admin) => {
+            let mut request = Request::from_parts(parts, body);
+            request.extensions_mut().insert(is_admin);
+            next.run(request).await
+        }
         Err(Forbidden { refusal, why }) => {
             let head = match refusal {
                 Refusal::Forbidden => (StatusCode::FORBIDDEN, "forbidden", "Forbidden"),

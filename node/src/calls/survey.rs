@@ -71,7 +71,7 @@ impl Survey {
                     Code::CallsFail,
                     format!(
                         "{pending} calls to the endpoint {name} are pending, the oldest for {oldest_seconds} s ({})",
-                        failure.cause
+                        Endpoint::without_quote(&failure.cause)
                     ),
                 );
             }

@@ -23,10 +23,10 @@ pub(super) async fn list(
     Extension(caller): Extension<Principal>,
     parts: Parts,
 ) -> Response {
-    if let Err(problem) =
-        guard::authorize(&admin.guard, &caller, Role::Admin, Target::Everything, &guard::about(&parts))
-    {
-        return admin.problem(problem, &parts.uri);
+    if guard::authorize(&admin.guard, &caller, Role::Admin, Target::Everything, &guard::about(&parts)).is_err() {
+        let why =
+            "decisions may quote the data of entities, so they need a credential of [admin_auth] with the role admin";
+        return admin.problem(Problem::out_of_scope(why.to_owned()), &parts.uri);
     }
     if !is_trusted(&admin, &caller, &parts) {
         return admin.problem(Problem::out_of_scope(NO_CREDENTIAL.to_owned()), &parts.uri);

@@ -10,7 +10,6 @@ mod undelete;
 
 use std::sync::Arc;
 
-use axum::Router;
 use axum::body::Bytes;
 use axum::extract::rejection::{BytesRejection, PathRejection};
 use axum::extract::{DefaultBodyLimit, Path, Request, State};
@@ -19,7 +18,8 @@ use axum::http::{HeaderValue, Method, StatusCode, Uri, header};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{any, delete, get, post};
-use berth_shared::auth::{AUDIT, About, Guard, KeyState, Role, Target};
+use axum::{Extension, Router};
+use berth_shared::auth::{AUDIT, About, Guard, KeyState, Principal, Role, Target};
 use berth_shared::key::{EntityKey, check_name};
 use berth_shared::net::http_port::host::Hosts;
 use berth_shared::net::http_port::origin::Origins;
@@ -226,8 +226,13 @@ fn may_change(admin: &Admin, parts: &Parts) -> bool {
     !admin.guard.is_off() || is_loopback(guard::about(parts).from)
 }
 
-async fn survey_calls(State(admin): State<Arc<Admin>>) -> Response {
-    json(&calls::ask(&admin.connections, &admin.seams, Ask::Survey).await)
+async fn survey_calls(
+    State(admin): State<Arc<Admin>>,
+    Extension(caller): Extension<Principal>,
+    parts: Parts,
+) -> Response {
+    let is_admin = deployment::is_trusted(&admin, &caller, &parts);
+    json(&calls::survey(&admin.connections, &admin.seams, is_admin).await)
 }
 
 async fn release_calls(State(admin): State<Arc<Admin>>, parts: Parts) -> Response {

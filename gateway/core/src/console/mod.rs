@@ -22,7 +22,7 @@ use berth_shared::net::http_port::origin::Origins;
 use berth_shared::problem::Code;
 use berth_shared::telemetry::Traceparent;
 use berth_shared::views::release_view::Proposal;
-use berth_shared::views::{calls_view, undeletion_view};
+use berth_shared::views::undeletion_view;
 use bytes::Bytes;
 use http::header::{self, HeaderName, HeaderValue};
 use http::request::Parts;
@@ -145,10 +145,9 @@ impl Console {
                 Ok(json(&capacity::survey(self.connections(), &self.api.operations.seams).await))
             }
             "/calls" => {
-                self.access.require(Right::Cluster, parts).await?;
-                Ok(json(
-                    &crate::calls::ask(self.connections(), &self.api.operations.seams, calls_view::Ask::Survey).await,
-                ))
+                let operator = self.access.require(Right::Cluster, parts).await?;
+                let is_admin = self.access.allows(Right::Messages, &operator);
+                Ok(json(&crate::calls::survey(self.connections(), &self.api.operations.seams, is_admin).await))
             }
             "/deployment" => {
                 let operator = self.access.require(Right::Cluster, parts).await?;

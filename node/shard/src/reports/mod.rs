@@ -17,7 +17,7 @@ mod runs;
 mod spans;
 mod tally;
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use berth_shared::ids::ShardId;
 use berth_shared::key::EntityKey;
@@ -99,6 +99,11 @@ impl Reports {
     /// The text of a failure that the log may have.
     pub(crate) fn text_of(&self, failure: Failure) -> String {
         failure.message.filter(|_| self.options.is_development).unwrap_or(failure.summary)
+    }
+
+    /// Keeps a text that may quote an entity's data, until that entity is erased. `began` is the start of its call.
+    pub(crate) fn keep_quote(&self, key: EntityKey, text: String, began: BootInstant) -> Weak<String> {
+        self.recent.lock().keep_quote(key, text, began)
     }
 
     /// Forgets an erased entity and its descendants.

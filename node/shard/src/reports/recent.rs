@@ -1,7 +1,7 @@
 //! The last reports of a node, for the console and `berth logs`. Their lines may quote data, so they leave with an erasure.
 
 use std::collections::VecDeque;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use berth_shared::key::{EntityKey, is_ancestor_kind};
 use berth_shared::kind_log::{self, Level};
@@ -29,6 +29,8 @@ pub(super) struct Recent {
     evicted_micros: u64,
     /// The latest erasures, because a command that was decided before one may be answered after it.
     erasures: VecDeque<(EntityKey, BootInstant)>,
+    /// Excerpts of responses, by the entity that has called. Each endpoint refers to at most one.
+    quotes: Vec<(EntityKey, Arc<String>)>,
 }
 
 pub(super) struct Selection {
@@ -39,8 +41,7 @@ pub(super) struct Selection {
 
 impl Recent {
     pub(super) fn add(&mut self, key: &EntityKey, mut report: Report, began: BootInstant) {
-        let since = || self.erasures.iter().rev().take_while(|(_, time)| *time >= began);
-        if since().count() == ERASURES_MAX || since().any(|(erased, _)| is_erased_with(key, erased)) {
+        if self.may_be_erased_since(key, began) {
             return;
         }
 
@@ -52,6 +53,20 @@ impl Recent {
         self.newest_micros = report.time_micros.max(self.newest_micros + 1);
         report.time_micros = self.newest_micros;
         self.reports.push_back((key.clone(), Arc::new(report)));
+    }
+
+    pub(super) fn keep_quote(&mut self, key: EntityKey, text: String, began: BootInstant) -> Weak<String> {
+        self.quotes.retain(|(_, quote)| Arc::weak_count(quote) > 0);
+        let quote = Arc::new(text);
+        if !self.may_be_erased_since(&key, began) {
+            self.quotes.push((key, quote.clone()));
+        }
+        Arc::downgrade(&quote)
+    }
+
+    fn may_be_erased_since(&self, key: &EntityKey, began: BootInstant) -> bool {
+        let since = || self.erasures.iter().rev().take_while(|(_, time)| *time >= began);
+        since().count() == ERASURES_MAX || since().any(|(erased, _)| is_erased_with(key, erased))
     }
 
     pub(super) fn select(&self, ask: &Ask) -> Selection {
@@ -72,6 +87,7 @@ impl Recent {
 
     pub(super) fn forget(&mut self, erased: &EntityKey, now: BootInstant) {
         self.reports.retain(|(key, _)| !is_erased_with(key, erased));
+        self.quotes.retain(|(key, _)| !is_erased_with(key, erased));
         if self.erasures.len() == ERASURES_MAX {
             self.erasures.pop_front();
         }

@@ -189,7 +189,8 @@ impl<'a> Attempting<'a> {
         let began = clock.now();
         let sent = settings.transport.send(request, trace).await;
         let refused = sent.as_ref().ok().map(|response| &response.received).filter(|received| received.status >= 300);
-        let reason = refused.and_then(Received::excerpt);
+        let quoted = refused.and_then(Received::excerpt).zip(envelope.sender());
+        let reason = quoted.map(|(text, key)| self.run.relay.shard.reports().keep_quote(key, text, began));
         if let Some(Received { status, .. }) = refused {
             self.refusal = Some(*status);
         }
@@ -205,13 +206,13 @@ impl<'a> Attempting<'a> {
                     };
                     Some(format!("status {status}{remark}"))
                 } else {
-                    endpoint.note_status(if response.is_limited() { 429 } else { status }, reason.as_deref());
+                    endpoint.note_status(if response.is_limited() { 429 } else { status }, reason.as_ref());
                     None
                 }
             }
             Err(failure) => Some(failure.cause.clone()),
         };
-        endpoint.note_attempt(clock.now().since(began), failure.as_deref(), reason.as_deref());
+        endpoint.note_attempt(clock.now().since(began), failure.as_deref(), reason.as_ref());
         if let Some((span, _)) = traced.filter(|(span, _)| !span.span.is_disabled()) {
             if let Some(key) = envelope.sender() {
                 span.span.set_kind(key.kind());

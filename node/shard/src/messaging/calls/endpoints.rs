@@ -3,8 +3,8 @@
 //! Limits are for the whole cluster. [`super::sharing`] divides them among the nodes.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -31,6 +31,8 @@ const BORROW_AFTER: Duration = Duration::from_secs(3);
 const WAITING_FOR: Duration = Duration::from_secs(2);
 /// Least time between two log lines about an endpoint.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
+/// Separates the cause of a failure from the provider's response. It is a part of the wire, because gateways cut there.
+const QUOTE: &str = "; the provider said: ";
 const ATTEMPT_SECONDS: [f64; 12] = [0.005, 0.025, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0, 60.0, 300.0];
 
 /// The configuration of an endpoint, as far as the relay needs it.
@@ -91,6 +93,8 @@ struct State {
     others_pause: Option<BootInstant>,
     /// The wall time and the cause.
     last_failure: Option<(u64, String)>,
+    /// The provider's response to that attempt. The reports own it, and drop it when the caller is erased.
+    reason: Weak<String>,
     logged: Option<BootInstant>,
     /// True once a response had a status below 300, which proves the endpoint's URL and credential.
     has_succeeded: bool,
@@ -242,7 +246,15 @@ impl Endpoint {
 
     /// The wall time and the cause of this node's last failed attempt.
     pub fn last_failure(&self) -> Option<(u64, String)> {
-        self.state.lock().last_failure.clone()
+        let state = self.state.lock();
+        let (micros, cause) = state.last_failure.as_ref()?;
+        let quote = state.reason.upgrade().map(|reason| format!("{QUOTE}{reason}")).unwrap_or_default();
+        Some((*micros, format!("{cause}{quote}")))
+    }
+
+    /// The cause of a [failure](Self::last_failure) without the provider's response, which only administrators may see.
+    pub fn without_quote(cause: &str) -> &str {
+        cause.split_once(QUOTE).map_or(cause, |(own, _)| own)
     }
 
     /// Waits until it is the caller's turn, and the limits allow another attempt.
@@ -263,12 +275,12 @@ impl Endpoint {
         self.state.lock().pace.slow_down(self.seams.clock.now(), began, asked);
     }
 
-    /// The provider's `reason` may quote the request, so only `berth calls` shows it, and the log does not.
-    pub(super) fn note_attempt(&self, took: Duration, failure: Option<&str>, reason: Option<&str>) {
+    /// The provider's `reason` may quote the request, so only administrators see it, and the log does not have it.
+    pub(super) fn note_attempt(&self, took: Duration, failure: Option<&str>, reason: Option<&Weak<String>>) {
         self.seconds.record_duration(took);
         let Some(cause) = failure else { return self.answered.increment() };
         self.failed.increment();
-        if self.note_failure(&with_reason(cause, reason), false) {
+        if self.note_failure(cause, reason, false) {
             tracing::warn!(
                 endpoint = self.name,
                 cause,
@@ -278,7 +290,7 @@ impl Endpoint {
     }
 
     /// Notes a status that goes to the entity. Until a call has succeeded, some of these rather mean that a setting is wrong.
-    pub(super) fn note_status(&self, status: u16, reason: Option<&str>) {
+    pub(super) fn note_status(&self, status: u16, reason: Option<&Weak<String>>) {
         let has_succeeded = {
             let mut state = self.state.lock();
             state.has_succeeded |= status < 300;
@@ -296,15 +308,16 @@ impl Endpoint {
             "status {status}, and no call from this node has succeeded yet; check endpoints.{}.{setting}",
             self.name
         );
-        if self.note_failure(&with_reason(&cause, reason), true) {
+        if self.note_failure(&cause, reason, true) {
             tracing::warn!(endpoint = self.name, cause, "an endpoint may be configured wrongly");
         }
     }
 
     /// Returns true if it is time for a log line.
-    fn note_failure(&self, cause: &str, doubts_settings: bool) -> bool {
+    fn note_failure(&self, cause: &str, reason: Option<&Weak<String>>, doubts_settings: bool) -> bool {
         let (mut state, now) = (self.state.lock(), self.seams.clock.now());
         state.last_failure = Some((self.seams.clock.wall_micros(), cause.to_owned()));
+        state.reason = reason.cloned().unwrap_or_default();
         state.doubts_settings = doubts_settings;
         let is_due = state.logged.is_none_or(|logged| now.since(logged) >= LOG_INTERVAL);
         if is_due {
@@ -360,11 +373,6 @@ impl Endpoint {
             pause_seconds: state.pace.pause_left(now).as_secs() as u32,
         }
     }
-}
-
-/// Adds the excerpt of a provider's response to the cause of a failure.
-fn with_reason(cause: &str, reason: Option<&str>) -> String {
-    reason.map_or_else(|| cause.to_owned(), |reason| format!("{cause}; the provider said: {reason}"))
 }
 
 impl Drop for Slot<'_> {
