@@ -19,6 +19,7 @@ import { current, link, queryOf } from "./routes.js";
  * @property {string} id
  * @property {string} command
  * @property {string} cause
+ * @property {string | null} sender
  * @property {string | null} trace
  * @property {string} outcome
  * @property {string | null} reason
@@ -138,7 +139,8 @@ function list({ decisions }) {
 function row(decision, longest) {
   const { node, shard, timeMicros, kind, id, command, cause, trace, outcome, reason, times } = decision;
   const entity = h("a", { href: link(["entities", kind, id]) }, verbatim(`${kind}/${id}`));
-  const origin = cause !== "command" && [" ", badge("plain", cause)];
+  const sender = decision.sender ? [" from ", verbatim(decision.sender)] : [];
+  const origin = cause !== "command" && [" ", badge("plain", cause), ...sender];
   return h(
     "tr",
     { key: `${node}@${timeMicros}` },

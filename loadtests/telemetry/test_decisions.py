@@ -154,11 +154,13 @@ def test_traces_name_the_cause_of_slowness(start_loans: Start, receiver: Receive
     cluster = start_loans(receiver.settings)
 
     def share(trace: str, part: str) -> float:
-        # The gateway may have made further attempts meanwhile, which count as replayed.
-        decided = {"berth.cause": "command", "berth.outcome": "ok"}.items()
-        (span,) = until("it is decided", lambda: [span for span in receiver.of(trace) if attributes(span).items() >= decided], 60)
-        micros = {name: attributes(span)[f"berth.{name}_micros"] for name in PARTS}
-        assert sum(micros.values()) * 1000 == span.end_time_unix_nano - span.start_time_unix_nano
+        def attempts() -> list[Any]:
+            return [span for span in receiver.of(trace) if span.name == "loan/count"]
+
+        until("an attempt is decided", lambda: any(attributes(span)["berth.outcome"] == "ok" for span in attempts()), 60)
+        spans = attempts()
+        micros = {name: sum(attributes(span)[f"berth.{name}_micros"] for span in spans) for name in PARTS}
+        assert sum(micros.values()) * 1000 == sum(span.end_time_unix_nano - span.start_time_unix_nano for span in spans)
         return micros[part] / sum(micros.values())
 
     def arrived() -> float:

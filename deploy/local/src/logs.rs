@@ -131,6 +131,7 @@ fn headline(report: &Report) -> String {
     let time = jiff::Timestamp::from_microsecond(report.time_micros.cast_signed()).unwrap_or_default();
     let (cause, outcome) = (report.cause.as_str(), report.outcome.as_str());
     let reason = report.reason.as_ref().map(|reason| format!(" {reason}")).unwrap_or_default();
+    let sender = report.sender.as_ref().map(|sender| format!(" from {sender}")).unwrap_or_default();
     let trace = report.trace.as_ref().map(|trace| format!("  trace {trace}")).unwrap_or_default();
     let [total, wait, load, decide, commit] = [
         times.total_micros(),
@@ -142,7 +143,7 @@ fn headline(report: &Report) -> String {
     .map(|micros| micros as f64 / 1000.0);
 
     format!(
-        "{time:.3}  {kind}/{id}  {cause} {command}  {outcome}{reason}  \
+        "{time:.3}  {kind}/{id}  {cause} {command}{sender}  {outcome}{reason}  \
          {total:.1} ms (wait {wait:.1}, load {load:.1}, decide {decide:.1}, commit {commit:.1}){trace}"
     )
 }

@@ -44,7 +44,8 @@ pub struct Activity {
     pub cursor: u64,
     /// True if the answer may lack matching reports after a nonzero `after`, because there were too many.
     pub has_gap: bool,
-    /// True in development. Otherwise the node keeps only the decisions that have failed, were slow, or have logged.
+    /// True in development. Otherwise the node keeps only the decisions that have failed, were slow, or have logged,
+    /// and one refused command per second.
     pub keeps_all: bool,
     /// The families with the most decisions on this node within the last minute, the busiest first.
     pub busiest: Vec<BusyRoot>,
@@ -63,6 +64,8 @@ pub struct Report {
     /// A declared command, or a name in parentheses for other work, such as `(delete)`.
     pub command: String,
     pub cause: Cause,
+    /// The sender of a message or an answer as `kind/id`, if that is another entity.
+    pub sender: Option<String>,
     pub shard: u16,
     /// The number of the deployment, for a kind in TypeScript.
     pub deployment: Option<u64>,
@@ -243,6 +246,7 @@ mod tests {
             root: "r".into(),
             command: "m".into(),
             cause: Cause::Timer,
+            sender: None,
             shard: 2,
             deployment: Some(3),
             trace: Some("t".into()),
@@ -254,7 +258,7 @@ mod tests {
         };
         let busiest = vec![BusyRoot { root: "r".into(), decisions: 5, deciding_micros: 6 }];
         let activity = Activity { reports: vec![report], cursor: 7, has_gap: true, keeps_all: false, busiest };
-        let sample = b"\x01\x07\x01k\x01i\x01r\x01m\x04\x02\x01\x03\x01\x01t\x04\x00\x01\x01s\x00\x00\
+        let sample = b"\x01\x07\x01k\x01i\x01r\x01m\x04\x00\x02\x01\x03\x01\x01t\x04\x00\x01\x01s\x00\x00\
                        \x01\x02\x03\x04\x01\x02\x01x\x07\x01\x00\x01\x01r\x05\x06";
         assert_eq!(peer::encode(&activity).unwrap(), &sample[..]);
     }

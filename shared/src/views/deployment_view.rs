@@ -269,9 +269,20 @@ impl DeploymentView {
         }
     }
 
-    /// Adds the busiest of the entities that nodes have named.
+    /// Adds the busiest of the entities that nodes have named. An entity that has changed its owner gets one row,
+    /// with the node of its slowest run.
     #[must_use]
     pub fn with_busiest(self, mut busiest: Vec<BusyView>) -> Self {
+        busiest.sort_by_cached_key(|busy| (busy.kind.clone(), busy.entity.clone(), Reverse(busy.slowest_micros)));
+        busiest.dedup_by(|other, kept| {
+            let is_same = (&other.kind, &other.entity) == (&kept.kind, &kept.entity);
+            if is_same {
+                kept.runs += other.runs;
+                kept.processor_micros += other.processor_micros;
+            }
+            is_same
+        });
+
         busiest.sort_by_key(|busy| Reverse(busy.processor_micros));
         busiest.truncate(BUSIEST_MAX);
         Self { busiest, ..self }
@@ -352,6 +363,22 @@ mod tests {
         assert!(view(report(2, &[(halves[0], 2)]), report(2, &[(halves[1], 2)])).complete);
         assert_eq!(view(report(2, &[(halves[0], 2)]), report(2, &[])).waits_for, ["shard 0"]);
         assert_eq!(view(report(2, &[(halves[0], 2)]), report(1, &[(halves[1], 1)])).waits_for, ["shard 0", "node b"]);
+    }
+
+    #[test]
+    fn an_entity_of_two_owners_has_one_row() {
+        let busy = |id: &str, runs, processor_micros, slowest_micros| BusyView {
+            kind: "depot".to_owned(),
+            entity: Some(id.to_owned()),
+            node: String::new(),
+            runs,
+            processor_micros,
+            slowest_command: String::new(),
+            slowest_micros,
+        };
+        let view = DeploymentView::of(&[("a".to_owned(), report(1, &[]))], &[]);
+        let view = view.with_busiest(vec![busy("k", 2, 4, 2), busy("j", 1, 5, 5), busy("k", 1, 3, 3)]);
+        assert_eq!(view.busiest, [busy("k", 3, 7, 3), busy("j", 1, 5, 5)]);
     }
 
     #[test]

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_node_storage::record::metadata;
+use berth_node_storage::record::{AgendaChange, metadata};
 use berth_shared::cluster_version::ClusterVersion;
 use berth_shared::ids::Version;
 use berth_shared::problem::Code;
@@ -68,30 +68,45 @@ impl Queued {
             trace => Origin::Later(trace.map(|trace| trace.parent)),
         };
 
-        let report = OpenReport::begin(shard, Subject { key: &key, kind, command, cause }, origin, now);
+        // A message from a backlog has been waiting since it joined that.
+        let joined = row.and_then(|row| agenda::read_backlogged(row));
+        let waited_micros = joined.map_or(0, |(_, micros)| shard.seams.clock.wall_micros().saturating_sub(micros));
+        let arrived = now - Duration::from_micros(waited_micros);
+
+        let report = OpenReport::begin(shard, Subject { key: &key, kind, command, cause }, origin, arrived);
+        if envelope.from != envelope.to {
+            report.set_sender(&envelope.from);
+        }
         if let Some(span) = report.span() {
             span.set_text("messaging.message.id", envelope.id());
         }
         Some(report)
     }
 
-    /// Notes the outcome that a message or a timer has if `undecided` leads to a record.
+    /// Notes what the response will not say about a command that gets no decision of its entity.
     pub(super) fn note_fate(&self, undecided: &Undecided) {
-        let Some((report, internal)) = self.answer().report().zip(self.internal()) else { return };
-        let is_timer = matches!(internal, InternalCommand::Timer { .. });
+        let Some(report) = self.answer().report() else { return };
+        let joins = |change: &AgendaChange| change.row.is_some() && agenda::is_backlogged(&change.key);
+        report.set_enqueued(matches!(undecided, Undecided::Rows(rows) if rows.iter().any(joins)));
+
+        let is_timer = matches!(self.internal(), Some(InternalCommand::Timer { .. }));
         let (outcome, reason) = match undecided {
+            Undecided::HeldBack(_) => (Outcome::Refused, Some("back-pressure")),
             Undecided::Rows(rows) if rows.iter().any(|change| change.row.is_some()) => (Outcome::Postponed, None),
             Undecided::Rows(_) => (Outcome::Refused, Some("not-due")),
             Undecided::Postponed(_) => (Outcome::Postponed, None),
             Undecided::Invalid(_) => (Outcome::Rejected, Some("invalid-message")),
             Undecided::Discarded => (Outcome::Refused, Some("discarded")),
+            Undecided::Failed(Code::UnknownCommand, _) if self.command().is_none() => {
+                (if is_timer { Outcome::Failed } else { Outcome::Parked }, Some(report.why_unread()))
+            }
+            Undecided::Failed(Code::InProgress, _) if !is_timer => (Outcome::Parked, Some("behind-parked")),
             Undecided::Failed(code, _) if is_timer => (Outcome::Failed, Some(code.as_str())),
             Undecided::Failed(code, _) => (Outcome::Parked, Some(code.as_str())),
             Undecided::Delayed(_) | Undecided::Penalized(_) | Undecided::Unmigrated(_) | Undecided::Unindexed(_) => {
                 (if is_timer { Outcome::Postponed } else { Outcome::Parked }, Some(Code::Unavailable.as_str()))
             }
             Undecided::Refused(..)
-            | Undecided::HeldBack(_)
             | Undecided::Missing(_)
             | Undecided::Lacks(_)
             | Undecided::Later

@@ -16,6 +16,7 @@ pub(super) struct Closed<'a> {
     pub(super) kind: &'static str,
     pub(super) command: &'static str,
     pub(super) cause: Cause,
+    pub(super) sender: Option<&'a str>,
     pub(super) deployment: Option<u64>,
     pub(super) trace: Option<Traceparent>,
     pub(super) outcome: Outcome,

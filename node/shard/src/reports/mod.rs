@@ -17,13 +17,14 @@ mod runs;
 mod spans;
 mod tally;
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
 use berth_shared::ids::ShardId;
 use berth_shared::key::EntityKey;
 use berth_shared::seam::BootInstant;
 use berth_shared::telemetry::{self, Metrics, Tracer, Tracing};
-use berth_shared::views::activity_view::{Activity, Ask, BusyRoot, Cause, Failure};
+use berth_shared::views::activity_view::{Activity, Ask, BusyRoot, Cause, Failure, Outcome};
 use parking_lot::Mutex;
 
 use crate::kinds::penalties::ERASURE;
@@ -49,6 +50,8 @@ pub struct Reports {
     pub(crate) options: Options,
     stripes: Vec<Mutex<Stripe>>,
     recent: Mutex<Recent>,
+    /// The second in which a refusal was last kept.
+    refusal_second: AtomicU64,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -71,7 +74,7 @@ struct Stripe {
 impl Reports {
     pub fn new(options: Options) -> Arc<Self> {
         let stripes = std::iter::repeat_with(Mutex::default).take(STRIPES).collect();
-        Arc::new(Self { options, stripes, recent: Mutex::default() })
+        Arc::new(Self { options, stripes, recent: Mutex::default(), refusal_second: AtomicU64::new(0) })
     }
 
     /// Adds the metrics of decisions to a page.
@@ -123,10 +126,18 @@ impl Reports {
         }
 
         lines::write(report);
-        if self.options.is_development || recent::is_notable(report) {
+        if self.options.is_development || recent::is_notable(report) || self.samples_refusal(report) {
             let view = recent::view_of(report);
             self.recent.lock().add(report.key, view, report.began);
         }
+    }
+
+    /// True for one refused command per second. All those of an overload would push out the other reports.
+    fn samples_refusal(&self, report: &Closed<'_>) -> bool {
+        let second = report.ended.0 / 1_000_000_000;
+        (report.cause, report.outcome) == (Cause::Command, Outcome::Refused)
+            && self.refusal_second.load(Ordering::Relaxed) < second
+            && self.refusal_second.fetch_max(second, Ordering::Relaxed) < second
     }
 
     fn stripe(&self, shard: ShardId) -> &Mutex<Stripe> {

@@ -81,6 +81,9 @@ struct Notes {
     /// Set if the command's record only changes the agenda. Its response then says no more than that it is applied.
     fate: Option<(Outcome, Option<&'static str>)>,
     answered: Option<(BootInstant, Ending)>,
+    /// True if the command's record only puts it into a backlog.
+    is_enqueued: bool,
+    sender: Option<Box<str>>,
     failure: Option<Box<Failure>>,
     lines: Vec<Line>,
     runs: Runs,
@@ -126,6 +129,25 @@ impl OpenReport {
         self.0.span.as_ref().map(|own| &own.span).filter(|span| span.is_sampled())
     }
 
+    /// Names the entity that has sent the message, as `kind/id`.
+    pub(crate) fn set_sender(&self, sender: &str) {
+        self.0.notes.lock().sender = Some(sender.into());
+    }
+
+    /// A message that joins a backlog is not decided yet. It gets its report in its turn, with the whole wait.
+    pub(crate) fn set_enqueued(&self, is_enqueued: bool) {
+        self.0.notes.lock().is_enqueued = is_enqueued;
+    }
+
+    /// The code that says why this node could make no command of the message.
+    pub(crate) fn why_unread(&self) -> &'static str {
+        match (self.0.kind, self.0.notes.lock().command) {
+            (UNKNOWN, _) => Code::UnknownKind.as_str(),
+            (_, UNKNOWN) => Code::UnknownCommand.as_str(),
+            _ => "invalid-message",
+        }
+    }
+
     /// Names the command for which a timer is due.
     pub(crate) fn set_command(&self, command: &'static str) {
         self.0.notes.lock().command = command;
@@ -147,7 +169,7 @@ impl OpenReport {
     pub(crate) fn deciding(&self, starts_over: bool) -> Deciding {
         let (began, mut notes) = (self.now(), self.0.notes.lock());
         notes.end_commit(began);
-        notes.fate = None;
+        (notes.fate, notes.is_enqueued) = (None, false);
         if starts_over {
             notes.lines.clear();
             notes.runs = Runs::default();
@@ -174,7 +196,7 @@ impl OpenReport {
         self.0.notes.lock().failure = Some(Box::new(failure));
     }
 
-    /// Sets the outcome that a message or a timer has once its record is applied.
+    /// Sets the outcome that a message or a timer has once its record is applied, or the cause of an overload.
     pub(crate) fn note_fate(&self, outcome: Outcome, reason: Option<&'static str>) {
         self.0.notes.lock().fate = Some((outcome, reason));
     }
@@ -188,6 +210,9 @@ impl OpenReport {
         let mut notes = self.0.notes.lock();
         let ending = match (response, notes.fate) {
             (Response::Executed(_), Some((outcome, reason))) => (outcome, reason.map(Cow::Borrowed)),
+            (Response::Refused(refusal), Some((Outcome::Refused, reason))) if refusal.code == Code::Overloaded => {
+                (Outcome::Refused, reason.map(Cow::Borrowed))
+            }
             _ => ending_of(response),
         };
         notes.answered = Some((self.now(), ending));
@@ -237,6 +262,12 @@ impl Drop for Inner {
         let unanswered = || (self.shard.seams.clock.now(), (Outcome::Unknown, None));
         let (ended, (outcome, reason)) = notes.answered.take().unwrap_or_else(unanswered);
         notes.end_commit(ended);
+        if notes.is_enqueued && outcome == Outcome::Postponed {
+            if let Some(own) = &self.span {
+                own.span.rename("join backlog".to_owned());
+            }
+            return;
+        }
 
         let report = Closed {
             shard: &self.shard,
@@ -244,6 +275,7 @@ impl Drop for Inner {
             kind: self.kind,
             command: notes.command,
             cause: self.cause,
+            sender: notes.sender.as_deref(),
             deployment: Some(notes.deployment).filter(|number| *number > 0),
             trace: self.trace,
             outcome,

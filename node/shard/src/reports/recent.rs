@@ -95,7 +95,7 @@ impl Recent {
     }
 }
 
-/// True if a node in production keeps the report. The refusals of an overload would push out all others.
+/// True if a node in production keeps the report.
 pub(super) fn is_notable(report: &Closed<'_>) -> bool {
     report.is_error()
         || report.failure.is_some()
@@ -111,6 +111,7 @@ pub(super) fn view_of(report: &Closed<'_>) -> Report {
         root: root_text(report.key),
         command: report.command.to_owned(),
         cause: report.cause,
+        sender: report.sender.map(str::to_owned),
         shard: report.shard.id().0,
         deployment: report.deployment,
         trace: report.trace.map(Traceparent::trace_id_text),
@@ -143,7 +144,7 @@ fn fitted(lines: &[kind_log::Line]) -> Vec<Line> {
 fn bytes_of(report: &Report) -> usize {
     let failure = report.failure.iter().flat_map(|it| [&it.summary, &it.stack].into_iter().chain(&it.message));
     let texts = report.lines.iter().map(|line| &line.text).chain(failure).chain([&report.id, &report.root]);
-    512 + texts.map(|text| 4 + text.len()).sum::<usize>()
+    512 + texts.chain(&report.sender).map(|text| 4 + text.len()).sum::<usize>()
 }
 
 fn is_erased_with(key: &EntityKey, erased: &EntityKey) -> bool {

@@ -75,6 +75,7 @@ impl Runs {
                 kind: run.kind,
                 command: run.command,
                 cause: Cause::Run,
+                sender: None,
                 deployment: run
                     .is_script
                     .then(|| whole.deployment.unwrap_or_else(|| whole.shard.deployment_id().number)),

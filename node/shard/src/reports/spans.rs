@@ -22,7 +22,7 @@ pub(super) struct DecisionSpan {
 
 impl DecisionSpan {
     /// `None` if the node exports nothing, and for a request without a trace.
-    pub(super) fn start(shard: &Shard, cause: Cause, origin: Origin<'_>, now: BootInstant) -> Option<Box<Self>> {
+    pub(super) fn start(shard: &Shard, cause: Cause, origin: Origin<'_>, arrived: BootInstant) -> Option<Box<Self>> {
         let tracer = shard.reports().options.tracer.as_ref()?;
         let (parent, link) = match origin {
             Origin::Request(received) => (Some(received?), None),
@@ -34,12 +34,13 @@ impl DecisionSpan {
             Cause::Run | Cause::Timer | Cause::Maintenance => Role::Internal,
         };
 
-        let time_micros = shard.seams.clock.wall_micros();
+        let waited = shard.seams.clock.now().since(arrived);
+        let time_micros = shard.seams.clock.wall_micros().saturating_sub(waited.as_micros() as u64);
         let span = tracer.start(cause.as_str(), role, parent, time_micros);
         if let Some(link) = link {
             span.link(link);
         }
-        Some(Box::new(Self { span, start: (now, time_micros) }))
+        Some(Box::new(Self { span, start: (arrived, time_micros) }))
     }
 
     pub(super) fn end(&self, report: &Closed<'_>, runs: &Runs) {

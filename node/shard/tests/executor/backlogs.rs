@@ -9,6 +9,7 @@ use berth_node_shard::messaging::agenda::{BackPressure, Feeders, Rows};
 use berth_node_storage::record::RowSort;
 use berth_shared::cluster_version::{ClusterVersion, Committed};
 use berth_shared::problem::Code;
+use berth_shared::views::activity_view;
 use bytes::Bytes;
 use serde_json::{Value, json};
 
@@ -91,6 +92,19 @@ async fn run(stage: &Stage, rows: &[(Bytes, Bytes)]) -> Vec<u32> {
 async fn backlogs_wait_for_their_cluster_version() {
     let stage = with_six_notes(ClusterVersion(21)).await;
     assert_eq!((run(&stage, &[]).await.len(), backlogged(&stage)), (6, 0));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_backlogged_message_reports_its_whole_wait_once() {
+    let stage = with_six_notes(ClusterVersion::NEWEST).await;
+    stage.seams.spawner.sleep(Duration::from_secs(9)).await;
+    let backlog = rows(&stage, RowSort::Backlogged).await;
+    run(&stage, &backlog).await;
+
+    let ask = activity_view::Ask { limit: 99, ..activity_view::Ask::default() };
+    let activity = stage.shard.reports().activity(&ask, stage.seams.clock.now());
+    let late = activity.reports.iter().filter(|report| report.times.waiting_micros > 8_000_000);
+    assert_eq!((backlog.len(), late.count(), activity.busiest[0].decisions), (3, 3, 6));
 }
 
 #[tokio::test(start_paused = true)]

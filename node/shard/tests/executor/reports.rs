@@ -306,8 +306,8 @@ async fn every_cause_reports_every_outcome_once() {
             assert_eq!(observed.metric("berth_node_decision_seconds_count", &[kind, command]), timed);
 
             let lines = observed.lines();
-            let line =
-                only(lines.iter().filter(|it| it["cause"] == cause.as_str() && it["outcome"] == outcome.as_str()));
+            let of_trace = lines.iter().filter(|line| line["trace_id"] == trace.as_str());
+            let line = only(of_trace.filter(|it| it["cause"] == cause.as_str() && it["outcome"] == outcome.as_str()));
             let level = if name == "fail" && cause != Run { "ERROR" } else { "DEBUG" };
             let fields = |line: &Value| json!([line["level"], line["entity.id"], line["command"], line["trace_id"]]);
             assert_eq!(fields(line), json!([level, id, command, trace]));
@@ -321,6 +321,7 @@ async fn every_cause_reports_every_outcome_once() {
             }
             let everything = format!("{:?} {lines:?} {recent:?}", observed.sink.spans.lock());
             assert!(!everything.contains(PRIVATE) && !everything.contains(&Negative.to_string()), "{everything}");
+            observed.stage.step_down().await;
         }
     }
 }
@@ -412,4 +413,30 @@ async fn notable_reports_stay_until_an_erasure() {
 
     observed.stage.run(Ask::new("probe", "a", "?erase", "")).await;
     assert_eq!(observed.recent(), []);
+}
+
+#[tokio::test(start_paused = true)]
+async fn unreadable_messages_name_their_cause_and_sender() {
+    for (to, command, reason) in [
+        ("made-up/a", "run", "unknown-kind"),
+        ("probe/a", "made-up", "unknown-command"),
+        ("probe/a", "run", "invalid-message"),
+    ] {
+        let observed = Observed::new().await;
+        observed.deliver(command, json!({ "to": to })).await;
+        observed.stage.apply_all().await;
+        let report = only(observed.recent());
+        assert_eq!((report.reason.as_deref(), report.sender.as_deref()), (Some(reason), Some("job/1")));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn one_refusal_per_second_is_kept() {
+    let observed = Observed::new().await;
+    observed.stage.step_down().await;
+    for _ in 0..6 {
+        observed.send("send", json!({}), PARENT).await;
+        observed.stage.seams.spawner.sleep(Duration::from_millis(300)).await;
+    }
+    assert_eq!((observed.recent().len(), observed.metric("berth_node_decisions_total", &["refused"])), (2, 6));
 }

@@ -123,7 +123,7 @@ pub(crate) fn is_backlogged(key: &[u8]) -> bool {
 }
 
 /// The prefix of a key's backlog, and the arrival of its message.
-fn read_backlogged(key: &[u8]) -> Option<(&[u8], u64)> {
+pub(crate) fn read_backlogged(key: &[u8]) -> Option<(&[u8], u64)> {
     let (rest, _number) = key.split_last_chunk::<16>()?;
     let (prefix, micros) = rest.split_last_chunk::<8>()?;
     is_backlogged(prefix).then_some((prefix, u64::from_be_bytes(*micros)))

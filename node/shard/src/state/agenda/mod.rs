@@ -26,7 +26,7 @@ mod undeletion;
 
 pub use back_pressure::{BackPressure, Feeders, Source};
 pub use backlogs::Backlogs;
-pub(crate) use backlogs::is_backlogged;
+pub(crate) use backlogs::{is_backlogged, read_backlogged};
 pub use call_index::{Backlog, CallChange, CallIndex};
 pub use call_rows::{CallKey, Removal, Request, calls_of, is_of_call, mark, marked_call};
 pub use claim_mark::ClaimMark;
