@@ -313,6 +313,7 @@ impl Submission {
             Err(CommandError::Invalid { detail, violations }) if self.write.is_some() && self.may_be_repeated => {
                 Action::Invalid { detail, violations }
             }
+            Err(CommandError::Unknown(detail)) if self.may_be_repeated => Action::Unknown(detail),
             Err(error) => return refuse_undecoded(command.answer, error),
         };
         if let Some(detail) = self.lack_of_room {

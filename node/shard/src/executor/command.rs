@@ -203,6 +203,8 @@ pub enum Action {
     Penalized(Ruling),
     /// A command whose body does not fit its kind. It gets the outcome of an earlier attempt if there is one, and is never decided.
     Invalid { detail: String, violations: Vec<berth_node_entity::violations::Violation> },
+    /// Likewise, for a command that the kind lacks. An earlier release may have had it.
+    Unknown(String),
 }
 
 type Sender = Box<dyn FnOnce(Response<'_>, Option<u32>) + Send>;

@@ -181,7 +181,7 @@ pub(super) fn decide_admitted(
         Action::Migrate(replayed) if command.needs_migration(view) => {
             return migrate(view, command, replayed.as_ref().map(|replayed| &replayed.state));
         }
-        // The executor replaces `Wake` by the command that is due, answers `CheckValue`, and refuses the last two.
+        // The executor replaces `Wake` by the command that is due, answers `CheckValue`, and refuses the last three.
         Action::Delete
         | Action::Follow
         | Action::Migrate(_)
@@ -190,6 +190,7 @@ pub(super) fn decide_admitted(
         | Action::Wake
         | Action::CheckValue
         | Action::Penalized(_)
+        | Action::Unknown(_)
         | Action::Invalid { .. } => unchanged(view, command),
     };
     limits_as_refusals(view, verdict)

@@ -1,4 +1,4 @@
-//! Refuses a command whose body does not fit its kind. That happens only after the checks of its key and sequence number, because
+//! Refuses a command whose name or body does not fit its kind. That happens only after the checks of its key and sequence number, because
 //! an earlier attempt may have been applied: by a release of the kind that accepted the body, or with another body. A client
 //! would take a 400 for proof that it was not, and send the command again under a new key.
 
@@ -22,10 +22,13 @@ impl Executor {
         // A library such as zod judges the body only when the script runs.
         let own = command.ahead.prepared.as_ref().and_then(|prepared| prepared.own.as_ref());
         let scripted = own.and_then(|own| own.result.as_ref().err());
-        let ((Action::Invalid { detail, violations }, _)
-        | (_, Some(Stop::Failed(erased::Error::Invalid { detail, violations })))) = (&command.action, scripted)
-        else {
-            return Some(command);
+        let (code, detail, violations) = match (&command.action, scripted) {
+            (Action::Invalid { detail, violations }, _)
+            | (_, Some(Stop::Failed(erased::Error::Invalid { detail, violations }))) => {
+                (Code::InvalidRequest, detail, &violations[..])
+            }
+            (Action::Unknown(detail), _) => (Code::UnknownCommand, detail, &[][..]),
+            _ => return Some(command),
         };
         // A former owner may not know of the earlier attempt.
         if !self.group.holds_lease(term) {
@@ -34,7 +37,7 @@ impl Executor {
         }
         let places = violations.iter().map(|found| Violation { pointer: &found.pointer, detail: &found.detail });
         command.answer.send(Response::Refused(Refusal {
-            code: Code::InvalidRequest,
+            code,
             detail,
             reason: None,
             current_version: None,

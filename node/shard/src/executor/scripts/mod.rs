@@ -176,7 +176,8 @@ impl Executor {
 
     /// `None` unless the command needs a job.
     fn script_for(&self, command: &Command, loaded: &Loaded) -> Option<Script> {
-        let is_decided_here = matches!(command.action, Action::Invalid { .. } | Action::PassTime(_));
+        let is_decided_here =
+            matches!(command.action, Action::Invalid { .. } | Action::Unknown(_) | Action::PassTime(_));
         if is_decided_here || !self.families.needs_job(command) || self.shard.has_lost(&command.key) {
             return None;
         }
