@@ -129,9 +129,9 @@ async function send(number, accepted) {
  */
 function confirmRollback(number, warnings) {
   const lines = warnings.map((change) =>
-    h("li", null, change.accept ? h("strong", null, "Removes data for good: ") : null, verbatim(lineOf(change))),
+    h("li", null, change.accept ? h("strong", null, "Cannot be undone: ") : null, verbatim(lineOf(change))),
   );
-  const action = warnings.some(({ accept }) => accept) ? "Accept the loss and roll back" : "Roll back";
+  const action = warnings.some(({ accept }) => accept) ? "Accept and roll back" : "Roll back";
 
   return dialog(`Roll back to deployment ${number}?`, (draw, close) => {
     draw(

@@ -77,7 +77,7 @@ test("the console asks for consent to a rollback that removes events", async (co
   await page.goto(`${admin}/console/#/deployment`);
   await page.getByRole("button", { name: "Roll back to deployment 1" }).click();
   await page.getByRole("dialog").getByText("all but the last 5 events").waitFor();
-  await page.getByRole("button", { name: "Accept the loss and roll back" }).click();
+  await page.getByRole("button", { name: "Accept and roll back" }).click();
   await page.getByText("The files of deployment 1 serve.").waitFor();
   assert.deepEqual(problems, []);
 });

@@ -40,7 +40,7 @@ mod rehearsal;
 
 pub use arguments::{Archive, Arguments, Target};
 pub use check::exposure::new_access;
-pub use check::losses::lost_access;
+pub use check::losses::{Dropped, lost_access};
 pub use command::{Release, interrupted, run};
 pub use deployed::Scripts;
 pub use error::Error;

@@ -38,6 +38,10 @@ pub(super) enum Tally {
     Rewritten,
     /// The proposed `due` fails for it.
     DueFails,
+    /// Its migration puts a value nowhere. The value's pointer follows the name of the count.
+    Dropped,
+    /// Likewise, and a new field stays empty.
+    Misplaced,
 }
 
 impl Question {
@@ -89,6 +93,8 @@ impl Question {
             Tally::StillFailing => "still-failing",
             Tally::Rewritten => "rewritten",
             Tally::DueFails => "due-fails",
+            Tally::Dropped => "dropped",
+            Tally::Misplaced => "misplaced",
         };
         format!("{kind} {question} {tally}")
     }
@@ -142,7 +148,29 @@ impl Question {
             );
             Change::warning(kind, text)
         });
-        of_members.chain(self.answer(kind, after, uses)).chain(rewritten).chain(failing).collect()
+        of_members
+            .chain(self.answer(kind, after, uses))
+            .chain(rewritten)
+            .chain(failing)
+            .chain(self.losses(kind, uses))
+            .collect()
+    }
+
+    /// Removing a field is an ordinary use of a migration, so only a renaming that seems to have failed needs consent.
+    fn losses(self, kind: &str, uses: &BTreeMap<String, Uses>) -> Vec<Change> {
+        let [dropped, misplaced] = [Tally::Dropped, Tally::Misplaced].map(|tally| self.count(kind, tally));
+        let each = uses.iter().filter_map(|(name, Uses { count, example, .. })| {
+            let pointer = name.strip_prefix(&dropped).or_else(|| name.strip_prefix(&misplaced))?;
+            let entities = format!("{count} of the tried entities, such as {}", example.as_ref()?);
+            let text = format!("after the migration, the value at {pointer} appears nowhere in {entities}");
+            Some(if name.starts_with(&misplaced) {
+                let subject = format!("drop{}", pointer.replace("/*", ""));
+                Change::to_accept(kind, &subject, format!("{text}, and a new field is empty"))
+            } else {
+                Change::warning(kind, text)
+            })
+        });
+        each.collect()
     }
 
     /// The answer about the kind as a whole.

@@ -12,8 +12,7 @@ pub(super) fn of_commands(
     [before, after]: [&Manifest; 2],
     uses: &BTreeMap<String, Uses>,
 ) -> Result<Vec<Change>, Vec<String>> {
-    let (lost, stricter): (Vec<_>, _) =
-        (after.lost_commands(before).collect(), after.stricter_internal_commands(before));
+    let (lost, stricter): (Vec<_>, _) = (after.lost_commands(before).collect(), after.stricter_commands(before));
     let mut names: Vec<_> = lost.iter().map(|(kind, command)| format!("{kind}/{command}")).collect();
     names.extend(stricter.iter().map(|(kind, command)| format!("{kind}/{command}{BODIES}")));
     let ignoring = after.commands_that_ignore_fields(before);

@@ -14,6 +14,7 @@ use crate::entity::indexes::Indexes;
 use crate::entity::script::{Host, Pace, ScriptKind};
 use crate::entity::uniqueness::UniqueFields;
 use crate::entity::{Registry, Timestamp};
+use crate::rehearse::Dropped;
 use crate::shard::Shard;
 use crate::shard::executor::scripts::migration_step::{SLICE_BYTES, SLICE_EVENTS, Step, replayable};
 use crate::store;
@@ -142,6 +143,7 @@ impl Search {
             Question::Migration => {
                 // The owner ends a migration by setting the entity's timer.
                 self.due(state.clone()).await?;
+                self.count_dropped(counts, key, &stored, &state);
                 if self.rewrites_unique_value(key, &stored, &state) {
                     add(counts, self.question.count(self.kind(), Tally::Rewritten), key.as_str());
                 }
@@ -160,6 +162,21 @@ impl Search {
             add(counts, self.question.count_of_member(self.kind(), member), key.as_str());
         }
         Ok(Tally::Fine)
+    }
+
+    fn count_dropped(&self, counts: &mut Counts, key: &EntityKey, stored: &State, migrated: &State) {
+        // The schema of a state that an earlier migration has left behind is not known.
+        if self.serving.script().is_some_and(|script| script.is_outdated(stored)) {
+            return;
+        }
+
+        let bytes = stored.script_json().map_or(0, |json| json.len());
+        let find = || Dropped::between((&*self.serving, stored), (&*self.proposed, migrated));
+        let Dropped { pointers, has_empty_field } = self.seams.spawner.in_place(bytes, find).unwrap_or_default();
+        let tally = if has_empty_field { Tally::Misplaced } else { Tally::Dropped };
+        for pointer in pointers {
+            add(counts, self.question.count(self.kind(), tally) + pointer.as_str(), key.as_str());
+        }
     }
 
     /// True if the migrated state has a new value in a field that is unique already.

@@ -62,6 +62,7 @@ async fn ignoring_a_pending_field_needs_consent() {
 
     shop.put("a", json!({})).await;
     shop.refuses(release("hidden"), "for order/b may lose values").await;
+    shop.refuses(order("", "commands: { put: t.object({}) }"), "for order/b may be parked").await;
     shop.deploy(with(release("hidden"), "accept", json!(["order/commands/put"]))).await;
 }
 
@@ -136,4 +137,41 @@ async fn findings_name_omitted_entities_and_fields() {
         let findings = shop.0.ask_node(0, "GET", "/v1/cluster", "").await.json()["findings"].to_string();
         assert_eq!(findings.contains("order/a (profile.tags[])"), is_named, "{findings}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn trials_name_the_values_that_vanish() {
+    let shop = Shop::start(|_| {}).await;
+    shop.deploy(order("phone: t.optional(t.string())", "")).await;
+    shop.put("a", json!({ "phone": "555" })).await;
+    let release = |fields: &str, moved: &str| {
+        order(fields, &format!("stateVersion: 1, migrate: ({{ profile }}) => ({{ profile: {{ n: 0, {moved} }} }})"))
+    };
+
+    let mobile = "mobile: t.optional(t.string())";
+    shop.refuses(release(mobile, ""), "--accept order/drop/profile/phone").await;
+    assert!(!warnings(&shop, release(mobile, "mobile: profile.phone")).await.concat().contains("nowhere"));
+    assert!(shop.deploy(release("", "")).await.contains("/profile/phone appears nowhere"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn retries_outlive_their_commands_names() {
+    let shop = Shop::start(|_| {}).await;
+    let send = async |key: &str| {
+        shop.0.ask("POST", "/v1/entities/order/a/put", &[("idempotency-key", key)], "{}").await.status
+    };
+    shop.deploy(order("", "")).await;
+    assert_eq!(send("first").await, 200);
+
+    shop.deploy(order("", "commands: { set: t.record(t.any()) }, decide: { set: put }")).await;
+    assert_eq!([send("first").await, send("second").await], [200, 404]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn rollbacks_reveal_the_past_only_with_consent() {
+    let shop = Shop::start(|_| {}).await;
+    shop.deploy(order("", "")).await;
+    shop.deploy(order("", "shownPast: false")).await;
+    shop.refuses(order("", ""), "--accept order/past").await;
+    shop.deploy(with(order("", ""), "accept", json!(["order/past"]))).await;
 }

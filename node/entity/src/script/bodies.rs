@@ -9,18 +9,39 @@ use berth_types::schema::{Forms, Schema};
 use super::{libraries, widening};
 use crate::violations::has_member;
 
-/// True if `new` may refuse a body that was written for `old`.
-pub(super) fn may_be_refused(old: &Value, new: &Value) -> bool {
+/// The first reason for which `new` may refuse a body that was written for `old`.
+pub(super) fn refusal(old: &Value, new: &Value) -> Option<String> {
     let is_strict = |schema| has_member(schema, &|name, says| name == "additionalProperties" && says == false);
-    let refuses = |old: &Value| widening::check(old, new).is_err();
+    let mut cause = widening::check(old, new).err()?;
 
     // A library drops unknown fields, so the old schema allows any value in a field that is new. But nobody sends one.
-    refuses(old) && ((is_strict(new) && !is_strict(old)) || refuses(&libraries::closed(old)))
+    if !is_strict(new) || is_strict(old) {
+        cause = widening::check(&libraries::closed(old), new).err()?;
+    }
+    // The comparison speaks of a state, and its advice is for one.
+    Some(cause.split("; make it").next()?.replacen("state", "body", 1))
 }
 
-/// The paths of the fields that `old` declares, and that `new` neither declares nor refuses.
+pub(super) fn may_be_refused(old: &Value, new: &Value) -> bool {
+    refusal(old, new).is_some()
+}
+
+/// The paths of the fields that `old` declares, and that `new` may accept without declaring them. A `*` stands for the
+/// members of a record.
 pub fn ignored_fields(old: &Value, new: &Value) -> BTreeSet<String> {
-    let (mut found, mut seen) = (BTreeSet::new(), BTreeSet::new());
+    let (now, before) = (compare(old, new), compare(old, old));
+    &now.undeclared | &(&now.shadowed - &before.shadowed)
+}
+
+#[derive(Default)]
+struct Ignored {
+    undeclared: BTreeSet<String>,
+    /// One form of a union has them, but another one may get the body.
+    shadowed: BTreeSet<String>,
+}
+
+fn compare(old: &Value, new: &Value) -> Ignored {
+    let (mut found, mut seen) = (Ignored::default(), BTreeSet::new());
     let mut waiting = VecDeque::from([(String::new(), Forms::new(old), Forms::new(new))]);
 
     while let Some((path, old, new)) = waiting.pop_front() {
@@ -29,20 +50,52 @@ pub fn ignored_fields(old: &Value, new: &Value) -> BTreeSet<String> {
         }
         waiting.push_back((format!("{path}[]"), old.unnamed(), new.unnamed()));
 
+        let below = |name: &str| if path.is_empty() { name.to_owned() } else { format!("{path}.{name}") };
+        if old.iter().any(takes_any_member)
+            && !new.iter().any(takes_any_member)
+            && new.iter().any(ignores_unknown_fields)
+        {
+            found.undeclared.insert(below("*"));
+        }
+
         for form in old.iter() {
             let successors: Vec<_> = new.iter().filter(|other| has_same_tags(form, *other)).collect();
             for (name, field) in form.properties() {
-                let path = if path.is_empty() { name.to_owned() } else { format!("{path}.{name}") };
                 let kept: Vec<_> = successors.iter().filter_map(|other| other.property(name)).collect();
                 if !kept.is_empty() {
-                    waiting.push_back((path, Forms::of([field]), Forms::of(kept)));
+                    let mut unions = new.iter().flat_map(Schema::unions);
+                    found.shadowed.extend(unions.any(|choices| shadows(&choices, form, name)).then(|| below(name)));
+                    waiting.push_back((below(name), Forms::of([field]), Forms::of(kept)));
                 } else if successors.iter().copied().any(ignores_unknown_fields) {
-                    found.insert(path);
+                    found.undeclared.insert(below(name));
                 }
             }
         }
     }
     found
+}
+
+/// True if a body of the form `sent` may go to a choice without this field. A library takes the first one that fits.
+fn shadows(choices: &[Schema<'_>], sent: Schema<'_>, field: &str) -> bool {
+    for &choice in choices {
+        let may_fit = has_same_tags(sent, choice) && choice.required().all(|name| sent.property(name).is_some());
+        if may_fit && choice.property(field).is_none() && ignores_unknown_fields(choice) {
+            return true;
+        }
+
+        let is_given = |name: &str| {
+            sent.requires(name)
+                && sent.property(name).and_then(Schema::listed) == choice.property(name).and_then(Schema::listed)
+        };
+        if choice.property(field).is_some() && choice.required().all(is_given) {
+            return false;
+        }
+    }
+    false
+}
+
+fn takes_any_member(form: Schema<'_>) -> bool {
+    form.is_free_form() || form.entries().any(|entry| *entry.json() != false)
 }
 
 fn has_same_tags(one: Schema<'_>, other: Schema<'_>) -> bool {
@@ -94,6 +147,9 @@ mod tests {
             (&one, &with(none.clone(), "additionalProperties", false.into()), true, &[]),
             (&one, &json!({ "type": "object", "additionalProperties": flag }), false, &[]),
             (&one, &none, false, &["a"]),
+            (&json!({ "type": "object", "additionalProperties": flag }), &one, false, &["*"]),
+            (&one, &json!({ "anyOf": [other, one] }), false, &["a"]),
+            (&one, &json!({ "anyOf": [one, other] }), false, &[]),
             (&one, &other, false, &["a"]),
             (&list(&one), &list(&other), false, &["lines[].a"]),
             (&union("a"), &union("b"), false, &["a"]),

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use serde_json::{Map, Value};
 
-use super::bodies::{ignored_fields, may_be_refused};
+use super::bodies::{ignored_fields, may_be_refused, refusal};
 use super::manifest::Kept;
 use super::newer::{self, Field};
 use super::{Definition, Failure, Manifest, Migrate, Modules, Origins, Terms, field_types, widening};
@@ -28,6 +28,9 @@ pub struct Change {
 }
 
 impl Change {
+    /// The subject in `--accept KIND/subject` of showing past states to end users.
+    pub const PAST: &str = "past";
+
     pub fn note(kind: &str, text: impl Into<String>) -> Self {
         Self { kind: Some(kind.to_owned()), text: text.into(), is_warning: false, accept: None }
     }
@@ -82,9 +85,10 @@ impl Change {
         accepted.iter().any(|accepted| name.strip_prefix(accepted).is_some_and(is_below))
     }
 
-    /// True if even a rollback needs consent for the change with this name, because it removes stored data for good.
+    /// True if even a rollback needs consent for the change with this name, because it removes stored data for good, or
+    /// reveals past states.
     pub fn is_irreversible(name: &str) -> bool {
-        name.split_once('/').is_some_and(|(_, subject)| matches!(subject, FORGET | RETENTION))
+        name.split_once('/').is_some_and(|(_, subject)| matches!(subject, FORGET | RETENTION | Self::PAST))
     }
 }
 
@@ -107,8 +111,8 @@ impl Manifest {
         all
     }
 
-    /// The internal commands of `previous` that may now refuse a body which they took, each with its kind.
-    pub fn stricter_internal_commands<'a>(&'a self, previous: &'a Self) -> Vec<(&'a str, &'a str)> {
+    /// The commands of `previous` that may now refuse a body which they took, each with its kind.
+    pub fn stricter_commands<'a>(&'a self, previous: &'a Self) -> Vec<(&'a str, &'a str)> {
         let mut all = Vec::new();
         for (kind, before) in previous.kinds.iter().filter(|(_, before)| !before.is_removed) {
             let Some(after) = self.kinds.get(kind).filter(|after| !after.is_removed) else { continue };
@@ -116,7 +120,7 @@ impl Manifest {
                 let schemas = before.commands.get(*name).zip(after.commands.get(*name));
                 schemas.is_some_and(|(old, new)| may_be_refused(old, new))
             };
-            all.extend(before.internal.iter().filter(is_stricter).map(|name| (kind.as_str(), name.as_str())));
+            all.extend(before.commands.keys().filter(is_stricter).map(|name| (kind.as_str(), name.as_str())));
         }
         all
     }
@@ -236,12 +240,10 @@ pub(super) fn of_newer_fields(kind: &str, before: &Definition, after: &Definitio
 
 /// The changes that only a rehearsal can judge.
 fn risks(before: &Definition, after: &Definition) -> Vec<String> {
-    let is_stricter = |(name, old): &(&String, &Value)| {
-        !before.is_removed && after.commands.get(*name).is_some_and(|new| may_be_refused(old, new))
-    };
-    let stricter = names(before.commands.iter().filter(is_stricter).map(|(name, _)| name));
-    let stricter =
-        stricter.map(|it| format!("clients and pending messages may send bodies that are refused now: {it}"));
+    let stricter = before.commands.iter().filter(|_| !before.is_removed).filter_map(|(name, old)| {
+        let cause = refusal(old, after.commands.get(name)?)?;
+        Some(format!("clients and pending messages may send bodies that are refused now: {name}, where {cause}"))
+    });
     let migrates = after.state_version > before.state_version && after.migrate == Migrate::Function;
     let leftover = before.lineage.wider.iter().find_map(|wider| widening::check(wider, &before.state).err());
     let leftover = leftover.filter(|_| migrates).map(|example| {
@@ -250,9 +252,9 @@ fn risks(before: &Definition, after: &Definition) -> Vec<String> {
     let signals = names(stricter_signals(before, after));
     let signals = signals.map(|it| format!("open pages may send signals that are refused now: {it}"));
     let ignored = ignored_by_command(before, after).into_iter().map(|(command, fields)| {
-        format!("the command {command} now ignores these fields, which clients and pending messages may still send: {fields}")
+        format!("the command {command} may now ignore these fields, which clients and pending messages may still send: {fields}")
     });
-    stricter.into_iter().chain(ignored).chain(signals).chain(leftover).collect()
+    stricter.chain(ignored).chain(signals).chain(leftover).collect()
 }
 
 /// The commands that accept and ignore fields which they had before, each with the list of all those fields.

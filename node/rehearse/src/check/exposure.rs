@@ -46,7 +46,11 @@ pub fn new_access(before: &Registry, after: &Registry) -> Vec<Change> {
     let mut warnings = Vec::new();
     for old in before.iter().filter(|kind| kind.script().is_some()) {
         let Some(new) = after.get(old.name()) else { continue };
-        let found = between(&Outline::of(&**old, before), &Outline::of(&**new, after));
+        let mut found = between(&Outline::of(&**old, before), &Outline::of(&**new, after));
+        // Past states may have values that were redacted, so a warning after the fact would come too late.
+        let past = found.extract_if(.., |exposure| exposure.name == Change::PAST);
+        warnings.extend(past.map(|exposure| Change::to_accept(old.name(), Change::PAST, exposure.text)));
+
         let more = found.len().checked_sub(WARNINGS_MAX).filter(|more| *more > 0);
         let more = more.map(|more| format!("end users get {more} more rights or fields; a rehearsal lists them"));
         let texts = found.into_iter().take(WARNINGS_MAX).map(|exposure| exposure.text).chain(more);
@@ -66,7 +70,7 @@ pub(crate) fn between(before: &Outline, after: &Outline) -> Vec<Exposure> {
         });
     };
     if before.hides_past && !after.hides_past && after.rules.contains_key("read") {
-        see("past".to_owned(), "past states", &Path::new(), Subject::All);
+        see(Change::PAST.to_owned(), "past states", &Path::new(), Subject::All);
     }
     // A state without shown fields is an empty object.
     let nothing = serde_json::json!({ "type": "object" });
