@@ -60,13 +60,16 @@ impl Folder {
         let logs = location.list_with_sizes(names::LOG).await?;
         let logs: Vec<_> = logs.iter().filter_map(|(name, bytes)| Some((Log::parse(name)?, *bytes))).collect();
         let taken = parts.iter().filter_map(|name| Base::parse(name)).map(|(base, ..)| base.taken_micros);
-        let written: BTreeSet<u64> = taken.chain(logs.iter().map(|(log, _)| log.micros)).collect();
+        // What a parent has written after the cut is no sign of this history.
+        let is_own = |log: &Log| location.cut_of(&log.name()).is_none_or(|cut| log.micros <= cut.micros);
+        let logged: Vec<u64> = logs.iter().filter(|(log, _)| is_own(log)).map(|(log, _)| log.micros).collect();
+        let written: BTreeSet<u64> = taken.chain(logged.iter().copied()).collect();
         let heartbeat = Some(positions.heartbeat_micros()).filter(|micros| *micros > 0);
         let signs = written.first().copied().or(heartbeat).zip(written.last().copied().max(heartbeat));
         let bases = whole_bases(parts);
         let cluster = stored.or_else(|| Some(Cluster { shards: positions.shards(&bases)?, ..Cluster::default() }));
         let in_bases = bases.values().flatten().map(|(base, _)| base.time_micros);
-        let last_write = in_bases.chain(logs.last().map(|(log, _)| log.micros)).max().unwrap_or(0);
+        let last_write = in_bases.chain(logged.last().copied()).max().unwrap_or(0);
         let life = signs.map(|(first, last)| Life::new(first, last_write.clamp(first, last), last, cluster.as_ref()));
         Ok(Self { location, cluster, bases, logs, positions, life, fault })
     }

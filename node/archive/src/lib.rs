@@ -93,7 +93,7 @@ pub use maintenance::maintain;
 pub use repetition::{note_restore, restored_before};
 pub use restore::{Failed, LaterErasures, Lost, Restored, Target, check_whole, restore, restore_aside};
 pub use search::choose;
-pub use signs::{WATCH_MAX, running_cluster};
+pub use signs::{WATCH_MAX, await_objections, running_cluster};
 pub use source::{Incomplete, Request, Source};
 
 /// Default time between two writes to the archive.

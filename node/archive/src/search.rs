@@ -1,5 +1,6 @@
 //! Searches an archive for the history to restore, and its other folders for erasures that this history does not know of.
 
+use berth_node_entity::Timestamp;
 use berth_shared::ids::ClusterId;
 use berth_shared::part::Part;
 use berth_shared::process::cause::in_one_line;
@@ -7,14 +8,16 @@ use berth_shared::process::cause::in_one_line;
 use super::ancestors::Ancestors;
 use super::choice::{self, Life};
 use super::erasures::Erasures;
-use super::folder::{self, Folder};
-use super::timelines::Note;
+use super::folder::{self, Folder, Positions};
 use super::timelines::ranking::Timeline;
 use super::timelines::survey::Survey;
+use super::timelines::{Note, TimelineId};
 use super::{Error, Incomplete, Location, names};
 
 /// A cluster that is lost within this time, before all its shards have a base, is passed over.
 const BRIEF_MICROS: u64 = 60 * 1_000_000;
+/// After an upgrade, the nodes leave the first timeline within this time.
+const SWITCH_MICROS_MAX: u64 = 10 * 1_000_000;
 
 /// A history that a restore can read.
 pub(super) struct Candidate {
@@ -30,6 +33,8 @@ pub(super) struct Successor {
     after: String,
     /// When the two histories have parted.
     parted_micros: u64,
+    /// When it was replaced itself. Its later markers count for no other history.
+    replaced_micros: u64,
 }
 
 impl Candidate {
@@ -61,7 +66,7 @@ impl Candidate {
             (None, None) => {}
         }
         if origin.parent.is_some() {
-            facts.push(format!("last started at {}", berth_node_entity::Timestamp::from_micros(origin.opened_micros)));
+            facts.push(format!("last started at {}", Timestamp::from_micros(origin.opened_micros)));
         }
         facts.extend(self.folder.life.map(|life| life.to_string()));
 
@@ -119,8 +124,28 @@ pub(super) async fn chosen(
     }
 
     let place = winner(&all)?;
+    if until_micros.is_none() && !survey.names_timeline() {
+        check_no_downgrade(survey, &all[place]).await?;
+    }
     let passed_over = passed_over(survey, &all, &all[place].timeline);
     Ok(Some((all.swap_remove(place), passed_over)))
+}
+
+/// Fails if an earlier release has written to the cluster's folder after the end of this history. It knows no timelines, so it
+/// cannot object to one.
+async fn check_no_downgrade(survey: &Survey, chosen: &Candidate) -> Result<(), Incomplete> {
+    let Candidate { timeline, folder, .. } = chosen;
+    let first = survey
+        .ranking
+        .get(&timeline.cluster, TimelineId::FIRST)
+        .filter(|first| !first.is_ranked && !first.is(timeline));
+    let Some(first) = first.filter(|_| !timeline.is_chosen()) else { return Ok(()) };
+
+    let micros = Positions::read(&survey.own_objects(first)).await?.heartbeat_micros();
+    if micros <= folder.last_sign_micros().max(timeline.origin.opened_micros + SWITCH_MICROS_MAX) {
+        return Ok(());
+    }
+    Err(Incomplete::Downgraded { until: Timestamp::from_micros(micros), upgraded: timeline.path() })
 }
 
 /// Chooses among candidates that all have a life. A copy is never preferred to its original, beside which somebody may have moved it.
@@ -181,9 +206,19 @@ pub(super) async fn obstacle(survey: &Survey, cluster: &str) -> Result<Option<St
 pub(super) async fn successors(survey: &Survey, own: &Candidate) -> Result<Vec<Successor>, Error> {
     let (timeline, mut found) = (&own.timeline, Vec::new());
     for tip in survey.ranking.tips() {
+        // The erasures of a clone count for no other history.
+        if survey.ranking.best_of(&tip.cluster).is_some_and(|best| best.outranks(tip)) {
+            continue;
+        }
+        let replaced_micros = survey.ranking.replaced_micros(tip);
         if tip.outranks(timeline) {
             let parted_micros = survey.ranking.parted_micros(tip, timeline);
-            found.push(Successor { location: survey.history(tip).await?, after: String::new(), parted_micros });
+            found.push(Successor {
+                location: survey.history(tip).await?,
+                after: String::new(),
+                parted_micros,
+                replaced_micros,
+            });
             continue;
         }
         if tip.cluster == timeline.cluster || (tip.is_ranked && timeline.is_ranked) || timeline.outranks(tip) {
@@ -201,21 +236,22 @@ pub(super) async fn successors(survey: &Survey, own: &Candidate) -> Result<Vec<S
             Err(error) if error.is_unreadable() => names::marker(own.folder.last_sign_micros(), u64::MAX),
             Err(error) => return Err(error),
         };
-        found.push(Successor { location, after, parted_micros: u64::MAX });
+        found.push(Successor { location, after, parted_micros: u64::MAX, replaced_micros });
     }
     Ok(found)
 }
 
-/// Reads the markers of a history and of its successors.
+/// Reads the markers that a history has written up to `last_micros`, and those of its successors.
 pub(super) async fn erasures(
     own: &Folder,
+    last_micros: u64,
     successors: &[Successor],
     until_micros: Option<u64>,
 ) -> Result<Erasures, Error> {
     let mut erasures = Erasures::default();
     // The restored entries have the erasures up to the wanted time too.
     let last_restored = names::marker(until_micros.unwrap_or(u64::MAX), u64::MAX);
-    let markers = own.location.list(names::ERASURES).await?;
+    let markers = markers_until(&own.location, last_micros).await?;
     for (name, error) in erasures.read_all(&own.location, markers, "").await? {
         if name > last_restored {
             return Err(error);
@@ -224,8 +260,8 @@ pub(super) async fn erasures(
         }
     }
 
-    for Successor { location, after, parted_micros } in successors {
-        let (mut later, markers) = (Erasures::default(), location.list(names::ERASURES).await?);
+    for Successor { location, after, parted_micros, replaced_micros } in successors {
+        let (mut later, markers) = (Erasures::default(), markers_until(location, *replaced_micros).await?);
         if let Some((_, error)) = later.read_all(location, markers, after).await?.pop() {
             return Err(error);
         }
@@ -233,6 +269,12 @@ pub(super) async fn erasures(
         erasures.add_all(later);
     }
     Ok(erasures)
+}
+
+async fn markers_until(location: &Location, last_micros: u64) -> Result<Vec<String>, Error> {
+    let mut markers = location.list(names::ERASURES).await?;
+    markers.retain(|name| names::time_of_marker(name).is_none_or(|micros| micros <= last_micros));
+    Ok(markers)
 }
 
 /// True if `other` has taken the place of `own`, where one of them has no rank.

@@ -12,6 +12,7 @@ use berth_shared::seam::{BootInstant, Seams};
 use super::choice::Life;
 use super::folder::{Folder, Positions};
 use super::positions::Position;
+use super::timelines::CLONE_INTERVAL;
 use super::timelines::survey::Survey;
 use super::{Error, Location, Source};
 
@@ -28,6 +29,37 @@ struct Watched {
     location: Location,
     heartbeat_micros: u64,
     overdue_at: BootInstant,
+}
+
+/// Waits until the parent of any new timeline has had the time to say that it still runs, and that the new one is a clone's.
+pub async fn await_objections(
+    archive: &Location,
+    new: ClusterId,
+    watch_max: Duration,
+    seams: &Seams,
+) -> Result<(), Error> {
+    let (survey, mut wait) = (Survey::around(archive, Some(new)).await?, Duration::ZERO);
+    for child in &survey.ranking.0 {
+        let age = Duration::from_micros(seams.clock.wall_micros().saturating_sub(child.origin.opened_micros));
+        let left = (CLONE_INTERVAL + MARGIN).saturating_sub(age).min(watch_max);
+        let Some(parent) = child.origin.parent.and_then(|id| survey.ranking.get(&child.cluster, id)) else { continue };
+        if left > wait && parent.is_ranked && survey.ranking.is_continued(parent) {
+            let folder = Folder::read(survey.own_objects(parent)).await?;
+            if folder.life.is_some_and(|life| !has_stopped(&folder.positions, &life)) {
+                wait = left;
+            }
+        }
+    }
+
+    if !wait.is_zero() {
+        tracing::info!(
+            url = archive.url(),
+            "waiting {} s to see whether the last start was that of a clone",
+            wait.as_secs()
+        );
+        seams.spawner.sleep(wait).await;
+    }
+    Ok(())
 }
 
 /// Returns the id of a cluster that still writes to `archive`, or `None` once all are overdue. `new` is the cluster that restores

@@ -85,15 +85,21 @@ pub enum Incomplete {
     )]
     RolledBack(String),
     #[error(
+        "the archive has two histories: a release before 0.6.0 has run on disks from before the upgrade until {until}, which is \
+         after the upgraded cluster's end. Restore with that release to get its writes. For the upgraded cluster, add \
+         /{upgraded} to the archive's URL in archive.restore_from or --from"
+    )]
+    Downgraded { until: Timestamp, upgraded: String },
+    #[error(
         "the archive {url} has not reached {wanted}: the last whole time is {reached}, up to which shard {shard} is archived. \
          Restore to that time, or `latest`"
     )]
     NotReached { url: String, wanted: Timestamp, reached: Timestamp, shard: ShardId },
     #[error(
         "the archive {url} has nothing from that time, because it begins later: the earliest whole time is {earliest}. Name \
-         that time, or a later one"
+         that time, or a later one{others}"
     )]
-    TooEarly { url: String, earliest: Timestamp },
+    TooEarly { url: String, earliest: Timestamp, others: String },
     #[error(
         "the archive is not whole after {reached}, because of {error}. Give the key if one is missing, restore to that time, or \
          accept the loss (archive.accept_loss)"
@@ -129,7 +135,8 @@ impl Source {
         } else if let Some(earliest) = source.earliest()
             && request.until_micros.is_some_and(|until| until < earliest.as_micros())
         {
-            return Err(Incomplete::TooEarly { url: archive.url().to_owned(), earliest });
+            let others = other_histories(&survey, &source.timeline);
+            return Err(Incomplete::TooEarly { url: archive.url().to_owned(), earliest, others });
         } else if missing > 0 {
             let (url, shards, cluster) = (archive.url().to_owned(), source.shards(), source.cluster());
             let at = if request.until_micros.is_some() { " to that time" } else { "" };
@@ -266,7 +273,11 @@ impl Source {
             return Err(fault.map_or(Incomplete::Count { url, cluster }, Incomplete::Archive));
         };
         let count = folder.count(cluster.shards);
-        let erasures = search::erasures(&folder, &successors, until_micros).await?;
+        // An earlier time of the current history owes nothing to what a replaced cluster did afterwards.
+        let is_common_past =
+            |replaced: &u64| !survey.names_cluster() && until_micros.is_some_and(|until| until <= *replaced);
+        let last_micros = Some(survey.ranking.replaced_micros(&timeline)).filter(is_common_past).unwrap_or(u64::MAX);
+        let erasures = search::erasures(&folder, last_micros, &successors, until_micros).await?;
         Ok(Self {
             folder,
             timeline,
@@ -327,4 +338,14 @@ impl Source {
             micros
         })
     }
+}
+
+/// A sentence that names the cluster's other histories, which may reach further back. Empty if there are none.
+fn other_histories(survey: &Survey, own: &Timeline) -> String {
+    let others = survey.ranking.tips().into_iter().filter(|tip| tip.cluster == own.cluster && !tip.is(own));
+    let paths: Vec<String> = others.map(Timeline::path).collect();
+    if paths.is_empty() {
+        return String::new();
+    }
+    format!(". A history that was given up may have the time; add its id to the archive's URL: {}", paths.join(", "))
 }

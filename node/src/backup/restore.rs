@@ -80,6 +80,8 @@ impl Restore<'_> {
         let Some(archive) = &archives.restored else { return Ok(None) };
         let request = request(config, Some(self.cluster));
         let until_micros = request.until_micros;
+        let watch_max = config.forced_watch_max.unwrap_or(archive::WATCH_MAX);
+        Box::pin(archive::await_objections(archive, self.cluster, watch_max, self.seams)).await?;
         let mut source = find(archive, config, request.not).await?;
         // Other nodes may have restored their part already.
         if source.is_none() && self.identity.is_restoring {

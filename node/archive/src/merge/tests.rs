@@ -63,7 +63,7 @@ impl Steady {
         let folder = Folder::read(self.own.clone()).await.unwrap();
         let requests = || self.requests.get.value() + self.requests.list.value();
         let before = requests();
-        self.assert_whole(&search::erasures(&folder, &[], None).await.unwrap());
+        self.assert_whole(&search::erasures(&folder, u64::MAX, &[], None).await.unwrap());
         requests() - before
     }
 
@@ -151,7 +151,10 @@ async fn a_damaged_marker_is_not_replaced() {
     let markers = steady.markers().await;
     assert!(markers.len() == 2 && markers.contains(&damaged), "{markers:?}");
     let folder = Folder::read(steady.own.clone()).await.unwrap();
-    assert!(search::erasures(&folder, &[], Some(HOUR * 1_000_000)).await.is_err(), "an earlier time is still refused");
+    assert!(
+        search::erasures(&folder, u64::MAX, &[], Some(HOUR * 1_000_000)).await.is_err(),
+        "an earlier time is still refused"
+    );
 }
 
 #[tokio::test(start_paused = true)]

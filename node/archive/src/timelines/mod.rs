@@ -24,12 +24,16 @@ pub(crate) mod survey;
 
 use std::collections::BTreeSet;
 use std::fmt;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 use crate::{Error, Location};
 use cut::Cut;
 use ranking::Rank;
+
+/// A running cluster looks for clones at least this often. Until it has, a clone passes for its restart.
+pub(crate) const CLONE_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Random, and shown as 16 hexadecimal digits.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

@@ -156,6 +156,23 @@ impl Ranking {
         first_apart(&won, &lost).min(if branches { first_apart(&lost, &won) } else { u64::MAX })
     }
 
+    /// When the leading cluster, or one of its ancestors, took the place of this timeline's cluster; `u64::MAX` if none has.
+    pub(crate) fn replaced_micros(&self, timeline: &Timeline) -> u64 {
+        let leaders = self.leaders();
+        let leads_on = |other: &Timeline| {
+            leaders
+                .iter()
+                .any(|leader| leader.cluster == other.cluster || leader.origin.replaces.contains(&other.cluster))
+        };
+        let later = self
+            .0
+            .iter()
+            .filter(|other| other.cluster != timeline.cluster && other.origin.rank.choices > timeline.rank().choices);
+        let opened =
+            later.filter(|other| other.is_related(timeline) && leads_on(other)).map(|other| other.origin.opened_micros);
+        opened.filter(|micros| *micros > 0).min().unwrap_or(u64::MAX)
+    }
+
     pub(crate) fn is_outranked(&self, timeline: &Timeline) -> bool {
         self.tips().iter().any(|tip| tip.outranks(timeline))
     }

@@ -78,6 +78,14 @@ impl Survey {
         }
     }
 
+    pub(crate) fn names_cluster(&self) -> bool {
+        self.named.is_some()
+    }
+
+    pub(crate) fn names_timeline(&self) -> bool {
+        matches!(self.named, Some((_, Some(_))))
+    }
+
     /// The folder of a timeline of this survey, without what it inherits.
     pub(crate) fn own_objects(&self, timeline: &Timeline) -> Location {
         self.clusters[&timeline.cluster].of_timeline(timeline.id)

@@ -16,11 +16,11 @@ use super::{Failed, LOOK_INTERVAL, Parts};
 use crate::prune::SKEW_MICROS;
 use crate::timelines::ranking::{Ranking, Timeline, Verdict};
 use crate::timelines::survey::{Survey, has_data};
-use crate::timelines::{Inheritance, Note, Origin, TimelineId, opening};
+use crate::timelines::{CLONE_INTERVAL, Inheritance, Note, Origin, TimelineId, opening};
 use crate::{Ancestors, Location, names, search};
 
 /// Interval between surveys while the cluster is idle and leads. Otherwise it is two rounds of the writer, if that is shorter.
-const IDLE_INTERVAL: Duration = Duration::from_secs(180);
+const IDLE_INTERVAL: Duration = Duration::from_secs(600);
 /// Pause between steps until there is a timeline.
 const START_PAUSE: Duration = Duration::from_millis(50);
 /// Limit on the pause after a failure.
@@ -56,6 +56,8 @@ pub(super) struct Keeper {
     survey: Survey,
     /// When the last step was completed, and whether this node led then.
     stepped: Option<(BootInstant, bool)>,
+    /// When the cluster's folder was last listed for clones, and the objects in it then.
+    listed: Option<(BootInstant, Vec<String>)>,
     /// A timeline that this process has begun to open.
     opening: Option<TimelineId>,
     /// Since when this node has run and reached the archive without a gap, and when that was last seen.
@@ -71,6 +73,7 @@ impl Keeper {
             folder,
             survey: Survey::default(),
             stepped: None,
+            listed: None,
             opening: None,
             steady_micros: (0, 0),
         }
@@ -81,7 +84,7 @@ impl Keeper {
         loop {
             self.note_time(self.parts.lag.failure().is_none());
             let mut pause = if self.parts.standing.is_held().is_none() { START_PAUSE } else { LOOK_INTERVAL };
-            if self.is_due() {
+            if self.is_due() || self.has_news().await {
                 let stepped = Box::pin(self.step()).await;
                 self.parts.lag.set_timeline_failure(self.parts.cause_of(&stepped));
                 if let Err(error) = &stepped {
@@ -128,6 +131,18 @@ impl Keeper {
         let leads_archive = standing.get().current().is_some_and(|own| own.verdict == Verdict::Leading);
         let is_busy = self.leads() && (activity.writes(now) || activity.others_write());
         now.since(stepped) >= if leads_archive && !is_busy { IDLE_INTERVAL } else { IDLE_INTERVAL.min(2 * *interval) }
+    }
+
+    /// True if the cluster's folder may have a new timeline or note. That takes one request, so an idle leader can afford it.
+    async fn has_news(&mut self) -> bool {
+        let now = self.parts.seams.clock.now();
+        if !self.leads() || self.listed.as_ref().is_some_and(|(listed, _)| now.since(*listed) < CLONE_INTERVAL) {
+            return false;
+        }
+
+        let Ok((_, mut objects)) = self.folder.children().await else { return true };
+        objects.sort_unstable();
+        self.listed.replace((now, objects.clone())).is_none_or(|(_, before)| before != objects)
     }
 
     /// Finds out what a node can without the leader. Returns whether the cluster is known to be admitted to the archive.
