@@ -54,7 +54,9 @@ pub(crate) fn findings(table: &ShardTable, now_micros: u64) -> Vec<Finding> {
             Some(to) => format!("{pending} messages are pending, the oldest for {seconds} s, to shard {to} ({entity})"),
             None => format!("a postponed message to {entity} has been due for {seconds} s"),
         };
-        findings.push(code.finding(format!("{text}: see /v1/agenda on its admin port")));
+        let sender = owned(table).find_map(|hosted| hosted.shard.machine().agenda.backlogs.main_sender(&entity));
+        let cause = sender.map(|sender| format!(", whose main sender is {sender}")).unwrap_or_default();
+        findings.push(code.finding(format!("{text}{cause}: see /v1/agenda on its admin port")));
     }
     if let Some((seconds, entity)) = older_than(Work::Timer, MENTIONED_SECONDS_MIN) {
         let code = if seconds > WAITING_SECONDS_MAX { Code::TimersLate } else { Code::TimersWaiting };
@@ -92,7 +94,8 @@ pub(crate) fn observe(page: &Metrics, table: &Arc<ShardTable>, seams: &Seams) {
 impl Work {
     fn oldest(self, table: &ShardTable, now_micros: u64) -> Option<Oldest> {
         let of_shards = owned(table).filter_map(|hosted| {
-            let (micros, entity) = self.oldest_in(&hosted.shard.machine().agenda)?;
+            let held = hosted.shard.setbacks().held_timer.get(now_micros).filter(|_| matches!(self, Self::Timer));
+            let (micros, entity) = self.oldest_in(&hosted.shard.machine().agenda).into_iter().chain(held).min()?;
             let is_known = hosted.shard.registry().get(entity.kind()).is_some();
             Some(Oldest { seconds: now_micros.saturating_sub(micros) / 1_000_000, entity, is_known })
         });

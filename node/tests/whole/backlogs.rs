@@ -108,7 +108,7 @@ async fn producers_on_other_nodes_learn_the_slow_kind() {
     assert_eq!(send(&cluster, &clerk, via("other", "cold", 1)).await.status, 200);
 
     assert!(finding(&cluster, "receiver-behind").await.contains("mill"));
-    assert!(finding(&cluster, "messages-waiting").await.contains("mill/hot"));
+    assert!(finding(&cluster, "messages-waiting").await.contains("(mill/hot), whose main sender is clerk/hop"));
     assert!(oldest_seconds_of_mills(&cluster, "message") >= Some(10));
 
     cluster.pass(35).await;

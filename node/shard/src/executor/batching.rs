@@ -72,7 +72,7 @@ pub(super) enum Undecided {
     /// Likewise, until this relative has its index rows again.
     Unindexed(EntityKey),
     Refused(Code, &'static str),
-    /// The command is refused with this text, because too much of the work that it causes is waiting.
+    /// A client is refused with this text, and a timer is put off, because too much of the work that it causes is waiting.
     HeldBack(String),
     /// This is loaded, and the command is decided again before any other.
     Missing(Missing),

@@ -3,7 +3,8 @@
 //! A kind's code sees a forgotten id as unused, at version 0. Only the records, and the messages and calls that name a version, are
 //! moved above the kind's [`Floor`].
 
-use berth_node_storage::record::{EventBody, SUMMARY, Status};
+use berth_node_storage::record::{EventBody, RowSort, SUMMARY, Status};
+use berth_shared::cluster_version::ClusterVersion;
 use berth_shared::ids::Version;
 use berth_shared::key::EntityKey;
 use berth_shared::protocol::message::Precondition;
@@ -51,21 +52,36 @@ impl Executor {
     }
 
     /// Lets the erasure of an unused id write its tombstone, if the id may be forgotten. The archive and mirrors may still have its data.
+    /// It also does so if messages wait for the id, because only a tombstone drops those.
     pub(super) fn erase_forgotten(
         &mut self,
         view: &View,
         command: &Command,
         verdict: &mut Verdict,
     ) -> Result<(), Undecided> {
-        if verdict.outcome.status == Status::NotFound
-            && view.version == 0
-            && matches!(command.action, Action::Erase)
-            && command.precondition == Precondition::None
-            && (command.kind.forget_after().is_some() || self.shard.floor(command.key.kind()).is_some())
+        if verdict.outcome.status != Status::NotFound
+            || view.version > 0
+            || !matches!(command.action, Action::Erase)
+            || command.precondition != Precondition::None
         {
+            return Ok(());
+        }
+
+        let may_be_forgotten = command.kind.forget_after().is_some() || self.shard.floor(command.key.kind()).is_some();
+        if may_be_forgotten || (!command.kind.is_replicated() && self.has_waiting_messages(&command.key)) {
             let erasure = decide::delete(view, command, EventBody::erasure());
             *verdict = erasure.map_err(|error| self.stopped(command, error.into()))?;
+        } else {
+            // Its first command may have failed.
+            self.shard.forget_reports(&command.key);
         }
         Ok(())
+    }
+
+    /// True if a message for this entity is parked, or in its backlog.
+    fn has_waiting_messages(&self, key: &EntityKey) -> bool {
+        let prefix = [RowSort::Parked.prefix(), key.as_str().as_bytes(), &[0]].concat();
+        let has_parked = self.speculation.first_parked(&self.shard.machine().agenda, &prefix).is_some();
+        self.config.version.allows(ClusterVersion::BACKLOGS) && (has_parked || self.has_backlog(key.as_str()))
     }
 }

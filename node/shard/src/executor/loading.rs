@@ -143,9 +143,16 @@ impl Executor {
     }
 
     async fn load_erasures(&mut self, count: usize) -> Result<HashMap<EntityKey, Erasure>, store::Error> {
+        // An erasure's row stays until its messages are dropped. So for backlogs, one read replaces one per receiver.
+        let has_backlogs =
+            self.queue.upcoming(count).filter_map(|queued| queued.internal()?.settles()).any(|key| is_backlogged(key));
+        let are_backlogs_clean = has_backlogs && self.shard.agenda(Rows::erased(), 1).await?.is_empty();
+
         let mut receivers = BTreeSet::new();
         for internal in self.queue.upcoming(count).filter_map(Queued::internal) {
-            receivers.extend(internal.retried_receiver().iter().flat_map(EntityKey::lineage));
+            if !(are_backlogs_clean && internal.settles().is_some_and(|key| is_backlogged(key))) {
+                receivers.extend(internal.retried_receiver().iter().flat_map(EntityKey::lineage));
+            }
             receivers.extend(self.erasable_with(internal));
             // Most entities have not changed since they asked, which saves the read.
             let is_unchanged = |key: &EntityKey, asked: Version| {

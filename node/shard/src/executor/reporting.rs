@@ -91,7 +91,9 @@ impl Queued {
 
         let is_timer = matches!(self.internal(), Some(InternalCommand::Timer { .. }));
         let (outcome, reason) = match undecided {
-            Undecided::HeldBack(_) => (Outcome::Refused, Some("back-pressure")),
+            Undecided::HeldBack(_) => {
+                (if is_timer { Outcome::Postponed } else { Outcome::Refused }, Some("back-pressure"))
+            }
             Undecided::Rows(rows) if rows.iter().any(|change| change.row.is_some()) => (Outcome::Postponed, None),
             Undecided::Rows(_) => (Outcome::Refused, Some("not-due")),
             Undecided::Postponed(_) => (Outcome::Postponed, None),

@@ -104,7 +104,7 @@ fn list(
     Ok((found, page.more_after))
 }
 
-/// Drops the postponed and parked messages that were meant for these entities, so that none reaches the next entity with that id.
+/// Drops the stored messages that were meant for these entities, so that none reaches the next entity with that id.
 /// Those are the ones from before the deletion, and later ones that need an existing receiver. Returns false if one may be left.
 ///
 /// An entity may have returned since `listed_micros`, so messages from after that time stay.
@@ -120,6 +120,10 @@ async fn drop_messages_to(replica: &Replica, tombstones: &Tombstones, listed_mic
     // In this order, because a due message may be parked meanwhile.
     let has_postponed = tombstones.keys().any(|key| shard.machine().agenda.may_have_postponed(key));
     if has_postponed && !drop_messages(shard, internal, Rows::due(), &is_dropped).await.is_complete {
+        return false;
+    }
+    let has_backlog = tombstones.keys().any(|key| shard.machine().agenda.backlogs.of(key.as_str()).next().is_some());
+    if has_backlog && !drop_messages(shard, internal, Rows::backlogged(), &is_dropped).await.is_complete {
         return false;
     }
     let has_parked = !tombstones.is_empty() && shard.machine().agenda.parked() > 0;

@@ -114,13 +114,18 @@ impl Shard {
     /// Drops the reports and the failures of erased entities. Any replica may have some, from its time as the owner.
     fn forget_erased(&self, batch: &Batch) {
         for record in batch.records().iter().filter(|record| record.erases()) {
-            self.reports().forget(self.id, &record.key, self.seams.clock.now());
-            let registry = self.registry();
-            // A parent in Rust may have children in TypeScript.
-            let mut kinds = registry.get(record.key.kind()).into_iter().chain(registry.descendant_kinds(&record.key));
-            if let Some(host) = kinds.find_map(|kind| kind.script()?.host()) {
-                host.forget(record.key.as_str());
-            }
+            self.forget_reports(&record.key);
+        }
+    }
+
+    /// Removes the reports and the errors of scripts that this node keeps about an entity.
+    pub(crate) fn forget_reports(&self, key: &EntityKey) {
+        self.reports().forget(self.id, key, self.seams.clock.now());
+        let registry = self.registry();
+        // A parent in Rust may have children in TypeScript.
+        let mut kinds = registry.get(key.kind()).into_iter().chain(registry.descendant_kinds(key));
+        if let Some(host) = kinds.find_map(|kind| kind.script()?.host()) {
+            host.forget(key.as_str());
         }
     }
 

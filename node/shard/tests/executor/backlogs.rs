@@ -131,7 +131,7 @@ async fn a_failing_message_is_parked_in_its_turn() {
 
 #[tokio::test(start_paused = true)]
 async fn a_postponed_message_joins_and_stays_erasable() {
-    for (erases, expected) in [(false, &[1, 2, 3, 4, 5, 6, 7][..]), (true, &[4, 5, 6])] {
+    for (erases, expected) in [(false, &[1, 2, 3, 4, 5, 6, 7][..]), (true, &[])] {
         let (stage, mut postponed) = (with_six_notes(ClusterVersion::NEWEST).await, note(7));
         postponed["atMicros"] = json!(stage.seams.clock.wall_micros() + 1_000_000);
         deliver(&stage, 7, postponed).await;
@@ -144,6 +144,33 @@ async fn a_postponed_message_joins_and_stays_erasable() {
         assert_eq!(run(&stage, &rows(&stage, RowSort::Backlogged).await).await, expected);
         assert_eq!(backlogged(&stage), 0);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_erasure_drops_the_backlog() {
+    let (mut cluster, sender, slow) = (Cluster::found().await, mailer_in(0, 2), slow_in(1));
+    cluster.send(&sender, &slow, 100).await;
+    pass_slowly(&cluster, 3).await;
+    assert_eq!(cluster.stage(1).shard.machine().agenda.backlogs.main_sender(&key(&slow)), Some(key(&sender)));
+
+    cluster.run(&slow, "?erase", "").await;
+    cluster.send(&sender, &slow, 1).await;
+    cluster.pass(Duration::from_secs(5)).await;
+    assert_eq!(cluster.state(&slow).await.notes[&sender], [100]);
+    assert!(rows(cluster.stage(1), RowSort::Erasure).await.is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_unused_id_loses_its_parked_messages() {
+    let (cluster, id, mut unknown) = (Cluster::found().await, mailer_in(0, 2), note(1));
+    unknown["to"] = json!(key(&id).as_str());
+    unknown["command"] = json!("unknown");
+    deliver(cluster.stage(0), 1, unknown).await;
+    assert_eq!(rows(cluster.stage(0), RowSort::Parked).await.len(), 1);
+
+    cluster.run(&id, "?erase", "").await;
+    cluster.pass(Duration::from_secs(2)).await;
+    assert!(rows(cluster.stage(0), RowSort::Parked).await.is_empty());
 }
 
 #[tokio::test(start_paused = true)]

@@ -208,8 +208,13 @@ async fn congestion_puts_off_timers_that_send() {
     }
     pass(&stage, Duration::from_secs(12)).await;
     assert_eq!((expired(&stage, "sending").await, expired(&stage, "a").await), (0, 1));
+    let held = || stage.shard.setbacks().held_timer.get(stage.seams.clock.wall_micros());
+    let (since_micros, entity) = held().unwrap();
+    assert!(entity.id() == "sending" && since_micros + 10_000_000 < stage.seams.clock.wall_micros());
+
     stage.shard.machine().agenda.is_congested = false;
-    pass(&stage, Duration::from_secs(10)).await;
+    pass(&stage, Duration::from_secs(12)).await;
+    assert_eq!(held(), None);
     assert_eq!(expired(&stage, "sending").await, 1);
 }
 

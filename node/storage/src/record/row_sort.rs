@@ -126,7 +126,7 @@ pub enum Erasing {
     Unaffected,
     /// The row is a message, which the relay drops if it is for the entity or a descendant.
     Dropped,
-    /// The row is a message under way or a call, and the task that sends or runs it decides when it goes.
+    /// The row is a message or a call, and the task that sends it decides when it goes.
     LeftToSender,
     /// The row stands for the entity's messages or calls, and goes after the last of them. The store then wipes them.
     Tracks,
@@ -236,8 +236,8 @@ impl RowSort {
     #[inline]
     pub fn erasing(self) -> Erasing {
         match self {
-            Self::Parked | Self::Postponed => Erasing::Dropped,
-            Self::Sent | Self::Backlogged | Self::Call => Erasing::LeftToSender,
+            Self::Parked | Self::Postponed | Self::Backlogged => Erasing::Dropped,
+            Self::Sent | Self::Call => Erasing::LeftToSender,
             Self::Erasure | Self::CallerErased => Erasing::Tracks,
             Self::Extensions
             | Self::Received

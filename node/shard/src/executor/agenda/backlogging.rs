@@ -67,7 +67,7 @@ impl Executor {
     }
 
     /// True if the entity has a backlog once everything in flight is applied.
-    pub(super) fn has_backlog(&self, receiver: &str) -> bool {
+    pub(in crate::executor) fn has_backlog(&self, receiver: &str) -> bool {
         let machine = self.shard.machine();
         let backlogs = &machine.agenda.backlogs;
         if (backlogs.messages() == 0 && !self.speculation.changes_rows()) || planted::is(Bug::OvertakeBacklog) {
@@ -88,20 +88,16 @@ impl Executor {
     }
 
     fn backlog_rows(&mut self, queued: &Queued, loaded: &Loaded) -> Result<Vec<AgendaChange>, Undecided> {
-        let message = queued.internal().and_then(|internal| Some((internal, internal.envelope()?.clone())));
+        let time_micros = self.next_time();
+        let message = queued.internal().and_then(|internal| Some((internal, self.to_store(internal, time_micros)?)));
         let is_next = queued.received().is_none_or(|received| self.is_next_message(received));
-        let Some((internal, mut envelope)) = message.filter(|_| is_next) else {
+        let Some((internal, envelope)) = message.filter(|_| is_next) else {
             return Err(Undecided::Refused(Code::InProgress, OUT_OF_ORDER));
         };
 
-        let time_micros = self.next_time();
         self.check_row(internal, loaded)?;
         queued.command().map_or(Ok(()), |command| command.check_time(time_micros))?;
 
-        // This time marks a message as postponed, and earlier releases have not stored it.
-        if internal.received().is_none() {
-            envelope.arrived_micros = Some(envelope.stored_micros(internal.number()));
-        }
         let row = self.shard.machine().agenda.backlogs.append(&envelope, time_micros, internal.number());
         Ok(internal.settled_with(Some(row)))
     }

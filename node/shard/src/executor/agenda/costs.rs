@@ -89,7 +89,8 @@ impl Executor {
 
     /// Ends a measurement. One that has ended before the kind's code has run to its end says nothing about the cost.
     pub(in crate::executor) fn charge(&self, meter: Option<Meter>, command: &Command, undecided: Option<&Undecided>) {
-        let has_run = matches!(undecided, None | Some(Undecided::Rows(_) | Undecided::Failed(..)));
+        let has_run =
+            matches!(undecided, None | Some(Undecided::Rows(_) | Undecided::HeldBack(_) | Undecided::Failed(..)));
         let Some(Meter { began, prepared }) = meter.filter(|_| has_run) else { return };
         let spent = prepared + self.seams.clock.now().since(began) + PRETENDED.take();
 

@@ -17,10 +17,11 @@ use crate::executor::agenda::internal_command::InternalCommand;
 use crate::executor::batching::Undecided;
 use crate::executor::command::Command;
 use crate::executor::decide::{Verdict, View};
+use crate::executor::queued::Queued;
 use crate::executor::scripts::computing::Timers;
 use crate::executor::{Executor, Loaded};
 use crate::reports::{failure_of, failure_with};
-use crate::state::agenda::{self, Envelope, Sending, Source, Sweep, TimerMark};
+use crate::state::agenda::{self, Sending, Source, Sweep, TimerMark};
 
 /// Least time between two calls of one entity's timer.
 const CALLS_MICROS_MIN: u64 = berth_node_entity::erased::TIMER_INTERVAL_MIN.as_micros() as u64;
@@ -34,12 +35,16 @@ impl Executor {
         if command.envelope().is_some() || command.revival().is_some() {
             return Ok(());
         }
-        let Some(detail) = self.lack_of_room(rows) else { return Ok(()) };
-        if command.is_timer() {
-            let later = agenda::put_off(self.seams.clock.wall_micros(), NO_ROOM_MICROS, &command.key);
-            return Err(Undecided::Rows(command.settled_with(Some(later))));
-        }
-        Err(Undecided::HeldBack(detail))
+        self.lack_of_room(rows).map_or(Ok(()), |detail| Err(Undecided::HeldBack(detail)))
+    }
+
+    /// The rows that put off a timer that is held back. `None` for any other command.
+    pub(super) fn hold_timer(&self, queued: &Queued) -> Option<Vec<AgendaChange>> {
+        let (timer, now_micros) =
+            (queued.command().filter(|command| command.is_timer())?, self.seams.clock.wall_micros());
+        let later = agenda::put_off(now_micros, NO_ROOM_MICROS, &timer.key);
+        self.shard.setbacks().held_timer.note(&timer.key, now_micros, agenda::read_due(&later.key)?);
+        Some(timer.settled_with(Some(later)))
     }
 
     /// The reason why these rows must wait, if there is one.
@@ -64,8 +69,10 @@ impl Executor {
 
     /// The source for the messages that this one causes. A message that was parked or postponed passes on none, because
     /// holding back its producer now would not relieve anybody.
-    fn source_after(&self, handled: &Envelope) -> Option<Source> {
-        let is_passed_on = handled.arrived_micros.is_none() && self.config.version.allows(ClusterVersion::BACKLOGS);
+    fn source_after(&self, cause: &Command) -> Option<Source> {
+        let (handled, row) = (cause.envelope()?, cause.internal.as_ref()?.settles());
+        let has_waited = handled.was_postponed() || row.is_some_and(|key| agenda::is_parked(key));
+        let is_passed_on = !has_waited && self.config.version.allows(ClusterVersion::BACKLOGS);
         is_passed_on.then(|| Source::of(handled))
     }
 
@@ -221,7 +228,7 @@ impl Executor {
             incarnation,
             time_micros,
             handled: cause.envelope(),
-            source: cause.envelope().and_then(|handled| self.source_after(handled)),
+            source: self.source_after(cause),
             part: self.shard.part(),
             trace: self.trace_to_store(&cause.answer),
         };

@@ -121,9 +121,7 @@ impl Executor {
         let (rows, time_micros) = match undecided {
             Undecided::Rows(rows) => (rows, self.next_time()),
             Undecided::Discarded => {
-                if let Some(internal) = queued.internal() {
-                    self.report_discarded(internal);
-                }
+                queued.internal().into_iter().for_each(|internal| self.report_discarded(internal));
                 let time_micros = self.next_time();
                 (self.discarded(&queued, "failed", None, time_micros).unwrap_or_default(), time_micros)
             }
@@ -164,7 +162,10 @@ impl Executor {
                 }
             },
             Undecided::Refused(code, detail) => return queued.into_answer().refuse(code, detail),
-            Undecided::HeldBack(detail) => return queued.into_answer().refuse(Code::Overloaded, &detail),
+            Undecided::HeldBack(detail) => match self.hold_timer(&queued) {
+                Some(rows) => (rows, self.next_time()),
+                None => return queued.into_answer().refuse(Code::Overloaded, &detail),
+            },
             Undecided::Missing(missing) => return self.load_first(queued, missing),
             Undecided::Lacks(fact) => {
                 if let Queued::Entity(command) = &mut queued {
@@ -239,7 +240,7 @@ impl Executor {
         if erased.is_some_and(|erased| erased >= asked) { Err(Undecided::Discarded) } else { Ok(()) }
     }
 
-    /// The entities with whose erasure a message is dropped that is under way. Only one within a family has any.
+    /// The entities with whose erasure a message is dropped that arrives just now. Only one within a family has any.
     pub(in crate::executor) fn erasable_with(&self, internal: &InternalCommand) -> Vec<EntityKey> {
         if self.families.is_empty() {
             return Vec::new();
@@ -294,10 +295,10 @@ impl Executor {
         Some((internal.settled_with(Some(agenda::park(&envelope, internal.number()))), time_micros))
     }
 
-    /// The command's envelope, with this time of arrival if it has been under way until now.
-    fn to_store(&self, internal: &InternalCommand, time_micros: u64) -> Option<Envelope> {
+    /// The command's envelope, with this time of arrival if it arrives just now.
+    pub(super) fn to_store(&self, internal: &InternalCommand, time_micros: u64) -> Option<Envelope> {
         let mut envelope = internal.envelope()?.clone();
-        if internal.is_under_way() && self.config.version.allows(ClusterVersion::ARRIVAL_TIMES) {
+        if internal.received().is_some() && self.config.version.allows(ClusterVersion::ARRIVAL_TIMES) {
             envelope.arrived_micros = Some(time_micros);
         }
         Some(envelope)
@@ -338,9 +339,12 @@ impl Executor {
         (self.discarded(queued, "invalid-message", Some(detail), time_micros).unwrap_or_default(), time_micros)
     }
 
-    /// True if a message may be parked or postponed in this shard. Only then does an erasure cost a row.
+    /// True if a message may be stored in this shard. Only then does an erasure cost a row.
     pub(in crate::executor) fn may_hold_messages(&self, loaded: &Loaded) -> bool {
-        loaded.has_due || self.speculation.changes_rows() || self.shard.machine().agenda.parked() > 0
+        let machine = self.shard.machine();
+        loaded.has_due
+            || self.speculation.changes_rows()
+            || machine.agenda.parked() + machine.agenda.backlogs.messages() > 0
     }
 
     /// Lets later decisions see these rows, and counts them towards the size of the batch.

@@ -65,15 +65,6 @@ impl InternalCommand {
         }
     }
 
-    /// True for a message that arrives just now, or has only waited in a backlog since. A backlog must change nothing but
-    /// the time, so erasures treat both alike.
-    pub(crate) fn is_under_way(&self) -> bool {
-        match self {
-            Self::Retry { envelope, key } => agenda::is_backlogged(key) && envelope.arrived_micros.is_none(),
-            _ => self.received().is_some(),
-        }
-    }
-
     /// The key of the row that the command settles.
     pub(crate) fn settles(&self) -> Option<&Bytes> {
         match self {
@@ -85,7 +76,7 @@ impl InternalCommand {
     /// The receiver of a message that is retried. It may have been erased while the message waited. Calls have rows that tell this.
     pub(crate) fn retried_receiver(&self) -> Option<EntityKey> {
         let Self::Retry { envelope, key } = self else { return None };
-        (agenda::CallKey::read(key).is_none() && !self.is_under_way()).then(|| envelope.receiver())?
+        agenda::CallKey::read(key).is_none().then(|| envelope.receiver())?
     }
 
     /// If this is an answer, the entity that has asked, and its version then. Unique values have their own rule for late answers (U1).
@@ -94,9 +85,9 @@ impl InternalCommand {
         Some((answer.receiver()?, answer.version))
     }
 
-    /// The entities of a family whose erasure removes both the sender and the receiver of a message under way.
+    /// The entities of a family whose erasure removes both the sender and the receiver of a message that arrives just now.
     pub(crate) fn common_lineage(&self) -> Vec<EntityKey> {
-        let envelope = self.envelope().filter(|_| self.is_under_way());
+        let envelope = self.envelope().filter(|_| self.received().is_some());
         let Some((from, to)) = envelope.and_then(|envelope| envelope.sender().zip(envelope.receiver())) else {
             return Vec::new();
         };

@@ -1,14 +1,37 @@
-//! Remembers that timers have failed or messages were dropped on this replica, because the agenda keeps no trace of
-//! either. The node makes findings of it. Nothing here is stored.
+//! Remembers that timers have failed or are held back, or that messages were dropped on this replica, because the agenda
+//! keeps no trace of that. The node makes findings of it. Nothing here is stored.
 
 use parking_lot::Mutex;
 
+use berth_shared::key::EntityKey;
 use berth_shared::seam::BootInstant;
+
+/// A timer that is not held back again within this time after its next try has run.
+const TRY_MICROS_MAX: u64 = 2_000_000;
 
 #[derive(Debug, Default)]
 pub struct Setbacks {
     pub failed_timers: Latest,
     pub dropped_messages: Latest,
+    pub held_timer: HeldTimer,
+}
+
+/// The first of the timers that back-pressure keeps putting off: since when, its entity, and the time of its next try.
+#[derive(Debug, Default)]
+pub struct HeldTimer(Mutex<Option<(u64, EntityKey, u64)>>);
+
+impl HeldTimer {
+    pub fn get(&self, now_micros: u64) -> Option<(u64, EntityKey)> {
+        let (since, entity, next) = self.0.lock().clone()?;
+        (now_micros <= next + TRY_MICROS_MAX).then_some((since, entity))
+    }
+
+    pub(super) fn note(&self, entity: &EntityKey, now_micros: u64, next_micros: u64) {
+        let (since, first) = self.get(now_micros).unwrap_or_else(|| (now_micros, entity.clone()));
+        if first == *entity {
+            *self.0.lock() = Some((since, first, next_micros));
+        }
+    }
 }
 
 /// The time of the latest setback, and the kind of its entity.

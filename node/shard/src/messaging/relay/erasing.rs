@@ -1,4 +1,4 @@
-//! Drops the parked and postponed messages to erased entities and to all ids below them, which would keep their data and bring them back. Due rows are in
+//! Drops the stored messages to erased entities and to all ids below them, which would keep their data and bring them back. Due rows are in
 //! the order of time, so all must be read if the family has a postponed message. That happens here, where no command waits for it.
 //!
 //! Messages that an erased entity has sent stay. They were committed, and their receivers may count on them.
@@ -46,8 +46,8 @@ impl OutboxRelay {
         let has_postponed = erased.keys().any(|entity| self.shard.machine().agenda.may_have_postponed(entity));
         let mut sorts = RowSort::ALL.to_vec();
         sorts.retain(|sort| sort.erasing() == Erasing::Dropped && (has_postponed || *sort != RowSort::Postponed));
-        // Parked messages come last, because any other may be parked meanwhile.
-        sorts.sort_by_key(|sort| *sort == RowSort::Parked);
+        // In this order, because a message may join a backlog meanwhile, and then be parked.
+        sorts.sort_by_key(|sort| (*sort == RowSort::Parked, *sort == RowSort::Backlogged));
 
         for sort in sorts {
             if !self.drop_erased(sort, erased).await {
@@ -59,9 +59,14 @@ impl OutboxRelay {
 
     /// Does so for the messages of one sort.
     async fn drop_erased(&self, sort: RowSort, erased: &HashMap<EntityKey, u64>) -> bool {
-        // Only a parked message can have waited behind the erasing one.
-        let needs_causes = sort == RowSort::Parked;
-        if needs_causes && self.shard.machine().agenda.parked() == 0 {
+        // A postponed message cannot have waited behind the erasing one.
+        let needs_causes = sort != RowSort::Postponed;
+        let is_empty = match sort {
+            RowSort::Parked => self.shard.machine().agenda.parked() == 0,
+            RowSort::Backlogged => self.shard.machine().agenda.backlogs.messages() == 0,
+            _ => false,
+        };
+        if is_empty {
             return true;
         }
         let erasure = |(entity, micros): (&EntityKey, &u64)| {

@@ -152,9 +152,9 @@ impl<'a> Scheduler<'a> {
                 continue;
             }
 
-            let message = shard.machine().agenda.backlogs.get(&key);
-            let Some((entity, message)) = entity_of(&key).zip(message) else { continue };
-            let row = Row { key, entity, bytes, added_micros: 0, has_source: message.source.is_some() };
+            let has_source = shard.machine().agenda.backlogs.get(&key).map(|message| message.source.is_some());
+            let Some((entity, has_source)) = entity_of(&key).zip(has_source) else { continue };
+            let row = Row { key, entity, bytes, added_micros: 0, has_source };
             if row.has_source {
                 self.forecast.add(&row.entity, now);
             }

@@ -4,7 +4,7 @@
 //! pressure must skip all hops in between. For that, each message has the [`Source`] of its chain. The receiver's node
 //! publishes the sources that it finds in the backlog, and all owners refuse the commands that would begin such a chain.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
@@ -16,6 +16,8 @@ use super::envelope::{Envelope, kind_of};
 
 /// If a route feeds a backlog through more entities than this, it is held back as a whole. They are probably new each time.
 const ENTRIES_MAX: usize = 64;
+/// An entry with fewer messages in a backlog is not its cause.
+const MESSAGES_MIN: usize = 4;
 /// Limit on the hashes that one node publishes.
 const HASHES_MAX: usize = 512;
 
@@ -24,9 +26,9 @@ const HASHES_MAX: usize = 512;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Source(u32, u32);
 
-/// The sources that are found in late backlogs: their entries, by the receiver's kind and by route.
+/// The sources that are found in late backlogs: the messages of each entry, by the receiver's kind and by route.
 #[derive(Clone, Debug, Default)]
-pub struct Feeders(BTreeMap<String, BTreeMap<u32, BTreeSet<u32>>>);
+pub struct Feeders(BTreeMap<String, BTreeMap<u32, BTreeMap<u32, usize>>>);
 
 /// The routes and entries that are held back in the cluster, each with the kind of the receiver that it feeds.
 #[derive(Debug, Default)]
@@ -50,17 +52,21 @@ impl Feeders {
         self.0.keys().map(String::as_str)
     }
 
-    pub(crate) fn add(&mut self, kind: &str, Source(route, entry): Source) {
+    pub(crate) fn add(&mut self, kind: &str, source: Source) {
+        self.count(kind, source, 1);
+    }
+
+    fn count(&mut self, kind: &str, Source(route, entry): Source, messages: usize) {
         let entries = self.0.entry(kind.to_owned()).or_default().entry(route).or_default();
         if entries.len() <= ENTRIES_MAX {
-            entries.insert(entry);
+            *entries.entry(entry).or_default() += messages;
         }
     }
 
     pub(crate) fn merge(&mut self, other: &Self) {
         for (kind, routes) in &other.0 {
             for (route, entries) in routes {
-                entries.iter().for_each(|entry| self.add(kind, Source(*route, *entry)));
+                entries.iter().for_each(|(entry, messages)| self.count(kind, Source(*route, *entry), *messages));
             }
         }
     }
@@ -78,7 +84,8 @@ impl fmt::Display for Feeders {
                 if entries.len() > entries_max {
                     write!(f, ":{route:x}")?;
                 } else {
-                    entries.iter().try_for_each(|entry| write!(f, ":{entry:x}"))?;
+                    let mut causes = entries.iter().filter(|(_, messages)| **messages >= MESSAGES_MIN);
+                    causes.try_for_each(|(entry, _)| write!(f, ":{entry:x}"))?;
                 }
             }
             f.write_str(" ")?;
@@ -122,7 +129,7 @@ mod tests {
     fn many_entries_stand_for_their_route() {
         for (entries, of_new_entry) in [(ENTRIES_MAX, None), (ENTRIES_MAX + 1, Some("ledger"))] {
             let mut feeders = Feeders::default();
-            (0..entries).for_each(|id| feeders.add("ledger", source("order/1", &format!("payment/{id}"))));
+            (0..entries).for_each(|id| feeders.count("ledger", source("order/1", &format!("payment/{id}")), 4));
             let pressure = BackPressure::read([feeders.to_string().as_str()]);
 
             assert_eq!(pressure.fed_by(source("order/2", "payment/0")), Some("ledger"));
@@ -135,7 +142,11 @@ mod tests {
     #[test]
     fn feeders_have_this_text() {
         let mut feeders = Feeders::default();
-        [("a", 10), ("a", 11), ("b.c", 255)].into_iter().for_each(|(kind, entry)| feeders.add(kind, Source(1, entry)));
+        [("a", 10), ("a", 11), ("b.c", 255)]
+            .into_iter()
+            .for_each(|(kind, entry)| feeders.count(kind, Source(1, entry), 4));
+        // A single message is no cause.
+        feeders.add("a", Source(1, 12));
         assert_eq!(feeders.to_string(), "a:a:b b.c:ff ");
         assert_eq!(BackPressure::read(["a <b>:1 b.c:later:ff"]).0, BTreeMap::from([(255, "b.c".to_owned())]));
     }

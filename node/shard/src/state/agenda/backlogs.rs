@@ -17,6 +17,8 @@ use super::keys::{entity_of, is_foreign};
 
 /// A message counts as at least this large, because replicas keep its key in memory.
 const BYTES_MIN: usize = 1024;
+/// The newest messages of a backlog among which its main sender is sought.
+const SAMPLE_MAX: usize = 1024;
 
 /// Bounded by `shard.agenda_max`.
 #[derive(Debug, Default)]
@@ -27,9 +29,10 @@ pub struct Backlogs {
     bytes: usize,
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Backlogged {
     pub(crate) bytes: usize,
+    sender: Option<EntityKey>,
     /// `None` if the message was postponed before, because that must cause no refusal.
     pub(crate) source: Option<Source>,
 }
@@ -49,6 +52,17 @@ impl Backlogs {
         Some((*micros, entity_of(key)?))
     }
 
+    /// The entity that has sent the largest part of this receiver's backlog.
+    pub fn main_sender(&self, receiver: &EntityKey) -> Option<EntityKey> {
+        let mut counts = BTreeMap::<&EntityKey, usize>::new();
+        for sender in
+            self.of(receiver.as_str()).rev().take(SAMPLE_MAX).filter_map(|(_, message)| message.sender.as_ref())
+        {
+            *counts.entry(sender).or_default() += 1;
+        }
+        counts.into_iter().max_by_key(|(_, count)| *count).map(|(sender, _)| sender.clone())
+    }
+
     /// The beginning of all keys in an entity's backlog.
     pub(crate) fn prefix(receiver: &str) -> Vec<u8> {
         [RowSort::Backlogged.prefix(), receiver.as_bytes(), &[0]].concat()
@@ -64,8 +78,8 @@ impl Backlogs {
         AgendaChange { key: key.into(), row: Some(envelope.write()) }
     }
 
-    pub(crate) fn get(&self, key: &[u8]) -> Option<Backlogged> {
-        self.messages.get(key).copied()
+    pub(crate) fn get(&self, key: &[u8]) -> Option<&Backlogged> {
+        self.messages.get(key)
     }
 
     /// The backlog of one entity.
@@ -90,8 +104,10 @@ impl Backlogs {
     }
 
     pub(super) fn add(&mut self, key: Bytes, row: &[u8]) {
-        let envelope = Envelope::read(row).filter(|envelope| envelope.arrived_micros.is_none());
-        self.insert(key, Backlogged { bytes: row.len().max(BYTES_MIN), source: envelope.as_ref().map(Source::of) });
+        let envelope = Envelope::read(row);
+        let sender = envelope.as_ref().and_then(Envelope::sender);
+        let source = envelope.as_ref().filter(|envelope| !envelope.was_postponed()).map(Source::of);
+        self.insert(key, Backlogged { bytes: row.len().max(BYTES_MIN), sender, source });
     }
 
     pub(super) fn remove(&mut self, key: &[u8]) {
@@ -104,7 +120,7 @@ impl Backlogs {
     pub(super) fn of_half(&self, half: Part) -> Self {
         let mut backlogs = Self::default();
         for (key, message) in self.messages.iter().filter(|(key, _)| !is_foreign(key, half)) {
-            backlogs.insert(key.clone(), *message);
+            backlogs.insert(key.clone(), message.clone());
         }
         backlogs
     }

@@ -74,7 +74,7 @@ pub struct Envelope {
     /// In an answer, the text of the rejection.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub detail: Option<String>,
-    /// The time at which the receiver's shard has parked or postponed it. Stored from cluster version 20 on.
+    /// The time at which the receiver's shard has stored it. Stored from cluster version 20 on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub arrived_micros: Option<u64>,
     /// Names the first message of its chain, for back-pressure. Stored from cluster version 22 on.
@@ -105,6 +105,11 @@ impl Envelope {
 
     pub fn trace(&self) -> Option<TraceContext<'_>> {
         TraceContext::of_headers(self.traceparent.as_deref()?, self.tracestate.as_deref().unwrap_or_default())
+    }
+
+    /// True if it has arrived before its time.
+    pub(crate) fn was_postponed(&self) -> bool {
+        self.at_micros.zip(self.arrived_micros).is_some_and(|(at, arrived)| at > arrived)
     }
 
     pub fn receiver(&self) -> Option<EntityKey> {

@@ -57,6 +57,10 @@ impl Rows {
         Self { prefix: RowSort::Parked.prefix().to_vec(), after: after.to_vec() }
     }
 
+    pub fn backlogged() -> Self {
+        Self::under(RowSort::Backlogged)
+    }
+
     /// Erasures whose messages are not dropped yet, the earliest first.
     pub fn erased() -> Self {
         Self::under(RowSort::Erasure)
