@@ -6,6 +6,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use berth_shared::protocol::message::{Execute, Request};
 use berth_shared::seam::Seams;
 use berth_shared::seam::network::Listener;
 use berth_testkit::TIMEOUT;
@@ -229,7 +230,10 @@ async fn spans_go_where_the_variables_of_opentelemetry_say() {
     );
     let admin = node.logged("node started").await["admin"].as_str().unwrap().to_owned();
     becomes_ready(&admin).await;
-    Caller::at(&seams, &listen, 1).execute(&Call::new("counter", "a", "add", "{}", "k")).await.unwrap();
-    let wanted = ["POST /v1/traces", "berth-node", "node-1:7400", "carts", "execute"];
+    // A node begins no trace for a gateway's request.
+    let traceparent = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
+    let (caller, call) = (Caller::at(&seams, &listen, 1), Call::new("counter", "a", "add", "{}", "k"));
+    caller.request(&Request::Execute(Execute { traceparent, ..caller.execution(&call) })).await.unwrap();
+    let wanted = ["POST /v1/traces", "berth-node", "node-1:7400", "carts", "counter/add"];
     seams.spawner.timeout(TIMEOUT, collected(collector, &wanted)).await.expect("no spans of the node");
 }
