@@ -312,7 +312,8 @@ async fn an_entity_without_rows_stops_only_the_queries_of_its_family() {
 
     // Before the owner has tried to repair the rows, and afterwards.
     for _ in 0..3 {
-        assert_eq!(stage.run(act(&own, BOOK)).await, Answered::refused(Code::Unavailable));
+        let answer = stage.run(act(&own, BOOK)).await;
+        assert!(matches!(answer, Answered::Refused { code: Code::Unavailable, .. }), "{answer:?}");
     }
     assert_eq!(stage.run(act(&other, BOOK_B)).await.version(), 2);
     assert_eq!(stage.run(Ask::new(KINDS[2], &holder, "tag", r#"{"count":256}"#).key("shrink")).await.version(), 3);
