@@ -10,7 +10,7 @@ from lifecycle.world import USERS, Entity
 
 
 class PostponedMessage(Thing):
-    row, held_as, command = "parked and postponed messages to it", "postponed", "note"
+    row, held_as, command = "parked, postponed and backlogged messages to it", "postponed", "note"
 
     def can_be_armed(self) -> bool:
         return self.family.lives[self.owner] == "exists"
