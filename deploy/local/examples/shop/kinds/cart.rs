@@ -32,7 +32,6 @@ impl Entity for Cart {
     const KIND: &'static str = "cart";
     const ACCESS: &'static [Allow] = &[Allow::run(&["set"], Id), Allow::read(Id), Allow::delete(Id)];
     const SHOWN_STATE: &'static [&'static str] = &["items", "expires"];
-    const SHOWN_PAST: bool = false;
     const INTERNAL: &'static [&'static str] = &["list", "expire"];
     type State = State;
     type Command = Command;

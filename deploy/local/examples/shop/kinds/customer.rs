@@ -47,7 +47,6 @@ impl Entity for Customer {
     const KIND: &'static str = "customer";
     const ACCESS: &'static [Allow] = &[Allow::run(&["register", "verify"], Id), Allow::read(Id), Allow::read(STAFF)];
     const SHOWN_STATE: &'static [&'static str] = &["status", "email"];
-    const SHOWN_PAST: bool = false;
     const UNIQUE: &'static [Unique] = &[Unique::field("email").claimed_from("wanted").answer("claimed")];
     const INTERNAL: &'static [&'static str] = &["claimed", "confirm"];
     const ENDPOINTS: &'static [&'static str] = &["mail"];

@@ -72,7 +72,6 @@ impl Entity for Order {
     const KIND: &'static str = "order";
     const ACCESS: &'static [Allow] = &[Allow::run(&["checkout"], New), Allow::read(In("customer")), Allow::read(STAFF)];
     const SHOWN_STATE: &'static [&'static str] = &["status", "reason", "customer", "items", "cents"];
-    const SHOWN_PAST: bool = false;
     const INDEXES: &'static [Index] = &[Index::on(&["customer", "@updated"]).with(&["status", "cents"])];
     const INTERNAL: &'static [&'static str] =
         &["confirmed", "listed", "reserved", "charged", "inquired", "refunded", "refund"];

@@ -41,7 +41,6 @@ impl Entity for Product {
     const KIND: &'static str = "product";
     const ACCESS: &'static [Allow] = &[Allow::read(Anyone), Allow::run(&["describe", "restock"], STAFF)];
     const SHOWN_STATE: &'static [&'static str] = &["name", "cents", "tags", "stock"];
-    const SHOWN_PAST: bool = false;
     const INDEXES: &'static [Index] = &[Index::on(&["tags[]", "cents"]).with(&["name"])];
     const INTERNAL: &'static [&'static str] = &["reserve"];
     type State = State;

@@ -10,7 +10,6 @@ export default kind({
   initial: { items: {}, expires: null },
   access: [allow.run(["set"], "id"), allow.read("id"), allow.delete("id")],
   shownState: ["items", "expires"],
-  shownPast: false,
   commands: {
     set: t.object(
       { product: t.string(), quantity },

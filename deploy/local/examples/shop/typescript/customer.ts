@@ -12,7 +12,6 @@ export default kind({
   initial: { status: "", email: null, wanted: null, unverified: null, code: null, mailed: 0 },
   access: [allow.run(["register", "verify"], "id"), allow.read("id"), allow.read(STAFF)],
   shownState: ["status", "email"],
-  shownPast: false,
   unique: [{ field: "email", claimedFrom: "wanted", answer: "claimed" }],
   endpoints: ["mail"],
   commands: {

@@ -52,7 +52,6 @@ export default kind({
   initial: { status: "placed", reason: null, customer: "", card: "", wanted: {}, items: {}, cents: 0 },
   access: [allow.run(["checkout"], "new"), allow.read({ in: "customer" }), allow.read(STAFF)],
   shownState: ["status", "reason", "customer", "items", "cents"],
-  shownPast: false,
   indexes: [{ on: ["customer", "@updated"], with: ["status", "cents"] }],
   endpoints: ["payments"],
   commands,

@@ -13,7 +13,6 @@ export default kind({
   initial: { name: "", cents: 0, tags: [], stock: 0 },
   access: [allow.read("anyone"), allow.run(["describe", "restock"], STAFF)],
   shownState: ["name", "cents", "tags", "stock"],
-  shownPast: false,
   indexes: [{ on: ["tags[]", "cents"], with: ["name"] }],
   commands: {
     describe: t.object(description, { description: "Adds a product, or changes its name, price and tags. For staff." }),
