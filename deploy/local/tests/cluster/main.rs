@@ -395,7 +395,7 @@ async fn status_works_at_every_admin_port_and_explains_a_wrong_address() {
         .await;
     }
     let url = local.greeting.url.clone();
-    assert_refused(&["status", "--address", &url], &["404", "is it an admin port", &url]).await;
+    assert_refused(&["status", "--address", &url], &["404 Not Found", "is it an admin port", &url]).await;
     local.stop("INT").await;
     assert_refused(&["status", "--address", &url], &["nothing answers at", "refused", &url, "--url"]).await;
 }
