@@ -35,7 +35,7 @@ use crate::health::gather::Gatherer;
 use crate::health::load::LoadReporter;
 use crate::health::notices::Notices;
 use crate::health::thresholds;
-use crate::health::{clocks, disk_space, observe, overload};
+use crate::health::{clocks, disk_space, jobs, observe, overload};
 use crate::journal::Journal;
 use crate::lifecycle::announce::{self, Readings};
 use crate::lifecycle::stage::Stage;
@@ -49,6 +49,7 @@ use crate::replicas::{Parts, Replicas, recover};
 use crate::report::{About, Reporter};
 use crate::service::owners::Owners;
 use crate::shard::executor;
+use crate::shard::maintenance::driver::Driver;
 use crate::shard::state::residency::Residency;
 use crate::shard::table::ShardTable;
 use crate::store::Store;
@@ -68,6 +69,7 @@ pub(super) struct NodeContext {
     pub(super) stored_identity: Arc<StoredIdentity>,
     pub(super) residency: Arc<Residency>,
     pub(super) replicas: Arc<Replicas>,
+    pub(super) driver: Driver,
     pub(super) reporter: Arc<Reporter>,
     pub(super) moves: Arc<Moves>,
     pub(super) splits: Arc<Splits>,
@@ -157,6 +159,7 @@ impl NodeContext {
             turn: tokio::sync::Mutex::default(),
             seams: seams.clone(),
         });
+        let driver = Driver::new(clock.trust.clone(), standing.disk_is_low.clone());
         let parts = Parts {
             node: links.node,
             executor: executor_config(config, cluster, links.shard_table.founded(), &versions, &clock),
@@ -171,6 +174,7 @@ impl NodeContext {
             peers: links.peers.clone(),
             message_transport: Arc::new(message_transport(node, &standing, &incarnations)),
             endpoints: node.endpoints.clone(),
+            driver: driver.clone(),
             runs_agenda: config.shard.agenda,
             batches: node.metrics.batches.clone(),
             moves_max: config.cluster.moves_per_node,
@@ -195,6 +199,7 @@ impl NodeContext {
             repairs,
             residency,
             replicas,
+            driver,
             reporter,
             moves,
             splits,
@@ -237,6 +242,7 @@ impl NodeContext {
         let help = "Starts within the last day at which the node has replaced damaged files; at most 3.";
         let count = move || repairs.recent_repairs(clock.wall_micros()) as f64;
         metrics.page.observed_gauge("berth_node_recent_repairs", help, &[], count);
+        jobs::observe(metrics, &self.driver, &node.seams);
         observe::moves(metrics, &self.moves);
         self.load.observe(metrics);
         observe::splits(metrics, shard_table.founded(), &*self.links.gossip, &self.links.plans);
@@ -251,6 +257,7 @@ impl NodeContext {
         notices.of_audit_log();
         notices.of_version(&self.versions);
         notices.add_source(crate::health::broken_links::source(&self.links, &node.seams));
+        notices.add_source(jobs::source(&self.driver, &node.seams));
         notices.of_shortage(&self.standing.shortage);
         notices.of_founding_settings(&config.cluster, &self.links.plans);
         notices.of_raising(&config.cluster, &self.links, &self.versions.committed, &node.seams);

@@ -129,22 +129,22 @@ pub(super) fn as_host(node: &Node, context: &NodeContext, archives: &Archives) -
     let (shard_table, seams) = (&context.links.shard_table, &node.seams);
     compact(node, context);
     renew_states(node, context);
-    let (trust, interval) = (context.clock.trust.clone(), node.config.store.forced_trim_interval);
-    node.while_running(retention::run(node.program.clone(), shard_table.clone(), trust, interval, seams.clone()));
-    node.while_running(recounting::run(shard_table.clone(), seams.clone()));
+    let (driver, interval) = (&context.driver, node.config.store.forced_trim_interval);
+    node.while_running(retention::run(driver.clone(), shard_table.clone(), interval, seams.clone()));
+    node.while_running(recounting::run(driver.clone(), shard_table.clone(), seams.clone()));
     maintain_derived(node, context);
     node.while_running(omitted_rows::watch(&context.standing.notices, shard_table.clone(), seams.clone()));
     let archiving = archive(node, context, archives);
     let forgetting = Forgetting {
         program: node.program.clone(),
         shard_table: shard_table.clone(),
-        trust: context.clock.trust.clone(),
+        driver: driver.clone(),
         lag: context.capacity.lag.get().cloned(),
         key_lifetime: if interval.is_some() { std::time::Duration::ZERO } else { node.config.shard.key_lifetime.0 },
         forced_interval: interval,
-        seams: clocks::corrected(seams, &context.clock),
+        seams: seams.clone(),
     };
-    node.while_running(forgetting.run());
+    node.while_running(Arc::new(forgetting).run());
     watch_health(node, context);
     node.while_running(context.checks.clone().run());
     reconcile(node, context);
@@ -374,6 +374,7 @@ fn renew_states(node: &Node, context: &NodeContext) {
         registry: node.registry.clone(),
         shard_table: context.links.shard_table.clone(),
         version: context.versions.committed.clone(),
+        driver: context.driver.clone(),
         busy_since: Arc::default(),
         seams: node.seams.clone(),
     };
@@ -418,7 +419,7 @@ fn maintain_derived(node: &Node, context: &NodeContext) {
     let backfill = Backfill {
         definitions: node.program.own().definitions.clone(),
         shard_table: context.links.shard_table.clone(),
-        disk_is_low: context.standing.disk_is_low.clone(),
+        driver: context.driver.clone(),
         announce: Box::new(move || facts_changed.notify_one()),
         forced_entities: node.config.store.forced_backfill_entities,
         forced_pause: node.config.store.forced_backfill_pause,

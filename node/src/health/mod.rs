@@ -11,6 +11,7 @@ pub(crate) mod disk_space;
 pub(crate) mod disk_trend;
 pub(crate) mod free_pages;
 pub(crate) mod gather;
+pub(crate) mod jobs;
 pub(crate) mod journal_marks;
 pub(crate) mod lateness;
 pub(crate) mod load;

@@ -1,30 +1,23 @@
 //! Builds and removes the derived rows of all replicas in the background, one step at a time; see [`crate::shard::derived`].
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use berth_shared::seam::Seams;
 
 use crate::shard::derived::Definitions;
+use crate::shard::maintenance::driver::{Driver, Name, Queue};
+use crate::shard::maintenance::jobs::Backfilling;
 use crate::shard::table::{Replica, ShardTable};
 
-/// Entities per step.
-const ENTITIES_AT_ONCE: usize = 64;
-/// Each step is followed by a pause of its own duration, within these bounds. That leaves at least half of the time to requests.
-const PAUSE_MIN: Duration = Duration::from_millis(1);
-const PAUSE_MAX: Duration = Duration::from_millis(100);
 /// Pause after a round in which no replica could advance.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
-/// Steps of one replica before the next one is chosen.
-const STEPS_PER_TURN: usize = 64;
 
 pub(crate) struct Backfill {
     /// The program's own. Those of deployments share their activity.
     pub(crate) definitions: Arc<Definitions>,
     pub(crate) shard_table: Arc<ShardTable>,
-    /// While it is set, nothing is built, because a node ends when its disk is full.
-    pub(crate) disk_is_low: Arc<AtomicBool>,
+    pub(crate) driver: Driver,
     /// Called when a build begins or ends.
     pub(crate) announce: Box<dyn Fn() + Send + Sync>,
     pub(crate) forced_entities: Option<usize>,
@@ -40,6 +33,7 @@ pub(crate) fn building(shard_table: &ShardTable) -> usize {
 impl Backfill {
     pub(crate) async fn run(self) {
         let (mut was_building, mut has_worked) = (false, false);
+        let mut queue = Queue::default();
         loop {
             let replicas = building(&self.shard_table);
             if std::mem::replace(&mut was_building, replicas > 0) != was_building {
@@ -51,15 +45,17 @@ impl Backfill {
             }
             let due = self.due();
             if due.is_empty() {
+                queue = Queue::default();
                 let is_bare = || self.shard_table.all().iter().all(|hosted| hosted.shard.definitions().is_empty());
                 if std::mem::take(&mut has_worked) && is_bare() {
                     tracing::info!("the rows of the former feed and indexes are removed");
                 }
                 self.definitions.activity.work.notified().await;
-            } else if self.advance_one(due).await {
-                has_worked = true;
             } else {
-                self.seams.spawner.sleep(RETRY_PAUSE).await;
+                has_worked = true;
+                if !self.advance_one(due, &mut queue).await {
+                    queue.idle(RETRY_PAUSE, &self.seams).await;
+                }
             }
         }
     }
@@ -73,25 +69,15 @@ impl Backfill {
     }
 
     /// Gives a turn to the first replica that can advance. Returns false if none can.
-    async fn advance_one(&self, due: Vec<Arc<Replica>>) -> bool {
+    async fn advance_one(&self, due: Vec<Arc<Replica>>, queue: &mut Queue<Backfilling>) -> bool {
         let shards: Vec<_> = due.into_iter().map(|hosted| hosted.shard.clone()).collect();
         for shard in shards {
-            let mut steps = 0;
-            while steps < STEPS_PER_TURN && !(self.disk_is_low.load(Ordering::Relaxed) && shard.is_adding_rows()) {
-                let began = self.seams.clock.now();
-                match shard.backfill(self.forced_entities.unwrap_or(ENTITIES_AT_ONCE)).await {
-                    Ok(true) => steps += 1,
-                    Ok(false) => return true,
-                    Err(error) => {
-                        // Such as while a snapshot is installed.
-                        tracing::info!(shard = %shard.id(), %error, "the feed and indexes are built later");
-                        break;
-                    }
-                }
-                let pause = self.seams.clock.now().since(began).clamp(PAUSE_MIN, PAUSE_MAX);
-                self.seams.spawner.sleep(self.forced_pause.unwrap_or(pause)).await;
-            }
-            if steps > 0 {
+            let job = Backfilling {
+                shard: shard.clone(),
+                forced_entities: self.forced_entities,
+                forced_pause: self.forced_pause,
+            };
+            if queue.run(self.driver.pass(&shard, Name::Backfilling, "", job)).await {
                 return true;
             }
         }

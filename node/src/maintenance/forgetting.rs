@@ -8,8 +8,8 @@ use berth_shared::seam::{BootInstant, Seams};
 
 use crate::archive::Lag;
 use crate::shard::kinds::Program;
-use crate::shard::messaging::forgetting::forget_some;
-use crate::shard::state::time::{SharedTrust, Trust};
+use crate::shard::maintenance::driver::{Driver, Name, Queue};
+use crate::shard::maintenance::jobs::{self, Age};
 use crate::shard::table::ShardTable;
 
 /// Interval between looks for a kind whose pass is due.
@@ -21,22 +21,22 @@ const INTERVAL_MAX: Duration = Duration::from_secs(900);
 pub(crate) struct Forgetting {
     pub(crate) program: Arc<Program>,
     pub(crate) shard_table: Arc<ShardTable>,
-    pub(crate) trust: Arc<SharedTrust>,
+    pub(crate) driver: Driver,
     /// `None` without an archive.
     pub(crate) lag: Option<Weak<Lag>>,
     /// A retry must find the entity that its first attempt has changed.
     pub(crate) key_lifetime: Duration,
     /// Takes the place of the interval between looks.
     pub(crate) forced_interval: Option<Duration>,
-    /// With the time on which the nodes agree, because a wall clock that is far ahead would forget too early.
     pub(crate) seams: Seams,
 }
 
 impl Forgetting {
-    pub(crate) async fn run(self) {
+    pub(crate) async fn run(self: Arc<Self>) {
+        let mut queue = Queue::default();
         let mut last_passes: BTreeMap<&'static str, BootInstant> = BTreeMap::new();
         loop {
-            self.seams.spawner.sleep(self.forced_interval.unwrap_or(LOOK_INTERVAL)).await;
+            queue.idle(self.forced_interval.unwrap_or(LOOK_INTERVAL), &self.seams).await;
             let registry = self.program.newest().registry.clone();
             let kinds: Vec<_> =
                 registry.iter().filter(|kind| kind.forget_after().is_some()).map(|kind| kind.name()).collect();
@@ -46,23 +46,19 @@ impl Forgetting {
                 let now = self.seams.clock.now();
                 if last_passes.get(kind).is_none_or(|last| now.since(*last) >= interval) {
                     last_passes.insert(kind, now);
-                    self.pass(kind).await;
+                    self.pass(kind, &mut queue).await;
                 }
             }
         }
     }
 
-    async fn pass(&self, kind: &str) {
-        for hosted in self.shard_table.all() {
-            let mut next = Some(String::new());
-            // Computed for each step, because a deployment may have lengthened the time.
-            while let Some((after, before_micros)) = next.zip(self.before_micros(kind)) {
-                next = Box::pin(forget_some(&hosted, kind, before_micros, after)).await.unwrap_or_else(|error| {
-                    // Such as while a snapshot is installed.
-                    tracing::info!(kind, shard = %hosted.shard.id(), %error, "deleted entities are forgotten later");
-                    None
-                });
-            }
+    async fn pass(self: &Arc<Self>, kind: &'static str, queue: &mut Queue<jobs::Forgetting>) {
+        let mut owned = self.shard_table.all();
+        owned.retain(|hosted| hosted.group.term().is_some());
+        for hosted in owned {
+            let ages = self.clone();
+            let job = jobs::Forgetting::new(hosted.clone(), kind, Box::new(move || ages.age_of(kind)));
+            queue.run(self.driver.pass(&hosted.shard, Name::Forgetting, kind, job)).await;
         }
     }
 
@@ -74,18 +70,12 @@ impl Forgetting {
         Some(declared.max(self.key_lifetime).max(for_feed))
     }
 
-    /// The time before which a tombstone may be forgotten now; `None` if none may.
-    fn before_micros(&self, kind: &str) -> Option<u64> {
-        // By a clock that is far ahead, entities would be forgotten early.
-        if self.trust.get() != Trust::Checked {
-            return None;
-        }
-
+    fn age_of(&self, kind: &str) -> Option<Age> {
         // The archive learns of an erasure from the store, so it must have seen the tombstone. Twice its lag leaves room for clocks.
-        let lag = match &self.lag {
-            Some(lag) => lag.upgrade()?.known()?.saturating_mul(2),
-            None => Duration::ZERO,
+        let archived = match &self.lag {
+            Some(lag) => lag.upgrade()?.known().map(|lag| lag.saturating_mul(2)),
+            None => Some(Duration::ZERO),
         };
-        Some(self.seams.clock.wall_micros().saturating_sub(self.wait_of(kind)?.max(lag).as_micros() as u64))
+        Some(Age { declared: self.wait_of(kind)?, archived })
     }
 }

@@ -13,6 +13,8 @@ use parking_lot::Mutex;
 
 use crate::disk::Disk;
 use crate::entity::Registry;
+use crate::shard::maintenance::driver::{Driver, Name, Queue};
+use crate::shard::maintenance::jobs::Refolding;
 use crate::shard::table::ShardTable;
 
 /// State versions or shapes by kind, as JSON: null while there may be several. A kind that is not in it has version 0.
@@ -26,6 +28,7 @@ pub(crate) struct Renewal {
     pub(crate) disk: Weak<dyn Disk>,
     pub(crate) registry: Arc<Registry>,
     pub(crate) shard_table: Arc<ShardTable>,
+    pub(crate) driver: Driver,
     pub(crate) version: Committed,
     /// Set while some replica has work left.
     pub(crate) busy_since: Arc<Mutex<Option<BootInstant>>>,
@@ -36,7 +39,7 @@ impl Renewal {
     pub(crate) async fn run(self) {
         let disk = self.disk.clone();
         let mut stored = self.seams.spawner.blocking(move || read(&disk)).await;
-        let mut begun = Versions::new();
+        let (mut begun, mut queue) = (Versions::new(), Queue::default());
         loop {
             let current = self.revisions();
             let differs = |kind: &&String| stored.get(*kind).copied().unwrap_or(Some(0)) != current[*kind];
@@ -51,15 +54,17 @@ impl Renewal {
                     changed.iter().for_each(|kind| hosted.shard.set_outdated(kind, true));
                 }
                 begun.clone_from(&current);
+                // A waiting pass has folded its first states for the former revision.
+                queue = Queue::default();
             }
 
             // A crash may lose the last new snapshots. Loading such an entity then renews it, or starts another pass.
-            if self.renew_replicas().await && !changed.is_empty() {
+            if self.renew_replicas(&mut queue).await && !changed.is_empty() {
                 stored = current;
                 write(&self.disk, &stored, &self.seams).await;
                 tracing::info!("all states are of the versions of their kinds");
             }
-            self.seams.spawner.sleep(INTERVAL).await;
+            queue.idle(INTERVAL, &self.seams).await;
         }
     }
 
@@ -73,17 +78,15 @@ impl Renewal {
     }
 
     /// Returns true if nothing is left to do.
-    async fn renew_replicas(&self) -> bool {
+    async fn renew_replicas(&self, queue: &mut Queue<Refolding>) -> bool {
         // Those that this node owns come first, because they answer most requests.
         let mut replicas = self.shard_table.all();
         replicas.sort_by_cached_key(|hosted| hosted.group.term().is_none());
         for hosted in replicas {
             for kind in hosted.shard.outdated_kinds() {
                 self.busy_since.lock().get_or_insert_with(|| self.seams.clock.now());
-                if let Err(error) = hosted.shard.renew_states(&kind, Some(&hosted.pause)).await {
-                    // Such as while a snapshot is installed.
-                    tracing::info!(kind, shard = %hosted.shard.id(), %error, "states are folded anew later");
-                }
+                let job = Refolding::new(hosted.shard.clone(), &kind, Some(hosted.pause.clone()));
+                queue.run(self.driver.pass(&hosted.shard, Name::Refolding, &kind, job)).await;
             }
         }
 

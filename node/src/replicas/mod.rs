@@ -36,6 +36,8 @@ use crate::service::owners::Owners;
 use crate::shard::executor::{self, Executor};
 use crate::shard::group::Group;
 use crate::shard::kinds::Program;
+use crate::shard::maintenance::driver::Driver;
+use crate::shard::maintenance::jobs::Owner;
 use crate::shard::messaging::calls::{CallRelay, Endpoints};
 use crate::shard::messaging::mailbox::InternalMailbox;
 use crate::shard::messaging::relay::{MessageTransport, OutboxRelay};
@@ -64,6 +66,7 @@ pub(crate) struct Parts {
     /// Takes messages to other shards.
     pub(crate) message_transport: Arc<dyn MessageTransport>,
     pub(crate) endpoints: Arc<Endpoints>,
+    pub(crate) driver: Driver,
     /// The setting `shard.agenda`.
     pub(crate) runs_agenda: bool,
     pub(crate) batches: Batches,
@@ -187,8 +190,10 @@ impl Replicas {
                 let (shard, internal, endpoints) = (shard.clone(), internal.clone(), self.parts.endpoints.clone());
                 seams.spawner.spawn(CallRelay { shard, internal, endpoints }.run(group.clone()));
             }
+            let owner = Owner { shard: shard.clone(), internal: internal.clone(), driver: self.parts.driver.clone() };
             let (shard, internal, transport) = (shard.clone(), internal.clone(), self.parts.message_transport.clone());
             seams.spawner.spawn(OutboxRelay { shard, internal, transport }.run(group.clone()));
+            seams.spawner.spawn(owner.run(group.clone()));
         }
         self.opened.lock().insert(id, seams.clock.now());
         self.parts.shard_table.add(Replica { shard, group, reader, mailbox, internal, pause });

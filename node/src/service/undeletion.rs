@@ -7,7 +7,7 @@ use berth_shared::protocol::peer::Reply;
 use berth_shared::views::undeletion_view::Ask;
 
 use super::{Service, refuse, send};
-use crate::shard::messaging::undeleting::{self, Error};
+use crate::shard::maintenance::undeleting::{self, Error};
 
 impl Service {
     pub(super) fn undelete(&self, shard: ShardId, principal: &str, ask: Ask, reply: Reply) {

@@ -1,12 +1,13 @@
-//! Work on a shard that no request asks for: hand-offs, splits, preloading, the recounting of inherited keys, the backfill
-//! of derived rows, the healing of states, the removal of old events, and the digests by which replicas are compared.
+//! Work on a shard that no request asks for: the [`jobs`] that pass over entities and their [`driver`], hand-offs, splits,
+//! preloading, the healing of states, and the digests by which replicas are compared.
 
 pub(crate) mod derived;
 pub mod digests;
+pub mod driver;
 pub mod hand_off;
 mod healing;
-pub(crate) mod recounting;
+pub mod jobs;
 pub mod split;
-pub(crate) mod trimming;
+pub mod undeleting;
 mod unread;
 pub(crate) mod warming;

@@ -2,13 +2,11 @@
 
 pub mod calls;
 pub mod dropping;
-pub mod forgetting;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 pub mod receiving;
 pub mod relay;
 mod scheduler;
-pub mod undeleting;
 
 pub use crate::executor::agenda::{attempts, chains, internal_command as internal, mailbox};
 pub use crate::state::agenda::{self, pending};

@@ -3,6 +3,7 @@
 
 pub mod agenda;
 pub(crate) mod agenda_reads;
+mod agenda_waits;
 pub(crate) mod allowance;
 pub(crate) mod announced;
 mod applying;

@@ -1,6 +1,6 @@
 //! States of another version or [shape](berth_node_entity::shape) than their kind: after a release has changed it, stored states are
 //! ignored, and their entities are folded anew from all events. That happens when an entity is next needed, and to all others in the
-//! background (`maintenance/derived/renewal.rs`). The new state is stored at once, so that it happens once.
+//! background (`maintenance/jobs/refolding.rs`). The new state is stored at once, so that it happens once.
 //!
 //! A stored state that the kind cannot read is ignored likewise, and replaced when its entity is next needed.
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use berth_node_entity::kinds::Counter;
 use berth_node_entity::{Message, Registry};
-use berth_node_shard::messaging::relay::{Arrived, MessageTransport, OutboxRelay, Receipt};
+use berth_node_shard::messaging::relay::{Arrived, MessageTransport, Receipt};
 use berth_node_storage::record::Delivery;
 use berth_shared::ids::{ShardId, Term};
 use berth_shared::problem::Code;
@@ -52,8 +52,7 @@ async fn stage(term: Term) -> (Stage, Arc<Receiver>) {
         .on::<Counter>(|_, _| vec![Message::new("account", "a", "open", serde_json::json!({})); 1000]);
     let stage = Stage::leading_with(Options { registry, ..Options::default() }).await;
     let receiver = Arc::new(Receiver { term: term.into(), seams: stage.seams.clone() });
-    let relay = OutboxRelay { shard: stage.shard.clone(), internal: stage.internal(), transport: receiver.clone() };
-    stage.seams.spawner.spawn(relay.run(stage.group.clone()));
+    stage.run_background(receiver.clone());
     (stage, receiver)
 }
 

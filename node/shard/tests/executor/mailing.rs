@@ -10,7 +10,7 @@ use berth_node_shard::executor::agenda::costs;
 use berth_node_shard::group::Group;
 use berth_node_shard::messaging::agenda::Rows;
 use berth_node_shard::messaging::receiving::receive;
-use berth_node_shard::messaging::relay::{MessageTransport, OutboxRelay, Receipt};
+use berth_node_shard::messaging::relay::{MessageTransport, Receipt};
 use berth_node_shard::table::Replica;
 use berth_node_storage::record::Delivery;
 use berth_shared::ids::{ShardId, Term};
@@ -179,8 +179,7 @@ impl Cluster {
     pub(crate) async fn start(&mut self, stage: Stage, term: Term) {
         self.network.lock().replicas.insert(stage.shard.id(), Arc::new(stage.replica()));
         let transport = Arc::new(Transport(self.network.clone()));
-        let relay = OutboxRelay { shard: stage.shard.clone(), internal: stage.internal(), transport };
-        stage.seams.spawner.spawn(relay.run(stage.group.clone()));
+        stage.run_background(transport);
         stage.lead(term).await;
         self.stages.insert(stage.shard.id(), stage);
     }

@@ -7,7 +7,6 @@ use berth_node_entity::kinds::{Counter, counter};
 use berth_node_entity::{Happened, Message, Registry};
 use berth_node_shard::messaging::agenda::{self, Envelope, Rows, number_of, read_sent};
 use berth_node_shard::messaging::mailbox::{Done, InternalMailbox};
-use berth_node_shard::messaging::relay::OutboxRelay;
 use berth_node_storage::record::{AgendaChange, MessageNumber, Received};
 use berth_shared::key::EntityKey;
 use berth_shared::part::{Part, PartId};
@@ -277,8 +276,7 @@ async fn erasing_drops_the_messages_that_wait_for_the_entity() {
     receive(&stage, 3, afterwards.0, &addition(LATER));
     stage.apply_all().await;
     // As after a failover, the relay learns of the erasure from the store.
-    let relay = OutboxRelay { shard: stage.shard.clone(), internal: stage.internal(), transport: Arc::new(Nowhere) };
-    stage.seams.spawner.spawn(relay.run(stage.group.clone()));
+    stage.run_background(Arc::new(Nowhere));
     pass(&stage, Duration::from_secs(3)).await;
     let due = stage.shard.agenda(Rows::due(), 9).await.unwrap();
     let kept: Vec<_> = due.iter().filter_map(|(key, _)| number_of(key)).collect();
@@ -469,8 +467,7 @@ async fn a_new_owner_counts_the_postponed_messages() {
     let timer = agenda::timer(u64::MAX, &EntityKey::new("counter", "a").unwrap());
     stage.internal().change(vec![AgendaChange { key: timer, row: Some(Bytes::new()) }], 0).unwrap();
     stage.apply_all().await;
-    let relay = OutboxRelay { shard: stage.shard.clone(), internal: stage.internal(), transport: Arc::new(Nowhere) };
-    stage.seams.spawner.spawn(relay.run(stage.group.clone()));
+    stage.run_background(Arc::new(Nowhere));
     pass(&stage, Duration::from_millis(100)).await;
     assert_eq!(stage.shard.machine().agenda.bytes(), 300 * 1024, "the timer does not count");
     stage.step_down().await;

@@ -8,7 +8,6 @@ use berth_node_entity::kinds::{Counter, Reminder, counter, reminder};
 use berth_node_entity::{Context, Decision, Due, Entity, Happened, Message, Registry, Retention, Timestamp};
 use berth_node_shard::executor;
 use berth_node_shard::messaging::agenda::{Rows, TimerMark};
-use berth_node_shard::messaging::relay::OutboxRelay;
 use berth_node_shard::state::summary;
 use berth_node_storage::store::StoredEvent;
 use berth_shared::cluster_version::{ClusterVersion, Committed};
@@ -129,8 +128,7 @@ async fn restarted(stage: Stage, options: Options) -> Stage {
 }
 
 fn start_relay(stage: &Stage) {
-    let relay = OutboxRelay { shard: stage.shard.clone(), internal: stage.internal(), transport: Arc::new(Nowhere) };
-    stage.seams.spawner.spawn(relay.run(stage.group.clone()));
+    stage.run_background(Arc::new(Nowhere));
 }
 
 /// A shard whose counter `a` has a snapshot.

@@ -19,8 +19,11 @@ use berth_node_shard::group::{
     Change, ChangeError, ConfirmedMembership, Done, Group, Observed, Proposed, Staleness, Status,
 };
 use berth_node_shard::kinds::Program;
+use berth_node_shard::maintenance::driver::Driver;
+use berth_node_shard::maintenance::jobs::Owner;
 use berth_node_shard::messaging::chains::Chains;
 use berth_node_shard::messaging::mailbox::InternalMailbox;
+use berth_node_shard::messaging::relay::{MessageTransport, OutboxRelay};
 use berth_node_shard::metrics::Batches;
 use berth_node_shard::reads::reader::{self, Reader};
 use berth_node_shard::reports;
@@ -450,6 +453,14 @@ impl Stage {
     pub(crate) fn internal(&self) -> InternalMailbox {
         let (shard, seams) = (self.shard.clone(), self.seams.clone());
         InternalMailbox { shard, sender: self.internal.clone(), seams, runs_kinds: true, version: self.version.clone() }
+    }
+
+    /// Starts the relay and the owner's jobs.
+    pub(crate) fn run_background(&self, transport: Arc<dyn MessageTransport>) {
+        let relay = OutboxRelay { shard: self.shard.clone(), internal: self.internal(), transport };
+        self.seams.spawner.spawn(relay.run(self.group.clone()));
+        let owner = Owner { shard: self.shard.clone(), internal: self.internal(), driver: Driver::standalone() };
+        self.seams.spawner.spawn(owner.run(self.group.clone()));
     }
 
     pub(crate) fn mailbox(&self) -> &Mailbox {

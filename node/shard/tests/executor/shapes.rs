@@ -10,6 +10,9 @@ use std::time::Duration;
 use berth_node_entity as entity;
 use berth_node_entity::kinds::reminder;
 use berth_node_entity::{Context, Decision, Entity, Registry, Retention};
+use berth_node_shard::executor::pause::Pause;
+use berth_node_shard::maintenance::driver::{Driver, Name};
+use berth_node_shard::maintenance::jobs::Refolding;
 use berth_node_shard::state::refold::Refolds;
 use berth_shared::cluster_version::{ClusterVersion, Committed};
 use berth_shared::key::EntityKey;
@@ -80,6 +83,11 @@ async fn wronged(kind: &str, options: Options) -> Stage {
     restarted(stage, options, SHAPES).await
 }
 
+async fn refold(stage: &Stage, kind: &str, pause: Option<Pause>) {
+    let job = Refolding::new(stage.shard.clone(), kind, pause);
+    Driver::standalone().pass(&stage.shard, Name::Refolding, kind, job).finish().await;
+}
+
 #[tokio::test(start_paused = true)]
 async fn decisions_in_flight_undo_no_healing() {
     for resident_bytes_max in [0, 1 << 20] {
@@ -91,7 +99,7 @@ async fn decisions_in_flight_undo_no_healing() {
             stage.seams.spawner.sleep(Duration::from_secs(1)).await;
             stage.apply_all().await;
         };
-        tokio::join!(stage.shard.renew_states("tab", Some(&pause)), apply_later).0.unwrap();
+        tokio::join!(refold(&stage, "tab", Some(pause)), apply_later);
 
         assert_eq!(stage.shard.refolds()["tab"], Refolds { healed: 1, adopted: 0 });
         assert_eq!(tips(&stage, "tab", "a").await, 305);
@@ -109,7 +117,7 @@ async fn later_snapshots_stay_unverified() {
     assert_eq!(tips(&stage, "till", "a").await, 300);
     assert!(stage.shard.outdated_kinds().contains("till"));
 
-    stage.shard.renew_states("till", None).await.unwrap();
+    refold(&stage, "till", None).await;
     assert_eq!(tips(&stage, "till", "a").await, 305);
 }
 
@@ -146,7 +154,7 @@ async fn snapshots_of_unreadable_events_are_adopted() {
         let forgetful = Options { registry: Registry::new().add(Forgetful).unwrap(), ..Options::default() };
         let stage = restarted(stage, forgetful, SHAPES).await;
 
-        stage.shard.renew_states("tab", None).await.unwrap();
+        refold(&stage, "tab", None).await;
         assert_eq!(tips(&stage, "tab", "a").await, 300);
         assert_eq!(stage.shard.refolds()["tab"], Refolds { healed: 0, adopted: 1 });
         assert!(stage.shard.outdated_kinds().is_empty());
@@ -157,7 +165,7 @@ async fn snapshots_of_unreadable_events_are_adopted() {
 async fn index_rows_carry_their_shape_through_transfers() {
     let sender = started(old(), SHAPES).await;
     pay(&sender, "tab", "without-snapshot", 1).await;
-    sender.shard.renew_states("tab", None).await.unwrap();
+    refold(&sender, "tab", None).await;
 
     // Stored sample.
     let shape = old().registry.get("tab").unwrap().shape().unwrap();
@@ -167,7 +175,7 @@ async fn index_rows_carry_their_shape_through_transfers() {
 
     for (options, is_outdated) in [(old(), false), (new(), true)] {
         let receiver = started(options, SHAPES).await;
-        receiver.shard.renew_states("tab", None).await.unwrap();
+        refold(&receiver, "tab", None).await;
 
         let mut snapshot = sender.shard.snapshot_with_derived().await.unwrap();
         let mut staging = receiver.shard.stage().await.unwrap();

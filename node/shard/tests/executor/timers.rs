@@ -106,8 +106,7 @@ impl MessageTransport for Nowhere {
 async fn stage() -> Stage {
     let registry = Registry::new().add(Seat).unwrap();
     let stage = Stage::leading_with(Options { registry, ..Options::default() }).await;
-    let relay = OutboxRelay { shard: stage.shard.clone(), internal: stage.internal(), transport: Arc::new(Nowhere) };
-    stage.seams.spawner.spawn(relay.run(stage.group.clone()));
+    stage.run_background(Arc::new(Nowhere));
     stage
 }
 
@@ -235,9 +234,7 @@ async fn timers_take_no_key_once_the_cluster_version_allows_it() {
         let registry = Registry::new().add(Seat).unwrap();
         let stage = Stage::leading_with(Options { executor, registry, ..Options::default() }).await;
         hold(&stage, "a", r#"{"seconds":1}"#).await;
-        let relay =
-            OutboxRelay { shard: stage.shard.clone(), internal: stage.internal(), transport: Arc::new(Nowhere) };
-        stage.seams.spawner.spawn(relay.run(stage.group.clone()));
+        stage.run_background(Arc::new(Nowhere));
         stage.seams.spawner.sleep(Duration::from_secs(2)).await;
         let held = stage.take();
         assert_eq!(held.batch.bytes()[0], layout, "release 0.1.0 reads layouts up to 4");

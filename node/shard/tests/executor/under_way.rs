@@ -8,7 +8,6 @@ use berth_node_entity::testing::World;
 use berth_node_entity::{Allow, Call, CallResult, Context, Decision, Entity, Message, Registry, Who};
 use berth_node_shard::executor;
 use berth_node_shard::messaging::agenda::{Envelope, Rows};
-use berth_node_shard::messaging::relay::OutboxRelay;
 use berth_shared::cluster_version::{ClusterVersion, Committed};
 use berth_shared::key::EntityKey;
 use berth_shared::problem::Code;
@@ -149,8 +148,7 @@ async fn clinic() -> Stage {
 }
 
 pub(crate) fn start_relay(stage: &Stage) {
-    let relay = OutboxRelay { shard: stage.shard.clone(), internal: stage.internal(), transport: Arc::new(Nowhere) };
-    stage.seams.spawner.spawn(relay.run(stage.group.clone()));
+    stage.run_background(Arc::new(Nowhere));
 }
 
 /// Delivers the messages of one decision, which was made long ago.

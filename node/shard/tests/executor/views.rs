@@ -7,7 +7,6 @@ use berth_node_entity::script::{
     Activity, Code, Deployment, Engine, Failure, Function, Host, Invocation, Modules, Options as EngineOptions, Pace,
     Ran,
 };
-use berth_node_shard::messaging::relay::OutboxRelay;
 use berth_node_shard::reads::query::{Error, Plan, Query};
 use berth_shared::ids::ShardId;
 use berth_shared::key::EntityKey;
@@ -168,8 +167,7 @@ async fn a_view_taken_during_a_migration_answers_no_query() {
     let early = view_of_boxes(&stage).await;
     assert_eq!(stage.shard.migrations().len(), 1);
 
-    let relay = OutboxRelay { shard: stage.shard.clone(), internal: stage.internal(), transport: Arc::new(Nowhere) };
-    stage.seams.spawner.spawn(relay.run(stage.group.clone()));
+    stage.run_background(Arc::new(Nowhere));
     pass(&stage, SECOND / 4).await;
     assert_eq!(stage.shard.migrations(), []);
 

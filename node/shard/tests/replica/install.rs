@@ -9,6 +9,8 @@ use std::time::Duration;
 
 use berth_node_entity::Registry;
 use berth_node_shard::Shard;
+use berth_node_shard::maintenance::driver::{Driver, Name};
+use berth_node_shard::maintenance::jobs::Refolding;
 use berth_node_shard::state::machine::Verdict;
 use berth_node_shard::state::residency::Residency;
 use berth_node_storage::disk::{Faults, SimulatedDisk};
@@ -496,7 +498,8 @@ async fn states_of_another_version_are_folded_anew_where_they_arrive() {
     assert_eq!(receiver.outdated_kinds().into_iter().collect::<Vec<_>>(), ["stock"]);
     let stored_version = || to.entity(SHARD, &tea).unwrap().unwrap().snapshot.unwrap().state_version;
     assert_eq!(stored_version(), 0);
-    receiver.renew_states("stock", None).await.unwrap();
+    let job = Refolding::new(receiver.clone(), "stock", None);
+    Driver::standalone().pass(&receiver, Name::Refolding, "stock", job).finish().await;
     assert!(receiver.outdated_kinds().is_empty());
     assert_eq!(stored_version(), 1);
     let state = receiver.state_at(&tea, 300).await.unwrap().unwrap();

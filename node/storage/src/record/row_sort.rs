@@ -124,7 +124,7 @@ pub enum Splitting {
 pub enum Erasing {
     /// The row has no data of an entity, except perhaps its id.
     Unaffected,
-    /// The row is a message, which the relay drops if it is for the entity or a descendant.
+    /// The row is a message, which a job drops if it is for the entity or a descendant.
     Dropped,
     /// The row is a message or a call, and the task that sends it decides when it goes.
     LeftToSender,

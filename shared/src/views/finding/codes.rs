@@ -163,6 +163,8 @@ codes! {
     ValuesUnread: "values-unread", Warning, "refolded-states.md";
     /// An index counts entities as unreadable, because an array is too large or a value has the wrong type.
     RowsOmitted: "rows-omitted", Warning, "deploy-kinds.md#an-index-omits-entities";
+    /// A background job has waited for a minute.
+    JobStalled: "job-stalled", Warning, "monitoring.md#background-jobs";
     /// Receivers cannot handle some messages.
     MessagesParked: "messages-parked", Warning, "parked-messages.md";
     /// Within the last hour, a message was dropped because it exceeded a limit.

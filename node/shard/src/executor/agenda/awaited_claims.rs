@@ -1,4 +1,4 @@
-//! Passes the outcomes of claims from the executor to the relay, which waits for them while it claims stored values.
+//! Passes the outcomes of claims from the executor to a job, which waits for them while it claims stored values.
 
 use std::collections::BTreeMap;
 
@@ -26,7 +26,7 @@ impl AwaitedClaims {
         if let Notice::Outcome { value, is_granted, .. } = notice
             && let Some(sender) = self.0.lock().remove(&(key.clone(), value))
         {
-            // The relay may have stopped waiting.
+            // The job may have stopped waiting.
             let _ = sender.send(is_granted);
         }
     }

@@ -102,7 +102,7 @@ impl Executor {
         }
         let is_skipped = planted::is(Bug::ErasureKeepsClaims) && matches!(command.action, Action::Erase);
         if let Some(fields) = registry.unique_fields(command.key.kind()).filter(|_| !is_skipped) {
-            // A migration may move values into a unique field. The relay claims them afterwards.
+            // A migration may move values into a unique field. A job claims them afterwards.
             let is_migration = matches!(command.action, Action::Migrate(_));
             let is_granted = |value| is_migration || command.notice().is_some_and(|notice| notice.grants(value));
             let (messages, wanted) = fields.messages(transition, is_granted)?;

@@ -267,7 +267,7 @@ impl Executor {
         if error.is_passing() { self.failed(command, error) } else { Undecided::Unmigrated(UNMIGRATED) }
     }
 
-    /// Has the relay build the family's rows of this kind before any others.
+    /// Has a job build the family's rows of this kind before any others.
     fn want_rows(&self, family: FamilyRows) -> Undecided {
         self.shard.want_family(family);
         Undecided::Delayed(BUILDING)

@@ -62,10 +62,10 @@ enum Step {
 
 /// The entities of one step.
 #[derive(Default)]
-pub(super) struct Page {
-    pub(super) keys: Vec<EntityKey>,
+pub(in crate::maintenance) struct Page {
+    pub(in crate::maintenance) keys: Vec<EntityKey>,
     /// The next step continues after this id; `None` at the end.
-    pub(super) more_after: Option<String>,
+    pub(in crate::maintenance) more_after: Option<String>,
 }
 
 /// An entity's index rows, as a step has computed them.
@@ -165,7 +165,12 @@ impl Shard {
         self.list_span(Span { kind: kind.to_owned(), prefix: String::new() }, after, limit).await
     }
 
-    pub(super) async fn list_span(&self, span: Span, after: String, limit: usize) -> Result<Page, store::Error> {
+    pub(in crate::maintenance) async fn list_span(
+        &self,
+        span: Span,
+        after: String,
+        limit: usize,
+    ) -> Result<Page, store::Error> {
         let (store, id, kind) = (self.store.clone(), self.id, span.kind.clone());
         let listed = self.blocking(move || store.list_all(&span, &[(id, after)], limit)).await?;
         let listed = listed.into_iter().next().unwrap_or_default();
@@ -225,7 +230,7 @@ impl Shard {
     }
 
     /// Writes the index rows of entities of one kind, together with the progress that `advance` records.
-    pub(super) async fn backfill_indexes(
+    pub(in crate::maintenance) async fn backfill_indexes(
         &self,
         generation: Generation,
         declared: Arc<Indexes>,

@@ -4,4 +4,3 @@ mod backfill;
 pub(crate) mod family;
 mod omitted;
 mod removal;
-mod renewal;

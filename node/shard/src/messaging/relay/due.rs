@@ -36,7 +36,7 @@ impl OutboxRelay {
     pub(super) async fn count_postponed(&self) {
         let mut lane = Rows::due();
         loop {
-            let page = self.rows(lane.clone(), COUNTED_ROWS_MAX).await;
+            let page = self.shard.agenda_page(lane.clone(), COUNTED_ROWS_MAX).await;
             self.shard.machine().agenda.count_due_page(&page);
             let Some((last, _)) = page.last() else { return };
             lane.after = last.to_vec();

@@ -1,47 +1,33 @@
-//! The outbox relay works off a shard's agenda while this node owns the shard. It delivers messages, runs what is due, retries
-//! parked messages, drops those to erased entities, sweeps the descendants of deleted ones, undoes deletions, sets timers anew after a
-//! release, migrates entities after a deployment, claims their unique values, and builds the index rows for which requests wait.
+//! The outbox relay works off a shard's agenda while this node owns the shard. It delivers messages, runs what is due, and
+//! retries parked messages.
 
 mod bugs;
-mod claiming;
 mod delivering;
-mod deploying;
 mod due;
-mod erasing;
-mod indexing;
 mod outbox;
 mod receivers;
-mod recounting;
-mod renewing;
 mod retrying;
-mod starting;
-mod sweeping;
-mod undeleting;
 
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_node_storage::record::{AgendaChange, Delivery, MessageNumber};
+use berth_node_storage::record::{Delivery, MessageNumber};
 use berth_shared::ids::{ShardId, Term};
 use berth_shared::part::Part;
 use berth_shared::seam::Seams;
-use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 
 use crate::Shard;
 use crate::executor::agenda::mailbox::InternalMailbox;
 use crate::group::Group;
-use crate::state::agenda::{Agenda, Rows};
 
 /// Limit on the timers and stored messages that each task runs at once.
 const CALLS_MAX: usize = 64;
 /// The shortest and the longest pause after a failure.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
-/// Pause after a record that was not applied, and while the disks are full.
-const COMMIT_PAUSE: Duration = Duration::from_secs(1);
 
 /// How far a shard has come with the messages of another one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -99,13 +85,8 @@ impl OutboxRelay {
                     self.relay_all(part),
                     self.call_all(),
                     self.retry_all(),
-                    self.erase_all(),
-                    self.sweep_all(),
-                    self.undelete_all(),
-                    self.count_postponed(),
-                    self.adopt_deployments(),
-                    self.follow_deployments(part),
-                    self.renew_timers()
+                    self.retry_after_deployments(),
+                    self.count_postponed()
                 )
             };
             tokio::select! {
@@ -119,43 +100,5 @@ impl OutboxRelay {
 
     fn seams(&self) -> &Seams {
         &self.internal.seams
-    }
-
-    /// Waits until the agenda meets a condition.
-    async fn until(&self, is_met: impl Fn(&Agenda) -> bool) {
-        loop {
-            // Registered before the look, so that no change falls in between.
-            let changed = self.shard.state.agenda_changed.notified();
-            if is_met(&self.shard.machine().agenda) {
-                return;
-            }
-            changed.await;
-        }
-    }
-
-    /// Commits rows of the agenda, however long that takes.
-    async fn commit_rows(&self, rows: Vec<AgendaChange>) {
-        loop {
-            if !self.shard.lacks_room()
-                && let Some(done) = self.internal.change(rows.clone(), 0)
-                && done.await == Ok(true)
-            {
-                return;
-            }
-            self.seams().spawner.sleep(COMMIT_PAUSE).await;
-        }
-    }
-
-    /// Reads rows of the agenda, however long that takes.
-    async fn rows(&self, rows: Rows, limit: usize) -> Vec<(Bytes, Bytes)> {
-        loop {
-            match self.shard.agenda(rows.clone(), limit).await {
-                Ok(rows) => return rows,
-                Err(error) => {
-                    tracing::warn!(shard = %self.shard.id(), %error, "cannot read the agenda of a shard; it is tried again");
-                    self.seams().spawner.sleep(PAUSE_MAX).await;
-                }
-            }
-        }
     }
 }

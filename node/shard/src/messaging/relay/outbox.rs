@@ -48,7 +48,7 @@ impl<'a> Outbox<'a> {
     pub(super) async fn open(relay: &'a OutboxRelay, from: Part) -> Self {
         let (mut lanes, mut next) = (BTreeSet::new(), Some(0));
         while let Some(first) = next {
-            let rows = relay.rows(Rows::sent_from(PartId(first)), 1).await;
+            let rows = relay.shard.agenda_page(Rows::sent_from(PartId(first)), 1).await;
             let Some((lane, _)) = rows.first().and_then(|(key, _)| read_sent(key)) else { break };
             lanes.insert(lane);
             next = lane.0.checked_add(1);
@@ -75,7 +75,7 @@ impl<'a> Outbox<'a> {
             let (lanes, applied) = self.lanes_for(to);
             let (mut messages, mut through, mut has_rows) = (Vec::new(), through.min(applied), false);
             for lane in lanes {
-                let rows = self.relay.rows(Rows::sent_to(lane.id(), after), MESSAGES_MAX).await;
+                let rows = self.relay.shard.agenda_page(Rows::sent_to(lane.id(), after), MESSAGES_MAX).await;
                 let read = |(key, row): (Bytes, Bytes)| Some(Message { number: read_sent(&key)?.1, key, row });
                 let rows: Vec<Message> = rows.into_iter().filter_map(read).collect();
                 // The lane may go on with lower numbers than those of the other lanes.

@@ -18,10 +18,10 @@ impl OutboxRelay {
             if self.shard.machine().agenda.parked() == 0 {
                 pause = pause.min(RETRY_PAUSE_MIN);
             }
-            self.until(|agenda| agenda.parked() > 0).await;
+            self.shard.until_agenda(|agenda| agenda.parked() > 0).await;
             let parked = self.shard.machine().agenda.parked();
             // When an operator drops one, those behind it follow at once.
-            let news = self.until(|agenda| agenda.parked() < parked || agenda.has_delayed_message);
+            let news = self.shard.until_agenda(|agenda| agenda.parked() < parked || agenda.has_delayed_message);
             self.seams().spawner.timeout(pause, news).await;
             let is_delayed = std::mem::take(&mut self.shard.machine().agenda.has_delayed_message);
             if is_delayed {
@@ -32,11 +32,25 @@ impl OutboxRelay {
         }
     }
 
+    /// Retries at once after each deployment. Never returns.
+    pub(super) async fn retry_after_deployments(&self) {
+        let mut is_new = false;
+        loop {
+            let known = self.shard.deployment_id();
+            tokio::select! {
+                biased;
+                () = self.shard.until_agenda(|_| self.shard.deployment_id() != known) => {}
+                _ = self.retry_each(), if is_new => {}
+            }
+            is_new = self.shard.deployment_id() != known;
+        }
+    }
+
     /// Tries the parked messages once, and returns whether any was handled. The executor keeps their order.
-    pub(super) async fn retry_each(&self) -> bool {
+    async fn retry_each(&self) -> bool {
         let (mut after, mut has_moved) = (Vec::new(), false);
         loop {
-            let rows = self.rows(Rows::parked(&after), CALLS_MAX).await;
+            let rows = self.shard.agenda_page(Rows::parked(&after), CALLS_MAX).await;
             let Some((last, _)) = rows.last() else { return has_moved };
             after = last.to_vec();
             let calls: Vec<_> = rows.iter().filter_map(|(key, row)| self.internal.again(key, row)).collect();

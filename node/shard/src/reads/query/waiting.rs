@@ -1,5 +1,5 @@
 //! Lets a query of one family go ahead while the rest of its shard is still migrated or indexed. The query only asks for
-//! the family's turn, and the owner's relay does the work.
+//! the family's turn, and a job of the owner does the work.
 
 use std::time::Duration;
 

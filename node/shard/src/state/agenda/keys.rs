@@ -109,7 +109,7 @@ pub fn number_of(key: &[u8]) -> Option<MessageNumber> {
     Some(MessageNumber(u128::from_be_bytes(*key.last_chunk()?)))
 }
 
-/// Row that has the relay drop the messages of an erased entity.
+/// Row that has a job drop the messages of an erased entity.
 pub fn erasure(time_micros: u64, entity: &EntityKey) -> AgendaChange {
     let key = [RowSort::Erasure.prefix(), &time_micros.to_be_bytes(), entity.as_str().as_bytes(), &[0]].concat();
     AgendaChange { key: key.into(), row: Some(Bytes::new()) }

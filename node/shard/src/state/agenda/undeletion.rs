@@ -1,4 +1,4 @@
-//! The row that has the relay undo a deletion. It is removed once the entity has returned, or cannot. Such rows are stored from
+//! The row that has a job undo a deletion. It is removed once the entity has returned, or cannot. Such rows are stored from
 //! cluster version 21 on, in the lane of [sweeps](super::Sweep). Numbers are big-endian.
 //!
 //! | key | row |

@@ -54,7 +54,7 @@ impl FamilyRows {
 }
 
 impl Shard {
-    /// Has the relay migrate and index these entities before any others.
+    /// Has a job migrate and index these entities before any others.
     pub(crate) fn want_family(&self, family: FamilyRows) {
         if self.state.wanted_families.lock().add(family) {
             self.state.agenda_changed.notify_waiters();

@@ -1,4 +1,4 @@
-//! Reduces the segments that a shard has inherited in a split to its own keys. Pure; [`crate::maintenance::recounting`] reads them.
+//! Reduces the segments that a shard has inherited in a split to its own keys. Pure; [`crate::maintenance::jobs::Recounting`] reads them.
 //!
 //! Each replica does that by itself. It changes no verdict: the new filter has every key of the segment that the shard holds.
 
@@ -41,6 +41,17 @@ impl Segments {
     /// Notes that a split has taken keys of the open segments away. The closed ones tell that by their headers.
     pub(crate) fn disown(&mut self) {
         self.open.iter_mut().flatten().for_each(|open| open.is_own = false);
+    }
+
+    pub(crate) fn needs_recount(&self) -> bool {
+        self.split_count.is_some_and(|own| {
+            self.open.iter().flatten().any(|open| !open.is_own)
+                || self
+                    .closed
+                    .iter()
+                    .flat_map(super::Closed::headers)
+                    .any(|header| header.closes_micros != u64::from(own))
+        })
     }
 
     /// Begins to recount the inherited segment that expires last, if there is one. It takes no more keys from now on.

@@ -1,4 +1,4 @@
-//! Answers an operator who wants to undo a deletion. It checks the request, and commits a row for the relay, which does the work. So
+//! Answers an operator who wants to undo a deletion. It checks the request, and commits a row for a job, which does the work. So
 //! an undeletion goes on whatever becomes of the request or of the owner.
 
 pub(crate) mod descendants;

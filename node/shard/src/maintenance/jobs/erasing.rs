@@ -4,46 +4,64 @@
 //! Messages that an erased entity has sent stay. They were committed, and their receivers may count on them.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use berth_node_storage::record::{AgendaChange, Erasing, RowSort};
+use berth_node_storage::store::Purpose;
 use berth_shared::key::EntityKey;
 use hashbrown::HashMap;
 
-use super::OutboxRelay;
+use super::Owner;
+use crate::maintenance::driver::{AgreedClock, Job, Name, Next, Pace, Room, Wait};
 use crate::messaging::dropping::drop_messages;
 use crate::state::agenda::{Envelope, Erasure, Rows, entity_of, number_of, read_erasure};
 
 /// Erasures that are worked off together.
 const ERASURES_MAX: usize = 256;
-/// Pause after an attempt that failed.
-const PAUSE: Duration = Duration::from_secs(1);
 
-impl OutboxRelay {
-    pub(super) async fn erase_all(&self) {
-        loop {
-            self.shard.machine().agenda.has_new_erasure = false;
-            let rows = self.rows(Rows::erased(), ERASURES_MAX).await;
-            if rows.is_empty() {
-                self.until(|agenda| agenda.has_new_erasure).await;
-                continue;
-            }
-            let erased: HashMap<_, _> = rows.iter().filter_map(|(key, _)| read_erasure(key)).collect();
-            let are_dropped = self.drop_all_erased(&erased).await;
-            let settled = rows.into_iter().map(|(key, _)| AgendaChange { key, row: None }).collect();
-            if are_dropped
-                && let Some(done) = self.internal.change(settled, 0)
-                && done.await == Ok(true)
-            {
-                continue;
-            }
-            self.seams().spawner.sleep(PAUSE).await;
+/// Never returns.
+pub(super) async fn run(owner: &Owner) {
+    loop {
+        owner.shard.machine().agenda.has_new_erasure = false;
+        if owner.shard.agenda_page(Rows::erased(), 1).await.is_empty() {
+            owner.shard.until_agenda(|agenda| agenda.has_new_erasure).await;
+        } else {
+            owner.pass(Name::Erasing, "", Erasures { owner: owner.clone() }).finish().await;
         }
     }
+}
 
+/// Works off the first rows of erasures, and removes them.
+struct Erasures {
+    owner: Owner,
+}
+
+impl Job for Erasures {
+    type Cursor = ();
+
+    fn room(&self) -> Room {
+        Room::Log(Purpose::Removal)
+    }
+
+    fn pace(&self) -> Pace {
+        Pace::Brisk
+    }
+
+    async fn step(&mut self, (): (), _: &AgreedClock) -> Result<Next<()>, Wait> {
+        let rows = self.owner.shard.agenda(Rows::erased(), ERASURES_MAX).await?;
+        let erased: HashMap<_, _> = rows.iter().filter_map(|(key, _)| read_erasure(key)).collect();
+        if !self.drop_all_erased(&erased).await {
+            return Err(Wait::Commit);
+        }
+
+        let settled = rows.into_iter().map(|(key, _)| AgendaChange { key, row: None }).collect();
+        self.owner.change(settled).await.map(|()| Next::End)
+    }
+}
+
+impl Erasures {
     /// Drops the messages that the erasures of these entities at these times cover. False if one may be left.
     async fn drop_all_erased(&self, erased: &HashMap<EntityKey, u64>) -> bool {
-        let has_postponed = erased.keys().any(|entity| self.shard.machine().agenda.may_have_postponed(entity));
+        let has_postponed = erased.keys().any(|entity| self.owner.shard.machine().agenda.may_have_postponed(entity));
         let mut sorts = RowSort::ALL.to_vec();
         sorts.retain(|sort| sort.erasing() == Erasing::Dropped && (has_postponed || *sort != RowSort::Postponed));
         // In this order, because a message may join a backlog meanwhile, and then be parked.
@@ -62,8 +80,8 @@ impl OutboxRelay {
         // A postponed message cannot have waited behind the erasing one.
         let needs_causes = sort != RowSort::Postponed;
         let is_empty = match sort {
-            RowSort::Parked => self.shard.machine().agenda.parked() == 0,
-            RowSort::Backlogged => self.shard.machine().agenda.backlogs.messages() == 0,
+            RowSort::Parked => self.owner.shard.machine().agenda.parked() == 0,
+            RowSort::Backlogged => self.owner.shard.machine().agenda.backlogs.messages() == 0,
             _ => false,
         };
         if is_empty {
@@ -75,10 +93,10 @@ impl OutboxRelay {
         let mut erasures: BTreeMap<_, _> = erased.iter().map(erasure).collect();
         if needs_causes {
             for erasure in erasures.values_mut() {
-                match self.shard.last_erasure(&erasure.entity).await {
+                match self.owner.shard.last_erasure(&erasure.entity).await {
                     Ok(stored) => erasure.cause = stored.map(|stored| stored.cause).unwrap_or_default(),
                     Err(error) => {
-                        tracing::warn!(shard = %self.shard.id(), %error, "cannot read an erasure; it is tried again");
+                        tracing::warn!(shard = %self.owner.shard.id(), %error, "cannot read an erasure; it is tried again");
                         return false;
                     }
                 }
@@ -90,8 +108,10 @@ impl OutboxRelay {
             let (envelope, number) = (Envelope::read(row)?, number_of(key)?);
             Some(covering.any(|erasure| erasure.drops(&envelope, number)))
         };
-        drop_messages(&self.shard, &self.internal, Rows::under(sort), |key, row| is_dropped(key, row) == Some(true))
-            .await
-            .is_complete
+        drop_messages(&self.owner.shard, &self.owner.internal, Rows::under(sort), |key, row| {
+            is_dropped(key, row) == Some(true)
+        })
+        .await
+        .is_complete
     }
 }

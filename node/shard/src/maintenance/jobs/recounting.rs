@@ -1,19 +1,46 @@
 //! Rebuilds the counts and filters of the idempotency keys that a shard has inherited in a split, one segment at a time. Until then
 //! they include the keys of the other half, in limits, metrics and memory.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 
 use berth_node_storage::store::{self, Changes, Purpose, RowBounds, Scan, Store, Table, keys};
 use berth_shared::ids::ShardId;
 
 use crate::Shard;
+use crate::maintenance::driver::{AgreedClock, Job, Next, Pace, Room, Wait};
 use crate::state::segments::Recount;
 
 /// Limit on the keys of one read, and on their bytes.
 const PAGE_KEYS_MAX: usize = 4096;
 const PAGE_BYTES_MAX: usize = 512 * 1024;
 
+#[derive(Debug)]
+pub struct Recounting(pub Arc<Shard>);
+
+impl Job for Recounting {
+    type Cursor = ();
+
+    fn room(&self) -> Room {
+        Room::Store(Purpose::Removal)
+    }
+
+    fn pace(&self) -> Pace {
+        Pace::Gentle
+    }
+
+    async fn step(&mut self, (): (), _: &AgreedClock) -> Result<Next<()>, Wait> {
+        Ok(if self.0.recount_keys().await? { Next::At(()) } else { Next::End })
+    }
+}
+
 impl Shard {
+    /// True if [`Self::recount_keys`] has something to do.
+    pub fn needs_recount(&self) -> bool {
+        self.machine().window.segments.needs_recount()
+    }
+
     /// Recounts one inherited segment. Returns false if none is left.
     pub async fn recount_keys(&self) -> Result<bool, store::Error> {
         let (recount, generation) = {
@@ -45,7 +72,6 @@ impl Shard {
 
 /// Adds the segment's keys that the shard holds. Blocks.
 fn read(store: &Store, shard: ShardId, mut recount: Recount) -> Result<Recount, store::Error> {
-    store.check_room(Purpose::Removal)?;
     let (prefix, mut after) = (recount.header.id.prefix(), Bytes::new());
     loop {
         let scan =

@@ -4,6 +4,7 @@
 //! For a kind in the feed, it also removes the events' feed rows and raises the kind's horizon, and it spares events that are younger
 //! than `feed.keep`. It waits until the kind's feed is complete, because the backfill reads histories without a lock.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -14,6 +15,7 @@ use berth_node_storage::store::{self, Purpose, Span, StoredEvent};
 use berth_shared::ids::Version;
 use berth_shared::key::EntityKey;
 
+use crate::maintenance::driver::{AgreedClock, Job, Next, Pace, Room, Wait};
 use crate::state::derived::history::Commands;
 use crate::state::machine::Machine;
 use crate::{Shard, state::summary};
@@ -22,6 +24,40 @@ use crate::{Shard, state::summary};
 const AT_ONCE: usize = 64;
 /// Fewer events than this are not worth a write.
 const EVENTS_MIN: u64 = 16;
+
+#[derive(Debug)]
+pub struct Trimming {
+    pub shard: Arc<Shard>,
+    pub kind: &'static str,
+}
+
+impl Trimming {
+    /// `None` if the kind keeps its events for ever.
+    pub fn retention(&self) -> Option<Retention> {
+        let retention = self.shard.state.program.newest().registry.get(self.kind)?.retention();
+        (retention != Retention::Forever).then_some(retention)
+    }
+}
+
+impl Job for Trimming {
+    type Cursor = String;
+
+    fn room(&self) -> Room {
+        Room::Store(Purpose::Removal)
+    }
+
+    fn pace(&self) -> Pace {
+        Pace::Gentle
+    }
+
+    async fn step(&mut self, after: String, clock: &AgreedClock) -> Result<Next<String>, Wait> {
+        // Looked up for each step, because a deployment may have lengthened it.
+        let Some(retention) = self.retention() else { return Ok(Next::End) };
+        // Once this succeeds, the shard's own clock shows the agreed time.
+        clock.now_micros()?;
+        Ok(self.shard.trim_histories(self.kind, retention, after).await?.into())
+    }
+}
 
 impl Shard {
     /// Trims the histories of some entities of `kind`, those after the id `after`. Returns the id after which to continue; `None`

@@ -1,0 +1,209 @@
+//! Finds the deleted entities that an owner may forget, drops the messages that were meant for them, and proposes the records. It keeps
+//! no progress: an entity that is left out is found again by the next pass.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use berth_node_storage::store::{self, Purpose, Span, Store};
+use berth_shared::cluster_version::ClusterVersion;
+use berth_shared::ids::ShardId;
+use berth_shared::key::{EntityKey, is_ancestor_kind};
+use berth_shared::planted::{self, Bug};
+
+use crate::maintenance::driver::{AgreedClock, Job, Next, Pace, Room, Wait};
+use crate::messaging::dropping::drop_messages;
+use crate::state::agenda::{Envelope, Floor, Rows, calls_of, entity_of, number_of};
+use crate::table::Replica;
+
+/// Heads per read of the store.
+const PAGE_ENTITIES: usize = 1024;
+/// The search pauses once it has found this many. All timers may have to be read for them, so it should not be small.
+const FOUND_ENTITIES_MAX: usize = 16 * 1024;
+/// Entities per record. The shard decides nothing while such a record is under way.
+const RECORD_ENTITIES_MAX: usize = 256;
+
+/// Deleted entities, each with the version and the time of its tombstone.
+type Tombstones = BTreeMap<EntityKey, Floor>;
+
+/// The age that a kind's tombstones must have.
+#[derive(Clone, Copy, Debug)]
+pub struct Age {
+    /// By the kind and the settings.
+    pub declared: Duration,
+    /// The age at which the archive has surely seen a tombstone; `None` while that is unknown.
+    pub archived: Option<Duration>,
+}
+
+pub struct Forgetting {
+    replica: Arc<Replica>,
+    kind: &'static str,
+    age: Box<dyn Fn() -> Option<Age> + Send + Sync>,
+    /// Their messages are still to be dropped.
+    found: Tombstones,
+    /// The time at which the search for those began.
+    listed_micros: u64,
+    /// Only their records are still to be written.
+    ready: Vec<(EntityKey, Floor)>,
+    /// The time before which this pass has searched, once it has seen all entities.
+    searched_micros: Option<u64>,
+}
+
+impl Job for Forgetting {
+    type Cursor = String;
+
+    /// The entities that were found must not wait, because messages and calls for them could be added meanwhile.
+    fn room(&self) -> Room {
+        if self.found.is_empty() && self.ready.is_empty() { Room::Log(Purpose::Removal) } else { Room::Unchecked }
+    }
+
+    fn pace(&self) -> Pace {
+        Pace::Gentle
+    }
+
+    async fn step(&mut self, after: String, clock: &AgreedClock) -> Result<Next<String>, Wait> {
+        // After a failure, these entities are left to the next search.
+        let (found, mut ready) = (std::mem::take(&mut self.found), std::mem::take(&mut self.ready));
+        let Replica { group, internal, .. } = &*self.replica;
+        let may_forget = group.term().is_some() && internal.version.allows(ClusterVersion::FORGETTING);
+        let Some(age) = (self.age)().filter(|_| may_forget) else { return Ok(Next::End) };
+        let (now_micros, archived) = (clock.now_micros()?, age.archived.ok_or(Wait::Archive)?);
+        let before_micros = now_micros.saturating_sub(age.declared.max(archived).as_micros() as u64);
+
+        if !ready.is_empty() {
+            let later = ready.split_off(ready.len().min(RECORD_ENTITIES_MAX));
+            if !internal.forget(ready).await {
+                self.searched_micros = None;
+                return Ok(Next::Again(Wait::Commit));
+            }
+            self.ready = later;
+            return Ok(Next::At(after));
+        }
+
+        match self.searched_micros {
+            // Another pass would find nothing new until the archive advances.
+            Some(searched) if archived > age.declared && before_micros <= searched => Err(Wait::Archive),
+            Some(_) => Ok(Next::End),
+            None => {
+                if found.is_empty() {
+                    self.listed_micros = now_micros;
+                }
+                let next = self.search(found, after, before_micros).await?;
+                let is_done = self.searched_micros.is_some() && self.ready.is_empty() && archived <= age.declared;
+                Ok(if is_done { Next::End } else { next })
+            }
+        }
+    }
+}
+
+impl Forgetting {
+    /// `age` is asked for each step, because a deployment may lengthen it. It returns `None` if tombstones stay for ever.
+    pub fn new(replica: Arc<Replica>, kind: &'static str, age: Box<dyn Fn() -> Option<Age> + Send + Sync>) -> Self {
+        Self {
+            replica,
+            kind,
+            age,
+            found: Tombstones::new(),
+            listed_micros: 0,
+            ready: Vec::new(),
+            searched_micros: None,
+        }
+    }
+
+    /// Adds the old tombstones of one page to those found so far, and makes them ready if there are enough or no more.
+    async fn search(
+        &mut self,
+        mut tombstones: Tombstones,
+        after: String,
+        before_micros: u64,
+    ) -> Result<Next<String>, Wait> {
+        let (replica, shard) = (&*self.replica, &self.replica.shard);
+        let (store, id, span) =
+            (shard.store.clone(), shard.id, Span { kind: self.kind.to_owned(), prefix: String::new() });
+        let (found, more_after) = shard.blocking(move || list(&store, id, &span, after, before_micros)).await?;
+        tombstones.extend(found);
+        if tombstones.len() < FOUND_ENTITIES_MAX && more_after.is_some() {
+            self.found = tombstones;
+            return Ok(more_after.into());
+        }
+
+        // An entity stays until its calls have ended, because their rows say that their results must be dropped.
+        tombstones.retain(|key, _| {
+            let machine = shard.machine();
+            machine.agenda.calls.under(&calls_of(key)).count() == 0 && !machine.agenda.has_parked_result(key)
+        });
+        if !drop_messages_to(replica, &tombstones, self.listed_micros).await {
+            return Ok(Next::Again(Wait::Commit));
+        }
+
+        self.ready = Vec::from_iter(tombstones);
+        self.searched_micros = more_after.is_none().then_some(before_micros);
+        Ok(Next::At(more_after.unwrap_or_default()))
+    }
+}
+
+impl fmt::Debug for Forgetting {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Forgetting").field("kind", &self.kind).finish_non_exhaustive()
+    }
+}
+
+/// The old tombstones in one page of ids, and the id after which the next page begins. Blocks.
+fn list(
+    store: &Store,
+    shard: ShardId,
+    span: &Span,
+    after: String,
+    before_micros: u64,
+) -> Result<(Tombstones, Option<String>), store::Error> {
+    let page = store.list_all(span, &[(shard, after)], PAGE_ENTITIES)?.pop().unwrap_or_default();
+    let keys: Vec<_> = page.entities.iter().filter_map(|(id, _)| EntityKey::new(&span.kind, id).ok()).collect();
+    let heads = store.entity_heads(shard, &keys)?;
+
+    // The kind may have had children under an earlier release.
+    let mut child_kinds = store.shard_view(shard)?.kinds()?;
+    child_kinds.retain(|kind| is_ancestor_kind(&span.kind, kind));
+
+    let mut found = Tombstones::new();
+    'entities: for (key, head) in keys.into_iter().zip(heads) {
+        let Some(head) = head.filter(|head| head.deleted || planted::is(Bug::ForgetLiveEntity)) else { continue };
+        if head.last_event_time_micros >= before_micros {
+            continue;
+        }
+        for kind in &child_kinds {
+            let below = Span { kind: kind.clone(), prefix: format!("{}/", key.id()) };
+            if store.list_all(&below, &[(shard, String::new())], 1)?.iter().any(|page| !page.entities.is_empty()) {
+                continue 'entities;
+            }
+        }
+        found.insert(key, Floor { version: head.version, time_micros: head.last_event_time_micros });
+    }
+    Ok((found, page.more_after))
+}
+
+/// Drops the stored messages that were meant for these entities, so that none reaches the next entity with that id.
+/// Those are the ones from before the deletion, and later ones that need an existing receiver. Returns false if one may be left.
+///
+/// An entity may have returned since `listed_micros`, so messages from after that time stay.
+async fn drop_messages_to(replica: &Replica, tombstones: &Tombstones, listed_micros: u64) -> bool {
+    let Replica { shard, internal, .. } = replica;
+    let is_dropped = |key: &[u8], row: &[u8]| {
+        let tombstone = entity_of(key).and_then(|receiver| tombstones.get(&receiver));
+        let Some((tombstone, number)) = tombstone.zip(number_of(key)) else { return false };
+        let needs_receiver = || Envelope::read(row).is_some_and(|envelope| envelope.if_exists);
+        number.time_micros() <= tombstone.time_micros || (number.time_micros() <= listed_micros && needs_receiver())
+    };
+
+    // In this order, because a due message may be parked meanwhile.
+    let has_postponed = tombstones.keys().any(|key| shard.machine().agenda.may_have_postponed(key));
+    if has_postponed && !drop_messages(shard, internal, Rows::due(), &is_dropped).await.is_complete {
+        return false;
+    }
+    let has_backlog = tombstones.keys().any(|key| shard.machine().agenda.backlogs.of(key.as_str()).next().is_some());
+    if has_backlog && !drop_messages(shard, internal, Rows::backlogged(), &is_dropped).await.is_complete {
+        return false;
+    }
+    let has_parked = !tombstones.is_empty() && shard.machine().agenda.parked() > 0;
+    !has_parked || drop_messages(shard, internal, Rows::parked(&[]), &is_dropped).await.is_complete
+}
