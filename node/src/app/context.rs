@@ -384,5 +384,6 @@ fn executor_config(
         version: versions.committed.clone(),
         clock_trust: clock.trust.clone(),
         chains: Arc::default(),
+        worker_shares: Arc::default(),
     }
 }

@@ -21,6 +21,8 @@ use crate::shard::reports;
 
 /// Slow scripts must leave a worker to the others.
 const WORKERS_MIN: usize = 2;
+/// Enough to divide the turns of scripts, also while other shards of the node are busy.
+const WORKERS_SIMULATED: usize = 5;
 /// A runtime at its limit, and the rest of its process.
 const WORKER_BYTES: u64 = 96 << 20;
 /// Workers may take this part of the node's memory.
@@ -77,7 +79,7 @@ fn host(config: &ScriptsConfig, registry: &Registry) -> Result<Option<Arc<Host>>
     }
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     // A simulation must not depend on the machine that runs it.
-    let workers = if simulation::current().is_some() { WORKERS_MIN } else { workers(cores, memory::available()) };
+    let workers = if simulation::current().is_some() { WORKERS_SIMULATED } else { workers(cores, memory::available()) };
     let options = Options {
         time_max: config.time_max.0,
         workers,

@@ -139,7 +139,7 @@ impl Executor {
     /// is thrown away would also void those that a job has computed on top of it.
     fn awaits_quota(&self, command: &Command, loaded: &Loaded) -> bool {
         command.client.as_ref().is_some_and(|client| client.asks_first)
-            && !self.turns.has(&command.key)
+            && !self.scheduler.turns().has(&command.key)
             && matches!(self.view(command, loaded), Some(Ok(view)) if view.version == 0)
     }
 

@@ -7,6 +7,7 @@ use berth_shared::ids::ClusterId;
 
 use crate::executor::agenda::chains::Chains;
 use crate::executor::pacing::Saturation;
+use crate::executor::scripts::sharing::WorkerShares;
 use crate::state::time::{SharedTrust, Trust};
 
 #[derive(Clone, Debug)]
@@ -29,6 +30,8 @@ pub struct Config {
     pub clock_trust: Arc<SharedTrust>,
     /// The node's counts for loop protection.
     pub chains: Arc<Chains>,
+    /// The node's counts of running scripts.
+    pub worker_shares: Arc<WorkerShares>,
 }
 
 impl Config {
@@ -46,6 +49,7 @@ impl Config {
             version,
             clock_trust,
             chains: Arc::default(),
+            worker_shares: Arc::default(),
         }
     }
 }

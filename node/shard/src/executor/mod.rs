@@ -61,8 +61,6 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::StreamExt;
-use futures_util::stream::FuturesUnordered;
 use tokio::sync::{Semaphore, mpsc, watch};
 
 use berth_node_storage::record::Record;
@@ -91,7 +89,7 @@ use loading::{Loaded, Missing};
 use pipeline::Pipeline;
 use queue::CommandQueue;
 use scripts::migrating::Replays;
-use scripts::turns::Turns;
+use scripts::scheduler::ScriptScheduler;
 use sequences::senders::Senders;
 
 pub use config::Config;
@@ -181,7 +179,7 @@ pub struct Executor {
     senders: Senders,
     replays: Replays,
     last_states: LastStates,
-    turns: Turns,
+    scheduler: ScriptScheduler,
     families: Families,
     counting: Counting,
     /// The data that the first command of the queue has just missed.
@@ -218,6 +216,9 @@ impl Executor {
         let (mailbox_sender, mailbox) = mpsc::channel(config.mailbox_max);
         let (internal_sender, internal) = mpsc::channel(config.mailbox_max);
         let (pause, pausing) = pause::channel();
+        // Like slow scripts, divided turns leave one worker to a lone command of another shard.
+        let workers = shard.state.program.host().map_or(1, |host| host.options().slow_workers());
+        let scheduler = ScriptScheduler::new(config.mailbox_max, workers, config.worker_shares.clone());
         let executor = Self {
             config,
             split_proposed: shard.state.holding.watch_proposed(),
@@ -238,7 +239,7 @@ impl Executor {
             senders: Senders::default(),
             replays: Replays::new(internal_sender.downgrade()),
             last_states: LastStates::default(),
-            turns: Turns::default(),
+            scheduler,
             families: Families::default(),
             counting: Counting::new(seams.clock.now()),
             missing: None,
@@ -252,10 +253,9 @@ impl Executor {
 
     async fn run(mut self) {
         let (mut received, spawner) = (Vec::with_capacity(BATCH_RECORDS_MAX), self.seams.spawner);
-        let mut jobs = FuturesUnordered::new();
         self.leadership_changed();
         loop {
-            self.requeue_overdue();
+            self.queue.return_from_turns(self.scheduler.take_overdue(&*self.seams.clock));
             let has_settled = self.speculation.in_flight_len() == 0 && !self.pipeline.holds_outcomes();
             // In this order, because a split is proposed during a pause, and may outlast it.
             let is_paused =
@@ -263,11 +263,11 @@ impl Executor {
             let may_decide = self.term.is_none()
                 || (!is_paused
                     && self.pipeline.accepts_decisions()
-                    && !self.turns.holds_too_much()
+                    && !self.scheduler.turns().holds_too_much()
                     && self.speculation.in_flight_len() < self.config.batches_in_flight_max);
             let is_paced = self.paces();
             let decides_again = may_decide && !is_paced && !self.queue.is_empty();
-            let must_sweep = !may_decide || is_paced || self.turns.waits_for_slow_job();
+            let must_sweep = !may_decide || is_paced || self.scheduler.turns().waits_for_slow_job();
             let idle_interval = self.idle_interval();
             // Biased, so that commands to be decided again never delay the news on which their decision must rest.
             tokio::select! {
@@ -277,15 +277,14 @@ impl Executor {
                     self.leadership_changed();
                 }
                 Some(finished) = self.pipeline.next_finished() => self.batch_finished(finished),
-                Some((pace, results)) = jobs.next(), if !jobs.is_empty() => {
-                    let released = self.turns.finish(pace, results);
+                Some(released) = self.scheduler.next_finished(), if self.scheduler.is_running() => {
                     self.queue.return_from_turns(released);
                 }
                 () = self.pausing.changed() => {}
                 _ = self.split_proposed.changed(), if !may_decide => {}
                 () = std::future::ready(()), if decides_again => {
                     self.decide_next().await;
-                    jobs.extend(self.start_jobs());
+                    self.start_jobs();
                 }
                 count = self.mailbox.recv_many(&mut received, BATCH_RECORDS_MAX), if may_decide => {
                     if count == 0 { return }
@@ -331,7 +330,7 @@ impl Executor {
     }
 
     fn refuse_undecided(&mut self) {
-        self.turns.take_all().into_iter().chain(self.queue.take_all()).for_each(refuse_as_not_owner);
+        self.scheduler.take_all().into_iter().chain(self.queue.take_all()).for_each(refuse_as_not_owner);
     }
 
     async fn decide_next(&mut self) {
@@ -387,7 +386,7 @@ impl Executor {
         while count > 0
             && !self.pipeline.is_settling()
             && !draft.is_full()
-            && !self.turns.holds_too_much()
+            && !self.scheduler.turns().holds_too_much()
             && let Some(queued) = self.queue.take_next()
         {
             count -= 1;

@@ -90,6 +90,6 @@ impl Executor {
     /// Their workers would idle while the executor waits.
     fn has_scripts_to_run(&self) -> bool {
         let mut queued = self.queue.upcoming(BATCH_COMMANDS_ENOUGH).filter_map(Queued::command);
-        self.turns.len() > 0 || queued.any(|command| command.kind.script().is_some())
+        self.scheduler.turns().len() > 0 || queued.any(|command| command.kind.script().is_some())
     }
 }

@@ -24,7 +24,7 @@ impl Executor {
             self.discard_speculation();
         }
         self.pipeline.abandon();
-        let held = self.turns.take_all();
+        let held = self.scheduler.take_all();
         self.queue.return_from_turns(held);
         // Joined attempts wrote nothing themselves, and their gateway remembers that an earlier attempt is unsettled.
         let joined = if self.term.is_some() { self.speculation.settle_all() } else { self.speculation.part_joined() };

@@ -45,6 +45,7 @@ mod reports;
 mod retries;
 mod sequences;
 mod shapes;
+mod side_by_side;
 mod split_messages;
 mod split_reads;
 mod terms;

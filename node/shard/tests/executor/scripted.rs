@@ -257,6 +257,8 @@ pub(crate) struct Options {
     pub(crate) settings: Settings,
     /// Runs the blocking reads of the shard.
     pub(crate) spawner: Spawner,
+    /// Runs the executor and its jobs.
+    pub(crate) executor_spawner: Spawner,
 }
 
 impl Default for Options {
@@ -275,6 +277,7 @@ impl Default for Options {
             store: None,
             settings: Settings::default(),
             spawner: Spawner::Inline,
+            executor_spawner: Spawner::Inline,
         }
     }
 }
@@ -315,6 +318,7 @@ impl Stage {
             residency.clone(),
             Seams { spawner: options.spawner, ..seams.clone() },
         );
+        let seams = Seams { spawner: options.executor_spawner, ..seams };
         Self::around(shard.unwrap(), options.executor, store, residency, seams)
     }
 

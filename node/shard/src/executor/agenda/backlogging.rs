@@ -40,7 +40,8 @@ impl Executor {
             }
             // An earlier postponed message may be waiting for its script, and has to join first.
             Some(InternalCommand::Retry { envelope, key }) if RowSort::of(key) == RowSort::Postponed => {
-                self.has_backlog(&envelope.to) && !queued.command().is_some_and(|command| self.turns.has(&command.key))
+                self.has_backlog(&envelope.to)
+                    && !queued.command().is_some_and(|command| self.scheduler.turns().has(&command.key))
             }
             _ => false,
         }
@@ -83,7 +84,7 @@ impl Executor {
     fn is_lagging_script(&self, command: &Command) -> bool {
         let age = |received: Received| self.seams.clock.wall_micros().saturating_sub(received.number.time_micros());
         command.kind.script().is_some()
-            && self.queue.len() + self.turns.len() >= WAITING_MIN
+            && self.queue.len() + self.scheduler.turns().len() >= WAITING_MIN
             && command.received().map_or(0, age) >= LAG_MICROS_MIN
     }
 

@@ -70,7 +70,7 @@ impl Executor {
             *self.shard.executor.busiest.lock() =
                 recent.map(|(root, percent)| Busiest { root, percent, until: now + 3 * PERIOD });
         }
-        let queued = self.mailbox.len() + self.queue.len() + self.turns.len();
+        let queued = self.mailbox.len() + self.queue.len() + self.scheduler.turns().len();
         self.counting.add(self.families.has(key).then(|| root_of(key)), queued);
     }
 }

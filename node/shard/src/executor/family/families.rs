@@ -28,6 +28,7 @@ use crate::executor::decide::{Verdict, View};
 use crate::executor::facts::Fact;
 use crate::executor::loading::Missing;
 use crate::executor::scripts::migrating::REPLAYING;
+use crate::executor::speculation::Speculation;
 use crate::executor::{Executor, Loaded};
 use crate::reports::failure_of;
 use crate::state::derived::wanted::FamilyRows;
@@ -135,13 +136,41 @@ pub(in crate::executor) fn unindexed_detail(entity: Option<&EntityKey>) -> Strin
 pub(in crate::executor) struct Relatives {
     pub(in crate::executor) registry: Arc<Registry>,
     shard: Arc<Shard>,
-    /// The entities of the job's families that were ahead of the machine at its start.
-    ahead: HashMap<EntityKey, View>,
+    /// The entities of the turn's families that were ahead of the machine at its start.
+    ahead: Arc<HashMap<EntityKey, View>>,
     /// By the roots of the job's families that may query.
     overlays: HashMap<EntityKey, Overlay>,
 }
 
 impl Relatives {
+    /// For a turn whose commands have these entities.
+    pub(in crate::executor) fn new(
+        keys: &[&EntityKey],
+        shard: &Arc<Shard>,
+        families: &Families,
+        speculation: &mut Speculation,
+    ) -> Self {
+        let roots: HashSet<_> = keys.iter().copied().filter(|key| families.has(key)).map(EntityKey::root).collect();
+        let mut ahead = HashMap::new();
+        if !roots.is_empty() && !planted::is(Bug::OmitReadRecord) {
+            let related = speculation.views().filter(|(key, _)| roots.contains(&key.root()));
+            ahead.extend(related.map(|(key, view)| (key.clone(), view.clone())));
+        }
+
+        let overlays = overlays_for(keys.iter().copied().filter(|key| families.may_query(key)), &ahead, speculation);
+        Self { registry: families.registry.clone(), shard: shard.clone(), ahead: Arc::new(ahead), overlays }
+    }
+
+    /// Takes out the part for one job of the turn. No other job has a command of the same families.
+    pub(in crate::executor) fn split_off(&mut self, commands: &[(Command, View)]) -> Self {
+        let mut overlays = HashMap::new();
+        if !self.overlays.is_empty() {
+            let roots = commands.iter().map(|(command, _)| root_of(&command.key));
+            overlays.extend(roots.filter_map(|root| self.overlays.remove_entry(&root)));
+        }
+        Self { registry: self.registry.clone(), shard: self.shard.clone(), ahead: self.ahead.clone(), overlays }
+    }
+
     pub(in crate::executor) fn scanner(&self, key: &EntityKey) -> Option<Scanner<'_>> {
         let overlay = if self.overlays.is_empty() { None } else { self.overlays.get(&root_of(key)) };
         Some(Scanner::new(&self.shard, overlay?))
@@ -169,37 +198,26 @@ impl Relatives {
     }
 }
 
+/// Begins a job for the families of these entities, and returns their overlays by their roots.
+fn overlays_for<'a>(
+    keys: impl Iterator<Item = &'a EntityKey>,
+    ahead: &'a HashMap<EntityKey, View>,
+    speculation: &mut Speculation,
+) -> HashMap<EntityKey, Overlay> {
+    let mut families: HashMap<_, _> = keys.map(|key| (key.root(), (key, Vec::new()))).collect();
+    if families.is_empty() {
+        return HashMap::new();
+    }
+    for (key, view) in ahead {
+        families.entry(key.root()).and_modify(|(_, in_flight)| in_flight.push((key, view)));
+    }
+
+    speculation.prune_queried();
+    let queried = &mut speculation.queried;
+    families.into_values().map(|(key, ahead)| (root_of(key), queried.begin_job(root_of(key), &ahead))).collect()
+}
+
 impl Executor {
-    pub(in crate::executor) fn relatives_for(&mut self, commands: &[(Command, View)]) -> Relatives {
-        let keys = commands.iter().map(|(command, _)| &command.key).filter(|key| self.families.has(key));
-        let roots: HashSet<_> = keys.map(EntityKey::root).collect();
-        let mut ahead = HashMap::new();
-        if !roots.is_empty() && !planted::is(Bug::OmitReadRecord) {
-            let related = self.speculation.views().filter(|(key, _)| roots.contains(&key.root()));
-            ahead.extend(related.map(|(key, view)| (key.clone(), view.clone())));
-        }
-        let overlays = self.overlays_for(commands, &ahead);
-        Relatives { registry: self.families.registry.clone(), shard: self.shard.clone(), ahead, overlays }
-    }
-
-    fn overlays_for(
-        &mut self,
-        commands: &[(Command, View)],
-        ahead: &HashMap<EntityKey, View>,
-    ) -> HashMap<EntityKey, Overlay> {
-        let keys = commands.iter().map(|(command, _)| &command.key).filter(|key| self.families.may_query(key));
-        let mut families: HashMap<_, _> = keys.map(|key| (key.root(), (key, Vec::new()))).collect();
-        if families.is_empty() {
-            return HashMap::new();
-        }
-        for (key, view) in ahead {
-            families.entry(key.root()).and_modify(|(_, in_flight)| in_flight.push((key, view)));
-        }
-        self.speculation.prune_queried();
-        let queried = &mut self.speculation.queried;
-        families.into_values().map(|(key, ahead)| (root_of(key), queried.begin_job(root_of(key), &ahead))).collect()
-    }
-
     /// Adds the [witnesses](super::queried) of a decision that has queried. If they do not fit, it waits until they are applied.
     pub(in crate::executor) fn add_witnesses(
         &self,

@@ -1,30 +1,32 @@
-//! The executor's part in script kinds. Scripts must not run on its task, so their commands wait for their [`turns`],
+//! The executor's part in script kinds. Scripts must not run on its task, so their commands wait in the [`scheduler`],
 //! and are [computed](self::computing) on other threads. A result is used only if the entity is still the one on which it rests.
 //!
 //! An entity with an older state version is first brought up to date by [`migrating`].
 
 pub(super) mod computing;
+mod division;
 pub mod migrating;
 pub mod migration_step;
 pub(super) mod replay_turns;
+pub(super) mod scheduler;
+pub mod sharing;
 pub(super) mod turns;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
-
 use berth_node_entity::erased::{self, Kind};
 use berth_node_entity::script::{Attempt, Cause, Failure, Pace, ScriptCommand, ScriptKind};
 use berth_shared::key::EntityKey;
 use berth_shared::problem::Code;
-use berth_shared::seam::Spawner;
+use berth_shared::seam::{Clock, Spawner};
 
-use self::computing::{Computed, Job, Prepared, Scripted, Timers};
+use self::computing::{Computed, Job, Scripted, Timers};
 use self::turns::Script;
 use super::agenda::internal::OUT_OF_ORDER;
 use super::batching::{KIND_FAILED, Undecided};
 use super::facts::Fact;
+use super::family::families::Relatives;
 use super::family::kin::Seen;
 use super::loading::Missing;
 use super::{Executor, Loaded};
@@ -33,15 +35,8 @@ use crate::executor::decide::{Verdict, View};
 use crate::executor::queued::Queued;
 use crate::reports::{failure_of_script, failure_with};
 
-/// A command is refused if it would wait longer than this for slow scripts. Its caller would soon give up.
-const WAIT_MAX: Duration = Duration::from_secs(2);
-const TOO_SLOW: &str =
-    "the entity's script is slow, and more than two seconds of such work are waiting; try again later";
 const NEEDS_NEWER_RULES: &str = "the entity's code uses query, tryRun, parent or root of its context, but was deployed under the \
                                  rules of release 0.3.0, and nothing was written; finish the upgrade, and then deploy again";
-
-/// A job that is running, and its results.
-pub(super) type Running = BoxFuture<'static, (Pace, Vec<Prepared>)>;
 
 impl Executor {
     /// Gives the next `count` commands the kinds of the shard's deployment, if they were decoded with another one. Those that no
@@ -68,7 +63,7 @@ impl Executor {
     /// waits for its turn.
     pub(super) fn take_turn(&mut self, mut command: Command, loaded: &Loaded) -> Option<Command> {
         if !self.families.needs_job(&command) {
-            if !self.turns.has(&command.key) {
+            if !self.scheduler.turns().has(&command.key) {
                 return Some(command);
             }
             command.ahead.facts.add(Fact::NeedsJob);
@@ -76,7 +71,7 @@ impl Executor {
         if let Some(prepared) = &command.ahead.prepared {
             self.families.note_effort(&command.key, prepared.is_heavy);
         }
-        let (script, is_first) = (self.script_for(&command, loaded), !self.turns.has(&command.key));
+        let (script, is_first) = (self.script_for(&command, loaded), !self.scheduler.turns().has(&command.key));
         let missing = match &script {
             None => self.view(&command, loaded).is_none().then(|| command.key.clone()),
             Some(_) => self.check_relatives(&mut command, loaded),
@@ -93,17 +88,7 @@ impl Executor {
         if command.ahead.prepared.is_some() {
             return Some(command);
         }
-        let command = self.turns.replace_attempt(command)?;
-        if command.received().is_none() && command.is_expired(self.seams.clock.now()) {
-            command.answer.expire();
-        } else if self.would_wait_too_long(&command, &script) {
-            if self.turns.has_other_slow_family(&command.key) {
-                command.answer.count_as_excess();
-            }
-            command.answer.refuse(Code::Overloaded, TOO_SLOW);
-        } else {
-            self.hold(command.into(), Some(script));
-        }
+        self.scheduler.admit(command, script, self.seams.clock.now());
         None
     }
 
@@ -127,7 +112,7 @@ impl Executor {
     /// Keeps a message behind those of its part that wait for scripts (rule M1). Returns any other command.
     pub(super) fn keep_in_order(&mut self, mut queued: Queued, loaded: &Loaded) -> Option<Queued> {
         let Some(received) = queued.received() else { return Some(queued) };
-        let Some(last) = self.turns.last_message(received.from) else { return Some(queued) };
+        let Some(last) = self.scheduler.turns().last_message(received.from) else { return Some(queued) };
         if received.previous != last {
             queued.into_answer().refuse(Code::InProgress, OUT_OF_ORDER);
             return None;
@@ -141,37 +126,24 @@ impl Executor {
         }
         let command = queued.command().filter(|_| !self.joins_backlog(&queued, loaded));
         let script = command.and_then(|command| self.script_for(command, loaded));
-        self.hold(queued, script);
+        self.scheduler.hold(queued, script);
         None
     }
 
-    /// Queues the commands that have waited too long for slow scripts, so that they are shed while their gateway still listens.
-    /// [`WAIT_MAX`] does not prevent such a wait, because it counts processor time, which a busy node gets only slowly.
-    pub(super) fn requeue_overdue(&mut self) {
-        if self.turns.waits_for_slow_job() {
-            let now = self.seams.clock.now();
-            let released = self.turns.release_overdue(|queued| queued.answer().is_overdue(now));
-            self.queue.return_from_turns(released);
-        }
-    }
-
     /// Starts the jobs that commands are waiting for.
-    pub(super) fn start_jobs(&mut self) -> impl Iterator<Item = Running> {
-        let paces: &[Pace] = if self.turns.len() == 0 { &[] } else { &[Pace::Quick, Pace::Slow] };
-        paces.iter().filter_map(|&pace| {
-            let commands = Some(self.turns.start(pace)).filter(|commands| !commands.is_empty())?;
-            let relatives = self.relatives_for(&commands);
-            let job = Job::new(commands, relatives, pace, self.next_time(), self.seams.clock.clone());
-            let penalties = self.shard.penalties().clone();
-            Some(Box::pin(self.seams.spawner.blocking(move || (pace, job.run(&penalties)))) as Running)
-        })
-    }
+    pub(super) fn start_jobs(&mut self) {
+        for pace in [Pace::Quick, Pace::Slow] {
+            let Some(turn) = self.scheduler.next_turn(pace) else { continue };
+            let time_micros = self.next_time();
+            let mut relatives = Relatives::new(&turn.keys(), &self.shard, &self.families, &mut self.speculation);
 
-    fn hold(&mut self, queued: Queued, script: Option<Script>) {
-        if self.turns.is_full_for(&queued, self.config.mailbox_max) {
-            return queued.into_answer().refuse(Code::Overloaded, "too many commands wait for the entity's shard");
+            self.scheduler.run(turn, |commands| {
+                let relatives = relatives.split_off(&commands);
+                let job = Job::new(commands, relatives, pace, time_micros, self.seams.clock.clone());
+                let penalties = self.shard.penalties().clone();
+                self.seams.spawner.blocking(move || job.run(&penalties))
+            });
         }
-        self.turns.hold(queued, script);
     }
 
     /// `None` unless the command needs a job.
@@ -187,44 +159,14 @@ impl Executor {
         let if_heavy = self.families.is_heavy(&command.key).then_some(Duration::ZERO);
         let Some(script) = command.kind.script() else { return Some(Script { view, estimate: if_heavy }) };
         let estimate = script.host().and_then(|host| host.slow_estimate(command.attempt_of(script))).or(if_heavy);
-        (self.check_script(script, command).is_ok() && !command.needs_replay(&view))
+        (command.check_script(script, &*self.seams.clock).is_ok() && !command.needs_replay(&view))
             .then_some(Script { view, estimate })
     }
 
     /// True if the command's script is slow, or would wait for a slow one of its family.
     pub(super) fn would_be_slow(&self, command: &Command, loaded: &Loaded) -> bool {
-        self.script_for(command, loaded).is_some_and(|script| self.turns.work_before(&command.key, &script).is_some())
-    }
-
-    /// Only clients are refused. Messages and timers come here only in their turns.
-    fn would_wait_too_long(&self, command: &Command, script: &Script) -> bool {
-        let may_be_refused = command.internal.is_none() && !command.is_migration();
-        let work = self.turns.work_before(&command.key, script).filter(|_| may_be_refused);
-        work.zip(command.kind.script().and_then(ScriptKind::host)).is_some_and(|(work, host)| {
-            // The slow entities of other shards have the same workers.
-            let shards_per_worker = host.activity().slow_calls.div_ceil(host.options().slow_workers());
-            // The gateway cannot pass on the refusal of a later attempt, and would report an unknown outcome in the end.
-            let wait_max = if command.attempt > 1 { 2 * WAIT_MAX } else { WAIT_MAX };
-            work.saturating_mul(shards_per_worker.max(1) as u32) > wait_max
-        })
-    }
-
-    /// Refuses a command whose script must not run now. An erasure and a forced deletion always may.
-    pub(super) fn check_script(&self, script: &ScriptKind, command: &Command) -> Result<(), Undecided> {
-        // The deployment that brings the kind back sets its timers anew.
-        if script.definition().is_removed && script.definition().renews_timers && command.is_timer() {
-            return Err(Undecided::Rows(command.settled_with(None)));
-        }
-        if script.definition().is_removed && matches!(command.action, Action::Run(_) | Action::Wake) {
-            return Err(Undecided::Failed(Code::UnknownCommand, "the kind was removed"));
-        }
-        let is_exempt = matches!(command.action, Action::Erase) || command.is_forced();
-        let Some(host) = script.host().filter(|_| !is_exempt) else { return Ok(()) };
-        if host.has_penalty(command.attempt_of(script), self.seams.clock.wall_micros()) {
-            let detail = "this command has just crashed on this entity, or passed a limit of time or memory; try again in 5 seconds";
-            return Err(Undecided::Penalized(detail));
-        }
-        Ok(())
+        self.script_for(command, loaded)
+            .is_some_and(|script| self.scheduler.turns().work_before(&command.key, &script).is_some())
     }
 
     /// The verdict that a job has computed, with the messages that follow from it.
@@ -242,7 +184,7 @@ impl Executor {
             return Ok((verdict, Timers::default()));
         }
         let Some(Computed { time_micros, result, .. }) = computed else {
-            command.kind.script().map_or(Ok(()), |script| self.check_script(script, command))?;
+            command.kind.script().map_or(Ok(()), |script| command.check_script(script, &*self.seams.clock))?;
             // Its penalty has ended just now.
             return Err(Undecided::Later);
         };
@@ -320,6 +262,24 @@ impl Command {
         }
         self.kind = current.clone();
         true
+    }
+
+    /// Refuses a command whose script must not run now. An erasure and a forced deletion always may.
+    fn check_script(&self, script: &ScriptKind, clock: &dyn Clock) -> Result<(), Undecided> {
+        // The deployment that brings the kind back sets its timers anew.
+        if script.definition().is_removed && script.definition().renews_timers && self.is_timer() {
+            return Err(Undecided::Rows(self.settled_with(None)));
+        }
+        if script.definition().is_removed && matches!(self.action, Action::Run(_) | Action::Wake) {
+            return Err(Undecided::Failed(Code::UnknownCommand, "the kind was removed"));
+        }
+        let is_exempt = matches!(self.action, Action::Erase) || self.is_forced();
+        let Some(host) = script.host().filter(|_| !is_exempt) else { return Ok(()) };
+        if host.has_penalty(self.attempt_of(script), clock.wall_micros()) {
+            let detail = "this command has just crashed on this entity, or passed a limit of time or memory; try again in 5 seconds";
+            return Err(Undecided::Penalized(detail));
+        }
+        Ok(())
     }
 
     /// A copy with all that a decision reads, and nobody to answer.

@@ -1,12 +1,12 @@
-//! The commands of a shard that wait for their scripts, and the choice of those that run next. Pure; owned by the executor's
-//! task, which goes on with other commands meanwhile.
+//! The commands of a shard that wait for their scripts, and the choice of those that run next. Pure; owned by the
+//! [scheduler](super::scheduler).
 //!
-//! At most two jobs run for a shard. The quick one has many commands, for which the families take turns. The slow one has a
-//! single command, and the slow families take turns too. So a tenant gains nothing from having many entities. An entity without
-//! relatives is a family of its own.
+//! At most two turns run for a shard. The quick one has many commands in one or more jobs, and within a job the
+//! families alternate. The slow one has a single command, and the slow families alternate too. So a tenant gains
+//! nothing from having many entities. An entity without relatives is a family of its own.
 //!
-//! When a job ends, the executor gets the commands back and handles them
-//! like new ones, so those without a result come here again.
+//! When a turn ends, the executor gets the commands back and handles them like new ones, so those without a result
+//! come here again.
 //!
 //! Invariants:
 //! 1. The commands of one family, and the messages of one sending part, leave in the order in which they came.
@@ -24,6 +24,7 @@ use berth_shared::key::EntityKey;
 use berth_shared::part::PartId;
 
 use super::computing::Prepared;
+use super::division::divide;
 use crate::executor::BATCH_RECORDS_MAX;
 use crate::executor::command::Command;
 use crate::executor::decide::View;
@@ -33,6 +34,9 @@ use crate::executor::queued::Queued;
 const STATE_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// Smaller states are bounded well enough by the number of commands.
 const LARGE_STATE_BYTES: usize = 4 * 1024;
+
+/// Copies of the commands of one job, each with its entity as it is before all of them.
+pub(in crate::executor) type JobCommands = Vec<(Command, View)>;
 
 #[derive(Default)]
 pub(in crate::executor) struct Turns {
@@ -70,7 +74,8 @@ struct Held {
     pace: Pace,
     /// The number of scripts that must run before its own.
     round: usize,
-    is_running: bool,
+    /// The number of its job within the turn, while that runs.
+    job: Option<usize>,
 }
 
 /// The commands of one family that have a script to run.
@@ -153,36 +158,53 @@ impl Turns {
     }
 
     pub(in crate::executor) fn hold(&mut self, queued: Queued, script: Option<Script>) {
-        self.push(Held { queued, script, pace: Pace::Quick, round: 0, is_running: false });
+        self.push(Held { queued, script, pace: Pace::Quick, round: 0, job: None });
     }
 
-    /// The commands of the next job with this pace, as copies; none if such a job runs, or nothing waits for one.
-    pub(in crate::executor) fn start(&mut self, pace: Pace) -> Vec<(Command, View)> {
+    /// The jobs of the next turn with this pace; none if such a turn runs, or nothing waits for one. `jobs_max` gets the
+    /// number of the turn's commands, if there are several.
+    pub(in crate::executor) fn start(&mut self, pace: Pace, jobs_max: impl FnOnce(usize) -> usize) -> Vec<JobCommands> {
         if *self.is_running(pace) {
             return Vec::new();
         }
+
         let places = if pace == Pace::Quick { self.quick_ones() } else { self.next_slow_one().into_iter().collect() };
-        let job: Vec<_> = places.into_iter().filter_map(|place| self.held[place].start()).collect();
-        *self.is_running(pace) = !job.is_empty();
-        job
+        let jobs_max = if places.len() > 1 { jobs_max(places.len()) } else { 1 };
+        let numbers = if jobs_max > 1 {
+            let commands = places.iter().filter_map(|place| self.held[*place].queued.command());
+            let commands = commands.map(|command| (&command.key, command.received().map(|received| received.from)));
+            divide(&commands.collect::<Vec<_>>(), jobs_max)
+        } else {
+            vec![0; places.len()]
+        };
+
+        let mut jobs: Vec<JobCommands> = Vec::new();
+        jobs.resize_with(numbers.iter().max().map_or(0, |last| last + 1), Vec::new);
+        for (place, job) in places.into_iter().zip(numbers) {
+            jobs[job].extend(self.held[place].start(job));
+        }
+        *self.is_running(pace) = !jobs.is_empty();
+        jobs
     }
 
-    /// Ends a job. Returns the commands that the executor must look at again, in their order.
-    pub(in crate::executor) fn finish(&mut self, pace: Pace, results: Vec<Prepared>) -> Vec<Queued> {
+    /// Ends a turn with the results of each job. Returns the commands that the executor must look at again, in their order.
+    pub(in crate::executor) fn finish(&mut self, pace: Pace, results: Vec<Vec<Prepared>>) -> Vec<Queued> {
         *self.is_running(pace) = false;
-        let mut running: Vec<_> = self.held.iter_mut().filter(|held| held.is_running && held.pace == pace).collect();
+        let mut running: Vec<_> = self.held.iter_mut().filter(|held| held.job.is_some() && held.pace == pace).collect();
         running.sort_by_key(|held| held.rank(self.are_clients_first));
         self.are_clients_first ^= pace == Pace::Quick;
-        let mut results = results.into_iter().peekable();
+        let mut results: Vec<_> = results.into_iter().map(|job| job.into_iter().peekable()).collect();
         for held in running {
-            (held.is_running, held.script) = (false, None);
+            let of_job = held.job.take().and_then(|job| results.get_mut(job));
+            held.script = None;
             if let Queued::Entity(command) = &mut held.queued {
-                command.ahead.prepared =
-                    results.next_if(|result| result.request_id == command.request_id).map(Box::new);
+                let result =
+                    of_job.and_then(|results| results.next_if(|result| result.request_id == command.request_id));
+                command.ahead.prepared = result.map(Box::new);
                 self.families.entry_ref(&*root(&command.key)).and_modify(|family| family.must_return = true);
             }
         }
-        // The quick job may have commands that others must not overtake.
+        // The quick turn may have commands that others must not overtake.
         if self.is_quick_running { Vec::new() } else { self.release(|_| false) }
     }
 
@@ -193,7 +215,7 @@ impl Turns {
 
     /// Gives back the commands that cannot wait for the slow job any longer, like [`Self::finish`].
     pub(in crate::executor) fn release_overdue(&mut self, is_overdue: impl Fn(&Queued) -> bool) -> Vec<Queued> {
-        let has_overdue = || self.held.iter().any(|held| !held.is_running && is_overdue(&held.queued));
+        let has_overdue = || self.held.iter().any(|held| held.job.is_none() && is_overdue(&held.queued));
         if self.waits_for_slow_job() && has_overdue() { self.release(is_overdue) } else { Vec::new() }
     }
 
@@ -209,7 +231,7 @@ impl Turns {
         let stays = |held: &Held| {
             let family = held.queued.command().and_then(|command| self.families.get(&*root(&command.key)));
             let may_wait = || held.queued.received().is_none() && !is_overdue(&held.queued);
-            held.is_running || (family.is_some_and(is_waiting) && may_wait())
+            held.job.is_some() || (family.is_some_and(is_waiting) && may_wait())
         };
         let staying: Vec<bool> = self.held.iter().map(|held| self.is_slow_running && stays(held)).collect();
         let mut released = Vec::new();
@@ -302,8 +324,8 @@ impl Held {
         (self.round, self.queued.internal().is_some() == are_clients_first)
     }
 
-    fn start(&mut self) -> Option<(Command, View)> {
-        self.is_running = true;
+    fn start(&mut self, job: usize) -> Option<(Command, View)> {
+        self.job = Some(job);
         Some((self.queued.command()?.copy(), self.script.as_ref()?.view.clone()))
     }
 }
@@ -318,4 +340,4 @@ impl Command {
 }
 
 #[cfg(test)]
-mod tests;
+pub(super) mod tests;

@@ -13,7 +13,7 @@ use crate::state::agenda::Envelope;
 
 const SLOW: Option<Duration> = Some(Duration::from_millis(100));
 
-fn command(name: &str) -> Command {
+pub(in crate::executor::scripts) fn command(name: &str) -> Command {
     let (key, kind) =
         (EntityKey::new("counter", &name[..1]).unwrap(), Registry::built_in().get("counter").unwrap().clone());
     let mut command = Command::migration(key, kind, BootInstant(0), Answer::new(|_| {}));
@@ -23,7 +23,7 @@ fn command(name: &str) -> Command {
 }
 
 /// The messages of the tests all come from one part.
-fn message(name: &str) -> Command {
+pub(in crate::executor::scripts) fn message(name: &str) -> Command {
     let row = br#"{"from":"counter/x","version":1,"place":0,"to":"counter/y","command":"add","body":{},"left":1}"#;
     let (from, number) = (berth_shared::part::Part::all(1, 1).next().unwrap().id(), MessageNumber::new(0, 1, 0));
     let (envelope, received) = (Envelope::read(row).unwrap(), Received { from, previous: number, number });
@@ -33,7 +33,7 @@ fn message(name: &str) -> Command {
     }
 }
 
-fn script(estimate: Option<Duration>) -> Script {
+pub(in crate::executor::scripts) fn script(estimate: Option<Duration>) -> Script {
     let state = command("a").kind.initial();
     Script {
         view: View { version: 0, deleted: false, life: Life::Unused, state, json: None, is_readable: true },
@@ -46,7 +46,7 @@ fn hold(turns: &mut Turns, command: Command, estimate: Option<Duration>) {
 }
 
 fn start(turns: &mut Turns, pace: Pace) -> Vec<String> {
-    turns.start(pace).into_iter().map(|(command, _)| command.principal).collect()
+    turns.start(pace, |_| 1).into_iter().flatten().map(|(command, _)| command.principal).collect()
 }
 
 fn finish(turns: &mut Turns, pace: Pace) -> Vec<String> {
@@ -59,7 +59,7 @@ fn quick_entities_take_turns_within_a_job() {
     ["a1", "a2", "a3", "b1", "c1", "b2"].into_iter().for_each(|name| hold(&mut turns, command(name), None));
     assert_eq!(start(&mut turns, Pace::Quick), ["a1", "b1", "c1", "a2", "b2", "a3"]);
     hold(&mut turns, command("d1"), None);
-    assert!(start(&mut turns, Pace::Quick).is_empty(), "one job at a time");
+    assert!(start(&mut turns, Pace::Quick).is_empty(), "one turn at a time");
     assert_eq!(finish(&mut turns, Pace::Quick), ["a1", "a2", "a3", "b1", "c1", "b2", "d1"]);
 }
 
@@ -140,7 +140,7 @@ fn quick_commands_pass_a_slow_entity_but_not_their_own() {
 }
 
 #[test]
-fn messages_wait_for_a_slow_one_and_clients_do_not() {
+pub(in crate::executor::scripts) fn messages_wait_for_a_slow_one_and_clients_do_not() {
     let mut turns = Turns::default();
     for (name, estimate) in [("b1", None), ("a1", SLOW), ("c1", None)] {
         hold(&mut turns, message(name), estimate);
