@@ -2,13 +2,15 @@
 //! returns a constant. `wrk` drives reads and durable writes over many counters, and writes to one hot counter. All run on the
 //! same machine, so that the ratios depend little on it. `--cost` counts the work per request instead, `--race` compares with
 //! Apache Pekko, `--families` measures commands that change several entities, `--data` new, many and large entities,
-//! `--sockets` WebSockets, `--batches` batches, `--orders` a race derived from TPC-C, and `--relatives` the cost of `run` and of development.
+//! `--sockets` WebSockets, `--batches` batches, `--orders` a race derived from TPC-C, `--cores` the scripts of one shard,
+//! and `--relatives` the cost of `run` and of development.
 #![allow(clippy::disallowed_methods, reason = "a tool that measures the real machine; nothing of it is simulated")]
 
 mod batches;
 mod builds;
 mod client;
 mod constant;
+mod cores;
 mod cost;
 mod data;
 mod families;
@@ -44,7 +46,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 #[derive(Clone, Debug, Parser)]
 #[command(about = "Measures Berth against a service on PostgreSQL and a constant axum handler, with wrk")]
-#[command(group = clap::ArgGroup::new("two_builds").args(["data", "orders"]))]
+#[command(group = clap::ArgGroup::new("two_builds").args(["data", "orders", "cores"]))]
 struct Options {
     #[command(subcommand)]
     part: Option<Role>,
@@ -108,6 +110,9 @@ struct Options {
     /// Compare the cost of a command that runs 30 relatives with one that runs 3, and with that under `berth --kinds`. Needs npm.
     #[arg(long, conflicts_with_all = ["cost", "race", "families", "data", "sockets", "orders", "nodes", "connections", "threads", "counters", "hand_offs", "cases", "profile"])]
     relatives: bool,
+    /// Measure a script of 2 ms on 64 families of one shard, and a lone client.
+    #[arg(long, conflicts_with_all = ["cost", "race", "families", "sockets", "batches", "relatives", "nodes", "shards", "connections", "counters", "hand_offs", "cases", "profile"])]
+    cores: bool,
     /// Seconds per measurement.
     #[arg(long, default_value_t = 4)]
     seconds: u32,
@@ -142,7 +147,7 @@ struct Options {
     /// Folder with the programs of node and gateway. If it is not given, they are built first, with the profile of this program.
     #[arg(long)]
     programs: Option<PathBuf>,
-    /// With --data or --orders: the folder of a second build, which takes turns with that of --programs. Its ports are 100 higher.
+    /// With --data, --orders or --cores: the folder of a second build, which takes turns with that of --programs. Its ports are 100 higher.
     #[arg(long, requires_all = ["programs", "two_builds"], value_name = "FOLDER")]
     beside: Option<PathBuf>,
     /// A variable for the nodes, such as BERTH_CONSENSUS_THREADS=1. May be repeated.
@@ -180,6 +185,7 @@ fn main() -> ExitCode {
         None if options.batches => check(&options).and_then(|()| batches::measure(&options)),
         None if options.orders => check(&options).and_then(|()| orders::measure(&options)),
         None if options.relatives => check(&options).and_then(|()| orders::relatives::measure(&options)),
+        None if options.cores => check(&options).and_then(|()| cores::measure(&options)),
         None => measure(&options),
     };
     match result {

@@ -32,6 +32,11 @@ impl fmt::Display for Spread {
     }
 }
 
+/// The cell of a table.
+pub(crate) fn shown(spread: Option<Spread>, digits: usize) -> String {
+    spread.map(|spread| format!("{spread:.digits$}")).unwrap_or_default()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 
 use super::Load;
-use crate::spread::Spread;
+use crate::spread::{Spread, shown};
 
 /// One run of a load on Berth.
 #[derive(Clone, Copy, Debug)]
@@ -78,10 +78,6 @@ impl Row {
     fn median(&self, build: usize, of: fn(&Run) -> f64) -> Option<f64> {
         Spread::of(self.runs[build].iter().map(of)).map(|spread| spread.median)
     }
-}
-
-fn shown(spread: Option<Spread>, digits: usize) -> String {
-    spread.map(|spread| format!("{spread:.digits$}")).unwrap_or_default()
 }
 
 #[cfg(test)]

@@ -13,7 +13,7 @@ use crate::client::Connection;
 use crate::output::Output;
 use crate::postgres::Database;
 use crate::processes::{Berth, Programs};
-use crate::spread::Spread;
+use crate::spread::{Spread, shown};
 use crate::wrk::{self, Load, Measured};
 use crate::{Options, Postgres, machine};
 
@@ -139,8 +139,4 @@ fn table<'a>(rows: impl Iterator<Item = &'a Row>) -> String {
         );
     }
     text
-}
-
-fn shown(spread: Option<Spread>, digits: usize) -> String {
-    spread.map(|spread| format!("{spread:.digits$}")).unwrap_or_default()
 }

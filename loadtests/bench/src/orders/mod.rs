@@ -23,13 +23,13 @@ use crate::machine::{self, CpuTime};
 use crate::output::Output;
 use crate::postgres::Database;
 use crate::processes::{Programs, run_tool};
-use crate::spread::Spread;
+use crate::spread::{Spread, shown};
 
 /// Only names: the keys are in a file.
 const ISSUER: &str = "https://issuer.invalid";
 const AUDIENCE: &str = "orders";
 /// The styles of `service.js`, each with the least multiple of its rate that Berth should reach with `--release`.
-const RIVALS: [(&str, f64); 2] = [("obvious", 2.0), ("tuned", 0.9)];
+const RIVALS: [(&str, f64); 2] = [("obvious", 2.0), ("tuned", 1.0)];
 /// Runs of each system that do not count. Node.js needs thousands of requests until it has compiled its code.
 const WARM_UPS: u32 = 2;
 
@@ -197,8 +197,4 @@ fn table(systems: &[System<'_>], berths: &[System<'_>], verdicts: &[(&str, Vec<&
         };
     }
     text
-}
-
-fn shown(spread: Option<Spread>, digits: usize) -> String {
-    spread.map(|spread| format!("{spread:.digits$}")).unwrap_or_default()
 }

@@ -58,13 +58,19 @@ impl Caller {
                 Some(body) => self.connection.post_once(path, body, &key)?,
                 None => self.connection.send("GET", path, "")?,
             };
-            if !matches!(status, 429 | 503 | 504) || begun.elapsed() > PATIENCE {
+            if !asks_for_retry(status, &text) || begun.elapsed() > PATIENCE {
                 return Ok((status, serde_json::from_str(&text).with_context(|| format!("{path} answers {text:?}"))?));
             }
             self.retries += 1;
             crate::pause(Duration::from_millis(100));
         }
     }
+}
+
+/// After a 504, the first attempt may still be running, and the next one then gets 409 `in-progress`.
+fn asks_for_retry(status: u16, answer: &str) -> bool {
+    let is_in_progress = || serde_json::from_str::<Value>(answer).is_ok_and(|problem| problem["code"] == "in-progress");
+    matches!(status, 429 | 503 | 504) || (status == 409 && is_in_progress())
 }
 
 impl Terminal<'_> {
@@ -147,5 +153,16 @@ impl Work {
         self.latencies.extend(other.latencies);
         self.retries += other.retries;
         self
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn conflicts_are_retried_only_while_in_progress() {
+        assert!(asks_for_retry(409, r#"{"code":"in-progress"}"#));
+        assert!(!asks_for_retry(409, r#"{"code":"repeated"}"#));
     }
 }
