@@ -164,7 +164,7 @@ class World(Cluster):
         """Reads the feed until it has caught up. The problem `history-changed` becomes an empty page with `restoredTo`."""
         while True:
             status, page = self.call("POST", "/v1/feed", {"limit": 1000, **request})
-            if status == 410 and "resume" in page:
+            if status == 410 and "resume" in page and "forgotten" not in page:
                 status, page = 200, {"events": [], "restoredTo": page["time"], "cursor": page["resume"], "caughtUp": False}
             if status == 410:
                 raise CursorLost(f"the feed answers {page}")

@@ -51,6 +51,8 @@ type Problem struct {
 	// With the code "history-changed", the events up to Time have survived, and Resume is the cursor to continue with.
 	Time   time.Time
 	Resume string
+	// Forgotten has the kinds in which the reader may have missed deletions that are now forgotten.
+	Forgotten []string
 
 	retryAfter time.Duration
 	mayPass    bool

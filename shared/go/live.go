@@ -184,7 +184,7 @@ type Position struct {
 // FeedPage is a page of the feed. Each entity's events come once, in the order of their versions.
 type FeedPage struct {
 	Events []Event
-	// Cursor is the position after this page. It never expires.
+	// Cursor is the position after this page.
 	Cursor string
 	// CaughtUp is true if the reader has everything that was acknowledged before its request.
 	CaughtUp bool
@@ -196,7 +196,7 @@ func (p FeedPage) hasNews() bool {
 	return len(p.Events) > 0 || !p.RestoredTo.IsZero()
 }
 
-// Feed yields the pages that have events or tell of a restore, and the first that is caught up.
+// Feed yields the pages that move the cursor, even empty ones, and the first that is caught up.
 // After its first answer, it waits through outages.
 func (c *Client) Feed(ctx context.Context, filter Filter, start Position) iter.Seq2[FeedPage, error] {
 	return sequence(func(yield func(FeedPage) bool) error {
@@ -214,7 +214,8 @@ func (c *Client) Feed(ctx context.Context, filter Filter, start Position) iter.S
 			if err != nil {
 				return err
 			}
-			if (page.hasNews() || (page.CaughtUp && !hasCaughtUp)) && !yield(page) {
+			// A cursor that has only moved is news too: an older one is refused once a later deletion is forgotten.
+			if (page.hasNews() || page.Cursor != position.Cursor || (page.CaughtUp && !hasCaughtUp)) && !yield(page) {
 				return nil
 			}
 			if page.CaughtUp {

@@ -22,7 +22,7 @@
 //! | 19 | 0.3.0 | deployments that name their runtime, requests for the busiest entities, tags that name a history, fingerprints of canonical JSON, presence, and the marks, details and shared limits of calls |
 //! | 20 | 0.4.0 | trials of deployments, marks for the renewed timers of scripts, requests to compare what replicas have stored, answers of the feed that name histories, shared reads and views of families, queries that compare times as instants and decimals as numbers |
 //! | 21 | 0.5.0 | snapshots that name the shape of their kind, trials that cover all entities, relays, bounds of decimals, claims of unique values that are already stored, commands that an overloaded owner may shed, undeleting, forgetting, the holds of copies, and more replicas |
-//! | 22 | 0.6.0 | unsampled traces and `tracestate` in messages and calls, requests for recent decisions, migrations that keep `@updated`, pairs of idempotency keys, kinds that hide their past, reports of the requests that gateways refuse for overload |
+//! | 22 | 0.6.0 | unsampled traces and `tracestate` in messages and calls, requests for recent decisions, migrations that keep `@updated`, pairs of idempotency keys, kinds that hide their past, forgotten children, gaps in the feed that can be resumed, reports of the requests that gateways refuse for overload |
 
 use std::fmt;
 use std::sync::Arc;
@@ -188,6 +188,12 @@ impl ClusterVersion {
     pub const DECISION_REPORTS: Self = Self(22);
     /// Pending messages and calls keep the `tracestate` of their trace, and also a trace that is not sampled.
     pub const STORED_TRACE_STATE: Self = Self(22);
+    /// Kinds whose ids retire forget deleted entities, and so does `berth-unique`. An owner of release 0.5.0 would
+    /// repeat the versions of a forgotten child when a relative creates it.
+    pub const FORGETTING_IN_FAMILIES: Self = Self(22);
+    /// The feed tells a reader that has missed a deletion how to go on. Nothing is stored, so a node tells each gateway
+    /// that supports it.
+    pub const FEED_GAPS: Self = Self(22);
     /// A deployed kind may declare `shownPast`.
     pub const HIDDEN_PAST: Self = Self(22);
     /// A command may have a pair of idempotency keys, and its outcome is stored under the newer one.

@@ -231,6 +231,11 @@ impl FeedSource {
 fn classify(error: &berth_client::Error) -> Error {
     if let Some(changed) = error.history_changed() {
         let cause = match &changed.time {
+            _ if !changed.forgotten.is_empty() => format!(
+                "history-changed: entities of {} were deleted after this position, and are forgotten by now. After \
+                 `resume`, the sink keeps what it has of them, while `reset` rebuilds a table of states",
+                changed.forgotten.join(", ")
+            ),
             Some(time) => format!("history-changed: Berth has lost events after {time}, which the sink may have"),
             None => "history-changed: the position belongs to another cluster or to a discarded history, or it precedes the \
                      deletion of an entity that is forgotten. A reset empties a table of states; from any other sink, remove the \

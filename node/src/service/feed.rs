@@ -146,7 +146,10 @@ fn convert<'a>(part: &'a RangeScan, texts: &'a Texts<'_>, gateway: ClusterVersio
         (Status::Unreadable(key), _) => feed::RangeAnswer::Unreadable { kind: key.kind(), id: key.id() },
         (Status::ChangedAfter(time_micros), _) => feed::RangeAnswer::ChangedAfter(*time_micros),
         (Status::UnknownOrigin, _) => feed::RangeAnswer::UnknownOrigin,
-        (Status::Forgotten, _) => feed::RangeAnswer::Forgotten,
+        (Status::Forgotten(exemptions), _) if gateway >= ClusterVersion::FEED_GAPS => {
+            feed::RangeAnswer::Missed(exemptions.clone())
+        }
+        (Status::Forgotten(_), _) => feed::RangeAnswer::Forgotten,
     }
 }
 

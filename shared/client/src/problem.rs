@@ -41,7 +41,7 @@ pub struct Problem {
 }
 
 /// A recovery or a restore has lost events that a reader of the feed may have received. New events may reuse their versions. If
-/// both fields are `None`, the cursor comes from an unrelated cluster, and the reader must begin again.
+/// `resume` is `None`, the cursor comes from an unrelated cluster, and the reader must begin again.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct HistoryChanged {
@@ -49,6 +49,9 @@ pub struct HistoryChanged {
     pub time: Option<String>,
     /// The cursor to continue with.
     pub resume: Option<String>,
+    /// If this is not empty, no received event is lost. Instead, the reader may have missed deletions in these kinds, which
+    /// are now forgotten. Drop your copies of the entities that no longer exist.
+    pub forgotten: Vec<String>,
 }
 
 /// A place in a command's body, and what is wrong there.
@@ -123,6 +126,7 @@ struct Document {
     errors: Vec<Violation>,
     time: Option<String>,
     resume: Option<String>,
+    forgotten: Vec<String>,
 }
 
 impl Problem {
@@ -148,7 +152,7 @@ impl Problem {
 
     fn of(document: Document) -> Self {
         let code = Code::of(&document.code);
-        let changed = HistoryChanged { time: document.time, resume: document.resume };
+        let changed = HistoryChanged { time: document.time, resume: document.resume, forgotten: document.forgotten };
         Self {
             status: document.status,
             history_changed: (code == Code::HistoryChanged).then_some(changed),

@@ -76,8 +76,9 @@ const operations = {
   watch: (berth, { kind, id, take }, emit) => listen(berth.entity(kind, id).watch, take, emit),
   "watch-totals": (berth, { kind, where, take }, emit) =>
     listen((listener, options) => berth.watchTotals(kind, { where }, listener, options), take, (totals) => emit(counts(totals))),
-  async feed(berth, { kind, prefix, take }, emit) {
-    for await (const { events, restoredTo } of berth.followFeed(defined({ kinds: [kind], prefix }))) {
+  async feed(berth, { kind, prefix, take, cursors }, emit) {
+    for await (const { events, restoredTo, cursor } of berth.followFeed(defined({ kinds: [kind], prefix }))) {
+      if (cursors) emit({ cursor });
       if (restoredTo) emit({ restoredTo });
       events.forEach(emit);
       if ((take -= events.length) <= 0) return {};
@@ -86,7 +87,10 @@ const operations = {
 };
 
 function describe(error) {
-  if (error instanceof RefusedError) return { error: "refused", status: error.status, code: error.code, resume: error.problem.resume };
+  if (error instanceof RefusedError) {
+    const { resume, forgotten } = error.problem;
+    return { error: "refused", status: error.status, code: error.code, resume, forgotten };
+  }
   if (error instanceof UnknownOutcomeError) return { error: "unknown-outcome", key: error.idempotencyKey };
   return { error: error instanceof UnavailableError ? "unavailable" : error instanceof TypeError ? "invalid" : "other", detail: String(error) };
 }

@@ -103,6 +103,8 @@ async def follow(berth: Any, entity: Any, call: Any, emit: Callable[[Any], int])
     selected, uncommitted = {"kinds": [call["kind"]], **options_of(call, "prefix")}, [call.get("uncommitted", 0)]
 
     def emit_events(page: Any) -> int:
+        if call.get("cursors"):
+            emit({"cursor": page.cursor})
         if page.restored_to:
             emit({"restoredTo": page.restored_to})
         return sum(emit({"id": event["id"], "version": event["version"], "history": event.get("history")}) for event in page.events)
@@ -137,7 +139,8 @@ def describe(error: Exception, call: Any) -> dict[str, Any]:
         case NotFound() if call["op"] == "get":
             return {"absent": True}
         case Refused():
-            return {"error": "refused", "status": error.problem.status, "code": error.code, "resume": error.problem.resume}
+            gap = {"resume": error.problem.resume, "forgotten": error.problem.forgotten}
+            return {"error": "refused", "status": error.problem.status, "code": error.code, **gap}
         case UnknownOutcome():
             return {"error": "unknown-outcome", "key": error.idempotency_key}
     name = "unavailable" if isinstance(error, Unavailable) else "invalid" if isinstance(error, ValueError) else "other"

@@ -99,6 +99,9 @@ async fn perform(client: &Client, call: &Value, emit: &(impl Fn(Value) + Sync)) 
             let (mut feed, mut count) = (feed(client, call), 0);
             while count < take {
                 let page = feed.next().await?;
+                if call["cursors"] == true {
+                    emit(json!({ "cursor": page.cursor }));
+                }
                 count += emit_events(&page.events, page.restored_to.as_deref(), emit);
             }
             Ok(json!({}))
@@ -203,7 +206,9 @@ fn describe(error: Error) -> Value {
         }
         Error::Refused(problem) => {
             let resume = problem.history_changed.as_ref().and_then(|changed| changed.resume.as_deref());
-            json!({ "error": "refused", "status": problem.status, "code": problem.code.as_str(), "resume": resume })
+            let forgotten = problem.history_changed.as_ref().map(|changed| &changed.forgotten);
+            let (status, code) = (problem.status, problem.code.as_str());
+            json!({ "error": "refused", "status": status, "code": code, "resume": resume, "forgotten": forgotten })
         }
         Error::Unavailable { .. } => json!({ "error": "unavailable" }),
         Error::UnknownOutcome { idempotency_key, .. } => json!({ "error": "unknown-outcome", "key": idempotency_key }),

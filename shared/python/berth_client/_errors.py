@@ -32,11 +32,13 @@ class Problem:
     resume: str | None = None
     """With `history-changed`: the cursor to continue with."""
     retry_after: float = 0
+    forgotten: list[str] = field(default_factory=list)
+    """With `history-changed`: the kinds in which the reader may have missed deletions that are now forgotten."""
 
     @classmethod
     def of(cls, status: int, document: Any, retry_after: float = 0) -> Self:
         known = document if isinstance(document, dict) else {}
-        errors = known.get("errors")
+        errors, forgotten = known.get("errors"), known.get("forgotten")
         return cls(
             status=status,
             detail=str(known.get("detail", "the answer does not come from a gateway's API; check the client's URL and any proxy")),
@@ -50,6 +52,7 @@ class Problem:
             time=known.get("time"),
             resume=known.get("resume"),
             retry_after=retry_after,
+            forgotten=[str(kind) for kind in forgotten] if isinstance(forgotten, list) else [],
         )
 
     def __str__(self) -> str:

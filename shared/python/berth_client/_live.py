@@ -72,9 +72,10 @@ def feed(session: Session, options: FeedOptions) -> Emitter[FeedPage]:
             wait = 0
             yield Sleep(outage_pause(error))
             continue
-        if page.events or page.restored_to or (page.caught_up and not has_caught_up):
+        # A cursor that has only moved is news too: an older one is refused once a later deletion is forgotten.
+        if page.events or page.cursor != cursor or page.restored_to or (page.caught_up and not has_caught_up):
             yield Emit(page)
-        elif not page.caught_up and page.cursor == cursor:
+        elif not page.caught_up:
             yield Sleep(STALL_PAUSE)
         has_worked, has_caught_up = True, has_caught_up or page.caught_up
         cursor, wait = page.cursor, POLL_SECONDS if page.caught_up else 0

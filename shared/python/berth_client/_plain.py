@@ -92,7 +92,7 @@ class Client(BaseClient, AbstractContextManager["Client", None]):
         return stream(self._resources, _live.results(self._session, _calls.totals_call(kind, options), totals_of))
 
     def feed(self, **options: Unpack[FeedOptions]) -> Stream[FeedPage]:
-        """Yields the pages of the feed that have events, and the first that is caught up."""
+        """Yields the pages of the feed that move the cursor, even empty ones, and the first that is caught up."""
         return stream(self._resources, _live.feed(self._session, options))
 
     def group(self, name: str, **options: Unpack[GroupOptions]) -> Member:

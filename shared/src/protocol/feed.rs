@@ -68,11 +68,15 @@ pub enum View {
 pub type Horizons = BTreeMap<String, u64>;
 
 /// Before the name of a kind that forgets entities, this marks a reader's *exemption* among its [`Horizons`]: a time up to which the
-/// reader needs no tombstones, because it has had a horizon there from its start. So it holds no entity that was deleted by then.
+/// reader needs no tombstones, because it holds no entity that was deleted by then. For those entities alone, it acts as a horizon.
 ///
 /// By itself, it tells a node that the reader has read nothing yet. A node that misses an exemption then proposes one in place of
-/// reading. The first proposal counts, and never changes.
+/// reading. The first proposal counts, until the reader resumes after [`RangeAnswer::Missed`].
 pub const EXEMPTION: &str = "+";
+
+/// The name under which [`Horizons`] have the time at which the reader got its exemptions. Those do not cover an entity
+/// that had returned by then. It is spelled like the exemption of a reserved kind, so release 0.5.0 passes it on.
+pub const EXEMPTED_AT: &str = "+berth-at";
 
 /// Some hashes of one shard, and the reader's place in them. If any has left the shard in a split, the result is [`RangeAnswer::NotOwner`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -160,6 +164,9 @@ pub enum RangeAnswer<'a> {
     },
     /// The reader may hold an entity whose deletion it can no longer get. Since [`crate::cluster_version::ClusterVersion::FORGETTING`].
     Forgotten,
+    /// Sent in place of [`Self::Forgotten`], with the exemptions that let the reader go on: one for each kind in which it
+    /// may have missed a deletion. Since [`crate::cluster_version::ClusterVersion::FEED_GAPS`].
+    Missed(Horizons),
 }
 
 /// The events of one command, or one summary or tombstone. The fields are as in [`crate::protocol::message::Event`].

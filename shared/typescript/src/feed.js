@@ -36,7 +36,8 @@ export async function* followFeed(transport, query) {
   let hasCaughtUp = false;
   for await (const page of poll(transport, (seconds) => feedCall({ ...query, cursor }, seconds), query)) {
     logRestore(page);
-    const isNews = page.events.length > 0 || page.restoredTo || (page.caughtUp && !hasCaughtUp);
+    // A cursor that has only moved is news too: an older one is refused once a later deletion is forgotten.
+    const isNews = page.events.length > 0 || page.cursor !== cursor || page.restoredTo || (page.caughtUp && !hasCaughtUp);
     cursor = page.cursor;
     hasCaughtUp ||= page.caughtUp;
     if (isNews) yield page;

@@ -225,7 +225,7 @@ export interface Client<Kinds extends KindsShape<Kinds> = AnyKinds> {
   feed<Name extends keyof Kinds & string = keyof Kinds & string>(
     query?: FeedQuery<Name> & CallOptions & { waitSeconds?: number },
   ): Promise<FeedPage<Kinds, Name>>;
-  /** Yields the pages of the change feed that have events, and the first that is caught up. It waits through outages. */
+  /** Yields the pages of the change feed that move the cursor, even empty ones, and the first that is caught up. It waits through outages. */
   followFeed<Name extends keyof Kinds & string = keyof Kinds & string>(
     query?: FeedQuery<Name> & FollowOptions,
   ): AsyncGenerator<FeedPage<Kinds, Name>, void>;
@@ -676,6 +676,8 @@ export interface Problem {
   /** With `history-changed`: the time up to which events have survived, and the cursor to continue with. */
   time?: string;
   resume?: string;
+  /** With `history-changed`: the kinds in which the reader may have missed deletions that are now forgotten. */
+  forgotten?: string[];
 }
 
 export class BerthError extends Error {

@@ -4,6 +4,7 @@
 mod family;
 mod output;
 
+use std::collections::BTreeSet;
 use std::io::IsTerminal;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -68,6 +69,8 @@ struct Export {
     bar: ProgressBar,
     read: u64,
     written: u64,
+    /// The kinds in which the feed has reported a gap.
+    forgotten: BTreeSet<String>,
 }
 
 #[derive(Serialize)]
@@ -103,17 +106,21 @@ pub(crate) async fn run(mut arguments: Arguments, client: Client) -> anyhow::Res
     let shares_terminal = arguments.to.is_none() && std::io::stdout().is_terminal();
     let bar = if shares_terminal { ProgressBar::hidden() } else { ProgressBar::new_spinner() };
     bar.enable_steady_tick(Duration::from_millis(200));
-    let mut export = Export { jq, output, bar: bar.with_finish(ProgressFinish::AndClear), read: 0, written: 0 };
+    let bar = bar.with_finish(ProgressFinish::AndClear);
+    let mut export = Export { jq, output, bar, read: 0, written: 0, forgotten: BTreeSet::new() };
     let (read, noun) = match arguments.states {
         true => (export.states(&client, &arguments).await, "state"),
         false => (export.events(&client, &arguments).await, "event"),
     };
     let destination = arguments.to.map_or("standard output".to_owned(), |path| path.display().to_string());
     read.with_context(|| format!("the export to {destination} has failed"))?;
-    let Export { output, bar, read, written, .. } = export;
+    let Export { output, bar, read, written, forgotten, .. } = export;
     output.finish().with_context(|| format!("cannot write {destination}"))?;
     bar.finish_and_clear();
     eprintln!("{destination}: {} written from {}", count(written, "record"), count(read, noun));
+    for kind in forgotten {
+        eprintln!("some deleted entities of {kind} are forgotten, so their events and deletions may be missing");
+    }
     Ok(())
 }
 
@@ -154,7 +161,7 @@ impl Export {
         }
         let (mut cursor, mut moved) = (String::new(), Instant::now());
         loop {
-            let mut page = feed.next_raw().await?;
+            let mut page = self.next_page(&mut feed).await?;
             if let Some(family) = &arguments.family {
                 page.events.retain(|event| {
                     let Head { kind, id, .. } = head_of(event);
@@ -170,6 +177,22 @@ impl Export {
             } else if moved.elapsed() > PATIENCE {
                 bail!("the feed has not advanced for a minute; a shard may have no owner");
             }
+        }
+    }
+
+    /// Passes the gaps that forgetting has left, because those lack no event of a living entity.
+    async fn next_page(&mut self, feed: &mut berth_client::Feed) -> anyhow::Result<berth_client::RawFeedPage> {
+        loop {
+            let error = match feed.next_raw().await {
+                Ok(page) => return Ok(page),
+                Err(error) => error,
+            };
+            let gap = error.history_changed().filter(|changed| !changed.forgotten.is_empty()).cloned();
+            let Some(berth_client::HistoryChanged { resume: Some(resume), forgotten, .. }) = gap else {
+                return Err(error.into());
+            };
+            self.forgotten.extend(forgotten);
+            *feed = feed.clone().cursor(resume);
         }
     }
 

@@ -1,6 +1,8 @@
 //! Takes all partitions of a feed back to the earliest time at which one has lost events. An operator cannot tell which partition a
 //! row in the sink came from, and repairs the sink by time.
 
+use std::collections::BTreeSet;
+
 use berth_client::{Assignment, Feed, Report};
 use jiff::Timestamp;
 
@@ -21,6 +23,7 @@ pub(super) async fn partitions(
     // Commands cannot be taken back, and those that come again run twice once their keys have expired.
     let Some(feed) = source.feed().filter(|_| sink.receipts() != Receipts::Permanent) else { return Ok(assignment) };
     let (count, mut cursors, mut losses) = (assignment.partitions, Vec::new(), Vec::new());
+    let mut forgotten = BTreeSet::new();
     for held in &mut assignment.held {
         let name = format!("{}/{count}", held.partition);
         let stored = match sink.stores_positions() {
@@ -28,11 +31,14 @@ pub(super) async fn partitions(
             false => held.cursor.clone(),
         };
         let Some(cursor) = stored.filter(|position| !position.starts_with('@')) else { continue };
-        let loss = earliest_loss(feed.clone().partition(held.partition, count), cursor.clone()).await?;
+        let loss = earliest_loss(feed.clone().partition(held.partition, count), cursor.clone(), &mut forgotten).await?;
         losses.extend(loss.map(|time| (time, held.partition)));
         cursors.push((held, name, cursor));
     }
     let Some((time, earliest)) = losses.into_iter().min() else { return Ok(assignment) };
+    for kind in forgotten {
+        say(&format!("{} has also missed deletions of {kind}, which are forgotten by now", source.name()));
+    }
     for (held, name, cursor) in cursors {
         if held.partition == earliest {
             continue;
@@ -54,13 +60,21 @@ pub(super) async fn partitions(
     Ok(assignment)
 }
 
-async fn earliest_loss(feed: Feed, mut cursor: String) -> Result<Option<Timestamp>, Error> {
+/// A forgotten deletion is no reason to go back, so its kind is only added to `forgotten`.
+async fn earliest_loss(
+    feed: Feed,
+    mut cursor: String,
+    forgotten: &mut BTreeSet<String>,
+) -> Result<Option<Timestamp>, Error> {
     let mut times = Vec::new();
     while let Err(error) = feed.clone().limit(1).cursor(&cursor).next_raw().await {
         let changed = error.history_changed().ok_or_else(|| unread(&error))?;
         // The caller explains a position that cannot be resumed.
         let Some(resume) = changed.resume.clone().filter(|resume| *resume != cursor) else { return Ok(None) };
-        times.extend(changed.time.as_deref().and_then(|time| time.parse::<Timestamp>().ok()));
+        if changed.forgotten.is_empty() {
+            times.extend(changed.time.as_deref().and_then(|time| time.parse::<Timestamp>().ok()));
+        }
+        forgotten.extend(changed.forgotten.iter().cloned());
         cursor = resume;
     }
     Ok(times.into_iter().min())

@@ -104,6 +104,7 @@ pub(super) fn document(content: &Content, instance: &str, trace_id: u128) -> Vec
         errors: &content.errors,
         time: content.survived_micros.map(format_time),
         resume: content.resume.as_deref(),
+        forgotten: &content.forgotten,
     };
     // A document of text and numbers always serializes; an empty body would still carry the right status.
     serde_json::to_vec(&document).unwrap_or_default()
@@ -199,6 +200,9 @@ pub(crate) struct Document<'a> {
     /// With `history-changed`: a cursor that repeats all surviving events after `time`, if there is one.
     #[serde(skip_serializing_if = "Option::is_none")]
     resume: Option<&'a str>,
+    /// With `history-changed`: the kinds in which the reader may have missed deletions that are now forgotten.
+    #[serde(skip_serializing_if = "<[_]>::is_empty")]
+    forgotten: &'a [String],
 }
 
 #[cfg(test)]

@@ -111,7 +111,7 @@ fn last_page(problem: Problem, cursor: String) -> (Option<FeedPage>, Problem) {
         history_change: Some(HistoryChange { time: Some(timestamp(micros)), resume }),
         ..FeedPage::default()
     });
-    (page, Problem::new(Code::HistoryChanged, content.detail))
+    (page, Problem::new(Code::HistoryChanged, content.detail).with_forgotten(content.forgotten))
 }
 
 /// Checks the fields that REST writes differently. The operation checks the others.

@@ -81,6 +81,9 @@ pub(super) fn of(problem: Problem, field: Option<&'static str>, traceparent: Tra
     if let Some(reason) = &content.reason {
         metadata.insert("rejection".to_owned(), bounded(reason).into_owned());
     }
+    if !content.forgotten.is_empty() {
+        metadata.insert("forgotten".to_owned(), bounded(&content.forgotten.join(",")).into_owned());
+    }
     let mut details = ErrorDetails::new();
     details.set_error_info(content.code.as_str(), DOMAIN, metadata);
     if let Some(time) = content.retry_after() {

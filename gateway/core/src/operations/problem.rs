@@ -41,6 +41,8 @@ pub(crate) struct Content {
     pub(crate) survived_micros: Option<u64>,
     /// With `history-changed`: a cursor that continues the feed after that event.
     pub(crate) resume: Option<String>,
+    /// With `history-changed`: the kinds in which the reader may have missed deletions.
+    pub(crate) forgotten: Vec<String>,
     /// The kind and the name of the command that has this problem, for the log.
     pub(super) command: Option<(Box<str>, Box<str>)>,
     /// Delay before a retry, if it is known more precisely than by `code`.
@@ -265,6 +267,7 @@ impl Problem {
             idempotency_key: None,
             survived_micros: None,
             resume: None,
+            forgotten: Vec::new(),
             command: None,
             retry_in: None,
         }))
@@ -343,6 +346,11 @@ impl Problem {
     /// Adds to `history-changed` the time of the last event that survived, and the cursor to continue with.
     pub(crate) fn with_resume(mut self, survived_micros: u64, cursor: Option<String>) -> Self {
         (self.0.survived_micros, self.0.resume) = (Some(survived_micros), cursor);
+        self
+    }
+
+    pub(crate) fn with_forgotten(mut self, kinds: Vec<String>) -> Self {
+        self.0.forgotten = kinds;
         self
     }
 

@@ -13,6 +13,11 @@ impl Group {
     /// results too, and call it again.
     pub async fn rewind(&self, changed: &HistoryChanged) -> Result<(), Error> {
         let invalid = |why: &str| Error::Invalid(why.to_owned());
+        if !changed.forgotten.is_empty() {
+            return Err(invalid(
+                "no event is lost, so there is nothing to repeat; resume the member, or reset the group",
+            ));
+        }
         let time = changed.time.as_deref().ok_or_else(|| invalid("this history cannot be resumed; reset the group"))?;
         let has_members = || invalid("the group has members; stop them first, and wait for those that did not leave");
         if self.status().await?.members > 0 {
@@ -46,7 +51,9 @@ async fn rewound(feed: Feed, mut cursor: String, time: &str) -> Result<String, E
     let is_covered = |lost: &str| crate::time::compare(lost, time).is_ge();
     while let Err(error) = feed.clone().cursor(&cursor).next_raw().await {
         match error.history_changed() {
-            Some(HistoryChanged { time: Some(lost), resume: Some(resume) })
+            // The member that next reads this partition is told of the gap.
+            Some(changed) if !changed.forgotten.is_empty() => break,
+            Some(HistoryChanged { time: Some(lost), resume: Some(resume), .. })
                 if is_covered(lost) && *resume != cursor =>
             {
                 cursor.clone_from(resume);

@@ -35,7 +35,7 @@ type call struct {
 	After                                                     uint64
 	Take, Uncommitted                                         int
 	WorkMs, PageMs, CancelMs, CloseMs, Times                  int
-	Resumes                                                   bool
+	Resumes, Cursors                                          bool
 }
 
 var printing sync.Mutex
@@ -198,6 +198,9 @@ func (c call) follow(ctx context.Context, client *berth.Client, emit func(any) i
 		return take(totals, c.Take, func(totals berth.Totals) int { return emit(counts(totals)) })
 	case "feed":
 		return take(client.Feed(ctx, filter, berth.Position{}), c.Take, func(page berth.FeedPage) int {
+			if c.Cursors {
+				emit(object{"cursor": page.Cursor})
+			}
 			return emitEvents(page.Events, page.RestoredTo)
 		})
 	case "group":
@@ -274,7 +277,7 @@ func describe(err error) object {
 	case errors.As(err, &rejected):
 		return object{"error": "rejected", "reason": rejected.Reason}
 	case errors.As(err, &refused):
-		return object{"error": "refused", "status": refused.Status, "code": refused.Code, "resume": refused.Resume}
+		return object{"error": "refused", "status": refused.Status, "code": refused.Code, "resume": refused.Resume, "forgotten": refused.Forgotten}
 	case errors.As(err, new(*berth.Unavailable)):
 		return object{"error": "unavailable", "detail": err.Error()}
 	case errors.As(err, &unknown):

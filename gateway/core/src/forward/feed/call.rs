@@ -146,6 +146,7 @@ fn outcome(frame: &Bytes, part: RangeAnswer<'_>, range: &Range) -> Option<Outcom
         RangeAnswer::ChangedAfter(time_micros) => Outcome::ChangedAfter(time_micros),
         RangeAnswer::UnknownOrigin => Outcome::UnknownOrigin,
         RangeAnswer::Forgotten => Outcome::Forgotten,
+        RangeAnswer::Missed(exemptions) => Outcome::Missed(exemptions),
     })
 }
 

@@ -23,7 +23,7 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use berth_shared::ids::ClusterId;
 use berth_shared::key;
-use berth_shared::protocol::feed::{EXEMPTION, Hashes, Horizons, Origin, Position, View};
+use berth_shared::protocol::feed::{EXEMPTED_AT, EXEMPTION, Hashes, Horizons, Origin, Position, View};
 
 const LAYOUT_VERSION: u8 = 1;
 /// Bytes before those that the checksum covers.
@@ -99,6 +99,11 @@ impl Cursor {
         self
     }
 
+    /// No event that the reader has passed is later than this.
+    pub(crate) fn latest_micros(&self) -> u64 {
+        self.ranges.iter().map(|(_, position)| position.time_micros).max().unwrap_or(0)
+    }
+
     pub(crate) fn encode(&self, filter: Filter) -> String {
         let mut out = Vec::with_capacity(64 + 16 * self.ranges.len());
         out.extend([LAYOUT_VERSION, 0, 0, 0, 0]);
@@ -155,7 +160,9 @@ impl Cursor {
 pub(super) fn rewound(position: Position, time_micros: u64, horizons: &Horizons, view: View) -> Position {
     let summarized_micros = match (position.origin, view) {
         (None, _) => 0,
-        (Some(_), View::Events) => horizons.values().copied().max().unwrap_or(0),
+        (Some(_), View::Events) => {
+            horizons.iter().filter(|(name, _)| *name != EXEMPTED_AT).map(|(_, time)| *time).max().unwrap_or(0)
+        }
         (Some(_), View::States | View::Keys) => u64::MAX,
     };
     let promised_micros = position.promised_micros.max(position.time_micros.min(summarized_micros));

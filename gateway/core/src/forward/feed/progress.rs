@@ -2,7 +2,7 @@
 //!
 //! The rule that makes the feed complete is here: a range advances only past events that are on the page.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use berth_shared::ids::{ShardId, Version};
 use berth_shared::key::EntityKey;
@@ -72,6 +72,7 @@ pub(super) enum Outcome {
     ChangedAfter(u64),
     UnknownOrigin,
     Forgotten,
+    Missed(Horizons),
 }
 
 /// The next events of a range, ascending by time, and the position after all of them.
@@ -109,7 +110,7 @@ pub(super) struct Draft {
     pub(super) restored_micros: Option<u64>,
 }
 
-/// A recovery or restore has lost events that the reader has passed.
+/// A recovery or restore has lost events that the reader has passed, or forgetting has removed some that it needs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Break {
     /// Events up to this time have survived in the ranges that have answered. `resume` repeats all later ones, in all ranges.
@@ -118,7 +119,12 @@ pub(crate) enum Break {
         resume: Option<Cursor>,
     },
     UnknownOrigin,
-    /// The reader may have missed the deletion of an entity that is forgotten.
+    /// The reader may have missed deletions in these kinds, which are forgotten. `resume` keeps its place in all ranges.
+    Missed {
+        kinds: Vec<String>,
+        resume: Cursor,
+    },
+    /// The same from a node of release 0.5.0, which does not say how to go on.
     Forgotten,
 }
 
@@ -248,12 +254,11 @@ impl Progress {
         for (track, outcome) in outcomes {
             match outcome {
                 Outcome::UnknownOrigin => return Some(Break::UnknownOrigin),
-                Outcome::Forgotten => return Some(Break::Forgotten),
                 Outcome::ChangedAfter(time_micros) => _ = changed.insert(*track, *time_micros),
                 _ => {}
             }
         }
-        let time_micros = *changed.values().min()?;
+        let Some(&time_micros) = changed.values().min() else { return self.find_gap(outcomes) };
         let mut resumed = self.clone();
         // The reader cannot tell which range an event came from, so it forgets what is later in all of them.
         for (number, Track { range, .. }) in resumed.tracks.iter_mut().enumerate() {
@@ -268,6 +273,30 @@ impl Progress {
             }
         }
         Some(Break::After { time_micros, resume: resumed.cursor() })
+    }
+
+    /// Joins the reports of forgotten deletions, so that one `resume` passes them all.
+    fn find_gap(&self, outcomes: &[(usize, Outcome)]) -> Option<Break> {
+        let mut renewed = Vec::new();
+        for (_, outcome) in outcomes {
+            if let Outcome::Missed(exemptions) = outcome {
+                renewed.extend(exemptions);
+            }
+        }
+        if renewed.is_empty() {
+            let is_reported = outcomes.iter().any(|(_, outcome)| matches!(outcome, Outcome::Forgotten));
+            return is_reported.then_some(Break::Forgotten);
+        }
+
+        let Some(mut resume) = self.cursor() else { return Some(Break::Forgotten) };
+        let mut kinds = BTreeSet::new();
+        for (name, time_micros) in renewed {
+            feed::raise_horizon(&mut resume.horizons, name, *time_micros);
+            if name != feed::EXEMPTED_AT {
+                kinds.extend(name.strip_prefix(feed::EXEMPTION).map(str::to_owned));
+            }
+        }
+        Some(Break::Missed { kinds: kinds.into_iter().collect(), resume })
     }
 }
 
@@ -356,8 +385,6 @@ impl Draft {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
-
     use berth_shared::ids::ClusterId;
     use berth_shared::protocol::feed::Origin;
     use berth_shared::protocol::shard_map::ShardMap;
@@ -475,6 +502,31 @@ mod tests {
     fn resume_takes_all_ranges_back() {
         assert_eq!(resumed(View::Events, 7, 0, 0), [(5, 0), (5, 0)]);
         assert_eq!(resumed(View::Events, 7, 0, 5), [(5, 0), (5, 0)]);
+    }
+
+    #[test]
+    fn one_resume_passes_the_gaps_of_all_ranges() {
+        let horizons = |times: &[(&str, u64)]| -> Horizons {
+            times.iter().map(|(name, time)| ((*name).to_owned(), *time)).collect()
+        };
+        let cursor = Cursor { horizons: horizons(&[("+tab", 2), ("cart", 3)]), ..Cursor::after(Hashes::ALL, 7) };
+        let mut progress = Progress::new(Start::At(cursor.clone()));
+        progress.lay_out(&parts(3, 0));
+        let mut outcomes = vec![
+            (0, Outcome::Missed(horizons(&[("+tab", 9), (feed::EXEMPTED_AT, 20)]))),
+            (1, Outcome::Missed(horizons(&[("+tab", 8), ("+login", 8)]))),
+        ];
+
+        let renewed = horizons(&[("+tab", 9), ("+login", 8), (feed::EXEMPTED_AT, 20), ("cart", 3)]);
+        let resume = Cursor { horizons: renewed, ..cursor };
+        let filter = Filter::new(&BTreeSet::new(), "", View::Events);
+        assert_eq!(Cursor::decode(&resume.encode(filter), filter).as_ref(), Ok(&resume));
+        let kinds = vec!["login".to_owned(), "tab".to_owned()];
+        assert_eq!(progress.find_break(&outcomes, View::Events), Some(Break::Missed { kinds, resume }));
+
+        // Lost events come first, because going back may open another gap.
+        outcomes.push((2, Outcome::ChangedAfter(5)));
+        assert!(matches!(progress.find_break(&outcomes, View::Events), Some(Break::After { .. })));
     }
 
     #[test]

@@ -194,6 +194,17 @@ impl<N: Nodes> Follower<N> {
                 "entities that were deleted after this position are forgotten by now, because their kind has forgetAfter; drop \
                  what the feed has given you, and begin again without a cursor or a time",
             ),
+            Failure::Broken(Break::Missed { kinds, resume }) => {
+                let detail = format!(
+                    "entities of {} that were deleted after this position are forgotten by now, because of forgetAfter; \
+                     drop your copies of those that no longer exist, then continue with the cursor in resume",
+                    kinds.join(", ")
+                );
+                // Readers undo their events after this time. Here all of them have survived.
+                let time_micros = self.seams.clock.wall_micros().max(resume.latest_micros());
+                let problem = Problem::new(Code::HistoryChanged, detail).with_forgotten(kinds);
+                problem.with_resume(time_micros, Some(resume.encode(self.filter)))
+            }
             Failure::Broken(Break::After { time_micros, resume }) => {
                 let detail = format!(
                     "a recovery or restore has lost events after {}, and the cursor has passed some of them; drop what this \

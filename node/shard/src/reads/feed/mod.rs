@@ -84,8 +84,8 @@ pub enum Status {
     /// The position rests on events after this time, which were lost.
     ChangedAfter(u64),
     UnknownOrigin,
-    /// The reader may hold an entity whose tombstone is forgotten.
-    Forgotten,
+    /// The reader may hold an entity whose tombstone is forgotten. It can go on with these exemptions.
+    Forgotten(Horizons),
 }
 
 /// A request in progress.

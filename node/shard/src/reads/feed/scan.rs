@@ -3,6 +3,7 @@
 //! After its kind's horizon, a feed row yields its events. Up to the horizon, a row yields nothing unless it is its entity's last
 //! one there, and then it yields a summary or the tombstone. The view of states is the same with the horizon at the present.
 
+use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
@@ -15,7 +16,7 @@ use berth_shared::protocol::feed::{self, Hashes, Horizons, Origin, Position};
 use berth_shared::seam::{BootInstant, Clock};
 use bytes::Bytes;
 
-use super::{Entry, FeedFilter, Status};
+use super::{Entry, FeedFilter, Status, exemptions};
 use crate::Shard;
 use crate::reads::breaks::{self, Continuity};
 use crate::reads::histories::Histories;
@@ -57,6 +58,8 @@ pub(super) struct Scan {
     wanted: Arc<FeedFilter>,
     hashes: Hashes,
     budget: Budget,
+    /// Whether the reader's exemption covers an entity. Bounded by the rows of the budget.
+    covered: BTreeMap<EntityKey, bool>,
     pub(super) spent: Budget,
     pub(super) position: Position,
     pub(super) horizons: Horizons,
@@ -111,7 +114,8 @@ impl Scan {
         budget: Budget,
     ) -> Self {
         let (spent, entries, status) = (Budget::default(), Vec::new(), Status::Behind);
-        Self { shard, wanted, hashes, budget, spent, position, horizons, entries, status, restored_micros: None }
+        let (covered, restored_micros) = (BTreeMap::new(), None);
+        Self { shard, wanted, hashes, budget, covered, spent, position, horizons, entries, status, restored_micros }
     }
 
     pub(super) fn run(mut self, view: &View, timer: &Timer) -> Result<Self, store::Error> {
@@ -196,8 +200,9 @@ impl Scan {
         with_floors.retain(|kind| {
             self.shard.definitions().is_in_feed(kind) && !self.wanted.selection.prefixes(kind).is_empty()
         });
-        if kinds.iter().chain(&with_floors).any(|kind| self.misses_tombstones(kind)) {
-            return Ok(Some(Status::Forgotten));
+        let missed: Vec<_> = with_floors.iter().filter(|kind| self.misses_tombstones(kind)).collect();
+        if !missed.is_empty() {
+            return Ok(Some(Status::Forgotten(exemptions::renew(&self.shard, &missed, self.wanted.view))));
         }
 
         for kind in kinds {
@@ -218,13 +223,9 @@ impl Scan {
         Ok(None)
     }
 
-    /// True if a tombstone that the reader may need is forgotten. It also applies the horizon on which the reader's exemption rests.
-    fn misses_tombstones(&mut self, kind: &str) -> bool {
-        let exemption = (!self.horizons.is_empty()).then(|| self.horizons.get(&feed::exemption_of(kind)).copied());
-        let exempt_micros = exemption.flatten().unwrap_or(0);
-        if self.wanted.view == feed::View::Events && exempt_micros > 0 {
-            feed::raise_horizon(&mut self.horizons, kind, exempt_micros);
-        }
+    /// True if a tombstone that the reader may need is forgotten.
+    fn misses_tombstones(&self, kind: &str) -> bool {
+        let exempt_micros = exemptions::of(&self.horizons, kind);
         // The floor is read after the view was taken, so it covers all that the view lacks.
         self.shard.floor(kind).is_some_and(|floor| floor.time_micros > self.position.time_micros.max(exempt_micros))
     }
@@ -329,7 +330,7 @@ impl Scan {
     fn yield_of(&mut self, view: &View, row: &Row, caller: &Caller) -> Result<Yield, store::Error> {
         self.spent.rows += EVENTS_COST;
         let horizon_micros = match self.wanted.view {
-            feed::View::Events => self.horizons.get(row.key.kind()).copied().unwrap_or(0),
+            feed::View::Events => self.horizon_of(view, row)?,
             feed::View::States | feed::View::Keys => u64::MAX,
         };
         if row.is_erasure {
@@ -364,6 +365,25 @@ impl Scan {
         let is_as_stored = self.wanted.view != feed::View::Events || last.is_beginning();
         let data = if is_as_stored { last.data.clone() } else { EventBody::trimmed_tombstone().data };
         Ok(Yield::Events(vec![StoredEvent { data, ..last }]))
+    }
+
+    /// The horizon of the row's entity in the view of events: that of its kind, or the exemption that covers it.
+    fn horizon_of(&mut self, view: &View, row: &Row) -> Result<u64, store::Error> {
+        let horizon_micros = self.horizons.get(row.key.kind()).copied().unwrap_or(0);
+        let exempt_micros = exemptions::of(&self.horizons, row.key.kind());
+        if row.time_micros > exempt_micros || horizon_micros >= exempt_micros {
+            return Ok(horizon_micros);
+        }
+
+        let is_covered = if let Some(known) = self.covered.get(&row.key) {
+            *known
+        } else {
+            self.spent.rows += EVENTS_COST;
+            let found = exemptions::covers(view, &row.key, &self.horizons)?;
+            self.covered.insert(row.key.clone(), found);
+            found
+        };
+        Ok(if is_covered { exempt_micros } else { horizon_micros })
     }
 
     /// The summary at the row's last event. A state cannot be divided among reads, so only the end of the request interrupts it.
