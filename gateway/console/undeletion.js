@@ -21,6 +21,7 @@ const NOT_UNDONE =
   "Unique values that others have taken meanwhile stay with them, and the results of calls that were under way at the deletion are lost.";
 const RUNNING = "Keep this dialog open to learn which entities are affected. The undeletion goes on without it.";
 const LOSSES = {
+  forgotten: "These are forgotten, if there were any, and cannot return:",
   "call-result":
     "These had a call under way at the deletion, and never get its result. Ask the provider what became of it, and correct each entity that waits for it:",
   "unique-value": "These have lost a unique value, because another entity has taken it meanwhile:",
@@ -111,7 +112,7 @@ function confirm(name, path, draw, close, signal) {
         h("p", null, h("strong", null, verbatim(name)), EFFECT),
         preview && summaryOf(preview.descendants),
         h("p.notice.warn", null, NOT_UNDONE),
-        preview && lossesOf(preview.affected),
+        preview && lossesOf(affectedOf(preview)),
         isRunning && h("p", { role: "status" }, RUNNING),
         error !== undefined && h("p.notice.bad", { role: "alert" }, explain(error)),
         h("div.actions", null, actions),
@@ -152,10 +153,19 @@ async function carryOut(path, signal) {
       await sleep(PAUSE_MS);
       continue;
     }
-    affected.push(...page.affected);
+    affected.push(...affectedOf(page));
     after = page.descendants.next;
   }
   return affected;
+}
+
+/**
+ * @param {Undeletion} page
+ * @returns {Affected[]}
+ */
+function affectedOf({ affected, descendants }) {
+  const forgotten = descendants.staying.filter(({ reason }) => reason === "forgotten");
+  return [...affected, ...forgotten.map(({ entity }) => ({ entity, loss: "forgotten" }))];
 }
 
 /**
@@ -170,7 +180,8 @@ function lossesOf(affected) {
 }
 
 /** @param {Descendants} descendants */
-function summaryOf({ returning, staying, next }) {
+function summaryOf({ returning, staying: all, next }) {
+  const staying = all.filter(({ reason }) => reason !== "forgotten");
   const count = Object.values(returning).reduce((sum, each) => sum + each, 0);
   if (count + staying.length === 0) return false;
   const scope = next === null ? "Descendants" : `Of the first ${count + staying.length} descendants, those`;

@@ -183,6 +183,8 @@ pub enum Bug {
     StartAgain,
     /// Entities that have been idle for long are forgotten, although they are not deleted.
     ForgetLiveEntity,
+    /// A child that a relative creates begins at version 1, although its kind has forgotten entities.
+    RelativeIgnoresFloor,
     /// An owner sends a call once it is decided, before it is committed.
     CallBeforeCommit,
     /// A new owner forgets the attempts of earlier ones, and takes every call for unsent.
@@ -220,7 +222,7 @@ pub enum Bug {
 }
 
 impl Bug {
-    pub const ALL: [Self; 102] = [
+    pub const ALL: [Self; 103] = [
         Self::SkipFsync,
         Self::AcknowledgeBeforeCommit,
         Self::DropBaseVersionCheck,
@@ -306,6 +308,7 @@ impl Bug {
         Self::ErasureKeepsClaims,
         Self::StartAgain,
         Self::ForgetLiveEntity,
+        Self::RelativeIgnoresFloor,
         Self::CallBeforeCommit,
         Self::ForgetAttempt,
         Self::SocketIgnoresBehind,
@@ -414,6 +417,7 @@ impl Bug {
             Self::ErasureKeepsClaims => "erasure-keeps-claims",
             Self::StartAgain => "start-again",
             Self::ForgetLiveEntity => "forget-live-entity",
+            Self::RelativeIgnoresFloor => "relative-ignores-floor",
             Self::CallBeforeCommit => "call-before-commit",
             Self::ForgetAttempt => "forget-attempt",
             Self::SocketIgnoresBehind => "socket-ignores-behind",

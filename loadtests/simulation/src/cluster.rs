@@ -204,7 +204,10 @@ pub async fn start_node(
     }
     // The plan that uses sessions asks for their feed.
     if config.feed.kinds.iter().any(|kind| kind == crate::session::KIND) {
-        kinds = kinds.add(crate::session::Session)?;
+        kinds = kinds.add(crate::session::Session::<false>)?;
+    }
+    if config.feed.kinds.iter().any(|kind| kind == crate::session::CHILD_KIND) {
+        kinds = kinds.add(crate::session::Site)?.add(crate::session::Session::<true>)?;
     }
     if settings.has_calls {
         kinds = kinds.add(Payer)?;

@@ -185,6 +185,7 @@ fn of_bug(bug: Bug) -> Case {
         Bug::TrustOldGrant => (plan!(lifecycle::a_withdrawn_claim_is_granted_late), ONE_HOLDER),
         Bug::ErasureKeepsClaims => (plan!(lifecycle::outcomes_of_claims_are_late), NO_LEAK),
         Bug::ForgetLiveEntity => (plan!(forgetting::sessions_are_forgotten), crate::session::STAYS),
+        Bug::RelativeIgnoresFloor => (plan!(forgetting::children_are_forgotten), crate::session::NEW_VERSIONS),
         Bug::StartAgain => (plan!(lifecycle::outcomes_of_claims_are_late), STARTS_ONCE),
         Bug::CallBeforeCommit => (plan!(calls::owner_of_calls_is_cut_off), COMMITTED),
         Bug::ForgetAttempt => (plan!(calls::owner_is_cut_off_during_attempts), UNSENT),

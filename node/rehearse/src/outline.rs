@@ -56,7 +56,8 @@ impl Outline {
         outline.indexes = indexes().map(|index| index.definition.clone()).collect();
         outline.named_indexes = indexes().filter_map(|it| Some((it.name.clone()?, it.definition.clone()))).collect();
         outline.unique = Some(kind.unique().iter().map(|unique| unique.path().to_owned()).collect());
-        outline.forgets_after_seconds = kind.forget_after().map(|time| time.as_secs());
+        outline.forgets_after_seconds =
+            kind.forget_after().filter(|_| !is_system_kind(kind.name())).map(|time| time.as_secs());
         match kind.retention() {
             Retention::Forever => {}
             Retention::For(time) => outline.keeps_seconds = Some(time.as_secs()),

@@ -103,6 +103,9 @@ pub enum Reason {
     ParentStays,
     DeletedEarlier,
     Erased,
+    /// An id that ends with `/*` stands for any number of entities, perhaps none. Since
+    /// [`crate::cluster_version::ClusterVersion::FORGETTING_IN_FAMILIES`].
+    Forgotten,
 }
 
 impl Reason {
@@ -118,11 +121,14 @@ impl Reason {
             Self::ParentStays => "its parent stays deleted",
             Self::DeletedEarlier => "it was already deleted; you can undelete it separately",
             Self::Erased => "it was erased, and an erasure is final",
+            Self::Forgotten => {
+                "its kind's forgetAfter has passed, and nothing is left of such entities, if there were any"
+            }
         }
     }
 
     /// True if the deletion took the entity along, and yet it cannot return.
     pub fn is_loss(self) -> bool {
-        matches!(self, Self::Trimmed | Self::Unreadable | Self::UnknownKind | Self::Failed)
+        matches!(self, Self::Trimmed | Self::Unreadable | Self::UnknownKind | Self::Failed | Self::Forgotten)
     }
 }

@@ -1,4 +1,4 @@
-//! The directed plan in which sessions are forgotten and their ids are used again, across a failover and a split. The nodes archive to
+//! The directed plans in which sessions are forgotten and their ids are used again, across a failover and a split. The nodes archive to
 //! memory, and a script restores that beside the cluster. Times are in milliseconds since the clients began.
 
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use crate::client::sessions::Known;
 use crate::history::Violation;
 use crate::plan::directed::{knob, millis};
 use crate::plan::{Action, OWNER, Plan, Stop};
-use crate::session::{KIND, RESTORED, Session};
+use crate::session::{CHILD_KIND, KIND, RESTORED, Session, Site};
 use crate::{configure, script};
 
 const URL: &str = "memory://";
@@ -31,11 +31,24 @@ const EARLIER: u64 = 1400;
 /// Time for the archive to get the last writes.
 const ARCHIVED: u64 = 1200;
 
-/// The seed decides when the owner fails, how, for how long, and whether the split comes before or after that.
 pub(super) fn sessions_are_forgotten(seed: u64) -> Plan {
+    let mut plan = Plan { configure: Some(configure!(forgets)), ..with_faults(seed) };
+    plan.at(0, Action::Script(script!(use_sessions)));
+    plan
+}
+
+/// The sessions are children, which their parents create and change too.
+pub(super) fn children_are_forgotten(seed: u64) -> Plan {
+    let mut plan = Plan { configure: Some(configure!(forgets_children)), ..with_faults(seed) };
+    plan.at(0, Action::Script(script!(use_children)));
+    plan
+}
+
+/// The seed decides when the owner fails, how, for how long, and whether the split comes before or after that.
+fn with_faults(seed: u64) -> Plan {
     let draw =
         |salt: u64, below: u64| (seed.wrapping_add(salt << 32).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 33) % below;
-    let mut plan = Plan { clients: 1, configure: Some(configure!(forgets)), ..Plan::calm(seed, LAST) };
+    let mut plan = Plan { clients: 1, ..Plan::calm(seed, LAST) };
     plan.has_sessions = true;
     (plan.style.pause, plan.ending.quiet) = (millis(knob("pause", 120)), millis(500));
 
@@ -43,7 +56,6 @@ pub(super) fn sessions_are_forgotten(seed: u64) -> Plan {
     plan.at(0, Action::AssignRoles);
     plan.stop(fails_at..fails_at + lasts, OWNER, if draw(3, 2) == 0 { Stop::Kill } else { Stop::PowerCut });
     plan.split(knob("split", 1500 + draw(4, 3000)), 2);
-    plan.at(0, Action::Script(script!(use_and_restore)));
     plan
 }
 
@@ -56,10 +68,23 @@ fn forgets(_: usize, config: &mut Config) {
     config.archive.interval.0 = millis(400);
 }
 
-async fn use_and_restore(client: Client) -> Result<(), Violation> {
+fn forgets_children(node: usize, config: &mut Config) {
+    forgets(node, config);
+    config.feed.kinds = vec![CHILD_KIND.to_owned()];
+}
+
+async fn use_sessions(client: Client) -> Result<(), Violation> {
+    use_and_restore(client, KIND).await
+}
+
+async fn use_children(client: Client) -> Result<(), Violation> {
+    use_and_restore(client, CHILD_KIND).await
+}
+
+async fn use_and_restore(client: Client, kind: &'static str) -> Result<(), Violation> {
     let seams = client.seams().clone();
     let earlier_micros = seams.clock.wall_micros() + EARLIER * 1000;
-    let known = Box::pin(client.use_sessions(LAST)).await?;
+    let known = Box::pin(client.use_sessions(kind, LAST)).await?;
     client.sleep(ARCHIVED).await;
 
     for until_micros in [Some(earlier_micros), None] {
@@ -74,13 +99,14 @@ async fn restore(known: &[Known], until_micros: Option<u64>, seams: &Seams) -> a
     let archive = Location::open(URL, KeyFiles::default(), seams).await?;
     let source = Source::find(&archive, Request { until_micros, ..Request::default() }).await?;
     let source = source.context("the archive is empty")?;
-    let (disk, kinds) = (SimulatedDisk::new(), Arc::new(Registry::all_examples().add(Session)?));
+    let kinds = Registry::all_examples().add(Session::<false>)?.add(Site)?.add(Session::<true>)?;
+    let (disk, kinds) = (SimulatedDisk::new(), Arc::new(kinds));
     let shards: Vec<ShardId> = (0..source.shards()).map(ShardId).collect();
     let (store, restored) = restore_aside(&source, &shards, &disk, "aside", kinds, seams).await?;
     check_whole(&restored)?;
 
     for known in known {
-        let key = EntityKey::new(KIND, &known.id)?;
+        let key = EntityKey::new(known.kind, &known.id)?;
         let shard = source.shard_of(&key);
         let events = store.events(shard, &key, 0, 1000, 1 << 20)?.map(|page| page.events).unwrap_or_default();
         for event in &events {

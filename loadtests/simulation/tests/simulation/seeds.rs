@@ -102,6 +102,11 @@ fn forgotten_ids_begin_anew() {
 }
 
 #[test]
+fn forgotten_children_begin_anew() {
+    assert_covers("children_are_forgotten", &["seeds with a failover"]);
+}
+
+#[test]
 fn queries_in_decisions_outlast_faults() {
     let covered = ["committed queries with rows", "tried commands that were rejected", "seeds with a failover"];
     assert_covers("wards_meet_faults", &covered);

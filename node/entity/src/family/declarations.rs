@@ -25,9 +25,9 @@ pub(crate) fn check_kind(registry: &Registry, kind: &dyn Kind) -> Result<(), des
             None => Some("there is no such kind; add it, or name this one without a dot"),
             Some(parent) if parent.is_replicated() => Some("a replicated kind has no children"),
             Some(parent) if is_removed(&**parent) => Some("that kind is removed; remove both, or neither"),
-            Some(parent) if parent.forget_after().is_some() => {
-                Some("that kind forgets its deleted entities, and a kind with children cannot, because its ids retire")
-            }
+            Some(parent) if parent.forget_after().is_some() => Some(
+                "that kind forgets its deleted entities, and a kind with children cannot; let only the children forget",
+            ),
             Some(_) => None,
         };
         if let Some(cause) = cause {
@@ -52,12 +52,8 @@ fn check_forgetting(registry: &Registry, kind: &dyn Kind) -> Result<(), &'static
 
     match kind.forget_after() {
         Some(time) if !TIMES.contains(&time) => Err("must be between a second and 100 years"),
-        Some(_) if kind.name().contains('.') || registry.serves_children(kind.name()) => Err(
-            "is not possible in a family, whose deleted ids retire; remove it, or use a kind without parent and children",
-        ),
-        Some(_) if super::retires_ids(registry, kind) => Err(
-            "is not possible, because a rule for reading names a field, so that deleted ids retire; remove it, or grant reading \
-             by the id or by a claim",
+        Some(_) if registry.serves_children(kind.name()) => Err(
+            "is not possible for a kind with children, which the next entity with its id would inherit; let only the children forget",
         ),
         Some(_) if !kind.start().is_empty() => {
             Err("is not possible for a kind that starts entities, because a forgotten one would start again")

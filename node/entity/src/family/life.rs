@@ -20,8 +20,8 @@ pub enum Life {
     Erased,
 }
 
-/// True if no deleted id of the kind can be used again. A deleted entity's history continues, so in a family, new members would
-/// read its old events.
+/// True if no deleted id of the kind can be used again until it is erased or forgotten. A deleted entity's history continues,
+/// so in a family, new members would read its old events.
 pub fn retires_ids(registry: &Registry, kind: &dyn Kind) -> bool {
     kind.name().contains('.')
         || registry.serves_children(kind.name())

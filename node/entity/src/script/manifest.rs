@@ -247,6 +247,7 @@ impl Manifest {
         for (name, definition) in &deployment.manifest.kinds {
             let refused = |message: String| Failure::invalid(in_script_terms(&message)).at(definition.place.clone());
             registry.check_family(name).map_err(|error| refused(error.to_string()))?;
+            older_nodes::check_forgetting_of_retired_ids(&registry, name, terms).map_err(refused)?;
             if terms.lacks_trials && needs_common_reader(&registry, name, definition) {
                 return Err(refused(format!(
                     "the kind {name} spells a field in a new way, or names one behind a $ref; that needs release 0.4.0, so finish \

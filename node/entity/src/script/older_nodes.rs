@@ -5,8 +5,9 @@ use serde_json::Value;
 use berth_types::decimal;
 
 use super::manifest::{Callers, Rule};
-use super::{Definition, Failure, Manifest, Modules};
+use super::{Definition, Failure, Manifest, Modules, Terms};
 use crate::violations::has_member;
+use crate::{Registry, family};
 
 /// Refuses what the nodes of release 0.2.0 cannot read, or would ignore.
 pub(super) fn refuse_new_features(manifest: &Manifest) -> Result<(), Failure> {
@@ -83,6 +84,21 @@ pub(super) fn refuse_shown_past(manifest: &Manifest) -> Result<(), Failure> {
         "the kind {name} has `shownPast`; that needs release 0.6.0, so finish the upgrade of the cluster first"
     );
     Err(Failure::invalid(message).at(kind.place.clone()))
+}
+
+/// Refuses `forgetAfter` for a kind whose ids retire, while a node of release 0.5.0 may have to load the code.
+pub(super) fn check_forgetting_of_retired_ids(registry: &Registry, name: &str, terms: &Terms) -> Result<(), String> {
+    if terms.lacks_hidden_past
+        && registry
+            .get(name)
+            .is_some_and(|kind| kind.forget_after().is_some() && family::retires_ids(registry, &**kind))
+    {
+        return Err(format!(
+            "the kind {name} has `forgetAfter`, and a parent or a rule for reading that names a field; that needs release \
+             0.6.0, so finish the upgrade of the cluster first"
+        ));
+    }
+    Ok(())
 }
 
 /// Refuses `forgetAfter` while a node of release 0.4.0 may have to load the code.

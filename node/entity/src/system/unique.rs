@@ -77,6 +77,8 @@ impl Entity for UniqueValue {
     const IS_BUILT_IN: bool = true;
     // Events name entities that may have been erased since.
     const RETENTION: Retention = Retention::For(Duration::from_secs(3_600));
+    // A released value must not outlast a holder that is forgotten.
+    const FORGET_AFTER: Option<Duration> = Some(Duration::from_secs(60));
     const INTERNAL: &'static [&'static str] = &["claim", "release", "checked"];
     type State = State;
     type Command = Command;

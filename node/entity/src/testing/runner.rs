@@ -296,8 +296,12 @@ impl Runner {
         Err(Error::Loop)
     }
 
-    /// Forgets the entity if that is due by `time`, with all that is meant for it. Unlike on a node, its versions then begin at 1.
-    fn forget_by(&mut self, time: Timestamp) {
+    /// Forgets the entity and each relative if that is due by `time`, with all that is meant for it. Unlike on a node, its
+    /// versions then begin at 1.
+    pub(super) fn forget_by(&mut self, time: Timestamp) {
+        for relative in self.relatives.values_mut() {
+            relative.forget_by(time);
+        }
         if self.forgotten_at.is_none_or(|at| at > time) || !self.calls.is_empty() {
             return;
         }

@@ -183,19 +183,20 @@ impl<const IS_CHILD: bool> Entity for Retiring<IS_CHILD> {
     type Rejection = No;
 
     fn decide(&self, _: &State, _: &Command, _: &Context<'_>) -> Result<Decision<Event>, No> {
-        Err(No)
+        Ok(Decision::event(armed("ignore")))
     }
 
     fn evolve(_: &mut State, _: &Event) {}
 }
 
 #[test]
-fn kinds_whose_ids_retire_cannot_forget() {
-    let with_counter = || crate::Registry::new().add(Counter).unwrap();
-    for kinds in [with_counter().add(Retiring::<true>), with_counter().add(Retiring::<false>)] {
-        let refusal = kinds.unwrap().check_complete().unwrap_err().to_string();
-        assert!(refusal.contains("FORGET_AFTER is not possible") && refusal.contains("ids retire"), "{refusal}");
-    }
+fn a_retired_id_is_free_once_it_is_forgotten() {
+    let kinds = crate::Registry::new().add(Counter).unwrap().add(Retiring::<true>).unwrap();
+    kinds.add(Retiring::<false>).unwrap().check_complete().unwrap();
+
+    let deleted = Scenario::new(Retiring::<false>).when("note", json!({})).when_deleted();
+    let retired = deleted.when("note", json!({})).then_rejected("id-retired");
+    retired.when_time_passes(SECOND).when("note", json!({})).then_version(1);
 }
 
 #[test]

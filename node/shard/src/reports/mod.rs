@@ -115,6 +115,11 @@ impl Reports {
         self.stripe(shard).lock().busiest.forget(erased);
     }
 
+    /// Drops the reports about forgotten entities, in one pass over all reports.
+    pub(crate) fn drop_about(&self, keys: &std::collections::BTreeSet<EntityKey>) {
+        self.recent.lock().drop_about(keys);
+    }
+
     fn publish(&self, report: &Closed<'_>) {
         {
             let mut stripe = self.stripe(report.shard.id()).lock();

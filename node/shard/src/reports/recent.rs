@@ -1,6 +1,6 @@
 //! The last reports of a node, for the console and `berth logs`. Their lines may quote data, so they leave with an erasure.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::{Arc, Weak};
 
 use berth_shared::key::{EntityKey, is_ancestor_kind};
@@ -92,6 +92,11 @@ impl Recent {
             self.erasures.pop_front();
         }
         self.erasures.push_back((erased.clone(), now));
+    }
+
+    pub(super) fn drop_about(&mut self, keys: &BTreeSet<EntityKey>) {
+        self.reports.retain(|(key, _)| !keys.contains(key));
+        self.quotes.retain(|(key, _)| !keys.contains(key));
     }
 }
 

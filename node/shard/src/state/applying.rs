@@ -91,6 +91,7 @@ impl Shard {
         };
         self.work.count_records(batch.records().len());
         self.forget_erased(batch);
+        self.drop_reports_of_forgotten(batch);
         if have_filters_grown {
             self.state.residency.fit_filters();
         }

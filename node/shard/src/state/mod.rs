@@ -13,6 +13,7 @@ pub mod entities;
 pub mod extensions;
 pub mod filter;
 mod fold_turns;
+mod forgetting;
 pub mod halves;
 pub mod history;
 pub mod incarnation;

@@ -9,10 +9,11 @@ use serde_json::json;
 
 use super::Entities;
 use crate::message::Written;
+use crate::system::unique::UniqueValue;
 use crate::testing::runner::{Effects, Error, Runner};
 use crate::testing::step::{Done, Fault, KeyOrder, Step, Stop};
 use crate::testing::watch::{Invariant, Watch};
-use crate::{Answer, CallResult, EntityKey, Message, Outcome, Registry, Timestamp};
+use crate::{Answer, CallResult, Entity, EntityKey, Message, Outcome, Registry, Timestamp};
 
 /// Limit on the messages of one [`Step::DeliverAll`], so that a loop fails its test instead of hanging.
 const MESSAGES_MAX: usize = 10_000;
@@ -129,6 +130,7 @@ impl Network {
             Step::Start(key) => self.start(key),
             Step::Wait(duration) => {
                 self.now = self.now + *duration;
+                self.forget();
                 Ok(())
             }
             Step::EndCall { of, answer, result, order, skipped } => self.end_call(of, answer, result, order, *skipped),
@@ -170,6 +172,17 @@ impl Network {
             && self.starts.is_empty()
             && answers.all(str::is_empty)
             && self.with_parked_results().next().is_none()
+    }
+
+    /// Forgets the deleted entities whose time has passed. Those with a message under way stay until a later wait.
+    fn forget(&mut self) {
+        for (key, runner) in &mut self.entities.runners {
+            // No kind can tell whether the entity of a released value is still there.
+            let may_go = !runner.exists && key.kind() != UniqueValue::KIND;
+            if may_go && !self.letters.iter().any(|letter| letter.from == *key || letter.to == *key) {
+                runner.forget_by(self.now);
+            }
+        }
     }
 
     fn start(&mut self, key: &EntityKey) -> Result<(), Stop> {

@@ -3,7 +3,7 @@
 //! is dropped if that entity is at another version (rule W1).
 
 use berth_node_entity::erased;
-use berth_node_storage::record::{Agenda, Fingerprint, KeyOrigin, Outcome, Record, RequestKey, Status};
+use berth_node_storage::record::{Agenda, EventBody, Fingerprint, KeyOrigin, Outcome, Record, RequestKey, Status};
 use berth_shared::ids::Version;
 use berth_shared::key::{EntityKey, segments_of};
 use berth_shared::planted::{self, Bug};
@@ -44,6 +44,10 @@ struct Part {
     timers: Option<Timers>,
     time_micros: u64,
     agenda: Option<Box<Agenda>>,
+    /// The version that the verdict's events follow.
+    base_version: Version,
+    /// Set if the relative begins above a floor: the event that leads to `base_version`.
+    opening: Option<EventBody>,
 }
 
 impl RecordGroup {
@@ -68,6 +72,7 @@ impl RecordGroup {
     fn drop_changes(&mut self) {
         for part in &mut self.parts {
             (part.verdict, part.agenda) = (Verdict::without_events(&part.view, Outcome::done()), None);
+            (part.base_version, part.opening) = (part.view.version, None);
         }
     }
 
@@ -80,7 +85,8 @@ impl RecordGroup {
     ) -> bool {
         let bytes = |key, verdict, agenda| encoded_bytes(key, verdict, agenda) + command.principal.len();
         let parts = self.parts.iter().map(|part| bytes(&part.command.key, &part.verdict, part.agenda.as_deref()));
-        let size = parts.sum::<usize>() + bytes(&command.key, own, agenda);
+        let openings = self.parts.iter().filter_map(|part| part.opening.as_ref()).map(event_bytes);
+        let size = parts.chain(openings).sum::<usize>() + bytes(&command.key, own, agenda);
         if size <= ENCODED_BYTES_MAX {
             return false;
         }
@@ -120,7 +126,16 @@ impl Executor {
             if verdict.outcome.status != Status::Accepted {
                 *own = Verdict::without_events(view, verdict.outcome.clone());
             }
-            parts.push(Part { command: follower, view: seen.view, verdict, timers, time_micros: 0, agenda: None });
+            parts.push(Part {
+                command: follower,
+                base_version: seen.view.version,
+                view: seen.view,
+                verdict,
+                timers,
+                time_micros: 0,
+                agenda: None,
+                opening: None,
+            });
         }
         if own.outcome.status != Status::Accepted {
             parts.iter_mut().for_each(|part| part.verdict = Verdict::without_events(&part.view, Outcome::done()));
@@ -157,7 +172,8 @@ impl Executor {
         Ok(change)
     }
 
-    /// Gives each part its time, from `first_micros` on, and its changes of the agenda. Returns the time of the command's own record.
+    /// Gives each part its time, from `first_micros` on, its versions and its changes of the agenda. Returns the time of
+    /// the command's own record.
     pub(in crate::executor) fn schedule(
         &mut self,
         group: &mut RecordGroup,
@@ -173,6 +189,10 @@ impl Executor {
             if part.changes() {
                 let decided = (&part.view, &part.command, &part.verdict);
                 part.agenda = self.effects_of(decided, part.timers, time_micros, command, loaded)?;
+                if !planted::is(Bug::RelativeIgnoresFloor) {
+                    part.base_version = self.version_before(&part.view, &part.command.key, &part.verdict);
+                    part.opening = self.opening(decided, part.base_version)?;
+                }
             }
             if let Some(agenda) = &part.agenda {
                 self.check_room(command, &agenda.rows)?;
@@ -190,20 +210,25 @@ impl Executor {
         draft: &mut Draft,
     ) {
         let metadata = if group.has_changes() { metadata_of(command) } else { Bytes::new() };
-        for Part { command: follower, view, verdict, time_micros, agenda, .. } in group.parts {
+        for Part { command: follower, verdict, time_micros, agenda, base_version, opening, .. } in group.parts {
             let changed = !verdict.events.is_empty();
             if changed {
-                let version = view.version + verdict.events.len() as Version;
+                let version = base_version + verdict.events.len() as Version;
                 let next = self.view_after(&follower, version, &verdict);
                 self.speculation.change_relative(batch, command, follower.key.clone(), next);
             }
             let metadata = if changed { metadata.clone() } else { Bytes::new() };
-            let events = self.note_effects(batch, &follower, verdict, agenda.as_deref(), draft);
+            let mut events = self.note_effects(batch, &follower, verdict, agenda.as_deref(), draft);
+            let base_version = base_version - Version::from(opening.is_some());
+            if let Some(opening) = opening {
+                draft.bytes += opening.data.len();
+                events.insert(0, opening);
+            }
             draft.bytes += metadata.len();
             draft.records.push(Record {
                 key: follower.key,
                 request: follower.request,
-                base_version: view.version,
+                base_version,
                 time_micros,
                 outcome: Outcome::done(),
                 events,
@@ -218,11 +243,15 @@ impl Executor {
 
 /// An upper bound on the size of an entity's record, without the principal.
 fn encoded_bytes(key: &EntityKey, verdict: &Verdict, agenda: Option<&Agenda>) -> usize {
-    let events = verdict.events.iter().map(|event| 5 + event.event_type.len() + event.data.len());
+    let events = verdict.events.iter().map(event_bytes);
     let rows = agenda.iter().flat_map(|agenda| &agenda.rows);
     let rows = rows.map(|change| 7 + change.key.len() + change.row.as_ref().map_or(0, Bytes::len));
     let metadata = if verdict.events.is_empty() { 0 } else { METADATA_BYTES };
     RECORD_BYTES + key.as_str().len() + verdict.outcome.reply.len() + metadata + events.chain(rows).sum::<usize>()
+}
+
+fn event_bytes(event: &EventBody) -> usize {
+    5 + event.event_type.len() + event.data.len()
 }
 
 /// The place of an entity's record in its group.

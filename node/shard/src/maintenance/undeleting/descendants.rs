@@ -74,7 +74,7 @@ impl Shard {
     /// The standing of an entity towards a deletion of this time.
     pub(crate) async fn standing(&self, key: &EntityKey, since_micros: u64) -> Result<Standing, store::Error> {
         Ok(match self.last_event(key).await? {
-            None => Standing::Stays(Reason::Erased),
+            None => Standing::Stays(Reason::Forgotten),
             Some(last) if !is_tombstone(&last.event_type) => Standing::Exists,
             Some(last) if last.is_erasure() => Standing::Stays(Reason::Erased),
             Some(last) if last.time_micros < since_micros => Standing::Stays(Reason::DeletedEarlier),

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use berth_shared::key::EntityKey;
+use berth_shared::key::{EntityKey, is_ancestor_kind};
 use berth_shared::views::undeletion_view::{Affected, Descendants, Reason, Staying};
 
 use super::descendants::Standing;
@@ -50,10 +50,24 @@ impl<'a> Survey<'a> {
                 }
             }
             if next.is_none() {
+                page.staying.extend(self.forgotten());
                 return Ok((page, affected));
             }
             after = next;
         }
+    }
+
+    /// One entry for each kind that may have forgotten a descendant which the deletion took along. Their ids are gone, so
+    /// only the kind's floor tells of them. It is read last, so that it covers all that the pages lack.
+    fn forgotten(&self) -> Vec<Staying> {
+        let Undeletion { entity, since_micros, .. } = self.undeletion;
+        let mut staying = Vec::new();
+        for (kind, floor) in &self.shard.machine().agenda.floors {
+            if is_ancestor_kind(entity.kind(), kind) && floor.time_micros >= *since_micros {
+                staying.push(Staying { entity: format!("{kind}/{}/*", entity.id()), reason: Reason::Forgotten });
+            }
+        }
+        staying
     }
 
     async fn losses_of(&self, key: &EntityKey) -> Result<Vec<Affected>, Error> {

@@ -1,0 +1,54 @@
+//! Decides which deleted entities a shard may forget once their time has passed, and what goes with them. It reads only
+//! memory, and proposes nothing.
+
+use std::collections::BTreeSet;
+
+use berth_node_entity::system::unique::UniqueValue;
+use berth_node_entity::{Entity, family};
+use berth_node_storage::record::Batch;
+use berth_shared::cluster_version::ClusterVersion;
+use berth_shared::key::EntityKey;
+
+use super::agenda::{calls_of, forgotten_by};
+use crate::Shard;
+
+impl Shard {
+    /// The cluster version from which this kind may forget.
+    pub(crate) fn version_to_forget(&self, kind: &str) -> ClusterVersion {
+        if kind == UniqueValue::KIND || self.retires_ids(kind) {
+            ClusterVersion::FORGETTING_IN_FAMILIES
+        } else {
+            ClusterVersion::FORGETTING
+        }
+    }
+
+    pub(crate) fn retires_ids(&self, kind: &str) -> bool {
+        let registry = self.registry();
+        registry.get(kind).is_some_and(|kind| family::retires_ids(&registry, &**kind))
+    }
+
+    /// False while unfinished work needs this deleted entity.
+    pub(crate) fn may_forget(&self, key: &EntityKey) -> bool {
+        let machine = self.machine();
+        let agenda = &machine.agenda;
+
+        // The rows of its calls say that their results must be dropped.
+        let has_calls = agenda.calls.under(&calls_of(key)).count() > 0 || agenda.has_parked_result(key);
+        let may_return = agenda.undeletions.values().any(|undeletion| key.lineage().any(|it| it == undeletion.entity));
+        !has_calls && !may_return
+    }
+
+    /// Removes the reports and the errors of scripts about the entities that a batch forgets.
+    pub(super) fn drop_reports_of_forgotten(&self, batch: &Batch) {
+        let keys: BTreeSet<EntityKey> = forgotten_by(batch).map(|(key, _)| key).collect();
+        let Some(first) = keys.first() else { return };
+        self.reports().drop_about(&keys);
+
+        let registry = self.registry();
+        if let Some(host) = registry.get(first.kind()).and_then(|kind| kind.script()?.host()) {
+            for key in &keys {
+                host.forget(key.as_str());
+            }
+        }
+    }
+}
