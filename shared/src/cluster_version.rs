@@ -198,6 +198,8 @@ impl ClusterVersion {
     pub const HIDDEN_PAST: Self = Self(22);
     /// A command may have a pair of idempotency keys, and its outcome is stored under the newer one.
     pub const KEY_PAIRS: Self = Self(22);
+    /// Nodes store the lists of the entities that a request to a program's route writes to.
+    pub const TARGET_LISTS: Self = Self(22);
     /// Gateways tell nodes how their requests have fared, and nodes pass that on. Nothing is stored, so each node that
     /// supports it is told.
     pub const RESULTS: Self = Self(22);

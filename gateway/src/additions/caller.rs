@@ -41,7 +41,7 @@ const PASSED_ON: [HeaderName; 3] = [AUTHORIZATION, TRACEPARENT, TRACESTATE];
 ///
 /// A command without a key of its own gets one that follows from the request's `Idempotency-Key` and from its position among the
 /// request's commands to the same entity, which run one at a time. So a repeated request applies it only once, and gets `key-reused`
-/// if it has another command in that position.
+/// if it has another command in that position, or writes to another entity instead.
 ///
 /// The caller of a `User` works for five minutes, because only a new request passes the layers.
 #[derive(Clone, Debug)]
@@ -202,6 +202,9 @@ impl Network for InProcess {
         let sent = is_write.then(|| self.writes.lock().note_sent(&key));
         if let Some(earlier) = sent.as_ref().and_then(Sent::earlier_key) {
             parts.extensions.insert(EarlierKey(earlier));
+            if let Some(targets) = self.writes.lock().targets() {
+                parts.extensions.insert(targets);
+            }
         }
 
         let (answered, writes) = (self.core.answer(Request::from_parts(parts, body)), self.writes.clone());

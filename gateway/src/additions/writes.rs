@@ -3,6 +3,7 @@
 //! A command's key follows from the request's key and from the command's *position* among those to the same entity. It does not
 //! depend on the command's name or body, which the program's next release may change. So a repetition replays the commands that were
 //! decided, and runs the rest. If it has another command at a used position, the entity's owner refuses that as a reused key.
+//! If it writes to another entity instead, its [`Targets`] refuse that.
 //!
 //! A gap among the positions would let a repetition run a command anew. So the commands to one entity take turns, and one that is
 //! refused without a stored outcome leaves its position to the next.
@@ -12,7 +13,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use berth_gateway_core::extension::BERTH_SESSION;
+use berth_gateway_core::extension::{BERTH_SESSION, Targets};
 use berth_shared::protocol::idempotency_key;
 use http::{HeaderValue, Response, StatusCode};
 use serde_json::Value;
@@ -25,6 +26,8 @@ pub(super) struct Writes {
     route: String,
     /// The request's key, or one that was made at the first command.
     key: Option<HeaderValue>,
+    /// The entities that were written to under that key.
+    targets: Option<Arc<Targets>>,
     /// A lock for each target, which a command holds from the choice of its key to its answer.
     turns: BTreeMap<String, Arc<Mutex<()>>>,
     /// The last position that was given out in each series of keys.
@@ -44,7 +47,13 @@ impl Writes {
 
     /// Takes the request's key as the layers so far have left it.
     pub(super) fn adopt(&mut self, key: Option<HeaderValue>) {
-        self.key = key.or(self.key.take());
+        if key.is_some() && key != self.key {
+            (self.key, self.targets) = (key, None);
+        }
+    }
+
+    pub(super) fn targets(&self) -> Option<Arc<Targets>> {
+        self.targets.clone()
     }
 
     pub(super) fn turn(&mut self, target: &str) -> Arc<Mutex<()>> {
@@ -58,6 +67,7 @@ impl Writes {
 
         let (key, earlier) = (self.first_unused(target, &request), self.first_unused(content, &request));
         self.earlier.insert(key.clone(), earlier);
+        self.targets.get_or_insert_with(|| Arc::new(Targets::new(request)));
         key
     }
 

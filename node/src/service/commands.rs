@@ -21,11 +21,11 @@ use tokio::sync::mpsc::error::TrySendError;
 
 use super::backlog::Room;
 use super::callers::Rights;
-use super::{Service, held_groups, refusal, refuse, send};
-use crate::entity::Entity;
+use super::{Service, held_groups, refusal, refuse, send, target_lists};
 use crate::entity::erased::{CommandError, Kind};
 use crate::entity::system::consumer::Consumer;
 use crate::entity::violations::Violation;
+use crate::entity::{Entity, Registry};
 use crate::record::{Fingerprint, KeyOrigin, RequestKey, Scope, SequenceRow};
 use crate::shard::Shard;
 use crate::shard::executor::command::{self, Action, Ahead, Answer, Command};
@@ -104,7 +104,7 @@ impl Service {
             return send(reply, &refusal);
         }
         let registry = self.registry();
-        let Some(kind) = registry.get(execute.kind) else {
+        let Some(kind) = self.kind_to_run(&registry, execute) else {
             return refuse(reply, Code::UnknownKind, "there is no such kind");
         };
         if execute.principal.len() > PRINCIPAL_BYTES_MAX {
@@ -126,7 +126,7 @@ impl Service {
             write,
             may_be_repeated: sequence.is_some() || execute.key_origin == KeyOrigin::Client,
             lack_of_room: self.lack_of_room(&hosted.shard, write),
-            fingerprinted: (keyed == Some(Write::Execute)).then_some(precondition),
+            fingerprinted: (keyed == Some(Write::Execute) && !target_lists::is_asked(execute)).then_some(precondition),
             stores_canonical: self.versions.committed.allows(ClusterVersion::CANONICAL_BODIES),
             submitted: self.metrics.commands.clone(),
         };
@@ -158,6 +158,13 @@ impl Service {
             answer: answer.reported(report).admitted(hosted.shard.admit(arrival)),
         };
         self.pass_on(submission, command, execute, hosted);
+    }
+
+    fn kind_to_run<'a>(&self, registry: &'a Registry, execute: &Execute<'_>) -> Option<&'a Arc<dyn Kind>> {
+        if target_lists::is_asked(execute) {
+            return target_lists::kind().filter(|_| self.versions.committed.allows(ClusterVersion::TARGET_LISTS));
+        }
+        registry.get(execute.kind)
     }
 
     /// Gives a command its share of the node's memory and of its family's places, or else says why it is refused.
@@ -245,6 +252,7 @@ impl Service {
     ) -> (RequestKey, Option<Scope>) {
         // No command has these names, so none has the fingerprint of a deletion. Its `command` says whether it is forced.
         let (name, body) = match write {
+            Write::Execute if target_lists::is_asked(execute) => (execute.command, b"".as_slice()),
             Write::Execute => (execute.command, execute.body),
             Write::Delete => ("", execute.command.as_bytes()),
             Write::Erase => (" erase", execute.command.as_bytes()),

@@ -21,6 +21,7 @@ mod reads;
 pub mod relay;
 mod replicas;
 mod tags;
+mod target_lists;
 mod undeletion;
 mod upcast;
 

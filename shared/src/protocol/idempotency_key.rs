@@ -3,6 +3,10 @@
 
 use std::borrow::Cow;
 
+/// The kind whose stored replies list the entities that a request to a program's route writes to. A node serves it only
+/// for a [`pair`] whose earlier key is this name.
+pub const TARGETS_KIND: &str = "berth-request";
+
 /// The key in a header: the content of a structured string (RFC 8941, 3.3.3), or else the text itself.
 pub fn read(written: &str) -> Cow<'_, str> {
     unquoted(written).map_or(Cow::Borrowed(written), Cow::Owned)

@@ -1,5 +1,7 @@
 //! Commands, deletions and the creation of entities with generated ids.
 
+use std::sync::Arc;
+
 use berth_shared::auth::{Principal, Role, Target};
 use berth_shared::key::EntityKey;
 use berth_shared::problem::Code;
@@ -12,7 +14,7 @@ use super::prefer::{PREFERENCE_APPLIED, Preferences};
 use super::socket::Ticket;
 use super::{Api, Body, accept, answer, condition, header, path, query_string};
 use crate::admission::Access;
-use crate::extension::EarlierKey;
+use crate::extension::{EarlierKey, Targets};
 use crate::forward::{Action, Command};
 use crate::nodes::Nodes;
 use crate::operations::body::{self, BODY_BYTES_MAX};
@@ -137,6 +139,10 @@ impl<N: Nodes> Api<N> {
             traceparent,
         };
         operations.check_group(&mut command, principal).await?;
+        if let Some(targets) = parts.extensions.get::<Arc<Targets>>() {
+            Box::pin(operations.note_target(targets, &command)).await.map_err(for_whole_request)?;
+            command.time = left();
+        }
         let result = match creation {
             Some(creation) => Box::pin(operations.create(creation, command, &session)).await,
             None => operations.execute(command, &session).await,

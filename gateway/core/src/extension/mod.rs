@@ -37,6 +37,7 @@ pub use crate::api::header::idempotency_key;
 pub use crate::operations::credential::LAYER_LIFETIME;
 pub use crate::operations::header::{BERTH_SESSION, IDEMPOTENCY_KEY, TRACEPARENT, TRACESTATE};
 pub use crate::operations::problem::Problem;
+pub use crate::operations::targets::Targets;
 
 /// Takes the service with Berth's protocols, and returns the service for the public port.
 pub type Extension = Box<dyn FnOnce(Service, Core, &Config) -> Service + Send>;

@@ -70,7 +70,10 @@ impl<N: Nodes> Operations<N> {
         if command.sequence.is_some() && !command.is_forced && command.acting().is_checked() {
             return Err(Problem::new(Code::Forbidden, access::NO_SEQUENCES).told_to(command.principal));
         }
-        self.charge_key(&command)?;
+        // The key of a handler's command was charged before its target was noted.
+        if command.earlier_key.is_none() {
+            self.charge_key(&command)?;
+        }
         let (slot, time) = self.admit_command(command.key, began, command.time).await?;
         let sent_at = began + command.time - time;
         let command = Command { time, ..command };
@@ -82,9 +85,8 @@ impl<N: Nodes> Operations<N> {
             None if is_keyless => HeaderValue::from_static(""),
             None => idempotency_key::make(self.seams.clock.wall_micros(), self.seams.random.next_u128()),
         };
-        let (key, has_sequence) = (command.key, command.sequence.is_some());
-        let (principal, is_forced) = (command.principal, command.is_forced);
-        let is_creation = command.precondition == Precondition::New;
+        let (key, principal, is_forced) = (command.key, command.principal, command.is_forced);
+        let (has_sequence, is_creation) = (command.sequence.is_some(), command.precondition == Precondition::New);
         let forwarded = self.forward_within_limits(command, &idempotency_key).await?;
         let problem = match forwarded.inspect(|_| slot.observe(self.forward.outcome(sent_at, Some(0)))) {
             Ok(reply) => match reply.response() {

@@ -28,6 +28,7 @@ pub(crate) mod session;
 pub(crate) mod staleness;
 pub(crate) mod streams;
 mod tags;
+pub(crate) mod targets;
 pub(crate) mod wait;
 pub(crate) mod watch;
 

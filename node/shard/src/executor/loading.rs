@@ -9,6 +9,7 @@ use berth_shared::cluster_version::ClusterVersion;
 use berth_shared::ids::Version;
 use berth_shared::key::EntityKey;
 use berth_shared::planted::{self, Bug};
+use berth_shared::protocol::idempotency_key::TARGETS_KIND;
 use berth_shared::seam::BootInstant;
 use bytes::Bytes;
 use futures_util::future::try_join4;
@@ -185,7 +186,8 @@ impl View {
             version,
             deleted,
             life,
-            is_readable: state.is_some(),
+            // No registry has that kind, so its residents lack even the initial state.
+            is_readable: state.is_some() || kind.name() == TARGETS_KIND,
             state: state.unwrap_or_else(|| kind.initial()),
             json,
         }

@@ -79,6 +79,31 @@ async fn changed_commands_have_no_second_effect() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn other_entities_get_no_second_effect() {
+    let mut cluster = start(Versions::default()).await;
+    assert_eq!(ask(&cluster, "k", &[add("a", 1), add("b", 1)]).await.status, 200);
+    cluster.stop(0).await;
+    cluster.run(0).await.unwrap();
+    cluster.pass(10).await;
+
+    // These are more refusals than a request may have empty lists.
+    for _ in 0..7 {
+        for changed in [vec![add("c", 1)], vec![add("a", 1), add("c", 1)], vec![add("", 1)]] {
+            assert_eq!(ask(&cluster, "k", &changed).await.code(), "key-reused");
+        }
+    }
+    assert_eq!(ask(&cluster, "k", &[add("b", 1)]).await.status, 200);
+    assert_eq!(effects(&cluster).await, 2);
+
+    // The first attempt may have ended before its third command.
+    assert_eq!(ask(&cluster, "k", &[add("c", 1), add("b", 1), add("a", 1)]).await.status, 200);
+    assert_eq!(effects(&cluster).await, 3);
+
+    let direct = cluster.ask("POST", "/v1/entities/berth-request/a/note", &[JSON], r#"{"targets":[]}"#).await;
+    assert_eq!(direct.code(), "unknown-kind");
+}
+
+#[tokio::test(start_paused = true)]
 async fn no_answer_denies_an_effect() {
     let cluster = start(Versions::default()).await;
     let insist = async |path, version| cluster.ask("POST", path, &[("idempotency-key", "k")], version).await;

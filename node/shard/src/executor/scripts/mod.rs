@@ -19,6 +19,7 @@ use berth_node_entity::erased::{self, Kind};
 use berth_node_entity::script::{Attempt, Cause, Failure, Pace, ScriptCommand, ScriptKind};
 use berth_shared::key::EntityKey;
 use berth_shared::problem::Code;
+use berth_shared::protocol::idempotency_key::TARGETS_KIND;
 use berth_shared::seam::{Clock, Spawner};
 
 use self::computing::{Computed, Job, Scripted, Timers};
@@ -49,7 +50,8 @@ impl Executor {
         let (registry, spawner) = (self.shard.registry(), self.seams.spawner);
         let renew = |queued: &mut Queued| match queued {
             Queued::Entity(command) => {
-                registry.get(command.key.kind()).is_some_and(|kind| command.renew(kind, spawner))
+                command.key.kind() == TARGETS_KIND
+                    || registry.get(command.key.kind()).is_some_and(|kind| command.renew(kind, spawner))
             }
             Queued::Agenda(_) => true,
         };
