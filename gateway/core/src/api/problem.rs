@@ -97,7 +97,7 @@ pub(super) fn document(content: &Content, instance: &str, trace_id: u128) -> Vec
         instance,
         code: content.code.as_str(),
         retry: content.code.is_retryable(),
-        outcome: content.code.outcome().as_str(),
+        outcome: content.outcome().as_str(),
         trace_id: format!("{trace_id:032x}"),
         current_version: content.current_version,
         reason: content.reason.as_deref(),

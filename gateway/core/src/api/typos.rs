@@ -1,7 +1,5 @@
 //! Words the refusals of unknown parameters and paths, with the nearest right one. Pure.
 
-use berth_shared::problem::Code;
-
 use super::{batch, socket, watch};
 use crate::operations::problem::Problem;
 
@@ -62,7 +60,7 @@ pub(super) fn unknown_path(path: &str) -> Problem {
 
     let hint = hint(nearest(corrections.into_iter()), "/docs describes the API");
     // Clients of all releases recognize the beginning of this sentence.
-    Problem::new(Code::NotFound, format!("nothing is served at this path, {path:?}; {hint}"))
+    Problem::unknown_path(format!("nothing is served at this path, {path:?}; {hint}"))
 }
 
 fn shortened(text: &str) -> String {

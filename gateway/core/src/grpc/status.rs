@@ -73,7 +73,7 @@ pub(super) fn of(problem: Problem, field: Option<&'static str>, traceparent: Tra
     let mut metadata = HashMap::from([
         ("traceId".to_owned(), traceparent.trace_id_text()),
         ("retry".to_owned(), content.code.is_retryable().to_string()),
-        ("outcome".to_owned(), content.code.outcome().as_str().to_owned()),
+        ("outcome".to_owned(), content.outcome().as_str().to_owned()),
     ]);
     if let Some(version) = content.current_version {
         metadata.insert("currentVersion".to_owned(), version.to_string());

@@ -47,9 +47,15 @@ pub(crate) struct Content {
     pub(super) command: Option<(Box<str>, Box<str>)>,
     /// Delay before a retry, if it is known more precisely than by `code`.
     retry_in: Option<Duration>,
+    /// Set if `code` would promise too much.
+    outcome: Option<Outcome>,
 }
 
 impl Content {
+    pub(crate) fn outcome(&self) -> Outcome {
+        self.outcome.unwrap_or_else(|| self.code.outcome())
+    }
+
     /// Delay before a retry, if a retry makes sense.
     pub(crate) fn retry_after(&self) -> Option<Duration> {
         self.retry_in.or_else(|| self.code.retry_after())
@@ -98,6 +104,13 @@ impl Problem {
 
     pub(crate) fn invalid(detail: impl Into<Cow<'static, str>>) -> Self {
         Self::new(Code::InvalidRequest, detail)
+    }
+
+    /// Another release of the program may have a route at this path, and may have applied an earlier attempt.
+    pub(crate) fn unknown_path(detail: String) -> Self {
+        let mut problem = Self::new(Code::NotFound, detail);
+        problem.0.outcome = Some(Outcome::NotApplied);
+        problem
     }
 
     pub(crate) fn method_not_allowed(allow: &'static str, detail: impl Into<Cow<'static, str>>) -> Self {
@@ -270,6 +283,7 @@ impl Problem {
             forgotten: Vec::new(),
             command: None,
             retry_in: None,
+            outcome: None,
         }))
     }
 

@@ -112,6 +112,8 @@ async fn no_answer_denies_an_effect() {
     assert!(repeated.text().contains("may have been applied") && repeated.json()["outcome"].is_null(), "{repeated:?}");
     assert_eq!(effects(&cluster).await, 1);
 
+    assert_eq!(insist("/rolled-back", "1").await.json()["outcome"], "not-applied");
+
     for path in ["/insist/429", "/insist/500", "/insist/503"] {
         let failed = insist(path, "99").await;
         assert_eq!((failed.status, failed.header("content-type")), (504, "application/problem+json"));
