@@ -30,5 +30,8 @@ pub(crate) fn unread_field(schema: &Value, json: &str, round_trip: RoundTrip<'_>
 /// True if a text that the type reads has a field or a variant under an alias.
 pub(crate) fn has_aliases(schema: &Value, json: &str, round_trip: RoundTrip<'_>) -> bool {
     let reads = |json: &str| round_trip(json).is_some();
-    Survey::new(schema, json, &reads, usize::MAX).is_some_and(|survey| survey.has_aliases())
+    let Some(survey) = Survey::new(schema, json, &reads, usize::MAX) else { return false };
+
+    // A map accepts a key twice, as if it were unknown. If its keys are variants, it refuses one that really is unknown.
+    survey.has_aliases() || survey.unknown_members().any(|(_, hidden)| !reads(&hidden))
 }

@@ -42,6 +42,7 @@ types! {
         List { #[serde(alias = "all")] notes: Vec<Note> },
         Map { notes: BTreeMap<u8, (String, Note)> },
         Set { levels: BTreeSet<Level>, note: Note },
+        Keyed { counts: BTreeMap<Level, u8> },
         Tagged(Tagged),
         External { value: External },
         Untagged { value: Untagged },
@@ -154,6 +155,10 @@ fn only_events_with_aliases_are_respelled() {
     assert_eq!(respelled("required", json!({ "nick": "a" })), Some(event("required", &json!({ "name": "a" }))));
     assert_eq!(respelled("reward", json!({})), Some(event("credit", &json!({}))));
     assert_eq!(respelled("direct", json!({ "text": "a", "best": 1 })), None);
+
+    let counts = |level: &str| json!({ "counts": { level: 3 } });
+    assert_eq!(respelled("keyed", counts("hi")), Some(event("keyed", &counts("high"))));
+    assert_eq!(board().unread_field(&event("keyed", &counts("hi"))), None);
 }
 
 #[test]
