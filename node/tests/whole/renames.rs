@@ -175,3 +175,21 @@ async fn rollbacks_reveal_the_past_only_with_consent() {
     shop.refuses(order("", ""), "--accept order/past").await;
     shop.deploy(with(order("", ""), "accept", json!(["order/past"]))).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn rollbacks_reveal_loose_fields_only_with_consent() {
+    let shop = Shop::start(|_| {}).await;
+    let release = |more: &str, shown: &str| {
+        let loose =
+            format!("{{ type: 'object', properties: {{ open: t.string(), {more} }}, additionalProperties: {{}} }}");
+        order(&format!("extra: t.optional({loose})"), &format!("shownState: ['{shown}']"))
+    };
+    let first = || release("", "profile.extra");
+    shop.deploy(first()).await;
+    shop.deploy(release("note: t.any()", "profile.extra")).await;
+    shop.deploy(first()).await;
+
+    shop.deploy(release("risk: t.any()", "profile.extra.open")).await;
+    shop.refuses(first(), "loose object: /profile/extra/risk").await;
+    shop.deploy(with(first(), "accept", json!(["order/reveal"]))).await;
+}

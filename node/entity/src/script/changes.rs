@@ -30,6 +30,8 @@ pub struct Change {
 impl Change {
     /// The subject in `--accept KIND/subject` of showing past states to end users.
     pub const PAST: &str = "past";
+    /// Likewise for showing hidden fields as the undeclared members of a loose object.
+    pub const REVEAL: &str = "reveal";
 
     pub fn note(kind: &str, text: impl Into<String>) -> Self {
         Self { kind: Some(kind.to_owned()), text: text.into(), is_warning: false, accept: None }
@@ -86,9 +88,10 @@ impl Change {
     }
 
     /// True if even a rollback needs consent for the change with this name, because it removes stored data for good, or
-    /// reveals past states.
+    /// reveals past states or hidden fields.
     pub fn is_irreversible(name: &str) -> bool {
-        name.split_once('/').is_some_and(|(_, subject)| matches!(subject, FORGET | RETENTION | Self::PAST))
+        name.split_once('/')
+            .is_some_and(|(_, subject)| matches!(subject, FORGET | RETENTION | Self::PAST | Self::REVEAL))
     }
 }
 

@@ -46,7 +46,14 @@ pub fn new_access(before: &Registry, after: &Registry) -> Vec<Change> {
     let mut warnings = Vec::new();
     for old in before.iter().filter(|kind| kind.script().is_some()) {
         let Some(new) = after.get(old.name()) else { continue };
-        let mut found = between(&Outline::of(&**old, before), &Outline::of(&**new, after));
+        let (earlier, later) = (Outline::of(&**old, before), Outline::of(&**new, after));
+        let revealed = revealed_fields(old.state_schema(), &earlier.shown["state"], &later.shown["state"]).join(", ");
+        if !revealed.is_empty() && earlier.state_version == later.state_version {
+            let text = format!("end users would see these hidden fields as members of a loose object: {revealed}");
+            warnings.push(Change::to_accept(old.name(), Change::REVEAL, text));
+        }
+
+        let mut found = between(&earlier, &later);
         // Past states may have values that were redacted, so a warning after the fact would come too late.
         let past = found.extract_if(.., |exposure| exposure.name == Change::PAST);
         warnings.extend(past.map(|exposure| Change::to_accept(old.name(), Change::PAST, exposure.text)));
@@ -210,6 +217,29 @@ pub(super) fn new_paths(before: &Value, after: &Value) -> Vec<Path> {
         open.extend(new.fields().into_iter().map(|name| (deeper(Some(name)), old.member(name), new.member(name))));
     }
     found.sort();
+    found
+}
+
+/// The fields of the schema `whole` that its shown part `before` hides, and that `after` shows without declaring them.
+fn revealed_fields(whole: &Value, before: &Value, after: &Value) -> Vec<String> {
+    let (mut found, mut seen) = (Vec::new(), BTreeSet::new());
+    let mut open = VecDeque::from([(String::new(), [whole, before, after].map(Forms::new))]);
+    while let Some((place, [all, old, new])) = open.pop_front() {
+        let is_new = seen.insert((all.identity(), old.identity(), new.identity()));
+        if !is_new || all.is_empty() || new.is_empty() || old.is_free_form() {
+            continue;
+        }
+
+        open.push_back((below(&place, "*"), [all.unnamed(), old.unnamed(), new.unnamed()]));
+        for name in all.fields() {
+            let (was_shown, shown) = (old.member(name), new.member(name));
+            if was_shown.is_empty() && !shown.is_empty() && !new.declares(name) {
+                found.push(below(&place, name));
+            } else {
+                open.push_back((below(&place, name), [all.member(name), was_shown, shown]));
+            }
+        }
+    }
     found
 }
 
