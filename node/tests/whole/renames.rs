@@ -34,6 +34,8 @@ async fn deployments_warn_only_of_losses() {
         ("indexes: [{ on: ['profile.n', '@updated', 'profile.open'] }, { on: ['profile.risk'] }]", None),
         ("indexes: [{ on: ['profile.n', 'profile.open', '@updated'] }]", Some("would get no-index")),
         ("indexes: [{ on: ['profile.n', '@updated'], with: ['profile.risk'] }]", Some("do not see profile.risk")),
+        ("indexes: [{ on: ['profile.n', '@updated'] }, { on: ['profile.n', 'profile.open'] }]", None),
+        ("indexes: [{ on: ['profile.n', '@updated'] }, { on: ['profile.n'] }]", Some("ties differently")),
         ("shownState: ['profile.n']", Some("no longer see /profile/open of the state")),
         ("shownEvents: []", Some(r#"no longer see the event "put""#)),
         ("access: [allow.read('id')]", Some("by which anyone could read goes away")),

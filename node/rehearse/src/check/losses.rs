@@ -22,7 +22,12 @@ pub fn lost_access(before: &Registry, after: &Registry) -> Vec<Change> {
         let access = old.access().zip(new.access()).map(|(old, new)| [&**old, &**new]);
 
         let queries = earlier.indexes.iter().filter_map(|index| of_index(index, &later.indexes, access));
-        let texts = of_end_users(&earlier, &later).into_iter().chain(queries);
+        let (kept, added): (Vec<_>, Vec<_>) = later.indexes.iter().partition(|index| earlier.indexes.contains(index));
+        let orders = kept.into_iter().filter_map(|index| {
+            let other = added.iter().find(|other| reorders_ties_of(other, index))?;
+            Some(format!("queries of the index {index} may use {other} instead, which sorts their ties differently"))
+        });
+        let texts = of_end_users(&earlier, &later).into_iter().chain(queries).chain(orders);
         warnings.extend(texts.map(|text| Change::warning(new.name(), text)));
     }
     warnings
@@ -99,6 +104,13 @@ fn of_index(index: &Definition, later: &[Definition], access: Option<[&Access; 2
     };
     let obstacles: Vec<_> = successors.into_iter().map(obstacle).collect::<Option<_>>()?;
     Some(format!("end users would lose queries of the index {index}, because they do not see {}", obstacles.first()?))
+}
+
+/// Gateways prefer the index with fewer fields. Two indexes that part after their first field usually serve different
+/// queries, which fix that field.
+fn reorders_ties_of(index: &Definition, earlier: &Definition) -> bool {
+    let shared = index.on.iter().zip(&earlier.on).take_while(|(one, other)| one == other).count();
+    (index.on.len().min(2)..earlier.on.len()).contains(&shared) && index.fields().count() <= earlier.fields().count()
 }
 
 /// A further array in `on` would need a condition that the queries lack.
