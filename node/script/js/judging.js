@@ -4,14 +4,17 @@
 import { copyOf } from "berth/drafts";
 import { lazily } from "berth/sealing";
 import { isFinal } from "berth/shapes";
-import { Mistake, hasLibrary, native, parse, stringify } from "berth/shared";
+import { Mistake, hasLibrary, lookupIn, native, parse, stringify } from "berth/shared";
 
 /** @type {Map<string, any>} Those kinds, by name. */
 const judged = new Map();
+const judgedKind = lookupIn(judged);
 /** @type {() => typeof import("berth/standard")} */
 const standard = () => lazily("berth/standard");
+/** @type {any} */
+let refinementsModule;
 /** @type {() => typeof import("berth/refinements")} */
-const refinements = () => lazily("berth/refinements");
+const refinements = () => (refinementsModule ??= lazily("berth/refinements"));
 
 /** @type {(kind: any) => boolean} True if the kind has schemas of a library. */
 export function noteLibraries(kind) {
@@ -35,7 +38,7 @@ export const convertSchemas = (kind) => (noteLibraries(kind) ? standard().conver
  * @typedef {ReturnType<typeof import("berth/standard").judge>} Judged
  */
 export function judgeBody(kind, command, body, isChecked = false) {
-  const commands = judged.get(kind)?.commands;
+  const commands = judgedKind(kind)?.commands;
   if (commands === undefined || !Object.hasOwn(commands, command)) return undefined;
   return isChecked && isFinal(commands[command], body) ? undefined : standard().judge(commands[command], body);
 }
@@ -45,7 +48,7 @@ export function judgeBody(kind, command, body, isChecked = false) {
  * @type {(messages: unknown) => [number, string, string] | undefined}
  */
 export function refusedMessage(messages) {
-  if (judged.size === 0 || !Array.isArray(messages)) return undefined;
+  if (!Array.isArray(messages) || judged.size === 0) return undefined;
   for (const [index, message] of messages.entries()) {
     if (!judged.has(message?.kind) || message.unchecked === true) continue;
     const issue = judgeBody(message.kind, message.command, parse(stringify(message.body ?? {})))?.issues[0];
@@ -60,11 +63,15 @@ export function refusedMessage(messages) {
  * @typedef {import("berth/drafts").State} State
  */
 export function checkResults(kind, decider, { events = [], reply = null }, { before, after, evolved }) {
-  if (!judged.has(kind.name)) return;
+  if (judgedKind(kind.name) === undefined) return;
   const { isRefined, issuesOf } = refinements();
-  refuse(issuesOf(kind.reply, reply), "the reply", decider);
-  for (const { type, data = {} } of events) refuse(issuesOf(kind.events[type], data), `the event ${type}`, decider);
-  const last = events.at(-1)?.type;
+  if (isRefined(kind.reply)) refuse(issuesOf(kind.reply, reply), "the reply", decider);
+  let last;
+  for (let place = 0; place < events.length; place++) {
+    const { type, data = {} } = events[place];
+    if (isRefined(kind.events[type])) refuse(issuesOf(kind.events[type], data), `the event ${type}`, decider);
+    last = type;
+  }
   if (last === undefined || !isRefined(kind.state)) return;
   // A large state is compared with the one before it, so that only its changes are checked.
   const [older, newer] = typeof before === "string" ? [undefined, evolved] : [copyOf(before), copyOf(after)];

@@ -5,7 +5,7 @@
 // out what a transformation takes. It visits only the parts that have such a check, and of a large state only those that have changed.
 
 import { differences } from "berth/drafts";
-import { Mistake, isStandard, stringify } from "berth/shared";
+import { Mistake, isStandard, lookupIn, stringify } from "berth/shared";
 
 /**
  * @typedef {[pointer: string, detail: string]} Issue
@@ -33,12 +33,13 @@ const EXPLICIT = ["valibot", "arktype"];
 const knownParts = new Map();
 /** @type {Map<any, { isRefined: boolean, transforms: boolean }>} What each schema has anywhere in it. */
 const knownTraits = new Map();
+const knownTraitsOf = lookupIn(knownTraits);
 
 /** @type {(schema: any) => any} The member in which zod describes a schema or a check to other libraries. */
 const zodOf = ({ _zod: zod }) => zod;
 
 /** @type {(schema: any) => boolean} True if there is anything to check. */
-export const isRefined = (schema) => traitsOf(schema).isRefined;
+export const isRefined = (schema) => (knownTraitsOf(schema) ?? traitsOf(schema)).isRefined;
 
 /**
  * `other` is the same state at the other end of a command. The parts that both have may then be left out, and if so, they also are
@@ -117,7 +118,7 @@ const validate = (schema, value) => settled(schema["~standard"].validate(value))
 
 /** @type {(schema: any) => { isRefined: boolean, transforms: boolean }} */
 function traitsOf(schema) {
-  let traits = knownTraits.get(schema);
+  let traits = knownTraitsOf(schema);
   if (traits !== undefined) return traits;
   traits = { isRefined: false, transforms: false };
   const all = new Set([schema]);

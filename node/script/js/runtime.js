@@ -17,6 +17,7 @@ import {
   Mistake,
   Rejection,
   checkMembers,
+  lookupIn,
   native,
   parse,
   setDeciding,
@@ -32,6 +33,7 @@ import "berth/web";
 const DECISION = ["events", "reply", "messages", "calls", "delete", "erase"];
 const EVENT = ["type", "data"];
 const { hasOwn } = Object;
+const kindNamed = lookupIn(kinds);
 
 /** The functions are made when they are read, because most decisions use none. They may be destructured. */
 class Context {
@@ -165,7 +167,7 @@ function decideValid(kind, state, input) {
     const after = timeless(input[2], () => evolve(kind, state, type, parse(json)), lineOf);
     state = after[1];
     evolved = after[2];
-    head.types.push(type);
+    head.types[place] = type;
     lines += `\n${json}\n${after[0]}`;
   }
   let json = writeDecision(head, decider);
@@ -218,7 +220,7 @@ const FUNCTIONS = [
 ];
 
 function invoke(name, number, state, input) {
-  const kind = kinds.get(name);
+  const kind = kindNamed(name);
   if (kind === undefined) throw new Mistake(`the modules do not define the kind ${name}`);
   const call = () => FUNCTIONS[number](kind, stateOf(state), parse(input));
   const isDecision = FUNCTIONS[number] === decide;

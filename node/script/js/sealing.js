@@ -77,10 +77,9 @@ function freezeAll(objects) {
 
 /** Removes the globals that a command has added. Returns false if the global object is still not as it was. */
 export function tidyGlobals() {
-  const names = ownKeys(globalThis);
   const isIntact = isExtensible(globalThis) && getPrototypeOf(globalThis) === Object.prototype;
-  if (names.length === loadedNames.size) return isIntact;
-  return isIntact && names.every((name) => loadedNames.has(name) || deleteProperty(globalThis, name));
+  if (native.countOwnKeys(globalThis) === loadedNames.size) return isIntact;
+  return isIntact && ownKeys(globalThis).every((name) => loadedNames.has(name) || deleteProperty(globalThis, name));
 }
 
 function ignore() {}

@@ -4,7 +4,7 @@
 // its schema has a default, a transformation or a refinement. But zod also drops unknown keys, and puts the others into the schema's
 // order. So only the keys are left to compare.
 
-import { hasLibrary } from "berth/shared";
+import { hasLibrary, lookupIn } from "berth/shared";
 
 /** @typedef {(value: any) => boolean} Shape */
 
@@ -22,6 +22,7 @@ const never = () => false;
 
 /** @type {Map<any, Shape>} */
 const known = new Map();
+const knownShape = lookupIn(known);
 
 /** @type {(schema: any, body: unknown) => boolean} `body` must fit the JSON Schema of `schema`. */
 export const isFinal = (schema, body) => shapeOf(schema)(body);
@@ -31,7 +32,7 @@ const definitionOf = ({ _zod: zod }) => zod?.def;
 
 /** @type {(schema: any) => Shape} */
 function shapeOf(schema) {
-  let shape = known.get(schema);
+  let shape = knownShape(schema);
   if (shape !== undefined) return shape;
   // A recursive schema meets this.
   known.set(schema, never);
@@ -65,7 +66,9 @@ function shapeOfObject(fields) {
   const lastRequired = mayLack.lastIndexOf(false);
   return (object) => {
     let place = 0;
-    for (const name in object) {
+    const given = Object.keys(object);
+    for (let index = 0; index < given.length; index++) {
+      const name = given[index];
       while (names[place] !== name) if (!mayLack[place++]) return false;
       if (!shapes[place++](object[name])) return false;
     }

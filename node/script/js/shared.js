@@ -8,13 +8,19 @@ delete globalThis.berthNative;
 export const { parse, stringify } = JSON;
 const { rawJSON } = /** @type {any} */ (JSON);
 
-const { getPrototypeOf, prototype: plainObject } = Object;
+const { getPrototypeOf, keys, prototype: plainObject } = Object;
 const { isArray, prototype: plainArray } = Array;
 const { MAX_SAFE_INTEGER } = Number;
 
 /** Deeper values are refused, so a cycle is too. */
 export const DEPTH_MAX = 100;
 const CUTTING = "cut texts with Array.from(text), or call toWellFormed() on the part";
+
+/**
+ * A map's method `get`, for lookups in every decision. Once the prototypes are sealed, each use of a method calls an accessor first.
+ * @type {<Key, Value>(map: Map<Key, Value>) => (key: Key) => Value | undefined}
+ */
+export const lookupIn = (map) => map.get.bind(map);
 
 export class Rejection {
   constructor(code, detail) {
@@ -154,7 +160,7 @@ function problemIn(value, depth, rules) {
       if (problem !== null) return within(place, problem);
     }
     // The result of a regular expression has names that nobody means to store.
-    const name = rules.isExact && !("input" in value) ? Object.keys(value)[value.length] : undefined;
+    const name = rules.isExact && !("input" in value) ? keys(value)[value.length] : undefined;
     return name === undefined
       ? null
       : { path: [], found: `an array with the key ${stringify(name)}, which JSON cannot hold; use an object` };
@@ -189,7 +195,7 @@ function within(step, problem) {
  */
 export const isStandard = (value) =>
   typeof value?.["~standard"]?.validate === "function" &&
-  (getPrototypeOf(value) !== plainObject || Object.keys(value).includes("~standard"));
+  (getPrototypeOf(value) !== plainObject || keys(value).includes("~standard"));
 
 /** @type {(value: any, seen?: Set<object>) => boolean} True if a value is or contains the schema of a library. */
 export function hasLibrary(value, seen = new Set()) {
@@ -203,7 +209,10 @@ export function checkMembers(value, known, what, culprit) {
   if (typeof value !== "object" || value === null || isArray(value)) {
     throw new Mistake(`${what} must be an object, with some of these members: ${known.join(", ")}`, culprit);
   }
-  for (const name in value) {
+  // A loop with `in` would also visit the prototypes, and one with `of` would make an iterator.
+  const names = keys(value);
+  for (let place = 0; place < names.length; place++) {
+    const name = names[place];
     if (!known.includes(name)) {
       throw new Mistake(`${what} has the unknown member ${name}; it may have: ${known.join(", ")}`, culprit);
     }

@@ -8,7 +8,7 @@
 
 import { separateDefaults } from "berth/defaults";
 import { LARGE_BYTES } from "berth/drafts";
-import { Mistake, native, parse, placeOf, setWatcher, warn, writePlain } from "berth/shared";
+import { Mistake, lookupIn, native, parse, placeOf, setWatcher, warn, writePlain } from "berth/shared";
 
 /**
  * @typedef {{ name: string, read: () => unknown, value?: unknown, parts: object[] }} Variable `parts` are the objects in it.
@@ -31,6 +31,7 @@ let variables = [];
 const originals = new Map();
 /** @type {Map<object, string | undefined>} The JSON of each kind's `initial`. */
 const initials = new Map();
+const [originalOf, initialOf] = [lookupIn(originals), lookupIn(initials)];
 /** @type {string | null} The variable of a changed object that the running call has put into a result. */
 let leaked = null;
 let [hasLeaked, hasChanged, hasWrittenTable] = [false, false, false];
@@ -93,7 +94,8 @@ export function freezeLasting() {
 
 /** @type {(kind: any, isDecision: boolean, input: string) => void} Ends a call. Only a decision fails, so that any history replays. */
 export function checkVariables(kind, isDecision, input) {
-  const [name, isInitial] = [leaked, hasChangedInitial(kind, isDecision, input)];
+  const name = leaked;
+  const isInitial = hasChangedInitial(kind, isDecision, input);
   // No witness looks at the other functions.
   hasLeaked ||= hasWrittenTable && !isDecision;
   leaked = null;
@@ -112,7 +114,7 @@ export function checkVariables(kind, isDecision, input) {
 
 /** @type {(kind: any, isDecision: boolean, input: string) => boolean} A large one counts only for a new entity, which writes it whole. */
 function hasChangedInitial(kind, isDecision, input) {
-  const json = initials.get(kind);
+  const json = initialOf(kind);
   if (json === undefined || (json.length >= LARGE_BYTES && !(isDecision && parse(input)[4] === 0))) return false;
   return writePlain(kind.initial, 0, null) !== json;
 }
@@ -131,7 +133,7 @@ function warnOfChanges(culpritOf) {
 
 /** @type {(object: object) => void} Sees each array and object of a result. */
 function watch(object) {
-  const original = originals.get(object);
+  const original = originalOf(object);
   if (original !== undefined && isOriginal(object)) return;
   if (firstCalls !== null) {
     if (!firstCalls.has(object)) firstCalls.set(object, calls);
@@ -146,7 +148,7 @@ function watch(object) {
 }
 
 /** @type {(object: object) => boolean} */
-const isOriginal = (object) => isSame(/** @type {Original} */ (originals.get(object)).members, membersOf(object));
+const isOriginal = (object) => isSame(/** @type {Original} */ (originalOf(object)).members, membersOf(object));
 
 /** @type {(one: unknown[], other: unknown[]) => boolean} */
 const isSame = (one, other) => one.length === other.length && one.every((member, place) => is(member, other[place]));

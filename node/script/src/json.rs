@@ -2,7 +2,7 @@
 //! rule of its own: its text is that of `JSON.stringify`.
 
 use rquickjs::atom::PredefinedAtom;
-use rquickjs::{Coerced, Ctx, Function, Object, Result, Type, Value};
+use rquickjs::{Atom, Coerced, Ctx, Filter, Function, Object, Result, Type, Value};
 
 /// As in `js/shared.js`.
 const DEPTH_MAX: usize = 100;
@@ -22,7 +22,14 @@ struct Writer<'js> {
 
 pub(crate) fn install<'js>(ctx: &Ctx<'js>, native: &Object<'js>) -> Result<()> {
     native.set("write", Function::new(ctx.clone(), write)?)?;
-    native.set("countKeys", Function::new(ctx.clone(), |object: Object<'js>| object.len())?)
+    native.set("countKeys", Function::new(ctx.clone(), |object: Object<'js>| count(&object, Filter::default()))?)?;
+    let count_own = |object: Object<'js>| count(&object, Filter::new().string().symbol());
+    native.set("countOwnKeys", Function::new(ctx.clone(), count_own)?)
+}
+
+/// Counts keys without making a value of each, which `Object::len` and JavaScript would do.
+fn count<'js>(object: &Object<'js>, filter: Filter) -> usize {
+    object.own_keys::<Atom<'js>>(filter).len()
 }
 
 /// `depth` is that of the value in the whole text.
@@ -83,7 +90,7 @@ impl<'js> Writer<'js> {
         }
         self.json.push(b']');
         // Any further key is a name, which JSON would lose.
-        Ok(array.len() == length as usize)
+        Ok(count(array, Filter::default()) == length as usize)
     }
 
     fn members(&mut self, object: &Object<'js>, depth: usize) -> Result<bool> {

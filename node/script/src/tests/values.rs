@@ -72,6 +72,8 @@ fn no_command_changes_a_built_in_object() {
         assert_eq!(evaluate(&mut session, added).unwrap(), 1);
         assert_eq!(evaluate(&mut session, "[typeof a, Error.stackTraceLimit]").unwrap(), json!(["undefined", 10]));
     }
+    assert_eq!(evaluate(&mut session, "globalThis[Symbol.for('a')] = 1").unwrap(), 1);
+    assert_eq!(evaluate(&mut session, "Symbol.for('a') in globalThis").unwrap(), false);
 }
 
 #[test]
