@@ -154,6 +154,9 @@ impl<'a, N: Nodes> Batch<'a, N> {
     }
 
     /// Runs items in their order. A client may repeat a command whose outcome is not stored, so none may overtake such a command.
+    ///
+    /// They cannot share a log entry. If its answer were lost, the items behind a 504 might have been applied, although
+    /// their 424 promises that they have not run.
     async fn run_chain(&self, chain: Chain, slot: &Slot) {
         let mut items = chain.into_iter();
         let refusal = loop {
