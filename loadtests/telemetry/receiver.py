@@ -31,6 +31,8 @@ class Receiver(ThreadingHTTPServer):
         self.webhook_headers: list[Any] = []
         # With "refusing", batches of spans get 400. With "picky", their first span is rejected.
         self.manner = "accepting"
+        # The number of further requests that get 503, by path.
+        self.outages: dict[str, int] = {}
         # Batches of spans wait while a test holds this.
         self.gate = threading.Lock()
         threading.Thread(target=self.serve_forever, args=(0.05,), daemon=True).start()
@@ -58,7 +60,10 @@ class Handler(BaseHTTPRequestHandler):
 
     def do_POST(self) -> None:
         body, status, answer = self.rfile.read(int(self.headers["content-length"])), 200, b""
-        if self.path == "/v1/traces":
+        if self.server.outages.get(self.path):
+            self.server.outages[self.path] -= 1
+            status = 503
+        elif self.path == "/v1/traces":
             status, answer = self.server.take_spans(body)
         elif self.path == "/v1/logs":
             resources = ExportLogsServiceRequest.FromString(body).resource_logs

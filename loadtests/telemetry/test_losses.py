@@ -4,10 +4,12 @@ import contextlib
 import os
 import signal
 import time
+from collections.abc import Callable
 
 import pytest
 
-from harness import ask, metric, until
+from harness import Cluster, ask, metric, until
+from telemetry.receiver import Receiver
 
 
 def dropped(process, sort):
@@ -91,3 +93,13 @@ def test_received_and_dropped_spans_add_up(start_cluster, receiver, manner):
         assert {ask(cluster.address, "GET", "/nowhere").status for _ in range(100)} == {404}
     until("all spans are accounted for", lambda: len(receiver.spans) + dropped(cluster.gateway, "spans") == 100, 60)
     assert len(receiver.spans) in ([0] if manner == "refusing" else range(19, 41))
+
+
+def test_a_collectors_restart_loses_nothing(start_cluster: Callable[..., Cluster], receiver: Receiver) -> None:
+    receiver.outages = {"/v1/traces": 5, "/v1/logs": 5}
+    cluster = start_cluster(nodes=1, shards=1, gateway_settings=receiver.settings | {"OTEL_EXPORTER_OTLP_TIMEOUT": "600000"})
+    ask(cluster.address, "GET", "/nowhere")
+    ask(cluster.gateway.admin, "DELETE", "/v1/calls/endpoints/audited")
+
+    until("the span and the audit line arrive", lambda: "/nowhere" in str(receiver.spans) and "audited" in str(receiver.lines), 60)
+    assert [dropped(cluster.gateway, sort) for sort in ("spans", "lines", "audit")] == [0, 0, 0]

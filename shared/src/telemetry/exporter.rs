@@ -9,7 +9,7 @@ use bytes::Bytes;
 use http::{Request, Response, Uri};
 use opentelemetry::InstrumentationScope;
 use opentelemetry_http::{HttpClient, HttpError};
-use opentelemetry_otlp::{WithExportConfig, WithHttpConfig, WithTonicConfig};
+use opentelemetry_otlp::{RetryPolicy, WithExportConfig, WithHttpConfig, WithTonicConfig};
 use opentelemetry_proto::tonic::collector::trace::v1::ExportTraceServiceResponse;
 use opentelemetry_sdk::Resource;
 use opentelemetry_sdk::error::{OTelSdkError, OTelSdkResult};
@@ -65,11 +65,19 @@ struct HttpLine(Client, Loss);
 macro_rules! exporter {
     ($exporter:ident, $line:expr, $collector:expr, $resource:expr, $loss:expr) => {{
         let builder = opentelemetry_otlp::$exporter::builder();
+        // Only the time limit ends the retries. The library's three are used up before a collector has restarted.
+        let retries = RetryPolicy::recommended().with_max_retries(usize::MAX);
         let built = match $line {
-            Line::Grpc(channel) => builder.with_tonic().with_channel(channel).with_timeout($collector.timeout).build(),
+            Line::Grpc(channel) => builder
+                .with_tonic()
+                .with_channel(channel)
+                .with_retry_policy(retries)
+                .with_timeout($collector.timeout)
+                .build(),
             Line::Http(client) => builder
                 .with_http()
                 .with_http_client(HttpLine(*client, $loss))
+                .with_retry_policy(retries)
                 .with_endpoint(&$collector.url)
                 .with_protocol(opentelemetry_otlp::Protocol::HttpBinary)
                 .with_timeout($collector.timeout)

@@ -17,8 +17,8 @@ use crate::process::config::without_line_end;
 
 /// Our own setting, which takes precedence over the variables.
 pub(super) const OWN_ENDPOINT: &str = "telemetry.otlp_endpoint";
-/// Time limit for one export, unless a variable sets another.
-const EXPORT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time limit for one export with its retries, unless a variable sets another. It is that of the specification.
+const EXPORT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The default of the specification.
 const QUEUE_SIZE: usize = 2048;
 
