@@ -81,6 +81,8 @@ def test_a_panic_waits_for_no_log(start_cluster):
     assert cluster.send("POST", "/v1/entities/trap/a/panic", {}).status == 500
     cluster.command("trap", "a", "wait", {"millis": 0})
     until("the panic is in the log", lambda: b"panicked at" in pipe.read(), 60)
+    until("the failure is in the log", lambda: b"a kind failed" in pipe.read(), 60)
+    assert b"trap.rs:" in pipe.text and b"the trap has sprung" not in pipe.text
 
 
 @pytest.mark.parametrize("manner", ["accepting", "refusing", "picky"])

@@ -5,7 +5,7 @@
 
 use std::any::Any;
 use std::fmt;
-use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -427,7 +427,7 @@ pub(super) fn check_size(kind: &'static str, what: &'static str, size: usize, si
 /// Consistency of anything mutable behind `&self` is up to the entity's author.
 pub(super) fn contain<T>(kind: &'static str, action: &'static str, call: impl FnOnce() -> T) -> Result<T, Error> {
     let _in_kind = slots::enter_kind();
-    catch_unwind(AssertUnwindSafe(call)).map_err(|panic| {
+    berth_types::running::catch_panic(AssertUnwindSafe(call)).map_err(|panic| {
         let message = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
         let message = message.or_else(|| panic.downcast_ref::<String>().cloned()).unwrap_or_default();
         Error::Panicked { kind, action, message: shorten(message, DETAIL_BYTES_MAX) }

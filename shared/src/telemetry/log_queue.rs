@@ -100,7 +100,7 @@ impl LogQueue {
                 queue.push(Rank::Warning, describe(panic).into_bytes());
             }
             // A kind's panic fails only its command, and other commands are waiting for this thread.
-            if running::current().is_none() || cfg!(panic = "abort") {
+            if !running::is_in_kind() || cfg!(panic = "abort") {
                 queue.flush();
             }
             if let Some(hook) = &own_hook {
@@ -181,6 +181,11 @@ fn write_patiently(output: &mut impl Write, mut rest: &[u8]) -> io::Result<()> {
 fn describe(panic: &PanicHookInfo<'_>) -> String {
     let (thread, backtrace) = (std::thread::current(), Backtrace::capture());
     let name = thread.name().unwrap_or("<unnamed>");
+    // A kind's message may quote data. In development, the report of the decision has it.
+    let panic = match panic.location().filter(|_| running::is_in_kind()) {
+        Some(place) => format!("panicked at {place} in a kind; only development shows the message"),
+        None => panic.to_string(),
+    };
     match backtrace.status() {
         BacktraceStatus::Captured => format!("thread '{name}' {panic}\nstack backtrace:\n{backtrace}"),
         _ => format!("thread '{name}' {panic}\n"),
