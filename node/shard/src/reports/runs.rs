@@ -69,7 +69,13 @@ impl Runs {
         self.all.iter().map(move |run| {
             // Without a commit, the run is as void or as doubtful as its command.
             let is_settled = !matches!(whole.outcome, Outcome::Refused | Outcome::Unknown | Outcome::Replayed);
-            let (outcome, reason) = if is_settled { run.ending } else { (whole.outcome, whole.reason) };
+            let (outcome, reason) = match run.ending {
+                _ if !is_settled => (whole.outcome, whole.reason),
+                (Outcome::Ok, _) if whole.outcome != Outcome::Ok || !self.are_callers_accepted(run) => {
+                    (Outcome::Refused, Some("rolled-back"))
+                }
+                ending => ending,
+            };
             let report = Closed {
                 key: &run.key,
                 kind: run.kind,
@@ -90,5 +96,11 @@ impl Runs {
             };
             (run.parent, report)
         })
+    }
+
+    /// A command can go on after a rejected run, but nothing that this has run takes effect.
+    fn are_callers_accepted(&self, run: &Run) -> bool {
+        let mut callers = std::iter::successors(run.parent, |place| self.all[*place].parent);
+        callers.all(|place| self.all[place].ending.0 == Outcome::Ok)
     }
 }

@@ -41,6 +41,8 @@ enum Command {
     Reject,
     Fail,
     Send,
+    Regret { part: String },
+    TryRegret,
     Run { command: String },
     Arm { command: String, at: u64 },
 }
@@ -78,6 +80,14 @@ impl<const SORT: usize> Entity for Probe<SORT> {
             Command::Send => set(None).send(Message::new("probe", "b", "accept", json!({}))),
             Command::Run { command } => {
                 context.run(Message::new("probe.part", "a/1", command.as_str(), json!({})));
+                set(None)
+            }
+            Command::Regret { part } => {
+                context.run(Message::new("probe.part", part.as_str(), "accept", json!({})));
+                return Err(Negative);
+            }
+            Command::TryRegret => {
+                let _outcome = context.try_run(Message::new("probe.part", "a/1", "regret", json!({ "part": "a/2" })));
                 set(None)
             }
             Command::Arm { command, at } => set(Some((command.clone(), *at))),
@@ -439,4 +449,18 @@ async fn one_refusal_per_second_is_kept() {
         observed.stage.seams.spawner.sleep(Duration::from_millis(300)).await;
     }
     assert_eq!((observed.recent().len(), observed.metric("berth_node_decisions_total", &["refused"])), (2, 6));
+}
+
+#[tokio::test(start_paused = true)]
+async fn runs_without_effect_are_not_ok() {
+    for (name, body) in [("regret", json!({ "part": "a/2" })), ("try-regret", json!({}))] {
+        let observed = Observed::new().await;
+        observed.bring_about(Cause::Command, Outcome::Ok, "accept").await;
+        observed.send(name, body, PARENT).await;
+        observed.stage.apply_all().await;
+
+        assert_eq!(attribute(&only(observed.spans("probe.part/accept")), "berth.reason"), "rolled-back");
+        let count = |outcome| observed.metric("berth_node_decisions_total", &["probe.part", outcome]);
+        assert_eq!(["ok", "refused"].map(count), [0, 1]);
+    }
 }
