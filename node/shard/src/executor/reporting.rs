@@ -155,6 +155,8 @@ impl Executor {
 
         let (shard, key) = (self.shard.clone(), command.key.clone());
         self.seams.spawner.spawn(async move {
+            // Events that are still in flight cannot be read, and have not set this timer.
+            let version = shard.machine().entities.head(&key).map_or(version, |head| head.version.min(version));
             let page = shard.events_within(&key, version.saturating_sub(1), 1, 0).await.ok().flatten();
             let event = page.as_ref().and_then(|page| page.events.first());
             let cause = event.and_then(|event| Traceparent::parse(&metadata::decode(&event.metadata).traceparent));

@@ -464,3 +464,18 @@ async fn runs_without_effect_are_not_ok() {
         assert_eq!(["ok", "refused"].map(count), [0, 1]);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_timer_behind_a_command_keeps_its_link() {
+    let (observed, timer) = (Observed::new().await, json!({ "command": "accept", "at": 1 }));
+    observed.send("arm", timer.clone(), PARENT).await;
+    observed.stage.apply_all().await;
+    let cause = only(observed.spans("probe/arm")).span_context.span_id();
+    let (key, _) = observed.stage.shard.agenda(Rows::due(), 1).await.unwrap().remove(0);
+
+    observed.deliver("arm", json!({ "body": timer })).await;
+    drop(observed.stage.internal().wake(&key));
+    observed.stage.settle().await;
+    observed.stage.apply_all().await;
+    assert!(only(observed.spans("probe/(timer)")).links.iter().any(|link| link.span_context.span_id() == cause));
+}
