@@ -20,7 +20,7 @@ use super::in_flight::Recorded;
 use super::queued::Queued;
 use crate::Shard;
 use crate::kinds::penalties::{DELETION, ERASURE, TIMER, UPKEEP};
-use crate::reports::{OpenReport, Origin, Subject, UNKNOWN};
+use crate::reports::{OpenReport, Origin, Subject, UNKNOWN, is_id_exported};
 use crate::state::agenda;
 
 /// A round that has loaded for less than this has found everything in memory.
@@ -78,7 +78,10 @@ impl Queued {
             report.set_sender(&envelope.from);
         }
         if let Some(span) = report.span() {
-            span.set_text("messaging.message.id", envelope.id());
+            let id = envelope.id();
+            if id.split('/').next().is_some_and(is_id_exported) {
+                span.set_text("messaging.message.id", id);
+            }
         }
         Some(report)
     }

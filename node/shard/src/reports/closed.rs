@@ -7,6 +7,7 @@ use berth_shared::telemetry::Traceparent;
 use berth_shared::views::activity_view::{Cause, Failure, Outcome, Times};
 
 use crate::Shard;
+use crate::state::derived::UNIQUE_KIND;
 
 #[derive(Clone, Copy)]
 pub(super) struct Closed<'a> {
@@ -32,6 +33,11 @@ impl Closed<'_> {
     pub(super) fn is_error(&self) -> bool {
         matches!(self.outcome, Outcome::Failed | Outcome::Parked | Outcome::Unknown)
     }
+}
+
+/// False for a claim of a unique value. Its id is a hash, against which a reader could test guessed values.
+pub(crate) fn is_id_exported(kind: &str) -> bool {
+    kind != UNIQUE_KIND
 }
 
 /// The root of an entity's family, as `kind/id`.

@@ -4,7 +4,7 @@ use berth_shared::kind_log::{Level, SCRIPT_TARGET};
 use berth_shared::telemetry::Traceparent;
 use berth_shared::views::activity_view::Cause;
 
-use super::closed::Closed;
+use super::closed::{Closed, is_id_exported};
 
 /// Every decision has a line here, which is an error if the kind's code has failed, and otherwise for debugging.
 const TARGET: &str = "berth::decisions";
@@ -17,7 +17,7 @@ macro_rules! log {
             tracing::Level::$level,
             command = $report.command,
             entity.kind = $report.key.kind(),
-            entity.id = $report.key.id(),
+            entity.id = is_id_exported($report.key.kind()).then(|| $report.key.id()),
             trace_id = $report.trace.map(Traceparent::trace_id_text),
             span_id = $report.trace.map(|trace| format!("{:016x}", trace.parent_id())),
             $($rest)*

@@ -33,6 +33,7 @@ use closed::Closed;
 use recent::Recent;
 use tally::Tally;
 
+pub(crate) use closed::is_id_exported;
 pub use failures::{failure_of, failure_of_body, failure_of_script, failure_with};
 pub use open::{OpenReport, Origin, Subject};
 

@@ -6,7 +6,7 @@ use berth_shared::telemetry::{Role, TimedSpan};
 use berth_shared::views::activity_view::{Cause, Outcome};
 
 use super::Origin;
-use super::closed::{Closed, root_text};
+use super::closed::{Closed, is_id_exported, root_text};
 use super::runs::Runs;
 use crate::Shard;
 
@@ -85,8 +85,10 @@ fn describe(span: &TimedSpan, report: &Closed<'_>) {
     span.rename(format!("{}/{}", report.kind, report.command));
     span.set_text("berth.kind", report.kind);
     span.set_text("berth.command", report.command);
-    span.set_text("berth.id", report.key.id().to_owned());
-    span.set_text("berth.root", root_text(report.key));
+    if is_id_exported(report.key.kind()) {
+        span.set_text("berth.id", report.key.id().to_owned());
+        span.set_text("berth.root", root_text(report.key));
+    }
     span.set_text("berth.cause", report.cause.as_str());
     span.set_text("berth.outcome", report.outcome.as_str());
     span.set_number("berth.shard", report.shard.id().0.into());

@@ -479,3 +479,17 @@ async fn a_timer_behind_a_command_keeps_its_link() {
     observed.stage.apply_all().await;
     assert!(only(observed.spans("probe/(timer)")).links.iter().any(|link| link.span_context.span_id() == cause));
 }
+
+#[tokio::test(start_paused = true)]
+async fn hashes_of_unique_values_are_not_exported() {
+    const HASH: &str = "5d41402abc4b2a76b9719d911017c592";
+    for end in ["from", "to"] {
+        let observed = Observed::new().await;
+        observed.deliver("accept", json!({ end: format!("berth-unique/{HASH}") })).await;
+        observed.stage.apply_all().await;
+
+        let line = only(observed.lines().into_iter().filter(|line| line["cause"] == "message"));
+        let exported = format!("{:?} {line}", observed.sink.spans.lock());
+        assert!(exported.contains("messaging.system") && !exported.contains(HASH), "{exported}");
+    }
+}

@@ -22,7 +22,7 @@ const IMPORT_KIND: &str = "berth-import";
 /// The kinds that are never in the feed.
 const UNLISTED_KINDS: [&str; 3] = [CONSUMER_KIND, IMPORT_KIND, POSITION_KIND];
 /// The kind of the claims of unique values. Its events name holders that may have been erased since, so `*` leaves it out.
-const UNIQUE_KIND: &str = "berth-unique";
+pub(crate) const UNIQUE_KIND: &str = "berth-unique";
 /// Stands for every kind in [`Settings::feed_kinds`].
 const ALL_KINDS: &str = "*";
 

@@ -37,6 +37,7 @@ mod superseded;
 pub(crate) mod view;
 pub(crate) mod wanted;
 
+pub(crate) use definitions::UNIQUE_KIND;
 pub use definitions::{Activity, Definitions, Error, Settings};
 pub use layout::{FeedRow, IndexKeys};
 pub(crate) use maintained::Maintained;
