@@ -141,7 +141,9 @@ impl Reports {
     /// True for one refused command per second. All those of an overload would push out the other reports.
     fn samples_refusal(&self, report: &Closed<'_>) -> bool {
         let second = report.ended.0 / 1_000_000_000;
-        (report.cause, report.outcome) == (Cause::Command, Outcome::Refused)
+        // These rejections are Berth's, and often mean a mistake in the kind.
+        let is_invalid = matches!(report.reason, Some("invalid-message" | "invalid-call"));
+        (is_invalid || (report.cause, report.outcome) == (Cause::Command, Outcome::Refused))
             && self.refusal_second.load(Ordering::Relaxed) < second
             && self.refusal_second.fetch_max(second, Ordering::Relaxed) < second
     }

@@ -41,6 +41,7 @@ enum Command {
     Reject,
     Fail,
     Send,
+    SendInvalid,
     Regret { part: String },
     TryRegret,
     Run { command: String },
@@ -69,7 +70,7 @@ impl<const SORT: usize> Entity for Probe<SORT> {
     type Rejection = Negative;
 
     fn decide(&self, _: &State, command: &Command, context: &Context<'_>) -> Result<Decision<Event>, Negative> {
-        if !matches!(command, Command::Send) {
+        if !matches!(command, Command::Send | Command::SendInvalid) {
             tracing::warn!(target: "probes", "deciding");
         }
         let set = |timer| Decision::event(Event::Set { timer });
@@ -78,6 +79,7 @@ impl<const SORT: usize> Entity for Probe<SORT> {
             Command::Reject => return Err(Negative),
             Command::Fail => panic!("{PRIVATE}"),
             Command::Send => set(None).send(Message::new("probe", "b", "accept", json!({}))),
+            Command::SendInvalid => set(None).send(Message::new("probe", "b", "run", json!({}))),
             Command::Run { command } => {
                 context.run(Message::new("probe.part", "a/1", command.as_str(), json!({})));
                 set(None)
@@ -492,4 +494,11 @@ async fn hashes_of_unique_values_are_not_exported() {
         let exported = format!("{:?} {line}", observed.sink.spans.lock());
         assert!(exported.contains("messaging.system") && !exported.contains(HASH), "{exported}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_command_with_an_invalid_message_is_kept() {
+    let observed = Observed::new().await;
+    observed.bring_about(Cause::Command, Outcome::Rejected, "send-invalid").await;
+    assert_eq!(only(observed.recent()).reason.as_deref(), Some("invalid-message"));
 }
