@@ -8,7 +8,7 @@ use berth_shared::protocol::peer;
 use berth_shared::round_trip::TimeLimit;
 use berth_shared::seam::Seams;
 use berth_shared::views::agenda_view;
-use berth_shared::views::calls_view::{Ask, CallsView};
+use berth_shared::views::calls_view::{Ask, CallsView, QUOTE};
 use futures_util::future::join_all;
 
 use crate::nodes::{Connections, Nodes};
@@ -17,8 +17,6 @@ use crate::nodes::{Connections, Nodes};
 const SURVEY_TIME: TimeLimit = TimeLimit::from_secs(2).plus_trips(3);
 /// Time limit for a change.
 const CHANGE_TIME: TimeLimit = TimeLimit::from_secs(8).plus_trips(4);
-/// Nodes put this between the cause of a failure and the provider's response.
-const QUOTE: &str = "; the provider said: ";
 
 /// The providers' responses may quote the data of entities, so only an administrator gets them.
 pub(crate) async fn survey(nodes: &Connections, seams: &Seams, is_admin: bool) -> CallsView {

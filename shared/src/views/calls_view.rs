@@ -10,6 +10,9 @@ use serde::{Deserialize, Serialize};
 use crate::part::Part;
 use crate::seam::Seams;
 
+/// Separates the cause of a failure from the provider's response. It is a part of the wire, because gateways cut there.
+pub const QUOTE: &str = "; the provider said: ";
+
 /// Time for which a change is asked for again while a shard has no owner, as after a start or a failover.
 const REPEAT_MAX: Duration = Duration::from_secs(10);
 const REPEAT_PAUSE: Duration = Duration::from_millis(100);

@@ -15,6 +15,7 @@ use berth_shared::key::EntityKey;
 use berth_shared::part::Part;
 use berth_shared::seam::{BootInstant, Seams};
 use berth_shared::telemetry::{Counter, Gauge, Histogram, Metrics};
+use berth_shared::views::calls_view::QUOTE;
 
 use super::pace::{PAUSE_MAX, Pace};
 use super::sharing::{Demand, Others, WHOLE};
@@ -31,8 +32,6 @@ const BORROW_AFTER: Duration = Duration::from_secs(3);
 const WAITING_FOR: Duration = Duration::from_secs(2);
 /// Least time between two log lines about an endpoint.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
-/// Separates the cause of a failure from the provider's response. It is a part of the wire, because gateways cut there.
-const QUOTE: &str = "; the provider said: ";
 const ATTEMPT_SECONDS: [f64; 12] = [0.005, 0.025, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0, 60.0, 300.0];
 
 /// The configuration of an endpoint, as far as the relay needs it.
