@@ -106,6 +106,8 @@ def test_one_id_finds_a_timer_and_its_calls(start_loans: Start, receiver: Receiv
     send(cluster, "7/timer", command="pay")
     spans = receiver.of(span_with(receiver, id="7", cause="answer").trace_id.hex())
 
+    assert line_with(cluster, trace_id=spans[0].trace_id.hex(), cause="status 503")["id"].startswith("loan/7@")
+
     found = [span for span in spans if attributes(span).get("berth.id") == "7"]
     assert sorted(span.name for span in found) == ["POST", "POST", "loan/paid", "loan/pay"]
     calls = [(attributes(span), span.status.code == STATUS_ERROR) for span in found if span.name == "POST"]

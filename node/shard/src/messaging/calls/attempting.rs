@@ -116,7 +116,7 @@ impl<'a> Attempting<'a> {
         let (ending, asked) = if self.progress.forbids(&request) {
             (Some(self.progress.give_up()), None)
         } else if let Err(cause) = settings.transport.prepare().await {
-            endpoint.note_attempt(Duration::ZERO, Some(&cause), None);
+            endpoint.note_attempt(&envelope, Duration::ZERO, Some(&cause), None);
             (None, None)
         } else if self.begin().await {
             let sent = self.send(endpoint, settings, &envelope, &request).await;
@@ -212,7 +212,7 @@ impl<'a> Attempting<'a> {
             }
             Err(failure) => Some(failure.cause.clone()),
         };
-        endpoint.note_attempt(clock.now().since(began), failure.as_deref(), reason.as_ref());
+        endpoint.note_attempt(envelope, clock.now().since(began), failure.as_deref(), reason.as_ref());
         if let Some((span, _)) = traced.filter(|(span, _)| !span.span.is_disabled()) {
             if let Some(key) = envelope.sender() {
                 span.span.set_kind(key.kind());

@@ -22,6 +22,7 @@ use super::sharing::{Demand, Others, WHOLE};
 use super::turnstile::Turnstile;
 use super::{CallTransport, Gate};
 use crate::metrics::Counts;
+use crate::state::agenda::Envelope;
 
 /// Interval at which a waiting attempt checks whether the node's part of a limit has grown.
 const SHARE_INTERVAL: Duration = Duration::from_millis(250);
@@ -275,7 +276,13 @@ impl Endpoint {
     }
 
     /// The provider's `reason` may quote the request, so only administrators see it, and the log does not have it.
-    pub(super) fn note_attempt(&self, took: Duration, failure: Option<&str>, reason: Option<&Weak<String>>) {
+    pub(super) fn note_attempt(
+        &self,
+        call: &Envelope,
+        took: Duration,
+        failure: Option<&str>,
+        reason: Option<&Weak<String>>,
+    ) {
         self.seconds.record_duration(took);
         let Some(cause) = failure else { return self.answered.increment() };
         self.failed.increment();
@@ -283,6 +290,8 @@ impl Endpoint {
             tracing::warn!(
                 endpoint = self.name,
                 cause,
+                id = call.id(),
+                trace_id = call.trace().map(|trace| trace.parent.trace_id_text()),
                 "an attempt of a call has failed, and is repeated until its deadline"
             );
         }
