@@ -145,6 +145,7 @@ impl Steps {
                 output,
                 sequence: record.sequence.clone(),
                 traceparent: record.traceparent.clone(),
+                tracestate: record.tracestate.clone(),
             }));
             applied.failed.extend(values.failed.remove(&index).map(|cause| (record, cause)));
         }

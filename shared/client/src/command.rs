@@ -151,6 +151,14 @@ macro_rules! settings {
             self
         }
 
+        /// Sends the W3C `tracestate` that belongs to [`Self::traceparent`]. An empty or malformed one is ignored.
+        pub fn tracestate(mut self, tracestate: &str) -> Self {
+            if let (false, Ok(value)) = (tracestate.is_empty(), tracestate.parse()) {
+                change(&mut self.call, |call| drop(call.headers.insert("tracestate", value)));
+            }
+            self
+        }
+
         /// Only if the entity is at this version; else it is refused with [`Code::VersionMismatch`](crate::Code).
         ///
         /// For an hour after a restore or a recovery, all versions that were written since are refused. [`Self::if_version_in`]

@@ -115,7 +115,7 @@ impl Incoming<'_> {
         };
         let mut record = Record::new(value, self.key, self.position);
         record.sequence = Some(self.sequence);
-        record.traceparent = self.envelope.headers.get("traceparent").cloned();
+        record.set_trace(|name| self.envelope.headers.get(name).map(String::as_str));
         match cause {
             None => page.records.push(record),
             Some(cause) => page.unreadable.push(Unreadable { record, cause }),

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use berth_client::{Client, Code, Error, Execute, Problem};
 use berth_shared::key::NO_PARENT;
-use berth_shared::telemetry::{Traceparent, TraceparentText};
+use berth_shared::telemetry::TraceContext;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 
@@ -65,14 +65,17 @@ impl Order {
     /// Sends a command that a flow has made of `record`, within the record's trace.
     pub(crate) async fn deliver(&self, client: &Client, record: &Record, delivery: &dyn Delivery) -> Outcome {
         let pause = |attempt, cause: String| async move { delivery.pause(attempt, &cause).await }.boxed();
-        let parent = record.traceparent.as_deref().and_then(Traceparent::parse).map(Traceparent::text);
-        self.send(client, parent.as_ref().map(TraceparentText::as_str), &pause).await
+        self.send(client, record.trace(), &pause).await
     }
 
-    pub(super) async fn send(&self, client: &Client, traceparent: Option<&str>, pause: &Pause<'_>) -> Outcome {
+    pub(super) async fn send(&self, client: &Client, trace: Option<TraceContext<'_>>, pause: &Pause<'_>) -> Outcome {
         let (mut pauses, mut may_have_applied) = (0_u32, false);
         loop {
-            let error = match traceparent.into_iter().fold(self.request(client), Execute::traceparent).await {
+            let mut request = self.request(client);
+            if let Some(trace) = trace {
+                request = request.traceparent(trace.parent.text().as_str()).tracestate(trace.state);
+            }
+            let error = match request.await {
                 Ok(outcome) if outcome.replayed => return Outcome::Repeated,
                 Ok(_) => return Outcome::Applied,
                 Err(error) if !error.is_outage() => return self.judge(&error, may_have_applied),

@@ -31,10 +31,9 @@ async fn serve(together: usize, rule: Rule) -> (Client, Log) {
         let line = format!("{} {once}", uri.path().strip_prefix("/v1/entities/counter/").unwrap());
         let (status, code) = rule(&line, requests.lines("").iter().filter(|earlier| **earlier == line).count());
         requests.0.lock().push(line);
-        requests
-            .0
-            .lock()
-            .extend(headers.get("traceparent").map(|parent| format!("trace {}", parent.to_str().unwrap())));
+        for name in ["traceparent", "tracestate"] {
+            requests.0.lock().extend(headers.get(name).map(|value| format!("trace {}", value.to_str().unwrap())));
+        }
         barrier.wait().await;
         let (code, reason) = code.split_once(' ').map_or((code, None), |(code, reason)| (code, Some(reason)));
         let body = json!({ "version": 1, "code": code, "reason": reason }).to_string();
@@ -136,9 +135,11 @@ async fn a_command_continues_the_trace_of_its_record() {
     let parent = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
     let (client, log) = serve(1, |_, _| (200, "")).await;
     let mut records = records(&["a", "b"]);
-    (records[0].traceparent, records[1].traceparent) = (Some(parent.to_owned()), Some("malformed".to_owned()));
+    for (record, parent) in records.iter_mut().zip([parent, "malformed"]) {
+        record.set_trace(|name| Some(if name == "traceparent" { parent } else { "shop=1" }));
+    }
     write(client, &log, &records).await.unwrap();
-    assert_eq!(log.lines("trace"), [format!("trace {parent}")]);
+    assert_eq!(log.lines("trace"), [format!("trace {parent}"), "trace shop=1".to_owned()]);
 }
 
 #[tokio::test]

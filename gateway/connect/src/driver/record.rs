@@ -29,6 +29,8 @@ pub struct Record {
     pub sequence: Option<Sequence>,
     /// The W3C trace context of the record's cause.
     pub traceparent: Option<String>,
+    /// The state of that trace, with at most 512 bytes. Events keep none, so the feed's records have none.
+    pub tracestate: Option<String>,
 }
 
 /// A record's place in an ordered source.
@@ -44,11 +46,33 @@ pub struct Sequence {
 impl Record {
     /// A source's record without sequence number or trace.
     pub fn new(value: Json, key: impl Into<String>, position: impl Into<String>) -> Self {
-        Self { value, key: key.into(), position: position.into(), output: 0, sequence: None, traceparent: None }
+        Self {
+            value,
+            key: key.into(),
+            position: position.into(),
+            output: 0,
+            sequence: None,
+            traceparent: None,
+            tracestate: None,
+        }
     }
 
     pub(crate) fn trace(&self) -> Option<TraceContext<'_>> {
-        TraceContext::parse(self.traceparent.as_deref()?)
+        TraceContext::of_headers(self.traceparent.as_deref()?, self.tracestate.as_deref().unwrap_or_default())
+    }
+
+    /// Takes the trace from the headers of a message or a request, unless it is malformed.
+    pub(crate) fn set_trace<'a>(&mut self, header: impl Fn(&str) -> Option<&'a str>) {
+        let state = header("tracestate").unwrap_or_default();
+        let trace = header("traceparent").and_then(|parent| TraceContext::of_headers(parent, state));
+        self.traceparent = trace.map(|trace| trace.parent.to_string());
+        self.tracestate = trace.filter(|trace| !trace.state.is_empty()).map(|trace| trace.state.to_owned());
+    }
+
+    /// The names and values of the headers that pass the trace on.
+    pub(crate) fn trace_headers(&self) -> impl Iterator<Item = (&'static str, &String)> {
+        let parent = self.traceparent.as_ref().map(|parent| ("traceparent", parent));
+        parent.into_iter().chain(self.tracestate.as_ref().map(|state| ("tracestate", state)))
     }
 
     /// 32 hexadecimal digits that are the same in every repetition of this output, and differ from those of all others. They
@@ -78,7 +102,7 @@ impl Record {
 
     /// The approximate memory that the record takes, in bytes.
     pub fn size(&self) -> usize {
-        let trace = self.traceparent.as_ref().map_or(0, String::len);
+        let trace: usize = self.trace_headers().map(|(_, value)| value.len()).sum();
         size_of::<Self>() + self.value.get().len() + self.key.len() + self.position.len() + trace
     }
 }

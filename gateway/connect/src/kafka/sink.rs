@@ -238,7 +238,7 @@ impl TopicWriter {
         for record in batch.records {
             let size = record.value.get().len()
                 + record.key.len()
-                + record.traceparent.as_ref().map_or(0, String::len)
+                + record.trace_headers().map(|(_, value)| value.len()).sum::<usize>()
                 + OVERHEAD_BYTES;
             if size <= self.bytes_max {
                 fitting.push(record);
@@ -258,8 +258,8 @@ impl TopicWriter {
         let send = |record: &&Record| {
             let mut headers =
                 OwnedHeaders::new().insert(Header { key: ID_HEADER, value: Some(&record.id(cluster.flow())) });
-            if let Some(traceparent) = &record.traceparent {
-                headers = headers.insert(Header { key: "traceparent", value: Some(traceparent) });
+            for (key, value) in record.trace_headers() {
+                headers = headers.insert(Header { key, value: Some(value) });
             }
             // An empty key is sent too, which keeps such records in one partition and so in order.
             let message = FutureRecord::to(topic).key(&record.key).payload(record.value.get()).headers(headers);

@@ -281,8 +281,8 @@ impl Publisher {
         let mut headers = HeaderMap::new();
         headers.insert("Nats-Msg-Id", id.to_owned());
         headers.insert("Berth-Key", utf8_percent_encode(&record.key, ESCAPED).to_string());
-        if let Some(traceparent) = &record.traceparent {
-            headers.insert("traceparent", HeaderValue::from_lossy(traceparent));
+        for (name, value) in record.trace_headers() {
+            headers.insert(name, HeaderValue::from_lossy(value));
         }
         let payload = Bytes::copy_from_slice(record.value.get().as_bytes());
         connection.jetstream.publish_with_headers(self.subject.clone(), headers, payload).await?.await

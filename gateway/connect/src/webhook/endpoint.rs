@@ -61,6 +61,9 @@ impl Endpoint {
         {
             request.headers_mut().insert("traceparent", parent);
         }
+        if let Some(state) = record.tracestate.as_deref().and_then(|state| HeaderValue::from_str(state).ok()) {
+            request.headers_mut().insert("tracestate", state);
+        }
         let sent = tokio::time::timeout(self.timeout, self.client.send_bounded(request, ANSWER_BYTES_MAX)).await;
         if let Some(trace) = trace {
             let status = match &sent {

@@ -6,7 +6,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use berth_shared::net::http_port;
-use berth_shared::telemetry::TraceContext;
 use bytes::Bytes;
 use http::header::{ALLOW, AUTHORIZATION, CONNECTION, CONTENT_TYPE, RETRY_AFTER, WWW_AUTHENTICATE};
 use http::{HeaderValue, Method, Request, Response, StatusCode};
@@ -119,8 +118,7 @@ impl Port {
         drop(body);
         // Webhooks have no order, so each is its own key.
         let mut record = Record::new(value, &id, format!("webhook {id}"));
-        let parent = head.headers.get("traceparent").and_then(|parent| parent.to_str().ok());
-        record.traceparent = parent.filter(|parent| TraceContext::parse(parent).is_some()).map(str::to_owned);
+        record.set_trace(|name| head.headers.get(name)?.to_str().ok());
         self.hand_over(record, memory).await
     }
 
