@@ -225,7 +225,8 @@ mod tests {
         let deep = SHORT.replace(":7}", r#":7,"chain":1,"hops":3}"#);
         let tagged = SHORT.replace(":7}", r#":7,"tag":{"line":3},"detail":"only 2 are left"}"#);
         let arrived = SHORT.replace(":7}", r#":7,"arrivedMicros":12}"#);
-        for text in [ENVELOPE, SHORT, &traced, &with_state, &forked, &deep, &tagged, &arrived] {
+        let unchecked = SHORT.replace(r#""left""#, r#""hearsIfInvalid":true,"left""#);
+        for text in [ENVELOPE, SHORT, &traced, &with_state, &forked, &deep, &tagged, &arrived, &unchecked] {
             assert_eq!(Envelope::read(text.as_bytes()).unwrap().write(), text);
         }
         let with_object = SHORT.replace(":7}", r#":7,"chain":{"id":3,"share":9}}"#);
