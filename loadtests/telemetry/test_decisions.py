@@ -12,6 +12,7 @@ from typing import Any
 
 import pytest
 
+from chaos import shim
 from harness import Cluster, ask, metric, until
 from telemetry.receiver import Receiver, attributes
 from telemetry.test_export import STATUS_ERROR, new_trace
@@ -177,6 +178,22 @@ def test_traces_name_the_cause_of_slowness(start_loans: Start, receiver: Receive
     shares = share(slow.result(), "deciding"), share(behind, "waiting")
     print("The causes explain these shares:", shares)
     assert min(shares) > (0.9 if full else 0) and share(cold, "loading") > 0
+
+
+def test_traces_name_a_slow_disk(start_cluster: Start, receiver: Receiver, tmp_path: Path, full: bool) -> None:
+    disk = shim.Control(str(tmp_path / "disk"))
+    node = receiver.settings | disk.settings(shim.build(str(tmp_path)))
+    cluster = start_cluster(nodes=1, shards=1, node_settings=node, gateway_settings=receiver.settings)
+    cluster.command("counter", "a", "add", {"by": 1})
+
+    rule, (trace, headers) = disk.add(shim.DELAY, shim.SYNC, shim.JOURNAL, seconds=1), new_trace(True)
+    assert cluster.send("POST", "/v1/entities/counter/a/add", {"by": 1}, headers).status == 200
+    assert disk.remove(rule) > 0
+
+    spans = [receiver.span(trace, name) for name in ("commit", "POST /v1/entities/{kind}/{id}/{command}")]
+    commit, request = (span.end_time_unix_nano - span.start_time_unix_nano for span in spans)
+    print("The commit explains this share:", commit / request)
+    assert commit / request > (0.9 if full else 0)
 
 
 def test_repeated_attempts_share_one_report(start_loans: Start) -> None:
