@@ -93,3 +93,17 @@ function clientOf({ admin, api }) {
 export function headersOf({ admin, api }) {
   return { ...(admin && { authorization: `Bearer ${admin}` }), ...(api && { "berth-authorization": `Bearer ${api}` }) };
 }
+
+/**
+ * Reads a page of the feed, and passes the gaps that forgotten entities have left.
+ * @param {Parameters<typeof berth.feed>[0]} query
+ * @returns {Promise<import("./client/index.js").FeedPage>}
+ */
+export async function feedPage(query) {
+  try {
+    return await berth.feed(query);
+  } catch (error) {
+    if (!(error instanceof RefusedError && error.problem.forgotten)) throw error;
+    return feedPage({ ...query, cursor: error.problem.resume });
+  }
+}

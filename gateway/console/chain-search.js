@@ -2,7 +2,7 @@
 // and calls. Events name only their causes, so the way back is certain. The way forward is a search in the histories of the
 // entities that are known to take part, and in the feed, which also has those that sent no answer.
 
-import { berth, gatewayNow } from "./api.js";
+import { berth, feedPage, gatewayNow } from "./api.js";
 import { originOf } from "./causes.js";
 import { RefusedError } from "./client/index.js";
 import { present } from "./history.js";
@@ -184,7 +184,7 @@ class Search {
       /** @type {import("./client/index.js").FeedPage | undefined} */
       let page;
       for (let pages = 0; pages < FEED_PAGES_MAX && !page?.caughtUp; pages++) {
-        page = await berth.feed({ ...filter, ...(page ? { cursor: page.cursor } : { from: new Date(from) }) });
+        page = await feedPage({ ...filter, ...(page ? { cursor: page.cursor } : { from: new Date(from) }) });
         for (const event of page.events) this.#add(`${event.kind}/${event.id}`, event);
       }
       this.#scans.push({ from, to: page?.caughtUp ? Infinity : from + BURST_MS });

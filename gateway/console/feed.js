@@ -1,7 +1,7 @@
 // The view of the newest events of all entities. The change feed only reads forwards, so this first searches for a time
 // from which few events follow, and then polls from there.
 
-import { berth, gatewayNow } from "./api.js";
+import { feedPage, gatewayNow } from "./api.js";
 import { causeOf } from "./causes.js";
 import { RefusedError } from "./client/index.js";
 import { h, isInUse, render, submitting } from "./dom.js";
@@ -112,9 +112,9 @@ function readerOf(served, signal) {
     signal,
   };
   return async (start) => {
-    let batch = await berth.feed({ ...filter, ...start });
+    let batch = await feedPage({ ...filter, ...start });
     for (let pages = 1; pages < PAGES_MAX && !batch.caughtUp && batch.events.length < BATCH_MAX; pages++) {
-      const page = await berth.feed({ ...filter, cursor: batch.cursor });
+      const page = await feedPage({ ...filter, cursor: batch.cursor });
       batch = { ...page, events: [...batch.events, ...page.events] };
     }
     return batch;

@@ -7,10 +7,12 @@ import sqlite3
 import statistics
 import subprocess
 import time
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from datetime import UTC, datetime
 from pathlib import Path
+from typing import Any
 from urllib.request import Request, urlopen
 
 import pytest
@@ -54,6 +56,46 @@ kind({
     }),
   },
   evolve: { posted: (state) => state },
+});
+"""
+FAMILY = """
+const nothing = t.object({});
+kind({
+  name: "site",
+  state: nothing,
+  initial: {},
+  commands: { admit: t.object({ id: t.string(), user: t.string(), at: t.optional(t.integer()) }) },
+  events: { admitted: nothing },
+  decide: {
+    admit: (_, { id, user, at }, { run }) => {
+      const message = { kind: "site.login", id, command: "open", body: { user } };
+      if (!at) run(message);
+      return { events: [{ type: "admitted", data: {} }], messages: at ? [{ ...message, at }] : [] };
+    },
+  },
+  evolve: { admitted: (state) => state },
+});
+define("site.login", {
+  forgetAfter: "1m",
+  access: [allow.run(["open"], "new"), allow.read({ in: "user" })],
+  shownState: ["user"],
+  indexes: [{ on: ["@tenant", "user"] }],
+});
+"""
+BADGE = """
+const serials = t.object({ wanted: t.nullable(t.string()), serial: t.nullable(t.string()) });
+const set = (wanted, serial) => ({ events: [{ type: "set", data: { wanted, serial } }] });
+kind({
+  name: "badge",
+  state: serials,
+  initial: { wanted: null, serial: null },
+  commands: { open: t.object({ user: t.string() }), claimed: t.object({ outcome: t.outcome() }) },
+  internal: ["claimed"],
+  events: { set: serials },
+  decide: { open: (_, { user }) => set(user, null), claimed: ({ wanted }, { outcome }) => set(null, outcome.rejected ? null : wanted) },
+  evolve: { set: (_, data) => data },
+  unique: [{ field: "serial", claimedFrom: "wanted", answer: "claimed" }],
+  forgetAfter: "1m",
 });
 """
 
@@ -151,9 +193,7 @@ def cluster(programs, shim_library, tmp_path_factory):
     [
         ('define("new", { forgetAfter: "2 days" });', 'must be like "90s"'),
         ('define("new", { forgetAfter: 999 });', "between a second and 100 years"),
-        ('define("session.tab", {});', "ids retire"),
-        ('define("plain.tab", { forgetAfter: "1d" });', "ids retire"),
-        ('define("new", { forgetAfter: "1d", access: [allow.read({ in: "user" })] });', "ids retire"),
+        ('define("session.tab", {});', "let only the children forget"),
         ('define("new", { forgetAfter: "1d", start: [{ id: "job", command: "open", body: { user: "" } }] });', "would start again"),
     ],
 )
@@ -232,9 +272,159 @@ def test_a_forgotten_id_begins_anew(cluster):
     # A reader that has seen the deletion goes on, one that has missed it is told so, and a new one can catch up.
     assert [event["version"] for event in cluster.feed(current)[0]] == [event["version"] for event in history]
     status, problem = cluster.call("POST", "/v1/feed", {"cursor": behind})
-    assert (status, problem["code"], problem.get("resume")) == (410, "history-changed", None)
+    assert (status, problem["code"], problem["forgotten"]) == (410, "history-changed", ["session"])
+    resumed = [(event["kind"], event["type"]) for event in cluster.feed(problem["resume"])[0]]
+    assert resumed == [("plain", "opened"), ("plain", "berth-deleted"), ("session", "berth-summary"), ("session", "opened")]
     users = [event["data"].get("user") for event in cluster.feed()[0] if (event["kind"], event["id"]) == ("session", "gone")]
     assert users == ["", "bob"]
+
+
+def test_an_export_from_a_time_passes_a_gap(cluster: Sessions, programs: str) -> None:
+    cluster.open("exported", "ann")
+    cluster.open("exported-gone", "bob")
+    cluster.delete("session", "exported-gone")
+    cluster.forget("exported-gone")
+
+    words = [f"{programs}/berth-connect", "--url", cluster.url, "export", "session", "--prefix", "exported"]
+    done = subprocess.run([*words, "--from", "2020-01-01T00:00:00Z"], capture_output=True, text=True, check=True)
+    events = [json.loads(line) for line in done.stdout.splitlines()]
+    assert [event["id"] for event in events if event["type"] == "opened"] == ["exported"]
+    assert "entities of session are forgotten" in done.stderr
+
+
+@pytest.fixture(scope="module")
+def families(programs: str, shim_library: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Sessions]:
+    """The end users ann and bob have their names as keys."""
+    keys = [f'{{name="{name}", hash="sha256:{hashlib.sha256(name.encode()).hexdigest()}", roles=["use"]}}' for name in ("ann", "bob")]
+    auth = {"BERTH_AUTH__MODE": "api-keys", "BERTH_AUTH__KEYS": f"[{','.join(keys)}]", "BERTH_AUTH__ANONYMOUS_ROLES": "write"}
+    with Sessions(Shape(programs, nodes=1, shards=1, gateway_settings=auth), shim_library, tmp_path_factory.mktemp("sites")) as cluster:
+        cluster.deploy(FAMILY + BADGE + 'define("session", { forgetAfter: "1d" });')
+        yield cluster
+
+
+def test_a_new_reader_gets_all_events_of_living_entities(families: Sessions) -> None:
+    for name in ("old-live", "old-again", "old-gone", "old-late"):
+        families.open(name, "ann")
+        families.open(name, "bob")
+        if name != "old-live":
+            families.delete("session", name)
+    families.skip(13 * 3600)
+
+    def has_jumped() -> bool:
+        families.open("clock", "ann")
+        return datetime.fromisoformat(families.history("session", "clock")[-1]["time"]).timestamp() > time.time() + 12 * 3600
+
+    until("the node has taken the new time", has_jumped)
+    families.open("old-again", "cat")
+
+    def read(**request: Any) -> Any:
+        status, page = families.call("POST", "/v1/feed", {"prefix": "old-", **request})
+        assert status == 200, page
+        return page
+
+    # What happens after the reader has begun must not change which of the earlier events it gets.
+    pages = [read(limit=1)]
+    for name in ("old-live", "old-again", "old-late"):
+        families.open(name, "dan")
+    while not pages[-1]["caughtUp"]:
+        pages.append(read(cursor=pages[-1]["cursor"]))
+
+    def users(name: str) -> list[str]:
+        own = [event for page in pages for event in page["events"] if event["id"] == name]
+        return [event["data"].get("user", "deleted") for event in own]
+
+    assert users("old-live") == ["ann", "bob", "dan"]
+    assert users("old-again") == ["ann", "bob", "deleted", "cat", "dan"]
+    assert users("old-late") == ["deleted", "dan"]
+    assert users("old-gone") == ["deleted"]
+
+
+def test_the_next_holder_of_a_child_sees_nothing_of_the_former(families: Sessions) -> None:
+    ann, bob = (Client(families.address, {"authorization": f"Bearer {name}"}) for name in ("ann", "bob"))
+    path, later = "/v1/entities/site.login/acme/desk", int(time.time() + families.skipped + 1000 * PERIOD) * 1000
+    families.command("site", "acme", "admit", {"id": "acme/desk", "user": "key:ann"})
+    version = ann.get(path)["version"]
+    families.delete("site.login", "acme/desk")
+    assert families.call("POST", f"{path}/open", {"user": ""})[1]["reason"] == "id-retired"
+    families.command("site", "acme", "admit", {"id": "acme/desk", "user": "key:ann", "at": later})
+    node = Client(families.nodes[0].admin)
+    until("the message waits", lambda: node.get("/v1/agenda")["postponedCount"] == 1)
+
+    families.forget("acme/desk", kind="site.login")
+    until("the message is dropped", lambda: node.get("/v1/agenda")["postponedCount"] == 0)
+    families.command("site", "acme", "admit", {"id": "acme/desk", "user": "key:bob"})
+
+    history = bob.history("site.login", "acme/desk")
+    assert len(history) == 2 and history[0]["version"] > version + 1 and "key:ann" not in json.dumps(history)
+    assert bob.call("GET", f"{path}?version={version}")[0] in (404, 410)
+    assert (bob.get(path)["state"], ann.call("GET", path)[0]) == ({"user": "key:bob"}, 404)
+
+
+def test_an_undeletion_names_forgotten_children(families: Sessions, programs: str) -> None:
+    def undelete() -> subprocess.CompletedProcess[str]:
+        words = [f"{programs}/berth", "undelete", "site/closed", "--confirm", "--url", Client(families.gateway.admin).url]
+        return subprocess.run(words, capture_output=True, text=True, check=False)
+
+    def types() -> list[str]:
+        return [event["type"] for event in families.history("site.login", "closed/desk")]
+
+    families.command("site", "closed", "admit", {"id": "closed/desk", "user": "ann"})
+    families.delete("site", "closed")
+    early = undelete()
+    assert early.returncode == 0 and "1 site.login" in early.stdout, early
+
+    families.delete("site", "closed")
+    until("the child is deleted too", lambda: types()[-1] == "berth-deleted")
+    families.skip(2 * PERIOD)
+    until("the child is forgotten", lambda: not types())
+    late = undelete()
+    assert late.returncode == 4 and "site.login/closed/*" in late.stdout and "forgetAfter" in late.stdout, late
+    assert (families.status_of("closed", "site"), families.status_of("closed/desk", "site.login")) == (200, 404)
+
+
+def take_serial(cluster: Sessions, badge: str, serial: str) -> bool:
+    cluster.open(badge, serial, "badge")
+    until("the claim is answered", lambda: cluster.state("badge", badge)["wanted"] is None)
+    return cluster.state("badge", badge)["serial"] == serial
+
+
+def test_a_released_unique_value_is_forgotten(families: Sessions) -> None:
+    assert take_serial(families, "first", "17")
+    (claim,) = families.entities("berth-unique")
+    families.delete("badge", "first")
+    until("the value is released", lambda: families.status_of(claim["id"], "berth-unique") == 410)
+
+    families.forget(claim["id"], kind="berth-unique")
+    assert [take_serial(families, badge, "17") for badge in ("second", "third")] == [True, False]
+
+
+def test_a_steady_store_has_no_row_of_forgotten_entities(start_cluster: Callable[..., Sessions], shim_library: str) -> None:
+    """It takes minutes, because idempotency keys age only in real time."""
+    cluster = start_cluster(Sessions, shim_library, nodes=1, shards=1)
+    cluster.deploy(SESSION + FAMILY + BADGE + 'define("plain", {});')
+    cluster.open("lasting", "ann")
+    for number in range(300):
+        cluster.command("session", "fleeting-long", "open", {"user": f"fleeting {number}" * 20, "millis": 10**9})
+    cluster.open("fleeting-erased", "ann")
+    cluster.command("site", "acme", "admit", {"id": "acme/fleeting", "user": "fleeting"})
+    assert take_serial(cluster, "fleeting", "fleeting")
+    (claim,) = cluster.entities("berth-unique")
+
+    cluster.delete("session", "fleeting-erased", erase=True)
+    for kind, name in (("session", "fleeting-long"), ("site.login", "acme/fleeting"), ("badge", "fleeting")):
+        cluster.delete(kind, name)
+
+    def is_clean() -> bool:
+        # After an erasure, the node copies the rows that are left into a new file.
+        cluster.open("any", "ann", "plain")
+        cluster.delete("plain", "any", erase=True)
+        time.sleep(10)
+        content = cluster.store_file().read_bytes()
+        left = set(re.findall(rb".{16}(?:fleeting|%b).{8}" % claim["id"].encode(), content, re.DOTALL))
+        assert not left, sorted(left)[:20]
+        return b"lasting" in content
+
+    until("no row names a forgotten entity", is_clean, seconds=400)
 
 
 def test_a_replay_does_not_reach_the_next_entity(cluster):

@@ -184,7 +184,7 @@ type Position struct {
 // FeedPage is a page of the feed. Each entity's events come once, in the order of their versions.
 type FeedPage struct {
 	Events []Event
-	// Cursor is the position after this page.
+	// Cursor is the position after this page. Store it even if the page is empty.
 	Cursor string
 	// CaughtUp is true if the reader has everything that was acknowledged before its request.
 	CaughtUp bool

@@ -207,8 +207,8 @@ pub trait Entity: Send + Sync + 'static {
     /// The time after its deletion or erasure at which an entity is forgotten, with its id and its history. It cannot be undeleted
     /// then, and a command finds the id unused. Versions never repeat, so later entities of the kind begin above 1.
     ///
-    /// Nodes wait at least as long as `shard.key_lifetime` and `feed.keep`. Kinds with a parent, children or [`START`](Self::START)
-    /// cannot declare this, nor can those whose rules for reading name a field.
+    /// Nodes wait at least as long as `shard.key_lifetime` and `feed.keep`. Kinds with children or [`START`](Self::START)
+    /// cannot declare this.
     const FORGET_AFTER: Option<std::time::Duration> = None;
 
     /// Commands that only [messages](Message) and [timers](Self::due) may run, such as the answer to a message. Clients get

@@ -89,7 +89,7 @@ pub(crate) struct Parameters {
 #[non_exhaustive]
 pub struct FeedPage {
     pub events: Vec<FeedEvent>,
-    /// The position after this page. It never expires.
+    /// The position after this page. Store it even if the page is empty.
     pub cursor: String,
     /// True if the reader now has everything that was acknowledged before its request.
     pub caught_up: bool,

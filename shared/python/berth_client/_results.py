@@ -134,7 +134,7 @@ class Totals:
 class FeedPage:
     events: list[Event]
     cursor: str
-    """The position after this page. It never expires."""
+    """The position after this page. Store it even if the page is empty."""
     caught_up: bool
     restored_to: str | None = None
     """Set if the cursor has passed a restore or a recovery, which may have lost events after this time."""

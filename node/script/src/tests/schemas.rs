@@ -186,6 +186,15 @@ fn new_readings_wait_for_the_upgrade() {
 }
 
 #[test]
+fn forgetting_of_retired_ids_waits_for_the_upgrade() {
+    let terms = Terms { lacks_hidden_past: true, ..Terms::default() };
+    let owned = [source("inline", "", "forgetAfter: '1d', access: [allow.read({ in: 'members' })]")];
+    assert!(deploy(&terms, &owned).unwrap_err().contains("needs release 0.6.0"));
+    deploy(&Terms::default(), &owned).unwrap();
+    deploy(&terms, &[source("inline", "", "forgetAfter: '1d'")]).unwrap();
+}
+
+#[test]
 fn a_hidden_past_waits_for_the_upgrade() {
     let terms = Terms { lacks_hidden_past: true, ..Terms::default() };
     let refused = deploy(&terms, &[source("inline", "", "shownPast: false")]);

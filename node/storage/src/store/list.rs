@@ -49,16 +49,33 @@ struct Listed {
     mixed: Option<Mixed>,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Wanted {
+    Living,
+    Deleted,
+    All,
+}
+
 impl Store {
     /// Lists a page of the entities in `span` for each of these shards, after the given id; an empty one means from the
     /// start. Reads at most `rows_max` rows, and at least one, from each layer and table. Blocks.
     pub fn list(&self, span: &Span, starts: &[(ShardId, String)], rows_max: usize) -> Result<Vec<Stretch>, Error> {
-        self.list_with(span, starts, rows_max, false)
+        self.list_with(span, starts, rows_max, Wanted::Living)
     }
 
     /// The same with deleted entities.
     pub fn list_all(&self, span: &Span, starts: &[(ShardId, String)], rows_max: usize) -> Result<Vec<Stretch>, Error> {
-        self.list_with(span, starts, rows_max, true)
+        self.list_with(span, starts, rows_max, Wanted::All)
+    }
+
+    /// The same with only deleted entities. It reads as many rows, because older releases have left some among the living.
+    pub fn list_deleted(
+        &self,
+        span: &Span,
+        starts: &[(ShardId, String)],
+        rows_max: usize,
+    ) -> Result<Vec<Stretch>, Error> {
+        self.list_with(span, starts, rows_max, Wanted::Deleted)
     }
 
     fn list_with(
@@ -66,9 +83,9 @@ impl Store {
         span: &Span,
         starts: &[(ShardId, String)],
         rows_max: usize,
-        with_deleted: bool,
+        wanted: Wanted,
     ) -> Result<Vec<Stretch>, Error> {
-        let rows_max = rows_max.max(1);
+        let (rows_max, with_deleted) = (rows_max.max(1), wanted != Wanted::Living);
         loop {
             let look = |(shard, after): &(ShardId, String)| {
                 let in_layer = |layer: &ShardLayer| in_layer(layer, span, after, rows_max);
@@ -99,7 +116,7 @@ impl Store {
                         if let Some(deleted) = &deleted {
                             found.insert(0, transaction.checked(in_file(deleted, place, span, after, rows_max))?);
                         }
-                        together(found, with_deleted)
+                        together(found, wanted)
                     }
                     // Nothing of the shard was ever written.
                     None => Stretch::default(),
@@ -172,7 +189,7 @@ fn in_file(
 }
 
 /// Merges the findings, oldest first: the highest version of an entity wins. The result ends where the first of them was cut off.
-fn together(found: Vec<Listed>, with_deleted: bool) -> Stretch {
+fn together(found: Vec<Listed>, wanted: Wanted) -> Stretch {
     let more_after = found.iter().filter_map(|found| found.cut_after.clone()).min();
     let rows = found.iter().map(|found| found.rows).sum();
     let mut newest: BTreeMap<String, (Version, bool)> = BTreeMap::new();
@@ -190,6 +207,10 @@ fn together(found: Vec<Listed>, with_deleted: bool) -> Stretch {
             }
         }
     }
-    let live = newest.into_iter().filter(|(_, (_, deleted))| with_deleted || !deleted);
-    Stretch { entities: live.map(|(id, (version, _))| (id, version)).collect(), more_after, rows }
+    let listed = newest.into_iter().filter(|(_, (_, deleted))| match wanted {
+        Wanted::Living => !*deleted,
+        Wanted::Deleted => *deleted,
+        Wanted::All => true,
+    });
+    Stretch { entities: listed.map(|(id, (version, _))| (id, version)).collect(), more_after, rows }
 }

@@ -65,6 +65,9 @@ async fn forgotten_entities_leave_no_trace() {
             }
 
             let case = format!("{length} events, flushes {flushes:05b}, step {step}");
+            let span = Span { kind: key("a").kind().to_owned(), prefix: String::new() };
+            let deleted = store.list_deleted(&span, &[(SHARD, String::new())], 10).unwrap();
+            assert_eq!(deleted[0].entities.len(), usize::from(step == 1), "{case}");
             match step {
                 2 => assert_history(&store, &[], &case),
                 3 => assert_history(&store, &[FLOOR + 1, FLOOR + 2], &case),
