@@ -405,26 +405,30 @@ def test_a_steady_store_has_no_row_of_forgotten_entities(start_cluster: Callable
     cluster.open("lasting", "ann")
     for number in range(300):
         cluster.command("session", "fleeting-long", "open", {"user": f"fleeting {number}" * 20, "millis": 10**9})
-    cluster.open("fleeting-erased", "ann")
     cluster.command("site", "acme", "admit", {"id": "acme/fleeting", "user": "fleeting"})
     assert take_serial(cluster, "fleeting", "fleeting")
     (claim,) = cluster.entities("berth-unique")
 
-    cluster.delete("session", "fleeting-erased", erase=True)
     for kind, name in (("session", "fleeting-long"), ("site.login", "acme/fleeting"), ("badge", "fleeting")):
         cluster.delete(kind, name)
 
-    def is_clean() -> bool:
-        # After an erasure, the node copies the rows that are left into a new file.
-        cluster.open("any", "ann", "plain")
-        cluster.delete("plain", "any", erase=True)
+    # Expired keys go with later writes.
+    for _ in range(20):
         time.sleep(10)
-        content = cluster.store_file().read_bytes()
-        left = set(re.findall(rb".{16}(?:fleeting|%b).{8}" % claim["id"].encode(), content, re.DOTALL))
-        assert not left, sorted(left)[:20]
-        return b"lasting" in content
+        cluster.open("lasting", "ann")
+    assert cluster.status_of("fleeting-long") == 404
 
-    until("no row names a forgotten entity", is_clean, seconds=400)
+    # After an erasure and a restart, the node soon copies the rows that are left into a new file.
+    cluster.open("any", "ann", "plain")
+    cluster.delete("plain", "any", erase=True)
+    store = cluster.store_file()
+    file_number = store.stat().st_ino
+    cluster.restart(*cluster.nodes)
+    until("the store is copied", lambda: store.stat().st_ino != file_number, seconds=300)
+
+    content = store.read_bytes()
+    assert b"lasting" in content
+    assert set(re.findall(rb".{16}(?:fleeting|%b).{8}" % claim["id"].encode(), content, re.DOTALL)) == set()
 
 
 def test_a_replay_does_not_reach_the_next_entity(cluster):

@@ -38,6 +38,13 @@ impl Shard {
         !has_calls && !may_return
     }
 
+    /// False if surely no stored message waits for this entity.
+    pub(crate) fn may_have_messages(&self, key: &EntityKey) -> bool {
+        let machine = self.machine();
+        let has_backlog = machine.agenda.backlogs.of(key.as_str()).next().is_some();
+        has_backlog || machine.agenda.may_have_postponed(key) || machine.agenda.parked() > 0
+    }
+
     /// Removes the reports and the errors of scripts about the entities that a batch forgets.
     pub(super) fn drop_reports_of_forgotten(&self, batch: &Batch) {
         let keys: BTreeSet<EntityKey> = forgotten_by(batch).map(|(key, _)| key).collect();

@@ -1,20 +1,21 @@
 //! Finds the deleted entities that an owner may forget, drops the messages that were meant for them, and proposes the records. It keeps
 //! no progress: an entity that is left out is found again by the next pass.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use berth_node_entity::Entity;
+use berth_node_entity::system::unique::UniqueValue;
 use berth_node_storage::store::{self, Purpose, Span, Store};
-use berth_shared::cluster_version::ClusterVersion;
 use berth_shared::ids::ShardId;
 use berth_shared::key::{EntityKey, is_ancestor_kind};
 use berth_shared::planted::{self, Bug};
 
 use crate::maintenance::driver::{AgreedClock, Job, Next, Pace, Room, Wait};
 use crate::messaging::dropping::drop_messages;
-use crate::state::agenda::{Envelope, Floor, Rows, calls_of, entity_of, number_of};
+use crate::state::agenda::{Envelope, Floor, Rows, entity_of, number_of};
 use crate::table::Replica;
 
 /// Heads per read of the store.
@@ -65,8 +66,8 @@ impl Job for Forgetting {
     async fn step(&mut self, after: String, clock: &AgreedClock) -> Result<Next<String>, Wait> {
         // After a failure, these entities are left to the next search.
         let (found, mut ready) = (std::mem::take(&mut self.found), std::mem::take(&mut self.ready));
-        let Replica { group, internal, .. } = &*self.replica;
-        let may_forget = group.term().is_some() && internal.version.allows(ClusterVersion::FORGETTING);
+        let Replica { shard, group, internal, .. } = &*self.replica;
+        let may_forget = group.term().is_some() && internal.version.allows(shard.version_to_forget(self.kind));
         let Some(age) = (self.age)().filter(|_| may_forget) else { return Ok(Next::End) };
         let (now_micros, archived) = (clock.now_micros()?, age.archived.ok_or(Wait::Archive)?);
         let before_micros = now_micros.saturating_sub(age.declared.max(archived).as_micros() as u64);
@@ -128,12 +129,9 @@ impl Forgetting {
             return Ok(more_after.into());
         }
 
-        // An entity stays until its calls have ended, because their rows say that their results must be dropped.
-        tombstones.retain(|key, _| {
-            let machine = shard.machine();
-            machine.agenda.calls.under(&calls_of(key)).count() == 0 && !machine.agenda.has_parked_result(key)
-        });
-        if !drop_messages_to(replica, &tombstones, self.listed_micros).await {
+        tombstones.retain(|key, _| shard.may_forget(key));
+        // A claim is meant for its value, whichever entity stands for that.
+        if self.kind != UniqueValue::KIND && !drop_messages_to(replica, &tombstones, self.listed_micros).await {
             return Ok(Next::Again(Wait::Commit));
         }
 
@@ -157,7 +155,13 @@ fn list(
     after: String,
     before_micros: u64,
 ) -> Result<(Tombstones, Option<String>), store::Error> {
-    let page = store.list_all(span, &[(shard, after)], PAGE_ENTITIES)?.pop().unwrap_or_default();
+    let start = [(shard, after)];
+    let pages = if planted::is(Bug::ForgetLiveEntity) {
+        store.list_all(span, &start, PAGE_ENTITIES)
+    } else {
+        store.list_deleted(span, &start, PAGE_ENTITIES)
+    };
+    let page = pages?.pop().unwrap_or_default();
     let keys: Vec<_> = page.entities.iter().filter_map(|(id, _)| EntityKey::new(&span.kind, id).ok()).collect();
     let heads = store.entity_heads(shard, &keys)?;
 
@@ -183,16 +187,30 @@ fn list(
 }
 
 /// Drops the stored messages that were meant for these entities, so that none reaches the next entity with that id.
-/// Those are the ones from before the deletion, and later ones that need an existing receiver. Returns false if one may be left.
+/// Those are the ones from before the deletion, and later ones that it would reject: because they need an existing
+/// receiver, or because the id is retired. Returns false if one may be left.
 ///
 /// An entity may have returned since `listed_micros`, so messages from after that time stay.
 async fn drop_messages_to(replica: &Replica, tombstones: &Tombstones, listed_micros: u64) -> bool {
     let Replica { shard, internal, .. } = replica;
+    let mut retired = BTreeSet::new();
+    for (key, tombstone) in tombstones {
+        if shard.may_have_messages(key)
+            && shard.retires_ids(key.kind())
+            && !shard.is_erasure(key, tombstone.version).await
+        {
+            retired.insert(key.clone());
+        }
+    }
+
     let is_dropped = |key: &[u8], row: &[u8]| {
         let tombstone = entity_of(key).and_then(|receiver| tombstones.get(&receiver));
         let Some((tombstone, number)) = tombstone.zip(number_of(key)) else { return false };
-        let needs_receiver = || Envelope::read(row).is_some_and(|envelope| envelope.if_exists);
-        number.time_micros() <= tombstone.time_micros || (number.time_micros() <= listed_micros && needs_receiver())
+        let is_rejected = || {
+            entity_of(key).is_some_and(|receiver| retired.contains(&receiver))
+                || Envelope::read(row).is_some_and(|envelope| envelope.if_exists)
+        };
+        number.time_micros() <= tombstone.time_micros || (number.time_micros() <= listed_micros && is_rejected())
     };
 
     // In this order, because a due message may be parked meanwhile.
