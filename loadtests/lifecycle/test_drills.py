@@ -155,7 +155,9 @@ def test_a_replaced_cluster_counts_again_once_it_is_chosen(site):
     assert f"Cluster {folder.name}" in site.berth("verify", "--from", site.backups).stdout
     assert not site.has_secret(site.original)
 
-    assert site.berth("choose", site.original).returncode == 0
+    assert " document/diary\n" in site.berth("choose", site.original).stdout
+    assert not site.has_secret(site.backups)
+    assert site.berth("choose", site.original, "--confirm").returncode == 0
     stop(site.start("production", site.backups))
     assert "junk" in site.berth("verify", "--from", site.backups, "--entity", "document/later").stdout
 

@@ -6,7 +6,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use anyhow::{Context, ensure};
-use berth_node::archive::{KeyFiles, LaterErasures, Location, Request, Restored, Source, check_whole, restore_aside};
+use berth_node::archive::{
+    Incomplete, KeyFiles, LaterErasures, Location, Request, Restored, Source, check_whole, restore_aside,
+};
 use berth_node::config::{ArchiveConfig, Restore};
 use berth_node::disk::DirectoryDisk;
 use berth_node::entity::script::shown_slice;
@@ -92,12 +94,31 @@ pub(crate) struct ChooseArguments {
     /// The archive's URL with the id of the history, as `berth status` or a refused restore names it.
     #[arg(value_name = "URL")]
     history: String,
+    /// Choose it even though other histories have erasures. Without this, they are listed.
+    #[arg(long)]
+    confirm: bool,
+    /// File with the secret that the archive is encrypted with.
+    #[arg(long, value_name = "FILE")]
+    key_file: Option<PathBuf>,
+    /// File with an earlier secret, for objects from before the key was changed. May be repeated.
+    #[arg(long, value_name = "FILE")]
+    old_key_file: Vec<PathBuf>,
+    /// Accept unencrypted objects, which were written before a key was set.
+    #[arg(long)]
+    read_unencrypted: bool,
 }
 
 pub(crate) async fn choose(arguments: &ChooseArguments, seams: &Seams) -> anyhow::Result<()> {
-    let location = Location::existing(&arguments.history, KeyFiles::default(), seams).await?;
-    let location = location.with_context(|| format!("there is no archive at {}", arguments.history))?;
-    let chosen = berth_node::archive::choose(&location).await?;
+    let ChooseArguments { history, confirm, key_file, old_key_file, read_unencrypted } = arguments;
+    let key_files = KeyFiles { current: key_file.as_deref(), old: old_key_file, read_unencrypted: *read_unencrypted };
+    let location = Location::existing(history, key_files, seams).await?;
+    let location = location.with_context(|| format!("there is no archive at {history}"))?;
+    let chosen = berth_node::archive::choose(&location, *confirm).await;
+    if let Err(Incomplete::UndoesErasures(undone)) = &chosen {
+        output::line(undone.to_string().trim_end())?;
+    }
+
+    let chosen = chosen?;
     output::line(&format!(
         "{chosen} is chosen. Its cluster takes new snapshots once it has noticed; watch `berth status`."
     ))

@@ -145,6 +145,11 @@ impl Ancestors {
         self.0.contains_key(&location.cluster())
     }
 
+    /// The last sign of life of a replaced ancestor when it was restored; 0 for any other cluster.
+    pub(super) fn last_sign_micros(&self, id: &str) -> u64 {
+        self.0.get(id).copied().unwrap_or(0)
+    }
+
     /// The last ancestor that is no original, with its time.
     pub(super) fn parent(&self) -> Option<(&str, u64)> {
         let replaced = self.0.iter().filter(|(_, micros)| **micros != ORIGINAL);

@@ -102,6 +102,15 @@ impl Erasures {
         keys.filter(|key| part.holds(key)).collect()
     }
 
+    /// The times of the erasures with their entities, oldest first.
+    pub(super) fn by_time(&self) -> BTreeSet<(u64, &str)> {
+        self.0.iter().map(|(entity, erased)| (erased.micros(), entity.as_str())).collect()
+    }
+
+    pub(super) fn keep_after(&mut self, time_micros: u64) {
+        self.0.retain(|_, erased| erased.micros() > time_micros);
+    }
+
     /// What the objects mention that can hold data of these entities, in a cluster that was founded with this many shards.
     pub(super) fn mentions(&self, founded: u16) -> Mentions {
         let mut mentions = Mentions::default();

@@ -78,6 +78,7 @@ mod signs;
 mod source;
 mod storage;
 mod timelines;
+mod undone;
 pub mod writer;
 
 use std::time::Duration;
@@ -95,6 +96,7 @@ pub use restore::{Failed, LaterErasures, Lost, Restored, Target, check_whole, re
 pub use search::choose;
 pub use signs::{WATCH_MAX, await_objections, running_cluster};
 pub use source::{Incomplete, Request, Source};
+pub use undone::UndoneErasures;
 
 /// Default time between two writes to the archive.
 pub const DEFAULT_INTERVAL: Duration = Duration::from_secs(5);

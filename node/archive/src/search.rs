@@ -12,7 +12,7 @@ use super::folder::{self, Folder, Positions};
 use super::timelines::ranking::Timeline;
 use super::timelines::survey::Survey;
 use super::timelines::{Note, TimelineId};
-use super::{Error, Incomplete, Location, names};
+use super::{Error, Incomplete, Location, UndoneErasures, names};
 
 /// A cluster that is lost within this time, before all its shards have a base, is passed over.
 const BRIEF_MICROS: u64 = 60 * 1_000_000;
@@ -76,7 +76,8 @@ impl Candidate {
 }
 
 /// Makes the history that `named` leads to the one that counts in its archive. Returns the end of its URL.
-pub async fn choose(named: &Location) -> Result<String, Incomplete> {
+/// A choice that may undo erasures is refused unless it `is_confirmed`.
+pub async fn choose(named: &Location, is_confirmed: bool) -> Result<String, Incomplete> {
     let survey = Box::pin(Survey::around(named, None)).await?;
     let candidates = survey.candidates();
     let Some(chosen) = candidates.first().filter(|first| candidates.len() == 1 && first.is_ranked) else {
@@ -84,6 +85,13 @@ pub async fn choose(named: &Location) -> Result<String, Incomplete> {
         let choices = if paths.is_empty() { "none".to_owned() } else { paths.join(", ") };
         return Err(Incomplete::NoChoice { url: named.url().to_owned(), choices });
     };
+
+    if !is_confirmed {
+        let undone = Box::pin(UndoneErasures::find(&survey, chosen)).await?;
+        if !undone.is_empty() {
+            return Err(Incomplete::UndoesErasures(undone));
+        }
+    }
 
     let cluster = survey.own_objects(chosen).cluster_folder();
     Note::Chosen(survey.ranking.next_choice(chosen)).put(&cluster, chosen.id).await?;

@@ -19,7 +19,7 @@ use super::search::Candidate;
 use super::timelines::TimelineId;
 use super::timelines::ranking::Timeline;
 use super::timelines::survey::Survey;
-use super::{Error, Location, coverage, search};
+use super::{Error, Location, UndoneErasures, coverage, search};
 
 /// Shards are cut at a common time only if that discards at most this much.
 const DISCARDED_MICROS_MAX: u64 = 60 * 1_000_000;
@@ -79,6 +79,12 @@ pub enum Incomplete {
         "{url} does not name one history. Use the archive's URL, followed by the id of one. The choices there are: {choices}"
     )]
     NoChoice { url: String, choices: String },
+    #[error(
+        "nothing was chosen, because this history may lack the listed erasures of other histories. If its cluster still \
+         has an entity's data from before the listed time, erase it there, unless only a drill has erased it. Then \
+         repeat this command with --confirm"
+    )]
+    UndoesErasures(UndoneErasures),
     #[error(
         "{0} has started from older copies of its disks, and was not archived. Leave the id out of the URL to restore the \
          archived history, or start that cluster and follow its finding `cluster-rolled-back`"

@@ -95,7 +95,7 @@ impl Standing {
             ),
             Verdict::Replaced => (
                 "another cluster has taken this one's place in the archive, so a restore of `latest` would not bring this one back",
-                "stop this cluster, and delete its data",
+                "stop this cluster, repeat its later erasures in the other one, and delete its data",
             ),
             Verdict::RolledBack => (
                 "the archive has writes that the cluster lacks, so it probably runs on older copies of its disks. Data that was \

@@ -1,5 +1,7 @@
 //! Restarts, clones and older disks each get a timeline of their own, and leave the others as they are.
 
+use berth_node::archive::Incomplete;
+
 use super::erasing::has;
 use super::sites::{DOCUMENTS, Sites};
 use super::*;
@@ -18,8 +20,15 @@ impl Sites {
     fn follow_finding(&mut self, place: usize, code: &str) {
         let view = self.view(place);
         assert!(view.contains(&format!(r#""code":"{code}","severity":"critical""#)), "{view}");
-        self.choose(view.split_once("`berth choose ").unwrap().1.split_once('`').unwrap().0);
+        self.choose(advised_url(&view));
         assert!(!self.view(place).contains("critical"), "{}", self.view(place));
+    }
+
+    /// The documents for whose erasures the choice of this site is refused.
+    fn undone_by(&self, place: usize) -> Vec<u64> {
+        let refusal = self.try_to_choose(advised_url(&self.view(place)), false).unwrap_err();
+        let Incomplete::UndoesErasures(undone) = &refusal else { panic!("{refusal}") };
+        (0..DOCUMENTS).filter(|document| undone.to_string().contains(&format!(" document/{document}\n"))).collect()
     }
 
     fn files_with(&self, text: &str) -> Vec<PathBuf> {
@@ -29,6 +38,10 @@ impl Sites {
     fn has_value(&self, value: u64) -> bool {
         files_in(self.archive.path()).iter().any(|file| has(file, &format!("#{value}#")))
     }
+}
+
+fn advised_url(view: &str) -> &str {
+    view.split_once("`berth choose ").unwrap().1.split_once('`').unwrap().0
 }
 
 #[test]
@@ -149,6 +162,7 @@ fn a_copy_that_has_overtaken_its_archive_is_noticed() {
 #[test]
 fn a_stopped_cluster_outlasts_the_maintenance_of_its_clone() {
     let mut sites = Sites::new(1);
+    sites.erase(0, 1);
     sites.kill(0);
     let clone = sites.start_clone(&sites.all[0].data.copy());
     sites.erase(clone, 0);
@@ -157,6 +171,7 @@ fn a_stopped_cluster_outlasts_the_maintenance_of_its_clone() {
     sites.resume(0);
     assert!(sites.restored("", None).unwrap_err().contains("Name the right one"));
     assert!(!sites.view(0).contains("are held"));
+    assert_eq!(sites.undone_by(0), [0]);
     sites.follow_finding(0, "cluster-rolled-back");
     sites.assert_restores(0);
 }
@@ -192,4 +207,24 @@ fn a_timeline_without_its_origin_is_not_passed_over() {
     sites.assert_restores(0);
     sites.files_with("inheritance").iter().for_each(|file| damage(file));
     assert!(sites.restored("", None).is_err());
+}
+
+#[test]
+fn a_choice_names_the_erasures_that_it_would_undo() {
+    let mut sites = Sites::new(1);
+    let snapshot = sites.all[0].data.copy();
+    sites.erase(0, 1);
+    sites.kill(0);
+    let older = sites.start_clone(&snapshot);
+    sites.write(older, [0]);
+    assert_eq!(sites.undone_by(older), [1]);
+    sites.kill(older);
+
+    // The maintenance copies the successor's marker into the old folder, but the old disks still have the document.
+    let successor = sites.restore(sites.all[0].data.content.clone());
+    sites.erase(successor, 2);
+    sites.maintain(Duration::from_hours(2));
+    sites.resume(0);
+    assert_eq!(sites.undone_by(0), [2]);
+    sites.assert_restores(successor);
 }

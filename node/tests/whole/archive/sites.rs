@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use berth_node::archive::Incomplete;
 use berth_shared::seam::{BootInstant, Clock};
 use tokio::runtime::Runtime;
 
@@ -198,10 +199,14 @@ impl Sites {
     }
 
     pub(super) fn choose(&mut self, path: &str) {
+        self.try_to_choose(path, true).unwrap();
+        self.pass(8);
+    }
+
+    pub(super) fn try_to_choose(&self, path: &str, is_confirmed: bool) -> Result<String, Incomplete> {
         let Process { runtime, seams, .. } = Process::new(0);
         let named = runtime.block_on(open(&self.archive.path().join(path), KeyFiles::default(), &seams));
-        runtime.block_on(berth_node::archive::choose(&named)).unwrap();
-        self.pass(8);
+        runtime.block_on(berth_node::archive::choose(&named, is_confirmed))
     }
 
     /// Runs the maintenance of all clusters, as it would be this much later.

@@ -240,7 +240,7 @@ async fn a_replaced_cluster_is_held_until_it_is_chosen() {
     assert_eq!(old.provider.counts(), (1, 1));
 
     let named = Location::open(folder.to_str().unwrap(), KeyFiles::default(), &old.cluster.seams).await.unwrap();
-    choose(&named).await.unwrap();
+    choose(&named, true).await.unwrap();
     old.call("d", json!({})).await;
     old.pass(15).await;
     assert_eq!(old.sync("b", "worker").await.status, 200);
