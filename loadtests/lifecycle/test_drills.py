@@ -162,6 +162,19 @@ def test_a_replaced_cluster_counts_again_once_it_is_chosen(site):
     assert "junk" in site.berth("verify", "--from", site.backups, "--entity", "document/later").stdout
 
 
+def test_a_start_that_may_be_a_clones_is_named(site: Site) -> None:
+    assert "a drill" not in site.berth("verify", "--from", site.backups).stdout
+    shutil.copytree(site.place / "production/data", site.place / "clone/data")
+    clone = site.start("clone", site.backups)
+    clone.delete("document", "diary", erase=True)
+    stop(clone)
+    assert not site.has_secret(site.backups)
+
+    said = site.berth("verify", "--from", site.backups).stdout
+    shutil.move(site.backups / said.split("move the folder ")[1].split()[0], site.place)
+    assert site.has_secret(site.backups)
+
+
 def test_a_cluster_that_went_on_beside_a_successor_keeps_archiving(site):
     site.restore("undeclared", site.backups)
     stop(site.start("production", site.backups))

@@ -257,7 +257,13 @@ pub(crate) async fn verify(
             let shards: Vec<ShardId> = restored.iter().map(|restored| restored.shard).collect();
             let replay = Replay::run(&store, &shards, kinds)?;
             let others = passed_over(archive, &source);
-            print(&format!("Cluster {}\n{}{}{others}", source.cluster(), replay.lines(), listed(&restored)))?;
+            let last_start = source.last_start().map(|text| text + "\n").unwrap_or_default();
+            print(&format!(
+                "Cluster {}\n{last_start}{}{}{others}",
+                source.cluster(),
+                replay.lines(),
+                listed(&restored)
+            ))?;
             replay
         }
     };

@@ -53,6 +53,7 @@ pub struct Source {
     /// With `accept_loss`: the cluster that this one was restored from, for shards that have no readable base.
     pub(super) parent: Option<Box<Source>>,
     passed_over: Vec<String>,
+    may_be_clone: bool,
 }
 
 /// Reason why nothing can be restored, although there is something.
@@ -195,6 +196,18 @@ impl Source {
         &self.passed_over
     }
 
+    /// Names the last start of all nodes if that may have been a clone's, which only the operator can tell.
+    pub fn last_start(&self) -> Option<String> {
+        self.may_be_clone.then(|| {
+            format!(
+                "All nodes of this history last started at {}. If that was a drill on copies of the disks, move the \
+                 folder {} out of the archive to get the original's data.",
+                Timestamp::from_micros(self.timeline.origin.opened_micros),
+                self.timeline.path()
+            )
+        })
+    }
+
     /// The number of its timeline, unless that is the cluster's first.
     pub fn later_timeline(&self) -> Option<u64> {
         (self.timeline.id != TimelineId::FIRST).then_some(self.timeline.id.0)
@@ -285,6 +298,7 @@ impl Source {
         let last_micros = Some(survey.ranking.replaced_micros(&timeline)).filter(is_common_past).unwrap_or(u64::MAX);
         let erasures = search::erasures(&folder, last_micros, &successors, until_micros).await?;
         Ok(Self {
+            may_be_clone: survey.ranking.may_be_clone(&timeline),
             folder,
             timeline,
             cluster,

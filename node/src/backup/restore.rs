@@ -115,6 +115,9 @@ impl Restore<'_> {
             tracing::info!(url = archive.url(), "the archive is empty, and so is the new cluster");
             return Ok(None);
         };
+        if let Some(last_start) = source.last_start() {
+            tracing::warn!("{last_start}");
+        }
         let ancestors =
             Box::pin(copies::note_ancestors(archives, &source, self.cluster, agreed.is_copy, until_micros)).await?;
         Ok(Some(Original { source, goes_on: agreed.is_copy, ancestors }))

@@ -145,6 +145,13 @@ impl Ranking {
         std::iter::successors(Some(timeline), parent).take_while(|timeline| seen.insert(timeline.id)).collect()
     }
 
+    /// True if the timeline has taken over from its parent without an upgrade or an operator's choice. It is then a
+    /// restart, or a clone that began while its original was down. Both have the same disks, so they look alike.
+    pub(crate) fn may_be_clone(&self, timeline: &Timeline) -> bool {
+        let parent = timeline.origin.parent.and_then(|id| self.get(&timeline.cluster, id));
+        !timeline.is_chosen() && parent.is_some_and(|parent| parent.is_ranked && !parent.is_chosen())
+    }
+
     /// A time after which nothing that happened in `winner` has happened in `loser` too.
     pub(crate) fn parted_micros(&self, winner: &Timeline, loser: &Timeline) -> u64 {
         let (won, lost) = (self.lineage(winner), self.lineage(loser));
