@@ -53,6 +53,12 @@ impl Life {
         2 * self.interval_micros + HEARTBEAT.as_micros() as u64
     }
 
+    /// True if this cluster began after `other`, and still wrote when that one had certainly stopped.
+    pub(super) fn has_outlasted(&self, other: &Self) -> bool {
+        self.first_micros > other.first_micros
+            && self.last_write_micros.saturating_sub(other.last_sign_micros) > other.silence_micros_max()
+    }
+
     /// True if this cluster may be the real one, although `last` wrote later.
     fn rivals(&self, last: &Self) -> bool {
         let silence_micros = last.last_write_micros.saturating_sub(self.last_sign_micros);

@@ -52,6 +52,13 @@ impl Candidate {
             || (!self.timeline.competes_with(&other.timeline) && self.ancestors.has_ended(&other.folder))
     }
 
+    /// True if this cluster was restored from this archive in spite of the unrelated `other`, and has outlasted that.
+    fn was_preferred_to(&self, other: &Self, all: &[Self]) -> bool {
+        !self.timeline.is_related(&other.timeline)
+            && all.iter().any(|one| self.ancestors.replaces(&one.timeline.cluster))
+            && self.folder.life.zip(other.folder.life).is_some_and(|(own, theirs)| own.has_outlasted(&theirs))
+    }
+
     fn original<'a>(&self, all: &'a [Self]) -> Option<&'a Self> {
         all.iter().find(|other| self.ancestors.is_copy_of(&other.folder.location, &other.ancestors))
     }
@@ -158,7 +165,8 @@ async fn check_no_downgrade(survey: &Survey, chosen: &Candidate) -> Result<(), I
 
 /// Chooses among candidates that all have a life. A copy is never preferred to its original, beside which somebody may have moved it.
 fn winner(all: &[Candidate]) -> Result<usize, Incomplete> {
-    let left: Vec<usize> = (0..all.len()).filter(|place| !all.iter().any(|other| other.beats(&all[*place]))).collect();
+    let has_lost = |one: &Candidate| all.iter().any(|other| other.beats(one) || other.was_preferred_to(one, all));
+    let left: Vec<usize> = (0..all.len()).filter(|place| !has_lost(&all[*place])).collect();
     let lives: Vec<Life> = left.iter().filter_map(|place| all[*place].folder.life).collect();
     let listed: Vec<&Candidate> = match choice::choose(&lives) {
         None => all.iter().collect(),

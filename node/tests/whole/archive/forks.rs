@@ -3,7 +3,7 @@
 use berth_node::archive::Incomplete;
 
 use super::erasing::has;
-use super::sites::{DOCUMENTS, Sites};
+use super::sites::{Content, DOCUMENTS, Sites};
 use super::*;
 
 impl Sites {
@@ -227,4 +227,26 @@ fn a_choice_names_the_erasures_that_it_would_undo() {
     sites.resume(0);
     assert_eq!(sites.undone_by(0), [2]);
     sites.assert_restores(successor);
+}
+
+#[test]
+fn a_restored_cluster_outlasts_an_empty_one_that_returns() {
+    let mut sites = Sites::new(1);
+    let lost = sites.archive.path().join(clusters(sites.archive.path())[0].to_string());
+    sites.kill(0);
+    let latest = sites.config.archive.restore.take();
+    let empty = sites.restore(Content::new());
+    sites.kill(empty);
+
+    sites.config.archive.restore = latest;
+    sites.config.archive.restore_from = Some(lost.to_str().unwrap().to_owned());
+    let restored = sites.restore(sites.all[0].data.content.clone());
+    sites.resume(empty);
+    sites.write(restored, [0]);
+    assert!(sites.restored("", None).unwrap_err().contains("Name the right one"));
+
+    sites.kill(empty);
+    sites.pass(70);
+    sites.write(restored, [0]);
+    sites.assert_restores(restored);
 }
