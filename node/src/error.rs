@@ -83,6 +83,12 @@ pub enum Error {
     )]
     CopyInArchive(String),
     #[error(
+        "this cluster is a copy or descends from one, so it must not write to {0}, where its original or another cluster \
+         is archived. A release does not change that. Set archive.url to an empty place, or move the old archive away \
+         if its cluster has ended for good"
+    )]
+    UndeclaredCopyInArchive(String),
+    #[error(
         "the state named by archive.restore and archive.restore_from was restored before, and has led to the cluster {cluster} in \
          {url}. Restoring it again would undo all writes since. To bring those back, remove archive.restore_from, and set \
          archive.restore to `latest`. To give them up, set another archive.url, or name another time of that archive. To refresh \

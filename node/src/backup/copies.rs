@@ -72,7 +72,8 @@ pub(super) async fn note_ancestors(
     let ancestors = Ancestors::of_restore(source, is_copy).await?;
     if let Some(written) = &archives.written {
         if ancestors.original_in(written, new).await?.is_some() {
-            return Err(Error::CopyInArchive(written.url().to_owned()));
+            let url = written.url().to_owned();
+            return Err(if is_copy { Error::CopyInArchive(url) } else { Error::UndeclaredCopyInArchive(url) });
         }
         ancestors.note(written, new).await?;
         note_restore(written, new, vec![wanted_micros]).await?;

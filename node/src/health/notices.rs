@@ -354,12 +354,14 @@ impl Notices {
     }
 
     pub(crate) fn of_archive(&self, lag: &Arc<Lag>, standing: Arc<crate::archive::writer::Standing>) {
-        self.add_source(move || {
-            let code = if standing.is_replaced() { Code::ArchiveRefused } else { Code::ClusterRolledBack };
-            standing.conflict().map(|text| code.finding(text))
-        });
         let (of, lag) = (lag.clone(), lag.clone());
         self.add_source(move || {
+            // The conflict explains any obstacle too, and the operator needs a single remedy.
+            if let Some(text) = standing.conflict() {
+                let code = if standing.is_replaced() { Code::ArchiveRefused } else { Code::ClusterRolledBack };
+                return Some(code.finding(text));
+            }
+
             let code = if of.is_forked() { Code::ClusterRolledBack } else { Code::ArchiveUnusable };
             of.obstacle().map(|text| code.finding(text))
         });

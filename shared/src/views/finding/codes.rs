@@ -144,7 +144,7 @@ codes! {
     /// A restored cluster has replaced the earlier one.
     ClusterRestored: "cluster-restored", Warning, "all-nodes-lost.md";
     /// A copy of another cluster runs no flows, consumer groups or calls until an operator releases it.
-    CopyHeld: "copy-held", Warning, "copies.md";
+    CopyHeld: "copy-held", Warning, "restore.md#copy-a-cluster";
     /// A gateway refuses more than 5 % of its requests as overload.
     RequestsRefused: "requests-refused", Warning, "failed-requests.md";
     /// A node gets more requests than it can serve, so the nodes limit the cluster.
