@@ -66,6 +66,8 @@ mod merge;
 mod names;
 mod objects;
 mod pack;
+#[doc(hidden)]
+pub mod planted;
 mod positions;
 mod prune;
 mod reach;

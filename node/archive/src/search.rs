@@ -9,6 +9,7 @@ use super::ancestors::Ancestors;
 use super::choice::{self, Life};
 use super::erasures::Erasures;
 use super::folder::{self, Folder, Positions};
+use super::planted::{self, Bug};
 use super::timelines::ranking::Timeline;
 use super::timelines::survey::Survey;
 use super::timelines::{Note, TimelineId};
@@ -282,7 +283,9 @@ pub(super) async fn erasures(
             return Err(error);
         }
         later.postpone(*parted_micros, own.last_record_micros());
-        erasures.add_all(later);
+        if !planted::is(Bug::IgnoreLaterErasures) {
+            erasures.add_all(later);
+        }
     }
     Ok(erasures)
 }

@@ -4,6 +4,7 @@
 use berth_node_shard::table::Replica;
 
 use super::{Failed, Parts, Writer};
+use crate::planted::{self, Bug};
 use crate::positions::{EntryMark, Position};
 use crate::timelines::Note;
 
@@ -32,6 +33,7 @@ impl Writer {
         let is_same = |end: &Position| (end.incarnation, end.index) == (position.incarnation, position.index);
         if let Some(cut) = self.history().await?.last_cut()
             && cut.ends.get(&shard.0).is_some_and(is_same)
+            && !planted::is(Bug::KeepRolledBackTimeline)
         {
             // The whole timeline is given up, because the other shards belong to the same history as this one.
             let is_early = self.parts.seams.clock.wall_micros() < cut.micros.saturating_add(EARLY_MICROS_MAX);

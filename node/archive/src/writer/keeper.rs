@@ -13,6 +13,7 @@ use berth_shared::seam::BootInstant;
 use super::admission::Admission;
 use super::standing::Announcement;
 use super::{Failed, LOOK_INTERVAL, Parts};
+use crate::planted::{self, Bug};
 use crate::prune::SKEW_MICROS;
 use crate::timelines::ranking::{Ranking, Timeline, Verdict};
 use crate::timelines::survey::{Survey, has_data};
@@ -215,7 +216,7 @@ impl Keeper {
         }
 
         if has_right && let Some(own) = self.described(last) {
-            if !own.is_chosen() && !self.survey.ranking.is_continued(&own) {
+            if !own.is_chosen() && (!self.survey.ranking.is_continued(&own) || planted::is(Bug::IgnoreClones)) {
                 return Ok(Some(own));
             }
             if !own.is_chosen() && self.has_outlived_rivals(&own) {

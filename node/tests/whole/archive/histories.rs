@@ -159,8 +159,7 @@ impl Story {
     }
 }
 
-/// With `lost_notes`, the archive forgets the notes with that extension before each restore, as if nodes did not write them.
-fn run(seed: u64, lost_notes: Option<&str>) -> Result<(), String> {
+fn run(seed: u64) -> Result<(), String> {
     let sites = Sites::new(if seed % 4 == 3 { 3 } else { 1 });
     let (snapshots, seams) = (vec![sites.all[0].data.copy()], Seams::simulated(seed));
     let first_micros = sites.now_micros - 2_000_000;
@@ -168,11 +167,6 @@ fn run(seed: u64, lost_notes: Option<&str>) -> Result<(), String> {
         Story { sites, seams, snapshots, current: 0, heir: None, erased: Vec::new(), first_micros, steps: Vec::new() };
     for _ in 0..STEPS {
         let may_be_disputed = story.step();
-        if let Some(lost) = lost_notes {
-            let mut notes = files_in(story.sites.archive.path());
-            notes.retain(|file| file.extension().is_some_and(|extension| extension == lost));
-            notes.iter().for_each(|note| std::fs::remove_file(note).unwrap());
-        }
         story.check(may_be_disputed).map_err(|error| format!("seed {seed}, after {:?}: {error}", story.steps))?;
     }
 
@@ -183,15 +177,24 @@ fn run(seed: u64, lost_notes: Option<&str>) -> Result<(), String> {
 
 #[test]
 fn every_restore_is_one_real_history() {
-    let failures: Vec<String> = (0..scaled(2)).filter_map(|seed| run(seed, None).err()).collect();
+    let failures: Vec<String> = (0..scaled(2)).filter_map(|seed| run(seed).err()).collect();
     assert!(failures.is_empty(), "{failures:#?}");
 }
 
 #[test]
+#[cfg(debug_assertions)]
 #[ignore = "tries many seeds"]
-fn planted_losses_of_notes_are_caught() {
-    for lost in ["rolled-back", "outlived-1"] {
-        let is_caught = |seed| run(seed, Some(lost)).is_err_and(|error| error.contains("restored {"));
-        assert!((0..20).any(is_caught), "{lost}");
+fn planted_bugs_are_caught() {
+    use berth_node::archive::planted::{Bug, plant};
+
+    for (bug, symptom) in [
+        (Bug::KeepRolledBackTimeline, "restored {"),
+        (Bug::IgnoreClones, "restored {"),
+        (Bug::IgnoreLaterErasures, "the first time has"),
+    ] {
+        plant(bug);
+        let failure = (0..20).filter_map(|seed| run(seed).err()).find(|error| error.contains(symptom));
+        println!("{bug:?}: {failure:?}");
+        assert!(failure.is_some(), "{bug:?}");
     }
 }
