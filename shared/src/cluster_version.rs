@@ -207,6 +207,8 @@ impl ClusterVersion {
     pub const BACKLOGS: Self = Self(22);
     /// A cluster whose nodes all start anew archives into a new timeline, which the system shard remembers.
     pub const TIMELINES: Self = Self(22);
+    /// The built-in kind `topic` asks its subscribers for answers, which it takes with the command `delivered`.
+    pub const TOPIC_ANSWERS: Self = Self(22);
     /// A migration carries the time of the event before it, which stays the value of `@updated`.
     pub const MIGRATIONS_KEEP_TIMES: Self = Self(22);
     /// The newest version that this program supports.

@@ -300,6 +300,20 @@ async fn an_invalid_message_fails_its_sender() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn answers_to_a_topic_wait_for_their_cluster_version() {
+    let version = Committed::new(ClusterVersion(ClusterVersion::TOPIC_ANSWERS.0 - 1));
+    let executor = executor::Config { version, ..Options::default().executor };
+    let stage = Stage::leading_with(Options { executor, registry: Registry::shipped(), ..Options::default() }).await;
+    let fields = r#""from":"account/b","version":1,"place":0,"to":"topic/news","command":"subscribe","left":9"#;
+    receive(&stage, 0, 1, format!(r#"{{{fields},"body":{{"command":"deposit"}}}}"#).as_bytes());
+    stage.apply_all().await;
+    stage.run(Ask::new("topic", "news", "publish", r#"{"data":1}"#)).await;
+
+    let [(_, publication)] = &sent(&stage).await[..] else { panic!("there is one subscriber") };
+    assert_eq!(publication.answer, None);
+}
+
+#[tokio::test(start_paused = true)]
 async fn no_subscriber_holds_up_a_topic() {
     let stage = Stage::leading_with(Options { registry: Registry::shipped(), ..Options::default() }).await;
     let fields = r#""from":"account/b","version":1,"place":0,"to":"topic/news","command":"subscribe","left":9"#;

@@ -1,8 +1,11 @@
 //! The effects of an entity's decision on the agenda: the messages and the answer that it sends, its calls, its timer, and its sequence
 //! number.
 
+use std::borrow::Cow;
+
 use berth_node_entity::family::WAITING_TIMER_MICROS;
-use berth_node_entity::{Timestamp, erased};
+use berth_node_entity::kinds::Topic;
+use berth_node_entity::{Entity, Message, Timestamp, erased};
 use berth_node_storage::record::{Agenda, AgendaChange, Outcome, Status};
 use berth_shared::cluster_version::ClusterVersion;
 use berth_shared::ids::Version;
@@ -209,6 +212,22 @@ impl Executor {
             && self.allows_families()
     }
 
+    /// The messages of a decision. A topic asks for no answers as long as a node of release 0.5.0 could park them.
+    fn messages_of<'a>(&self, command: &Command, verdict: &'a Verdict) -> Cow<'a, [Message]> {
+        let (kind, mut messages) = (&command.kind, Cow::Borrowed(verdict.messages.as_slice()));
+        // A user's kind of that name has a shape or a script.
+        if !self.config.version.allows(ClusterVersion::TOPIC_ANSWERS)
+            && kind.name() == Topic::KIND
+            && kind.shape().is_none()
+            && kind.script().is_none()
+        {
+            for message in messages.to_mut() {
+                message.answer.take_if(|answer| answer.as_str() == "delivered");
+            }
+        }
+        messages
+    }
+
     /// The changes of the agenda that belong to a decision. `computed` is set if a job has made it. `cause` is the command itself, or
     /// the one that has run it.
     pub(in crate::executor) fn effects_of(
@@ -239,7 +258,7 @@ impl Executor {
             let detail = has_detail.then(|| String::from_utf8_lossy(&verdict.outcome.reply).into_owned());
             rows.extend(sending.answer(outcome_of(&verdict.outcome), detail));
         }
-        rows.extend(sending.rows(&verdict.messages));
+        rows.extend(sending.rows(&self.messages_of(command, verdict)));
         if !verdict.calls.is_empty() {
             let keys_yield = self.config.version.allows(ClusterVersion::CALL_DETAILS);
             let (present, erases) =
