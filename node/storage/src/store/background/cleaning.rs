@@ -145,11 +145,7 @@ async fn paced<T: Send + 'static>(
     step: impl FnOnce(&Shared, usize) -> Result<T, Error> + Send + 'static,
 ) -> Result<Option<T>, Error> {
     let blocking = shared.clone();
-    let work = move || {
-        let Some(allowance) = blocking.allowance() else { return Ok(None) };
-        step(&blocking, allowance.step_bytes).map(|done| Some((done, allowance)))
-    };
-    let Some((done, allowance)) = shared.seams.spawner.blocking(work).await? else {
+    let Some(allowance) = shared.seams.spawner.blocking(move || blocking.allowance()).await else {
         let until = shared.seams.clock.now() + PAUSE;
         if shared.queue.lock().pause_cleaning(Some(until)).is_none() {
             tracing::warn!(
@@ -158,6 +154,15 @@ async fn paced<T: Send + 'static>(
         }
         return Ok(None);
     };
+
+    // The pages that a long read has kept can be reused only after a checkpoint. Until then, steps would take the last room.
+    let resumes = shared.queue.lock().has_paused_cleaning();
+    if resumes {
+        free_pages(shared).await?;
+    }
+    let blocking = shared.clone();
+    let done = shared.seams.spawner.blocking(move || step(&blocking, allowance.step_bytes)).await?;
+
     let mut queue = shared.queue.lock();
     queue.pause_cleaning(None);
     queue.copied_pages(allowance.step_bytes as u64 * PAGE_BYTES_PER_BYTE, allowance.free_bytes);

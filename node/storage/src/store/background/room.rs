@@ -71,9 +71,14 @@ impl Shared {
     pub(in crate::store) fn allowance(&self) -> Option<Allowance> {
         let space = self.space();
         let is_read = self.with_file(|file| Ok(file.read_ages.lock().has_long_read())).unwrap_or(false);
-        let needed = if is_read { space.reserve(self.config.reserve_bytes) / 2 } else { 0 };
+        // The pages that a read keeps never return to the disk, so more than the least room must be left when it ends.
+        let needed = if is_read {
+            (space.reserve(self.config.reserve_bytes) / 2).max(4 * FREE_BYTES_MIN)
+        } else {
+            FREE_BYTES_MIN
+        };
         let step_bytes = (space.free / STEPS_PER_FREE_SPACE).clamp(STEP_BYTES_MIN, STEP_BYTES_MAX) as usize;
-        (space.free >= needed.max(FREE_BYTES_MIN)).then_some(Allowance { step_bytes, free_bytes: space.free })
+        (space.free >= needed).then_some(Allowance { step_bytes, free_bytes: space.free })
     }
 
     /// Tells the queue how many changes it may hold, and returns the free bytes. Holding ends well before the reserve is reached.

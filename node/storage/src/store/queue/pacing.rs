@@ -31,6 +31,10 @@ impl Queue {
         std::mem::replace(&mut self.cleaning_resumes, until)
     }
 
+    pub(in super::super) fn has_paused_cleaning(&self) -> bool {
+        self.cleaning_resumes.is_some()
+    }
+
     pub(in super::super) fn set_has_marks(&mut self, has_marks: bool) {
         self.has_marks = has_marks;
     }

@@ -106,19 +106,27 @@ async fn erasing_many_keys_needs_little_room() {
 
 #[tokio::test(start_paused = true)]
 async fn removals_leave_room_while_a_view_keeps_their_pages() {
-    let (fatal, reserve_bytes) = (Fatal::default(), 5 * ROOM_BYTES);
-    let (disk, store) = cramped(&filled().await, Config { reserve_bytes, ..fatal.config() }).await;
-    disk.set_capacity(Some(disk.used_bytes() + reserve_bytes));
-    let store = with_marks(store);
-    let view = store.shard_view(SHARD).unwrap();
-    store.write(erasure()).await.unwrap();
-    settle().await;
-    let space = store.shared.space();
-    assert!(stored_secrets(&store) > 0 && space.free > reserve_bytes / 4, "{space:?}");
+    let full = filled().await;
+    for reserve_bytes in [ROOM_BYTES, 2 * ROOM_BYTES, 5 * ROOM_BYTES] {
+        let fatal = Fatal::default();
+        let (disk, store) = cramped(&full, Config { reserve_bytes, ..fatal.config() }).await;
+        disk.set_capacity(Some(disk.used_bytes() + reserve_bytes));
+        let store = with_marks(store);
+        let view = store.shard_view(SHARD).unwrap();
+        store.write(erasure()).await.unwrap();
+        settle().await;
+        let space = store.shared.space();
+        assert!(stored_secrets(&store) > 0 && space.free > reserve_bytes / 4, "{space:?}");
 
-    drop(view);
-    settle().await;
-    assert_eq!((fatal.said(), disk.has_run_full(), stored_secrets(&store)), (Vec::new(), false, 0));
+        drop(view);
+        settle().await;
+        assert_eq!(
+            (fatal.said(), disk.has_run_full(), stored_secrets(&store)),
+            (Vec::new(), false, 0),
+            "{space:?}, then {:?}",
+            store.shared.space()
+        );
+    }
 }
 
 #[tokio::test(start_paused = true)]
