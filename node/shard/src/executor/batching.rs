@@ -212,6 +212,7 @@ impl Executor {
         if may_be_large && group.refuse_if_too_large((&view, command, &mut verdict), agenda.as_deref()) {
             agenda = self.effects_of((&view, command, &verdict), timers, time_micros, command, loaded)?;
         }
+        self.check_disks(command, verdict.deleted || group.deletes())?;
         self.check_chain(command, verdict.messages.len() + verdict.calls.len() + group.sent())?;
         if let Some(agenda) = &agenda {
             self.check_room(command, &agenda.rows)?;

@@ -65,6 +65,7 @@ impl Entity for Seat {
                 let message = Message::new("seat", "other", "release", serde_json::json!({}));
                 return Ok(Decision::event(Event::Expired).send(message));
             }
+            (Command::Expire, "leaving") => return Ok(Decision::no_change().delete()),
             _ => {}
         }
         Ok(Decision::event(match command {
@@ -256,4 +257,22 @@ async fn a_node_that_runs_no_kinds_leaves_an_overdue_timer_due() {
     pass(&stage, Duration::from_secs(3)).await;
     assert!(due.is_some());
     assert_eq!(stage.shard.first_due_micros().await.unwrap(), due);
+}
+
+#[tokio::test(start_paused = true)]
+async fn low_disks_allow_only_timers_that_delete() {
+    let stage = stage().await;
+    // More than get a turn at once.
+    let ids: Vec<_> = (0..300).map(|number| format!("s{number}")).collect();
+    stage.send_all(ids.iter().map(|id| Ask::new("seat", id, "hold", r#"{"seconds":1}"#))).await;
+    hold(&stage, "leaving", r#"{"seconds":2}"#).await;
+
+    for (lacks_room, is_full, timers) in [(true, true, 301), (true, false, 300), (false, false, 0)] {
+        stage.shard.set_lacks_room(lacks_room);
+        stage.shard.set_full(is_full);
+        pass(&stage, Duration::from_secs(4)).await;
+        assert_eq!(stage.shard.agenda(Rows::due(), 1000).await.unwrap().len(), timers);
+        assert_eq!(stage.read("seat", "leaving").await.is_ok(), is_full);
+        assert_eq!(expired(&stage, "s0").await, u32::from(!lacks_room));
+    }
 }

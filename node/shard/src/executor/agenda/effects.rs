@@ -41,6 +41,17 @@ impl Executor {
         self.lack_of_room(rows).map_or(Ok(()), |detail| Err(Undecided::HeldBack(detail)))
     }
 
+    /// While the disks are too full for commands, a timer runs only if it deletes. Any other keeps its row.
+    pub(in crate::executor) fn check_disks(&self, command: &Command, deletes: bool) -> Result<(), Undecided> {
+        if command.is_timer() && !deletes && self.shard.lacks_room() {
+            return Err(Undecided::Refused(
+                Code::Overloaded,
+                "the disks are nearly full, so only timers that delete run",
+            ));
+        }
+        Ok(())
+    }
+
     /// The rows that put off a timer that is held back. `None` for any other command.
     pub(super) fn hold_timer(&self, queued: &Queued) -> Option<Vec<AgendaChange>> {
         let (timer, now_micros) =
@@ -121,7 +132,7 @@ impl Executor {
     }
 
     /// Lists the kind's shape and lets its timers be set anew, if that was last done for another release than the one that decides
-    /// now. The relay does the same, but this owner may be gone before its relay has written anything.
+    /// now. A job does the same, but this owner may be gone before that job has written anything.
     fn announce_release(&self, kind: &dyn erased::Kind, rows: &mut Vec<AgendaChange>) {
         // A script's timers are set anew after each deployment.
         if kind.is_replicated() || kind.script().is_some() {

@@ -219,7 +219,7 @@ impl Executor {
 
         self.check_result(internal)?;
         self.check_answer(internal, loaded)?;
-        // The relay drops messages whose receiver or its ancestor was erased while they waited, but a retry may come first.
+        // A job drops messages whose receiver or its ancestor was erased while they waited, but a retry may come first.
         let Some((receiver, envelope)) = internal.retried_receiver().zip(internal.envelope()) else { return Ok(()) };
         if receiver.lineage().filter_map(|key| loaded.erased.get(&key)).any(|it| it.drops(envelope, internal.number()))
         {
@@ -273,6 +273,10 @@ impl Executor {
         let internal = queued.internal()?;
         let time_micros = self.next_time();
         if let InternalCommand::Timer { entity, .. } = internal {
+            // Putting it off again and again would use up the room for deletions.
+            if self.shard.lacks_room() {
+                return None;
+            }
             self.batches.stopped_timers.increment();
             if timer_interval_micros == FAILED_TIMER_MICROS {
                 self.shard.setbacks().failed_timers.note(entity.kind(), self.seams.clock.now());

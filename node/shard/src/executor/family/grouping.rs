@@ -55,6 +55,10 @@ impl RecordGroup {
         self.parts.iter().any(Part::changes)
     }
 
+    pub(in crate::executor) fn deletes(&self) -> bool {
+        self.parts.iter().any(|part| part.changes() && part.verdict.deleted)
+    }
+
     pub(in crate::executor) fn first_changed(&self) -> Option<&EntityKey> {
         self.parts.iter().find(|part| part.changes()).map(|part| &part.command.key)
     }

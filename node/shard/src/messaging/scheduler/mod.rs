@@ -7,6 +7,7 @@
 mod cursors;
 mod forecast;
 mod rota;
+mod shortage;
 #[cfg(test)]
 mod tests;
 
@@ -28,6 +29,7 @@ use crate::state::agenda::{AGENDA_PAGE_BYTES_MAX, Feeders, Lateness, entity_of, 
 use cursors::{Cursors, PAGE_ROWS};
 use forecast::Forecast;
 use rota::{Rota, Row, Turn};
+use shortage::Shortage;
 
 /// Limit on the rows of a turn, however cheap they are. A backlog gets as many as a delivery has, so that it can catch up.
 const DUE_ROWS_MAX: u32 = 64;
@@ -52,6 +54,8 @@ pub(super) struct Scheduler<'a> {
     /// Timers and postponed messages.
     due: Rota,
     cursors: Cursors,
+    /// Set while due rows are skipped for lack of room.
+    shortage: Option<Shortage>,
     backlogs: Rota,
     forecast: Forecast,
     surveyed: BootInstant,
@@ -63,7 +67,7 @@ type Running = BoxFuture<'static, (Turn, Vec<bool>)>;
 enum Submission {
     /// The row was removed before its turn.
     Gone,
-    /// `None` if the executor's queue is full.
+    /// `None` if the executor's queue is full, or the row is skipped.
     Sent(Option<Done>),
 }
 
@@ -75,6 +79,7 @@ impl<'a> Scheduler<'a> {
             seams: &internal.seams,
             due: Rota::default(),
             cursors: Cursors::new(),
+            shortage: None,
             backlogs: Rota::default(),
             forecast: Forecast::default(),
             surveyed: internal.seams.clock.now(),
@@ -120,6 +125,7 @@ impl<'a> Scheduler<'a> {
         let (shard, length) = (self.shard, self.seams.time(TURN));
         let cost_of = |row: &Row| cost(shard, row, length);
 
+        let may_start = self.follow_room();
         self.cursors.set_time(self.seams.clock.wall_micros());
         self.take_news();
         for (scope, rows) in self.cursors.wanted(&self.due) {
@@ -129,12 +135,34 @@ impl<'a> Scheduler<'a> {
         // A row that has been added during a read may belong before those of the page.
         self.take_news();
 
-        // Recurring timers would fill the disks like commands. Backlogs go on for as long as deliveries do.
-        let mut turns = if shard.lacks_room() { Vec::new() } else { self.due.start(length, cost_of) };
+        // Backlogs go on for as long as deliveries do.
+        let mut turns = if may_start { self.due.start(length, cost_of) } else { Vec::new() };
         if !shard.is_full() {
             turns.extend(self.backlogs.start(length, cost_of));
         }
         self.submit(turns).await
+    }
+
+    /// Begins and ends the rounds of a [`shortage`]. Returns whether due rows may get turns.
+    fn follow_room(&mut self) -> bool {
+        if self.shard.is_full() {
+            return false;
+        }
+
+        let (lacks_room, now) = (self.shard.lacks_room(), self.seams.clock.now());
+        let has_tried_all = || self.due.is_empty() && self.cursors.wanted(&self.due).is_empty();
+        if self.shortage.as_ref().is_some_and(|round| !lacks_room || (round.may_repeat(now) && has_tried_all())) {
+            // The lane is read from its beginning again, so that no row overtakes a skipped one.
+            if self.due.has_running_turn() {
+                return false;
+            }
+            (self.due, self.cursors, self.shortage) = (Rota::default(), Cursors::new(), None);
+        }
+
+        if lacks_room && self.shortage.is_none() {
+            self.shortage = Some(Shortage::new(now));
+        }
+        true
     }
 
     /// Takes the rows that have been applied since the last call.
@@ -182,7 +210,11 @@ impl<'a> Scheduler<'a> {
         let mut submissions: Vec<_> = keys.iter().map(|_| Submission::Gone).collect();
         for place in places {
             let Some((key, row)) = stored.get_key_value(&keys[place]) else { continue };
-            let done = if row.is_empty() { self.internal.wake(key) } else { self.internal.again(key, row) };
+            let done = match row.is_empty() {
+                true => self.internal.wake(key),
+                false if self.shortage.is_some() && !is_backlogged(key) => None,
+                false => self.internal.again(key, row),
+            };
             submissions[place] = Submission::Sent(done);
         }
 
@@ -216,7 +248,11 @@ impl<'a> Scheduler<'a> {
 
     fn finish(&mut self, turn: Turn, are_settled: &[bool]) {
         if !turn.rows.iter().any(|(_, row)| is_backlogged(&row.key)) {
-            return self.due.finish(turn, are_settled);
+            let Some(shortage) = &mut self.shortage else { return self.due.finish(turn, are_settled) };
+            for ((_, row), _) in turn.rows.iter().zip(are_settled).filter(|(_, is_settled)| !**is_settled) {
+                shortage.skip(row);
+            }
+            return self.due.finish(turn, &vec![true; are_settled.len()]);
         }
 
         let now = self.seams.clock.now();
@@ -227,7 +263,7 @@ impl<'a> Scheduler<'a> {
     }
 
     fn is_idle(&self) -> bool {
-        self.due.is_empty() && self.backlogs.is_empty()
+        self.due.is_empty() && self.backlogs.is_empty() && self.shortage.as_ref().is_none_or(|it| it.oldest.is_empty())
     }
 
     /// The time until the next look; `None` if only a new row can bring work.
@@ -246,7 +282,8 @@ impl<'a> Scheduler<'a> {
         self.surveyed = now;
 
         let [timer, postponed] = [RowSort::Timer, RowSort::Postponed].map(|sort| {
-            let oldest = self.due.rows().filter(|row| row.sort() == sort).min_by_key(|&row| &row.key)?;
+            let skipped = self.shortage.iter().flat_map(|shortage| &shortage.oldest);
+            let oldest = self.due.rows().chain(skipped).filter(|row| row.sort() == sort).min_by_key(|&row| &row.key)?;
             Some((read_due(&oldest.key)?.max(oldest.added_micros), oldest.entity.clone()))
         });
 

@@ -76,6 +76,10 @@ impl Rota {
         self.kinds.is_empty()
     }
 
+    pub(super) fn has_running_turn(&self) -> bool {
+        self.kinds.values().flat_map(|kind| kind.families.values()).any(|family| family.running.is_some())
+    }
+
     /// The number of waiting rows of a kind, or of one of its families.
     pub(super) fn waiting(&self, kind: &str, family: Option<u64>) -> usize {
         let Some(kind) = self.kinds.get(kind) else { return 0 };
