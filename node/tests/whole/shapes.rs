@@ -163,3 +163,17 @@ async fn a_rollback_pauses_retention() {
     assert_eq!((&first["type"], &first["data"]["tip"]), (&json!("berth-summary"), &json!(5)));
     assert_eq!(finding(&cluster, "retention-paused").await, None);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_finding_names_a_stalled_job() {
+    let cluster = start(1, with_tips::kinds, ClusterVersion::NEWEST).await;
+    cluster.pass(6).await;
+    cluster.machines[0].disk.set_free(Some(30 << 20));
+    cluster.pass(70).await;
+    let text = finding(&cluster, "job-stalled").await.unwrap();
+    assert!(text.contains("trim-histories for till is stalled, and waits for room on the disks"), "{text}");
+
+    cluster.machines[0].disk.set_free(Some(1000 << 20));
+    cluster.pass(15).await;
+    assert_eq!(finding(&cluster, "job-stalled").await, None);
+}

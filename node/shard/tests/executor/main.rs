@@ -29,6 +29,7 @@ mod memory;
 mod messages;
 mod orphans;
 mod overload;
+mod passes;
 mod past;
 mod pauses;
 mod penalties;

@@ -38,7 +38,7 @@ use berth_shared::ids::{LogId, NodeId, RequestId, ShardId, Term};
 use berth_shared::key::EntityKey;
 use berth_shared::protocol::idempotency_key;
 use berth_shared::protocol::sequence::Number;
-use berth_shared::seam::{Seams, Spawner};
+use berth_shared::seam::{Clock, Seams, Spawner};
 use berth_shared::telemetry::Metrics;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
@@ -255,6 +255,8 @@ pub(crate) struct Options {
     /// The store of an earlier stage, for a restart.
     pub(crate) store: Option<Store>,
     pub(crate) settings: Settings,
+    /// Replaces the simulated clock.
+    pub(crate) clock: Option<Arc<dyn Clock>>,
     /// Runs the blocking reads of the shard.
     pub(crate) spawner: Spawner,
     /// Runs the executor and its jobs.
@@ -276,6 +278,7 @@ impl Default for Options {
             founded: 1,
             store: None,
             settings: Settings::default(),
+            clock: None,
             spawner: Spawner::Inline,
             executor_spawner: Spawner::Inline,
         }
@@ -296,7 +299,8 @@ impl Stage {
 
     /// A shard that its node does not lead yet.
     pub(crate) async fn following_with(options: Options) -> Self {
-        let seams = Seams::simulated(1);
+        let mut seams = Seams::simulated(1);
+        seams.clock = options.clock.unwrap_or(seams.clock);
         let journal: store::JournalFlushed = Arc::new(|| Box::pin(std::future::ready(Ok(()))));
         let config = store::Config { fatal: Arc::new(|line| panic!("{line}")), ..store::Config::default() };
         let store = match options.store {
