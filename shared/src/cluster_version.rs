@@ -194,7 +194,7 @@ impl ClusterVersion {
     /// The feed tells a reader that has missed a deletion how to go on. Nothing is stored, so a node tells each gateway
     /// that supports it.
     pub const FEED_GAPS: Self = Self(22);
-    /// A deployed kind may declare `shownPast`.
+    /// A deployed kind may declare `shownPast` and `expiresAt`.
     pub const HIDDEN_PAST: Self = Self(22);
     /// A command may have a pair of idempotency keys, and its outcome is stored under the newer one.
     pub const KEY_PAIRS: Self = Self(22);
@@ -211,6 +211,8 @@ impl ClusterVersion {
     pub const TOPIC_ANSWERS: Self = Self(22);
     /// A migration carries the time of the event before it, which stays the value of `@updated`.
     pub const MIGRATIONS_KEEP_TIMES: Self = Self(22);
+    /// The answer about an undeletion names the entities that are deleted again at once.
+    pub const REPEATED_DELETIONS: Self = Self(22);
     /// The newest version that this program supports.
     pub const NEWEST: Self = Self(22);
 

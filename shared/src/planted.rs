@@ -219,10 +219,14 @@ pub enum Bug {
     TryRunKeepsWrites,
     /// The entities that only a rejected `tryRun` has seen get no records.
     TryRunForgetsReads,
+    /// A read returns an expired entity until its timer has deleted it.
+    ReadIgnoresExpiry,
+    /// A read calls an entity deleted by its node's clock, without a tombstone in the log.
+    ReadExpiresByOwnClock,
 }
 
 impl Bug {
-    pub const ALL: [Self; 103] = [
+    pub const ALL: [Self; 105] = [
         Self::SkipFsync,
         Self::AcknowledgeBeforeCommit,
         Self::DropBaseVersionCheck,
@@ -326,6 +330,8 @@ impl Bug {
         Self::QueryIncompleteIndex,
         Self::TryRunKeepsWrites,
         Self::TryRunForgetsReads,
+        Self::ReadIgnoresExpiry,
+        Self::ReadExpiresByOwnClock,
     ];
 
     /// Name on a command line.
@@ -435,6 +441,8 @@ impl Bug {
             Self::QueryIncompleteIndex => "query-incomplete-index",
             Self::TryRunKeepsWrites => "try-run-keeps-writes",
             Self::TryRunForgetsReads => "try-run-forgets-reads",
+            Self::ReadIgnoresExpiry => "read-ignores-expiry",
+            Self::ReadExpiresByOwnClock => "read-expires-by-own-clock",
         }
     }
 }

@@ -209,6 +209,9 @@ pub async fn start_node(
     if config.feed.kinds.iter().any(|kind| kind == crate::session::CHILD_KIND) {
         kinds = kinds.add(crate::session::Site)?.add(crate::session::Session::<true>)?;
     }
+    if config.feed.kinds.iter().any(|kind| kind == crate::permit::KIND) {
+        kinds = kinds.add(crate::permit::Permit)?;
+    }
     if settings.has_calls {
         kinds = kinds.add(Payer)?;
     }

@@ -36,6 +36,9 @@
 //! **Unique values and jobs.** In some plans, [`lifecycle::Member`]s compete for names while they are deleted and erased. No
 //! name has two holders, every claim is answered, none leaks, and every job starts once.
 //!
+//! **Expiry.** In the plan `permits_expire`, clocks step while [`permit`]s expire. None is deleted early, no command sees one after its
+//! time, and only a command brings back one that a read has found expired.
+//!
 //! **Forgetting.** In the plan `sessions_are_forgotten`, the ids of [`session`]s are deleted, forgotten and used again. No live one is
 //! forgotten, no version repeats, each mirror is right or gets 410, and no restore brings back what was erased.
 //!
@@ -105,6 +108,7 @@ pub mod majority;
 pub mod network;
 pub mod observer;
 pub mod payer;
+pub mod permit;
 pub mod plan;
 pub mod planted;
 pub mod provider;

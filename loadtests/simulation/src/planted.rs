@@ -4,6 +4,7 @@
 mod calls;
 mod damage;
 mod deployments;
+mod expiry;
 mod families;
 mod forgetting;
 mod gray;
@@ -186,6 +187,8 @@ fn of_bug(bug: Bug) -> Case {
         Bug::ErasureKeepsClaims => (plan!(lifecycle::outcomes_of_claims_are_late), NO_LEAK),
         Bug::ForgetLiveEntity => (plan!(forgetting::sessions_are_forgotten), crate::session::STAYS),
         Bug::RelativeIgnoresFloor => (plan!(forgetting::children_are_forgotten), crate::session::NEW_VERSIONS),
+        Bug::ReadIgnoresExpiry => (plan!(expiry::permits_expire), crate::permit::ON_TIME),
+        Bug::ReadExpiresByOwnClock => (plan!(expiry::permits_expire), crate::permit::STAYS_EXPIRED),
         Bug::StartAgain => (plan!(lifecycle::outcomes_of_claims_are_late), STARTS_ONCE),
         Bug::CallBeforeCommit => (plan!(calls::owner_of_calls_is_cut_off), COMMITTED),
         Bug::ForgetAttempt => (plan!(calls::owner_is_cut_off_during_attempts), UNSENT),

@@ -70,7 +70,7 @@ pub trait Kind: fmt::Debug + Send + Sync {
         self.state_version()
     }
 
-    /// Set if the kind is a script. Its `decide`, `due` and `deletable` then block.
+    /// Set if the kind is a script. Its `decide`, `due`, `expires_at` and `deletable` then block.
     fn script(&self) -> Option<&ScriptKind> {
         None
     }
@@ -159,6 +159,20 @@ pub trait Kind: fmt::Debug + Send + Sync {
 
     /// [`Entity::due`].
     fn due(&self, state: &State) -> Result<Option<(Timestamp, Command)>, Error>;
+
+    /// [`Entity::expires_at`].
+    fn expires_at(&self, _state: &State) -> Result<Option<Timestamp>, Error> {
+        Ok(None)
+    }
+
+    /// The expiry by which reads and commands go. A state for which [`Self::expires_at`] fails has none, so that it can be read
+    /// and repaired. The only errors are [passing](Error::is_passing) ones.
+    fn effective_expiry(&self, state: &State) -> Result<Option<Timestamp>, Error> {
+        match self.script().and_then(|script| script.known_expiry(state)) {
+            Some(known) => Ok(known.time()),
+            None => self.expires_at(state).or_else(|error| if error.is_passing() { Err(error) } else { Ok(None) }),
+        }
+    }
 
     /// Folds an event that was decided earlier, on any node. Copies the state only if it is shared.
     fn evolve(&self, state: State, event: &EventBody) -> Result<State, Error>;
@@ -303,6 +317,11 @@ pub enum Error {
     TooLarge { kind: &'static str, what: &'static str, size: usize, size_max: usize },
     #[error("kind {kind} decided a change that is not allowed: {message}")]
     Change { kind: &'static str, message: String },
+    #[error(
+        "expires_at of kind {0} names a time before March 1973; a Timestamp counts microseconds, not seconds or \
+         milliseconds, and None means never"
+    )]
+    EarlyExpiry(&'static str),
     #[error("kind {kind} cannot run, read or query a relative: {message}")]
     Family { kind: &'static str, message: String },
     /// Not a fault of the kind. The decision has called `run` or `read`, so it needs [`family::decide`](super::family::decide).

@@ -184,7 +184,8 @@ pub trait Entity: Send + Sync + 'static {
     const REFUSES_ALTERED_NUMBERS: bool = false;
 
     /// Version of [`State`](Self::State) and [`evolve`](Self::evolve). Raise it when a release changes what a past event means for
-    /// the state, or changes [`due`](Self::due). States that are stored with another version are ignored, their entities are folded
+    /// the state, or changes [`due`](Self::due) or [`expires_at`](Self::expires_at).
+    /// States that are stored with another version are ignored, their entities are folded
     /// anew from all events, and their timers are set anew.
     ///
     /// A change of the schema of the state or the events has the same effects by itself, so a new field needs no new version.
@@ -311,6 +312,17 @@ pub trait Entity: Send + Sync + 'static {
     /// to name, to cancel or to forget: of several times, return the earliest. An entity is called at most ten times a second. A
     /// call that is refused, or changes nothing, is not repeated before the next event.
     fn due(state: &Self::State) -> Option<Due<Self::Command>> {
+        let _ = state;
+        None
+    }
+
+    /// The time at which an entity in this state is deleted. From then on, reads and commands find it deleted, and its timer
+    /// no longer rings. Queries and listings show it until the deletion is written.
+    ///
+    /// No [`deletable`](Self::deletable) is asked, so return `None` while the entity must stay. A command fails if it leads
+    /// to a time before March 1973, which has the wrong unit. Raise [`STATE_VERSION`](Self::STATE_VERSION) when you add or
+    /// change this function.
+    fn expires_at(state: &Self::State) -> Option<Timestamp> {
         let _ = state;
         None
     }

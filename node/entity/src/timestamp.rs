@@ -17,6 +17,9 @@ pub struct Timestamp(u64);
 /// 9999-12-30T21:59:59.999999Z. Later times would leave the year 9999 at some UTC offset, which `jiff` does not allow.
 const MICROS_MAX: u64 = 253_402_207_199_999_999;
 
+/// In March 1973. All usual durations lie before it, and so do dates that are counted in too large a unit.
+const PLAUSIBLE_MICROS_MIN: u64 = 100_000_000_000_000;
+
 /// The text is not an RFC 3339 time, or a [`Timestamp`] cannot hold the time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
@@ -37,6 +40,12 @@ impl Timestamp {
     /// The time that has passed since `earlier`. It is zero if that is later.
     pub fn duration_since(self, earlier: Self) -> Duration {
         Duration::from_micros(self.0.saturating_sub(earlier.0))
+    }
+
+    /// False for a time so early that it is probably a duration, or has the wrong unit.
+    #[doc(hidden)]
+    pub fn is_plausible(self) -> bool {
+        self.0 >= PLAUSIBLE_MICROS_MIN
     }
 
     /// Refuses a time outside the range, instead of clamping it.

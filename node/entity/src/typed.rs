@@ -172,6 +172,14 @@ impl<E: Entity> Kind for Erased<E> {
         Ok(due.map(|due| (due.at, Command::new(due.command).erasing(!E::ERASING.is_empty()))))
     }
 
+    fn expires_at(&self, state: &State) -> Result<Option<Timestamp>, Error> {
+        let state = state.get::<E>()?;
+        match contain(E::KIND, "expires_at", || E::expires_at(state))? {
+            Some(at) if !at.is_plausible() => Err(Error::EarlyExpiry(E::KIND)),
+            expiry => Ok(expiry),
+        }
+    }
+
     fn evolve(&self, state: State, event: &EventBody) -> Result<State, Error> {
         let State(state, mut weight) = state;
         let mut state: Arc<E::State> = state.downcast().map_err(|_| Error::Foreign(E::KIND))?;

@@ -2,6 +2,7 @@
 
 use std::mem::discriminant;
 
+use berth_node_entity::Timestamp;
 use berth_node_entity::erased::{self, Kind, State};
 use berth_node_entity::script::{Cause, Failure};
 use berth_node_shard::state::summary;
@@ -19,6 +20,7 @@ pub(crate) struct Folded {
     /// As clients see it.
     pub(crate) state: Bytes,
     pub(crate) due_micros: Option<u64>,
+    pub(crate) expiry_micros: Option<u64>,
 }
 
 #[derive(Debug)]
@@ -39,9 +41,13 @@ pub(crate) fn fold(kind: &dyn Kind, state: State, events: &[StoredEvent]) -> Res
 /// Nodes ask nothing about the state of a deleted entity.
 pub(crate) fn finish(kind: &dyn Kind, state: &State, is_deleted: bool) -> Result<Folded, Fault> {
     if is_deleted {
-        return Ok(Folded { state: Bytes::from_static(b"null"), due_micros: None });
+        return Ok(Folded { state: Bytes::from_static(b"null"), due_micros: None, expiry_micros: None });
     }
-    Ok(Folded { state: kind.state_json(state)?, due_micros: kind.due(state)?.map(|(at, _)| at.as_micros()) })
+    Ok(Folded {
+        state: kind.state_json(state)?,
+        due_micros: kind.due(state)?.map(|(at, _)| at.as_micros()),
+        expiry_micros: kind.expires_at(state)?.map(Timestamp::as_micros),
+    })
 }
 
 impl From<erased::Error> for Fault {

@@ -4,11 +4,11 @@ import { convertSchemas, noteLibraries } from "berth/judging";
 import { Mistake, checkMembers, isStandard, native, parse, placeOf, write } from "berth/shared";
 
 const REQUIRED = ["name", "state", "initial", "commands", "events", "decide", "evolve"];
-const FUNCTIONS = ["decide", "evolve", "due", "deletable", "migrate"];
+const FUNCTIONS = ["decide", "evolve", "due", "expiresAt", "deletable", "migrate"];
 const OPTIONAL = [
   ...["internal", "reply", "rejections", "due", "deletable", "stateVersion", "migrate", "retention", "indexes"],
   ...["unique", "start", "endpoints", "access", "shownState", "shownEvents", "erasing"],
-  ...["presence", "broadcasts", "forgetAfter", "shownPast"],
+  ...["presence", "broadcasts", "forgetAfter", "shownPast", "expiresAt"],
 ];
 /** The members of the elements of lists. */
 const ELEMENTS = {
@@ -183,7 +183,7 @@ function placesOfFunctions(definition) {
       note(`${functions}.${member}`, value);
     }
   }
-  for (const member of ["due", "deletable", ...(migrate === "replay" ? [] : ["migrate"])]) {
+  for (const member of ["due", "expiresAt", "deletable", ...(migrate === "replay" ? [] : ["migrate"])]) {
     if (definition[member] !== undefined) note(member, definition[member]);
   }
   return places;

@@ -183,7 +183,11 @@ function decideValid(kind, state, input) {
     checkResults(kind, decider, decision, { before, after: state, evolved });
   setTime(null);
   const isRemoved = decision.delete === true || decision.erase === true;
-  if (events.length === 0 || isRemoved || kind.due === undefined) return json + lines;
+  if (events.length === 0 || isRemoved) return json + lines;
+  if (kind.expiresAt !== undefined) {
+    json = `${json.slice(0, -1)},"expiry":${timeless(input[2], () => expiresAt(kind, state))}}`;
+  }
+  if (kind.due === undefined) return json + lines;
   const timer = timeless(input[2], () => due(kind, state));
   if (native.isDevelopment) adviseTime("the timer", parse(timer)?.at, input[2], kind.due);
   return `${json.slice(0, -1)},"due":${timer}}${lines}`;
@@ -207,6 +211,8 @@ const lineOf = (evolved) => evolved[0];
 
 const due = (kind, state) => write(kind.due(copyOf(state)) ?? null, "the timer", kind.due);
 
+const expiresAt = (kind, state) => write(kind.expiresAt(copyOf(state)) ?? null, "the expiry", kind.expiresAt);
+
 const refine = (kind, state, now) => wellFormed(stringify(pretend(now, () => brokenRefinements(kind, state))));
 
 /** In the order of `Function`. */
@@ -217,6 +223,7 @@ const FUNCTIONS = [
   (kind, state, from) => write(kind.migrate(copyOf(state), from), "the migrated state", kind.migrate),
   (kind, state, [type, data]) => evolve(kind, state, type, data)[0],
   refine,
+  expiresAt,
 ];
 
 function invoke(name, number, state, input) {

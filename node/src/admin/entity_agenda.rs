@@ -76,13 +76,18 @@ impl Search {
         Ok(())
     }
 
-    /// The time for which the entity's state sets its timer. A kind that fails has none; the executor logs that.
+    /// The time for which the entity's state sets its timer, or its expiry if that is earlier.
+    /// A kind that fails has none; the executor logs that.
     async fn due(&self, hosted: &Replica) -> Result<Option<u64>, store::Error> {
         let Some(kind) = hosted.shard.registry().get(self.entity.kind()).cloned() else { return Ok(None) };
         let resident = hosted.shard.load(vec![self.entity.clone()]).await?.remove(&self.entity);
         let state = resident.filter(|resident| resident.version > 0 && !resident.deleted).and_then(|of| of.state);
         // It may run a script.
-        let due = move || state.and_then(|state| kind.due(&state).ok()?).map(|(at, _)| at.as_micros());
+        let due = move || {
+            let state = state?;
+            let due = kind.due(&state).ok().flatten().map(|(at, _)| at);
+            Some(due.into_iter().chain(kind.expires_at(&state).ok().flatten()).min()?.as_micros())
+        };
         Ok(hosted.shard.seams().spawner.blocking(due).await)
     }
 

@@ -19,6 +19,8 @@ pub(super) enum Question {
     FirstTimers,
     /// The same for any later `due`.
     Timers,
+    /// Whether `expiresAt` deletes entities at once. It may call any function, so every deployment asks that.
+    Expiry,
     /// Whether the first child kind retires ids.
     Retiring,
     /// Whether the entities that need no migration fit into the named indexes.
@@ -36,7 +38,7 @@ pub(super) enum Tally {
     StillFailing,
     /// Its migration gives a unique field another value. It has a second result beside this one.
     Rewritten,
-    /// The proposed `due` fails for it.
+    /// The proposed `due` or `expiresAt` fails for it.
     DueFails,
     /// Its migration puts a value nowhere. The value's pointer follows the name of the count.
     Dropped,
@@ -45,8 +47,8 @@ pub(super) enum Tally {
 }
 
 impl Question {
-    pub(super) const ALL: [Self; 6] =
-        [Self::Migration, Self::FirstTimers, Self::Timers, Self::Retiring, Self::Indexes, Self::Unique];
+    pub(super) const ALL: [Self; 7] =
+        [Self::Migration, Self::FirstTimers, Self::Timers, Self::Expiry, Self::Retiring, Self::Indexes, Self::Unique];
 
     /// The questions that a deployment raises, each with its kind.
     pub(super) fn between(before: &Registry, after: &Registry, terms: &Terms) -> Vec<(&'static str, Self)> {
@@ -70,6 +72,9 @@ impl Question {
             if new.state_version > 0 && new.migrate != Migrate::None {
                 all.push((name, Self::Migration));
             }
+            if new.has_expiry() {
+                all.push((name, Self::Expiry));
+            }
             if new.has_due() {
                 all.push((name, if old.has_had_due() { Self::Timers } else { Self::FirstTimers }));
             }
@@ -83,6 +88,7 @@ impl Question {
             Self::Migration => "migration",
             Self::FirstTimers => "first-timers",
             Self::Timers => "timers",
+            Self::Expiry => "expiry",
             Self::Retiring => "retiring",
             Self::Indexes => "indexes",
             Self::Unique => "unique",
@@ -143,8 +149,9 @@ impl Question {
             Change::to_accept(kind, "unique", text)
         });
         let failing = found(Tally::DueFails).map(|(count, example)| {
+            let function = if self == Self::Expiry { "expiresAt" } else { "due" };
             let text = format!(
-                "`due` fails for {count} of the tried entities, so their timers and commands would fail too. For example, {example}"
+                "`{function}` fails for {count} of the tried entities, so their timers and commands would fail too. For example, {example}"
             );
             Change::warning(kind, text)
         });
@@ -194,6 +201,16 @@ impl Question {
                 Change::to_accept(kind, "timers", text)
             }
             (Self::Timers | Self::FirstTimers, example) => Change::warning(kind, overdue(example.as_ref()?)),
+            (Self::Expiry, Some(entity)) => {
+                let text = format!("`expiresAt` deletes {count} of {tried} tried entities at once, such as {entity}");
+                Change::to_accept(kind, Change::EXPIRY, text)
+            }
+            (Self::Expiry, None) if harmed.is_partial => {
+                let text =
+                    format!("only {tried} entities could be tried in time, so `expiresAt` may delete others at once");
+                Change::to_accept(kind, Change::EXPIRY, text)
+            }
+            (Self::Expiry, None) => return None,
             (Self::Retiring, Some(entity)) => {
                 let least = if harmed.is_partial { "at least " } else { "" };
                 let ids = if count == 1 { "id that is" } else { "ids that are" };
@@ -260,5 +277,6 @@ mod tests {
         let questions =
             [Question::Migration, Question::FirstTimers, Question::Retiring, Question::Indexes, Question::Unique];
         assert_eq!(questions.map(consent), ["", "a/timers", "a/retire", "", "a/unique"]);
+        assert_eq!(consent(Question::Expiry), "a/expiry");
     }
 }

@@ -89,8 +89,8 @@ impl Search {
 
     /// True if further entities cannot change whether the deployment needs consent.
     pub(super) fn has_enough(&self) -> bool {
-        let is_settled =
-            self.question == Question::Timers || (self.question == Question::FirstTimers && self.has_found_harm);
+        let is_settled = self.question == Question::Timers
+            || (matches!(self.question, Question::FirstTimers | Question::Expiry) && self.has_found_harm);
         is_settled && self.looked_at >= SAMPLE_SIZE
     }
 
@@ -117,7 +117,8 @@ impl Search {
                 self.count(counts, tally, &failure(key, &error));
             }
             Err(Stop::Failed(error))
-                if matches!(self.question, Question::FirstTimers | Question::Timers) && !needs_migration =>
+                if matches!(self.question, Question::FirstTimers | Question::Timers | Question::Expiry)
+                    && !needs_migration =>
             {
                 self.count(counts, Tally::DueFails, &failure(key, &error));
             }
@@ -140,9 +141,11 @@ impl Search {
 
         let members = match self.question {
             Question::FirstTimers | Question::Timers => return self.judge_timer(stored, state).await,
+            Question::Expiry => return self.judge_expiry(stored, state).await,
             Question::Migration => {
                 // The owner ends a migration by setting the entity's timer.
                 self.due(state.clone()).await?;
+                self.expiry(&self.proposed, state.clone()).await?;
                 self.count_dropped(counts, key, &stored, &state);
                 if self.rewrites_unique_value(key, &stored, &state) {
                     add(counts, self.question.count(self.kind(), Tally::Rewritten), key.as_str());
@@ -205,6 +208,28 @@ impl Search {
         let has_rung = self.serving.script().is_some_and(|script| script.definition().renews_timers)
             && self.run(&self.serving, move |script| script.due_at(&stored)).await.is_ok_and(is_overdue);
         Ok(if has_rung { Tally::Fine } else { Tally::Harmed })
+    }
+
+    async fn judge_expiry(&self, stored: State, migrated: State) -> Result<Tally, Stop> {
+        let now_micros = self.seams.clock.wall_micros();
+        let has_come = |expiry: Option<Timestamp>| expiry.is_some_and(|at| at.as_micros() <= now_micros);
+        if !has_come(self.expiry(&self.proposed, migrated).await?) {
+            return Ok(Tally::Fine);
+        }
+
+        // The serving code may be about to delete it anyway.
+        match self.expiry(&self.serving, stored).await {
+            Ok(expiry) if has_come(expiry) => Ok(Tally::Fine),
+            Ok(_) | Err(Stop::Failed(_)) => Ok(Tally::Harmed),
+            Err(stop) => Err(stop),
+        }
+    }
+
+    async fn expiry(&self, kind: &Arc<dyn Kind>, state: State) -> Result<Option<Timestamp>, Stop> {
+        if kind.script().is_none_or(|script| !script.definition().has_expiry()) {
+            return Ok(None);
+        }
+        self.run(kind, move |script| script.expires_at(&state)).await
     }
 
     async fn migrated(&self, shard: &Shard, entity: (&EntityKey, Version), state: State) -> Result<State, Stop> {

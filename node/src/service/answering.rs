@@ -79,7 +79,9 @@ impl Answering {
             Error::NotOwner | Error::Behind => {
                 return send(reply, &Response::WrongOwner { owner: self.owners.redirect(shard, self.hash) });
             }
-            Error::Unconfirmed | Error::Late | Error::Migrating(_) | Error::MigrationFailed(_) => Code::Unavailable,
+            Error::Unconfirmed | Error::Late | Error::Expiring | Error::Migrating(_) | Error::MigrationFailed(_) => {
+                Code::Unavailable
+            }
             Error::NotFound | Error::Removed { .. } => Code::NotFound,
             Error::Deleted => Code::Deleted,
             Error::PastHidden => Code::Forbidden,

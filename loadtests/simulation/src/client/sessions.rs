@@ -241,7 +241,7 @@ impl Client {
         Ok(())
     }
 
-    fn has_passed(&self, millis: u64) -> bool {
+    pub(super) fn has_passed(&self, millis: u64) -> bool {
         self.host.elapsed() >= self.history.lock().begun + std::time::Duration::from_millis(millis)
     }
 }

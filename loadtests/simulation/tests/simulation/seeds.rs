@@ -107,6 +107,11 @@ fn forgotten_children_begin_anew() {
 }
 
 #[test]
+fn expired_entities_stay_deleted() {
+    assert_covers("permits_expire", &["seeds with a failover"]);
+}
+
+#[test]
 fn queries_in_decisions_outlast_faults() {
     let covered = ["committed queries with rows", "tried commands that were rejected", "seeds with a failover"];
     assert_covers("wards_meet_faults", &covered);

@@ -32,6 +32,8 @@ impl Change {
     pub const PAST: &str = "past";
     /// Likewise for showing hidden fields as the undeclared members of a loose object.
     pub const REVEAL: &str = "reveal";
+    /// The subject of an expiry that deletes stored entities at once.
+    pub const EXPIRY: &str = "expiry";
 
     pub fn note(kind: &str, text: impl Into<String>) -> Self {
         Self { kind: Some(kind.to_owned()), text: text.into(), is_warning: false, accept: None }
@@ -90,8 +92,9 @@ impl Change {
     /// True if even a rollback needs consent for the change with this name, because it removes stored data for good, or
     /// reveals past states or hidden fields.
     pub fn is_irreversible(name: &str) -> bool {
-        name.split_once('/')
-            .is_some_and(|(_, subject)| matches!(subject, FORGET | RETENTION | Self::PAST | Self::REVEAL))
+        name.split_once('/').is_some_and(|(_, subject)| {
+            matches!(subject, FORGET | RETENTION | Self::PAST | Self::REVEAL | Self::EXPIRY)
+        })
     }
 }
 
@@ -303,6 +306,7 @@ fn notes(before: &Definition, after: &Definition) -> Vec<String> {
         ("presence", before.presence != after.presence),
         ("broadcasts", before.broadcasts != after.broadcasts),
         ("due", before.has_due() != after.has_due()),
+        ("expiresAt", before.has_expiry() != after.has_expiry()),
     ];
     let lists = [
         ("new commands", names(only_in(&after.commands, &before.commands))),

@@ -41,6 +41,9 @@ pub(super) struct Head<'a> {
     /// The timer of the state after the events.
     #[serde(borrow)]
     pub(super) due: Option<&'a RawValue>,
+    /// The result of `expiresAt` for that state.
+    #[serde(borrow)]
+    pub(super) expiry: Option<&'a RawValue>,
 }
 
 /// A call of `run` or `tryRun` if it has a command, of `query` if it has a query, and otherwise of `read`.

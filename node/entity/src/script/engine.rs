@@ -111,6 +111,8 @@ pub enum Function {
     Replay,
     /// Takes the time in milliseconds. Returns the refinements that the state breaks, as pairs of a JSON Pointer and a message.
     Refine,
+    /// Returns a time in milliseconds, or `null`.
+    ExpiresAt,
 }
 
 /// How long a script is expected to run.

@@ -29,7 +29,7 @@ pub struct Terms {
     pub has_older_nodes: bool,
     /// True before cluster version 21, when a node may ignore the bounds of decimals, and lack their division and `forgetAfter`.
     pub lacks_decimal_bounds: bool,
-    /// True before cluster version 22, when a node may ignore `shownPast`.
+    /// True before cluster version 22, when a node may ignore `shownPast` and `expiresAt`.
     pub lacks_hidden_past: bool,
     /// True before cluster version 20, when nodes neither try a deployment nor set timers anew after it.
     pub lacks_trials: bool,

@@ -70,11 +70,12 @@ pub(crate) struct Stored {
     pub(super) checked_by: Option<NonZeroU64>,
     /// The time of the timer, and the [code](Code::id) that has computed it.
     pub(super) due: OnceLock<Box<(u128, Option<Timestamp>)>>,
+    pub(super) expiry: super::expiry::Remembered,
 }
 
 impl Stored {
     pub(super) fn new(json: Bytes, version: u32) -> Self {
-        Self { json, version, is_initial: false, checked_by: None, due: OnceLock::new() }
+        Self { json, version, is_initial: false, checked_by: None, due: OnceLock::new(), expiry: OnceLock::new() }
     }
 
     /// The state to which the next delta refers.
@@ -333,6 +334,10 @@ impl Kind for ScriptKind {
 
     fn due(&self, state: &State) -> Result<Option<(Timestamp, Command)>, Error> {
         self.run_due(state)
+    }
+
+    fn expires_at(&self, state: &State) -> Result<Option<Timestamp>, Error> {
+        self.run_expires_at(state)
     }
 
     fn evolve(&self, state: State, event: &EventBody) -> Result<State, Error> {

@@ -202,15 +202,15 @@ impl Manifest {
             all.extend(changes::between(name, before, after, terms)?);
             let Some(before) = before else { continue };
             let followed = evolution::follow(name, before, after, &inherited.remove(name).unwrap_or_default(), terms);
-            all.extend(
-                followed
-                    .map_err(|cause| Failure::invalid(format!("the kind {name} {cause}")).at(after.place.clone()))?,
-            );
+            let refused = |cause| Failure::invalid(format!("the kind {name} {cause}")).at(after.place.clone());
+            all.extend(followed.map_err(refused)?);
             after.shown_earlier = before.shown_below(after.state_version);
             after.renews_timers = !terms.lacks_trials && (before.has_had_due() || after.has_due());
+            // This lets the timers of a removed kind be dropped.
+            after.renews_timers |= after.is_removed && before.has_expiry();
         }
         if terms.lacks_hidden_past {
-            older_nodes::refuse_shown_past(&manifest)?;
+            older_nodes::refuse_newest_members(&manifest)?;
         }
         if terms.lacks_decimal_bounds {
             older_nodes::refuse_new_decimals(&manifest, modules)?;
@@ -347,6 +347,10 @@ fn needs_common_reader(registry: &Registry, name: &str, definition: &Definition)
 impl Definition {
     pub fn has_due(&self) -> bool {
         self.functions.contains_key("due")
+    }
+
+    pub fn has_expiry(&self) -> bool {
+        self.functions.contains_key(super::expiry::NAME)
     }
 
     /// True if this definition or an earlier one has `due`.

@@ -11,6 +11,7 @@ mod doubles;
 mod engine;
 mod evolution;
 mod excerpt;
+mod expiry;
 mod failure;
 mod field_types;
 #[cfg(any(test, fuzzing))]
@@ -49,6 +50,7 @@ pub use engine::{
     STRICT_RUNTIME,
 };
 pub use evolution::Terms;
+pub use expiry::Expiry;
 pub use failure::{Cause, Failure, Place};
 pub use history::{Entry, History};
 pub use host::{Attempt, Host, Incident};

@@ -77,13 +77,18 @@ pub(super) fn refuse_new_decimals(manifest: &Manifest, modules: &Modules) -> Res
     }
 }
 
-/// Refuses `shownPast` while a node of release 0.5.0 would ignore it.
-pub(super) fn refuse_shown_past(manifest: &Manifest) -> Result<(), Failure> {
-    let Some((name, kind)) = manifest.kinds.iter().find(|(_, kind)| kind.shown_past.is_some()) else { return Ok(()) };
-    let message = format!(
-        "the kind {name} has `shownPast`; that needs release 0.6.0, so finish the upgrade of the cluster first"
-    );
-    Err(Failure::invalid(message).at(kind.place.clone()))
+/// Refuses the members of a kind that release 0.5.0 lacks, while one of its nodes may have to load the code.
+pub(super) fn refuse_newest_members(manifest: &Manifest) -> Result<(), Failure> {
+    for (name, kind) in &manifest.kinds {
+        let members = [("`shownPast`", kind.shown_past.is_some()), ("`expiresAt`", kind.has_expiry())];
+        if let Some((member, _)) = members.into_iter().find(|(_, is_used)| *is_used) {
+            let message = format!(
+                "the kind {name} has {member}; that needs release 0.6.0, so finish the upgrade of the cluster first"
+            );
+            return Err(Failure::invalid(message).at(kind.place.clone()));
+        }
+    }
+    Ok(())
 }
 
 /// Refuses `forgetAfter` for a kind whose ids retire, while a node of release 0.5.0 may have to load the code.

@@ -309,6 +309,9 @@ impl ScriptKind {
             Some(after) => {
                 let due = head.due.map(|timer| self.timer(timer.get(), newer)).transpose()?.flatten();
                 after.due.get_or_init(|| Box::new((self.code.id, due.map(|(at, _)| at))));
+                if self.definition.has_expiry() {
+                    self.take_expiry(&after, head.expiry.map_or("null", RawValue::get))?;
+                }
                 State::new(after)
             }
             None => state.clone(),

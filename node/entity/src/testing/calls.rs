@@ -74,7 +74,8 @@ impl Runner {
         effects: &mut Effects,
     ) -> Result<(), Error> {
         let json = self.kind.script().and_then(|_| Call::answer_json(&call.fields_json(), &order.write_result(result)));
-        let Some((command, fields)) = call.answer else { return Ok(()) };
+        // The entity may have expired while it waited.
+        let Some((command, fields)) = call.answer.filter(|_| self.exists) else { return Ok(()) };
         let message = Message::new(self.key.kind(), self.key.id(), command, result.added_to(&fields));
         let message = Message { body_json: Written::new(json.as_deref()), ..message };
         if !self.run_result(&message, effects)? {

@@ -155,6 +155,22 @@ impl Runner {
         Ok(())
     }
 
+    /// Deletes the entities of the family whose expiry has come. Returns true if there were any.
+    pub(super) fn expire_overdue(&mut self, effects: &mut Effects) -> Result<bool, Error> {
+        let mut has_deleted = false;
+        while let Some(key) = self.first_overdue() {
+            let change = self.runner_of(&key).removal(EventBody::tombstone())?;
+            self.commit_all(vec![change], effects)?;
+            has_deleted = true;
+        }
+        Ok(has_deleted)
+    }
+
+    fn first_overdue(&self) -> Option<EntityKey> {
+        let overdue = self.relatives.values().chain([self]).filter(|it| it.expiry.is_some_and(|at| at <= self.now));
+        overdue.filter(|it| it.key.root() == self.key.root()).min_by_key(|it| it.expiry).map(|it| it.key.clone())
+    }
+
     /// Asks the guards of the entities with pending calls that these changes would erase, or remove with an ancestor.
     fn ask_waiting(&self, changes: &[Change]) -> Result<Option<Rejected>, Error> {
         let change_of =

@@ -39,7 +39,9 @@ pub(super) struct Runner {
     pub(super) key: EntityKey,
     pub(super) now: Timestamp,
     pub(super) version: Version,
+    /// The time that `due` names, or the expiry if that is earlier.
     pub(super) timer: Option<Timestamp>,
+    pub(super) expiry: Option<Timestamp>,
     pub(super) kind: Arc<dyn Kind>,
     pub(super) state: State,
     pub(super) exists: bool,
@@ -142,6 +144,7 @@ impl Runner {
             now,
             version: 0,
             timer: None,
+            expiry: None,
             kind,
             state,
             exists: false,
@@ -186,6 +189,7 @@ impl Runner {
         effects: &mut Effects,
     ) -> Result<(), Error> {
         self.assume_ancestors()?;
+        self.expire_overdue(effects)?;
         let (body, audience) = (body.to_string(), self.audience_for(caller, Some(name)));
         let refusal = match self.kind.decode_request(name, body.as_bytes()) {
             _ if body.len() > BODY_BYTES_MAX => {
@@ -222,6 +226,7 @@ impl Runner {
         message: &Message,
         effects: &mut Effects,
     ) -> Result<Outcome, Error> {
+        self.expire_overdue(effects)?;
         if message.hears_if_invalid()
             && let Err(CommandError::Invalid { detail, .. }) =
                 self.kind.decode(&message.command, message.body_json().as_bytes())
@@ -281,9 +286,12 @@ impl Runner {
             let deadline = self.next_deadline();
             let Some(next) = self.next_due().filter(|next| *next <= end) else {
                 self.now = end;
-                return Ok(());
+                return self.expire_overdue(effects).map(drop);
             };
             self.now = self.now.max(next);
+            if self.expire_overdue(effects)? {
+                continue;
+            }
             match deadline {
                 _ if message_at == Some(next) => self.deliver_own(effects)?,
                 // On a node, the result comes a little after the deadline.
@@ -345,7 +353,9 @@ impl Runner {
     /// Runs the timer's command. Only an event sets the timer again, unless it waits for a relative in a world.
     pub(super) fn ring(&mut self, effects: &mut Effects) -> Result<(), Error> {
         (self.timer, self.waits_for_relative) = (None, false);
-        if let Some((_, command)) = self.kind.due(&self.state)? {
+        if self.exists
+            && let Some((_, command)) = self.kind.due(&self.state)?
+        {
             self.execute(&command, "", false, effects)?;
         }
         self.timer = self.timer.map(|at| at.max(self.now + TIMER_INTERVAL_MIN));
@@ -353,6 +363,7 @@ impl Runner {
             let interval = (self.now.as_micros() / WAITING_TIMER_MICROS + 1) * WAITING_TIMER_MICROS;
             self.timer = Some(Timestamp::from_micros(interval + self.key.own_hash() % WAITING_TIMER_MICROS));
         }
+        self.timer = self.timer.into_iter().chain(self.expiry).min();
         Ok(())
     }
 
@@ -380,6 +391,8 @@ impl Runner {
         self.exists = events.last().is_some_and(|last| !is_tombstone(&last.event_type));
         self.forgotten_at = self.kind.forget_after().filter(|_| !self.exists).map(|time| self.now + time);
         self.timer = if self.exists { self.kind.due(&self.state)?.map(|(at, _)| at) } else { None };
+        self.expiry = if self.exists { self.kind.expires_at(&self.state)? } else { None };
+        self.timer = self.timer.into_iter().chain(self.expiry).min();
         self.check_watched(&again)
     }
 

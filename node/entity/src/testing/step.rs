@@ -130,6 +130,7 @@ impl Runner {
 
     pub(super) fn delete_for(&mut self, caller: &Caller, effects: &mut Effects) -> Result<(), Error> {
         self.assume_ancestors()?;
+        self.expire_overdue(effects)?;
         if self.admit(caller, None, effects)? { self.remove(EventBody::tombstone(), effects) } else { Ok(()) }
     }
 

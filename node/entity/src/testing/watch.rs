@@ -102,7 +102,7 @@ impl Runner {
     pub(super) fn ring_watched(&mut self, effects: &mut Effects) -> Result<(), Error> {
         let due = self.kind.due(&self.state)?.map(|(at, _)| at);
         self.ring(effects)?;
-        if self.timer.is_some() && due.is_some_and(|at| self.stays_due(at)) {
+        if self.timer != self.expiry && due.is_some_and(|at| self.stays_due(at)) {
             let detail = format!(
                 ": `due` still names the same time after {RINGS_MAX} events of its command; let them clear or move it"
             );

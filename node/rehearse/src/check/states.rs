@@ -87,6 +87,7 @@ impl Walk<'_> {
             checks.find_unclaimed_values((plan, outline), key, [old, &now]);
         }
         checks.find_exposed_state(plan, key, &now);
+        self.timers.check_expiry(plan, key, now.expiry_micros, before.map(|old| old.expiry_micros));
         self.timers.check(plan, key, now.due_micros, before.map(|old| old.due_micros))
     }
 }

@@ -1,4 +1,4 @@
-//! Compares the times that `due` names with the timers that a shard has stored.
+//! Compares the times that `due` and `expires_at` name with the timers that a shard has stored.
 //!
 //! Nodes set a timer at an entity's event, and for all entities when the kind's state version or shape differs from the shard's
 //! [`TimerMark`](agenda::TimerMark). A script's entities get theirs after every deployment.
@@ -9,6 +9,7 @@ use std::fmt::Write as _;
 
 use berth_node_entity::Timestamp;
 use berth_node_entity::erased::{Kind, TIMER_INTERVAL_MIN};
+use berth_node_entity::script::Change;
 use berth_node_entity::shape::Fit;
 use berth_node_shard::messaging::agenda::{self, Agenda};
 use berth_node_storage::record::{AgendaChange, RowSort};
@@ -24,6 +25,8 @@ use crate::findings::{Check, Finding, Level};
 
 /// Limit on the entities of a shard that wait for a scan of its timers.
 const SUSPECTS_MAX: usize = 50_000;
+/// An expired entity may wait this long for its deletion in a healthy cluster.
+const LATENESS_MICROS_MAX: u64 = 60 * 1_000_000;
 
 pub(super) struct Timers<'a> {
     shard: &'a CopiedShard,
@@ -102,6 +105,36 @@ impl<'a> Timers<'a> {
             self.unchecked.push((key.clone(), wanted));
         }
         if self.unchecked.len() >= PAGE_ROWS { self.look_up() } else { Ok(()) }
+    }
+
+    /// Without the previous release, only an expiry before the shard's last record shows that the code has changed.
+    pub(super) fn check_expiry(&self, plan: &Plan, key: &EntityKey, expiry: Option<u64>, before: Before) {
+        let is_earlier = |micros: &u64| before.flatten().is_none_or(|old| *micros < old);
+        let Some(micros) = expiry.filter(is_earlier) else {
+            if before.is_some_and(|before| before != expiry) {
+                self.note(key, "the entity expires later", expiry, before);
+            }
+            return;
+        };
+
+        let deletes = match before {
+            Some(old) => {
+                micros <= self.now_micros.max(self.checks.now_micros) && old.is_none_or(|old| old > self.now_micros)
+            }
+            None => micros.saturating_add(LATENESS_MICROS_MAX) <= self.now_micros,
+        };
+        let add = |finding: Finding| self.checks.findings.add(key, finding.with_values(times(expiry, before)));
+        if deletes {
+            let name = format!("{}/{}", key.kind(), Change::EXPIRY);
+            add(to_review(Check::Timer, "the entity expires at once", &name, &self.checks.arguments));
+        } else if before.is_some() {
+            self.note(key, "the entity expires earlier", expiry, before);
+        }
+        if before.is_some() && !self.is_renewed(&*plan.kind, key) {
+            let text =
+                "the entity would be deleted late, because no timer is stored for its expiry; raise STATE_VERSION";
+            add(Finding::new(Level::Error, Check::Timer, text));
+        }
     }
 
     pub(super) fn finish(&mut self) -> Result<(), Error> {

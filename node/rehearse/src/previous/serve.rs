@@ -61,7 +61,11 @@ fn fold(kind: &dyn Kind, open: Open, history: &History<'_>) -> Option<State> {
 
 fn finish(kind: &dyn Kind, state: &State, history: &History<'_>) -> Option<Entity> {
     let folded = folding::finish(kind, state, history.deleted).ok()?;
-    Some(Entity { state: protocol::raw(&folded.state).to_owned(), due_micros: folded.due_micros })
+    Some(Entity {
+        state: protocol::raw(&folded.state).to_owned(),
+        due_micros: folded.due_micros,
+        expiry_micros: folded.expiry_micros,
+    })
 }
 
 /// Kinds see neither the version nor the time of an event.

@@ -21,7 +21,7 @@ use super::family::kin::Stop;
 use super::family::queried::Place;
 use super::loading::Missing;
 use super::scripts::computing::Computed;
-use super::{Draft, Executor, Loaded};
+use super::{Draft, Executor, Loaded, expiry};
 use crate::executor::command::{Action, Command};
 use crate::executor::decide::{Verdict, View, decide};
 use crate::executor::in_flight::{Decided, Recorded};
@@ -236,6 +236,12 @@ impl Executor {
         loaded: &Loaded,
     ) -> Result<Verdict, Undecided> {
         command.check_time(time_micros)?;
+        let expired = expiry::verdict(view, command, self.present(time_micros));
+        if let Some(mut verdict) = expired.map_err(|stop| self.stopped(command, stop))? {
+            command.set_expiring();
+            self.add_reactions(view, command, &mut verdict).map_err(|error| self.stopped(command, error.into()))?;
+            return Ok(verdict);
+        }
         if command.is_timer() {
             self.wake(view, command, time_micros)?;
         }

@@ -27,7 +27,7 @@ use crate::executor::family::revival::Revival;
 use crate::executor::scripts::computing::Prepared;
 use crate::executor::scripts::migrating::Replayed;
 use crate::executor::shedding::Ticket;
-use crate::reports::OpenReport;
+use crate::reports::{EXPIRY, OpenReport};
 use crate::state::agenda::{Envelope, Sweep};
 use crate::state::kinds::penalties::Ruling;
 
@@ -128,7 +128,9 @@ impl Command {
 
     /// True for a deletion or an erasure that does not ask the kind's `deletable`.
     pub(super) fn is_forced(&self) -> bool {
-        self.client.as_ref().is_some_and(|client| client.is_forced) || self.sweep().is_some()
+        self.client.as_ref().is_some_and(|client| client.is_forced)
+            || self.sweep().is_some()
+            || matches!(self.action, Action::Expire)
     }
 
     /// True for a command that its kind lists as erasing.
@@ -169,6 +171,14 @@ impl Command {
         self.action = Action::Run(due);
     }
 
+    /// Notes that the command, which may be a timer, deletes its expired entity.
+    pub(super) fn set_expiring(&mut self) {
+        if let Some(report) = self.answer.report() {
+            report.set_command(EXPIRY);
+        }
+        self.action = Action::Expire;
+    }
+
     pub(super) fn is_timer(&self) -> bool {
         matches!(self.internal.as_deref(), Some(InternalCommand::Timer { .. }))
     }
@@ -183,6 +193,8 @@ pub enum Action {
     Follow,
     /// Writes a tombstone, unless the entity is deleted already.
     Delete,
+    /// Writes a tombstone if the entity's [expiry](super::expiry) has come.
+    Expire,
     /// Writes a tombstone, and removes all events before it.
     Erase,
     /// Advances the shard's time past this one, in microseconds since 1970, so that no later event can have it or an earlier

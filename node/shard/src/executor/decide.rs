@@ -181,8 +181,9 @@ pub(super) fn decide_admitted(
         Action::Migrate(replayed) if command.needs_migration(view) => {
             return migrate(view, command, replayed.as_ref().map(|replayed| &replayed.state));
         }
-        // The executor replaces `Wake` by the command that is due, answers `CheckValue`, and refuses the last three.
+        // The executor replaces `Wake` by the command that is due, answers `Expire` and `CheckValue`, and refuses the last three.
         Action::Delete
+        | Action::Expire
         | Action::Follow
         | Action::Migrate(_)
         | Action::PassTime(_)

@@ -15,6 +15,8 @@ pub(super) enum Fact {
     Unmigrated(EntityKey),
     /// The command is decided in a job, although it runs no script.
     NeedsJob,
+    /// These entities have expired at these versions, and their deletions go before the command.
+    Expired(Vec<(EntityKey, Version)>),
 }
 
 /// The facts of one command, in proportion to its entities. A later one replaces an earlier one.
@@ -38,6 +40,10 @@ impl Facts {
         let found =
             self.0.iter().rev().find_map(|fact| if let Fact::Waiting(keys) = fact { Some(&keys[..]) } else { None });
         found.unwrap_or_default()
+    }
+
+    pub(super) fn has_met_expired(&self, entity: &(EntityKey, Version)) -> bool {
+        self.0.iter().any(|fact| matches!(fact, Fact::Expired(met) if met.contains(entity)))
     }
 
     pub(super) fn needs_job(&self) -> bool {

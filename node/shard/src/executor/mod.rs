@@ -8,7 +8,7 @@
 //! 2. [`loading`] reads its entity and its idempotency key from the store, unless they are in memory.
 //! 3. [`admission`] answers it if it is a retry, and refuses it if it has expired. [`invalid`] refuses a wrong body.
 //! 4. Unless it is [`penalized`], [`decide`] runs the kind's code on the newest state, which [`speculation`] has while changes
-//!    are in flight.
+//!    are in flight. An entity whose [`expiry`] has come is deleted first.
 //! 5. [`batching`] adds its record to the batch, with a time from [`timing`].
 //! 6. [`proposing`] gives the batch to the Raft group, and the [`pipeline`] keeps track of it.
 //! 7. [`in_flight`] answers the command once the batch is applied.
@@ -34,6 +34,7 @@ mod batching;
 pub mod command;
 mod config;
 pub mod decide;
+mod expiry;
 mod facts;
 pub mod family;
 mod forgetting;
@@ -117,6 +118,8 @@ pub(crate) struct Shared {
     overdue_micros: parking_lot::Mutex<Option<u64>>,
     failed_due: parking_lot::Mutex<Option<String>>,
     setbacks: agenda::setbacks::Setbacks,
+    /// The kinds for which the log has named an implausible time of a timer.
+    early_timers: parking_lot::Mutex<BTreeSet<&'static str>>,
     shedder: shedding::Shedder,
 }
 
@@ -216,6 +219,7 @@ impl Executor {
         let (mailbox_sender, mailbox) = mpsc::channel(config.mailbox_max);
         let (internal_sender, internal) = mpsc::channel(config.mailbox_max);
         let (pause, pausing) = pause::channel();
+        *shard.reads.expirer.lock() = Some(Arc::new(internal_sender.downgrade()));
         // Like slow scripts, divided turns leave one worker to a lone command of another shard.
         let workers = shard.state.program.host().map_or(1, |host| host.options().slow_workers());
         let scheduler = ScriptScheduler::new(config.mailbox_max, workers, config.worker_shares.clone());

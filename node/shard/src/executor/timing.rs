@@ -10,7 +10,7 @@ use super::{BATCH_RECORDS_MAX, Draft, Executor, IDLE_INTERVAL};
 use crate::SYSTEM_SHARD;
 use crate::executor::command::Command;
 use crate::executor::queued::Queued;
-use crate::state::time::{JUMP_MICROS_MIN, Trust, followed, is_ahead};
+use crate::state::time::{JUMP_MICROS_MIN, Trust, followed, present};
 use berth_node_storage::record::{Fingerprint, KeyOrigin, Record, RequestKey, Scope, SystemRecord};
 
 /// While commands are refused for lack of room, only the expiry of keys may end that.
@@ -54,8 +54,7 @@ impl Executor {
 
     /// The present, for a record at `time_micros`: that time, or the wall clock if the shard's time is ahead.
     pub(super) fn present(&self, time_micros: u64) -> u64 {
-        let wall_micros = self.seams.clock.wall_micros();
-        if is_ahead(time_micros, wall_micros) { wall_micros } else { time_micros }
+        present(time_micros, self.seams.clock.wall_micros())
     }
 
     /// The time by which the age of a gateway's key is judged (rule G1). A gateway's own attempts end long before the outcome is

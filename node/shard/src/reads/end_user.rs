@@ -431,6 +431,7 @@ fn concerns_entity(error: &Error) -> bool {
         | Error::Unconfirmed
         | Error::Behind
         | Error::PastHidden
+        | Error::Expiring
         | Error::Migrating(_)
         | Error::MigrationFailed(_)
         | Error::Store(_) => false,

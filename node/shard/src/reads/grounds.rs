@@ -118,7 +118,7 @@ pub(super) fn names(audience: &Audience, ancestor: &EntityKey) -> bool {
 
 impl Reader {
     /// Asks for the migration of an entity, and returns the answer for a read that needs it.
-    fn want_migration(&self, key: &EntityKey) -> Error {
+    pub(super) fn want_migration(&self, key: &EntityKey) -> Error {
         if self.owned_in().is_none() {
             return Error::Behind;
         }

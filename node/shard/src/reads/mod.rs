@@ -4,6 +4,7 @@ pub mod breaks;
 pub mod changes;
 pub mod end_user;
 pub mod event_check;
+pub(crate) mod expiry;
 pub mod family;
 pub mod feed;
 pub mod grounds;
@@ -40,5 +41,7 @@ pub(crate) struct Caches {
     /// Spares the many watches below one ancestor from each hashing its members.
     digests: Mutex<family::Digests>,
     pub(crate) migrations: Mutex<grounds::Migrations>,
+    /// Set once the shard has an executor.
+    pub(crate) expirer: Mutex<Option<Arc<dyn expiry::Expirer>>>,
     views: Arc<views::Views>,
 }

@@ -73,13 +73,17 @@ pub enum Error {
     Late,
     #[error("this kind shows its users only the present state; an earlier one needs the role read")]
     PastHidden,
-    #[error("the access rules need the state of an entity of the kind {0}, which is being migrated; try again")]
+    #[error(
+        "the access rules or an expiry need the state of an entity of the kind {0}, which is being migrated; try again"
+    )]
     Migrating(String),
     #[error(
         "the access rules need the state of an entity of the kind {0}, whose migration has failed; repair that kind's migrate, \
         and deploy again"
     )]
     MigrationFailed(String),
+    #[error("the entity or an ancestor may have expired, and its owner cannot check or delete it just now; try again")]
+    Expiring,
     #[error(transparent)]
     Store(#[from] store::Error),
 }
@@ -98,14 +102,15 @@ pub(crate) enum Warrant {
 }
 
 impl Reader {
-    /// Reads the state if the entity is in memory; `None` if it must be loaded, or wait for a split, or has ancestors.
+    /// Reads the state if the entity is in memory; `None` if it must be loaded, or wait for a split or its expiry, or has ancestors.
     pub fn try_read(&self, key: &EntityKey) -> Option<Result<EntityState, Error>> {
         if key.has_parent() {
             return None;
         }
         let read = match self.lease() {
             Ok(warrant) => {
-                let state = self.state_of(key, self.shard.resident(key)?);
+                let resident = self.shard.resident(key).filter(|it| !self.may_have_expired(key, it))?;
+                let state = self.state_of(key, resident);
                 self.check_key(warrant, key).and(state)
             }
             Err(error) => Err(error),
@@ -210,8 +215,18 @@ impl Reader {
         self.confirm_key(warrant, key).await.and(state)
     }
 
-    /// Finds the entity in memory, or loads it. The caller confirms its warrant afterwards.
+    /// Returns the entity, which is deleted first if it has expired. The caller confirms its warrant afterwards.
     pub(super) async fn resident_of(&self, key: &EntityKey) -> Result<Resident, Error> {
+        let resident = self.stored_resident(key).await?;
+        if self.may_have_expired(key, &resident) {
+            Box::pin(self.after_expiry(key, resident)).await
+        } else {
+            Ok(resident)
+        }
+    }
+
+    /// Finds the entity in memory, or loads it.
+    pub(super) async fn stored_resident(&self, key: &EntityKey) -> Result<Resident, Error> {
         if self.shard.has_lost(key) {
             return Err(Error::NotOwner);
         }

@@ -40,6 +40,7 @@ pub use open::{OpenReport, Origin, Subject};
 /// The label of a kind or a command that is not declared. Callers could otherwise make any number of series.
 pub const UNKNOWN: &str = "(unknown)";
 pub const MIGRATION: &str = "(migrate)";
+pub const EXPIRY: &str = "(expire)";
 pub const UNDELETION: &str = "(undelete)";
 
 /// Shards are spread over this many locks, so that their threads seldom meet.

@@ -50,6 +50,11 @@ pub fn is_ahead(time_micros: u64, wall_micros: u64) -> bool {
     time_micros > wall_micros.saturating_add(AHEAD_MICROS_MAX)
 }
 
+/// The present, for a shard at this time: that time, or the wall clock if the shard's time is ahead.
+pub(crate) fn present(time_micros: u64, wall_micros: u64) -> u64 {
+    if is_ahead(time_micros, wall_micros) { wall_micros } else { time_micros }
+}
+
 /// A time of another shard that this one is to pass; 0 if it is too far ahead of the wall clock.
 pub(crate) fn followed(other_micros: u64, wall_micros: u64) -> u64 {
     if is_ahead(other_micros, wall_micros) { 0 } else { other_micros }

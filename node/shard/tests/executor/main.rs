@@ -16,6 +16,7 @@ mod compared;
 mod costs;
 mod deleting;
 mod deliveries;
+mod expiry;
 mod families;
 mod feed;
 mod incidents;

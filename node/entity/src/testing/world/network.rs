@@ -286,7 +286,7 @@ impl Network {
         // Nobody learns when a call without an answering command ends, so it may take all its time.
         runner.calls.retain(|(deadline, call)| call.answer.is_some() || *deadline >= now);
         let version = runner.version;
-        let result = action(&mut runner, &mut effects);
+        let result = runner.expire_overdue(&mut effects).and_then(|_| action(&mut runner, &mut effects));
         if runner.version > version || !effects.relatives.is_empty() {
             self.is_unchecked = [true; 2];
         }

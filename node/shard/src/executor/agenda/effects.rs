@@ -18,16 +18,18 @@ use serde_json::value::RawValue;
 
 use crate::executor::agenda::internal_command::InternalCommand;
 use crate::executor::batching::Undecided;
-use crate::executor::command::Command;
+use crate::executor::command::{Action, Command};
 use crate::executor::decide::{Verdict, View};
 use crate::executor::queued::Queued;
-use crate::executor::scripts::computing::Timers;
+use crate::executor::scripts::computing::{Timers, timers_of};
 use crate::executor::{Executor, Loaded};
 use crate::reports::{failure_of, failure_with};
 use crate::state::agenda::{self, Sending, Source, Sweep, TimerMark};
 
 /// Least time between two calls of one entity's timer.
 const CALLS_MICROS_MIN: u64 = berth_node_entity::erased::TIMER_INTERVAL_MIN.as_micros() as u64;
+/// Times up to this one are ways to say "at once".
+const AT_ONCE_MICROS_MAX: u64 = 1000;
 /// Interval at which a timer is tried while there is no room for its messages.
 const NO_ROOM_MICROS: u64 = 5 * 1_000_000;
 
@@ -35,7 +37,9 @@ impl Executor {
     /// Back-pressure holds up new work: clients and timers. Messages always go on, or two full shards would wait for each other.
     pub(in crate::executor) fn check_room(&self, command: &Command, rows: &[AgendaChange]) -> Result<(), Undecided> {
         // The answers to an undeletion's claims are parked until it ends, so it must not wait for room either.
-        if command.envelope().is_some() || command.revival().is_some() {
+        // Nor must the deletion of an expired entity for which a read or a command waits.
+        let is_awaited = matches!(command.action, Action::Expire) && !command.is_timer();
+        if command.envelope().is_some() || command.revival().is_some() || is_awaited {
             return Ok(());
         }
         self.lack_of_room(rows).map_or(Ok(()), |detail| Err(Undecided::HeldBack(detail)))
@@ -164,13 +168,15 @@ impl Executor {
             command.answer.note_failure(failure_of(&error));
             Undecided::Failed(Code::Internal, "it cannot say when it is due")
         })?;
-        self.ring(due, command, time_micros)
+        let expiry = view.exists().then(|| command.kind.expires_at(&view.state).ok()).flatten().flatten();
+        self.ring(due, expiry, command, time_micros)
     }
 
     /// The second half of [`Self::wake`], which runs none of the kind's code.
     pub(in crate::executor) fn ring(
         &self,
         due: Option<(Timestamp, erased::Command)>,
+        expiry: Option<Timestamp>,
         command: &mut Command,
         time_micros: u64,
     ) -> Result<(), Undecided> {
@@ -186,7 +192,40 @@ impl Executor {
             }
             None => None,
         };
-        Err(Undecided::Rows(command.settled_with(next_micros.map(|at| timer(at, &command.key)))))
+
+        let mut rows = command.settled_with(next_micros.map(|at| timer(at, &command.key)));
+        rows.extend(self.kept_expiry(expiry, &command.key));
+        Err(Undecided::Rows(rows))
+    }
+
+    /// The row of an expiry that has not come. A timer without events writes it again, because it may be the one that has rung.
+    fn kept_expiry(&self, expiry: Option<Timestamp>, key: &EntityKey) -> Option<AgendaChange> {
+        let (at, wall_micros) = (expiry?.as_micros(), self.seams.clock.wall_micros());
+        Some(timer(if at > wall_micros { at } else { wall_micros + CALLS_MICROS_MIN }, key))
+    }
+
+    /// Adds the rows for the timer and the expiry of an entity that has changed.
+    fn move_timers(&self, timers: Timers, command: &Command, has_rung: bool, now: u64, rows: &mut Vec<AgendaChange>) {
+        if let Some(at) = timers.after.map(Timestamp::as_micros).filter(|at| has_rung && *at <= now) {
+            let mut earliest = self.shard.executor.overdue_micros.lock();
+            *earliest = Some(earliest.map_or(at, |earliest| earliest.min(at)));
+        }
+
+        let is_mistaken = timers.after.is_some_and(|at| at.as_micros() > AT_ONCE_MICROS_MAX && !at.is_plausible());
+        if is_mistaken && self.shard.executor.early_timers.lock().insert(command.kind.name()) {
+            tracing::warn!(
+                kind = command.kind.name(),
+                "a timer rings at once, because its time looks like seconds or like a duration; due counts from 1970, in \
+                 milliseconds in TypeScript, and in microseconds in Rust"
+            );
+        }
+
+        // Both removals precede both writes, because a timer and an expiry at the same time share their row.
+        let (key, expiry) = (&command.key, timers.expiry);
+        let outdated = expiry.before.filter(|before| expiry.after != Some(*before));
+        rows.extend(outdated.map(|at| AgendaChange { key: agenda::timer(at.as_micros(), key), row: None }));
+        move_timer(timers, key, has_rung, now, rows);
+        rows.extend(expiry.after.map(|at| timer(at.as_micros(), key)));
     }
 
     /// Lets a timer ring again that may have been held up by a relative. Its own entity may never have another event.
@@ -278,20 +317,19 @@ impl Executor {
             rows.extend(self.first_marks(&verdict.calls, &calls));
             rows.extend(calls);
         }
+        let timers = || {
+            computed.map_or_else(|| timers_of(&command.key, &*command.kind, view, verdict), Ok).map_err(|error| {
+                command.answer.note_failure(failure_of(&error));
+                Undecided::Failed(Code::Internal, "it cannot say when it is due, or when it expires")
+            })
+        };
         if !verdict.events.is_empty() {
             rows.extend(self.claim_mark(command.kind.name()));
             rows.extend(self.removal_rows(&command.key, verdict, time_micros));
-            let timers = computed.map_or_else(|| timers_of(view, command, verdict), Ok).map_err(|error| {
-                command.answer.note_failure(failure_of(&error));
-                Undecided::Failed(Code::Internal, "it cannot say when it is due")
-            })?;
-            let now = self.present(time_micros);
-            if let Some(at) = timers.after.map(Timestamp::as_micros).filter(|at| cause.is_timer() && *at <= now) {
-                let mut earliest = self.shard.executor.overdue_micros.lock();
-                *earliest = Some(earliest.map_or(at, |earliest| earliest.min(at)));
-            }
-            move_timer(timers, &command.key, cause.is_timer(), now, &mut rows);
+            self.move_timers(timers()?, command, cause.is_timer(), self.present(time_micros), &mut rows);
             self.announce_release(&*command.kind, &mut rows);
+        } else if command.is_timer() {
+            rows.extend(self.kept_expiry(timers()?.expiry.before, &command.key));
         }
         rows.extend(command.sequence_row(&verdict.outcome, version));
         if verdict.deleted && !verdict.events.is_empty() {
@@ -307,15 +345,6 @@ impl Executor {
         let received = command.received();
         Ok((received.is_some() || !rows.is_empty()).then(|| Box::new(Agenda { received, rows })))
     }
-}
-
-fn timers_of(view: &View, command: &Command, verdict: &Verdict) -> Result<Timers, erased::Error> {
-    let due = |is_deleted: bool, state| if is_deleted { Ok(None) } else { command.kind.due(state) };
-    running::within(&command.key, || {
-        // A failure must not keep the entity from being repaired or deleted. A row that stays is corrected when it is due.
-        let before = due(view.deleted, &view.state).ok().flatten().map(|(at, _)| at);
-        Ok(Timers { before, after: due(verdict.deleted, &verdict.state)?.map(|(at, _)| at) })
-    })
 }
 
 fn move_timer(timers: Timers, key: &EntityKey, has_rung: bool, time_micros: u64, rows: &mut Vec<AgendaChange>) {

@@ -12,12 +12,13 @@ use bytes::Bytes;
 
 use crate::executor::agenda::internal_command::InternalCommand;
 use crate::executor::batching::Undecided;
-use crate::executor::command::Command;
+use crate::executor::command::{Answer, Command};
+use crate::executor::facts::Fact;
 use crate::executor::family::families::unindexed_detail;
 use crate::executor::in_flight::Recorded;
 use crate::executor::queued::{AgendaCommand, Queued};
 use crate::executor::speculation::BatchNumber;
-use crate::executor::{Draft, Executor, Loaded};
+use crate::executor::{Draft, Executor, Loaded, expiry};
 use crate::state::agenda::{self, Envelope, Sending};
 
 /// Interval at which a timer is retried that its entity cannot handle.
@@ -112,7 +113,7 @@ impl Executor {
     pub(in crate::executor) fn conclude(
         &mut self,
         batch: BatchNumber,
-        mut queued: Queued,
+        queued: Queued,
         undecided: Undecided,
         draft: &mut Draft,
     ) {
@@ -167,12 +168,7 @@ impl Executor {
                 None => return queued.into_answer().refuse(Code::Overloaded, &detail),
             },
             Undecided::Missing(missing) => return self.load_first(queued, missing),
-            Undecided::Lacks(fact) => {
-                if let Queued::Entity(command) = &mut queued {
-                    command.ahead.facts.add(fact);
-                }
-                return self.queue.resume(queued);
-            }
+            Undecided::Lacks(fact) => return self.resume_with(queued, fact),
             Undecided::Later => return self.queue.defer(queued),
             Undecided::Unsettled => {
                 self.pipeline.begin_settling();
@@ -186,6 +182,21 @@ impl Executor {
         draft.records.push(Record { agenda: Some(Box::new(Agenda { received, rows })), ..record });
         draft.after.push(None);
         draft.decided.push(Recorded::System(queued));
+    }
+
+    /// Has a command decided again with a new fact, behind the deletions that this calls for.
+    fn resume_with(&mut self, mut queued: Queued, fact: Fact) {
+        let expired = if let Fact::Expired(expired) = &fact { expired.clone() } else { Vec::new() };
+        if let Queued::Entity(command) = &mut queued {
+            command.ahead.facts.add(fact);
+        }
+        self.queue.resume(queued);
+
+        for (key, _) in &expired {
+            if let Some(deletion) = expiry::deletion(&self.shard, key, Answer::new(|_| {})) {
+                self.queue.resume(deletion);
+            }
+        }
     }
 
     /// Refuses a command so that its gateway does not try again.

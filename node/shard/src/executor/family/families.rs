@@ -25,6 +25,7 @@ use crate::Shard;
 use crate::executor::batching::{KIND_FAILED, Undecided};
 use crate::executor::command::Command;
 use crate::executor::decide::{Verdict, View};
+use crate::executor::expiry::NOT_DELETED;
 use crate::executor::facts::Fact;
 use crate::executor::loading::Missing;
 use crate::executor::scripts::migrating::REPLAYING;
@@ -243,7 +244,9 @@ impl Executor {
         loaded: &Loaded,
     ) -> Result<Verdict, Stop> {
         let source = |key: &EntityKey, kind: &dyn Kind| self.view_of_relative(key, kind, loaded);
-        Kin::new(&self.families.registry, &source, false).decide(view, command, time_micros, None)
+        let mut kin = Kin::new(&self.families.registry, &source, false);
+        let decided = kin.decide(view, command, time_micros, None);
+        kin.unless_expired(decided, command, self.present(time_micros))
     }
 
     /// Returns `None` if the entity is not in memory.
@@ -304,6 +307,10 @@ impl Executor {
                 let has_failed = self.shard.state.wanted_families.lock().has_failed(&family, self.seams.clock.now());
                 if has_failed { Undecided::Unindexed(key) } else { self.want_rows(family) }
             }
+            Stop::Expired(expired) if expired.iter().any(|it| command.facts().has_met_expired(it)) => {
+                Undecided::Delayed(NOT_DELETED)
+            }
+            Stop::Expired(expired) => Undecided::Lacks(Fact::Expired(expired)),
             Stop::Crowded => Undecided::Delayed(CROWDED),
             Stop::Unreadable => Undecided::Failed(Code::Unavailable, UNREADABLE),
             Stop::GuardOutdated(key) if self.has_failed_replay(&key) => Undecided::Lacks(Fact::Unmigrated(key)),

@@ -85,8 +85,10 @@ pub(in crate::executor) enum Stop {
     Unreadable,
     /// The history of this relative must first be replayed with new code.
     Outdated(EntityKey),
-    /// Likewise, for the guard of this entity. If the replay fails, the guard says no.
+    /// Likewise, for the guard or the expiry of this entity. If the replay fails, the guard says no, and nothing expires.
     GuardOutdated(EntityKey),
+    /// These entities must be deleted first, because they have expired at these versions.
+    Expired(Vec<(EntityKey, Version)>),
     /// A guard objects to a removal, and the command's sender would not learn that.
     Guarded,
     /// More entities wait for calls than one group can ask.

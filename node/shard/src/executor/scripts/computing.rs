@@ -22,10 +22,12 @@ use berth_shared::telemetry::Loss;
 
 use crate::executor::command::{Action, Command};
 use crate::executor::decide::{Verdict, View, migrate, with_context};
+use crate::executor::expiry::{self, Expiries};
 use crate::executor::family::families::Relatives;
 use crate::executor::family::kin::{Kin, Relative, Seen, Stop};
 use crate::executor::family::queried::{Overlay, Place};
 use crate::state::kinds::penalties::Penalties;
+use crate::state::time::present;
 
 /// A batch for the engine is closed once its states and bodies exceed this.
 const BATCH_BYTES_MAX: usize = 128 * 1024;
@@ -85,7 +87,7 @@ pub(in crate::executor) struct Computed {
 /// All that the executor needs from a kind for one decision.
 pub(in crate::executor) struct Scripted {
     pub(in crate::executor) verdict: Verdict,
-    /// For a timer: when its entity is due, and with which command.
+    /// For a timer: when its entity is due, and with which command. `None` if the verdict deletes it for its expiry.
     pub(in crate::executor) due: Option<(Timestamp, erased::Command)>,
     pub(in crate::executor) timers: Timers,
 }
@@ -95,6 +97,8 @@ pub(in crate::executor) struct Scripted {
 pub(in crate::executor) struct Timers {
     pub(in crate::executor) before: Option<Timestamp>,
     pub(in crate::executor) after: Option<Timestamp>,
+    /// Also set for a decision without events.
+    pub(in crate::executor) expiry: Expiries,
 }
 
 /// The lines and the time of one batch for the engine, which are divided among the reports of its commands.
@@ -239,8 +243,8 @@ impl Job {
         let mut kin = Kin::new(&self.relatives.registry, &source, true).with_descendants(&has_descendants);
         kin.scanner = self.relatives.scanner(&command.key);
         let began = self.clock.now();
-        let (mut prepared, spent) =
-            Host::measure(self.pace, || prepare(&mut view, &mut command, decided, kin, self.time_micros));
+        let times = (self.time_micros, present(self.time_micros, self.clock.wall_micros()));
+        let (mut prepared, spent) = Host::measure(self.pace, || prepare(&mut view, &mut command, decided, kin, times));
         drop(deciding);
         let took = self.clock.now().since(began);
         let has_queried = prepared.own.as_ref().is_some_and(|own| own.has_queried);
@@ -322,7 +326,7 @@ fn prepare(
     command: &mut Command,
     decided: Option<(Request, Ran)>,
     mut kin: Kin<'_>,
-    time_micros: u64,
+    (time_micros, present_micros): (u64, u64),
 ) -> Prepared {
     let (key, kind) = (command.key.clone(), command.kind.clone());
     let basis = (kind.clone(), view.clone());
@@ -343,16 +347,21 @@ fn prepare(
         }
     }
     let own = compute(&key, &*kind, view, time_micros, |view| {
+        if let Some(verdict) = expiry::verdict(view, command, present_micros)? {
+            return Ok((verdict, None));
+        }
         if !matches!(command.action, Action::Wake) {
             let first = decided.zip(kind.script()).map(|((request, ran), script)| script.verdict(request, ran));
-            return Ok((kin.decide(view, command, time_micros, first)?, None));
+            let verdict = kin.decide(view, command, time_micros, first);
+            return Ok((kin.unless_expired(verdict, command, present_micros)?, None));
         }
         let due = if view.exists() { running::within(&command.key, || kind.due(&view.state))? } else { None };
         let Some((_, run)) = due.as_ref().filter(|(at, _)| at.as_micros() <= time_micros) else {
             return Ok((Verdict::without_events(view, Outcome::done()), due));
         };
         command.set_due(run.clone());
-        Ok((kin.decide(view, command, time_micros, None)?, due))
+        let verdict = kin.decide(view, command, time_micros, None);
+        Ok((kin.unless_expired(verdict, command, present_micros)?, due))
     });
     prepared.own = Some(Computed { has_queried: kin.effort.has_queried, ..own });
     (prepared.seen, prepared.is_heavy) = (kin.seen, kin.effort.is_heavy());
@@ -372,7 +381,7 @@ fn compute(
             *timers =
                 change.as_ref().map(|change| timers_of(&seen.key, &*seen.kind, &seen.view, change)).transpose()?;
         }
-        let timers = if verdict.events.is_empty() { Timers::default() } else { timers_of(key, kind, view, &verdict)? };
+        let timers = timers_of(key, kind, view, &verdict)?;
         Ok(Scripted { verdict, due, timers })
     };
     let result = catch_unwind(AssertUnwindSafe(with_timers)).unwrap_or_else(|_| {
@@ -391,7 +400,18 @@ fn after(view: &View, verdict: &Verdict) -> View {
     View::after(view.version + verdict.events.len() as Version, verdict, Life::Erased)
 }
 
-fn timers_of(key: &EntityKey, kind: &dyn Kind, view: &View, verdict: &Verdict) -> Result<Timers, erased::Error> {
+/// Blocks for a script.
+pub(in crate::executor) fn timers_of(
+    key: &EntityKey,
+    kind: &dyn Kind,
+    view: &View,
+    verdict: &Verdict,
+) -> Result<Timers, erased::Error> {
+    let expiry = Expiries::of(key, kind, view, verdict)?;
+    if verdict.events.is_empty() {
+        return Ok(Timers { expiry, ..Timers::default() });
+    }
+
     let due = |state| match kind.script() {
         Some(script) => script.due_at(state),
         None => running::within(key, || kind.due(state)).map(|due| due.map(|(at, _)| at)),
@@ -399,5 +419,5 @@ fn timers_of(key: &EntityKey, kind: &dyn Kind, view: &View, verdict: &Verdict) -
     let after = if verdict.deleted { None } else { due(&verdict.state)? };
     // A failure must not keep the entity from being repaired or deleted. A row that stays is corrected when it is due.
     let before = view.exists().then(|| due(&view.state).ok()).flatten().flatten();
-    Ok(Timers { before, after })
+    Ok(Timers { before, after, expiry })
 }

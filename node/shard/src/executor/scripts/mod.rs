@@ -195,8 +195,10 @@ impl Executor {
             // Only for the report. The caller gets the guard's refusal.
             self.failed(command, *failure);
         }
-        if command.is_timer() {
-            self.ring(due, command, time_micros)?;
+        if command.is_timer() && due.is_none() && !verdict.events.is_empty() {
+            command.set_expiring();
+        } else if command.is_timer() {
+            self.ring(due, timers.expiry.before, command, time_micros)?;
         }
         self.add_reactions(view, command, &mut verdict).map_err(|error| self.stopped(command, error.into()))?;
         Ok((verdict, timers))
@@ -291,6 +293,7 @@ impl Command {
             Action::Run(own) => Some(Action::Run(own.clone())),
             Action::Delete => Some(Action::Delete),
             Action::Erase => Some(Action::Erase),
+            Action::Expire => Some(Action::Expire),
             Action::Undelete(revival) => Some(Action::Undelete(revival.clone())),
             Action::Migrate(replayed) => Some(Action::Migrate(replayed.clone())),
             _ => None,
@@ -315,6 +318,7 @@ impl Command {
             _ if self.is_timer() => "timer",
             Action::Run(own) => ScriptCommand::of(own).map_or("", |own| own.name),
             Action::Migrate(_) => "migrate",
+            Action::Expire => "expiresAt",
             Action::Undelete(_) => "undelete",
             _ => "delete",
         };

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use berth_node_entity::erased::{self, Kind};
-use berth_node_entity::script::{self, Attempt, Host};
+use berth_node_entity::script::{self, Attempt, Host, ScriptKind};
 use berth_node_storage::record::AgendaChange;
 use berth_node_storage::store::Purpose;
 use berth_shared::cluster_version::ClusterVersion;
@@ -49,7 +49,7 @@ pub(super) async fn run(owner: &Owner) {
 pub(super) async fn run_for_scripts(owner: &Owner, kinds: &Kinds) {
     let is_renewed = |kind: &&Arc<dyn Kind>| {
         let script = kind.script().filter(|script| owner.internal.runs_kinds && script.host().is_some());
-        script.is_some_and(|script| script.definition().renews_timers && script.definition().has_due())
+        script.map(ScriptKind::definition).is_some_and(|it| it.has_expiry() || (it.renews_timers && it.has_due()))
     };
     let renewed = kinds.registry.iter().filter(is_renewed);
     let renewals: Vec<_> = renewed.map(|kind| renew_script(owner, kind, kinds.id.time_micros)).collect();
@@ -242,26 +242,29 @@ impl Step {
         clock: &dyn Clock,
     ) -> Result<Self, Wait> {
         let (mut step, began) = (Self { timers: Vec::new(), failed: 0, after }, clock.now());
-        let due = |state| match kind.script() {
-            // Its migration sets its timer.
-            Some(script) if script.is_outdated(state) => Ok(None),
-            Some(script) => script.due_at(state),
-            None => kind.due(state).map(|due| due.map(|(at, _)| at)),
+        let times = |state| match kind.script() {
+            // Its migration sets its timers.
+            Some(script) if script.is_outdated(state) => [Ok(None), Ok(None)],
+            Some(script) => [script.due_at(state), kind.expires_at(state)],
+            None => [kind.due(state).map(|due| due.map(|(at, _)| at)), kind.expires_at(state)],
         };
         for (key, resident) in entities.iter().filter(|(_, resident)| !resident.deleted && resident.version > 0) {
             let _note = note_reading(key);
-            match running::within(key, || resident.state.as_ref().map(due)) {
-                Some(Ok(None)) => {}
-                Some(Ok(Some(at))) => {
-                    step.timers.push(AgendaChange { key: agenda::timer(at.as_micros(), key), row: Some(Bytes::new()) });
+            // Loading has logged the cause.
+            step.failed += usize::from(resident.state.is_none());
+            for time in running::within(key, || resident.state.as_ref().map(times)).into_iter().flatten() {
+                match time {
+                    Ok(None) => {}
+                    Ok(Some(at)) => {
+                        step.timers
+                            .push(AgendaChange { key: agenda::timer(at.as_micros(), key), row: Some(Bytes::new()) });
+                    }
+                    Err(error) if error.is_passing() => return Err(Wait::Workers),
+                    Err(error) => {
+                        report(kind, key, error, clock.wall_micros());
+                        step.failed += 1;
+                    }
                 }
-                Some(Err(error)) if error.is_passing() => return Err(Wait::Workers),
-                Some(Err(error)) => {
-                    report(kind, key, error, clock.wall_micros());
-                    step.failed += 1;
-                }
-                // Loading has logged the cause.
-                None => step.failed += 1,
             }
             if kind.script().is_some() && clock.now().since(began) > STEP_TIME_MAX {
                 return Ok(Self { after: Some(key.id().to_owned()), ..step });

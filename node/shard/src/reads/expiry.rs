@@ -1,0 +1,110 @@
+//! Keeps reads from returning an entity whose expiry has come. A read never calls it deleted by its own clock, because the next
+//! owner's clock may be behind. It has the owner delete the entity, and reads again.
+
+use std::fmt;
+use std::sync::Arc;
+
+use tokio::sync::oneshot;
+
+use berth_node_entity::Timestamp;
+use berth_node_entity::erased::State;
+use berth_node_entity::script::Migrate;
+use berth_shared::key::EntityKey;
+use berth_shared::planted::{self, Bug};
+use berth_shared::running;
+
+use crate::Shard;
+use crate::reads::reader::{Error, Reader};
+use crate::state::entities::Resident;
+use crate::state::kinds::penalties::note_reading;
+use crate::state::time::present;
+
+/// Limit on the deletions that one read asks for. Commands may create the entity anew, with an expiry that has passed.
+const DELETIONS_MAX: usize = 3;
+
+/// The way of a read to its shard's executor.
+pub(crate) trait Expirer: fmt::Debug + Send + Sync {
+    /// Has the entity deleted if it has expired. The receiver gets true once that is decided and applied.
+    fn expire(&self, shard: &Arc<Shard>, key: &EntityKey) -> Option<oneshot::Receiver<bool>>;
+}
+
+impl Shard {
+    /// True if this expiry has come.
+    pub(crate) fn has_reached(&self, expiry: Option<Timestamp>) -> bool {
+        expiry.is_some_and(|at| {
+            let wall_micros = self.seams.clock.wall_micros();
+            at.as_micros() <= present(self.time_micros().max(wall_micros), wall_micros)
+        })
+    }
+}
+
+impl Reader {
+    /// False if the entity can be served as it is. It runs no script.
+    pub(super) fn may_have_expired(&self, key: &EntityKey, resident: &Resident) -> bool {
+        living_state(resident).is_some_and(|state| self.is_known_expired(key, state) != Some(false))
+    }
+
+    /// Returns the entity as it is after its deletion, if it has expired.
+    pub(super) async fn after_expiry(&self, key: &EntityKey, mut resident: Resident) -> Result<Resident, Error> {
+        for _ in 0..DELETIONS_MAX {
+            if !self.has_expired(key, &resident).await? || planted::is(Bug::ReadIgnoresExpiry) {
+                return Ok(resident);
+            }
+            if planted::is(Bug::ReadExpiresByOwnClock) {
+                resident.deleted = true;
+                return Ok(resident);
+            }
+
+            // Any other replica may merely lack the event that has moved the expiry.
+            let may_delete = self.owned_in().is_some() && !self.shard.is_full();
+            let expirer = self.shard.reads.expirer.lock().clone().filter(|_| may_delete);
+            let Some(done) = expirer.and_then(|expirer| expirer.expire(&self.shard, key)) else { break };
+            if done.await != Ok(true) {
+                break;
+            }
+            resident = self.stored_resident(key).await?;
+        }
+        Err(self.unsettled_expiry())
+    }
+
+    /// Returns `None` if a script must run to tell.
+    fn is_known_expired(&self, key: &EntityKey, state: &State) -> Option<bool> {
+        let registry = self.shard.registry();
+        let Some(kind) = registry.get(key.kind()) else { return Some(false) };
+        let expiry = if let Some(script) = kind.script() {
+            script.known_expiry(state)?.time()
+        } else {
+            let _note = note_reading(key);
+            running::within(key, || kind.expires_at(state)).ok().flatten()
+        };
+        Some(self.shard.has_reached(expiry))
+    }
+
+    async fn has_expired(&self, key: &EntityKey, resident: &Resident) -> Result<bool, Error> {
+        let kind = self.shard.registry().get(key.kind()).cloned();
+        let Some((kind, state)) = kind.zip(living_state(resident).cloned()) else { return Ok(false) };
+        if let Some(is_expired) = self.is_known_expired(key, &state) {
+            return Ok(is_expired);
+        }
+
+        if kind.script().is_some_and(|it| it.is_outdated(&state) && it.definition().migrate == Migrate::Replay) {
+            return match self.want_migration(key) {
+                Error::MigrationFailed(_) => Ok(false),
+                error => Err(error),
+            };
+        }
+
+        let key = key.clone();
+        let compute = move || running::within(&key, || kind.effective_expiry(&state)).ok();
+        let expiry = self.shard.seams.spawner.blocking(compute).await.ok_or_else(|| self.unsettled_expiry())?;
+        Ok(self.shard.has_reached(expiry))
+    }
+
+    fn unsettled_expiry(&self) -> Error {
+        if self.owned_in().is_some() { Error::Expiring } else { Error::Behind }
+    }
+}
+
+fn living_state(resident: &Resident) -> Option<&State> {
+    resident.state.as_ref().filter(|_| resident.version > 0 && !resident.deleted)
+}

@@ -1,0 +1,198 @@
+//! Entities that expire. Most tests run no timers, so the deletion is as late as it can be.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use berth_node_entity::testing::Scenario;
+use berth_node_entity::{Context, Decision, Due, Entity, Registry, Timestamp};
+use berth_node_shard::messaging::agenda::Rows;
+use berth_node_shard::reads::reader::Error;
+use berth_shared::key::EntityKey;
+use berth_shared::problem::Code;
+use futures_util::future::join;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use crate::scripted::{Answered, Ask, Options, Stage};
+use crate::timers::{Nowhere, pass};
+
+const SECOND: Duration = Duration::from_secs(1);
+const KINDS: [&str; 3] = ["token", "room", "room.guest"];
+
+/// One of [`KINDS`]. Its guard always objects, and its timer is due a second before it expires.
+struct Lease<const PLACE: usize>;
+
+#[derive(Clone, Default, Serialize, Deserialize, JsonSchema)]
+struct State {
+    until: Option<Timestamp>,
+    is_reminded: bool,
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case", deny_unknown_fields)]
+enum Command {
+    /// Replies whether the entity has existed.
+    Hold {
+        seconds: u32,
+    },
+    HoldInWrongUnit,
+    Remind,
+    /// Replies whether the guest exists.
+    Look,
+}
+
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+enum Event {
+    Held { until: Timestamp },
+    Reminded,
+}
+
+impl<const PLACE: usize> Entity for Lease<PLACE> {
+    const KIND: &'static str = KINDS[PLACE];
+    type State = State;
+    type Command = Command;
+    type Event = Event;
+    type Reply = bool;
+    type Rejection = std::convert::Infallible;
+
+    fn decide(
+        &self,
+        state: &State,
+        command: &Command,
+        context: &Context<'_>,
+    ) -> Result<Decision<Event, bool>, Self::Rejection> {
+        let event = match command {
+            Command::Hold { seconds } => Event::Held { until: context.now + SECOND * *seconds },
+            Command::HoldInWrongUnit => Event::Held { until: Timestamp::from_micros(context.now.as_micros() / 1000) },
+            Command::Remind if context.key.id() == "deaf" => return Ok(Decision::no_change().reply(false)),
+            Command::Remind => Event::Reminded,
+            Command::Look => return Ok(Decision::no_change().reply(context.read::<Lease<2>>("a/ann").is_some())),
+        };
+        Ok(Decision::event(event).reply(state.until.is_some()))
+    }
+
+    fn evolve(state: &mut State, event: &Event) {
+        match event {
+            Event::Held { until } => state.until = Some(*until),
+            Event::Reminded => state.is_reminded = true,
+        }
+    }
+
+    fn due(state: &State) -> Option<Due<Command>> {
+        state.until.filter(|_| !state.is_reminded).map(|until| Due::at(until - SECOND, Command::Remind))
+    }
+
+    fn expires_at(state: &State) -> Option<Timestamp> {
+        state.until
+    }
+
+    fn deletable(_: &State) -> bool {
+        false
+    }
+}
+
+async fn stage() -> Stage {
+    let registry = Registry::new().add(Lease::<0>).unwrap().add(Lease::<1>).unwrap().add(Lease::<2>).unwrap();
+    Stage::leading_with(Options { registry, ..Options::default() }).await
+}
+
+async fn hold(stage: &Stage, kind: &str, id: &str, seconds: u32) -> Answered {
+    stage.run(Ask::new(kind, id, "hold", &json!({ "seconds": seconds }).to_string())).await
+}
+
+fn is_yes(answered: &Answered) -> bool {
+    let Answered::Executed { reply, .. } = answered else { panic!("{answered:?}") };
+    reply == "true"
+}
+
+/// The applied version of a token, and whether it is deleted.
+fn stored(stage: &Stage, id: &str) -> (u64, bool) {
+    let key = EntityKey::new("token", id).unwrap();
+    stage.shard.machine().entities.peek(&key).map(|resident| (resident.version, resident.deleted)).unwrap()
+}
+
+#[tokio::test(start_paused = true)]
+async fn timers_delete_beside_due() {
+    let stage = stage().await;
+    stage.run_background(Arc::new(Nowhere));
+    let ids = ["plain", "deaf", "renewed"];
+    for id in ids {
+        hold(&stage, "token", id, 3).await;
+    }
+    hold(&stage, "token", "renewed", 6).await;
+    assert_eq!(stage.shard.agenda(Rows::due(), 9).await.unwrap().len(), 6);
+
+    pass(&stage, SECOND * 5 / 2).await;
+    assert_eq!(ids.map(|id| stored(&stage, id)), [(2, false), (1, false), (2, false)]);
+    pass(&stage, SECOND).await;
+    assert_eq!(ids.map(|id| stored(&stage, id)), [(3, true), (2, true), (2, false)]);
+    pass(&stage, SECOND * 3).await;
+    assert_eq!(stored(&stage, "renewed"), (4, true));
+    assert!(stage.shard.agenda(Rows::due(), 9).await.unwrap().is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn commands_follow_the_tombstone() {
+    let stage = stage().await;
+    for id in ["a", "b", "c"] {
+        hold(&stage, "token", id, 2).await;
+    }
+    assert!(is_yes(&hold(&stage, "token", "a", 2).await));
+    pass(&stage, SECOND * 3).await;
+
+    let again = hold(&stage, "token", "a", 2).await;
+    assert_eq!((again.version(), is_yes(&again)), (4, false));
+    assert_eq!(stage.run(Ask::new("token", "b", "remind", "{}").if_version(1)).await, Answered::mismatch(2));
+    assert_eq!(stage.run(Ask::delete("token", "c")).await.version(), 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn reads_wait_for_the_tombstone() {
+    let stage = stage().await;
+    hold(&stage, "token", "a", 2).await;
+    assert!(stage.read("token", "a").await.is_ok());
+    pass(&stage, SECOND * 3).await;
+
+    stage.shard.set_full(true);
+    assert!(matches!(stage.read("token", "a").await, Err(Error::Expiring)));
+    stage.shard.set_full(false);
+    stage.shard.set_lacks_room(true);
+
+    assert!(stage.seams.spawner.timeout(SECOND, stage.read("token", "a")).await.is_none(), "nothing is applied yet");
+    let (read, ()) = join(stage.read("token", "a"), pass(&stage, SECOND)).await;
+    assert!(matches!(read, Err(Error::Deleted)), "{read:?}");
+    assert_eq!(stored(&stage, "a"), (2, true));
+}
+
+#[tokio::test(start_paused = true)]
+async fn relatives_see_the_expiry() {
+    let stage = stage().await;
+    for (room, room_seconds, guest_seconds) in [("a", 60, 2), ("b", 2, 60), ("c", 2, 60)] {
+        hold(&stage, "room", room, room_seconds).await;
+        hold(&stage, "room.guest", &format!("{room}/ann"), guest_seconds).await;
+    }
+    assert!(is_yes(&stage.run(Ask::new("room", "a", "look", "{}")).await));
+    pass(&stage, SECOND * 3).await;
+
+    assert!(!is_yes(&stage.run(Ask::new("room", "a", "look", "{}")).await));
+    let orphan = hold(&stage, "room.guest", "b/ann", 60).await;
+    assert!(matches!(orphan, Answered::Refused { code: Code::NotFound, .. }), "{orphan:?}");
+    let (read, ()) = join(stage.read("room.guest", "c/ann"), pass(&stage, SECOND)).await;
+    assert!(matches!(read, Err(Error::Deleted)), "{read:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_wrong_unit_writes_nothing() {
+    let stage = stage().await;
+    hold(&stage, "token", "a", 2).await;
+    assert_eq!(stage.run(Ask::new("token", "a", "hold-in-wrong-unit", "{}")).await, Answered::refused(Code::Internal));
+    assert_eq!(stored(&stage, "a"), (1, false));
+}
+
+#[test]
+fn scenarios_expire_like_shards() {
+    let held = Scenario::new(Lease::<0>).when("hold", json!({ "seconds": 3 }));
+    held.when_time_passes(SECOND * 2).then_version(2).when_time_passes(SECOND).then_deleted().then_version(3);
+}
