@@ -72,13 +72,16 @@ function add(definition, place) {
   Object.assign(data, {
     name: undefined,
     reply: definition.reply ?? {},
-    forgetAfter: forgetAfterOf(definition),
+    forgetAfter: millisOf(definition.forgetAfter, `forgetAfter of the kind ${name}`),
     migrate: migrate === "replay" ? migrate : migrate === undefined ? "none" : "function",
     migrateSource: typeof migrate === "function" ? String(migrate) : undefined,
     functions: placesOfFunctions(definition),
     newerCall: native.isUniform ? undefined : Object.values(definition.decide).map(newerCallIn).find(Boolean),
     place,
   });
+  if (typeof data.retention?.for === "string") {
+    data.retention = { ...data.retention, for: millisOf(data.retention.for, `retention.for of the kind ${name}`) };
+  }
   Object.assign(data, convertSchemas(definition));
   // Rust sorts the keys of the values that it reads.
   data.initialJson = write(definition.initial, `the initial state of the kind ${name}`);
@@ -91,17 +94,11 @@ function add(definition, place) {
   return definition;
 }
 
-/** The milliseconds in each unit of a duration. */
-const UNITS = { s: 1000, m: 60_000, h: 3_600_000, d: 86_400_000 };
-
-/** @type {(definition: any) => number | undefined} */
-function forgetAfterOf({ name, forgetAfter }) {
-  if (forgetAfter === undefined || (Number.isSafeInteger(forgetAfter) && forgetAfter >= 0)) return forgetAfter;
-  const parts = typeof forgetAfter === "string" ? /^(\d{1,7})([smhd])$/.exec(forgetAfter) : null;
-  if (parts) return Number(parts[1]) * UNITS[parts[2]];
-  throw new Mistake(
-    `forgetAfter of the kind ${name} must be like "90s", "30m", "12h" or "2d", or be whole milliseconds`,
-  );
+/** @type {(duration: unknown, what: string) => number | undefined} */
+function millisOf(duration, what) {
+  const millis = typeof duration === "string" ? native.millisOf(duration) : duration;
+  if (duration === undefined || (Number.isSafeInteger(millis) && millis >= 0)) return millis;
+  throw new Mistake(`${what} must be like "90s", "30min", "12h" or "2d", or be whole milliseconds`);
 }
 
 /**

@@ -13,6 +13,7 @@ use berth_node_entity::script::outline::Outline;
 use berth_node_entity::script::{Answer, Invocation, Ran};
 use berth_node_entity::{Cron, Timestamp};
 use berth_types::kind_log::Level;
+use berth_types::units::HumanDuration;
 
 use crate::calls::{Asking, Exchange};
 use crate::collation::Collation;
@@ -158,6 +159,7 @@ pub(crate) fn install<'js>(ctx: &Ctx<'js>, shared: &Shared, setting: Setting) ->
     native.set("isDevelopment", purpose == Purpose::Development)?;
     native.set("isStrict", is_strict)?;
     native.set("isUniform", is_uniform)?;
+    native.set("millisOf", Function::new(ctx.clone(), |text: String| millis_of(&text))?)?;
     native.set("nextTime", Function::new(ctx.clone(), next_time)?)?;
     let own = shared.clone();
     native.set("state", Function::new(ctx.clone(), move |ctx: Ctx<'js>, json: String| own.state(&ctx, &json))?)?;
@@ -221,6 +223,11 @@ fn needs_copies(ctx: &Ctx<'_>, shared: &Shared) -> rquickjs::Result<()> {
     }
     shared.lock().states = States::Unsuitable;
     Err(Exception::throw_internal(ctx, "the function must run again with a copy of its state"))
+}
+
+/// The milliseconds of a duration such as `30min`.
+fn millis_of(text: &str) -> Option<f64> {
+    text.parse().ok().map(|HumanDuration(duration)| duration.as_micros() as f64 / 1000.0)
 }
 
 /// The first time of a schedule after `now`, both in milliseconds.

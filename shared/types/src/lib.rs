@@ -19,6 +19,7 @@ pub mod problem;
 pub mod replicated;
 pub mod running;
 pub mod schema;
+pub mod units;
 
 /// Limit on the body of a request to a gateway.
 pub const BODY_BYTES_MAX: usize = 1024 * 1024;

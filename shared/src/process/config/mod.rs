@@ -9,7 +9,6 @@ pub mod fuzz;
 mod names;
 mod paths;
 mod process;
-mod units;
 
 use std::ffi::OsString;
 use std::fmt;
@@ -24,6 +23,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 pub use app::{AppTable, is_app_variable, load_app};
+pub use berth_types::units::{ByteSize, Error as UnitError, HumanDuration};
 pub(super) use environment::path_of;
 pub use environment::{CLIENT_VARIABLES, is_client_variable};
 use environment::{Target, Variable};
@@ -32,7 +32,6 @@ pub use names::{
 };
 pub use paths::path;
 pub use process::Environment;
-pub use units::{ByteSize, Error as UnitError, HumanDuration};
 
 /// The prefix of the environment variables of every Berth program.
 pub const PREFIX: &str = "BERTH";

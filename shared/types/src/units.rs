@@ -1,5 +1,5 @@
 //! Durations and byte sizes with units: `250ms`, `64MiB`. Bare numbers are refused, because they do not show whether seconds or
-//! milliseconds are meant. Pure.
+//! milliseconds are meant. Kinds, settings and flags all use this parser. Pure.
 
 use std::fmt;
 use std::str::FromStr;
@@ -8,7 +8,7 @@ use std::time::Duration;
 use serde::de::{Unexpected, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// A duration written as a whole number and a unit: `us`, `ms`, `s`, `min`, `h` or `d`.
+/// A duration written as a whole number and a unit: `us`, `ms`, `s`, `min` or `m`, `h` or `d`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct HumanDuration(pub Duration);
 
@@ -26,9 +26,16 @@ pub enum Error {
     ByteSize,
 }
 
-/// Units from large to small, in microseconds.
-const DURATION_UNITS: [(&str, u64); 6] =
-    [("d", 86_400_000_000), ("h", 3_600_000_000), ("min", 60_000_000), ("s", 1_000_000), ("ms", 1_000), ("us", 1)];
+/// Units from large to small, in microseconds. Minutes are written as `min`, which every release reads.
+const DURATION_UNITS: [(&str, u64); 7] = [
+    ("d", 86_400_000_000),
+    ("h", 3_600_000_000),
+    ("min", 60_000_000),
+    ("m", 60_000_000),
+    ("s", 1_000_000),
+    ("ms", 1_000),
+    ("us", 1),
+];
 
 /// Units in bytes; a size is written in the first that divides it, which is why powers of 1024 come first.
 const SIZE_UNITS: [(&str, u64); 9] = [
@@ -167,7 +174,8 @@ mod tests {
 
     #[test]
     fn durations_are_read_and_written_back() {
-        for (text, millis) in [("250ms", 250), ("5s", 5_000), ("2min", 120_000), ("24h", 86_400_000), (" 7 s ", 7_000)]
+        for (text, millis) in
+            [("250ms", 250), ("5s", 5_000), ("2min", 120_000), ("2m", 120_000), ("24h", 86_400_000), (" 7 s ", 7_000)]
         {
             let duration: HumanDuration = text.parse().unwrap();
             assert_eq!(duration, HumanDuration::from_millis(millis), "{text}");
