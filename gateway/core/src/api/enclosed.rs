@@ -20,6 +20,8 @@ const ERROR_CHARS_MAX: usize = 300;
 /// These headers belong to the carrier's own connection, as do all that begin with `sec-`.
 const RESERVED_HEADERS: [&str; 8] =
     ["authorization", "host", "origin", "content-length", "transfer-encoding", "connection", "upgrade", "expect"];
+/// Without one of these, a request has another effect, so a misspelling must not pass as an unknown header.
+const GUARDING_HEADERS: [&str; 5] = ["If-Match", "If-None-Match", "Idempotency-Key", "Berth-Sequence", "Berth-Session"];
 
 /// Parses the members `method` and `path`.
 pub(super) fn request_line(method: &str, path: &str) -> Result<(Method, Uri), Problem> {
@@ -51,9 +53,19 @@ pub(super) fn headers(json: Option<&str>, reserved: fn(&HeaderName) -> Problem) 
         if RESERVED_HEADERS.contains(&parsed.as_str()) || parsed.as_str().starts_with("sec-") {
             return Err(reserved(&parsed));
         }
+        if let Some(meant) = GUARDING_HEADERS.into_iter().find(|known| is_misspelling(&name, known)) {
+            return Err(Problem::invalid(format!("the header {name:?} would have no effect; write it as {meant}")));
+        }
         headers.append(parsed, HeaderValue::try_from(value).map_err(|_| invalid())?);
     }
     Ok(headers)
+}
+
+/// True if two names differ, but only in what separates their words.
+fn is_misspelling(name: &str, known: &str) -> bool {
+    let [written, meant] =
+        [name, known].map(|text| text.bytes().filter(u8::is_ascii_alphanumeric).map(|byte| byte.to_ascii_lowercase()));
+    written.eq(meant) && !name.eq_ignore_ascii_case(known)
 }
 
 pub(super) fn malformed(what: &str, error: &serde_json::Error) -> Problem {
@@ -87,5 +99,18 @@ pub(super) fn put_response(out: &mut BytesMut, parts: &Parts, body: &[u8]) {
     if !body.is_empty() {
         out.put_slice(b",\"body\":");
         out.put_slice(body);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn misspelt_guards_are_refused() {
+        let is_taken =
+            |name: &str| headers(Some(&format!(r#"{{"{name}":"1"}}"#)), |_| Problem::invalid("reserved")).is_ok();
+        assert_eq!(["ifMatch", "idempotencyKey", "if_none_match", "BerthSequence"].map(is_taken), [false; 4]);
+        assert_eq!(["if-match", "IDEMPOTENCY-KEY", "If-None-Match", "myOwnHeader"].map(is_taken), [true; 4]);
     }
 }
