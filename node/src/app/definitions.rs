@@ -15,6 +15,7 @@ use crate::entity::system::import::Import;
 use crate::entity::system::replication::Replication;
 use crate::entity::{Entity, Registry};
 use crate::error::Error;
+use crate::maintenance::tombstones;
 use crate::shard::derived::{Definitions, Settings};
 use crate::shard::kinds::{ConfiguredIndex, Program};
 use crate::shard::reports;
@@ -53,6 +54,11 @@ pub(crate) fn declare(config: &Config, mut registry: Registry, tracing: Tracing)
     }
     for warning in crate::entity::warnings::of(&registry) {
         tracing::warn!("{warning}");
+    }
+    for kind in registry.iter() {
+        if let Some(warning) = tombstones::lengthening(&**kind, config) {
+            tracing::warn!(kind = kind.name(), "{warning}");
+        }
     }
     let settings = Settings {
         feed_kinds: config.feed.kinds.clone(),

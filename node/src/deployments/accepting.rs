@@ -11,8 +11,10 @@ use bytes::Bytes;
 
 use super::questions::{Question, Tally};
 use super::{Deployments, review};
+use crate::config::Config;
 use crate::entity::Registry;
 use crate::entity::script::{Cause, Change, Deployment, Failure, History, Host, Manifest, RUNTIME, Terms};
+use crate::maintenance::tombstones;
 use crate::rehearse;
 use crate::shard::kinds::Kinds;
 
@@ -24,8 +26,7 @@ struct Case {
     previous: Arc<Kinds>,
     own: Arc<Registry>,
     host: Arc<Host>,
-    /// The setting `scripts.examples`.
-    examples: Vec<String>,
+    config: Box<Config>,
     lacks_decimal_bounds: bool,
     lacks_hidden_past: bool,
     has_older_nodes: bool,
@@ -72,7 +73,7 @@ impl Deployments {
             previous: previous.clone(),
             own: self.program.own().registry.clone(),
             host,
-            examples: self.config.scripts.examples.clone(),
+            config: Box::new(self.config.clone()),
             lacks_decimal_bounds: !self.committed.allows(ClusterVersion::DECIMAL_BOUNDS),
             lacks_hidden_past: !self.committed.allows(ClusterVersion::HIDDEN_PAST),
             has_older_nodes: !self.committed.allows(ClusterVersion::DEPLOYMENT_HISTORY),
@@ -116,7 +117,7 @@ impl Case {
         let (rust, before) = (own.without(|kind| own.is_example(kind)), earlier.map(|earlier| &earlier.manifest));
         let (mut manifest, mut changes) =
             Manifest::follow(&self.host, &proposal.modules, &rust, before, &terms).map_err(refusal)?;
-        let names = Names { own, earlier: before, stored: stored.as_ref(), wanted: &self.examples };
+        let names = Names { own, earlier: before, stored: stored.as_ref(), wanted: &self.config.scripts.examples };
         manifest.examples = names.examples()?;
         names.check(&manifest)?;
         if let Some(Deployment { modules, manifest: before, .. }) = earlier {
@@ -146,6 +147,9 @@ impl Case {
             let deployed = earlier.and_then(|earlier| rust.with_deployment(earlier, None).ok());
             changes.extend(deployed.iter().flat_map(|deployed| rehearse::lost_access(deployed, &kinds)));
             changes.extend(Change::of_named_indexes(&previous.registry, &kinds, &terms));
+        }
+        for kind in kinds.iter().filter(|kind| kind.script().is_some()) {
+            changes.extend(tombstones::lengthening(&**kind, &self.config).map(|it| Change::warning(kind.name(), it)));
         }
         let changes = review::judged(changes, &terms, &proposal.accept);
         let row = self.row(&next, earlier.zip(history))?;

@@ -10,4 +10,5 @@ pub(crate) mod renewal;
 pub(crate) mod retention;
 pub(crate) mod superseded;
 pub(crate) mod system_shard;
+pub(crate) mod tombstones;
 pub(crate) mod version;
