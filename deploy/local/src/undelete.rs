@@ -86,6 +86,13 @@ pub(crate) async fn run(Arguments { entity, confirm, json, address, access }: &A
     if *confirm && view.stage != Stage::Undeleted {
         bail!("{entity} stays deleted: {}", Reason::Failed.text());
     }
+    if view.affected.iter().any(|it| it.loss == Loss::DeletedAgain && it.entity == view.entity) {
+        bail!(
+            "{entity} has returned, but was deleted again at once, probably by an overdue timer. Change the due of its kind \
+             first, or read its last state with ?version={}",
+            view.version.saturating_sub(1)
+        );
+    }
     output::line(&if *json { serde_json::to_string(&view)? } else { shown(&view) })?;
     Ok(match view.stage {
         Stage::Undeleted if view.descendants.staying.iter().any(|it| it.reason.is_loss()) => INCOMPLETE.into(),
@@ -179,6 +186,7 @@ fn heading_of(loss: Loss) -> &'static str {
              each entity that waits for it:"
         }
         Loss::UniqueValue => "These have lost a unique value, because another entity has taken it meanwhile:",
+        Loss::DeletedAgain => "These were deleted again at once, probably by an overdue timer or expiry:",
         Loss::UnansweredClaim => "These have claimed a unique value again, and have not got it yet:",
     }
 }

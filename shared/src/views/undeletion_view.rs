@@ -89,6 +89,9 @@ pub enum Loss {
     UniqueValue,
     /// It still wants such a value. That usually ends within a second.
     UnansweredClaim,
+    /// It has returned, and is deleted again, as by an overdue timer or expiry. Since
+    /// [`crate::cluster_version::ClusterVersion::REPEATED_DELETIONS`].
+    DeletedAgain,
 }
 
 /// Why an entity cannot return.

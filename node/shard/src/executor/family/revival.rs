@@ -6,10 +6,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use smallvec::smallvec;
 
-use berth_node_entity::Message;
 use berth_node_entity::erased::{self, Kind, STATE_BYTES_MAX, State};
 use berth_node_entity::family::{LastState, Life};
 use berth_node_entity::reclaiming::reclaim;
+use berth_node_entity::{Message, Timestamp};
 use berth_node_storage::record::{EventBody, Outcome, SUMMARY, Status};
 use berth_shared::ids::Version;
 use berth_shared::key::EntityKey;
@@ -39,6 +39,7 @@ pub struct Revival {
     pub(in crate::executor) kind: Arc<dyn Kind>,
     state: State,
     json: Bytes,
+    pub(crate) expiry: Option<Timestamp>,
     pub(in crate::executor) metadata: Bytes,
 }
 
@@ -86,10 +87,11 @@ impl<'a> Reviver<'a> {
                 script.check_state(&state)?;
             }
             kind.due(&state)?;
+            let expiry = kind.expires_at(&state)?;
 
             kind.weigh(&mut state, Some(json.len()));
             let metadata = Undeleted::new(&*kind, &undeletion.principal, reclaimed).encode();
-            Ok::<_, erased::Error>(Revival { undeletion, tombstone, kind, state, json, metadata })
+            Ok::<_, erased::Error>(Revival { undeletion, tombstone, kind, state, json, expiry, metadata })
         };
         let revival = seams.spawner.blocking(prepare).await.map_err(Obstacle::of)?;
         if revival.json.len() > STATE_BYTES_MAX { Err(Obstacle::Lasting(Reason::Unreadable)) } else { Ok(revival) }

@@ -128,28 +128,29 @@ impl Undeleting {
 
     /// The entity has returned, or the undeletion no longer counts.
     async fn end(&self) -> Result<Next<Progress>, Wait> {
-        self.wake_descendants(&self.undeletion.entity).await;
+        self.ring_overdue(&self.undeletion.entity).await;
         self.owner.change(vec![AgendaChange { key: self.undeletion.key(), row: None }]).await.map(|()| Next::End)
     }
 
-    /// Runs the overdue timers of the descendants. Those that were tried before the entity returned have been put off, by up to two
+    /// Runs the overdue timers of the entity and its descendants, so that the report knows which are deleted again.
+    /// Those that were tried before the entity returned have been put off, by up to two
     /// intervals. The executor leaves a timer alone that is not due yet.
-    async fn wake_descendants(&self, entity: &EntityKey) {
-        let has_descendants = self.owner.shard.registry().descendant_kinds(entity).next().is_some();
-        if !has_descendants || !self.owner.internal.runs_kinds || self.owner.shard.lacks_room() {
+    async fn ring_overdue(&self, entity: &EntityKey) {
+        if !self.owner.internal.runs_kinds || self.owner.shard.lacks_room() {
             return;
         }
 
         // All are listed first, so that a recurring timer rings only once.
         let until_micros = self.owner.shard.seams().clock.wall_micros() + 2 * DELAYED_TIMER_MICROS;
-        let is_below = |key: &[u8]| entity_of(key).is_some_and(|owner| owner.ancestors().any(|it| it == *entity));
+        let has_returned = |key: &[u8]| entity_of(key).is_some_and(|owner| owner.lineage().any(|it| it == *entity));
         let (mut lane, mut timers) = (Rows::due(), Vec::new());
         loop {
             let mut page = self.owner.shard.agenda_page(lane.clone(), DUE_PAGE_ROWS).await;
             page.retain(|(key, _)| read_due(key).is_some_and(|at| at <= until_micros));
             let Some((last, _)) = page.last() else { break };
             lane.after = last.to_vec();
-            timers.extend(page.into_iter().filter(|(key, row)| row.is_empty() && is_below(key)).map(|(key, _)| key));
+            timers
+                .extend(page.into_iter().filter(|(key, row)| row.is_empty() && has_returned(key)).map(|(key, _)| key));
         }
 
         // One that fails here still has its row.

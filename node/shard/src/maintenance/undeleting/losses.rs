@@ -25,7 +25,18 @@ pub(super) async fn of(
 
     let result = dropped_results::is_marked(&tombstone).then_some(Loss::CallResult);
     let value = if ended_micros.is_some() { lost_value(shard, key, &tombstone).await? } else { None };
-    Ok(result.into_iter().chain(value).map(|loss| Affected { entity: key.as_str().to_owned(), loss }).collect())
+    let is_deleted_again = ended_micros.is_some()
+        && shard
+            .last_event(key)
+            .await?
+            .is_some_and(|last| last.version > tombstone.version && is_tombstone(&last.event_type));
+
+    Ok(result
+        .into_iter()
+        .chain(value)
+        .chain(is_deleted_again.then_some(Loss::DeletedAgain))
+        .map(|loss| Affected { entity: key.as_str().to_owned(), loss })
+        .collect())
 }
 
 /// The entity's first tombstone between two times. Only migrations can come before it.

@@ -13,7 +13,7 @@ use berth_shared::cluster_version::ClusterVersion;
 use berth_shared::ids::Version;
 use berth_shared::key::EntityKey;
 use berth_shared::views::cluster_view::time_of;
-use berth_shared::views::undeletion_view::{Ask, Descendants, NOT_YET, Reason, Stage, UndeletionView};
+use berth_shared::views::undeletion_view::{Ask, Descendants, Loss, NOT_YET, Reason, Stage, UndeletionView};
 
 use crate::Shard;
 use crate::executor::family::revival::{Obstacle, Reviver};
@@ -89,10 +89,13 @@ async fn answer_as_owner(
         }
     }
 
-    let (descendants, affected) = match ask.after.as_deref() {
+    let (descendants, mut affected) = match ask.after.as_deref() {
         None => (Descendants::default(), Vec::new()),
         Some(after) => Box::pin(Survey::new(shard, &undeletion, ended_micros).page(cursor_of(after)?)).await?,
     };
+    if !replica.internal.version.allows(ClusterVersion::REPEATED_DELETIONS) {
+        affected.retain(|it| it.loss != Loss::DeletedAgain);
+    }
     let (entity, deleted_at) = (key.as_str().to_owned(), time_of(tombstone.time_micros));
     Ok(UndeletionView { entity, version: tombstone.version, deleted_at, stage, descendants, affected })
 }
@@ -134,6 +137,14 @@ async fn check(shard: &Shard, undeletion: &Undeletion, tombstone: &StoredEvent) 
         return Err(refused(key, Reason::Trimmed.text()));
     }
     match Reviver::new(shard, undeletion).load(key, tombstone.version).await {
+        Ok(revival) if shard.has_reached(revival.expiry) => {
+            let why = format!(
+                "its expiry has passed, so it would be deleted again at once. Give its kind a later expiry first, or read \
+                 its last state with ?version={}",
+                tombstone.version.saturating_sub(1)
+            );
+            Err(refused(key, why))
+        }
         Ok(_) => Ok(()),
         Err(Obstacle::Lasting(reason)) => Err(refused(key, reason.text())),
         Err(Obstacle::Passing) => Err(Error::NotNow),
