@@ -202,6 +202,8 @@ async fn a_long_backlog_holds_back_only_its_producers() {
         assert_eq!(accepts(&cluster, &first, "send-via", feed(1)).await, is_burst);
         assert!(accepts(&cluster, &first, "send", json!({ "to": mailer_in(1, 2), "count": 1 })).await);
         assert!(accepts(&cluster, &hop, "send-via", json!({ "via": first, "to": hop, "count": 1 })).await);
+        let through_same_hop = json!({ "via": hop, "to": first, "count": 1 });
+        assert!(accepts(&cluster, &mailer_in(3, 4), "send-via", through_same_hop).await);
 
         cluster.pass(Duration::from_secs(10)).await;
         assert!(cluster.state(&slow).await.notes[&hop].iter().copied().eq(0..count + u32::from(is_burst)));

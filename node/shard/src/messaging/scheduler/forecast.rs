@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 use berth_shared::key::EntityKey;
 use berth_shared::seam::BootInstant;
 
+use super::sources::Sources;
+use crate::state::agenda::Source;
 use crate::state::agenda::drain::{DRAIN_TIME_MAX, Drain, MEASURED_MIN};
 
 /// Has only the kinds and receivers with waiting messages.
@@ -22,15 +24,16 @@ struct Kind {
 #[derive(Debug)]
 struct Receiver {
     drain: Drain,
-    waiting: usize,
+    sources: Sources,
 }
 
 impl Forecast {
-    pub(super) fn add(&mut self, receiver: &EntityKey, now: BootInstant) {
+    pub(super) fn add(&mut self, receiver: &EntityKey, source: Source, now: BootInstant) {
         let drain = Drain::new(now);
         let kind = self.kinds.entry(receiver.kind().to_owned());
         let kind = kind.or_insert_with(|| Kind { drain, receivers: BTreeMap::new() });
-        kind.receivers.entry(receiver.clone()).or_insert(Receiver { drain, waiting: 0 }).waiting += 1;
+        let own = kind.receivers.entry(receiver.clone());
+        own.or_insert_with(|| Receiver { drain, sources: Sources::default() }).sources.add(source);
     }
 
     /// Notes a message that has left its backlog. One that was never added still shows the pace.
@@ -40,8 +43,10 @@ impl Forecast {
 
         let Some(own) = kind.receivers.get_mut(receiver) else { return };
         own.drain.count(1, now);
-        own.waiting -= usize::from(was_added);
-        if own.waiting == 0 {
+        if was_added {
+            own.sources.finish();
+        }
+        if own.sources.waiting() == 0 {
             kind.receivers.remove(receiver);
         }
         if kind.receivers.is_empty() {
@@ -51,7 +56,7 @@ impl Forecast {
 
     /// The late receivers of each kind, those with the longest backlogs first. If room is short, every backlog is late
     /// that has lasted for some seconds.
-    pub(super) fn late(&self, now: BootInstant, is_room_short: bool) -> Vec<Vec<&EntityKey>> {
+    pub(super) fn late(&self, now: BootInstant, is_room_short: bool) -> Vec<Vec<(&EntityKey, &Sources)>> {
         self.kinds.values().map(|kind| kind.late(now, is_room_short)).collect()
     }
 }
@@ -60,17 +65,18 @@ impl Kind {
     /// Receivers take turns, so a backlog ends after all shorter ones, and after as many messages of each longer one. A
     /// receiver's own pace says little at first, because it rises as the others end. Later it reveals a slow receiver among
     /// quick ones.
-    fn late(&self, now: BootInstant, is_room_short: bool) -> Vec<&EntityKey> {
+    fn late(&self, now: BootInstant, is_room_short: bool) -> Vec<(&EntityKey, &Sources)> {
         let mut receivers: Vec<_> = self.receivers.iter().collect();
-        receivers.sort_by_key(|(_, receiver)| receiver.waiting);
+        receivers.sort_by_key(|(_, receiver)| receiver.sources.waiting());
 
         let (mut late, mut shorter) = (Vec::new(), 0);
-        for (place, (key, Receiver { drain, waiting })) in receivers.into_iter().enumerate() {
+        for (place, (key, Receiver { drain, sources })) in receivers.into_iter().enumerate() {
+            let waiting = sources.waiting();
             let (age, until_end) = (now.since(drain.began), shorter + waiting * (self.receivers.len() - place));
             if (age >= MEASURED_MIN && (is_room_short || self.drain.is_too_slow_for(until_end, now)))
-                || (age >= DRAIN_TIME_MAX && drain.is_too_slow_for(*waiting, now))
+                || (age >= DRAIN_TIME_MAX && drain.is_too_slow_for(waiting, now))
             {
-                late.push(key);
+                late.push((key, sources));
             }
             shorter += waiting;
         }

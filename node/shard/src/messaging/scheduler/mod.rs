@@ -8,6 +8,7 @@ mod cursors;
 mod forecast;
 mod rota;
 mod shortage;
+mod sources;
 #[cfg(test)]
 mod tests;
 
@@ -43,9 +44,8 @@ const SURVEY_INTERVAL: Duration = Duration::from_secs(1);
 /// Pause after a turn in which nothing was decided, and after a failed read.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 const READ_PAUSE: Duration = Duration::from_secs(5);
-/// The newest messages whose sources are published, per late receiver and per kind.
-const SAMPLE_MAX: usize = 256;
-const KIND_SAMPLE_MAX: usize = 16 * SAMPLE_MAX;
+/// Limit on the sources that are published per kind.
+const SOURCES_MAX: usize = 4096;
 
 pub(super) struct Scheduler<'a> {
     shard: &'a Shard,
@@ -180,11 +180,11 @@ impl<'a> Scheduler<'a> {
                 continue;
             }
 
-            let has_source = shard.machine().agenda.backlogs.get(&key).map(|message| message.source.is_some());
-            let Some((entity, has_source)) = entity_of(&key).zip(has_source) else { continue };
-            let row = Row { key, entity, bytes, added_micros: 0, has_source };
-            if row.has_source {
-                self.forecast.add(&row.entity, now);
+            let source = shard.machine().agenda.backlogs.get(&key).map(|message| message.source);
+            let Some((entity, source)) = entity_of(&key).zip(source) else { continue };
+            let row = Row { key, entity, bytes, added_micros: 0, has_source: source.is_some() };
+            if let Some(source) = source {
+                self.forecast.add(&row.entity, source, now);
             }
             let estimate = cost(shard, &row, length);
             self.backlogs.add(row, estimate);
@@ -293,15 +293,13 @@ impl<'a> Scheduler<'a> {
             agenda.is_half_full && agenda.backlogs.bytes() > agenda.bytes() / 2
         };
         let (late, mut feeders) = (self.forecast.late(now, is_room_short), Feeders::default());
-        let agenda = &mut self.shard.machine().agenda;
         for receivers in late {
-            let newest = receivers.into_iter().flat_map(|receiver| {
-                let sources = agenda.backlogs.of(receiver.as_str()).rev().filter_map(|(_, message)| message.source);
-                sources.take(SAMPLE_MAX).map(move |source| (receiver.kind(), source))
-            });
-            newest.take(KIND_SAMPLE_MAX).for_each(|(kind, source)| feeders.add(kind, source));
+            let all = receivers
+                .into_iter()
+                .flat_map(|(receiver, sources)| sources.present().map(move |counted| (receiver, counted)));
+            all.take(SOURCES_MAX).for_each(|(receiver, (source, messages))| feeders.add(receiver, source, messages));
         }
-        agenda.lateness = Lateness { timer, postponed, feeders };
+        self.shard.machine().agenda.lateness = Lateness { timer, postponed, feeders };
     }
 }
 

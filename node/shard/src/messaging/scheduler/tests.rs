@@ -14,7 +14,7 @@ use berth_shared::seam::BootInstant;
 use super::cursors::{Cursors, PAGE_ROWS};
 use super::forecast::Forecast;
 use super::rota::{Rota, Row};
-use crate::state::agenda::{Backlogs, timer};
+use crate::state::agenda::{Backlogs, Source, timer};
 
 const TURN: Duration = Duration::from_millis(20);
 
@@ -132,11 +132,11 @@ fn only_backlogs_beyond_a_minute_are_late() {
         let (mut forecast, now) = (Forecast::default(), BootInstant(0) + Duration::from_secs(seconds));
         for (id, (added, finished)) in receivers.iter().enumerate() {
             let receiver = key("ledger", &id.to_string());
-            (0..*added).for_each(|_| forecast.add(&receiver, BootInstant(0)));
+            (0..*added).for_each(|_| forecast.add(&receiver, Source(1, 2, 3), BootInstant(0)));
             (0..*finished).for_each(|_| forecast.finish(&receiver, true, BootInstant(1)));
         }
         assert_eq!(forecast.late(now, true).concat().len(), if seconds < 5 { 0 } else { receivers.len() });
-        forecast.late(now, false).concat().iter().map(|key| key.id().to_owned()).collect::<Vec<_>>()
+        forecast.late(now, false).concat().iter().map(|(key, _)| key.id().to_owned()).collect::<Vec<_>>()
     };
 
     assert!(late(&[(5000, 0)], 4).is_empty(), "the pace is not known yet");

@@ -3,47 +3,83 @@
 //! Only clients and timers are held back, and never a message. So entities that send to each other cannot deadlock, but the
 //! pressure must skip all hops in between. For that, each message has the [`Source`] of its chain. The receiver's node
 //! publishes the sources that it finds in the backlog, and all owners refuse the commands that would begin such a chain.
+//!
+//! A producer may use a new sender or a new first receiver for each command, so its next source may be in no backlog yet.
+//! Many similar sources are therefore published as one *pattern*, which is as narrow as possible.
 
 use std::collections::BTreeMap;
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
-use xxhash_rust::xxh3::xxh3_64_with_seed;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use berth_shared::key::check_kind;
+use berth_shared::key::{EntityKey, check_kind, hash_of};
 
 use super::envelope::{Envelope, kind_of};
 
-/// If a route feeds a backlog through more entities than this, it is held back as a whole. They are probably new each time.
-const ENTRIES_MAX: usize = 64;
-/// An entry with fewer messages in a backlog is not its cause.
+/// If a route needs more patterns than this, it is held back as a whole.
+const PATTERNS_MAX: usize = 64;
+/// A family that feeds backlogs through more hubs than this is held back as a whole, and so is a hub with more families.
+const SIMILAR_MAX: usize = 8;
+/// A pattern with fewer messages in the backlogs is not their cause.
 const MESSAGES_MIN: usize = 4;
 /// Limit on the hashes that one node publishes.
 const HASHES_MAX: usize = 512;
 
-/// Two hashes of the first message or call of a chain. The *route* covers its command and the kinds of its sender and its
-/// receiver. The *entry* also covers the receiver's id.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Source(u32, u32);
+/// Three hashes of the first message or call of a chain:
+///
+/// 1. The *route* covers its command, and the kinds of its sender and its receiver.
+/// 2. The *entry* is its receiver. An entry that passes messages on to a late receiver is a *hub*.
+/// 3. The *family* is the sender's, or the receiver's if only that has a parent. It usually stands for a tenant.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Source(pub(crate) u32, pub(crate) u32, #[serde(default)] pub(crate) u32);
 
-/// The sources that are found in late backlogs: the messages of each entry, by the receiver's kind and by route.
+/// The sources that are found in late backlogs, by the receiver's kind and by route. Each shard adds a bounded sample.
 #[derive(Clone, Debug, Default)]
-pub struct Feeders(BTreeMap<String, BTreeMap<u32, BTreeMap<u32, usize>>>);
+pub struct Feeders(BTreeMap<String, BTreeMap<u32, Route>>);
 
-/// The routes and entries that are held back in the cluster, each with the kind of the receiver that it feeds.
+/// The hashes of the patterns that are held back in the cluster, each with the kind of the receiver that it feeds.
 #[derive(Debug, Default)]
 pub struct BackPressure(BTreeMap<u32, String>);
+
+/// The number of messages from each feeder of one route.
+#[derive(Clone, Debug, Default)]
+struct Route(BTreeMap<Feeder, usize>);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Feeder {
+    entry: u32,
+    family: u32,
+    /// True if the entry is the late receiver itself, so that every message to it feeds the backlog.
+    is_direct: bool,
+}
+
+/// A set of sources with the same route.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Pattern {
+    Exact { entry: u32, family: u32 },
+    Entry(u32),
+    Family(u32),
+    All,
+}
 
 impl Source {
     /// The first message of a chain stores no source, because it is the source itself.
     pub(crate) fn of(envelope: &Envelope) -> Self {
         envelope.source.unwrap_or_else(|| {
+            let (from, to) = (envelope.from.as_str(), envelope.to.as_str());
             let hash = |seed: u64, text: &str| xxh3_64_with_seed(text.as_bytes(), seed);
-            let route =
-                [kind_of(&envelope.from), kind_of(&envelope.to), envelope.command.as_str()].into_iter().fold(0, hash);
-            Self(route as u32, hash(route, &envelope.to) as u32)
+            let route = [kind_of(from), kind_of(to), envelope.command.as_str()].into_iter().fold(0, hash);
+
+            let member = [from, to].into_iter().find(|key| kind_of(key).contains('.')).unwrap_or(from);
+            let (kind, id) = member.split_once('/').unwrap_or_default();
+            Self(route as u32, entry_of(to), hash_of(kind.as_bytes(), id.as_bytes()) as u32)
         })
     }
+}
+
+fn entry_of(receiver: &str) -> u32 {
+    xxh3_64(receiver.as_bytes()) as u32
 }
 
 impl Feeders {
@@ -52,23 +88,22 @@ impl Feeders {
         self.0.keys().map(String::as_str)
     }
 
-    pub(crate) fn add(&mut self, kind: &str, source: Source) {
-        self.count(kind, source, 1);
-    }
-
-    fn count(&mut self, kind: &str, Source(route, entry): Source, messages: usize) {
-        let entries = self.0.entry(kind.to_owned()).or_default().entry(route).or_default();
-        if entries.len() <= ENTRIES_MAX {
-            *entries.entry(entry).or_default() += messages;
-        }
+    pub(crate) fn add(&mut self, receiver: &EntityKey, Source(route, entry, family): Source, messages: usize) {
+        let feeder = Feeder { entry, family, is_direct: entry == entry_of(receiver.as_str()) };
+        self.route(receiver.kind(), route).add(feeder, messages);
     }
 
     pub(crate) fn merge(&mut self, other: &Self) {
         for (kind, routes) in &other.0 {
-            for (route, entries) in routes {
-                entries.iter().for_each(|(entry, messages)| self.count(kind, Source(*route, *entry), *messages));
+            for (hash, route) in routes {
+                let own = self.route(kind, *hash);
+                route.0.iter().for_each(|(feeder, messages)| own.add(*feeder, *messages));
             }
         }
+    }
+
+    fn route(&mut self, kind: &str, route: u32) -> &mut Route {
+        self.0.entry(kind.to_owned()).or_default().entry(route).or_default()
     }
 }
 
@@ -76,16 +111,13 @@ impl Feeders {
 impl fmt::Display for Feeders {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let routes: usize = self.0.values().map(BTreeMap::len).sum();
-        let entries_max = ENTRIES_MAX.min(HASHES_MAX / routes.max(1));
+        let patterns_max = PATTERNS_MAX.min(HASHES_MAX / routes.max(1));
 
         for (kind, routes) in &self.0 {
             f.write_str(kind)?;
-            for (route, entries) in routes {
-                if entries.len() > entries_max {
-                    write!(f, ":{route:x}")?;
-                } else {
-                    let mut causes = entries.iter().filter(|(_, messages)| **messages >= MESSAGES_MIN);
-                    causes.try_for_each(|(entry, _)| write!(f, ":{entry:x}"))?;
+            for (hash, route) in routes {
+                for pattern in route.patterns(patterns_max) {
+                    write!(f, ":{:x}", pattern.hash_in(*hash))?;
                 }
             }
             f.write_str(" ")?;
@@ -111,8 +143,63 @@ impl BackPressure {
     }
 
     /// The kind of the late receiver that this source feeds, if there is one.
-    pub(crate) fn fed_by(&self, Source(route, entry): Source) -> Option<&str> {
-        self.0.get(&entry).or_else(|| self.0.get(&route)).map(String::as_str)
+    pub(crate) fn fed_by(&self, Source(route, entry, family): Source) -> Option<&str> {
+        let patterns = [Pattern::Exact { entry, family }, Pattern::Entry(entry), Pattern::Family(family), Pattern::All];
+        patterns.into_iter().find_map(|pattern| self.0.get(&pattern.hash_in(route))).map(String::as_str)
+    }
+}
+
+impl Route {
+    fn add(&mut self, feeder: Feeder, messages: usize) {
+        *self.0.entry(feeder).or_default() += messages;
+    }
+
+    /// The patterns to hold back. Families come before entries, because tenants may share an entry.
+    fn patterns(&self, patterns_max: usize) -> Vec<Pattern> {
+        let entries = counts(self.0.keys().map(|feeder| feeder.family));
+        let hubs = counts(self.0.keys().filter(|feeder| !feeder.is_direct).map(|feeder| feeder.family));
+        let is_wide = |family: u32| {
+            entries[&family] > patterns_max / 2 || hubs.get(&family).is_some_and(|hubs| *hubs > SIMILAR_MAX)
+        };
+        let families = counts(self.0.keys().filter(|feeder| !is_wide(feeder.family)).map(|feeder| feeder.entry));
+
+        let mut patterns = BTreeMap::<Pattern, usize>::new();
+        for (&Feeder { entry, family, is_direct }, messages) in &self.0 {
+            let pattern = if is_wide(family) {
+                Pattern::Family(family)
+            } else if is_direct || families[&entry] > SIMILAR_MAX {
+                Pattern::Entry(entry)
+            } else {
+                Pattern::Exact { entry, family }
+            };
+            *patterns.entry(pattern).or_default() += *messages;
+        }
+
+        if patterns.len() > patterns_max {
+            return vec![Pattern::All];
+        }
+        patterns.retain(|_, messages| *messages >= MESSAGES_MIN);
+        patterns.into_keys().collect()
+    }
+}
+
+fn counts(hashes: impl Iterator<Item = u32>) -> BTreeMap<u32, usize> {
+    let mut counts = BTreeMap::<u32, usize>::new();
+    for hash in hashes {
+        *counts.entry(hash).or_default() += 1;
+    }
+    counts
+}
+
+impl Pattern {
+    /// The parts are hashes already. The rotation tells an entity's role as an entry from that as a family's root.
+    fn hash_in(self, route: u32) -> u32 {
+        match self {
+            Self::Exact { entry, family } => route ^ entry ^ family.rotate_left(1),
+            Self::Entry(entry) => route ^ entry,
+            Self::Family(family) => route ^ family.rotate_left(1),
+            Self::All => route,
+        }
     }
 }
 
@@ -125,16 +212,55 @@ mod tests {
         Source::of(&Envelope::read(row.as_bytes()).unwrap())
     }
 
-    #[test]
-    fn many_entries_stand_for_their_route() {
-        for (entries, of_new_entry) in [(ENTRIES_MAX, None), (ENTRIES_MAX + 1, Some("ledger"))] {
-            let mut feeders = Feeders::default();
-            (0..entries).for_each(|id| feeders.count("ledger", source("order/1", &format!("payment/{id}")), 4));
-            let pressure = BackPressure::read([feeders.to_string().as_str()]);
+    /// Lets `count` chains feed a late inbox, with their number in place of each `#`. Tells which sources are then held back.
+    fn fed(count: usize, from: &str, to: &str, inbox: &str) -> impl Fn(&str, &str) -> bool + use<> {
+        let (mut of_shard, mut feeders) = (Feeders::default(), Feeders::default());
+        for number in 0..count {
+            let [from, to, inbox] = [from, to, inbox].map(|text| text.replace('#', &number.to_string()));
+            of_shard.add(&EntityKey::new("inbox", &inbox).unwrap(), source(&from, &to), MESSAGES_MIN);
+        }
+        feeders.merge(&of_shard);
 
-            assert_eq!(pressure.fed_by(source("order/2", "payment/0")), Some("ledger"));
-            assert_eq!(pressure.fed_by(source("order/2", "payment/new")), of_new_entry);
-            assert_eq!(pressure.fed_by(source("refund/2", "payment/0")), None);
+        let pressure = BackPressure::read([feeders.to_string().as_str()]);
+        move |from: &str, to: &str| pressure.fed_by(source(from, to)) == Some("inbox")
+    }
+
+    #[test]
+    fn a_late_receiver_closes_for_all_senders() {
+        let holds = fed(SIMILAR_MAX + 1, "order/1", "inbox/#", "#");
+        assert!(holds("order/new", "inbox/0") && !holds("order/1", "inbox/quick"));
+    }
+
+    #[test]
+    fn a_hub_closes_only_for_its_feeders() {
+        for (families, is_closed) in [(SIMILAR_MAX, false), (SIMILAR_MAX + 1, true), (1000, true)] {
+            let holds = fed(families, "order/#", "router/mail", "slow");
+            assert!(holds("order/0", "router/mail") && !holds("order/0", "router/sms"));
+            assert_eq!(holds("order/new", "router/mail"), is_closed);
+        }
+    }
+
+    #[test]
+    fn a_wide_tenant_is_held_back_alone() {
+        for (count, from, to, inbox) in [
+            (SIMILAR_MAX + 1, "org.campaign/big/#", "org.list/big/#", "slow"),
+            (1000, "org.campaign/big/#", "list/#", "slow"),
+            (1000, "request/#", "org.list/big/#", "slow"),
+            (1000, "campaign/big", "inbox/#", "#"),
+        ] {
+            let holds = fed(count, from, to, inbox);
+            let [from, to] = [from, to].map(|key| key.replace('#', "new"));
+            assert!(holds(&from, &to), "{from}");
+            assert!(!holds(&from.replace("big", "small"), &to.replace("big", "small")), "{from}");
+        }
+    }
+
+    #[test]
+    fn many_unrelated_sources_stand_for_their_route() {
+        for (count, is_closed) in [(PATTERNS_MAX, false), (PATTERNS_MAX + 1, true)] {
+            let holds = fed(count, "order/#", "payment/#", "slow");
+            assert!(holds("order/0", "payment/0") && !holds("refund/0", "payment/0"));
+            assert_eq!(holds("order/new", "payment/new"), is_closed);
         }
     }
 
@@ -142,12 +268,11 @@ mod tests {
     #[test]
     fn feeders_have_this_text() {
         let mut feeders = Feeders::default();
-        [("a", 10), ("a", 11), ("b.c", 255)]
-            .into_iter()
-            .for_each(|(kind, entry)| feeders.count(kind, Source(1, entry), 4));
         // A single message is no cause.
-        feeders.add("a", Source(1, 12));
-        assert_eq!(feeders.to_string(), "a:a:b b.c:ff ");
+        for (kind, entry, messages) in [("a", 10, 4), ("a", 11, 4), ("a", 12, 1), ("b.c", 15, 4)] {
+            feeders.add(&EntityKey::new(kind, "1/2").unwrap(), Source(0x100, entry, 0x10), messages);
+        }
+        assert_eq!(feeders.to_string(), "a:12a:12b b.c:12f ");
         assert_eq!(BackPressure::read(["a <b>:1 b.c:later:ff"]).0, BTreeMap::from([(255, "b.c".to_owned())]));
     }
 }

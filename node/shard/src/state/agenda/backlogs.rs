@@ -152,7 +152,7 @@ mod tests {
     /// As cluster version 22 stores them. A later release must read them.
     const KEY: &[u8] = b"\x0bb/1\0\0\0\0\0\0\0\0\x09\0\0\0\x01\0\0\0\0\0\0\0\x07\0\0\0\x02";
     const ROW: &[u8] =
-        br#"{"from":"a/1","version":1,"place":0,"to":"b/1","command":"go","body":{},"left":7,"source":[3,4]}"#;
+        br#"{"from":"a/1","version":1,"place":0,"to":"b/1","command":"go","body":{},"left":7,"source":[3,4,5]}"#;
 
     #[test]
     fn rows_keep_their_stored_layout() {

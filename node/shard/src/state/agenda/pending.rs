@@ -75,7 +75,7 @@ impl Pending {
             self.flow.zip(self.now).is_some_and(|((drain, _), now)| drain.is_too_slow_for(self.messages, now));
         if is_late && self.messages >= MESSAGES_MAX {
             let sample = self.pages.iter().rev().take(SAMPLE_PAGES).filter_map(|page| page.first.as_ref());
-            sample.for_each(|(receiver, source)| feeders.add(receiver.kind(), *source));
+            sample.for_each(|(receiver, source)| feeders.add(receiver, *source, 1));
         }
     }
 
