@@ -31,9 +31,15 @@ thread_local! {
 }
 
 /// Lets the decision on this thread count as slow. Only simulated kinds call it, because their clock stands still while
-/// they run.
+/// they run. Like a planted bug, it has no effect without debug assertions.
 pub fn pretend(time: Duration) {
-    PRETENDED.set(time);
+    if cfg!(debug_assertions) {
+        PRETENDED.set(time);
+    }
+}
+
+fn take_pretended() -> Duration {
+    if cfg!(debug_assertions) { PRETENDED.take() } else { Duration::ZERO }
 }
 
 /// The keys of both tables are a hash, and whether the estimate is for timers.
@@ -81,7 +87,7 @@ impl Executor {
     /// Returns `None` unless the command is a message or a timer.
     pub(in crate::executor) fn start_meter(&self, command: &Command) -> Option<Meter> {
         (command.is_timer() || command.envelope().is_some()).then(|| {
-            PRETENDED.set(Duration::ZERO);
+            pretend(Duration::ZERO);
             let prepared = command.ahead.prepared.as_ref().map_or(Duration::ZERO, |prepared| prepared.work);
             Meter { began: self.seams.clock.now(), prepared }
         })
@@ -92,7 +98,7 @@ impl Executor {
         let has_run =
             matches!(undecided, None | Some(Undecided::Rows(_) | Undecided::HeldBack(_) | Undecided::Failed(..)));
         let Some(Meter { began, prepared }) = meter.filter(|_| has_run) else { return };
-        let spent = prepared + self.seams.clock.now().since(began) + PRETENDED.take();
+        let spent = prepared + self.seams.clock.now().since(began) + take_pretended();
 
         let mut costs = self.shard.executor.costs.lock();
         costs.charge(&command.key, command.is_timer(), spent);
