@@ -13,7 +13,7 @@ use berth_shared::part::Part;
 
 use super::back_pressure::Source;
 use super::envelope::Envelope;
-use super::keys::{entity_of, is_foreign};
+use super::keys::{entity_of, is_foreign, number_of};
 
 /// A message counts as at least this large, because replicas keep its key in memory.
 const BYTES_MIN: usize = 1024;
@@ -46,10 +46,12 @@ impl Backlogs {
         self.bytes
     }
 
-    /// The arrival and the receiver of the message that has waited longest.
+    /// The receiver of the message that has arrived first, and the time since which it waits. That includes its delivery.
     pub fn oldest(&self) -> Option<(u64, EntityKey)> {
         let (micros, key) = self.by_arrival.first()?;
-        Some((*micros, entity_of(key)?))
+        let was_postponed = self.messages.get(key)?.source.is_none();
+        let since_micros = if was_postponed { *micros } else { number_of(key)?.time_micros().min(*micros) };
+        Some((since_micros, entity_of(key)?))
     }
 
     /// The entity that has sent the largest part of this receiver's backlog.
@@ -158,6 +160,13 @@ mod tests {
     fn rows_keep_their_stored_layout() {
         let change = Backlogs::default().append(&Envelope::read(ROW).unwrap(), 9, MessageNumber::new(1, 7, 2));
         assert_eq!((&change.key[..], change.row.as_deref()), (KEY, Some(ROW)));
+    }
+
+    #[test]
+    fn a_message_ages_from_its_sending() {
+        let mut backlogs = Backlogs::default();
+        backlogs.add(Bytes::from_static(KEY), ROW);
+        assert_eq!(backlogs.oldest().map(|(micros, _)| micros), Some(7));
     }
 
     #[test]
