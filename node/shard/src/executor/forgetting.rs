@@ -78,10 +78,12 @@ impl Executor {
         Ok(())
     }
 
-    /// True if a message for this entity is parked, or in its backlog.
+    /// True if a message for this entity is parked, postponed, or in its backlog.
     fn has_waiting_messages(&self, key: &EntityKey) -> bool {
         let prefix = [RowSort::Parked.prefix(), key.as_str().as_bytes(), &[0]].concat();
         let has_parked = self.speculation.first_parked(&self.shard.machine().agenda, &prefix).is_some();
-        self.config.version.allows(ClusterVersion::BACKLOGS) && (has_parked || self.has_backlog(key.as_str()))
+        let has_postponed = self.shard.machine().agenda.postponed_tally().is_some_and(|tally| tally.has_receiver(key));
+        self.config.version.allows(ClusterVersion::BACKLOGS)
+            && (has_parked || has_postponed || self.has_backlog(key.as_str()))
     }
 }

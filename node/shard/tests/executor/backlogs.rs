@@ -161,16 +161,22 @@ async fn an_erasure_drops_the_backlog() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_unused_id_loses_its_parked_messages() {
-    let (cluster, id, mut unknown) = (Cluster::found().await, mailer_in(0, 2), note(1));
-    unknown["to"] = json!(key(&id).as_str());
-    unknown["command"] = json!("unknown");
-    deliver(cluster.stage(0), 1, unknown).await;
-    assert_eq!(rows(cluster.stage(0), RowSort::Parked).await.len(), 1);
+async fn an_unused_id_loses_its_stored_messages() {
+    for sort in [RowSort::Parked, RowSort::Postponed] {
+        let (cluster, id, mut message) = (Cluster::found().await, mailer_in(0, 2), note(1));
+        message["to"] = json!(key(&id).as_str());
+        if sort == RowSort::Parked {
+            message["command"] = json!("unknown");
+        } else {
+            message["atMicros"] = json!(cluster.stage(0).seams.clock.wall_micros() + 3_600_000_000);
+        }
+        deliver(cluster.stage(0), 1, message).await;
+        assert_eq!(rows(cluster.stage(0), sort).await.len(), 1);
 
-    cluster.run(&id, "?erase", "").await;
-    cluster.pass(Duration::from_secs(2)).await;
-    assert!(rows(cluster.stage(0), RowSort::Parked).await.is_empty());
+        cluster.run(&id, "?erase", "").await;
+        cluster.pass(Duration::from_secs(2)).await;
+        assert!(rows(cluster.stage(0), sort).await.is_empty());
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,24 +1,24 @@
-//! Counts stored messages and their bytes, in total, by [cause](Envelope::cause) and by the family of their receiver.
+//! Counts stored messages and their bytes, in total, by [cause](Envelope::cause) and by receiver.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use berth_node_storage::record::agenda_entity_hash;
 use berth_shared::key::EntityKey;
 use hashbrown::HashMap;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::envelope::Envelope;
+use super::keys::entity_of;
 
 /// Adding or removing a row twice has the effect of doing it once.
 #[derive(Debug, Default)]
 pub struct Tally {
     /// The size and cause of each row, by the hash of its key. A collision only makes the counts too low by one.
     rows: HashMap<u64, (usize, Arc<str>)>,
-    /// Invariant: this, `families` and `bytes` are sums over `rows`.
+    /// Invariant: this, `receivers` and `bytes` are sums over `rows`.
     causes: BTreeMap<Arc<str>, usize>,
-    /// By the hash that all entities of a family share.
-    families: HashMap<u64, usize>,
+    /// By the own hash of the receiver, and by that of each of its ancestors.
+    receivers: HashMap<u64, usize>,
     bytes: usize,
 }
 
@@ -38,7 +38,12 @@ impl Tally {
 
     /// False if no message is addressed to this entity or to a relative.
     pub(super) fn has_family_of(&self, entity: &EntityKey) -> bool {
-        self.families.contains_key(&entity.hash64())
+        self.receivers.contains_key(&entity.hash64())
+    }
+
+    /// True if a message is addressed to this entity or to a descendant.
+    pub(crate) fn has_receiver(&self, entity: &EntityKey) -> bool {
+        self.receivers.contains_key(&entity.own_hash())
     }
 
     /// Counts a row as at least `bytes_min`, so that a limit on the bytes also bounds the memory of the tally.
@@ -50,7 +55,9 @@ impl Tally {
 
     fn insert(&mut self, key: &[u8], bytes: usize, cause: Arc<str>) {
         self.remove(key);
-        *self.families.entry(family_of(key)).or_default() += 1;
+        for hash in lineage_of(key) {
+            *self.receivers.entry(hash).or_default() += 1;
+        }
         *self.causes.entry(cause.clone()).or_default() += 1;
         self.bytes += bytes;
         self.rows.insert(xxh3_64(key), (bytes, cause));
@@ -74,14 +81,15 @@ impl Tally {
             Some(count @ 2..) => *count -= 1,
             _ => drop(self.causes.remove(&cause)),
         }
-        let family = family_of(key);
-        match self.families.get_mut(&family) {
-            Some(count @ 2..) => *count -= 1,
-            _ => drop(self.families.remove(&family)),
+        for hash in lineage_of(key) {
+            match self.receivers.get_mut(&hash) {
+                Some(count @ 2..) => *count -= 1,
+                _ => drop(self.receivers.remove(&hash)),
+            }
         }
     }
 }
 
-fn family_of(key: &[u8]) -> u64 {
-    agenda_entity_hash(key).unwrap_or_default()
+fn lineage_of(key: &[u8]) -> impl Iterator<Item = u64> {
+    entity_of(key).into_iter().flat_map(|receiver| receiver.lineage()).map(|entity| entity.own_hash())
 }
