@@ -76,14 +76,15 @@ function confirm(name, path, draw, close, signal) {
     [isRunning, error] = [false, answer.error];
     if (!answer.data) return show();
 
-    announce(`Undeleted ${name}.`);
+    const isGone = answer.data.some(({ entity, loss }) => entity === name && loss === "deleted-again");
+    if (!isGone) announce(`Undeleted ${name}.`);
     if (answer.data.length === 0) return leave();
     const button = h("button", { type: "button", onclick: leave }, "Close");
     draw(
       h(
         "div.stack",
         null,
-        h("p", null, verbatim(name), " is back."),
+        h("p", null, verbatim(name), isGone ? " is deleted again." : " is back."),
         lossesOf(answer.data),
         h("div.actions", null, button),
       ),

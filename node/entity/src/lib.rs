@@ -185,8 +185,8 @@ pub trait Entity: Send + Sync + 'static {
 
     /// Version of [`State`](Self::State) and [`evolve`](Self::evolve). Raise it when a release changes what a past event means for
     /// the state, or changes [`due`](Self::due) or [`expires_at`](Self::expires_at).
-    /// States that are stored with another version are ignored, their entities are folded
-    /// anew from all events, and their timers are set anew.
+    /// States that are stored with another version are ignored, their entities are folded anew from all events, and
+    /// their timers are set anew.
     ///
     /// A change of the schema of the state or the events has the same effects by itself, so a new field needs no new version.
     /// Neither does a new `#[serde(alias)]`, unless it comes in a later release than its renaming, and is in a struct that has or

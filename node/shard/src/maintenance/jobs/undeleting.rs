@@ -133,8 +133,8 @@ impl Undeleting {
     }
 
     /// Runs the overdue timers of the entity and its descendants, so that the report knows which are deleted again.
-    /// Those that were tried before the entity returned have been put off, by up to two
-    /// intervals. The executor leaves a timer alone that is not due yet.
+    /// Those that were tried before the entity returned have been put off, by up to two intervals. The executor leaves
+    /// a timer alone that is not due yet.
     async fn ring_overdue(&self, entity: &EntityKey) {
         if !self.owner.internal.runs_kinds || self.owner.shard.lacks_room() {
             return;
