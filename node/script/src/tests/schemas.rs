@@ -195,6 +195,14 @@ fn forgetting_of_retired_ids_waits_for_the_upgrade() {
 }
 
 #[test]
+fn expiry_waits_for_the_upgrade() {
+    let terms = Terms { lacks_hidden_past: true, ..Terms::default() };
+    let expiring = [source("inline", "", "expiresAt: () => null")];
+    assert!(deploy(&terms, &expiring).unwrap_err().contains("`expiresAt`; that needs release 0.6.0"));
+    deploy(&Terms::default(), &expiring).unwrap();
+}
+
+#[test]
 fn a_hidden_past_waits_for_the_upgrade() {
     let terms = Terms { lacks_hidden_past: true, ..Terms::default() };
     let refused = deploy(&terms, &[source("inline", "", "shownPast: false")]);

@@ -5,7 +5,9 @@ use std::marker::PhantomData;
 use std::time::Duration;
 
 use berth_node::entity::kinds::{Reminder, reminder};
-use berth_node::entity::{Allow, Call, CallResult, Context, Decision, Due, Entity, Message, Outcome, Retention, Who};
+use berth_node::entity::{
+    Allow, Call, CallResult, Context, Decision, Due, Entity, Message, Outcome, Retention, Timestamp, Who,
+};
 use schemars::JsonSchema;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -21,6 +23,7 @@ pub(super) const RAISED: u8 = 4;
 pub(super) const RAISED_ONLY: u8 = 5;
 pub(super) const RINGS: u8 = 6;
 pub(super) const SHOWS: u8 = 7;
+pub(super) const EXPIRES: u8 = 8;
 
 pub(super) struct Counter<const CHANGE: u8, C = Command, E = Event>(pub(super) PhantomData<(C, E)>);
 
@@ -183,6 +186,10 @@ impl<const CHANGE: u8, C: Commands, E: Events> Entity for Counter<CHANGE, C, E> 
             (GROWS, Some(1000..)) => state.padding = "x".repeat(1 << 20),
             _ => {}
         }
+    }
+
+    fn expires_at(_: &State) -> Option<Timestamp> {
+        (CHANGE == EXPIRES).then(|| "2001-01-01T00:00:00Z".parse().unwrap())
     }
 
     fn due(state: &State) -> Option<Due<C>> {

@@ -127,6 +127,7 @@ async fn faults_are_named_and_nothing_is_touched() {
     unreadable_data_fails(&data).await;
     other_states_need_a_version(&data).await;
     only_earlier_timers_are_missed(&data).await;
+    a_new_expiry_needs_acceptance(&data).await;
     parked_messages_fail(&data).await;
     new_access_needs_acceptance(&data).await;
     other_times_are_refused(&data).await;
@@ -215,6 +216,11 @@ async fn only_earlier_timers_are_missed(data: &Data) {
         let accepting = Arguments { accept: vec!["reminder/timers".to_owned()], ..arguments.clone() };
         expect(&accepting, kinds, Verdict::Passed, &[&["note", fate]]).await;
     }
+}
+
+async fn a_new_expiry_needs_acceptance(data: &Data) {
+    let lines: &[&[&str]] = &[&["review", "expires at once", "--accept counter/expiry"], &["error", "deleted late"]];
+    expect(&data.compared(), changed::<{ kinds::EXPIRES }>(), Verdict::Failed, lines).await;
 }
 
 async fn parked_messages_fail(data: &Data) {
