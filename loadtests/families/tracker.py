@@ -46,7 +46,14 @@ class Tracker(Cluster):
     """A cluster with the feed. Requests without a credential are a server's, and each of `users` has its name as its API key."""
 
     def __init__(
-        self, programs: str, folder: Path, users: Iterable[str] = (), nodes: int = 3, place: str | Path | None = None, **settings: str
+        self,
+        programs: str,
+        folder: Path,
+        users: Iterable[str] = (),
+        nodes: int = 3,
+        place: str | Path | None = None,
+        shards: int = SHARDS,
+        **settings: str,
     ) -> None:
         self.folder, keys = folder, folder / "keys.toml"
         if not keys.exists():
@@ -60,7 +67,7 @@ class Tracker(Cluster):
             "BERTH_CALLER_LIMITS__USERS__IDEMPOTENCY_KEYS_PER_DAY": "0",
         }
         settings |= {"BERTH_SCRIPTS__ENABLED": "true", "BERTH_FEED__KINDS": "*"}
-        super().__init__(Shape(programs, nodes=nodes, shards=SHARDS, node_settings=settings, gateway_settings=gateway), place)
+        super().__init__(Shape(programs, nodes=nodes, shards=shards, node_settings=settings, gateway_settings=gateway), place)
 
     def user(self, name: str = FOUNDER) -> Client:
         return Client(self.address, {"authorization": f"Bearer {name}"})
@@ -122,16 +129,23 @@ class Tracker(Cluster):
         """A copy with one node, which begins with this one's archive up to a time, or "latest"."""
         source = self.shape.node_settings["BERTH_ARCHIVE__URL"]
         settings = {"BERTH_ARCHIVE__RESTORE_FROM": source, "BERTH_ARCHIVE__RESTORE": at, "BERTH_ARCHIVE__COPY": "true"}
-        return Tracker(self.shape.programs, self.folder, (), 1, **settings)
+        return Tracker(self.shape.programs, self.folder, (), 1, None, SHARDS, **settings)
 
 
-def start_tracker(start_cluster: Callable[..., Tracker], users: Iterable[str] = (), has_archive: bool = False) -> Tracker:
-    """Starts three nodes and a gateway through the fixture `start_cluster`, and deploys the kinds."""
+def start_tracker(
+    start_cluster: Callable[..., Tracker],
+    users: Iterable[str] = (),
+    has_archive: bool = False,
+    nodes: int = 3,
+    shards: int = SHARDS,
+    settings: dict[str, str] | None = None,
+) -> Tracker:
+    """Starts the nodes and a gateway through the fixture `start_cluster`, and deploys the kinds."""
 
     def new_tracker(shape: Shape, place: Path) -> Tracker:
         place.mkdir()
         archive = {"BERTH_ARCHIVE__URL": f"{place}/archive", "BERTH_ARCHIVE__INTERVAL": "1s"} if has_archive else {}
-        return Tracker(shape.programs, place, users, shape.nodes, place, **archive)
+        return Tracker(shape.programs, place, users, nodes, place, shards, **archive, **(settings or {}))
 
     tracker = start_cluster(new_tracker)
     tracker.deploy()
