@@ -115,7 +115,11 @@ pub fn directed_plans() -> BTreeMap<&'static str, Directed> {
         plan!(families::firms_meet_faults),
         plan!(wards::wards_meet_faults),
     ];
-    let others = [plan!(replicated::tags_meet_restores), plan!(overload::overload_meets_failovers)];
+    let others = [
+        plan!(replicated::restore_behind_a_reader),
+        plan!(replicated::tags_meet_restores),
+        plan!(overload::overload_meets_failovers),
+    ];
     plans.chain(of_families).chain(others).map(|plan| (plan.name, plan)).collect()
 }
 
@@ -155,7 +159,7 @@ fn of_bug(bug: Bug) -> Case {
         Bug::CursorPassesCutEvents => (plan!(small_pages), feed::IN_ORDER),
         Bug::CursorForgetsHorizon => (plan!(failover_after_trimming), feed::IN_ORDER),
         Bug::CursorBeyondBreakAccepted => (plan!(lost_events), feed::LOSS_IS_TOLD),
-        Bug::ResumeSkipsOtherShards => (plan!(replicated::restore_behind_a_reader), feed::RESUMED),
+        Bug::ResumeSkipsOtherShards => (plan!(replicated::target_loses_merges), feed::RESUMED),
         Bug::BackfillOverwritesNewerRow => (plan!(writes_during_backfills), queried::REPLICAS),
         Bug::DeletedEntityKeepsIndexRow => (plan!(small_pages), queried::CURRENT),
         Bug::ChangesLackOldKeys => (plan!(live_without_faults), live::FRESH),
