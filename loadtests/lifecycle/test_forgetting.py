@@ -202,6 +202,13 @@ def test_wrong_declarations_are_refused(cluster, kinds, cause):
     assert status == 422 and cause in answer["detail"] and "forgetAfter" in answer["detail"], answer
 
 
+def test_an_expiring_child_gets_a_warning(cluster: Sessions) -> None:
+    for name, is_warned in (("plain.rate", True), ("rate", False)):
+        kinds = SESSION + f'define("plain", {{}}); define("{name}", {{ expiresAt: ({{ until }}) => until || null }});'
+        status, answer = cluster.offer(kinds, dryRun=True)
+        assert status == 200 and ("is retired until it is forgotten" in json.dumps(answer["changes"])) == is_warned, answer
+
+
 def test_forgetting_sooner_needs_consent(cluster):
     cluster.open("any", "ann")
     cluster.open("any", "ann", "plain")

@@ -207,7 +207,8 @@ impl Problem {
     }
 
     pub(crate) fn version_mismatch(current: Version) -> Self {
-        let mut problem = Self::new(Code::VersionMismatch, "the entity is at another version");
+        let detail = if current == 0 { "the entity does not exist" } else { "the entity is at another version" };
+        let mut problem = Self::new(Code::VersionMismatch, detail);
         problem.0.current_version = Some(current);
         problem
     }
