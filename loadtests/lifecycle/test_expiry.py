@@ -20,6 +20,7 @@ const expiring = { due: undefined, expiresAt: ({ until }) => until || null };
 define("session", expiring);
 define("room", expiring);
 define("room.guest", { due: undefined });
+define("room.key", expiring);
 define("timed", {});
 define("mistaken", { expiresAt: ({ until }) => until / 1000 });
 """
@@ -86,6 +87,30 @@ def test_futile_undeletions_are_named(cluster: Sessions, programs: str) -> None:
     for entity, cause in [("session/gone", "its expiry has passed"), ("timed/gone", "overdue timer")]:
         code, output = berth(cluster, programs, "undelete", entity, "--confirm")
         assert code == 1 and cause in output, output
+
+
+def test_expired_children_are_named(cluster: Sessions, programs: str) -> None:
+    cluster.open("hall", "ann", "room")
+    assert hold(cluster, "room.key/hall%2F1")[0] == hold(cluster, "session/clock")[0] == 200
+    cluster.delete("room", "hall")
+    until("the child is swept", lambda: len(cluster.get("/v1/entities/room.key/hall%2F1/events")["events"]) == 2)
+    cluster.skip(2 * HOUR)
+    until("the node follows the clock", lambda: cluster.status_of("clock") == 410)
+
+    code, output = berth(cluster, programs, "undelete", "room/hall", "--confirm")
+    assert code == 0 and "or expiry:\n  room.key/hall/1" in output, output
+
+
+def test_unknown_expiries_serve_nothing(cluster: Sessions) -> None:
+    assert hold(cluster, "session/kept")[0] == hold(cluster, "session/removed")[0] == 200
+    broken = KINDS.replace('"session", expiring', '"session", { due: undefined, expiresAt: () => 5 }')
+    assert cluster.offer(broken)[0] == 422
+
+    cluster.deploy(broken, accept=["session/failing-expiry"])
+    assert cluster.status_of("kept") == cluster.call("POST", "/v1/entities/session/kept/expire", {})[0] == 500
+    cluster.delete("session", "removed")
+    cluster.deploy(KINDS)
+    assert cluster.status_of("kept") == 200
 
 
 def test_lengthened_forgetting_is_named(cluster: Sessions) -> None:

@@ -165,15 +165,6 @@ pub trait Kind: fmt::Debug + Send + Sync {
         Ok(None)
     }
 
-    /// The expiry by which reads and commands go. A state for which [`Self::expires_at`] fails has none, so that it can be read
-    /// and repaired. The only errors are [passing](Error::is_passing) ones.
-    fn effective_expiry(&self, state: &State) -> Result<Option<Timestamp>, Error> {
-        match self.script().and_then(|script| script.known_expiry(state)) {
-            Some(known) => Ok(known.time()),
-            None => self.expires_at(state).or_else(|error| if error.is_passing() { Err(error) } else { Ok(None) }),
-        }
-    }
-
     /// Folds an event that was decided earlier, on any node. Copies the state only if it is shared.
     fn evolve(&self, state: State, event: &EventBody) -> Result<State, Error>;
 

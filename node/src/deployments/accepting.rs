@@ -12,8 +12,8 @@ use bytes::Bytes;
 use super::questions::{Question, Tally};
 use super::{Deployments, review};
 use crate::config::Config;
-use crate::entity::Registry;
 use crate::entity::script::{Cause, Change, Deployment, Failure, History, Host, Manifest, RUNTIME, Terms};
+use crate::entity::{Registry, family};
 use crate::maintenance::tombstones;
 use crate::rehearse;
 use crate::shard::kinds::Kinds;
@@ -148,9 +148,7 @@ impl Case {
             changes.extend(deployed.iter().flat_map(|deployed| rehearse::lost_access(deployed, &kinds)));
             changes.extend(Change::of_named_indexes(&previous.registry, &kinds, &terms));
         }
-        for kind in kinds.iter().filter(|kind| kind.script().is_some()) {
-            changes.extend(tombstones::lengthening(&**kind, &self.config).map(|it| Change::warning(kind.name(), it)));
-        }
+        changes.extend(self.lifetime_warnings(&kinds));
         let changes = review::judged(changes, &terms, &proposal.accept);
         let row = self.row(&next, earlier.zip(history))?;
         if proposal.dry_run {
@@ -189,6 +187,26 @@ impl Case {
             changes.push(Change { kind: None, text, is_warning: true, accept: None });
         }
         Ok(changes)
+    }
+
+    /// Warns of deleted and expired entities that keep their ids for longer than their authors may expect.
+    fn lifetime_warnings(&self, kinds: &Registry) -> Vec<Change> {
+        let mut warnings = Vec::new();
+        for kind in kinds.iter().filter(|kind| kind.script().is_some()) {
+            let name = kind.name();
+            warnings.extend(tombstones::lengthening(&**kind, &self.config).map(|text| Change::warning(name, text)));
+
+            let retires_expired = |registry: &Registry| {
+                let script = registry.get(name).and_then(|kind| kind.script());
+                script.is_some_and(|script| script.definition().has_expiry() && family::retires_ids(registry, script))
+            };
+            if retires_expired(kinds) && !retires_expired(&self.previous.registry) {
+                let text = "after `expiresAt`, an id of this kind is retired until it is forgotten; give each entity a \
+                            fresh id, or reset its state in `decide` instead";
+                warnings.push(Change::warning(name, text));
+            }
+        }
+        warnings
     }
 
     /// The changes that concern the whole deployment.

@@ -149,9 +149,14 @@ impl Question {
             Change::to_accept(kind, "unique", text)
         });
         let failing = found(Tally::DueFails).map(|(count, example)| {
-            let function = if self == Self::Expiry { "expiresAt" } else { "due" };
+            if self == Self::Expiry {
+                let text = format!(
+                    "`expiresAt` fails for {count} of the tried entities, so their reads and commands would fail too. For example, {example}"
+                );
+                return Change::to_accept(kind, "failing-expiry", text);
+            }
             let text = format!(
-                "`{function}` fails for {count} of the tried entities, so their timers and commands would fail too. For example, {example}"
+                "`due` fails for {count} of the tried entities, so their timers and commands would fail too. For example, {example}"
             );
             Change::warning(kind, text)
         });

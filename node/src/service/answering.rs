@@ -85,7 +85,7 @@ impl Answering {
             Error::NotFound | Error::Removed { .. } => Code::NotFound,
             Error::Deleted => Code::Deleted,
             Error::PastHidden => Code::Forbidden,
-            Error::Unreadable | Error::NoView => Code::Internal,
+            Error::Unreadable | Error::NoView | Error::ExpiryFailed => Code::Internal,
             Error::Store(error) => {
                 tracing::error!(%error, "cannot read the store");
                 return refuse(reply, Code::Unavailable, "the node cannot read its store");

@@ -142,16 +142,7 @@ pub(super) fn between(
     let refused = |cause| Failure::invalid(format!("the kind {kind} {cause}")).at(after.place.clone());
     let of_fields = field_types::check(kind, before, after, terms).map_err(refused)?;
     let of_forgetting = Vec::from_iter(before.and_then(|before| of_forgetting(kind, before, after, terms)));
-    let of_expiry = Vec::from_iter(of_expiring_child(kind, before, after));
-    Ok([of_members(kind, before, after, terms), of_fields, of_forgetting, of_expiry].concat())
-}
-
-/// An expired child cannot begin again, as a rate limiter would. Most kinds do not mind, so this warns only once.
-fn of_expiring_child(kind: &str, before: Option<&Definition>, after: &Definition) -> Option<Change> {
-    let text = "after `expiresAt`, the id of a child is retired until it is forgotten; give each entity a fresh id, or \
-                reset its state in `decide` instead";
-    let is_new = after.has_expiry() && !before.is_some_and(Definition::has_expiry);
-    (is_new && kind.contains('.')).then(|| Change::warning(kind, text.to_owned()))
+    Ok([of_members(kind, before, after, terms), of_fields, of_forgetting].concat())
 }
 
 /// A new or shorter `forgetAfter` also applies to the entities that are deleted already.

@@ -15,7 +15,6 @@ pub(super) const NAME: &str = "expiresAt";
 pub enum Expiry {
     At(Timestamp),
     Never,
-    Failed,
 }
 
 /// The last result, with the code that has computed it. It is boxed, because most kinds have none.
@@ -40,22 +39,14 @@ impl ScriptKind {
 
     /// Blocks, unless the time is known. An outdated state is converted first.
     pub(super) fn run_expires_at(&self, state: &State) -> Result<Option<Timestamp>, Error> {
-        if let Some(known @ (Expiry::At(_) | Expiry::Never)) = self.known_expiry(state) {
+        if let Some(known) = self.known_expiry(state) {
             return Ok(known.time());
         }
 
-        let (stored, output) = (self.stored(state)?, self.invoke_expires_at(state));
-        let result = output.and_then(|json| self.take_expiry(stored, &json));
-        if result.as_ref().is_err_and(|error| !error.is_passing()) {
-            self.remember_expiry(stored, Expiry::Failed);
-        }
-        result
-    }
-
-    fn invoke_expires_at(&self, state: &State) -> Result<String, Error> {
-        let state = if self.is_outdated(state) { self.migrate(state)?.state } else { state.clone() };
-        let json = self.prepared(self.stored(&state)?)?;
-        self.invoke(NAME, Function::ExpiresAt, &json, "null")
+        let current = if self.is_outdated(state) { self.migrate(state)?.state } else { state.clone() };
+        let json = self.prepared(self.stored(&current)?)?;
+        let output = self.invoke(NAME, Function::ExpiresAt, &json, "null")?;
+        self.take_expiry(self.stored(state)?, &output)
     }
 
     /// Checks the JSON that `expiresAt` has returned for a state, and remembers it.

@@ -338,6 +338,7 @@ fn unmet(precondition: &Precondition, view: &View) -> Option<&'static str> {
     let exists = view.version > 0 && !view.deleted;
     match precondition {
         Precondition::Versions(versions) if versions.contains(&view.version) && exists => None,
+        Precondition::Versions(_) if view.version == 0 => Some("the entity does not exist"),
         // The node converts tags before it submits a command.
         Precondition::Versions(_) | Precondition::Tagged(_) => Some("the entity is at another version"),
         Precondition::Exists if exists => None,

@@ -43,7 +43,7 @@ impl Expiries {
     /// Blocks for a script.
     pub(super) fn of(key: &EntityKey, kind: &dyn Kind, view: &View, verdict: &Verdict) -> Result<Self, erased::Error> {
         running::within(key, || {
-            let before = if view.exists() { kind.effective_expiry(&view.state).ok().flatten() } else { None };
+            let before = if view.exists() { kind.expires_at(&view.state).ok().flatten() } else { None };
             let after = match verdict.deleted {
                 true => None,
                 false if verdict.events.is_empty() => before,
@@ -100,19 +100,23 @@ fn heeds_expiry(command: &Command) -> bool {
     }
 }
 
+/// An entity whose expiry is unknown must not pass as alive. It can only be removed, by a caller who needs no rule for that.
 fn has_expired(
     (key, kind, view): (&EntityKey, &dyn Kind, &View),
     command: &Command,
     present_micros: u64,
 ) -> Result<bool, Stop> {
+    let may_stay_unknown = !command.is_run() && !command.needs_rule();
     match kind.script() {
-        _ if !view.exists() || command.facts().is_unmigrated(key) => Ok(false),
+        _ if !view.exists() || (may_stay_unknown && command.facts().is_unmigrated(key)) => Ok(false),
         Some(script) if !script.definition().has_expiry() => Ok(false),
-        Some(script) if Step::of(script, &view.state) == Step::Replay => Err(Stop::GuardOutdated(key.clone())),
-        _ => {
-            let expiry = running::within(key, || kind.effective_expiry(&view.state))?;
-            Ok(expiry.is_some_and(|at| at.as_micros() <= present_micros))
+        Some(script) if Step::of(script, &view.state) == Step::Replay => {
+            Err(if may_stay_unknown { Stop::GuardOutdated(key.clone()) } else { Stop::Outdated(key.clone()) })
         }
+        _ => match running::within(key, || kind.expires_at(&view.state)) {
+            Err(_) if may_stay_unknown => Ok(false),
+            expiry => Ok(expiry?.is_some_and(|at| at.as_micros() <= present_micros)),
+        },
     }
 }
 

@@ -424,9 +424,13 @@ impl Reader {
 /// True if the error tells something about the entity, and not only about the node.
 fn concerns_entity(error: &Error) -> bool {
     match error {
-        Error::NotFound | Error::Deleted | Error::Removed { .. } | Error::Unreadable | Error::NoView | Error::Late => {
-            true
-        }
+        Error::NotFound
+        | Error::Deleted
+        | Error::Removed { .. }
+        | Error::Unreadable
+        | Error::NoView
+        | Error::ExpiryFailed
+        | Error::Late => true,
         Error::NotOwner
         | Error::Unconfirmed
         | Error::Behind

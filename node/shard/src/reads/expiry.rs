@@ -67,7 +67,7 @@ impl Reader {
         Err(self.unsettled_expiry())
     }
 
-    /// Returns `None` if a script must run to tell.
+    /// Returns `None` if a script must run to tell, or if the kind fails.
     fn is_known_expired(&self, key: &EntityKey, state: &State) -> Option<bool> {
         let registry = self.shard.registry();
         let Some(kind) = registry.get(key.kind()) else { return Some(false) };
@@ -75,7 +75,7 @@ impl Reader {
             script.known_expiry(state)?.time()
         } else {
             let _note = note_reading(key);
-            running::within(key, || kind.expires_at(state)).ok().flatten()
+            running::within(key, || kind.expires_at(state)).ok()?
         };
         Some(self.shard.has_reached(expiry))
     }
@@ -89,15 +89,18 @@ impl Reader {
 
         if kind.script().is_some_and(|it| it.is_outdated(&state) && it.definition().migrate == Migrate::Replay) {
             return match self.want_migration(key) {
-                Error::MigrationFailed(_) => Ok(false),
+                Error::MigrationFailed(_) => Err(Error::ExpiryFailed),
                 error => Err(error),
             };
         }
 
         let key = key.clone();
-        let compute = move || running::within(&key, || kind.effective_expiry(&state)).ok();
-        let expiry = self.shard.seams.spawner.blocking(compute).await.ok_or_else(|| self.unsettled_expiry())?;
-        Ok(self.shard.has_reached(expiry))
+        let compute = move || running::within(&key, || kind.expires_at(&state));
+        match self.shard.seams.spawner.blocking(compute).await {
+            Ok(expiry) => Ok(self.shard.has_reached(expiry)),
+            Err(error) if error.is_passing() => Err(self.unsettled_expiry()),
+            Err(_) => Err(Error::ExpiryFailed),
+        }
     }
 
     fn unsettled_expiry(&self) -> Error {

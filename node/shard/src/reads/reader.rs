@@ -84,6 +84,8 @@ pub enum Error {
     MigrationFailed(String),
     #[error("the entity or an ancestor may have expired, and its owner cannot check or delete it just now; try again")]
     Expiring,
+    #[error("the expiry of the entity or an ancestor cannot be computed; repair the expiresAt or migrate of its kind")]
+    ExpiryFailed,
     #[error(transparent)]
     Store(#[from] store::Error),
 }

@@ -85,7 +85,7 @@ pub(in crate::executor) enum Stop {
     Unreadable,
     /// The history of this relative must first be replayed with new code.
     Outdated(EntityKey),
-    /// Likewise, for the guard or the expiry of this entity. If the replay fails, the guard says no, and nothing expires.
+    /// Likewise, for a removal. If the replay fails, the guard of this entity says no, and its expiry is ignored.
     GuardOutdated(EntityKey),
     /// These entities must be deleted first, because they have expired at these versions.
     Expired(Vec<(EntityKey, Version)>),

@@ -155,6 +155,15 @@ impl Executor {
         command: &Command,
         verdict: &Verdict,
     ) -> Result<(), Undecided> {
+        // An expired descendant stays until its ancestor is back, which would otherwise reject the reactions to its deletion.
+        let is_returning = |key: EntityKey| {
+            let tombstone = self.shard.resident(&key).filter(|it| it.deleted).map(|it| it.version);
+            tombstone.is_some_and(|version| self.shard.machine().agenda.is_undeleting(&key, version))
+        };
+        if matches!(command.action, Action::Expire) && command.key.ancestors().any(is_returning) {
+            return Err(Undecided::Delayed(UNDELETING));
+        }
+
         let may_wait = matches!(command.action, Action::Run(_) | Action::Delete) && command.sweep().is_none();
         // A stranger learns nothing about the entity.
         if !may_wait || verdict.erases() || verdict.outcome.reason == FORBIDDEN {
