@@ -150,7 +150,13 @@ class Readers:
         """Opens a stream of this reader where the last one ended. Returns the status, or 0 without a response."""
         loop = asyncio.get_running_loop()
         _, stream = await loop.create_connection(lambda: Stream(self, follower), *self.gateway.public)
-        status = await asyncio.wait_for(stream.began, OPEN_SECONDS_MAX)
+        try:
+            # Unlike wait_for in Python 3.11, this never swallows a cancellation.
+            async with asyncio.timeout(OPEN_SECONDS_MAX):
+                status = await stream.began
+        except asyncio.CancelledError:
+            stream.leave()
+            raise
         if status == 200:
             self.streams[follower] = stream
         else:
