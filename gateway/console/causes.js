@@ -40,6 +40,7 @@ export function causeOf(key, event) {
   if (!origin) {
     const { causation, principal } = event;
     if (causation === "created") return "Begins above the versions of forgotten entities";
+    if (causation === "expired") return "Expired";
     if (causation === "undeleted") return principal ? ["Undeleted by ", verbatim(principal)] : "Undeleted";
     return causation ? ["Message ", verbatim(causation)] : principal && ["By ", verbatim(principal)];
   }

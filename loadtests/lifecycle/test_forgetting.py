@@ -13,6 +13,7 @@ from contextlib import closing
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
+from urllib.error import HTTPError
 from urllib.request import Request, urlopen
 
 import pytest
@@ -81,6 +82,24 @@ define("site.login", {
   shownState: ["user"],
   indexes: [{ on: ["@tenant", "user"] }],
 });
+"""
+LINK = """
+define("link", {
+  due: undefined,
+  expiresAt: ({ until }) => until || null,
+  forgetAfter: "1d",
+  access: [allow.read("anyone")],
+  shownState: ["user"],
+  shownEvents: ["opened"],
+  decide: {
+    open: (_, { user, millis }, { id, now }) => ({
+      events: [{ type: "opened", data: { user, until: millis ? now + millis : 0 } }],
+      messages: millis ? [{ kind: "link", id, command: "open", body: { user }, at: now + 2 * millis }] : [],
+    }),
+    expire: () => ({ delete: true }),
+  },
+});
+define("note", { forgetAfter: "1m", access: [allow.read("anyone")], shownState: ["user"], shownEvents: ["opened"] });
 """
 BADGE = """
 const serials = t.object({ wanted: t.nullable(t.string()), serial: t.nullable(t.string()) });
@@ -304,8 +323,9 @@ def families(programs: str, shim_library: str, tmp_path_factory: pytest.TempPath
     """The end users ann and bob have their names as keys."""
     keys = [f'{{name="{name}", hash="sha256:{hashlib.sha256(name.encode()).hexdigest()}", roles=["use"]}}' for name in ("ann", "bob")]
     auth = {"BERTH_AUTH__MODE": "api-keys", "BERTH_AUTH__KEYS": f"[{','.join(keys)}]", "BERTH_AUTH__ANONYMOUS_ROLES": "write"}
+    auth["BERTH_STREAM_SECRET"] = "the same secret on all gateways of this test"
     with Sessions(Shape(programs, nodes=1, shards=1, gateway_settings=auth), shim_library, tmp_path_factory.mktemp("sites")) as cluster:
-        cluster.deploy(FAMILY + BADGE + 'define("session", { forgetAfter: "1d" });')
+        cluster.deploy(FAMILY + LINK + BADGE + 'define("session", { forgetAfter: "1d" });')
         yield cluster
 
 
@@ -365,6 +385,40 @@ def test_the_next_holder_of_a_child_sees_nothing_of_the_former(families: Session
     assert len(history) == 2 and history[0]["version"] > version + 1 and "key:ann" not in json.dumps(history)
     assert bob.call("GET", f"{path}?version={version}")[0] in (404, 410)
     assert (bob.get(path)["state"], ann.call("GET", path)[0]) == ({"user": "key:bob"}, 404)
+
+
+def test_streams_and_tokens_end_with_their_entity(families: Sessions) -> None:
+    path, headers = "/v1/entities/note/taken/events", {"accept": "text/event-stream", "authorization": "Bearer ann"}
+
+    def with_token() -> str:
+        return f"{path}?access_token=" + families.call("POST", path)[1]["accessToken"]
+
+    early = with_token()
+    version = families.open("taken", "former", "note")
+    old = with_token()
+    assert families.call("GET", early)[0] == families.call("GET", old)[0] == 200
+
+    with urlopen(Request(families.url + path, headers=headers), timeout=60) as stream:
+        families.delete("note", "taken")
+        families.forget("taken", kind="note")
+        latest = families.open("taken", "successor", "note")
+        assert not any(b"successor" in line for line in stream)
+    with pytest.raises(HTTPError, match="404"):
+        urlopen(Request(f"{families.url}{path}?after={version}", headers=headers), timeout=60)
+    assert [families.call("GET", each)[0] for each in (old, f"{old}&after={latest - 1}", with_token())] == [401, 401, 200]
+
+
+def test_an_expired_link_stays_closed(families: Sessions) -> None:
+    ann, node = Client(families.address, {"authorization": "Bearer ann"}), Client(families.nodes[0].admin)
+    families.command("link", "shared", "open", {"user": "secret", "millis": 3_600_000})
+    assert "secret" in json.dumps(ann.history("link", "shared"))
+    until("its own message waits", lambda: node.get("/v1/agenda")["postponedCount"] == 1)
+
+    families.skip(3 * 3600)
+    until("the message is settled", lambda: node.get("/v1/agenda")["postponedCount"] == 0)
+    assert families.status_of("shared", "link") == ann.call("GET", "/v1/entities/link/shared?version=1")[0] == 410
+    assert [event["type"] for event in ann.history("link", "shared")] == ["berth-hidden", "berth-deleted"]
+    assert "secret" in json.dumps(families.history("link", "shared"))
 
 
 def test_an_undeletion_names_forgotten_children(families: Sessions, programs: str) -> None:

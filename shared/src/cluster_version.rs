@@ -213,6 +213,8 @@ impl ClusterVersion {
     pub const MIGRATIONS_KEEP_TIMES: Self = Self(22);
     /// The answer about an undeletion names the entities that are deleted again at once.
     pub const REPEATED_DELETIONS: Self = Self(22);
+    /// A stream token names a version of its entity. A gateway of release 0.5.0 would take that for a part of the caller.
+    pub const BOUND_STREAM_TOKENS: Self = Self(22);
     /// The newest version that this program supports.
     pub const NEWEST: Self = Self(22);
 

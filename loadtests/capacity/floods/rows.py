@@ -360,9 +360,10 @@ class Exemption:
 
 
 EXEMPTIONS = [
+    Exemption(FORMS, ["rest createStreamToken"], "It reads one event, under the limits of any other read of a history."),
     Exemption(
         FORMS,
-        ["rest getDocs", "rest getOpenApi", "rest createStreamToken", "mcp initialize"],
+        ["rest getDocs", "rest getOpenApi", "mcp initialize"],
         "The gateway answers without reading an entity, as it does for the kinds in the row `queries`.",
     ),
     Exemption(

@@ -125,6 +125,7 @@ impl Service {
                 },
             };
             let fresh_at = polled.as_ref().map_or(begun_at, |polled| polled.fresh_at);
+            let is_successor = polled.as_ref().is_ok_and(|polled| polled.is_successor(poll.after));
             let polled = match upcasts {
                 true => polled
                     .and_then(|polled| upcast::page(&answering.reader.shard.registry(), &key, polled, user.is_some())),
@@ -133,10 +134,13 @@ impl Service {
                 }
                 false => polled,
             };
-            let polled = match user {
+            let mut polled = match user {
                 None => polled,
                 Some(user) => polled.map(|polled| user.shown_events(polled)),
             };
+            if is_successor && let Ok(polled) = &mut polled {
+                polled.mark_successor();
+            }
             answering.with_lag(poll.consistency, fresh_at, &*clock).page(reply, polled);
         };
         self.spawn_until(deadline, read);

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::caller::Roles;
+use crate::ids::Version;
 use crate::key::{EntityKey, check_kind, check_prefix};
 use crate::protocol::replicas::POSITION_KIND;
 
@@ -48,6 +49,7 @@ pub struct Grants {
     replicate: Scope,
     using: Scope,
     admin: bool,
+    bound_version: Option<Version>,
 }
 
 /// The entities that one role covers.
@@ -89,10 +91,15 @@ impl Grants {
     }
 
     /// The permission to read `entity`, and ids that begin like its own. Whoever grants this has checked which one is read.
-    pub(super) fn read_one(entity: &EntityKey) -> Self {
+    pub(super) fn read_one(entity: &EntityKey, bound_version: Option<Version>) -> Self {
         let ids = Ids { prefixes: BTreeSet::from([entity.id().into()]), ..Ids::default() };
         let read = Scope { all: false, kinds: BTreeMap::from([(entity.kind().into(), ids)]) };
-        Self { read, ..Self::default() }
+        Self { read, bound_version, ..Self::default() }
+    }
+
+    /// Set for a stream token, which reads only the entity that has had this version, and no later one with its id.
+    pub fn bound_version(&self) -> Option<Version> {
+        self.bound_version
     }
 
     /// Parses entries such as `read`, `write:cart`, `write:cart:{name}/` and `admin`; `name` replaces `{name}`.

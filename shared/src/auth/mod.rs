@@ -17,6 +17,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use crate::caller::Claims;
+use crate::ids::Version;
 use crate::key::EntityKey;
 use crate::net::{outgoing, tls};
 use crate::process::watched::{self, Fault, Watched};
@@ -198,9 +199,14 @@ impl Guard {
         })
     }
 
-    /// Makes a short-lived token for the live history of `entity`; `None` without a secret for it.
-    pub fn issue_stream_token(&self, caller: &Principal, entity: &EntityKey) -> Option<String> {
-        self.stream_tokens.issue(caller, entity, self.now_seconds())
+    /// Makes a short-lived token for the live history of `entity`, which has had `version`; `None` without a secret for it.
+    pub fn issue_stream_token(
+        &self,
+        caller: &Principal,
+        entity: &EntityKey,
+        version: Option<Version>,
+    ) -> Option<String> {
+        self.stream_tokens.issue(caller, entity, version, self.now_seconds())
     }
 
     /// Identifies a caller that follows the history of `entity` by such a token. A token ends with the API key that made it.

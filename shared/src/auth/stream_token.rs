@@ -7,6 +7,7 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 
 use super::{Grants, Principal, Refusal};
+use crate::ids::Version;
 use crate::key::EntityKey;
 
 /// Time for which a token may start a live history.
@@ -18,7 +19,7 @@ const MAC_BYTES: usize = 32;
 const END_USER: &str = "user:";
 
 /// Makes and checks tokens: the expiry in seconds since 1970 (8 bytes), a BLAKE3 keyed hash (32 bytes), and the name of the
-/// caller that it was made for, together in base64url.
+/// caller that it was made for, together in base64url. A version of the entity and a zero byte may precede the name.
 pub(super) struct StreamTokens {
     /// The first one makes tokens. The others are accepted too, while one secret replaces another.
     keys: Vec<[u8; 32]>,
@@ -30,9 +31,16 @@ impl StreamTokens {
     }
 
     /// Makes a token for the history of `entity`; `None` without a secret.
-    pub(super) fn issue(&self, caller: &Principal, entity: &EntityKey, now_seconds: u64) -> Option<String> {
+    pub(super) fn issue(
+        &self,
+        caller: &Principal,
+        entity: &EntityKey,
+        version: Option<Version>,
+        now_seconds: u64,
+    ) -> Option<String> {
         let expires = now_seconds + LIFE.as_secs();
-        let name = format!("{}{}", if caller.is_end_user { END_USER } else { "" }, caller.name);
+        let binding = version.map(|version| format!("{version}\0")).unwrap_or_default();
+        let name = format!("{binding}{}{}", if caller.is_end_user { END_USER } else { "" }, caller.name);
         let mac = mac(self.keys.first()?, expires, entity, &name);
         let token = [&expires.to_le_bytes()[..], mac.as_bytes(), name.as_bytes()].concat();
         Some(URL_SAFE_NO_PAD.encode(token))
@@ -54,7 +62,10 @@ impl StreamTokens {
         if now_seconds >= expires {
             return Err(Refusal::Expired);
         }
-        let principal = Principal::new(format!("stream:{name}"), Grants::read_one(entity));
+
+        let bound = name.split_once('\0').and_then(|(version, name)| Some((version.parse::<Version>().ok()?, name)));
+        let (version, name) = bound.map_or((None, name), |(version, name)| (Some(version), name));
+        let principal = Principal::new(format!("stream:{name}"), Grants::read_one(entity, version));
         Ok(Principal { is_end_user: name.starts_with(END_USER), ..principal })
     }
 }
@@ -88,7 +99,7 @@ mod tests {
     fn end_users_stay_end_users() {
         let tokens = StreamTokens::new(["secret"]);
         for is_end_user in [true, false] {
-            let token = tokens.issue(&Principal { is_end_user, ..caller() }, &entity("a"), NOW).unwrap();
+            let token = tokens.issue(&Principal { is_end_user, ..caller() }, &entity("a"), Some(7), NOW).unwrap();
             assert_eq!(tokens.check(&token, &entity("a"), NOW).unwrap().is_end_user, is_end_user);
         }
     }
@@ -100,10 +111,11 @@ mod tests {
     #[test]
     fn a_token_reads_its_entity_until_it_expires() {
         let tokens = StreamTokens::new(["one secret"]);
-        let token = tokens.issue(&caller(), &entity("alice"), NOW).unwrap();
+        let token = tokens.issue(&caller(), &entity("alice"), Some(7), NOW).unwrap();
         let last = NOW + LIFE.as_secs() - 1;
         let principal = tokens.check(&token, &entity("alice"), last).unwrap();
         assert_eq!(&*principal.name, "stream:key:shop");
+        assert_eq!(principal.grants.bound_version(), Some(7));
         assert!(principal.grants.allow(Role::Read, Target::Entity(&entity("alice"))));
         assert!(!principal.grants.allow(Role::Write, Target::Entity(&entity("alice"))));
         assert!(!principal.grants.allow(Role::Read, Target::Entity(&entity("bob"))));
@@ -115,17 +127,17 @@ mod tests {
 
     #[test]
     fn another_secret_is_accepted_only_while_it_is_configured() {
-        let token = StreamTokens::new(["old"]).issue(&caller(), &entity("alice"), NOW).unwrap();
+        let token = StreamTokens::new(["old"]).issue(&caller(), &entity("alice"), None, NOW).unwrap();
         let is_accepted =
             |secrets: &[&str]| StreamTokens::new(secrets.iter().copied()).check(&token, &entity("alice"), NOW).is_ok();
         assert!(is_accepted(&["new", "old"]) && !is_accepted(&["new"]) && !is_accepted(&[]));
-        assert_eq!(StreamTokens::new([]).issue(&caller(), &entity("alice"), NOW), None);
+        assert_eq!(StreamTokens::new([]).issue(&caller(), &entity("alice"), None, NOW), None);
     }
 
     #[test]
     fn every_changed_character_is_noticed() {
         let tokens = StreamTokens::new(["one secret"]);
-        let token = tokens.issue(&caller(), &entity("alice"), NOW).unwrap();
+        let token = tokens.issue(&caller(), &entity("alice"), Some(7), NOW).unwrap();
         for place in 0..token.len() {
             let other = if token.as_bytes()[place] == b'A' { "B" } else { "A" };
             let changed = [&token[..place], other, &token[place + 1..]].concat();

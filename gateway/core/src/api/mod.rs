@@ -293,7 +293,7 @@ impl<N: Nodes> Api<N> {
                 conditions.judge(Box::pin(self.serve_untagged(resource, parts, principal, traceparent)).await?)
             }
             Resource::Command(key, command) if method == Method::POST && command == EVENTS => {
-                self.stream_token(&key, parts, principal)
+                Box::pin(self.stream_token(&key, parts, principal, traceparent)).await
             }
             Resource::Command(key, command) if method == Method::POST => {
                 let addressed = Addressed::parse(&key, Action::Run(&command), parts.uri.query())?;

@@ -19,7 +19,7 @@ use super::problem::{Content, Problem, ProblemCode};
 use super::read::visible;
 use super::session::Session;
 use super::staleness::{self, Lag};
-use super::{HistoryRequest, Operations, tags};
+use super::{HistoryRequest, Operations, succession, tags};
 use crate::forward::{Acting, Forward, Page};
 use crate::nodes::Nodes;
 
@@ -145,6 +145,8 @@ impl<N: Nodes> Polls<N> {
             }
             let failure = match polled.as_ref().map(|reply| staleness::unwrapped(reply.response()).0) {
                 Ok(Response::Events { events, seen, .. }) if self.continues_at(seen).await? => {
+                    succession::check_stream(page.after, &events)?;
+                    succession::check_token(&self.forward, &self.principal, &self.key, &self.traceparent).await?;
                     let after = Tag { version: page.after, history: tags::history_at(self.forward.nodes(), seen) };
                     if let Some((last, events)) = convert(after, &visible(events, self.shows_principals)) {
                         self.page.after = last;

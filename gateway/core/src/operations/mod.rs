@@ -27,6 +27,7 @@ pub(crate) mod sequence;
 pub(crate) mod session;
 pub(crate) mod staleness;
 pub(crate) mod streams;
+mod succession;
 mod tags;
 pub(crate) mod targets;
 pub(crate) mod wait;

@@ -15,6 +15,7 @@ use super::Operations;
 use super::problem::Problem;
 use super::session::Session;
 use super::staleness::{self, Lag};
+use super::succession;
 use super::tags::{self, Counted};
 use crate::forward::{Acting, Page, Reply};
 use crate::nodes::Nodes;
@@ -156,11 +157,14 @@ impl<N: Nodes> Operations<N> {
         })?;
         let (response, lag) = staleness::unwrapped(reply.response());
         match response {
-            Response::Events { next, seen, .. } => {
+            Response::Events { events, next, seen } => {
+                succession::check_token(&self.forward, principal, key, traceparent).await?;
+                let continues = if page.is_live { succession::check_stream(page.after, &events) } else { Ok(()) };
                 if let Counted::In(history) = counted {
                     // A long poll may have used up its time.
                     let left = time.saturating_sub(self.seams.clock.now().since(began)).max(tags::CHECK_TIME_MIN);
                     tags::check_position(&self.forward, key, Tag { version: page.after, history }, seen, left).await?;
+                    continues?;
                 }
                 let nodes = self.forward.nodes();
                 let (name, session) =

@@ -57,9 +57,9 @@ async fn every_stream_ends_when_its_key_is_revoked() {
         let auth = auth::Config { keys_file: Some(file.path().to_owned()), ..auth::Config::default() };
         let stream_secret = Some(Secret("alike on all gateways".to_owned()));
         let (node, _gateway) = node_and_gateway(&seams, Config { auth, stream_secret, ..Config::default() }).await;
-        serve(&seams, &node, is_feed);
         let made: serde_json::Value =
             serde_json::from_slice(&ask(&seams, "POST", PUBLIC, EVENTS, &[KEY], "").await.body).unwrap();
+        serve(&seams, &node, is_feed);
         let by_token = format!("{EVENTS}?access_token={}", made["accessToken"].as_str().unwrap());
         let path = if is_feed { "/v1/feed" } else { EVENTS };
         let poll = format!("{path}?wait=30");

@@ -397,9 +397,10 @@ impl Runner {
     }
 
     pub(super) fn send(&mut self, messages: Vec<Message>, effects: &mut Effects) -> Result<(), Error> {
-        for message in messages {
+        for mut message in messages {
             self.check(&message)?;
             if (message.kind.as_str(), message.id.as_str()) == (self.key.kind(), self.key.id()) {
+                message.if_exists |= self.expiry.is_some();
                 let at = message.at.map_or(self.now, |at| at.max(self.now));
                 self.own.entry(at).or_default().push_back((message.clone(), None));
             } else if let (Some(answer), Ok(to)) = (&message.answer, EntityKey::new(&message.kind, &message.id)) {

@@ -415,7 +415,10 @@ pub(super) fn metadata_of(command: &Command) -> Bytes {
     if let Some(revival) = command.revival() {
         return revival.metadata.clone();
     }
-    let cause = command.envelope().map(Envelope::id).unwrap_or_default();
+    let cause = match command.action {
+        Action::Expire => metadata::EXPIRED.to_owned(),
+        _ => command.envelope().map(Envelope::id).unwrap_or_default(),
+    };
     let traceparent = command.answer.sampled_trace().map(|trace| trace.text().as_str().to_owned()).unwrap_or_default();
     metadata::encode(&metadata::Fields {
         principal: command.principal.as_str().into(),

@@ -48,7 +48,7 @@ pub struct EndUser {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Sight {
     Content,
-    /// A rule on a field allows the user, but the entity does not exist.
+    /// A rule on a field allows the user, but the entity does not exist. Or any rule does, but it has expired.
     Tombstone,
     Nothing,
 }
@@ -354,7 +354,16 @@ impl EndUser {
         version_min: Version,
     ) -> Result<(Sight, Version), Error> {
         if self.may_read(key, None) {
-            return Ok((Sight::Content, version_min));
+            let warrant = reader.warrant(consistency, Duration::ZERO).await?;
+            let has_expired = Box::pin(reader.is_deleted_by_expiry(key)).await;
+            reader.confirm_key(warrant, key).await?;
+            return match has_expired {
+                // A tombstone never has the version 0, which stands for an unused id.
+                Ok(true) => Ok((Sight::Tombstone, version_min.max(1))),
+                Ok(false) => Ok((Sight::Content, version_min)),
+                Err(Error::NotFound) if version_min == 0 => Ok((Sight::Content, 0)),
+                Err(error) => Err(error),
+            };
         }
         let present = reader.present(key, consistency, Duration::ZERO).await?;
         if present.stored_version < version_min {

@@ -9,6 +9,7 @@ use tokio::sync::oneshot;
 use berth_node_entity::Timestamp;
 use berth_node_entity::erased::State;
 use berth_node_entity::script::Migrate;
+use berth_node_storage::record::metadata;
 use berth_shared::key::EntityKey;
 use berth_shared::planted::{self, Bug};
 use berth_shared::running;
@@ -65,6 +66,24 @@ impl Reader {
             resident = self.stored_resident(key).await?;
         }
         Err(self.unsettled_expiry())
+    }
+
+    /// True if an expiry has deleted the entity or an ancestor. One that is overdue is deleted first.
+    pub(super) async fn is_deleted_by_expiry(&self, key: &EntityKey) -> Result<bool, Error> {
+        for member in key.lineage() {
+            let resident = self.resident_of(&member).await?;
+            if resident.version == 0 {
+                return Err(Error::NotFound);
+            }
+            if resident.deleted {
+                let page =
+                    self.shard.events_within(&member, resident.version - 1, 1, 0).await?.ok_or(Error::NotFound)?;
+                if page.events.first().is_some_and(|last| metadata::decode(&last.metadata).cause == metadata::EXPIRED) {
+                    return Ok(true);
+                }
+            }
+        }
+        Ok(false)
     }
 
     /// Returns `None` if a script must run to tell, or if the kind fails.

@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use berth_node_storage::record::metadata;
 use berth_node_storage::store::EventsPage;
 use berth_shared::ids::Version;
 use berth_shared::key::EntityKey;
@@ -14,6 +15,7 @@ use berth_shared::seam::BootInstant;
 
 use crate::reads::reader::{EntityState, Error, Reader, Warrant};
 use crate::reads::wakers::Wakers;
+use crate::state::summary;
 use crate::state::waiting::Awaited;
 
 /// A read of an entity's history: which part, at which consistency, and how long it may wait.
@@ -38,6 +40,21 @@ pub struct Polled {
     pub seen: ReadPosition,
     /// The result of [`Reader::fresh_at`] before the page was read; only for stale reads.
     pub fresh_at: Option<BootInstant>,
+}
+
+impl Polled {
+    /// True if the entity of this page has begun above the version `after`, which is thus that of a forgotten one.
+    pub fn is_successor(&self, after: Version) -> bool {
+        let beginning = self.page.events.first().filter(|first| after > 0 && first.is_beginning());
+        beginning.and_then(summary::created_at).is_some_and(|created| created > after)
+    }
+
+    /// Tells that to the gateway, also if the first event has lost its cause by trimming, or for an end user.
+    pub fn mark_successor(&mut self) {
+        if let Some(first) = self.page.events.first_mut() {
+            first.metadata = metadata::OF_CREATION.into();
+        }
+    }
 }
 
 impl Poll {

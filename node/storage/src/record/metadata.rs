@@ -8,6 +8,9 @@ use serde::{Deserialize, Serialize};
 /// The cause of a summary that undoes the deletion before it. The id of a message always has a slash, and this has none.
 pub const UNDELETED: &str = "undeleted";
 
+/// The cause of a tombstone that an expiry has written.
+pub const EXPIRED: &str = "expired";
+
 /// The cause of the summary with which an entity begins above the versions of forgotten ones.
 pub const CREATED: &str = "created";
 

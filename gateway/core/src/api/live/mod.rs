@@ -137,20 +137,24 @@ impl<N: Nodes> Api<N> {
     }
 
     /// Makes a short-lived token for this history, for clients that cannot send headers.
-    pub(super) fn stream_token(
+    pub(super) async fn stream_token(
         &self,
         key: &EntityKey,
         parts: &Parts,
         principal: &Principal,
+        traceparent: &str,
     ) -> Result<Response<Body>, Problem> {
         query_string::none(parts.uri.query())?;
         accept::check_json(&parts.headers)?;
-        let token = self.operations.guard.issue_stream_token(principal, key).ok_or_else(|| {
-            Problem::new(
-                Code::NotFound,
-                "stream tokens are not configured; set the same stream_secret or peer.secret on all gateways",
-            )
-        })?;
+        let issue = |version| {
+            let detail = "stream tokens are not configured; set the same stream_secret or peer.secret on all gateways";
+            let token = self.operations.guard.issue_stream_token(principal, key, version);
+            token.ok_or_else(|| Problem::new(Code::NotFound, detail))
+        };
+        // Without a secret, no node is asked.
+        issue(None)?;
+        let token = issue(self.operations.version_for_token(key, traceparent).await?)?;
+
         let json = format!("{{\"accessToken\":\"{token}\",\"expiresIn\":{}}}", STREAM_TOKEN_LIFE.as_secs());
         let mut response = answer::json_response(json.into());
         response.headers_mut().insert(names::CACHE_CONTROL, HeaderValue::from_static("no-store"));

@@ -20,6 +20,7 @@ use crate::executor::agenda::internal_command::InternalCommand;
 use crate::executor::batching::Undecided;
 use crate::executor::command::{Action, Command};
 use crate::executor::decide::{Verdict, View};
+use crate::executor::expiry::Expiries;
 use crate::executor::queued::Queued;
 use crate::executor::scripts::computing::{Timers, timers_of};
 use crate::executor::{Executor, Loaded};
@@ -263,7 +264,13 @@ impl Executor {
     }
 
     /// The messages of a decision. A topic asks for no answers as long as a node of release 0.5.0 could park them.
-    fn messages_of<'a>(&self, command: &Command, verdict: &'a Verdict) -> Cow<'a, [Message]> {
+    fn messages_of<'a>(
+        &self,
+        view: &View,
+        command: &Command,
+        verdict: &'a Verdict,
+        computed: Option<Timers>,
+    ) -> Cow<'a, [Message]> {
         let (kind, mut messages) = (&command.kind, Cow::Borrowed(verdict.messages.as_slice()));
         // A user's kind of that name has a shape or a script.
         if !self.config.version.allows(ClusterVersion::TOPIC_ANSWERS)
@@ -273,6 +280,16 @@ impl Executor {
         {
             for message in messages.to_mut() {
                 message.answer.take_if(|answer| answer.as_str() == "delivered");
+            }
+        }
+
+        // The messages of an entity to itself must not undo its expiry.
+        let key = &command.key;
+        let is_own = |message: &Message| message.kind == key.kind() && message.id == key.id();
+        let expiries = || computed.map(|it| it.expiry).or_else(|| Expiries::of(key, &**kind, view, verdict).ok());
+        if messages.iter().any(is_own) && expiries().is_some_and(|it| it.after.is_some()) {
+            for message in messages.to_mut() {
+                message.if_exists |= is_own(message);
             }
         }
         messages
@@ -308,7 +325,7 @@ impl Executor {
             let detail = has_detail.then(|| String::from_utf8_lossy(&verdict.outcome.reply).into_owned());
             rows.extend(sending.answer(outcome_of(&verdict.outcome), detail));
         }
-        rows.extend(sending.rows(&self.messages_of(command, verdict)));
+        rows.extend(sending.rows(&self.messages_of(view, command, verdict, computed)));
         if !verdict.calls.is_empty() {
             let keys_yield = self.config.version.allows(ClusterVersion::CALL_DETAILS);
             let (present, erases) =

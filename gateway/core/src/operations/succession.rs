@@ -1,0 +1,93 @@
+//! Keeps streams and stream tokens with their own entity, when that is forgotten and another one takes its id.
+
+use std::time::Duration;
+
+use berth_shared::auth::{Principal, Refusal};
+use berth_shared::cluster_version::ClusterVersion;
+use berth_shared::ids::Version;
+use berth_shared::key::EntityKey;
+use berth_shared::problem::Code;
+use berth_shared::protocol::message::{Consistency, Event, Response};
+
+use super::live::PIECE_BYTES_MAX;
+use super::problem::Problem;
+use super::{BAD_NODE_RESPONSE, DEADLINE_DEFAULT, Operations};
+use crate::forward::{Acting, Forward, Page, Reply};
+use crate::nodes::Nodes;
+
+impl<N: Nodes> Operations<N> {
+    /// The version to which a new stream token is bound. `None` if the entity has no events yet, and during an upgrade.
+    pub(crate) async fn version_for_token(
+        &self,
+        key: &EntityKey,
+        traceparent: &str,
+    ) -> Result<Option<Version>, Problem> {
+        let _permits = self.admit_read(key)?;
+        let reply = next_event(&self.forward, key, 0, traceparent).await?;
+        let version = events_of(&reply)?.and_then(|events| events.first().map(|first| first.version));
+        if version.is_none() {
+            return Ok(None);
+        }
+
+        let is_upgraded = self.forward.has_committed(ClusterVersion::BOUND_STREAM_TOKENS, key, DEADLINE_DEFAULT).await;
+        Ok(if is_upgraded.map_err(Problem::given_up)? { version } else { None })
+    }
+}
+
+/// Fails if these events, as a node has sent them, are not of the entity that had the version `after`.
+pub(super) fn check_stream(after: Version, events: &[Event<'_>]) -> Result<(), Problem> {
+    if is_successor(after, events) {
+        return Err(Problem::new(
+            Code::NotFound,
+            "the entity is forgotten; follow the next one with its id from version 0",
+        ));
+    }
+    Ok(())
+}
+
+/// Fails if the caller has a stream token whose entity is forgotten. Call it after the read that it guards.
+pub(super) async fn check_token<N: Nodes>(
+    forward: &Forward<N>,
+    principal: &Principal,
+    key: &EntityKey,
+    traceparent: &str,
+) -> Result<(), Problem> {
+    let Some(version) = principal.grants.bound_version() else { return Ok(()) };
+    // Boxed, so that the future of every other read does not grow.
+    let reply = Box::pin(next_event(forward, key, version, traceparent)).await?;
+    let is_forgotten = events_of(&reply)?.is_none_or(|events| is_successor(version, &events));
+    if is_forgotten { Err(Problem::of_guard(Refusal::Expired)) } else { Ok(()) }
+}
+
+fn is_successor(after: Version, events: &[Event<'_>]) -> bool {
+    after > 0 && events.first().is_some_and(|first| first.version > after && first.causation == "created")
+}
+
+/// Asks the owner, because a replica may lag behind the one that has served the guarded read.
+async fn next_event<N: Nodes>(
+    forward: &Forward<N>,
+    key: &EntityKey,
+    after: Version,
+    traceparent: &str,
+) -> Result<Reply, Problem> {
+    let page = Page {
+        after,
+        limit: 1,
+        bytes_max: PIECE_BYTES_MAX,
+        consistency: Consistency::Linearizable,
+        wait: Duration::ZERO,
+        is_live: true,
+        upcasts: false,
+    };
+    forward.events(Acting::Trusted, key, page, traceparent, DEADLINE_DEFAULT).await.map_err(Problem::given_up)
+}
+
+/// `None` if the id has no history.
+fn events_of(reply: &Reply) -> Result<Option<Vec<Event<'_>>>, Problem> {
+    match reply.response() {
+        Response::Events { events, .. } => Ok(Some(events)),
+        Response::Refused(refusal) if matches!(refusal.code, Code::NotFound | Code::UnknownKind) => Ok(None),
+        Response::Refused(refusal) => Err(Problem::refused(&refusal)),
+        _ => Err(Problem::new(Code::Unavailable, BAD_NODE_RESPONSE)),
+    }
+}
