@@ -24,7 +24,7 @@ struct State {
     taken: usize,
     /// Those of `taken` that slow calls have.
     slow: usize,
-    /// Invariant: there is no room for any of them. Bounded per shard by the jobs of its two turns, and a replay.
+    /// Invariant: there is no room for any of them. Bounded per shard by the jobs of its turns, and a replay.
     waiting: VecDeque<(Pace, SyncSender<()>)>,
 }
 

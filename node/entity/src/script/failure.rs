@@ -36,7 +36,7 @@ pub enum Cause {
     Invalid,
     Time,
     Memory,
-    /// The script has ended a worker that ran nothing else.
+    /// A worker that ran nothing but this script has crashed, or was killed.
     Crash,
     /// No worker could be started. The script has not run.
     Busy,
@@ -90,7 +90,7 @@ impl Failure {
             Cause::Invalid => "its result breaks a rule; the console shows which",
             Cause::Time => "it ran longer than scripts.time_max",
             Cause::Memory => "it ran out of memory",
-            Cause::Crash => "it crashed its worker",
+            Cause::Crash => "its worker crashed, or was killed",
             Cause::Busy => "no worker could be started",
             Cause::Disabled => "this node runs no scripts",
         };

@@ -240,6 +240,30 @@ async fn jobs_of_one_turn_share_an_entry() {
     }
 }
 
+/// Jobs take no time here, so the results of those that have started together share an entry.
+#[tokio::test(start_paused = true)]
+async fn slow_families_use_idle_workers() {
+    const SLOW: &str = r#"{"by":1,"ms":30}"#;
+
+    for (workers, ids, expected) in
+        [(1, "0 1 2 3", vec![1_usize; 4]), (3, "0 1 2 3", vec![2, 2]), (5, "0 1 2 3", vec![4]), (5, "0 0", vec![1, 1])]
+    {
+        let stage = stage_with(Arc::new(Mixer::new(workers))).await;
+        let asks = ids.split_whitespace().map(|id| Ask::new("org", id, "mix", SLOW));
+        // The node learns that these commands are slow.
+        for ask in asks.clone() {
+            stage.run(ask).await;
+        }
+
+        let _pending = stage.send_all(asks).await;
+        let mut entries = Vec::new();
+        while stage.group.held() > 0 {
+            entries.push(stage.apply_next().await.len());
+        }
+        assert_eq!(entries, expected, "{workers} workers, families {ids}");
+    }
+}
+
 /// Each family must commit its commands in the order of their arrival. So one worker gets them one by one in that
 /// order, and must give the same versions, replies, states and failures.
 #[tokio::test(start_paused = true)]

@@ -135,16 +135,17 @@ impl Executor {
     /// Starts the jobs that commands are waiting for.
     pub(super) fn start_jobs(&mut self) {
         for pace in [Pace::Quick, Pace::Slow] {
-            let Some(turn) = self.scheduler.next_turn(pace) else { continue };
-            let time_micros = self.next_time();
-            let mut relatives = Relatives::new(&turn.keys(), &self.shard, &self.families, &mut self.speculation);
+            while let Some(turn) = self.scheduler.next_turn(pace) {
+                let time_micros = self.next_time();
+                let mut relatives = Relatives::new(&turn.keys(), &self.shard, &self.families, &mut self.speculation);
 
-            self.scheduler.run(turn, |commands| {
-                let relatives = relatives.split_off(&commands);
-                let job = Job::new(commands, relatives, pace, time_micros, self.seams.clock.clone());
-                let penalties = self.shard.penalties().clone();
-                self.seams.spawner.blocking(move || job.run(&penalties))
-            });
+                self.scheduler.run(turn, |commands| {
+                    let relatives = relatives.split_off(&commands);
+                    let job = Job::new(commands, relatives, pace, time_micros, self.seams.clock.clone());
+                    let penalties = self.shard.penalties().clone();
+                    self.seams.spawner.blocking(move || job.run(&penalties))
+                });
+            }
         }
     }
 
@@ -280,7 +281,7 @@ impl Command {
         let is_exempt = matches!(self.action, Action::Erase) || self.is_forced();
         let Some(host) = script.host().filter(|_| !is_exempt) else { return Ok(()) };
         if host.has_penalty(self.attempt_of(script), clock.wall_micros()) {
-            let detail = "this command has just crashed on this entity, or passed a limit of time or memory; try again in 5 seconds";
+            let detail = "this command has just crashed or been killed on this entity, or passed a limit of time or memory; try again in 5 seconds";
             return Err(Undecided::Penalized(detail));
         }
         Ok(())

@@ -1,9 +1,10 @@
 //! The commands of a shard that wait for their scripts, and the choice of those that run next. Pure; owned by the
 //! [scheduler](super::scheduler).
 //!
-//! At most two turns run for a shard. The quick one has many commands in one or more jobs, and within a job the
-//! families alternate. The slow one has a single command, and the slow families alternate too. So a tenant gains
-//! nothing from having many entities. An entity without relatives is a family of its own.
+//! A shard runs one quick turn at a time. It has many commands in one or more jobs, and within a job the families
+//! alternate. A slow turn has a single command. Those of different families run side by side, and each ends by itself.
+//! If workers are short, the slow families alternate too. So a tenant gains nothing from having many entities.
+//! An entity without relatives is a family of its own.
 //!
 //! When a turn ends, the executor gets the commands back and handles them like new ones, so those without a result
 //! come here again.
@@ -38,6 +39,14 @@ const LARGE_STATE_BYTES: usize = 4 * 1024;
 /// Copies of the commands of one job, each with its entity as it is before all of them.
 pub(in crate::executor) type JobCommands = Vec<(Command, View)>;
 
+/// Names a turn while it runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::executor) enum TurnId {
+    Quick,
+    /// No number is used twice, because a turn may outlast its command.
+    Slow(u64),
+}
+
 #[derive(Default)]
 pub(in crate::executor) struct Turns {
     /// In the order of their arrival.
@@ -56,7 +65,11 @@ pub(in crate::executor) struct Turns {
     /// Clients and the shard's own work begin the quick jobs in turn. A job ends after a fixed time, so each gets half of it.
     are_clients_first: bool,
     is_quick_running: bool,
-    is_slow_running: bool,
+    /// The numbers of slow turns that are running, and that have ever started.
+    slow_running: usize,
+    slow_started: u64,
+    /// The number of slow turns that may run beside the first.
+    spare_workers: usize,
 }
 
 /// What a command needs for its script to run.
@@ -74,8 +87,8 @@ struct Held {
     pace: Pace,
     /// The number of scripts that must run before its own.
     round: usize,
-    /// The number of its job within the turn, while that runs.
-    job: Option<usize>,
+    /// Its turn and the number of its job within that, while the turn runs.
+    job: Option<(TurnId, usize)>,
 }
 
 /// The commands of one family that have a script to run.
@@ -117,10 +130,21 @@ impl Turns {
         !self.families.is_empty() && self.families.contains_key(&*root(entity))
     }
 
-    /// True if slow commands of another family are here. Then more nodes would help, which they do not for a single family.
-    pub(in crate::executor) fn has_other_slow_family(&self, entity: &EntityKey) -> bool {
+    pub(in crate::executor) fn slow_running(&self) -> usize {
+        self.slow_running
+    }
+
+    /// Sets the number of slow turns that may run at once. One always may, and those that are running go on.
+    pub(in crate::executor) fn set_slow_workers(&mut self, workers: usize) {
+        self.spare_workers = workers.saturating_sub(1);
+    }
+
+    /// True if the slow commands of other families need all workers. Then more nodes would help, which they do not for
+    /// a family that has a worker to itself.
+    pub(in crate::executor) fn competes_for_worker(&self, entity: &EntityKey) -> bool {
         let own = root(entity);
-        self.families.iter().any(|(key, family)| !family.slow.is_empty() && *key != *own)
+        let mut others = self.families.iter().filter(|(key, family)| !family.slow.is_empty() && **key != *own);
+        others.nth(self.spare_workers).is_some()
     }
 
     /// The last message of this part that is here.
@@ -129,13 +153,16 @@ impl Turns {
     }
 
     /// The slow work that a new command of this entity's family would wait for, without the slowest command. `None` if it is a quick one.
+    /// The workers share the work of all families, but the family's own commands run one after another.
     pub(in crate::executor) fn work_before(&self, key: &EntityKey, script: &Script) -> Option<Duration> {
-        let own = self.families.get(&*root(key)).map_or(0, |family| family.slow.len());
-        if own == 0 && script.estimate.is_none() {
+        let own = self.families.get(&*root(key)).map(|family| family.slow.as_slice()).unwrap_or_default();
+        if own.is_empty() && script.estimate.is_none() {
             return None;
         }
-        let before = self.families.values().flat_map(|family| family.slow.iter().take(own + 1));
-        Some(before.clone().sum::<Duration>().saturating_sub(before.max().copied().unwrap_or_default()))
+
+        let before = self.families.values().flat_map(|family| family.slow.iter().take(own.len() + 1));
+        let per_worker = sum_without_longest(before) / (self.spare_workers as u32 + 1);
+        Some(per_worker.max(sum_without_longest(own.iter())))
     }
 
     /// If another attempt of the same request is here, the later of the two keeps that place and gets its result. The other is
@@ -161,14 +188,14 @@ impl Turns {
         self.push(Held { queued, script, pace: Pace::Quick, round: 0, job: None });
     }
 
-    /// The jobs of the next turn with this pace; none if such a turn runs, or nothing waits for one. `jobs_max` gets the
-    /// number of the turn's commands, if there are several.
-    pub(in crate::executor) fn start(&mut self, pace: Pace, jobs_max: impl FnOnce(usize) -> usize) -> Vec<JobCommands> {
-        if *self.is_running(pace) {
-            return Vec::new();
-        }
-
-        let places = if pace == Pace::Quick { self.quick_ones() } else { self.next_slow_one().into_iter().collect() };
+    /// The next turn with this pace, and its jobs. `None` if no further such turn may run, or nothing waits for one.
+    /// `jobs_max` gets the number of the turn's commands, if there are several.
+    pub(in crate::executor) fn start(
+        &mut self,
+        pace: Pace,
+        jobs_max: impl FnOnce(usize) -> usize,
+    ) -> Option<(TurnId, Vec<JobCommands>)> {
+        let (turn, places) = if pace == Pace::Quick { self.begin_quick()? } else { self.begin_slow()? };
         let jobs_max = if places.len() > 1 { jobs_max(places.len()) } else { 1 };
         let numbers = if jobs_max > 1 {
             let commands = places.iter().filter_map(|place| self.held[*place].queued.command());
@@ -181,21 +208,25 @@ impl Turns {
         let mut jobs: Vec<JobCommands> = Vec::new();
         jobs.resize_with(numbers.iter().max().map_or(0, |last| last + 1), Vec::new);
         for (place, job) in places.into_iter().zip(numbers) {
-            jobs[job].extend(self.held[place].start(job));
+            jobs[job].extend(self.held[place].start(turn, job));
         }
-        *self.is_running(pace) = !jobs.is_empty();
-        jobs
+        Some((turn, jobs))
     }
 
     /// Ends a turn with the results of each job. Returns the commands that the executor must look at again, in their order.
-    pub(in crate::executor) fn finish(&mut self, pace: Pace, results: Vec<Vec<Prepared>>) -> Vec<Queued> {
-        *self.is_running(pace) = false;
-        let mut running: Vec<_> = self.held.iter_mut().filter(|held| held.job.is_some() && held.pace == pace).collect();
+    pub(in crate::executor) fn finish(&mut self, turn: TurnId, results: Vec<Vec<Prepared>>) -> Vec<Queued> {
+        match turn {
+            TurnId::Quick => self.is_quick_running = false,
+            TurnId::Slow(_) => self.slow_running -= 1,
+        }
+
+        let mut running: Vec<_> =
+            self.held.iter_mut().filter(|held| held.job.is_some_and(|(own, _)| own == turn)).collect();
         running.sort_by_key(|held| held.rank(self.are_clients_first));
-        self.are_clients_first ^= pace == Pace::Quick;
+        self.are_clients_first ^= turn == TurnId::Quick;
         let mut results: Vec<_> = results.into_iter().map(|job| job.into_iter().peekable()).collect();
         for held in running {
-            let of_job = held.job.take().and_then(|job| results.get_mut(job));
+            let of_job = held.job.take().and_then(|(_, job)| results.get_mut(job));
             held.script = None;
             if let Queued::Entity(command) = &mut held.queued {
                 let result =
@@ -210,10 +241,10 @@ impl Turns {
 
     /// True if commands wait for a slow job, and no quick one runs.
     pub(in crate::executor) fn waits_for_slow_job(&self) -> bool {
-        self.is_slow_running && !self.is_quick_running && self.len() > 1
+        self.slow_running > 0 && !self.is_quick_running && self.held.iter().any(|held| held.job.is_none())
     }
 
-    /// Gives back the commands that cannot wait for the slow job any longer, like [`Self::finish`].
+    /// Gives back the commands that cannot wait for slow jobs any longer, like [`Self::finish`].
     pub(in crate::executor) fn release_overdue(&mut self, is_overdue: impl Fn(&Queued) -> bool) -> Vec<Queued> {
         let has_overdue = || self.held.iter().any(|held| held.job.is_none() && is_overdue(&held.queued));
         if self.waits_for_slow_job() && has_overdue() { self.release(is_overdue) } else { Vec::new() }
@@ -224,8 +255,8 @@ impl Turns {
         self.clear().into_iter().map(|held| held.queued).collect()
     }
 
-    /// Keeps the command whose slow script is running, and the families that only wait for it to end. Looking at those after
-    /// every quick job would cost more than the job.
+    /// Keeps the commands whose slow scripts are running, and the families that only wait for one to end. Looking at
+    /// those after every job would cost more than the job.
     fn release(&mut self, is_overdue: impl Fn(&Queued) -> bool) -> Vec<Queued> {
         let is_waiting = |family: &Family| !family.must_return && family.slow.len() == family.next_round;
         let stays = |held: &Held| {
@@ -233,7 +264,7 @@ impl Turns {
             let may_wait = || held.queued.received().is_none() && !is_overdue(&held.queued);
             held.job.is_some() || (family.is_some_and(is_waiting) && may_wait())
         };
-        let staying: Vec<bool> = self.held.iter().map(|held| self.is_slow_running && stays(held)).collect();
+        let staying: Vec<bool> = self.held.iter().map(|held| self.slow_running > 0 && stays(held)).collect();
         let mut released = Vec::new();
         for (held, stays) in self.clear().into_iter().zip(staying) {
             if stays { self.push(held) } else { released.push(held.queued) }
@@ -280,14 +311,33 @@ impl Turns {
             self.streams.insert(received.from, Stream { last: received.number, round: held.round, is_stalled });
         }
         if let (Pace::Slow, Queued::Entity(command)) = (held.pace, &mut held.queued) {
-            command.answer.set_aside(self.has_other_slow_family(&command.key));
+            command.answer.set_aside(self.competes_for_worker(&command.key));
         }
         self.clients += usize::from(held.queued.internal().is_none());
         self.held.push(held);
     }
 
-    fn is_running(&mut self, pace: Pace) -> &mut bool {
-        if pace == Pace::Quick { &mut self.is_quick_running } else { &mut self.is_slow_running }
+    /// Counts a quick turn as running, and returns the places of its commands.
+    fn begin_quick(&mut self) -> Option<(TurnId, Vec<usize>)> {
+        if self.is_quick_running {
+            return None;
+        }
+
+        let places = self.quick_ones();
+        self.is_quick_running = !places.is_empty();
+        self.is_quick_running.then_some((TurnId::Quick, places))
+    }
+
+    /// Counts a slow turn as running, and returns the place of its command.
+    fn begin_slow(&mut self) -> Option<(TurnId, Vec<usize>)> {
+        if self.slow_running > self.spare_workers {
+            return None;
+        }
+
+        let place = self.next_slow_one()?;
+        self.slow_running += 1;
+        self.slow_started += 1;
+        Some((TurnId::Slow(self.slow_started), vec![place]))
     }
 
     /// The first command of each family, then the second, and so on. So the job may stop anywhere.
@@ -301,7 +351,7 @@ impl Turns {
 
     fn next_slow_one(&mut self) -> Option<usize> {
         let is_first = |held: &&Held| held.pace == Pace::Slow && held.round == 0 && held.script.is_some();
-        let firsts = self.held.iter().enumerate().filter(|(_, held)| is_first(held));
+        let firsts = self.held.iter().enumerate().filter(|(_, held)| is_first(held) && held.job.is_none());
         let mut next: Option<(u64, usize, EntityKey)> = None;
         for (place, key) in firsts.filter_map(|(place, held)| Some((place, root_of(&held.queued.command()?.key)))) {
             self.last_ticket += 1;
@@ -318,14 +368,18 @@ fn root(key: &EntityKey) -> Cow<'_, EntityKey> {
     if key.has_parent() { Cow::Owned(root_of(key)) } else { Cow::Borrowed(key) }
 }
 
+fn sum_without_longest<'a>(times: impl Iterator<Item = &'a Duration> + Clone) -> Duration {
+    times.clone().sum::<Duration>().saturating_sub(times.max().copied().unwrap_or_default())
+}
+
 impl Held {
     /// Its place in a job.
     fn rank(&self, are_clients_first: bool) -> (usize, bool) {
         (self.round, self.queued.internal().is_some() == are_clients_first)
     }
 
-    fn start(&mut self, job: usize) -> Option<(Command, View)> {
-        self.job = Some(job);
+    fn start(&mut self, turn: TurnId, job: usize) -> Option<(Command, View)> {
+        self.job = Some((turn, job));
         Some((self.queued.command()?.copy(), self.script.as_ref()?.view.clone()))
     }
 }

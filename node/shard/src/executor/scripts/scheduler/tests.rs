@@ -4,7 +4,7 @@ use futures_util::FutureExt;
 use tokio::sync::oneshot;
 
 use super::*;
-use crate::executor::scripts::turns::tests::{command, message, script};
+use crate::executor::scripts::turns::tests::{SLOW, command, message, script};
 
 /// A scheduler with these waiting commands, each of which is worth a job.
 fn scheduler_with(names: &str, workers: usize, shares: &Arc<WorkerShares>) -> ScriptScheduler {
@@ -56,6 +56,37 @@ fn busy_shards_share_the_workers_equally() {
     assert_eq!(begin().jobs.len(), 3);
     drop(second);
     assert_eq!(begin().jobs.len(), 6);
+}
+
+/// Runs as many slow turns as may start, and returns their number.
+fn run_slow_turns(scheduler: &mut ScriptScheduler) -> usize {
+    let mut count = 0;
+    while let Some(turn) = scheduler.next_turn(Pace::Slow) {
+        scheduler.run(turn, |_| std::future::ready(Vec::new()));
+        count += 1;
+    }
+    count
+}
+
+#[test]
+fn slow_turns_give_way_to_another_shard() {
+    let shares = Arc::<WorkerShares>::default();
+    let begin = || {
+        let mut scheduler = ScriptScheduler::new(100, 4, shares.clone());
+        for name in ["a1", "b1", "c1", "d1", "e1", "f1", "g1"] {
+            scheduler.hold(command(name).into(), Some(script(SLOW)));
+        }
+        scheduler
+    };
+    let (mut first, mut second) = (begin(), begin());
+    assert_eq!((run_slow_turns(&mut first), run_slow_turns(&mut second)), (4, 2));
+
+    for expected in [0, 0, 1] {
+        assert_eq!(first.next_finished().now_or_never().unwrap().unwrap().len(), 1);
+        assert_eq!(run_slow_turns(&mut first), expected);
+    }
+    drop(second);
+    assert_eq!(run_slow_turns(&mut first), 2);
 }
 
 #[test]

@@ -11,7 +11,7 @@ use crate::executor::agenda::internal_command::InternalCommand;
 use crate::executor::command::{Action, Answer};
 use crate::state::agenda::Envelope;
 
-const SLOW: Option<Duration> = Some(Duration::from_millis(100));
+pub(in crate::executor::scripts) const SLOW: Option<Duration> = Some(Duration::from_millis(100));
 
 pub(in crate::executor::scripts) fn command(name: &str) -> Command {
     let (key, kind) =
@@ -46,11 +46,23 @@ fn hold(turns: &mut Turns, command: Command, estimate: Option<Duration>) {
 }
 
 fn start(turns: &mut Turns, pace: Pace) -> Vec<String> {
-    turns.start(pace, |_| 1).into_iter().flatten().map(|(command, _)| command.principal).collect()
+    turns
+        .start(pace, |_| 1)
+        .into_iter()
+        .flat_map(|(_, jobs)| jobs)
+        .flatten()
+        .map(|(command, _)| command.principal)
+        .collect()
 }
 
+/// Ends the latest turn with this pace.
 fn finish(turns: &mut Turns, pace: Pace) -> Vec<String> {
-    turns.finish(pace, Vec::new()).iter().map(|queued| queued.command().unwrap().principal.clone()).collect()
+    let turn = if pace == Pace::Quick { TurnId::Quick } else { TurnId::Slow(turns.slow_started) };
+    finish_turn(turns, turn)
+}
+
+fn finish_turn(turns: &mut Turns, turn: TurnId) -> Vec<String> {
+    turns.finish(turn, Vec::new()).iter().map(|queued| queued.command().unwrap().principal.clone()).collect()
 }
 
 #[test]
@@ -116,6 +128,60 @@ fn slow_entities_take_turns() {
     assert_eq!(ran, ["a1", "b1", "c1", "a2", "b2", "a3"]);
 }
 
+fn with_slow(names: &str, workers: usize) -> Turns {
+    let mut turns = Turns::default();
+    turns.set_slow_workers(workers);
+    names.split_whitespace().for_each(|name| hold(&mut turns, command(name), SLOW));
+    turns
+}
+
+fn start_all_slow(turns: &mut Turns) -> Vec<String> {
+    std::iter::from_fn(|| start(turns, Pace::Slow).pop()).collect()
+}
+
+#[test]
+fn slow_families_start_and_end_independently() {
+    let mut turns = with_slow("a1 a2 b1 b2 c1", 2);
+    assert_eq!(start_all_slow(&mut turns), ["a1", "b1"]);
+    assert_eq!(finish_turn(&mut turns, TurnId::Slow(2)), ["b1", "b2"]);
+
+    hold(&mut turns, command("b2"), SLOW);
+    assert_eq!(start_all_slow(&mut turns), ["c1"]);
+    turns.set_slow_workers(8);
+    assert_eq!(start_all_slow(&mut turns), ["b2"]);
+    assert_eq!(finish_turn(&mut turns, TurnId::Slow(1)), ["a1", "a2"]);
+}
+
+#[test]
+fn slow_messages_of_one_sender_run_singly() {
+    let mut turns = with_slow("a1", 8);
+    ["b1", "c1"].into_iter().for_each(|name| hold(&mut turns, message(name), SLOW));
+    assert_eq!(start_all_slow(&mut turns), ["a1", "b1"]);
+    assert_eq!(finish(&mut turns, Pace::Slow), ["b1", "c1"]);
+}
+
+#[test]
+fn an_abandoned_turn_ends_no_later_one() {
+    let mut turns = with_slow("a1", 2);
+    start_all_slow(&mut turns);
+    turns.take_all();
+
+    hold(&mut turns, command("a1"), SLOW);
+    assert_eq!(start_all_slow(&mut turns), ["a1"]);
+    assert!(finish_turn(&mut turns, TurnId::Slow(1)).is_empty());
+    assert_eq!(finish_turn(&mut turns, TurnId::Slow(2)), ["a1"]);
+}
+
+#[test]
+fn workers_shorten_only_the_wait_for_other_families() {
+    let turns = with_slow("a1 a2 a3 a4 b1 c1 d1", 4);
+    let (busy, new) = (command("a").key, command("e").key);
+
+    let wait = |key: &EntityKey| turns.work_before(key, &script(SLOW)).unwrap().as_millis();
+    assert_eq!((wait(&busy), wait(&new)), (300, 75));
+    assert!(!turns.competes_for_worker(&busy) && turns.competes_for_worker(&new));
+}
+
 #[test]
 fn overdue_commands_leave_while_a_slow_job_runs() {
     let mut turns = Turns::default();
@@ -173,6 +239,6 @@ fn a_later_attempt_takes_over_the_running_script() {
         assert!(turns.replace_attempt(Command { attempt, ..command("a1") }).is_none());
     }
     assert!(turns.replace_attempt(command("a2")).is_some());
-    let returned = turns.finish(Pace::Slow, Vec::new());
+    let returned = turns.finish(TurnId::Slow(1), Vec::new());
     assert_eq!(returned.iter().map(|queued| queued.command().unwrap().attempt).collect::<Vec<_>>(), [3]);
 }
