@@ -64,6 +64,8 @@ pub(crate) struct Polls<N> {
     page: Page,
     /// The incarnation in which the page's `after` counts, once the entity has events.
     incarnation: Option<u32>,
+    /// True once this stream has had events, so that the page's `after` is known to be a version of its own entity.
+    has_had_events: bool,
     /// The client's token, which every page obeys.
     session: Session,
     principal: Principal,
@@ -93,6 +95,7 @@ impl<N: Nodes> Operations<N> {
             key,
             page,
             incarnation: None,
+            has_had_events: false,
             session,
             principal,
             shows_principals,
@@ -103,6 +106,7 @@ impl<N: Nodes> Operations<N> {
             Ok(first) => {
                 let (last, events) = convert(Tag { version: page.after, history: first.name }, &first.events()).unzip();
                 (polls.page.after, polls.incarnation) = (last.unwrap_or(page.after), Some(first.incarnation));
+                polls.has_had_events = last.is_some();
                 Ok(Begun { events, session: first.session, lag: first.lag, history: first.name, polls })
             }
             Err(problem) if problem.is_unbegun(page.after) => {
@@ -144,12 +148,12 @@ impl<N: Nodes> Polls<N> {
                 return Err(Problem::new(Code::NotFound, detail));
             }
             let failure = match polled.as_ref().map(|reply| staleness::unwrapped(reply.response()).0) {
-                Ok(Response::Events { events, seen, .. }) if self.continues_at(seen).await? => {
-                    succession::check_stream(page.after, &events)?;
-                    succession::check_token(&self.forward, &self.principal, &self.key, &self.traceparent).await?;
+                Ok(Response::Events { events, seen, .. })
+                    if self.continues_at(seen).await? && self.is_same_entity(&events, seen).await? =>
+                {
                     let after = Tag { version: page.after, history: tags::history_at(self.forward.nodes(), seen) };
                     if let Some((last, events)) = convert(after, &visible(events, self.shows_principals)) {
-                        self.page.after = last;
+                        (self.page.after, self.has_had_events) = (last, true);
                         return Ok(events);
                     }
                     None
@@ -198,6 +202,21 @@ impl<N: Nodes> Polls<N> {
         }
         self.incarnation = Some(seen.incarnation);
         Ok(true)
+    }
+
+    /// Returns whether these events are known to be of the entity that the client follows. Fails if that is forgotten.
+    async fn is_same_entity(&self, events: &[Event<'_>], seen: ReadPosition) -> Result<bool, Problem> {
+        succession::check_stream(self.page.after, events)?;
+        if self.has_had_events || events.is_empty() {
+            return Ok(true);
+        }
+
+        match succession::check_token(&self.forward, &self.principal, &self.key, events, seen, &self.traceparent).await
+        {
+            Ok(()) => Ok(true),
+            Err(problem) if self.is_final(&problem, self.page.consistency) => Err(problem),
+            Err(_) => Ok(false),
+        }
     }
 
     /// Returns whether a retry makes no sense. A history may not have begun yet. If there were events before, a replica that does

@@ -158,7 +158,7 @@ impl<N: Nodes> Operations<N> {
         let (response, lag) = staleness::unwrapped(reply.response());
         match response {
             Response::Events { events, next, seen } => {
-                succession::check_token(&self.forward, principal, key, traceparent).await?;
+                succession::check_token(&self.forward, principal, key, &events, seen, traceparent).await?;
                 let continues = if page.is_live { succession::check_stream(page.after, &events) } else { Ok(()) };
                 if let Counted::In(history) = counted {
                     // A long poll may have used up its time.

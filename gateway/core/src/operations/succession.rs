@@ -7,7 +7,7 @@ use berth_shared::cluster_version::ClusterVersion;
 use berth_shared::ids::Version;
 use berth_shared::key::EntityKey;
 use berth_shared::problem::Code;
-use berth_shared::protocol::message::{Consistency, Event, Response};
+use berth_shared::protocol::message::{Consistency, Event, ReadPosition, Response};
 
 use super::live::PIECE_BYTES_MAX;
 use super::problem::Problem;
@@ -23,7 +23,7 @@ impl<N: Nodes> Operations<N> {
         traceparent: &str,
     ) -> Result<Option<Version>, Problem> {
         let _permits = self.admit_read(key)?;
-        let reply = next_event(&self.forward, key, 0, traceparent).await?;
+        let reply = next_event(&self.forward, key, 0, Consistency::Linearizable, traceparent).await?;
         let version = events_of(&reply)?.and_then(|events| events.first().map(|first| first.version));
         if version.is_none() {
             return Ok(None);
@@ -45,17 +45,26 @@ pub(super) fn check_stream(after: Version, events: &[Event<'_>]) -> Result<(), P
     Ok(())
 }
 
-/// Fails if the caller has a stream token whose entity is forgotten. Call it after the read that it guards.
+/// Fails if the caller has a stream token whose entity is forgotten, so that it may not get these events, which were read at `seen`.
 pub(super) async fn check_token<N: Nodes>(
     forward: &Forward<N>,
     principal: &Principal,
     key: &EntityKey,
+    events: &[Event<'_>],
+    seen: ReadPosition,
     traceparent: &str,
 ) -> Result<(), Problem> {
     let Some(version) = principal.grants.bound_version() else { return Ok(()) };
+    // A successor has only higher versions.
+    if events.first().is_some_and(|first| first.version <= version) {
+        return Ok(());
+    }
+
+    // Any replica that has got as far can tell, so a stale read still needs no owner.
+    let consistency = Consistency::Session { at_least: Some(seen) };
     // Boxed, so that the future of every other read does not grow.
-    let reply = Box::pin(next_event(forward, key, version, traceparent)).await?;
-    let is_forgotten = events_of(&reply)?.is_none_or(|events| is_successor(version, &events));
+    let reply = Box::pin(next_event(forward, key, version, consistency, traceparent)).await?;
+    let is_forgotten = events_of(&reply)?.is_none_or(|next| is_successor(version, &next));
     if is_forgotten { Err(Problem::of_guard(Refusal::Expired)) } else { Ok(()) }
 }
 
@@ -63,18 +72,18 @@ fn is_successor(after: Version, events: &[Event<'_>]) -> bool {
     after > 0 && events.first().is_some_and(|first| first.version > after && first.causation == "created")
 }
 
-/// Asks the owner, because a replica may lag behind the one that has served the guarded read.
 async fn next_event<N: Nodes>(
     forward: &Forward<N>,
     key: &EntityKey,
     after: Version,
+    consistency: Consistency,
     traceparent: &str,
 ) -> Result<Reply, Problem> {
     let page = Page {
         after,
         limit: 1,
         bytes_max: PIECE_BYTES_MAX,
-        consistency: Consistency::Linearizable,
+        consistency,
         wait: Duration::ZERO,
         is_live: true,
         upcasts: false,
