@@ -45,6 +45,13 @@ pub(crate) struct Archive {
     /// Use only the writes up to this time, such as 2026-01-31T12:00:00Z.
     #[arg(long, value_name = "TIME")]
     at: Option<Timestamp>,
+    #[command(flatten)]
+    keys: Keys,
+}
+
+/// The keys that an archive is read with.
+#[derive(Clone, Debug, Default, Args)]
+struct Keys {
     /// File with the secret that the archive is encrypted with.
     #[arg(long, value_name = "FILE")]
     key_file: Option<PathBuf>,
@@ -54,6 +61,12 @@ pub(crate) struct Archive {
     /// Accept unencrypted objects, which were written before a key was set.
     #[arg(long)]
     read_unencrypted: bool,
+}
+
+impl Keys {
+    fn files(&self) -> KeyFiles<'_> {
+        KeyFiles { current: self.key_file.as_deref(), old: &self.old_key_file, read_unencrypted: self.read_unencrypted }
+    }
 }
 
 /// Restores an archive into a new cluster. Afterwards, `berth --data DIR` runs it.
@@ -97,21 +110,13 @@ pub(crate) struct ChooseArguments {
     /// Choose it even though other histories have erasures. Without this, they are listed.
     #[arg(long)]
     confirm: bool,
-    /// File with the secret that the archive is encrypted with.
-    #[arg(long, value_name = "FILE")]
-    key_file: Option<PathBuf>,
-    /// File with an earlier secret, for objects from before the key was changed. May be repeated.
-    #[arg(long, value_name = "FILE")]
-    old_key_file: Vec<PathBuf>,
-    /// Accept unencrypted objects, which were written before a key was set.
-    #[arg(long)]
-    read_unencrypted: bool,
+    #[command(flatten)]
+    keys: Keys,
 }
 
 pub(crate) async fn choose(arguments: &ChooseArguments, seams: &Seams) -> anyhow::Result<()> {
-    let ChooseArguments { history, confirm, key_file, old_key_file, read_unencrypted } = arguments;
-    let key_files = KeyFiles { current: key_file.as_deref(), old: old_key_file, read_unencrypted: *read_unencrypted };
-    let location = Location::existing(history, key_files, seams).await?;
+    let ChooseArguments { history, confirm, keys } = arguments;
+    let location = Location::existing(history, keys.files(), seams).await?;
     let location = location.with_context(|| format!("there is no archive at {history}"))?;
     let chosen = berth_node::archive::choose(&location, *confirm).await;
     if let Err(Incomplete::UndoesErasures(undone)) = &chosen {
@@ -138,9 +143,9 @@ pub(crate) async fn restore(
 ) -> anyhow::Result<()> {
     let RestoreArguments { archive, data, nodes, accept_loss, copy } = arguments;
     let config = ArchiveConfig {
-        key_file: archive.key_file.clone(),
-        old_key_files: archive.old_key_file.clone(),
-        read_unencrypted: archive.read_unencrypted,
+        key_file: archive.keys.key_file.clone(),
+        old_key_files: archive.keys.old_key_file.clone(),
+        read_unencrypted: archive.keys.read_unencrypted,
         restore: Some(archive.at.map_or(Restore::Latest, Restore::Time)),
         restore_from: Some(archive.from.clone()),
         accept_loss: *accept_loss,
@@ -221,7 +226,7 @@ fn role(archive: &Archive, archived: &str, is_copy: bool) -> String {
         Some(around) => around,
         None => archive.from.as_str(),
     };
-    let setting = match archive.key_file {
+    let setting = match archive.keys.key_file {
         Some(_) => format!("set url = {url:?} and your key_file in [node.archive] of your --config"),
         None => format!("add --archive {url}\nIf your --config has [node.archive], set that url there instead."),
     };
@@ -296,10 +301,9 @@ fn with_internal_kinds(mut kinds: Registry) -> anyhow::Result<Registry> {
 }
 
 async fn source(archive: &Archive, accept_loss: bool, seams: &Seams) -> anyhow::Result<Option<Source>> {
-    let Archive { from, at, key_file, old_key_file, read_unencrypted } = archive;
-    let key_files = KeyFiles { current: key_file.as_deref(), old: old_key_file, read_unencrypted: *read_unencrypted };
+    let Archive { from, at, keys } = archive;
     let request = Request { until_micros: at.map(Timestamp::as_micros), accept_loss, not: None };
-    let Some(location) = Location::existing(from, key_files, seams).await? else { return Ok(None) };
+    let Some(location) = Location::existing(from, keys.files(), seams).await? else { return Ok(None) };
     Ok(Source::find(&location, request).await?)
 }
 
@@ -392,7 +396,7 @@ mod tests {
         drop(client);
         cluster.shutdown().await.unwrap();
 
-        let archive = Archive { from, at: None, key_file: None, old_key_file: Vec::new(), read_unencrypted: false };
+        let archive = Archive { from, at: None, keys: Keys::default() };
         let arguments = VerifyArguments { archive, entity: None };
         let stranger = Registry::new().add(Stranger).unwrap();
         let unreadable = "1 cannot be replayed by this program, such as counter/a: an event 'added'";
