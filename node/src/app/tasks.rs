@@ -114,6 +114,7 @@ pub(super) fn mend(node: &Node, context: &NodeContext) {
     let mending = Mending {
         links: context.links.clone(),
         replicas: context.replicas.clone(),
+        gate: context.standing.groups.gate(),
         gatherer: context.splits.gatherer.clone(),
         faults: context.standing.faults.clone(),
         history: context.repairs.clone(),

@@ -81,12 +81,14 @@ impl Confirming {
         stored.inspect_err(|error| tracing::debug!(%error, "cannot store which replicas are confirmed")).is_ok()
     }
 
-    /// Until then, the node may apply a split, and so found a half in which it has voted before.
+    /// Until then, the node may apply a split, and so found a half in which it has voted before. And a replica that is left
+    /// below its floor would count as damaged at the next start.
     fn has_caught_up(&self) -> bool {
         let standing = &self.standing;
         standing.is_integrated.load(Ordering::Relaxed)
             && readiness::serves(standing)
             && self.replicas.dormant().is_empty()
+            && !standing.links.hosted().any(|hosted| hosted.group.status().is_below_floor)
     }
 
     async fn confirm(&self, shards: Vec<ShardId>) {

@@ -21,6 +21,7 @@ use crate::health::disk_faults::{DiskFaults, Fault};
 use crate::health::gather::Gatherer;
 use crate::kept;
 use crate::links::Links;
+use crate::raft::Gate;
 use crate::recovery::survey::{ShardName, UnsplitHolding};
 use crate::replicas::Replicas;
 use crate::shard::SYSTEM_SHARD;
@@ -37,6 +38,7 @@ const NAMED_MAX: usize = 16;
 pub(crate) struct Mending {
     pub(crate) links: Links,
     pub(crate) replicas: Arc<Replicas>,
+    pub(crate) gate: Arc<Gate>,
     pub(crate) gatherer: Gatherer,
     pub(crate) faults: Arc<DiskFaults>,
     pub(crate) history: History,
@@ -51,9 +53,24 @@ impl Mending {
         let kept = self.on_disk(kept::files).await;
         self.faults.set_keeps_files(kept.is_ok_and(|names| !names.is_empty()));
         loop {
-            self.mend().await;
+            if self.is_damaged() {
+                self.mend().await;
+            }
             self.replicas.has_dropped_data.notified().await;
         }
+    }
+
+    /// A replica below its vote floor may be all that shows an interrupted repair. But on an older copy of the disk, whole replicas
+    /// get floors too, and [`super::confirming`] waits for those.
+    fn is_damaged(&self) -> bool {
+        let is_below_floor = self.links.hosted().any(|hosted| hosted.group.status().is_below_floor);
+        let is_older_copy = self.gate.confirmed().is_some();
+
+        (is_below_floor && !is_older_copy) || self.awaits_majority() || !self.replicas.dormant().is_empty()
+    }
+
+    fn awaits_majority(&self) -> bool {
+        self.faults.keeps_files() || self.history.forgotten_below == History::ALL_SHARDS
     }
 
     async fn mend(&mut self) {
@@ -63,7 +80,7 @@ impl Mending {
             let behind = self.links.hosted().filter(|hosted| hosted.group.status().is_below_floor);
             let lacking: BTreeSet<ShardId> =
                 behind.map(|hosted| hosted.shard.id()).chain(dormant.keys().copied()).collect();
-            let awaits_majority = self.faults.keeps_files() || self.history.forgotten_below == History::ALL_SHARDS;
+            let awaits_majority = self.awaits_majority();
             if lacking.is_empty() && !awaits_majority {
                 if round > 0 {
                     tracing::info!("the repair of this node's files is complete");

@@ -3,9 +3,11 @@
 use std::time::Duration;
 
 use berth_node::app::Handle;
+use berth_node::journal::{self, Journal};
+use berth_shared::ids::{LogId, ShardId};
 use berth_shared::process::config::ByteSize;
 
-use super::cluster::{Cluster, IDS};
+use super::cluster::{Cluster, IDS, SHARDS};
 use super::damage::recover_all;
 
 async fn write_all(cluster: &Cluster, key: &str) {
@@ -94,6 +96,29 @@ async fn the_copy_votes_only_once_it_is_confirmed() {
         cluster.run(place).await.unwrap();
     }
     expect_versions(&cluster, "restarted", 5).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_copy_below_its_vote_floors_is_not_damaged() {
+    let mut cluster = beside_a_lagging_voter().await;
+    cluster.stop(0).await;
+
+    // As if the node had stopped right after it stored its floors.
+    let journal = Journal::open(&cluster.machines[0].disk, journal::Config::default(), cluster.seams.clone());
+    let journal = journal.await.unwrap();
+    for shard in (0..SHARDS).map(ShardId) {
+        let last = journal.log_state(shard).last.unwrap();
+        journal.raise_floor(shard, last.term, Some(LogId { index: last.index + 1, ..last })).await.unwrap();
+    }
+    journal.close().await;
+
+    cluster.run(0).await.unwrap();
+    expect_wait(&cluster).await;
+    assert_eq!(cluster.node(0).disk_faults(), Vec::<String>::new());
+
+    cluster.run(1).await.unwrap();
+    cluster.ready().await;
+    expect_versions(&cluster, "confirmed", 4).await;
 }
 
 #[tokio::test(start_paused = true)]
