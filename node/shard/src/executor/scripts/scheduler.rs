@@ -157,13 +157,16 @@ impl ScriptScheduler {
     /// Gives back the commands that have waited too long for slow scripts, so that they are shed while their gateway
     /// still listens. [`WAIT_MAX`] does not prevent such a wait, because it counts processor time, which a busy node
     /// gets only slowly.
+    ///
+    /// This includes those past their deadlines. While slow turns overlap, nothing else keeps them from running.
     pub(in crate::executor) fn take_overdue(&mut self, clock: &dyn Clock) -> Vec<Queued> {
         if !self.turns.waits_for_slow_job() {
             return Vec::new();
         }
 
         let now = clock.now();
-        self.turns.release_overdue(|queued| queued.answer().is_overdue(now))
+        // A message that waits behind another would only come back.
+        self.turns.release_overdue(|queued| queued.received().is_none() && queued.is_expired(now))
     }
 
     /// Gives up all commands. Running jobs go on, and their results are dropped.

@@ -3,6 +3,8 @@
 use futures_util::FutureExt;
 use tokio::sync::oneshot;
 
+use berth_shared::seam::Seams;
+
 use super::*;
 use crate::executor::scripts::turns::tests::{SLOW, command, message, script};
 
@@ -87,6 +89,23 @@ fn slow_turns_give_way_to_another_shard() {
     }
     drop(second);
     assert_eq!(run_slow_turns(&mut first), 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn commands_expire_while_slow_turns_overlap() {
+    let (seams, mut scheduler) = (Seams::simulated(0), ScriptScheduler::new(100, 2, Arc::default()));
+    for (name, seconds) in [("a1", 1), ("b1", 1), ("c1", 1), ("d1", 9)] {
+        let deadline = seams.clock.now() + Duration::from_secs(seconds);
+        scheduler.hold(Command { deadline, ..command(name) }.into(), Some(script(SLOW)));
+    }
+    assert_eq!(run_slow_turns(&mut scheduler), 2);
+
+    seams.spawner.sleep(Duration::from_secs(2)).await;
+    assert_eq!(scheduler.next_finished().await.unwrap().len(), 1);
+
+    let expired = scheduler.take_overdue(&*seams.clock);
+    let names: Vec<_> = expired.iter().map(|queued| queued.command().unwrap().principal.as_str()).collect();
+    assert_eq!(names, ["c1"]);
 }
 
 #[test]
