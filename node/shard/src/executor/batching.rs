@@ -22,6 +22,8 @@ use super::family::queried::Place;
 use super::loading::Missing;
 use super::scripts::computing::Computed;
 use super::{Draft, Executor, Loaded, expiry};
+use crate::executor::agenda::calls::CallRules;
+use crate::executor::agenda::costs::Meter;
 use crate::executor::command::{Action, Command};
 use crate::executor::decide::{Verdict, View, decide};
 use crate::executor::in_flight::{Decided, Recorded};
@@ -93,7 +95,7 @@ impl Executor {
         draft: &mut Draft,
     ) {
         let Some(command) = self.admit(term, command, loaded) else { return };
-        let Some(command) = self.check_body(term, command) else { return };
+        let Some(command) = command.check_body(&*self.group, term) else { return };
         if command.key.has_parent() && !self.allows_families() {
             return self.conclude(batch, command.into(), Undecided::Failed(Code::NeedsUpdate, NOT_YET), draft);
         }
@@ -102,7 +104,7 @@ impl Executor {
         }
         let Some(command) = self.take_turn(command, loaded) else { return };
         let Some(mut command) = self.replay_before(batch, command, loaded, draft) else { return };
-        let meter = self.start_meter(&command);
+        let meter = Meter::start(&command, &self.seams);
         let (migration, computed) =
             command.ahead.prepared.take().map_or((None, None), |prepared| (prepared.migration, prepared.own));
         if let Some(mut erasure) = self.erasure_before(&command, loaded) {
@@ -117,7 +119,9 @@ impl Executor {
             return self.conclude(batch, command.into(), undecided, draft);
         }
         let decision = self.decision(&mut command, computed, loaded);
-        self.charge(meter, &command, decision.as_ref().err());
+        if let Some(meter) = meter {
+            meter.charge(&command, decision.as_ref().err(), &self.shard, &self.seams);
+        }
         match decision {
             Ok(decision) => {
                 draft.first_arrival = draft.first_arrival.into_iter().chain(command.answer.start()).min();
@@ -162,7 +166,7 @@ impl Executor {
             return Err(Undecided::Invalid(detail.clone()));
         }
         if computed.is_none() {
-            self.check_penalty(command)?;
+            command.check_penalty(&self.shard)?;
         }
         let _note = self.shard.penalties().note(&command.key, command.name());
         let _deciding = command.answer.report().map(|report| report.deciding(computed.is_none()));
@@ -184,8 +188,8 @@ impl Executor {
                 (self.direct_verdict(&view, command, time_micros, origin, loaded)?, None)
             };
         self.erase_forgotten(&view, command, &mut verdict)?;
-        self.check_undeletion(&view, command, &verdict)?;
-        self.check_unswept_result(&view, command, &verdict)?;
+        command.check_undeletion(&view, &verdict, &self.shard)?;
+        CallRules::of(self).check_unswept_result(&view, command, &verdict)?;
         self.check_family_version(command, &verdict)?;
         self.check_waiting(&view, command, &verdict)?;
         let mut relatives = std::mem::take(&mut verdict.relatives);
@@ -193,8 +197,8 @@ impl Executor {
             self.add_witnesses(command, &mut relatives)?;
         }
         let mut verdict = self.check_messages(&view, command, verdict)?;
-        self.check_refused_result(command, &verdict)?;
-        self.check_calls(&view, command, &mut verdict)?;
+        CallRules::of(self).check_refused_result(command, &verdict)?;
+        CallRules::of(self).check_calls(&view, command, &mut verdict)?;
         if view.version == 0
             && !verdict.events.is_empty()
             && command.client.as_ref().is_some_and(|client| client.no_creation)
@@ -362,7 +366,7 @@ impl Executor {
         if let Some(micros) = kept_micros {
             return updated::mark(&metadata, micros);
         }
-        if self.drops_result(command) { dropped_results::mark(&metadata) } else { metadata }
+        if CallRules::of(self).drops_result(command) { dropped_results::mark(&metadata) } else { metadata }
     }
 
     /// The entity after a verdict with events, which leads to `version`.

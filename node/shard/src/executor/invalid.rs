@@ -7,36 +7,36 @@ use berth_shared::ids::Term;
 use berth_shared::problem::Code;
 use berth_shared::protocol::message::{Refusal, Response, Violation};
 
-use super::Executor;
 use super::family::kin::Stop;
 use crate::executor::command::{Action, Command};
+use crate::group::Group;
 
-impl Executor {
+impl Command {
     /// Answers an admitted command whose body is invalid, and stores nothing for it. Returns any other.
-    pub(super) fn check_body(&self, term: Term, command: Command) -> Option<Command> {
+    pub(super) fn check_body(self, group: &dyn Group, term: Term) -> Option<Self> {
         // A message is answered or parked when it is decided.
-        if command.internal.is_some() {
-            return Some(command);
+        if self.internal.is_some() {
+            return Some(self);
         }
 
         // A library such as zod judges the body only when the script runs.
-        let own = command.ahead.prepared.as_ref().and_then(|prepared| prepared.own.as_ref());
+        let own = self.ahead.prepared.as_ref().and_then(|prepared| prepared.own.as_ref());
         let scripted = own.and_then(|own| own.result.as_ref().err());
-        let (code, detail, violations) = match (&command.action, scripted) {
+        let (code, detail, violations) = match (&self.action, scripted) {
             (Action::Invalid { detail, violations }, _)
             | (_, Some(Stop::Failed(erased::Error::Invalid { detail, violations }))) => {
                 (Code::InvalidRequest, detail, &violations[..])
             }
             (Action::Unknown(detail), _) => (Code::UnknownCommand, detail, &[][..]),
-            _ => return Some(command),
+            _ => return Some(self),
         };
         // A former owner may not know of the earlier attempt.
-        if !self.group.holds_lease(term) {
-            command.answer.send(Response::WrongOwner { owner: None });
+        if !group.holds_lease(term) {
+            self.answer.send(Response::WrongOwner { owner: None });
             return None;
         }
         let places = violations.iter().map(|found| Violation { pointer: &found.pointer, detail: &found.detail });
-        command.answer.send(Response::Refused(Refusal {
+        self.answer.send(Response::Refused(Refusal {
             code,
             detail,
             reason: None,

@@ -72,27 +72,6 @@ impl Executor {
         self.missing = Some(missing);
     }
 
-    /// Reads an entity that a decision has missed.
-    pub(super) async fn load_missing(
-        shard: &Arc<Shard>,
-        key: EntityKey,
-        loaded: &mut Loaded,
-    ) -> Result<(), store::Error> {
-        let resident = match shard.resident(&key) {
-            Some(resident) => Some(resident),
-            None => shard.load(vec![key.clone()]).await?.remove(&key),
-        };
-        let Some(resident) = resident else { return Ok(()) };
-        if resident.deleted {
-            let (of, entity, version) = (shard.clone(), key.clone(), resident.version);
-            let life = shard.blocking(move || of.life_after(&entity, version)).await?;
-            loaded.lives.insert(key.clone(), (version, life));
-        }
-        loaded.missed_bytes += resident.state_bytes();
-        loaded.entities.insert(key, resident);
-        Ok(())
-    }
-
     /// Reads from the store what the next `count` commands need and memory does not have.
     pub(super) async fn load(&mut self, count: usize) -> Result<Loaded, store::Error> {
         self.load_origin(count).await?;
@@ -232,5 +211,22 @@ impl Loaded {
     /// True if the round holds so many states that the next one should load any others.
     pub(super) fn is_full(&self) -> bool {
         self.missed_bytes > LOADED_BYTES_MAX
+    }
+
+    /// Reads an entity that a decision has missed.
+    pub(super) async fn add_missing(&mut self, shard: &Arc<Shard>, key: EntityKey) -> Result<(), store::Error> {
+        let resident = match shard.resident(&key) {
+            Some(resident) => Some(resident),
+            None => shard.load(vec![key.clone()]).await?.remove(&key),
+        };
+        let Some(resident) = resident else { return Ok(()) };
+        if resident.deleted {
+            let (of, entity, version) = (shard.clone(), key.clone(), resident.version);
+            let life = shard.blocking(move || of.life_after(&entity, version)).await?;
+            self.lives.insert(key.clone(), (version, life));
+        }
+        self.missed_bytes += resident.state_bytes();
+        self.entities.insert(key, resident);
+        Ok(())
     }
 }

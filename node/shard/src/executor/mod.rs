@@ -414,7 +414,7 @@ impl Executor {
             }
             let (shard, began) = (self.shard.clone(), self.seams.clock.now());
             match missing {
-                Missing::Entity(key) => match Self::load_missing(&shard, key, loaded).await {
+                Missing::Entity(key) => match loaded.add_missing(&shard, key).await {
                     Ok(()) => {
                         self.note_loading(1, began);
                         count += 1;

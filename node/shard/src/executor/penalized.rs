@@ -3,9 +3,9 @@
 
 use berth_shared::views::penalty_view::Scope;
 
-use super::Executor;
 use super::batching::Undecided;
 use super::command::{Action, Command};
+use crate::Shard;
 use crate::state::kinds::penalties::{self, Ruling};
 
 const HELD: &str = "this command is still running on another node, and this attempt has written nothing; try again";
@@ -16,11 +16,11 @@ const OF_FAMILY: &str = "this command has hung or crashed nodes, so it is refuse
 const OF_KIND: &str = "this command has hung or crashed nodes, so it is refused on all entities for up to five minutes, and \
                        this attempt has written nothing; an operator can allow it with `berth penalties`";
 
-impl Executor {
-    pub(super) fn check_penalty(&self, command: &Command) -> Result<(), Undecided> {
-        let ruling = match command.action {
+impl Command {
+    pub(super) fn check_penalty(&self, shard: &Shard) -> Result<(), Undecided> {
+        let ruling = match self.action {
             Action::Penalized(ruling) => Some(ruling),
-            _ => self.shard.penalties().ruling(&command.key, command.name()),
+            _ => shard.penalties().ruling(&self.key, self.name()),
         };
         match ruling {
             None => Ok(()),
@@ -30,9 +30,7 @@ impl Executor {
             Some(Ruling::Refused(Scope::Kind)) => Err(Undecided::Penalized(OF_KIND)),
         }
     }
-}
 
-impl Command {
     /// The name under which the command is watched and penalized. Each way to remove an entity has its own, so the penalty of another
     /// command never stands in its way.
     pub(super) fn name(&self) -> &'static str {

@@ -12,16 +12,35 @@ use berth_shared::ids::Term;
 use berth_shared::key::EntityKey;
 use berth_shared::planted::{self, Bug};
 use berth_shared::problem::Code;
+use berth_shared::seam::Seams;
 
-use crate::executor::Executor;
+use crate::Shard;
 use crate::executor::agenda::internal_command::InternalCommand;
 use crate::executor::batching::Undecided;
 use crate::executor::command::{Action, Command};
 use crate::executor::decide::{Verdict, View};
+use crate::executor::speculation::Speculation;
+use crate::executor::{Config, Executor};
+use crate::metrics::Batches;
 use crate::reports::failure_with;
 use crate::state::agenda::{self, CallKey, Envelope, Removal, calls_of};
 
-impl Executor {
+/// The rules, with the parts of the executor that they read. They change none of its state.
+pub(in crate::executor) struct CallRules<'a> {
+    config: &'a Config,
+    shard: &'a Shard,
+    speculation: &'a Speculation,
+    batches: &'a Batches,
+    seams: &'a Seams,
+    term: Option<Term>,
+}
+
+impl<'a> CallRules<'a> {
+    pub(in crate::executor) fn of(executor: &'a Executor) -> Self {
+        let Executor { config, shard, speculation, batches, seams, term, .. } = executor;
+        Self { config, shard, speculation, batches, seams, term: *term }
+    }
+
     /// Refuses a decision with an invalid call, and one by which an entity deletes itself although a result is to come. A caller that
     /// learns the outcome gets a rejection; otherwise a message is parked and a timer is put off.
     pub(in crate::executor) fn check_calls(

@@ -9,9 +9,9 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use berth_shared::key::EntityKey;
 use berth_shared::round_trip::TimeLimit;
-use berth_shared::seam::BootInstant;
+use berth_shared::seam::{BootInstant, Seams};
 
-use crate::executor::Executor;
+use crate::Shard;
 use crate::executor::batching::Undecided;
 use crate::executor::command::Command;
 
@@ -83,28 +83,36 @@ impl Costs {
     }
 }
 
-impl Executor {
+impl Meter {
     /// Returns `None` unless the command is a message or a timer.
-    pub(in crate::executor) fn start_meter(&self, command: &Command) -> Option<Meter> {
+    pub(in crate::executor) fn start(command: &Command, seams: &Seams) -> Option<Self> {
         (command.is_timer() || command.envelope().is_some()).then(|| {
             pretend(Duration::ZERO);
             let prepared = command.ahead.prepared.as_ref().map_or(Duration::ZERO, |prepared| prepared.work);
-            Meter { began: self.seams.clock.now(), prepared }
+            Self { began: seams.clock.now(), prepared }
         })
     }
 
     /// Ends a measurement. One that has ended before the kind's code has run to its end says nothing about the cost.
-    pub(in crate::executor) fn charge(&self, meter: Option<Meter>, command: &Command, undecided: Option<&Undecided>) {
+    pub(in crate::executor) fn charge(
+        self,
+        command: &Command,
+        undecided: Option<&Undecided>,
+        shard: &Shard,
+        seams: &Seams,
+    ) {
         let has_run =
             matches!(undecided, None | Some(Undecided::Rows(_) | Undecided::HeldBack(_) | Undecided::Failed(..)));
-        let Some(Meter { began, prepared }) = meter.filter(|_| has_run) else { return };
-        let spent = prepared + self.seams.clock.now().since(began) + take_pretended();
+        if !has_run {
+            return;
+        }
+        let spent = self.prepared + seams.clock.now().since(self.began) + take_pretended();
 
-        let mut costs = self.shard.executor.costs.lock();
+        let mut costs = shard.executor.costs.lock();
         costs.charge(&command.key, command.is_timer(), spent);
         if command.received().is_some() {
             // Limited, because the thread may have lost its processor during a quick decision.
-            costs.held_up += spent.saturating_sub(STORING).min(self.seams.time(TURN) / 2);
+            costs.held_up += spent.saturating_sub(STORING).min(seams.time(TURN) / 2);
         }
     }
 }

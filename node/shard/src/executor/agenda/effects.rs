@@ -16,6 +16,7 @@ use berth_shared::running;
 use bytes::Bytes;
 use serde_json::value::RawValue;
 
+use crate::executor::agenda::calls::CallRules;
 use crate::executor::agenda::internal_command::InternalCommand;
 use crate::executor::batching::Undecided;
 use crate::executor::command::{Action, Command};
@@ -331,7 +332,7 @@ impl Executor {
             let (present, erases) =
                 (self.present(time_micros), verdict.erases() && !planted::is(Bug::ErasureCancelsOwnCalls));
             let calls = sending.call_rows(&verdict.calls, verdict.messages.len(), present, keys_yield, erases);
-            rows.extend(self.first_marks(&verdict.calls, &calls));
+            rows.extend(CallRules::of(self).first_marks(&verdict.calls, &calls));
             rows.extend(calls);
         }
         let timers = || {
@@ -342,7 +343,7 @@ impl Executor {
         };
         if !verdict.events.is_empty() {
             rows.extend(self.claim_mark(command.kind.name()));
-            rows.extend(self.removal_rows(&command.key, verdict, time_micros));
+            rows.extend(CallRules::of(self).removal_rows(&command.key, verdict, time_micros));
             self.move_timers(timers()?, command, cause.is_timer(), self.present(time_micros), &mut rows);
             self.announce_release(&*command.kind, &mut rows);
         } else if command.is_timer() {

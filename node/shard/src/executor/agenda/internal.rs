@@ -10,6 +10,7 @@ use berth_shared::problem::{Code, NEEDS_REPAIR};
 use berth_shared::views::deployment_view::DeploymentId;
 use bytes::Bytes;
 
+use crate::executor::agenda::calls::CallRules;
 use crate::executor::agenda::internal_command::InternalCommand;
 use crate::executor::batching::Undecided;
 use crate::executor::command::{Answer, Command};
@@ -63,7 +64,9 @@ impl Executor {
                 let part = self.shard.part();
                 Undecided::Rows(rows.iter().filter(|change| !agenda::is_foreign(&change.key, part)).cloned().collect())
             }
-            InternalCommand::MarkCall { key, is_marked, term } => self.decide_mark(key, *is_marked, *term),
+            InternalCommand::MarkCall { key, is_marked, term } => {
+                CallRules::of(self).decide_mark(key, *is_marked, *term)
+            }
             InternalCommand::Deploy { row, replaces_max } => self.decide_deployment(row, *replaces_max),
             InternalCommand::Forget(tombstones) => self.decide_forgetting(tombstones),
             InternalCommand::Discard { .. } => Undecided::Discarded,
@@ -122,7 +125,7 @@ impl Executor {
         let (rows, time_micros) = match undecided {
             Undecided::Rows(rows) => (rows, self.next_time()),
             Undecided::Discarded => {
-                queued.internal().into_iter().for_each(|internal| self.report_discarded(internal));
+                queued.internal().into_iter().for_each(|internal| CallRules::of(self).report_discarded(internal));
                 let time_micros = self.next_time();
                 (self.discarded(&queued, "failed", None, time_micros).unwrap_or_default(), time_micros)
             }
@@ -228,7 +231,7 @@ impl Executor {
             return Err(Undecided::Discarded);
         }
 
-        self.check_result(internal)?;
+        CallRules::of(self).check_result(internal)?;
         self.check_answer(internal, loaded)?;
         // A job drops messages whose receiver or its ancestor was erased while they waited, but a retry may come first.
         let Some((receiver, envelope)) = internal.retried_receiver().zip(internal.envelope()) else { return Ok(()) };

@@ -313,11 +313,15 @@ impl Executor {
             Stop::Expired(expired) => Undecided::Lacks(Fact::Expired(expired)),
             Stop::Crowded => Undecided::Delayed(CROWDED),
             Stop::Unreadable => Undecided::Failed(Code::Unavailable, UNREADABLE),
-            Stop::GuardOutdated(key) if self.has_failed_replay(&key) => Undecided::Lacks(Fact::Unmigrated(key)),
-            Stop::Outdated(key) if self.has_failed_replay(&key) => Undecided::Unmigrated(UNMIGRATED),
+            Stop::GuardOutdated(key) if self.replays.has_failed(&key, &self.families.registry, &*self.seams.clock) => {
+                Undecided::Lacks(Fact::Unmigrated(key))
+            }
+            Stop::Outdated(key) if self.replays.has_failed(&key, &self.families.registry, &*self.seams.clock) => {
+                Undecided::Unmigrated(UNMIGRATED)
+            }
             Stop::Outdated(key) | Stop::GuardOutdated(key) => {
                 if let Some(kind) = self.families.registry.get(key.kind()).cloned() {
-                    let migration = self.separate_migration(key, kind, command.deadline);
+                    let migration = Command::separate_migration(&self.shard, key, kind, command.deadline);
                     self.queue.arrive([migration]);
                 }
                 Undecided::Delayed(REPLAYING)

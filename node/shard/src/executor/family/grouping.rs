@@ -12,6 +12,7 @@ use berth_shared::protocol::message::Precondition;
 use bytes::Bytes;
 
 use super::kin::{Relative, Seen};
+use crate::executor::agenda::calls::CallRules;
 use crate::executor::batching::{Undecided, metadata_of};
 use crate::executor::command::{Action, Ahead, Command};
 use crate::executor::decide::{Verdict, View};
@@ -165,7 +166,7 @@ impl Executor {
     ) -> Result<Verdict, Undecided> {
         self.add_reactions(view, follower, &mut change).map_err(|error| self.stopped(follower, error.into()))?;
         let mut change = self.check_messages(view, follower, change)?;
-        self.check_calls(view, follower, &mut change)?;
+        CallRules::of(self).check_calls(view, follower, &mut change)?;
         if change.outcome.status != Status::Accepted && !command.is_heard() {
             let error = &*String::from_utf8_lossy(&change.outcome.reply);
             let summary =

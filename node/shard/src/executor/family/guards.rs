@@ -13,6 +13,7 @@ use berth_shared::running;
 
 use super::kin::{Kin, Stop};
 use crate::executor::Executor;
+use crate::executor::agenda::calls::CallRules;
 use crate::executor::batching::Undecided;
 use crate::executor::command::{Action, Command};
 use crate::executor::decide::{Verdict, View};
@@ -137,8 +138,9 @@ impl Executor {
                 *made_micros = number.time_micros().max(*made_micros);
             }
         }
-        let is_alive =
-            |(entity, made): &(EntityKey, u64)| Removal::since(*made, self.call_keys(entity, 0).iter()).is_none();
+        let is_alive = |(entity, made): &(EntityKey, u64)| {
+            Removal::since(*made, CallRules::of(self).call_keys(entity, 0).iter()).is_none()
+        };
         last_calls.into_iter().filter(is_alive).map(|(entity, _)| entity).take(ENTITIES_MAX + 1).collect()
     }
 }

@@ -19,7 +19,6 @@ use berth_shared::views::undeletion_view::Reason;
 use super::kin::{Kin, Stop};
 use super::last_states;
 use crate::Shard;
-use crate::executor::Executor;
 use crate::executor::batching::Undecided;
 use crate::executor::command::{Action, Command};
 use crate::executor::decide::{Verdict, View};
@@ -144,7 +143,7 @@ impl Kin<'_> {
     }
 }
 
-impl Executor {
+impl Command {
     /// Holds up a command whose outcome rests on a deletion that is being undone. A refusal would be stored for its retries, a
     /// deletion would be acknowledged and then overridden, and a new entity would take the id for good.
     ///
@@ -152,19 +151,19 @@ impl Executor {
     pub(in crate::executor) fn check_undeletion(
         &self,
         view: &View,
-        command: &Command,
         verdict: &Verdict,
+        shard: &Shard,
     ) -> Result<(), Undecided> {
         // An expired descendant stays until its ancestor is back, which would otherwise reject the reactions to its deletion.
         let is_returning = |key: EntityKey| {
-            let tombstone = self.shard.resident(&key).filter(|it| it.deleted).map(|it| it.version);
-            tombstone.is_some_and(|version| self.shard.machine().agenda.is_undeleting(&key, version))
+            let tombstone = shard.resident(&key).filter(|it| it.deleted).map(|it| it.version);
+            tombstone.is_some_and(|version| shard.machine().agenda.is_undeleting(&key, version))
         };
-        if matches!(command.action, Action::Expire) && command.key.ancestors().any(is_returning) {
+        if matches!(self.action, Action::Expire) && self.key.ancestors().any(is_returning) {
             return Err(Undecided::Delayed(UNDELETING));
         }
 
-        let may_wait = matches!(command.action, Action::Run(_) | Action::Delete) && command.sweep().is_none();
+        let may_wait = matches!(self.action, Action::Run(_) | Action::Delete) && self.sweep().is_none();
         // A stranger learns nothing about the entity.
         if !may_wait || verdict.erases() || verdict.outcome.reason == FORBIDDEN {
             return Ok(());
@@ -172,18 +171,18 @@ impl Executor {
 
         // The command's entity comes first, and then its ancestors.
         let relatives = verdict.relatives.iter().map(|relative| (&relative.seen.key, &relative.seen.view));
-        let mut seen = [(&command.key, view)].into_iter().chain(relatives);
-        let found = seen.find(|(key, it)| it.deleted && self.shard.machine().agenda.is_undeleting(key, it.version));
+        let mut seen = [(&self.key, view)].into_iter().chain(relatives);
+        let found = seen.find(|(key, it)| it.deleted && shard.machine().agenda.is_undeleting(key, it.version));
         let Some((returning, _)) = found else { return Ok(()) };
 
         let is_within = |key: &EntityKey| key.lineage().any(|it| it == *returning);
         let is_refused = verdict.outcome.status != Status::Accepted;
-        if command.internal.is_none() {
-            return if is_refused || is_within(&command.key) { Err(Undecided::Penalized(UNDELETING)) } else { Ok(()) };
+        if self.internal.is_none() {
+            return if is_refused || is_within(&self.key) { Err(Undecided::Penalized(UNDELETING)) } else { Ok(()) };
         }
 
         // It may be a reaction to the deletion, which must stay rejected, as `Revival::covers` assumes.
-        let sender = command.envelope().and_then(Envelope::sender);
+        let sender = self.envelope().and_then(Envelope::sender);
         let may_be_reaction = view.deleted && sender.is_some_and(|sender| is_within(&sender));
         let creates = view.deleted && !verdict.events.is_empty();
         if creates || (is_refused && !may_be_reaction) { Err(Undecided::Delayed(UNDELETING)) } else { Ok(()) }

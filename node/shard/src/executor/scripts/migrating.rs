@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use tokio::sync::mpsc;
 
+use berth_node_entity::Registry;
 use berth_node_entity::access::Audience;
 use berth_node_entity::erased::{self, Kind, State};
 use berth_node_entity::script::{Attempt, Host, Migrate, Pace, ScriptKind};
@@ -15,7 +16,7 @@ use berth_shared::ids::{RequestId, Term, Version};
 use berth_shared::key::EntityKey;
 use berth_shared::problem::Code;
 use berth_shared::protocol::message::Precondition;
-use berth_shared::seam::{BootInstant, Seams};
+use berth_shared::seam::{BootInstant, Clock, Seams};
 
 use super::computing::Computed;
 use super::migration_step::{SLICE_BYTES, SLICE_EVENTS, Step, replayable};
@@ -67,6 +68,43 @@ struct Failed {
 impl Replays {
     pub(in crate::executor) fn new(queue: mpsc::WeakSender<Queued>) -> Self {
         Self { queue, turns: Arc::default(), claims: BTreeMap::new(), failures: Arc::default() }
+    }
+
+    /// True if the entity's replay has just failed with the present code.
+    pub(in crate::executor) fn has_failed(&self, key: &EntityKey, registry: &Registry, clock: &dyn Clock) -> bool {
+        let code = registry.get(key.kind()).and_then(|kind| kind.script()).map(ScriptKind::code_id);
+        let failures = self.failures.lock();
+        failures.get(key).is_some_and(|failed| Some(failed.code) == code && clock.now() < failed.until)
+    }
+
+    /// Folds the entity's history, and queues `migration` again with the result.
+    fn spawn(&self, shard: &Arc<Shard>, seams: &Seams, mut migration: Command, version: Version, claim: Arc<()>) {
+        let (shard, spawner, seams) = (shard.clone(), seams.spawner, seams.clone());
+        let (queue, turns, failures) = (self.queue.clone(), self.turns.clone(), self.failures.clone());
+        let code = migration.kind.script().map_or(0, ScriptKind::code_id);
+        spawner.spawn(async move {
+            let _turn = turns.begin(version).await;
+            match replay(&shard, &seams, &turns, migration.key.clone(), migration.kind.clone(), version).await {
+                Ok(Some(state)) => {
+                    migration.action =
+                        Action::Migrate(Some(Arc::new(Replayed { version, code, state, _claim: claim })));
+                }
+                Err(error) if !error.is_passing() => {
+                    let mut failures = failures.lock();
+                    if failures.len() >= REPLAYS_MAX {
+                        failures.pop_first();
+                    }
+                    let until = seams.clock.now() + FAILURE_TIME;
+                    failures.insert(migration.key.clone(), Failed { code, until, error: Some(error) });
+                }
+                _ => return migration.answer.refuse(Code::Unavailable, "the entity's history cannot be folded now"),
+            }
+            migration.deadline = seams.clock.now() + DECISION_TIME;
+            if let Some(queue) = queue.upgrade() {
+                // If the executor has ended, the caller learns that from the dropped answer.
+                let _ = queue.send(migration.into()).await;
+            }
+        });
     }
 }
 
@@ -131,6 +169,21 @@ impl Command {
         let is_fresh = |replayed: &Replayed| replayed.version == view.version && replayed.code == script.code_id();
         self.needs_migration(view) && !matches!(&self.action, Action::Migrate(Some(replayed)) if is_fresh(replayed))
     }
+
+    fn own_migration(&self) -> Self {
+        Self::migration(self.key.clone(), self.kind.clone(), self.deadline, self.answer.stand_in())
+    }
+
+    /// A migration that outlasts the command which needs it, and thus has its own report.
+    pub(in crate::executor) fn separate_migration(
+        shard: &Arc<Shard>,
+        key: EntityKey,
+        kind: Arc<dyn Kind>,
+        deadline: BootInstant,
+    ) -> Self {
+        let report = OpenReport::of_maintenance(shard, &key, &*kind, MIGRATION);
+        Self::migration(key, kind, deadline, Answer::new(|_| {}).reported(report))
+    }
 }
 
 impl Executor {
@@ -144,7 +197,7 @@ impl Executor {
         draft: &mut Draft,
     ) -> Result<(), Undecided> {
         self.check_internal(command, loaded)?;
-        let mut migration = Self::migration_for(command);
+        let mut migration = command.own_migration();
         let decision =
             self.decision(&mut migration, Some(computed), loaded).map_err(|fate| command.without_migration(fate))?;
         self.record(term, batch, migration, decision, draft);
@@ -167,40 +220,23 @@ impl Executor {
         let Some(view) = view.filter(|view| command.needs_replay(view)) else { return Some(command) };
         let undecided = match self.check_internal(&command, loaded).and_then(|()| self.claim_replay(&command)) {
             Ok(claim) if matches!(command.action, Action::Migrate(_)) => {
-                self.spawn_replay(command, view.version, claim);
+                self.replays.spawn(&self.shard, &self.seams, command, view.version, claim);
                 return None;
             }
             Ok(claim) => {
-                let migration = self.separate_migration(command.key.clone(), command.kind.clone(), command.deadline);
-                self.spawn_replay(migration, view.version, claim);
+                let migration = Command::separate_migration(
+                    &self.shard,
+                    command.key.clone(),
+                    command.kind.clone(),
+                    command.deadline,
+                );
+                self.replays.spawn(&self.shard, &self.seams, migration, view.version, claim);
                 Undecided::Delayed(REPLAYING)
             }
             Err(undecided) => command.without_migration(undecided),
         };
         self.conclude(batch, command.into(), undecided, draft);
         None
-    }
-
-    /// True if the entity's replay has just failed with the present code.
-    pub(in crate::executor) fn has_failed_replay(&self, key: &EntityKey) -> bool {
-        let code = self.families.registry.get(key.kind()).and_then(|kind| kind.script()).map(ScriptKind::code_id);
-        let failures = self.replays.failures.lock();
-        failures.get(key).is_some_and(|failed| Some(failed.code) == code && self.seams.clock.now() < failed.until)
-    }
-
-    fn migration_for(command: &Command) -> Command {
-        Command::migration(command.key.clone(), command.kind.clone(), command.deadline, command.answer.stand_in())
-    }
-
-    /// A migration that outlasts the command which needs it, and thus has its own report.
-    pub(in crate::executor) fn separate_migration(
-        &self,
-        key: EntityKey,
-        kind: Arc<dyn Kind>,
-        deadline: BootInstant,
-    ) -> Command {
-        let report = OpenReport::of_maintenance(&self.shard, &key, &*kind, MIGRATION);
-        Command::migration(key, kind, deadline, Answer::new(|_| {}).reported(report))
     }
 
     fn claim_replay(&mut self, command: &Command) -> Result<Arc<()>, Undecided> {
@@ -211,7 +247,7 @@ impl Executor {
             failures.get_mut(&command.key).filter(|failed| Some(failed.code) == code).map(|failed| failed.error.take())
         };
         match failure {
-            Some(Some(error)) => return Err(self.failed(&Self::migration_for(command), error)),
+            Some(Some(error)) => return Err(self.failed(&command.own_migration(), error)),
             Some(None) => return Err(Undecided::Failed(Code::Internal, KIND_FAILED)),
             None => {}
         }
@@ -223,37 +259,6 @@ impl Executor {
         let claim = Arc::new(());
         claims.insert(command.key.clone(), Arc::downgrade(&claim));
         Ok(claim)
-    }
-
-    /// Folds the entity's history, and queues `migration` again with the result.
-    fn spawn_replay(&self, mut migration: Command, version: Version, claim: Arc<()>) {
-        let (shard, seams) = (self.shard.clone(), self.seams.clone());
-        let (queue, turns, failures) =
-            (self.replays.queue.clone(), self.replays.turns.clone(), self.replays.failures.clone());
-        let code = migration.kind.script().map_or(0, ScriptKind::code_id);
-        self.seams.spawner.spawn(async move {
-            let _turn = turns.begin(version).await;
-            match replay(&shard, &seams, &turns, migration.key.clone(), migration.kind.clone(), version).await {
-                Ok(Some(state)) => {
-                    migration.action =
-                        Action::Migrate(Some(Arc::new(Replayed { version, code, state, _claim: claim })));
-                }
-                Err(error) if !error.is_passing() => {
-                    let mut failures = failures.lock();
-                    if failures.len() >= REPLAYS_MAX {
-                        failures.pop_first();
-                    }
-                    let until = seams.clock.now() + FAILURE_TIME;
-                    failures.insert(migration.key.clone(), Failed { code, until, error: Some(error) });
-                }
-                _ => return migration.answer.refuse(Code::Unavailable, "the entity's history cannot be folded now"),
-            }
-            migration.deadline = seams.clock.now() + DECISION_TIME;
-            if let Some(queue) = queue.upgrade() {
-                // If the executor has ended, the caller learns that from the dropped answer.
-                let _ = queue.send(migration.into()).await;
-            }
-        });
     }
 }
 

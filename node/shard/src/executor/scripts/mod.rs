@@ -156,7 +156,7 @@ impl Executor {
         if is_decided_here || !self.families.needs_job(command) || self.shard.has_lost(&command.key) {
             return None;
         }
-        self.check_penalty(command).ok()?;
+        command.check_penalty(&self.shard).ok()?;
         let view = self.view(command, loaded)?.ok()?;
         // The command itself may be light, so it does not count towards the work for which others are refused.
         let if_heavy = self.families.is_heavy(&command.key).then_some(Duration::ZERO);
