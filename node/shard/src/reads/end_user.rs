@@ -354,6 +354,10 @@ impl EndUser {
         version_min: Version,
     ) -> Result<(Sight, Version), Error> {
         if self.may_read(key, None) {
+            if !reader.may_expire(key) {
+                return Ok((Sight::Content, version_min));
+            }
+
             let warrant = reader.warrant(consistency, Duration::ZERO).await?;
             let has_expired = Box::pin(reader.is_deleted_by_expiry(key)).await;
             reader.confirm_key(warrant, key).await?;

@@ -68,14 +68,23 @@ impl Reader {
         Err(self.unsettled_expiry())
     }
 
+    /// False if the kinds of the entity and its ancestors are known to have no expiry. A kind in Rust does not declare that.
+    pub(super) fn may_expire(&self, key: &EntityKey) -> bool {
+        let registry = self.shard.registry();
+        key.lineage().any(|member| {
+            let script = registry.get(member.kind()).and_then(|kind| kind.script());
+            script.is_none_or(|script| script.definition().has_expiry())
+        })
+    }
+
     /// True if an expiry has deleted the entity or an ancestor. One that is overdue is deleted first.
     pub(super) async fn is_deleted_by_expiry(&self, key: &EntityKey) -> Result<bool, Error> {
         for member in key.lineage() {
             let resident = self.resident_of(&member).await?;
-            if resident.version == 0 {
+            if resident.version == 0 && member == *key {
                 return Err(Error::NotFound);
             }
-            if resident.deleted {
+            if resident.version > 0 && resident.deleted {
                 let page =
                     self.shard.events_within(&member, resident.version - 1, 1, 0).await?.ok_or(Error::NotFound)?;
                 if page.events.first().is_some_and(|last| metadata::decode(&last.metadata).cause == metadata::EXPIRED) {

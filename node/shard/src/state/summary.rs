@@ -40,6 +40,9 @@ struct Metadata {
     /// Set if the last of the removed events was a migration; see [`updated`].
     #[serde(skip_serializing_if = "Option::is_none")]
     updated_micros: Option<u64>,
+    /// Set for the tombstone of an expiry, which must go on hiding the histories of descendants from end users.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    cause: Option<String>,
 }
 
 /// The place of a tombstone that erases.
@@ -94,11 +97,13 @@ pub(crate) fn of(first: &StoredEvent, last: &StoredEvent, state: Bytes, state_ve
         true => (trimmed_tombstone(last), None),
         false => (EventBody { event_type: SUMMARY.into(), data: state }, Some(state_version)),
     };
+    let has_expired = is_tombstone(&last.event_type) && metadata::decode(&last.metadata).cause == metadata::EXPIRED;
     let metadata = Metadata {
         state_version,
         erasure: own.or_else(|| removed_erasure(first)),
         created: created_at(first),
         updated_micros: updated::carried(&last.event_type, &last.metadata),
+        cause: has_expired.then(|| metadata::EXPIRED.to_owned()),
     };
     // Numbers always encode.
     let metadata = (metadata != Metadata::default()).then(|| serde_json::to_vec(&metadata).unwrap_or_default());
@@ -234,6 +239,17 @@ mod tests {
         assert_eq!(fold("{}", current), r#"{"value":9}"#);
         assert_eq!(fold("{}", reshaped), r#"{"value":4}"#);
         assert_eq!(fold(r#"{"earlierEventsRemoved":true}"#, reshaped), r#"{"value":9}"#);
+    }
+
+    #[test]
+    fn a_trimmed_tombstone_keeps_no_cause_but_an_expiry() {
+        let trimmed = |metadata: &'static str| {
+            let EventBody { event_type, data } = EventBody::tombstone();
+            let last = StoredEvent { version: 9, time_micros: 1, event_type, data, metadata: metadata.into() };
+            of(&last, &last, Bytes::new(), 0).metadata
+        };
+        assert_eq!(trimmed(r#"{"cause":"expired"}"#), r#"{"cause":"expired"}"#);
+        assert_eq!(trimmed(r#"{"cause":"cart/a@1.0"}"#), "");
     }
 
     #[test]
