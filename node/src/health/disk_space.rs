@@ -4,12 +4,14 @@
 //!
 //! The refusal takes effect with a delay, which fast writes must not turn into a full disk. So changes that are still in memory
 //! count as written, a node looks more often the less room it has, and it slows down writes that would use up its room before
-//! the other nodes can hear of it.
+//! the other nodes can hear of it. It also looks whenever it has written a small part of the reserve, because something else may
+//! have taken the room that it saw last.
 //!
 //! A node that alone is low cannot stop the others. It stores their entries until a quarter of its reserve is used, and then
 //! falls behind.
 
 use std::collections::BTreeSet;
+use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -31,6 +33,9 @@ const INTERVAL_MAX: Duration = Duration::from_secs(1);
 const INTERVAL_MIN: Duration = Duration::from_millis(25);
 /// Writes of this speed use up no more than the room between two looks.
 const BYTES_PER_SECOND_MAX: f64 = 1e9;
+/// Changes of this fraction of the reserve cause a look, unless they have fewer than [`BYTES_PER_LOOK_MIN`].
+const LOOKS_PER_RESERVE: u64 = 16;
+const BYTES_PER_LOOK_MIN: u64 = 64 << 10;
 /// Bytes on the disk per byte of a change, at most: the store's pages may be half empty, and the journal has it too.
 const STORE_BYTES_PER_BYTE: u64 = 2;
 const DISK_BYTES_PER_BYTE: f64 = 3.0;
@@ -74,8 +79,20 @@ pub(crate) async fn watch(links: Links, watched: Watched, mut shortage: Shortage
     let (mut gauge, mut reserve_bytes) = (Gauge::default(), 0);
     let (mut members, mut decided) = (links.gossip.members(), None);
     loop {
-        let disk = disk.clone();
-        let space = seams.spawner.blocking(move || disk.upgrade().and_then(|disk| disk.space().ok())).await;
+        let (disk, bytes_queued) = (disk.clone(), store.statistics().bytes_queued);
+        let mut look = pin!(seams.spawner.blocking(move || disk.upgrade().and_then(|disk| disk.space().ok())));
+        let space = tokio::select! {
+            biased;
+            space = &mut look => space,
+            // Writes must not outrun a slow look either. They are refused until it ends.
+            () = store.until_queued(bytes_queued + 2 * bytes_per_look(reserve_bytes)), if reserve_bytes > 0 => {
+                for hosted in links.shard_table.all() {
+                    hosted.shard.set_full(true);
+                }
+                decided = None;
+                look.await
+            }
+        };
         let (now, mut interval) = (seams.clock.now(), INTERVAL_MAX);
         if let Some(space) = space {
             trend.lock().note(now, space.free);
@@ -111,12 +128,24 @@ pub(crate) async fn watch(links: Links, watched: Watched, mut shortage: Shortage
             }
             decided = Some((now, facts));
         }
-        let news = async { members.wait_for(|members| low_nodes(members) != low).await.is_ok() };
+        let gossip = async { members.wait_for(|members| low_nodes(members) != low).await.is_ok() };
+        let news = async {
+            tokio::select! {
+                biased;
+                is_running = gossip => is_running,
+                () = store.until_queued(bytes_queued + bytes_per_look(reserve_bytes)), if reserve_bytes > 0 => true,
+            }
+        };
         if seams.spawner.timeout(interval, news).await == Some(false) {
             // Gossip has stopped, and so does the node.
             return;
         }
     }
+}
+
+/// The bytes of changes after which the next look is due, however little time has passed.
+fn bytes_per_look(reserve_bytes: u64) -> u64 {
+    (reserve_bytes / LOOKS_PER_RESERVE).max(BYTES_PER_LOOK_MIN)
 }
 
 /// The nodes with a low disk, each with whether it still takes removals.

@@ -84,6 +84,28 @@ async fn commands_resume_once_keys_expire() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_burst_stops_on_a_disk_that_has_just_shrunk() {
+    const RESERVE: u64 = 2 << 20;
+    let cluster = Cluster::start(1, |config| {
+        (config.store.reserve, config.journal.live_size) = (ByteSize(RESERVE), ByteSize(1 << 20));
+    })
+    .await;
+    let (disk, body) = (&cluster.machines[0].disk, json!({ "value": "x".repeat(100_000) }).to_string());
+    disk.make_sparse();
+    disk.set_capacity(Some(disk.used_bytes() + RESERVE + RESERVE / 8));
+
+    // The node has last seen plenty of room, and these writes end before its next regular look.
+    let mut answers = Vec::new();
+    for id in (0..20).map(|number| number.to_string()) {
+        answers.push(cluster.execute(&Call::new("document", &id, "put", &body, &id)).await);
+    }
+    assert_eq!(answers[0], Ok(1));
+    assert_eq!(answers[4..], [Err(Code::Overloaded); 16]);
+    cluster.pass(6).await;
+    assert!(!disk.has_run_full());
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_split_doubles_no_keys() {
     let cluster = Cluster::start(1, |config| config.shard.window_keys_max = Some(60)).await;
     let add = async |number: u64| {

@@ -327,6 +327,9 @@ impl Store {
         }
         stack.add(added.round, changes);
         drop(stack);
+        if added.is_awaited {
+            self.shared.queued.notify_waiters();
+        }
         if added.wakes_flusher {
             self.shared.work.notify_one();
         }

@@ -56,6 +56,8 @@ pub(super) struct Queue {
     dirty_bytes: u64,
     /// Bytes of all layers before `filling`.
     taken_bytes: u64,
+    /// The lowest value of [`Self::bytes_queued`] that a task waits for.
+    awaited_bytes: Option<u64>,
     /// At most one per waiting task; they share the next checkpoint.
     waiters: Vec<Waiter>,
     checkpointed: Checkpointed,
@@ -111,6 +113,8 @@ pub(super) struct Added {
     pub(super) is_held: bool,
     /// True if the flusher must look again when its next step is due.
     pub(super) wakes_flusher: bool,
+    /// True if the queued bytes have reached a number that a task waits for.
+    pub(super) is_awaited: bool,
 }
 
 type Waiter = oneshot::Sender<Result<Checkpointed, Error>>;
@@ -164,6 +168,7 @@ impl Queue {
             dirty_since: None,
             dirty_bytes: 0,
             taken_bytes: 0,
+            awaited_bytes: None,
             waiters: Vec::new(),
             checkpointed,
             is_checkpointing: false,
@@ -255,6 +260,15 @@ impl Queue {
         self.taken_bytes + self.filling_bytes as u64
     }
 
+    /// True if fewer than `bytes` have been queued so far. The change that reaches them is then [awaited](Added::is_awaited).
+    pub(super) fn await_bytes(&mut self, bytes: u64) -> bool {
+        let must_wait = self.bytes_queued() < bytes;
+        if must_wait {
+            self.awaited_bytes = Some(self.awaited_bytes.map_or(bytes, |known| known.min(bytes)));
+        }
+        must_wait
+    }
+
     pub(super) fn has_room(&self, config: &Config) -> bool {
         let held = config.holding.map_or(0, |holding| holding.bytes.min(self.holder.once_held_bytes));
         self.bytes() - held < config.queue_bytes_max
@@ -282,7 +296,9 @@ impl Queue {
             self.filling_since.get_or_insert(now);
             self.dirty_since.get_or_insert(now);
         }
-        Added { round, is_held, wakes_flusher: marks(self) != before }
+        let total = self.bytes_queued();
+        let is_awaited = self.awaited_bytes.take_if(|bytes| *bytes <= total).is_some();
+        Added { round, is_held, wakes_flusher: marks(self) != before, is_awaited }
     }
 
     fn prompt_bytes(&self) -> usize {

@@ -50,6 +50,8 @@ pub(super) struct Shared {
     /// Wakes tasks that wait for room, for a layer to reach the file, or for rows to be cleared. Also notified when the store
     /// stops.
     pub(super) progress: Notify,
+    /// Wakes tasks that wait until a number of bytes have been queued.
+    pub(super) queued: Notify,
     pub(super) counters: Counters,
     pub(super) journal_flushed: JournalFlushed,
     pub(super) config: Config,
@@ -100,6 +102,7 @@ impl Shared {
             gate,
             work: Notify::new(),
             progress: Notify::new(),
+            queued: Notify::new(),
             counters: Counters::default(),
             journal_flushed,
             config,

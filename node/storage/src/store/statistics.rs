@@ -71,6 +71,19 @@ impl Store {
             vacuums: counters.vacuums.load(Ordering::Relaxed),
         }
     }
+
+    /// Waits until [`Statistics::bytes_queued`] has reached `bytes`.
+    pub async fn until_queued(&self, bytes: u64) {
+        loop {
+            // Created before the check, so that a change in between is not missed.
+            let queued = self.shared.queued.notified();
+            let must_wait = self.shared.queue.lock().await_bytes(bytes);
+            if !must_wait {
+                return;
+            }
+            queued.await;
+        }
+    }
 }
 
 impl Counters {
