@@ -3,6 +3,7 @@
 hostile    One client sends bodies and commands that once ended or stalled nodes. No node ends or exceeds the chart's memory limit, no
            election happens, and no request of another kind fails.
 overload   48 clients on one slow entity store nearly as much as two. No script runs in vain, neighbours pass, and operators see who it is.
+crowd      Many slow entities at once start no more workers than the node may have, and each script runs once.
 patience   A command that takes longer than the gateway's attempt_timeout succeeds, and runs once.
 probes     /livez answers while a large body is checked.
 pauses     Pauses of a node and its workers fail no command.
@@ -34,6 +35,7 @@ SOURCE = Path(__file__).with_name("isolation.js").read_text()
 # The limit of a node in deploy/chart/values.yaml.
 MEMORY_MIB_MAX = 1536
 IDLE_WORKER_MIB_MAX = 15
+WORKER_MIB_MAX = 96
 # The gateway's default attempt_timeout.
 ATTEMPT_SECONDS = 2
 Statuses = collections.Counter[int]
@@ -139,7 +141,7 @@ def test_hostile_requests_harm_no_node(start_deployed, full):
     assert total(cluster, "berth_node_terms_led") == terms, "a shard has changed its owner"
     assert total(cluster, "berth_node_script_failures_total", command="timer", cause="crash") > 0, "no timer has crashed"
     # A worker that has filled its memory is gone by the time that it could be measured.
-    assert peak + 3 * 96 < MEMORY_MIB_MAX, f"a node has taken {peak:.0f} MiB"
+    assert peak + 3 * WORKER_MIB_MAX < MEMORY_MIB_MAX, f"a node has taken {peak:.0f} MiB"
     lost = total(cluster, "berth_node_script_workers_lost_total")
     print(f"{sent} requests ended {lost:.0f} workers and no node; {statuses[200]} others succeeded; the largest node took {peak:.0f} MiB")
 
@@ -165,6 +167,26 @@ def test_overload_wastes_no_script_runs(start_deployed, programs):
     words = [os.path.join(programs, "berth"), "status", "--url", "http://{}:{}".format(*cluster.gateway.admin)]
     assert "slow/48: " in subprocess.run(words, capture_output=True, text=True, check=True).stdout, "status does not name the entity"
     print(f"2 clients stored {stored[2]}, and 48 stored {stored[48]}; the slowest neighbour took {max(waits) * 1000:.0f} ms")
+
+
+def test_crowd_of_slow_entities_shares_the_workers(start_deployed: Callable[..., Cluster]) -> None:
+    cluster = start_deployed(nodes=1)
+    body, node = {"steps": steps_for(cluster, 0.02)}, cluster.nodes[0]
+    workers_max = len(os.sched_getaffinity(node.pid)) + 1
+    entities = [str(number) for number in range(4 * workers_max)]
+
+    def work(entity: str) -> list[float]:
+        cluster.command("slow", entity, "work", body)
+        return [node.worker_mib(pid, "VmHWM") for pid in node.workers()]
+
+    with ThreadPoolExecutor(len(entities)) as threads:
+        samples = list(threads.map(work, entities * 3))
+
+    count, mib = max(map(len, samples)), max(map(sum, samples))
+    assert 2 <= count <= workers_max and mib <= count * WORKER_MIB_MAX, f"{count} workers have taken {mib:.0f} MiB"
+    assert {cluster.state("slow", entity) for entity in entities} == {3}
+    assert total(cluster, "berth_node_script_runs_total", command="work") == 1 + len(samples), "a result was not stored"
+    print(f"{len(entities)} slow entities shared {count} workers, which took {mib:.0f} MiB")
 
 
 def test_patience_lets_slow_commands_run_once(start_deployed):
