@@ -322,7 +322,7 @@ def test_an_export_from_a_time_passes_a_gap(cluster: Sessions, programs: str) ->
 def families(programs: str, shim_library: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Sessions]:
     """The end users ann and bob have their names as keys."""
     keys = [f'{{name="{name}", hash="sha256:{hashlib.sha256(name.encode()).hexdigest()}", roles=["use"]}}' for name in ("ann", "bob")]
-    auth = {"BERTH_AUTH__MODE": "api-keys", "BERTH_AUTH__KEYS": f"[{','.join(keys)}]", "BERTH_AUTH__ANONYMOUS_ROLES": "write"}
+    auth = {"BERTH_AUTH__MODE": "api-keys", "BERTH_AUTH__KEYS": f"[{','.join(keys)}]", "BERTH_AUTH__ANONYMOUS_ROLES": "write,erase"}
     auth["BERTH_STREAM_SECRET"] = "the same secret on all gateways of this test"
     with Sessions(Shape(programs, nodes=1, shards=1, gateway_settings=auth), shim_library, tmp_path_factory.mktemp("sites")) as cluster:
         cluster.deploy(FAMILY + LINK + BADGE + 'define("session", { forgetAfter: "1d" });')
@@ -441,6 +441,16 @@ def test_an_undeletion_names_forgotten_children(families: Sessions, programs: st
     late = undelete()
     assert late.returncode == 4 and "site.login/closed/*" in late.stdout and "forgetAfter" in late.stdout, late
     assert (families.status_of("closed", "site"), families.status_of("closed/desk", "site.login")) == (200, 404)
+
+
+def test_a_forgotten_child_can_be_erased_after_its_parent(families: Sessions) -> None:
+    families.command("site", "left", "admit", {"id": "left/desk", "user": "ann"})
+    families.delete("site.login", "left/desk")
+    families.forget("left/desk", kind="site.login")
+
+    for key in ("site/left", "site.login/left/desk"):
+        assert families.call("DELETE", f"/v1/entities/{key}?erase=true")[0] == 204
+    assert families.history("site.login", "left/desk")[-1]["data"] == {"erased": True}
 
 
 def take_serial(cluster: Sessions, badge: str, serial: str) -> bool:
