@@ -269,10 +269,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn the_largest_plan_fits_into_an_answer() {
         let seams = Seams::simulated(4);
-        let address = format!("{}:65535", "h".repeat(253));
-        let nodes =
-            (0..1000).map(|n| Candidate::from(report::Member { node: NodeId(u64::MAX - n), address: address.clone() }));
-        let largest = Plan::first(&nodes.collect::<Vec<_>>(), 16_384, 5);
+        let largest = crate::plan::tests::largest_plan();
         let bytes: Bytes = peer::encode(&Some(&largest)).unwrap();
         assert!(bytes.len() < 700_000, "{} bytes", bytes.len());
         let knowing = Arc::new(Knowing { plan: Mutex::new(Some(largest.clone())), asked: Mutex::new(0) });

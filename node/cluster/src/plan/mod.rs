@@ -363,4 +363,4 @@ impl Plan {
 #[cfg(test)]
 mod regions_test;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

@@ -4,6 +4,7 @@
 #![expect(clippy::cast_sign_loss, reason = "no share is below nothing")]
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::OnceLock;
 
 use berth_shared::protocol::peer;
 use berth_shared::seam::Random;
@@ -259,14 +260,17 @@ fn check(plan: &Plan, candidates: &[Candidate], shards: u16, replicas: u16) {
     let ideal = Ideal::new(candidates, shards, replicas);
     assert!(plan.is_sound());
     assert_eq!((plan.shards(), plan.replicas, plan.members().len()), (shards, replicas, candidates.len()));
+    let required: Vec<&String> = ideal.bounds.keys().filter(|zone| ideal.bounds[*zone].1 > 0).collect();
     for shard in shards_of(plan).chain([SYSTEM_SHARD]) {
         let nodes = nodes_of(plan, shard);
         let distinct: BTreeSet<_> = nodes.iter().collect();
         assert_eq!((nodes.len(), distinct.len()), (ideal.factor, ideal.factor), "{shard:?} is on {nodes:?}");
-        let zones = ideal.zones(&nodes);
-        for (zone, count) in &zones {
+        // Any other zone has no replica and needs none, and the largest plan has a thousand zones.
+        let zones: Vec<&String> = nodes.iter().map(|node| &ideal.zone_of[node]).collect();
+        for zone in zones.iter().chain(&required) {
             let (most, fewest) = ideal.bounds[*zone];
-            assert!((fewest..=most).contains(count), "{shard:?} has {count} in {zone}: {zones:?}");
+            let count = zones.iter().filter(|other| *other == zone).count();
+            assert!((fewest..=most).contains(&count), "{shard:?} has {count} in {zone}: {zones:?}");
         }
     }
     let held = counts(&ideal, shards_of(plan).flat_map(|shard| nodes_of(plan, shard)));
@@ -605,12 +609,22 @@ fn hosted_shards_are_those_that_name_the_node() {
     assert_eq!(plan.replicas_of(ShardId(8)).count(), 0);
 }
 
+/// The most members, with the longest ids and addresses.
+fn largest_cluster() -> Vec<Candidate> {
+    let address = format!("{}:65535", "h".repeat(253));
+    let member = |number: u64| Member { node: NodeId(u64::MAX - number), address: address.clone() };
+    (0..MEMBERS_MAX as u64).map(member).map(Candidate::from).collect()
+}
+
+/// It takes seconds to compute, so the tests share it.
+pub(crate) fn largest_plan() -> Plan {
+    static PLAN: OnceLock<Plan> = OnceLock::new();
+    PLAN.get_or_init(|| Plan::first(&largest_cluster(), 16_384, 5)).clone()
+}
+
 #[test]
 fn the_largest_plan_fits_into_an_entity_and_comes_back() {
-    let mut nodes = candidates(MEMBERS_MAX, 1);
-    let address = format!("{}:65535", "h".repeat(253));
-    nodes.iter_mut().for_each(|node| node.member.address.clone_from(&address));
-    let plan = Plan::first(&nodes, 16_384, 5);
+    let (nodes, plan) = (largest_cluster(), largest_plan());
     let json = serde_json::to_vec(&plan).unwrap();
     assert!(json.len() < 700_000 && json.len() < STATE_BYTES_MAX, "{} bytes", json.len());
     assert_eq!(serde_json::from_slice::<Plan>(&json).unwrap(), plan);
