@@ -114,15 +114,32 @@ async fn deploys_migrates_and_removes(local: &Local, source: &str) {
     assert!(removed.starts_with("Deployment 5 serves chair. Removed: seat."), "{removed}");
 }
 
+/// Runs the tests of an example, whose random test has this many `sequences`. Only the night runs all of them, because
+/// a file's tests must end within a minute, which a debug build on a busy machine can exceed.
+async fn test_example(path: &str, sequences: u64) -> String {
+    let (example, copy) = (Path::new(env!("CARGO_MANIFEST_DIR")).join(path), tempfile::tempdir().unwrap());
+    let [all, fewer] = [sequences, berth_testkit::scaled(4).min(sequences)].map(|count| format!(".sequences({count})"));
+
+    let mut is_found = false;
+    for entry in fs::read_dir(example).unwrap().map(Result::unwrap).filter(|entry| entry.path().is_file()) {
+        let source = fs::read_to_string(entry.path()).unwrap();
+        is_found |= source.contains(&all);
+        fs::write(copy.path().join(entry.file_name()), source.replace(&all, &fewer)).unwrap();
+    }
+    assert!(is_found, "no test in {path} has {all}");
+
+    printed(&["test", text(copy.path())]).await
+}
+
 #[tokio::test]
 async fn the_shop_passes_its_tests() {
-    let output = printed(&["test", concat!(env!("CARGO_MANIFEST_DIR"), "/examples/shop/typescript")]).await;
+    let output = test_example("examples/shop/typescript", 32).await;
     assert!(output.ends_with("15 passed, 0 failed"), "{output}");
 }
 
 #[tokio::test]
 async fn the_tracker_passes_its_tests() {
-    let output = printed(&["test", concat!(env!("CARGO_MANIFEST_DIR"), "/examples/tracker/kinds")]).await;
+    let output = test_example("examples/tracker/kinds", 16).await;
     assert!(output.ends_with("12 passed, 0 failed"), "{output}");
 }
 

@@ -35,9 +35,10 @@ fn the_same_seed_gives_the_same_trace_and_another_seed_another() {
     assert_ne!(start(1), start(2), "the seed alone changes a run");
 }
 
+/// Other tests run the seeds 1, 6 and 54, so the second one here is left to the night.
 #[test]
 fn a_few_seeds_keep_all_promises() {
-    [2, 5].into_iter().for_each(|seed| drop(run(seed)));
+    [2, 5].into_iter().take(berth_testkit::scaled(1) as usize).for_each(|seed| drop(run(seed)));
 }
 
 #[test]

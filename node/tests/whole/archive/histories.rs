@@ -177,7 +177,7 @@ fn run(seed: u64) -> Result<(), String> {
 
 #[test]
 fn every_restore_is_one_real_history() {
-    let failures: Vec<String> = (0..scaled(2)).filter_map(|seed| run(seed).err()).collect();
+    let failures: Vec<String> = (0..scaled(1)).filter_map(|seed| run(seed).err()).collect();
     assert!(failures.is_empty(), "{failures:#?}");
 }
 

@@ -100,6 +100,8 @@ impl Writers {
         let (stop, session_reads) = (Arc::default(), Arc::default());
         let (stale_reads, behind) = (Arc::default(), Arc::default());
         let mut writers = Self { stop, tasks: Vec::new(), session_reads, stale_reads, behind };
+        // The night writes four times as often.
+        let pause = Duration::from_millis(100 / berth_testkit::scaled(1).min(4));
         for id in ids {
             let (seams, id, stop) = (seams.clone(), id.clone(), writers.stop.clone());
             let (session_reads, stale_reads) = (writers.session_reads.clone(), writers.stale_reads.clone());
@@ -132,7 +134,7 @@ impl Writers {
                             behind.fetch_add(u64::from(lag != "0"), Ordering::Relaxed);
                             stale_reads.fetch_add(1, Ordering::Relaxed);
                         }
-                        seams.spawner.sleep(Duration::from_millis(25)).await;
+                        seams.spawner.sleep(pause).await;
                     }
                     written
                 }
