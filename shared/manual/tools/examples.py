@@ -31,6 +31,10 @@ IS_READY = "curl -sf http://127.0.0.1:8090/readyz && berth status --check"
 RUN = """trap '[[ $FUNCNAME == source && $failed == 0 ]] && failed=1' ERR; set -E
 run() { failed=0; source "$1" </dev/null >"$2" 2>&1; echo $((failed ? failed : $?)); }
 """
+# On a busy machine, a command can miss the default deadline. Its outcome is then unknown, and `eventually` would send it again.
+# So curl asks for the longest deadline. A page's own header comes first, and therefore wins.
+PATIENT_CURL = """curl() { command curl "$@" --header 'prefer: wait=30'; }
+"""
 
 
 class Shell:
@@ -46,7 +50,7 @@ class Shell:
         environment = {**kept, "PATH": path, "TMPDIR": str(scratch), "REPOSITORY": str(ROOT), "NO_COLOR": "1"}
         pipe = subprocess.PIPE
         self.bash = subprocess.Popen(["bash"], cwd=scratch / "page", env=environment, stdin=pipe, stdout=pipe, start_new_session=True)
-        self.send(RUN)
+        self.send(RUN + PATIENT_CURL)
 
     def send(self, text: str) -> None:
         assert self.bash.stdin
