@@ -16,6 +16,8 @@ from .pages import MANUAL, ROOT, Defect, Page
 SURROUNDINGS = MANUAL / "tools/surroundings.toml"
 PLACE = "EXAMPLE\n"
 TOOLS, CLIENT = ROOT / "loadtests/javascript/node_modules", ROOT / "shared/typescript"
+# Checking TypeScript's own declarations would take most of the time. Those of Berth are still checked.
+TSC = (TOOLS / ".bin/tsc", "--skipDefaultLibCheck")
 PACKAGES = {
     "berth-client": CLIENT,
     "@types/react": CLIENT / "node_modules/@types/react",
@@ -90,9 +92,9 @@ def check(files: dict[str, str], project: Path, berth: Path) -> None:
     if any(name.startswith("kinds/") for name in files):
         # It writes the types by which the kinds know each other.
         run(project, berth, "check", "kinds")
-        run(project, TOOLS / ".bin/tsc", "--project", "kinds")
+        run(project, *TSC, "--project", "kinds")
     if any("/" not in name for name in files):
-        run(project, TOOLS / ".bin/tsc")
+        run(project, *TSC)
 
 
 def run(folder: Path, *words: str | Path) -> str:
