@@ -44,7 +44,7 @@ def main() -> None:
 
     charts: dict[str, tuple[Callable[[Axes, Steps], None], str, dict[str, str]]] = {
         "overload": (draw_curve, "offered", {"node-curve": "The nodes are the limit", "gateway-curve": "A gateway is the limit"}),
-        "scale-out": (draw_scaling, "nodes", {"rust": "A counter in Rust", "typescript": "A costly command in TypeScript"}),
+        "scale-out": (draw_scaling, "offered", {"rust": "A counter in Rust", "typescript": "A costly command in TypeScript"}),
     }
     matplotlib.rcParams.update(STYLE)
     missing = []
@@ -76,9 +76,9 @@ def draw_curve(axes: Axes, steps: Steps) -> None:
 def draw_scaling(axes: Axes, steps: Steps) -> None:
     sizes = sorted({step["nodes"] for step in steps})
     medians = [statistics.median(step["served"] for step in steps if step["nodes"] == size) for size in sizes]
-    linear = [medians[0] * size / sizes[0] for size in sizes]
-    axes.plot(sizes, linear, "--", color=IDEAL, label="in proportion to the nodes")
-    axes.plot(sizes, medians, "o-", color=MEASURED, label="median of the runs")
+    linear = [statistics.median(step["offered"] for step in steps if step["nodes"] == size) for size in sizes]
+    axes.plot(sizes, linear, "--", color=IDEAL, label="offered, the same for each node")
+    axes.plot(sizes, medians, "o-", color=MEASURED, label="served, median of the runs")
     axes.plot([step["nodes"] for step in steps], [step["served"] for step in steps], "_", color=MEASURED, markersize=12, label="each run")
 
     top = 1.1 * max(*linear, *(step["served"] for step in steps))

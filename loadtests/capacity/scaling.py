@@ -1,4 +1,4 @@
-"""Scenarios that grow a cluster, and measure its capacity at each size. The planner alone decides whether shards split."""
+"""Scenarios that grow a cluster, and offer the same rate per node at each size. The planner alone decides whether shards split."""
 
 import statistics
 import time
@@ -37,7 +37,11 @@ def typescript(bench: Bench) -> None:
 
 
 def median_gain(bench: Bench, setup: Setup, sizes: Sequence[int], clients_per_node: int) -> float:
-    """The capacity of the last size divided by that of the first. Each run has a new cluster."""
+    """The rate that the last size serves, divided by the capacity of the first. Each run has a new cluster.
+
+    Only that capacity comes from waiting clients. They gather at the slowest node and enlarge its batches, so a larger cluster with more
+    of them would seem to grow faster than its nodes.
+    """
     assert setup.node_cores
     settings = {
         "BERTH_CLUSTER__SPLIT_AFTER": f"{SPLIT_AFTER_SECONDS}s",
@@ -47,30 +51,40 @@ def median_gain(bench: Bench, setup: Setup, sizes: Sequence[int], clients_per_no
     gains = []
     for run in range(1, bench.size.runs + 1):
         with bench.cluster(replace(setup, nodes=sizes[0], node_settings=settings)) as rig:
-            rates = [measure_size(bench, rig, run, nodes, nodes * clients_per_node) for nodes in sizes]
-            assert rates[0], "the cluster serves nothing"
-            gains.append(rates[-1] / rates[0])
+            capacity = measure_capacity(bench, rig, sizes[0] * clients_per_node)
+            rates = [measure_size(bench, rig, run, nodes, nodes * capacity / sizes[0]) for nodes in sizes]
+            gains.append(rates[-1] / capacity)
             print(f"  run {run}: {sizes[-1]} nodes serve {gains[-1]:.2f} times as much as {sizes[0]}")
             if run == bench.size.runs:
                 measure_machine(bench, rig, sizes[-1] * clients_per_node, rates[-1])
     return statistics.median(gains)
 
 
-def measure_size(bench: Bench, rig: Rig, run: int, nodes: int, clients: int) -> float:
-    grow(rig, nodes)
+def measure_capacity(bench: Bench, rig: Rig, clients: int) -> float:
     rig.warm_up()
     with rig.load() as load:
         load.offer(clients=clients)
         measured = measure_once_decided(bench, rig, load)
+    print(f"  capacity with {clients} waiting clients: {measured}")
+    assert measured.window.served, "the cluster serves nothing"
+    return measured.window.served
+
+
+def measure_size(bench: Bench, rig: Rig, run: int, nodes: int, rate: float) -> float:
+    grow(rig, nodes)
+    rig.warm_up()
+    with rig.load() as load:
+        load.offer(rate=rate)
+        measured = measure_once_decided(bench, rig, load)
     owned = sorted(rig.owned().values())
-    print(f"  run {run}, {nodes} nodes that own {owned} shards: {measured}")
+    print(f"  run {run}, {nodes} nodes that own {owned} shards and get {rate:.0f}/s: {measured}")
 
     figures: dict[str, Any] = measured.figures()
     if run == 1:
         # The quietest second, because nodes go on writing their stores for a while.
         figures["idling"] = min(statistics.mean(measure_usage(rig, 1).nodes) for _ in range(3))
         print(f"    idling takes {figures['idling']:.0%} of a node's quota")
-    bench.report.step(run=run, nodes=nodes, owned=owned, node_cores=rig.setup.node_cores, **figures)
+    bench.report.step(run=run, nodes=nodes, offered=rate, owned=owned, node_cores=rig.setup.node_cores, **figures)
     return measured.window.served
 
 
