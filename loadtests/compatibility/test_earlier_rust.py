@@ -17,6 +17,7 @@ ROOT = Path(__file__).resolve().parents[2]
 # The release ran the tests of the shop from a file that also needs its internal test kit, so `release` writes another.
 SHOP_TESTS = "deploy/local/examples/shop/all_tests.rs"
 PROGRAMS = [
+    "deploy/local/examples/cart/main.rs",
     "deploy/local/examples/chat/main.rs",
     "deploy/local/examples/seats/main.rs",
     "deploy/local/examples/shop/main.rs",

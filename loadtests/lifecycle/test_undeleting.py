@@ -14,7 +14,7 @@ from calls.provider import Provider
 from harness import ROOT, Client, Cluster, Process, Shape, ask, metric, shown_id, until
 
 SETTINGS = {"BERTH_SCRIPTS__ENABLED": "true", "BERTH_SCRIPTS__TIME_MAX": "5s", "BERTH_FEED__KINDS": "*"}
-LAST_RELEASE = "146c3e3b"
+RELEASE_0_4_0 = "146c3e3b"
 KINDS = """
 import { kind, t } from "berth";
 const [anything, text] = [t.record(t.any()), t.nullable(t.string())];
@@ -411,8 +411,8 @@ def test_a_large_family_outlasts_its_owner(start_cluster, programs, tmp_path, fu
 
 
 def test_earlier_clients_get_the_state(start_cluster, earlier, tmp_path):
-    """The last release's TypeScript client and connector, which know of no undeletion."""
-    packed = subprocess.run(["git", "archive", LAST_RELEASE, "shared/typescript"], cwd=ROOT, check=True, stdout=subprocess.PIPE).stdout
+    """The TypeScript client and the connector of 0.4.0, which know of no undeletion."""
+    packed = subprocess.run(["git", "archive", RELEASE_0_4_0, "shared/typescript"], cwd=ROOT, check=True, stdout=subprocess.PIPE).stdout
     subprocess.run(["tar", "--extract"], cwd=tmp_path, check=True, input=packed)
     (tmp_path / "client.mjs").write_text(EARLIER_CLIENT)
     cluster = start_cluster(nodes=1, shards=1, node_settings=dict(SETTINGS))
