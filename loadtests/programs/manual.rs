@@ -164,7 +164,8 @@ impl Entity for Invoice {
             (_, Command::Pay { .. }) => return Err(NotOpen),
             (_, Command::Charged { result }) => moved(match result {
                 CallResult::Response { status: 200..300, .. } => Status::Paid,
-                CallResult::Response { status: 400..500, .. } | CallResult::Unsent => Status::Declined,
+                CallResult::Response { status: 400..500, .. } => Status::Declined,
+                CallResult::Unsent => Status::Open,
                 _ => Status::InDoubt,
             }),
         })
