@@ -28,7 +28,9 @@ const ROWS_PER_PAGE = 24;
 export function nodeMap({ cluster: { members, regions, balance }, shards }, name, controls) {
   const held = replicasByNode(shards);
   const order = new Intl.Collator("en", { numeric: true }).compare;
-  const sorted = members.toSorted(
+  // The zones of a local cluster only repeat the names of its nodes.
+  const hasZones = members.some((member) => member.zone !== null && member.zone !== name(keyOf(member)));
+  const sorted = (hasZones ? members : members.map((member) => ({ ...member, zone: null }))).toSorted(
     (a, b) => order(a.region ?? "", b.region ?? "") || order(a.zone ?? "", b.zone ?? "") || order(a.address, b.address),
   );
   const view = {

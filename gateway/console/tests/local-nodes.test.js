@@ -51,6 +51,12 @@ function forItsDeveloper() {
     });
   });
 
+  it("no heading repeats the name of a node", async ({ page, visit }) => {
+    await visit(["cluster"]);
+    await showsState(page, "node-3", "ready");
+    assert.deepEqual(await page.locator(".zone > h3").allInnerTexts(), []);
+  });
+
   it("the cards of nodes hold their content at every width", async ({ page, visit }) => {
     await visit(["cluster"]);
     await page.locator(".node .metered").first().waitFor();
