@@ -21,6 +21,8 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 def pytest_configure(config: pytest.Config) -> None:
+    config.addinivalue_line("markers", "full_only: is skipped without --full. The suite `connectors-long` runs these tests.")
+
     options = config.option
     support.PROGRAMS, support.EARLIER, support.FULL = Path(options.programs), options.earlier, options.full
     support.REGION_NODES, support.PARTITION_SECONDS = options.nodes, options.partition if options.full else 0

@@ -16,6 +16,8 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import TypeVar
 
+import pytest
+
 from harness import HOST, TARGET, Process
 
 Value = TypeVar("Value")
@@ -34,7 +36,7 @@ _numbers = itertools.count(1)
 
 
 def full_only(test: Callable[..., None]) -> Callable[..., None]:
-    return unittest.skipUnless(FULL, "needs --full")(test)
+    return pytest.mark.full_only(unittest.skipUnless(FULL, "needs --full")(test))
 
 
 def once_per_file(start: Callable[[], Value]) -> Callable[[], Value]:
