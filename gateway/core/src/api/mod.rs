@@ -517,8 +517,11 @@ fn not_allowed(resource: &Resource<'_>) -> Problem {
     let problem =
         Problem::method_not_allowed(resource.allow(), format!("this path supports only {}", resource.allow()));
     match resource {
-        // `cart/a/b` may have been meant as the entity `a/b`.
-        Resource::Command(key, command) if command != EVENTS => problem.with_hint(&path::slash_hint(key.kind())),
+        Resource::Command(key, command) if command != EVENTS => match typos::events_hint(command) {
+            Some(hint) => problem.with_hint(&hint),
+            // `cart/a/b` may have been meant as the entity `a/b`.
+            None => problem.with_hint(&path::slash_hint(key.kind())),
+        },
         // The last segment of a child's id may have been meant as a command.
         Resource::Entity(key) if key.has_parent() => problem.with_hint(&path::slash_hint(key.kind())),
         _ => problem,

@@ -1,5 +1,6 @@
 //! Words the refusals of unknown parameters and paths, with the nearest right one. Pure.
 
+use super::path::EVENTS;
 use super::{batch, socket, watch};
 use crate::operations::problem::Problem;
 
@@ -63,6 +64,11 @@ pub(super) fn unknown_path(path: &str) -> Problem {
     Problem::unknown_path(format!("nothing is served at this path, {path:?}; {hint}"))
 }
 
+/// Corrects a last segment that is nearly `events`. Such a path looks like that of a command, so it is not unknown.
+pub(super) fn events_hint(segment: &str) -> Option<String> {
+    (similarity(segment, EVENTS) >= SIMILARITY_MIN).then(|| format!("did you mean {EVENTS} instead of {segment:?}?"))
+}
+
 fn shortened(text: &str) -> String {
     text.chars().take(SHOWN_CHARS_MAX).collect()
 }
@@ -87,7 +93,7 @@ fn hint(nearest: Option<String>, otherwise: &str) -> String {
 #[cfg(test)]
 mod tests {
     use crate::api::path::Resource;
-    use crate::api::query_string;
+    use crate::api::{not_allowed, query_string};
 
     #[test]
     fn a_mistyped_parameter_gets_the_nearest_one() {
@@ -111,6 +117,19 @@ mod tests {
         ] {
             let problem = format!("{:?}", Resource::parse(path).unwrap_err());
             assert!(problem.contains(path) && problem.contains(hint), "{problem}");
+        }
+    }
+
+    #[test]
+    fn a_mistyped_history_gets_its_name() {
+        for (path, hint) in [
+            ("/v1/entities/cart/a/evnets", "mean events instead of"),
+            ("/v1/entities/cart/a/event", "mean events instead of"),
+            ("/v1/entities/org.member/a/b/Events", "mean events instead of"),
+            ("/v1/entities/cart/a/b", "%2F"),
+        ] {
+            let problem = format!("{:?}", not_allowed(&Resource::parse(path).unwrap()));
+            assert!(problem.contains(hint), "{problem}");
         }
     }
 }
