@@ -18,4 +18,10 @@ test("a hold expires", () => {
     .thenEvents([{ type: "expired" }])
     .when("buy", { guest: "ann" })
     .thenRejected("not-held");
+
+  // It also ends on time if its timer is late.
+  scenario(seat)
+    .given([{ type: "held", data: { guest: "ann", until: start } }])
+    .when("buy", { guest: "ann" })
+    .thenRejected("not-held");
 });

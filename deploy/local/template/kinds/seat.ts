@@ -28,8 +28,10 @@ export default kind({
       if (seat.status !== "free") return reject("taken", "the seat is taken");
       return { events: [{ type: "held", data: { guest, until: now + HOLD_MS } }] };
     },
-    buy(seat, { guest }) {
-      if (seat.status !== "held" || seat.guest !== guest) return reject("not-held", "hold the seat first");
+    buy(seat, { guest }, { now }) {
+      // A timer can be late, so the time decides whether a hold still counts.
+      const isHeld = seat.until !== null && now < seat.until;
+      if (!isHeld || seat.guest !== guest) return reject("not-held", "hold the seat first");
       return { events: [{ type: "sold" }] };
     },
     expire: () => ({ events: [{ type: "expired" }] }),
