@@ -61,7 +61,7 @@ def processor_seconds(cluster: Cluster) -> float:
 
 
 def cost(cluster: Cluster, command: str, kilobytes: int, seconds: float, idle_share: float) -> float | None:
-    """The milliseconds of one command. None if it passes the time limit."""
+    """The milliseconds of one command. None if it fails, as it does past the time limit."""
     numbers, path = random.Random(1), f"/v1/entities/board/{command}-{kilobytes}"
     ids = [f"s{number}" for number in range(max(1, kilobytes * 1000 // SHAPE_BYTES))]
 
@@ -76,7 +76,9 @@ def cost(cluster: Cluster, command: str, kilobytes: int, seconds: float, idle_sh
     before, began, count = processor_seconds(cluster), time.monotonic(), 0
     while count == 0 or time.monotonic() < began + seconds:
         chosen = {"ids": numbers.sample(ids, 50 if command == "drag" else 1)}
-        if ask(cluster.address, "POST", f"{path}/{command}", chosen, MINIMAL).status != 200:
+        answer = ask(cluster.address, "POST", f"{path}/{command}", chosen, MINIMAL)
+        if answer.status != 200:
+            print(f"{command} on {kilobytes} KB gets {answer.status}: {answer.body.decode()}")
             return None
         count += 1
     return 1000 * (processor_seconds(cluster) - before - idle_share * (time.monotonic() - began)) / count
