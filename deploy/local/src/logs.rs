@@ -75,8 +75,8 @@ pub(crate) async fn run(arguments: &Arguments) -> anyhow::Result<()> {
 
         remarks.iter().filter(|remark| !told.contains(*remark)).for_each(|remark| eprintln!("berth: {remark}"));
         told = remarks;
-        if is_first && decisions.is_empty() && arguments.id.as_ref().is_some_and(|id| id.contains('/')) {
-            eprintln!("berth: no recent decision has this id. If it begins with the kind, pass that as --kind instead");
+        if is_first && decisions.is_empty() {
+            eprintln!("berth: {}", arguments.nothing_found());
         }
         for decision in &decisions {
             let text = if arguments.json { serde_json::to_string(decision)? } else { shown(decision) };
@@ -93,6 +93,17 @@ pub(crate) async fn run(arguments: &Arguments) -> anyhow::Result<()> {
 }
 
 impl Arguments {
+    /// The remark for an empty result, which a mistyped filter gives too.
+    fn nothing_found(&self) -> String {
+        if self.id.as_ref().is_some_and(|id| id.contains('/')) {
+            return "no recent decision has this id. If it begins with the kind, pass that as --kind instead".into();
+        }
+        match &self.kind {
+            Some(kind) => format!("no recent decision matches. Check that the kind is named {kind:?}"),
+            None => "no recent decision matches".into(),
+        }
+    }
+
     /// The first request gets the gateway's default number of decisions, and later ones all that are new.
     fn path(&self, cursor: Option<&str>) -> String {
         let limit = cursor.map(|_| REPORTS_MAX.to_string());
