@@ -49,11 +49,12 @@ def environment(settings: dict[str, str]) -> dict[str, str]:
 
 
 def free_port() -> int:
-    """A loopback port that is free for TCP and UDP, and that no other running script gets."""
+    """A loopback port that is free for TCP and UDP, and that no other running test gets. The claim on it is an abstract socket, as
+    in the helpers for Rust and JavaScript. Its name has the greatest length, because some versions of Node.js pad a shorter one."""
     while True:
         port, claim = random.SystemRandom().choice(PORTS), socket.socket(socket.AF_UNIX)
         try:
-            claim.bind(f"\0berth-test-{port}")
+            claim.bind(f"\0berth-test-{port}".ljust(108, "-"))
             for kind in (socket.SOCK_STREAM, socket.SOCK_DGRAM):
                 with socket.socket(type=kind) as probe:
                     probe.bind((HOST, port))

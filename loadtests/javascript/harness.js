@@ -37,7 +37,7 @@ process.on("exit", () => {
 for (const signal of ["SIGINT", "SIGTERM"]) process.on(signal, () => process.exit(1));
 
 /**
- * Finds free ports below the range from which Linux picks those of outgoing connections, so that they stay free.
+ * Finds free ports that no other running test gets. They are below the range from which Linux picks ports, so they stay free.
  * @param {number} count
  */
 export async function freePorts(count) {
@@ -46,6 +46,7 @@ export async function freePorts(count) {
   while (ports.length < count) {
     nextPort = nextPort < 32_000 ? nextPort + 1 : 12_000;
     const port = nextPort;
+    if (!(await claim(port))) continue;
     const server = createServer().listen(port, "127.0.0.1");
     if (await once(server, "listening").catch(() => false)) ports.push(port);
     await new Promise((closed) => server.close(closed));
@@ -53,6 +54,17 @@ export async function freePorts(count) {
   return ports;
 }
 let nextPort = 12_000 + Math.floor(Math.random() * 20_000);
+
+/**
+ * Keeps a port from the tests of other processes, by the name that `free_port` of loadtests/harness/process.py describes.
+ * @param {number} port
+ */
+async function claim(port) {
+  // Only Linux has abstract sockets.
+  if (process.platform !== "linux") return true;
+  const socket = createServer().listen(`\0berth-test-${port}`.padEnd(108, "-")).unref();
+  return Boolean(await once(socket, "listening").catch(() => false));
+}
 
 /**
  * Calls `probe` until its result is truthy, and returns that. An error counts as "not yet".

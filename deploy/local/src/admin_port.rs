@@ -150,6 +150,9 @@ pub(crate) enum Error {
     Silent { address: Address, cause: String, hint: &'static str },
     #[error("{address} does not answer within {} s", limit.as_secs())]
     Late { address: Address, limit: Duration },
+    /// The request may have arrived.
+    #[error("{address} gives no answer to {path}: {cause}")]
+    Interrupted { address: Address, path: String, cause: String },
     /// The admin port answered with a problem document; this is its detail.
     #[error("{0}")]
     Problem(String),
@@ -298,6 +301,9 @@ impl Asking<'_> {
         let answer = answer.map_err(|error| match error {
             outgoing::Error::Connect { cause, .. } | outgoing::Error::Refused { cause, .. } => {
                 Error::Silent { address: address.clone(), cause, hint }
+            }
+            outgoing::Error::Interrupted(_) => {
+                Error::Interrupted { address: address.clone(), path: path.to_owned(), cause: error.to_string() }
             }
             error => garbled(error.to_string()),
         })?;

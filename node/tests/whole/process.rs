@@ -219,8 +219,7 @@ async fn spans_go_where_the_variables_of_opentelemetry_say() {
     let (seams, folder) = (Seams::system(), tempfile::tempdir().unwrap());
     let collector = seams.network.listen("127.0.0.1:0").await.unwrap();
     let endpoint = format!("http://{}", collector.local_address().unwrap());
-    // A free port.
-    let listen = seams.network.listen("127.0.0.1:0").await.unwrap().local_address().unwrap();
+    let listen = berth_testkit::ports::reserve_address();
     let mut node = Process::start(
         program(folder.path())
             .env("BERTH_LISTEN", &listen)

@@ -9,7 +9,7 @@ import { join } from "node:path";
 import { after, test } from "node:test";
 import { pathToFileURL } from "node:url";
 import { startFixture } from "../src/testing.js";
-import { programs, until } from "../../../loadtests/javascript/harness.js";
+import { freePorts, programs, until } from "../../../loadtests/javascript/harness.js";
 
 const program = join(programs, "berth");
 const folder = mkdtempSync(join(tmpdir(), "berth-fixture-"));
@@ -17,7 +17,9 @@ after(() => rmSync(folder, { recursive: true }));
 
 test("a hold expires when the fixture's clock moves", async () => {
   execFileSync(program, ["init", join(folder, "shop")]);
-  const fixture = await startFixture({ program, kinds: pathToFileURL(join(folder, "shop/kinds")) });
+  const [port] = await freePorts(1);
+  const args = ["--gateway-port", String(port)];
+  const fixture = await startFixture({ program, kinds: pathToFileURL(join(folder, "shop/kinds")), args });
   const seat = fixture.client.seat("a1");
   const held = await seat.hold({ guest: "ann" });
   await assert.rejects(fixture.advance(-1), /whole number/);

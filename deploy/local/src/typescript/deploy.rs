@@ -181,7 +181,9 @@ impl Cluster {
     ) -> anyhow::Result<ExitCode> {
         let view = match self.put(proposal, coverage).await? {
             Err(Error::Mistake(mistake)) => return Ok(refuse(&show(&mistake))),
-            Err(error @ (Error::Late { .. } | Error::Garbled { .. })) if !options.dry_run => {
+            Err(error @ (Error::Late { .. } | Error::Interrupted { .. } | Error::Garbled { .. }))
+                if !options.dry_run =>
+            {
                 bail!("{error}. The deployment may have taken effect, and it is safe to repeat {again}")
             }
             view => view.map_err(|error| self.explain(error))?,

@@ -51,6 +51,7 @@ use std::path::Path;
 use berth_shared::cluster_version::ClusterVersion;
 use berth_shared::seam::Seams;
 use berth_testkit::http::{Answer, Connection};
+use berth_testkit::ports;
 use serde_json::{Value, json};
 use tokio::io::AsyncWriteExt;
 
@@ -382,7 +383,9 @@ fn overwrite(path: &Path, bytes: &[u8]) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn status_works_at_every_admin_port_and_explains_a_wrong_address() {
-    let local = Local::start(&["--ephemeral"]).await;
+    let (gateway_port, node_port) =
+        (ports::reserve().to_string(), ports::reserve_at(&[0, 1, 2, 90, 91, 92]).to_string());
+    let local = Local::start(&["--ephemeral", "--gateway-port", &gateway_port, "--node-port", &node_port]).await;
     let admins = [&local.greeting.admin, &local.greeting.nodes[0]];
     for address in admins {
         // On a busy machine some shards start elsewhere than planned, and are still moving.
@@ -396,6 +399,12 @@ async fn status_works_at_every_admin_port_and_explains_a_wrong_address() {
     }
     let url = local.greeting.url.clone();
     assert_refused(&["status", "--address", &url], &["404 Not Found", "is it an admin port", &url]).await;
+    let peer = format!("http://127.0.0.1:{node_port}");
+    assert_refused(
+        &["status", "--address", &peer],
+        &["gives no answer to /v1/cluster", "connection has failed", &peer],
+    )
+    .await;
     local.stop("INT").await;
     assert_refused(&["status", "--address", &url], &["nothing answers at", "refused", &url, "--url"]).await;
 }

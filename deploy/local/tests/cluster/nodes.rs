@@ -227,15 +227,9 @@ async fn only_an_admin_changes_nodes() {
 async fn a_node_that_cannot_start_changes_nothing() {
     let seams = Seams::system();
     let folder = tempfile::tempdir().unwrap();
-    // Below the range from which the system picks free ports. The second node's peer port is taken.
-    let mut first = 20_000 + u16::try_from(std::process::id() % 9000).unwrap();
-    let _taken = loop {
-        let listen = async |offset| seams.network.listen(&format!("127.0.0.1:{}", first + offset)).await;
-        if let (Ok(_), Ok(_), Ok(taken)) = (listen(0).await, listen(90).await, listen(1).await) {
-            break taken;
-        }
-        first += 1;
-    };
+    // The second node's peer port is taken.
+    let first = berth_testkit::ports::reserve_at(&[0, 1, 90, 91]);
+    let _taken = seams.network.listen(&format!("127.0.0.1:{}", first + 1)).await.unwrap();
     let data = folder.path().to_str().unwrap();
     let local = Local::start(&["--data", data, "--nodes", "1", "--node-port", &first.to_string()]).await;
     local.assert_node_refuses(&["add"], "cannot listen on").await;

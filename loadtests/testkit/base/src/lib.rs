@@ -2,6 +2,7 @@
 
 #[cfg(feature = "http")]
 pub mod http;
+pub mod ports;
 pub mod process;
 mod replay;
 #[cfg(feature = "http")]

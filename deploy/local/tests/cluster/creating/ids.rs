@@ -89,7 +89,7 @@ impl Drop for Gateway {
 async fn retries_through_killed_gateways_create_once() {
     let seams = Seams::system();
     // The node must advertise the port that it listens on.
-    let listen = seams.network.listen("127.0.0.1:0").await.unwrap().local_address().unwrap();
+    let listen = berth_testkit::ports::reserve_address();
     let admin_listen = "127.0.0.1:0".to_owned();
     let mut config = berth_node::config::Config { listen: listen.clone(), admin_listen, ..Default::default() };
     (config.cluster.seeds, config.cluster.expect) = (vec![listen.clone()], Some(1));

@@ -24,6 +24,7 @@ use berth_shared::process::embedding::{GATEWAY_SETTINGS, NODE_SETTINGS};
 use berth_shared::seam::Seams;
 use berth_testkit::TIMEOUT;
 use berth_testkit::http::{Answer, Connection};
+use berth_testkit::ports;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -86,11 +87,6 @@ async fn blow(url: &str) {
     drop(client.entity("fuse", "a").execute("blow", ()).await);
 }
 
-/// An address for a node that its gateway must find again after a restart.
-async fn free_address() -> String {
-    Seams::system().network.listen("127.0.0.1:0").await.unwrap().local_address().unwrap()
-}
-
 async fn node(data: &Path, address: &str) -> Node {
     let places = format!("data_dir = '{}'\nlisten = '{address}'\nadmin_listen = '127.0.0.1:0'", data.display());
     let node = Node::builder(kinds()).config(format!("{places}\n[cluster]\nreplicas = 1\nshards = 1")).start().await;
@@ -109,7 +105,7 @@ async fn gateway(node: &Node, builder: berth_gateway::Builder) -> Gateway {
 #[tokio::test]
 async fn a_cart_follows_its_cookie_through_two_gateways() {
     let data = tempfile::tempdir().unwrap();
-    let node = node(data.path(), &free_address().await).await;
+    let node = node(data.path(), &ports::reserve_address()).await;
     let builder = || Gateway::builder().additions(cart::additions());
     let (one, other) = (gateway(&node, builder()).await, gateway(&node, builder()).await);
     let add = async |gateway: &Gateway, headers: &[(&str, &str)]| {
@@ -159,7 +155,7 @@ fn builders_know_each_others_settings() {
 
 #[tokio::test]
 async fn a_failed_disk_ends_only_its_node() {
-    let (data, address) = (tempfile::tempdir().unwrap(), free_address().await);
+    let (data, address) = (tempfile::tempdir().unwrap(), ports::reserve_address());
     let failing = node(data.path(), &address).await;
     let gateway = gateway(&failing, Gateway::builder()).await;
     let url = format!("http://{}", gateway.address());
@@ -196,7 +192,8 @@ async fn clusters_side_by_side_share_no_fate() {
 #[tokio::test]
 async fn a_dropped_cluster_frees_ports_and_data() {
     let data = tempfile::tempdir().unwrap();
-    let start = async || Cluster::builder(kinds()).data(data.path()).config("node.cluster.shards = 1").start().await;
+    let builder = || Cluster::builder(kinds()).data(data.path()).config("node.cluster.shards = 1");
+    let start = async || builder().ports(ports::reserve(), 0).start().await;
     let cluster = start().await.unwrap();
     patient(cluster.url()).entity("counter", "a").execute("add", json!({ "by": 7 })).await.unwrap();
     assert!(start().await.is_err(), "the folder is locked");
@@ -215,7 +212,7 @@ async fn own_metrics_appear_beside_ours() {
     prometheus::register_int_counter!("shop_orders_total", "Orders.").unwrap().inc_by(3);
     prometheus::register_int_gauge!("berth_node_commands_total", "A name that is taken.").unwrap().set(-1);
     let data = tempfile::tempdir().unwrap();
-    let node = node(data.path(), &free_address().await).await;
+    let node = node(data.path(), &ports::reserve_address()).await;
     let gateway = gateway(&node, Gateway::builder()).await;
 
     for (address, ours) in
@@ -230,7 +227,8 @@ async fn own_metrics_appear_beside_ours() {
 #[tokio::test]
 async fn mistakes_of_builders_name_their_cause() {
     let route = axum::Router::new().route("/v1/feed", axum::routing::get(async || ""));
-    let ports = format!("listen = '127.0.0.1:0'\nadmin_listen = '127.0.0.1:0'\nnodes = ['{}']", free_address().await);
+    let ports =
+        format!("listen = '127.0.0.1:0'\nadmin_listen = '127.0.0.1:0'\nnodes = ['{}']", ports::reserve_address());
     let errors = [
         Node::builder(kinds()).config("cluster.shard = 1").start().await.unwrap_err(),
         Gateway::builder().config_file("missing.toml").start().await.unwrap_err(),

@@ -100,6 +100,7 @@ pub(super) async fn start(routes: Router, settings: &str) -> Cluster {
     let hash = blake3::hash(BEARER.trim_start_matches("Bearer ").as_bytes());
     let key = format!("auth.keys = [{{ name = 'staff', hash = 'blake3:{hash}', roles = ['write'] }}]");
     let builder = Cluster::builder(kinds()).config(format!("node.cluster.shards = 1\n[gateway]\n{key}\n{settings}"));
+    let builder = builder.ports(berth_testkit::ports::reserve(), 0);
     builder.additions(Additions::new(routes).layer(middleware::from_fn(sign_in))).start().await.unwrap()
 }
 
@@ -190,7 +191,7 @@ async fn leaving_out_the_cookie_gains_no_rights() {
     cluster.client().entity("counter", "a").execute("add", json!({ "by": 1 })).await.unwrap();
 
     let data = tempfile::tempdir().unwrap();
-    let node = super::node(data.path(), &super::free_address().await).await;
+    let node = super::node(data.path(), &berth_testkit::ports::reserve_address()).await;
     let gateway = super::gateway(&node, berth_gateway::Gateway::builder().additions(additions())).await;
     assert_eq!(send(gateway.address(), "GET", "/v1/entities/cart/ann", &[], "").await.status, 401);
 }
