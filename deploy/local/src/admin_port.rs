@@ -153,6 +153,9 @@ pub(crate) enum Error {
     /// The request may have arrived.
     #[error("{address} gives no answer to {path}: {cause}")]
     Interrupted { address: Address, path: String, cause: String },
+    /// The answer to a request that changes something is late, lost or unreadable.
+    #[error("{0}. The request may have taken effect")]
+    InDoubt(Box<Self>),
     /// The admin port answered with a problem document; this is its detail.
     #[error("{0}")]
     Problem(String),
@@ -235,6 +238,8 @@ pub(crate) struct Asking<'a> {
     address: &'a Address,
     token: Option<String>,
     hint: &'static str,
+    /// True if the latest request may change something.
+    is_changing: bool,
 }
 
 /// Runs `asking` with a client for `address`. `hint` ends the error text when nothing answers there.
@@ -263,9 +268,15 @@ pub(crate) async fn ask_within<'a, T>(
         false => Trust::system(&Environment::default(), &[], seams),
     };
     let trust = trust.map_err(|error| Error::Silent { address: address.clone(), cause: error.to_string(), hint })?;
-    let mut port = Asking { client: Client::new(trust, Proxies::default(), seams), address, token, hint };
+    let client = Client::new(trust, Proxies::default(), seams);
+    let mut port = Asking { client, address, token, hint, is_changing: false };
     let asked = seams.spawner.timeout(limit, asking(&mut port)).await;
-    asked.unwrap_or_else(|| Err(Error::Late { address: address.clone(), limit }))
+    match asked.unwrap_or_else(|| Err(Error::Late { address: address.clone(), limit })) {
+        Err(error @ (Error::Late { .. } | Error::Interrupted { .. } | Error::Garbled { .. })) if port.is_changing => {
+            Err(Error::InDoubt(Box::new(error)))
+        }
+        result => result,
+    }
 }
 
 impl Asking<'_> {
@@ -285,8 +296,13 @@ impl Asking<'_> {
         self.send(Method::DELETE, path, Bytes::new()).await
     }
 
-    async fn send<T: DeserializeOwned>(&self, method: Method, path: &str, body: Bytes) -> Result<T, Error> {
+    async fn send<T: DeserializeOwned>(&mut self, method: Method, path: &str, body: Bytes) -> Result<T, Error> {
+        self.is_changing = method != Method::GET;
         let (address, hint) = (self.address, self.hint);
+        let interrupted = |cause: String| {
+            let path = path.split('?').next().unwrap_or_default().to_owned();
+            Error::Interrupted { address: address.clone(), path, cause }
+        };
         let garbled = |cause: String| Error::Garbled { address: address.clone(), path: path.to_owned(), cause };
         let mut request = Request::builder().method(&method).uri(format!("{address}{path}"));
         if let Some(token) = &self.token {
@@ -302,9 +318,7 @@ impl Asking<'_> {
             outgoing::Error::Connect { cause, .. } | outgoing::Error::Refused { cause, .. } => {
                 Error::Silent { address: address.clone(), cause, hint }
             }
-            outgoing::Error::Interrupted(_) => {
-                Error::Interrupted { address: address.clone(), path: path.to_owned(), cause: error.to_string() }
-            }
+            outgoing::Error::Interrupted(_) => interrupted(error.to_string()),
             error => garbled(error.to_string()),
         })?;
         let status = answer.status();
@@ -324,6 +338,8 @@ impl Asking<'_> {
                 Err(Error::Mistake(problem.into_mistake()))
             }
             Ok(problem) if status != StatusCode::NOT_FOUND || names_one => Err(Error::Problem(problem.detail)),
+            // Berth's own failures have a problem document.
+            _ if status.is_server_error() => Err(interrupted(format!("the status is {status}, probably from a proxy"))),
             _ => Err(Error::Refused { address: address.clone(), path: path.to_owned(), status }),
         }
     }

@@ -15,6 +15,7 @@ mod entities;
 mod fixture;
 mod init;
 mod k6;
+mod known_kinds;
 mod listen;
 mod logs;
 mod names;

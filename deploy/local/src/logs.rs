@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use anyhow::bail;
+use anyhow::{bail, ensure};
 use berth_shared::seam::Seams;
 use berth_shared::views::activity_page::{Decision, PATH, Page};
 use berth_shared::views::activity_view::{Outcome, REPORTS_MAX, Report};
@@ -12,6 +12,7 @@ use http::StatusCode;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
 use crate::admin_port::{Access, Address, Error, ask};
+use crate::known_kinds;
 use crate::output::{self, Reader};
 
 const HINT: &str = "Give the admin port of a gateway with --url URL";
@@ -76,7 +77,9 @@ pub(crate) async fn run(arguments: &Arguments) -> anyhow::Result<()> {
         remarks.iter().filter(|remark| !told.contains(*remark)).for_each(|remark| eprintln!("berth: {remark}"));
         told = remarks;
         if is_first && decisions.is_empty() {
-            eprintln!("berth: {}", arguments.nothing_found());
+            // The cursor has a part for each node that has answered.
+            let has_answers = cursor.as_deref().is_some_and(|cursor| !cursor.is_empty());
+            arguments.explain_empty_result(&seams, has_answers).await?;
         }
         for decision in &decisions {
             let text = if arguments.json { serde_json::to_string(decision)? } else { shown(decision) };
@@ -93,15 +96,23 @@ pub(crate) async fn run(arguments: &Arguments) -> anyhow::Result<()> {
 }
 
 impl Arguments {
-    /// The remark for an empty result, which a mistyped filter gives too.
-    fn nothing_found(&self) -> String {
+    /// Fails if the result is empty because of a mistyped kind, or because no node has answered. Following outlasts the latter.
+    async fn explain_empty_result(&self, seams: &Seams, has_answers: bool) -> anyhow::Result<()> {
+        let Self { address, access, .. } = self;
+        if !has_answers {
+            ensure!(self.follow, "no node answers the gateway at {address}; see `berth status`");
+            return Ok(());
+        }
+
+        if let Some(kind) = &self.kind {
+            known_kinds::check(seams, address, access, kind, &format!("no decision at {address} matches")).await?;
+        }
         if self.id.as_ref().is_some_and(|id| id.contains('/')) {
-            return "no recent decision has this id. If it begins with the kind, pass that as --kind instead".into();
+            eprintln!("berth: no recent decision has this id. If it begins with the kind, pass that as --kind instead");
+        } else {
+            eprintln!("berth: no recent decision at {address} matches");
         }
-        match &self.kind {
-            Some(kind) => format!("no recent decision matches. Check that the kind is named {kind:?}"),
-            None => "no recent decision matches".into(),
-        }
+        Ok(())
     }
 
     /// The first request gets the gateway's default number of decisions, and later ones all that are new.

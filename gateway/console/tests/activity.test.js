@@ -110,7 +110,7 @@ test("admins see the decisions of all nodes, and everybody each command's figure
       filters.map((filter) => found(...filter).length),
       [0, 2, 1, 1],
     );
-    assert.match(logsAs("operator", "--kind", "notes").stderr, /no recent decision matches.*"notes"/);
+    assert.match(logsAs("operator", "--kind", "notes").stderr, /no kind "notes"/);
     assert.match(
       logsAs("operator", "--id", MARKUP).stdout,
       /command say {2}ok .*\(wait .*\n {4}info: {2}\[2Jcleared\n$/,

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, anyhow, bail, ensure};
+use anyhow::{Context, anyhow, bail};
 use berth_gateway::{LOCAL_NODES_PATH, LocalNode, LocalNodeList, LocalState};
 use berth_shared::key::EntityKey;
 use berth_shared::seam::Seams;
@@ -13,7 +13,7 @@ use serde::de::DeserializeOwned;
 
 use super::Number;
 use crate::admin_port::{self, Access, Address, ask, ask_within};
-use crate::{archive, output};
+use crate::{archive, known_kinds, output};
 
 const HINT: &str = "Start a cluster with `berth`, or give the address of its console with --url URL";
 /// Time limit for a change, which may have to wait for others.
@@ -68,17 +68,6 @@ struct Placement {
     owner: Option<String>,
     replicas: Vec<String>,
     addresses: Vec<Option<String>>,
-}
-
-/// The members of `/v1/kinds` that are used.
-#[derive(Deserialize)]
-struct Kinds {
-    kinds: Vec<Kind>,
-}
-
-#[derive(Deserialize)]
-struct Kind {
-    kind: String,
 }
 
 struct Port<'a> {
@@ -143,18 +132,9 @@ impl Port<'_> {
         ask_within(CHANGE_MAX, seams, address, access, HINT, async |port| port.post(&path, Vec::new()).await).await
     }
 
-    /// Refuses a kind that the cluster is known to lack. Any key has a shard, so a typing error would otherwise pass.
-    async fn check_kind(&self, kind: &str) -> anyhow::Result<()> {
-        // The list needs a credential for the public port, if that port requires one.
-        let Ok(Kinds { kinds }) = self.get("/console/api/v1/kinds").await else { return Ok(()) };
-        let names: Vec<&str> = kinds.iter().map(|kind| &*kind.kind).collect();
-        let is_known = names.is_empty() || names.contains(&kind);
-        ensure!(is_known, "there is no kind {kind:?}, so no node was killed. The kinds are {}", names.join(", "));
-        Ok(())
-    }
-
     async fn owner_of(&self, key: &EntityKey) -> anyhow::Result<Number> {
-        self.check_kind(key.kind()).await?;
+        // Any key has a shard, so a typing error would otherwise pass.
+        known_kinds::check(&self.seams, self.address, self.access, key.kind(), "no node was killed").await?;
         let path = format!("/v1/cluster/explain/{}/{}", key.kind(), utf8_percent_encode(key.id(), NON_ALPHANUMERIC));
         let look = async || {
             let Placement { owner, replicas, addresses } = self.get(&path).await?;

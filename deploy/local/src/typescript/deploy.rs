@@ -181,10 +181,12 @@ impl Cluster {
     ) -> anyhow::Result<ExitCode> {
         let view = match self.put(proposal, coverage).await? {
             Err(Error::Mistake(mistake)) => return Ok(refuse(&show(&mistake))),
-            Err(error @ (Error::Late { .. } | Error::Interrupted { .. } | Error::Garbled { .. }))
-                if !options.dry_run =>
-            {
+            Err(Error::InDoubt(error)) if options.dry_run => bail!("{error}"),
+            Err(Error::InDoubt(error)) => {
                 bail!("{error}. The deployment may have taken effect, and it is safe to repeat {again}")
+            }
+            Err(Error::Unavailable(detail)) if detail.contains("may still take effect") && !options.dry_run => {
+                bail!("{detail}. See `berth status`; it is safe to repeat {again}")
             }
             view => view.map_err(|error| self.explain(error))?,
         };
@@ -220,7 +222,8 @@ impl Cluster {
 
             let Some(progress) = answer.get("trial") else {
                 let garbled = |cause| Error::Garbled { address: self.address.clone(), path, cause };
-                return Ok(serde_json::from_value(answer).map_err(|error| garbled(error.to_string())));
+                return Ok(serde_json::from_value(answer)
+                    .map_err(|error| Error::InDoubt(Box::new(garbled(error.to_string())))));
             };
             bar.show(progress);
             body["trial"] = progress.clone();
@@ -265,6 +268,7 @@ impl Cluster {
             Error::Problem(detail) if !self.access.has_credential() && detail.contains("credential") => {
                 anyhow!("{detail}. If the gateway requires a credential, pass it with --token-file")
             }
+            Error::Unavailable(detail) => anyhow!("the cluster at {} answers: {detail}", self.address),
             other => other.into(),
         }
     }

@@ -16,6 +16,7 @@ mod key_order;
 mod library;
 mod listen;
 mod live;
+mod lost_answers;
 mod messages;
 mod nodes;
 mod openapi;

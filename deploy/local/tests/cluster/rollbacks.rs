@@ -8,7 +8,7 @@ use berth_testkit::http::Connection;
 use crate::JSON;
 use crate::program::{Local, eventually, printed, refused};
 
-const COUNTER: &str = r#"import { kind, t } from "berth";
+pub(crate) const COUNTER: &str = r#"import { kind, t } from "berth";
 const step: number = 1;
 kind({ name: "counter", state: t.integer(), initial: 0, commands: { add: t.object({}) }, events: { added: t.object({}) },
   decide: { add: () => ({ events: [{ type: "added" }] }) }, evolve: { added: (total) => total + step } });
