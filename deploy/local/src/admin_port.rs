@@ -27,6 +27,10 @@ const ANSWER_MAX: Duration = Duration::from_secs(10);
 const ANSWER_BYTES_MAX: usize = 64 << 20;
 /// The only path that is asked of the public port.
 const KINDS_PATH: &str = "/v1/kinds";
+/// The beginning of the member `type` in Berth's problem documents. A proxy may send documents of its own.
+const PROBLEM_TYPE_PREFIX: &str = "urn:berth:problem:";
+/// The statuses with which proxies enforce sign-ins and limits.
+const PROXY_REFUSALS: [u16; 6] = [401, 403, 407, 408, 413, 429];
 /// Stands for standard input in place of a file.
 pub(crate) const STANDARD_INPUT: &str = "-";
 /// Bounds a credential on standard input.
@@ -153,8 +157,11 @@ pub(crate) enum Error {
     /// The request may have arrived.
     #[error("{address} gives no answer to {path}: {cause}")]
     Interrupted { address: Address, path: String, cause: String },
+    /// A refusal that is usual for a proxy, and that says nothing about the port behind it.
+    #[error("{address} answers {path} with {status}, probably from a proxy")]
+    Blocked { address: Address, path: String, status: StatusCode },
     /// The answer to a request that changes something is late, lost or unreadable.
-    #[error("{0}. The request may have taken effect")]
+    #[error("{0}. The request may have taken effect, so check that before you repeat it")]
     InDoubt(Box<Self>),
     /// The admin port answered with a problem document; this is its detail.
     #[error("{0}")]
@@ -218,6 +225,8 @@ impl fmt::Display for Address {
 /// The members of a problem document that are used.
 #[derive(Debug, Deserialize)]
 struct Problem {
+    #[serde(rename = "type")]
+    type_uri: String,
     detail: String,
     reason: Option<String>,
     file: Option<String>,
@@ -226,6 +235,11 @@ struct Problem {
 }
 
 impl Problem {
+    /// `None` unless the body is a problem document of Berth.
+    fn parse(body: &[u8]) -> Option<Self> {
+        serde_json::from_slice::<Self>(body).ok().filter(|problem| problem.type_uri.starts_with(PROBLEM_TYPE_PREFIX))
+    }
+
     fn into_mistake(self) -> Mistake {
         let place = Mistake { message: String::new(), file: self.file, line: self.line, column: self.column };
         Mistake { message: self.detail.strip_prefix(&place.to_string()).unwrap_or(&self.detail).to_owned(), ..place }
@@ -281,28 +295,40 @@ pub(crate) async fn ask_within<'a, T>(
 
 impl Asking<'_> {
     pub(crate) async fn get<T: DeserializeOwned>(&mut self, path: &str) -> Result<T, Error> {
+        self.is_changing = false;
         self.send(Method::GET, path, Bytes::new()).await
     }
 
     pub(crate) async fn post<T: DeserializeOwned>(&mut self, path: &str, body: Vec<u8>) -> Result<T, Error> {
+        self.is_changing = true;
+        self.send(Method::POST, path, body.into()).await
+    }
+
+    /// A POST that only shows what would happen, unless it is confirmed.
+    pub(crate) async fn propose<T: DeserializeOwned>(
+        &mut self,
+        path: &str,
+        body: Vec<u8>,
+        is_confirmed: bool,
+    ) -> Result<T, Error> {
+        self.is_changing = is_confirmed;
         self.send(Method::POST, path, body.into()).await
     }
 
     pub(crate) async fn put<T: DeserializeOwned>(&mut self, path: &str, body: Vec<u8>) -> Result<T, Error> {
+        self.is_changing = true;
         self.send(Method::PUT, path, body.into()).await
     }
 
     pub(crate) async fn delete<T: DeserializeOwned>(&mut self, path: &str) -> Result<T, Error> {
+        self.is_changing = true;
         self.send(Method::DELETE, path, Bytes::new()).await
     }
 
-    async fn send<T: DeserializeOwned>(&mut self, method: Method, path: &str, body: Bytes) -> Result<T, Error> {
-        self.is_changing = method != Method::GET;
+    async fn send<T: DeserializeOwned>(&self, method: Method, path: &str, body: Bytes) -> Result<T, Error> {
         let (address, hint) = (self.address, self.hint);
-        let interrupted = |cause: String| {
-            let path = path.split('?').next().unwrap_or_default().to_owned();
-            Error::Interrupted { address: address.clone(), path, cause }
-        };
+        let without_query = || path.split('?').next().unwrap_or_default().to_owned();
+        let interrupted = |cause: String| Error::Interrupted { address: address.clone(), path: without_query(), cause };
         let garbled = |cause: String| Error::Garbled { address: address.clone(), path: path.to_owned(), cause };
         let mut request = Request::builder().method(&method).uri(format!("{address}{path}"));
         if let Some(token) = &self.token {
@@ -326,22 +352,29 @@ impl Asking<'_> {
         if matches!(status, StatusCode::OK | StatusCode::ACCEPTED) {
             return serde_json::from_slice(&body).map_err(|error| garbled(error.to_string()));
         }
+
+        let refused = || Error::Refused { address: address.clone(), path: path.to_owned(), status };
+        let Some(problem) = Problem::parse(&body) else {
+            return Err(if status.is_server_error() {
+                interrupted(format!("the status is {status}, probably from a proxy"))
+            } else if PROXY_REFUSALS.contains(&status.as_u16()) {
+                Error::Blocked { address: address.clone(), path: without_query(), status }
+            } else {
+                refused()
+            });
+        };
         if status == StatusCode::UNAUTHORIZED && path != KINDS_PATH && !self.is_admin_port().await {
-            return Err(Error::Refused { address: address.clone(), path: path.to_owned(), status });
+            return Err(refused());
         }
         // Any other port of Berth answers an unknown path with a 404 problem document too, which then means "no admin port".
         let names_one =
             ["/v1/recovery/", "/v1/penalties/", "/v1/local/nodes/"].iter().any(|start| path.starts_with(start));
-        match serde_json::from_slice::<Problem>(&body) {
-            Ok(problem) if status == StatusCode::SERVICE_UNAVAILABLE => Err(Error::Unavailable(problem.detail)),
-            Ok(problem) if problem.reason.as_deref() == Some("invalid-deployment") => {
-                Err(Error::Mistake(problem.into_mistake()))
-            }
-            Ok(problem) if status != StatusCode::NOT_FOUND || names_one => Err(Error::Problem(problem.detail)),
-            // Berth's own failures have a problem document.
-            _ if status.is_server_error() => Err(interrupted(format!("the status is {status}, probably from a proxy"))),
-            _ => Err(Error::Refused { address: address.clone(), path: path.to_owned(), status }),
-        }
+        Err(match status {
+            StatusCode::SERVICE_UNAVAILABLE => Error::Unavailable(problem.detail),
+            _ if problem.reason.as_deref() == Some("invalid-deployment") => Error::Mistake(problem.into_mistake()),
+            StatusCode::NOT_FOUND if !names_one => refused(),
+            _ => Error::Problem(problem.detail),
+        })
     }
 
     /// Admin ports answer this probe without a credential. A proxy may hide it, so only a 401 counts against them.

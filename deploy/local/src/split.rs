@@ -54,7 +54,8 @@ async fn request(seams: &Seams, arguments: &Arguments) -> anyhow::Result<SplitVi
     let body = serde_json::to_vec(&SplitRequest { to: arguments.to, confirm: arguments.confirm })?;
     let began = seams.clock.now();
     loop {
-        let post = async |asking: &mut Asking<'_>| asking.post("/v1/cluster/split", body.clone()).await;
+        let post =
+            async |asking: &mut Asking<'_>| asking.propose("/v1/cluster/split", body.clone(), arguments.confirm).await;
         match ask(seams, &arguments.address, &arguments.access, HINT, post).await {
             Err(Error::Unavailable(_)) if seams.clock.now().since(began) < REPEATING_MAX => {}
             Err(error @ Error::Refused { .. }) => {
@@ -124,7 +125,7 @@ mod tests {
     async fn request_after(refusals: usize) -> anyhow::Result<SplitView> {
         let seams = Seams::simulated(1);
         let mut listener = seams.network.listen("gateway:8090").await.unwrap();
-        let refusal = (503, r#"{"detail":"the system shard has no owner"}"#);
+        let refusal = (503, r#"{"type":"urn:berth:problem:unavailable","detail":"the system shard has no owner"}"#);
         let started = (200, r#"{"outcome":"started","from":2,"to":4,"warnings":[]}"#);
         seams.spawner.spawn(async move {
             for (status, body) in std::iter::repeat_n(refusal, refusals).chain([started]) {

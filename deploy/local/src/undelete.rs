@@ -132,7 +132,7 @@ async fn post(port: &mut Asking<'_>, seams: &Seams, ask: &Ask) -> Result<Undelet
     // Texts and numbers always encode.
     let (body, mut attempts) = (serde_json::to_vec(ask).unwrap_or_default(), 1);
     loop {
-        match port.post(PATH, body.clone()).await {
+        match port.propose(PATH, body.clone(), ask.confirm).await {
             Err(Error::Unavailable(_)) if attempts < ATTEMPTS_MAX => attempts += 1,
             result => return result,
         }

@@ -63,7 +63,7 @@ pub(super) struct Options {
     dry_run: bool,
     /// Refuse unless this deployment is the present one; 0 for none.
     #[arg(long, value_name = "NUMBER")]
-    if_deployment: Option<u64>,
+    pub(super) if_deployment: Option<u64>,
     /// Return when all shards have the code, without waiting for migrations and new indexes.
     #[arg(long)]
     no_wait: bool,

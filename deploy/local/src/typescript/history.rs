@@ -65,7 +65,13 @@ pub(crate) async fn roll_back(
     proposal.accept.clone_from(accept);
     // Of two people who roll back at once, the second must not undo the rollback of the first.
     proposal.if_deployment = proposal.if_deployment.or(number.is_none().then_some(present));
-    let (release, again) = (Release::of(proposal.clone()), format!("`berth rollback {wanted}`"));
+    // A repetition must neither undo this rollback nor replace a later release.
+    let again = match (number, options.if_deployment) {
+        (Some(_), _) => "this command".to_owned(),
+        (None, Some(_)) => format!("this command if you add `{wanted}`"),
+        (None, None) => format!("this command if you add `{wanted} --if-deployment {present}`"),
+    };
+    let release = Release::of(proposal.clone());
     cluster.upload(&proposal, Coverage::OneRound, options, |mistake| release.show(mistake), &again).await
 }
 

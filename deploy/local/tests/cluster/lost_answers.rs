@@ -16,6 +16,9 @@ use crate::{JSON, assert_refused};
 const BAD_GATEWAY: &str = "HTTP/1.1 502 Bad Gateway\r\ncontent-length: 13\r\nconnection: close\r\n\r\n<html></html>";
 const UNAVAILABLE: &str = "HTTP/1.1 503 Service Unavailable\r\ncontent-length: 0\r\nconnection: close\r\n\r\n";
 const TIMEOUT: &str = "HTTP/1.1 504 Gateway Timeout\r\ncontent-length: 2\r\nconnection: close\r\n\r\n{}";
+const FOREIGN_PROBLEM: &str =
+    "HTTP/1.1 502 Bad Gateway\r\nconnection: close\r\n\r\n{\"type\":\"about:blank\",\"detail\":\"upstream failed\"}";
+const TOO_MANY: &str = "HTTP/1.1 429 Too Many Requests\r\ncontent-length: 0\r\nconnection: close\r\n\r\n";
 const CUT_OFF: &str = "HTTP/1.1 200 OK\r\ncontent-length: 100\r\n\r\n{";
 
 /// Starts a proxy that forwards every request, but sends `instead` as the answer to those for which `is_lost` holds.
@@ -61,7 +64,7 @@ async fn a_change_whose_answer_is_lost_may_have_taken_effect() {
     save(1).unwrap();
     printed(&["deploy", kinds, "--url", admin]).await;
 
-    for (round, instead) in [BAD_GATEWAY, UNAVAILABLE, TIMEOUT, CUT_OFF, ""].into_iter().enumerate() {
+    for (round, instead) in [BAD_GATEWAY, UNAVAILABLE, TIMEOUT, FOREIGN_PROBLEM, CUT_OFF, ""].into_iter().enumerate() {
         let proxy = lossy_proxy(admin, |method| method != "GET", instead).await;
         let refusal = async |words: &[&str]| refused(&[words, &["--url", &proxy]].concat()).await.1;
         let good = 2 * round + 1;
@@ -73,13 +76,18 @@ async fn a_change_whose_answer_is_lost_may_have_taken_effect() {
         assert!(deployed.contains("may have taken effect, and it is safe to repeat this command"), "{deployed}");
         // A second rollback without a number would return to the bad release.
         let rolled_back = refusal(&["rollback"]).await;
-        assert!(rolled_back.contains(&format!("safe to repeat `berth rollback {good}`")), "{rolled_back}");
-        printed(&["rollback", &good.to_string(), "--url", admin]).await;
+        let addition = format!("{good} --if-deployment {}", good + 1);
+        assert!(rolled_back.contains(&format!("repeat this command if you add `{addition}`")), "{rolled_back}");
+        printed(&format!("rollback {addition} --url {admin}").split(' ').collect::<Vec<_>>()).await;
         let list = printed(&["deployments", "--url", admin]).await;
         assert!(list.contains(&format!("(serving; the files of {good})")), "{list}");
     }
 
     let proxy = lossy_proxy(admin, |method| method != "GET", BAD_GATEWAY).await;
+    for preview in [&["split", "--to", "4"][..], &["undelete", "counter/a"]] {
+        let (_, message) = refused(&[preview, &["--url", &proxy]].concat()).await;
+        assert!(message.contains("502 Bad Gateway") && !message.contains("effect"), "{message}");
+    }
     for words in [&["split", "--to", "4", "--confirm"][..], &["node", "add"], &["node", "kill", "1"]] {
         assert_refused(&[words, &["--url", &proxy]].concat(), &["502 Bad Gateway", "may have taken effect"]).await;
     }
@@ -88,11 +96,13 @@ async fn a_change_whose_answer_is_lost_may_have_taken_effect() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_read_that_fails_at_a_proxy_does_not_blame_the_port() {
-    let proxy = lossy_proxy(&Local::shared().await.greeting.admin, |_| true, BAD_GATEWAY).await;
-    for command in ["status", "logs", "deployments", "node", "types"] {
-        let (code, message) = refused(&[command, "--url", &proxy]).await;
-        assert_eq!(code, Some(1), "{message}");
-        assert!(message.trim_end().ends_with("502 Bad Gateway, probably from a proxy"), "{message}");
+    for (instead, status) in [(BAD_GATEWAY, "502 Bad Gateway"), (TOO_MANY, "429 Too Many Requests")] {
+        let proxy = lossy_proxy(&Local::shared().await.greeting.admin, |_| true, instead).await;
+        for command in ["status", "logs", "deployments", "node", "types"] {
+            let (code, message) = refused(&[command, "--url", &proxy]).await;
+            assert_eq!(code, Some(1), "{message}");
+            assert!(message.trim_end().ends_with(&format!("{status}, probably from a proxy")), "{message}");
+        }
     }
 }
 
