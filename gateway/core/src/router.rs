@@ -41,10 +41,12 @@ impl Table {
         if !(1..=SHARDS_MAX).contains(&founded) {
             return Err(Error::Impossible(founded));
         }
+
         let map = self.map.get_or_insert_with(|| ShardMap::new(founded));
         if map.founded() != founded {
             return Err(Error::OtherShards { known: map.founded(), said: founded });
         }
+
         let news = owners.into_iter().filter_map(|owner| Some(owner.shard).filter(|_| map.learn(owner))).collect();
         self.was_complete = self.was_complete || map.is_complete();
         Ok(news)

@@ -74,7 +74,7 @@ pub(crate) struct Report {
 }
 
 #[derive(Debug)]
-pub(super) struct Gate {
+pub(super) struct AdmissionGate {
     bounds: Bounds,
     window: Window,
     trend: Trend,
@@ -103,7 +103,7 @@ pub(super) struct Abandoned {
     pub(super) until: BootInstant,
 }
 
-impl Gate {
+impl AdmissionGate {
     pub(super) fn new(bounds: Bounds, now: BootInstant) -> Self {
         let (queue, running, held, answer_bytes, rate, answered_at, overload) = Default::default();
         let window = Window::new(bounds.range, bounds.target);

@@ -8,7 +8,7 @@ use hashbrown::HashMap;
 use parking_lot::Mutex;
 
 use super::fair_queue::Tenant;
-use super::gate::{Abandoned, Bounds, Gate, Grant, Place, Report, Size};
+use super::gate::{Abandoned, AdmissionGate, Bounds, Grant, Place, Report, Size};
 use super::window::Sample;
 use crate::outcomes::IfAbandoned;
 
@@ -42,7 +42,7 @@ struct Shared {
 
 #[derive(Debug, Default)]
 struct State {
-    gates: HashMap<Key, Gate>,
+    gates: HashMap<Key, AdmissionGate>,
     /// The gates that have requests, and the sum of those.
     active: usize,
     requests: usize,
@@ -111,7 +111,7 @@ impl Gates {
             state.gates.retain(|_, gate| gate.len() > 0);
         }
         let crowd = (state.requests / state.active.max(1)) as f64 * reserve_left / 2.0;
-        let gate = state.gates.entry(key).or_insert_with(|| Gate::new(bounds(), now));
+        let gate = state.gates.entry(key).or_insert_with(|| AdmissionGate::new(bounds(), now));
         gate.count_arrival(now);
 
         let takes_last_places =
@@ -252,7 +252,7 @@ impl Drop for Slot {
     }
 }
 
-fn refuse(gate: &mut Gate, tenant: Tenant, now: BootInstant) -> Refused {
+fn refuse(gate: &mut AdmissionGate, tenant: Tenant, now: BootInstant) -> Refused {
     let is_serving = gate.has_answered_since(now - STUCK_AFTER);
     Refused::Overloaded(gate.count_refusal(tenant, now).filter(|_| is_serving))
 }

@@ -19,11 +19,11 @@ use crate::admission::Access;
 use crate::extension::{EarlierKey, Targets};
 use crate::forward::{Action, Command};
 use crate::nodes::Nodes;
-use crate::operations::body::{self, BODY_BYTES_MAX};
+use crate::operations::body::BODY_BYTES_MAX;
 use crate::operations::creation::Creation;
 use crate::operations::header::{IDEMPOTENCY_KEY, IDEMPOTENCY_REPLAYED};
 use crate::operations::problem::{Problem, ProblemCode};
-use crate::operations::{self, Executed, guard};
+use crate::operations::{self, Executed, groups, guard};
 
 /// The parts of a command that the address of its request states.
 pub(super) struct Addressed<'a> {
@@ -57,13 +57,26 @@ impl<N: Nodes> Api<N> {
         B: hyper::body::Body<Data = Bytes> + Unpin,
     {
         let (name, prefix, until) = query_string::creation(parts.uri.query())?;
-        let mut creation =
-            self.operations.choose_id(kind, &prefix, principal, header::idempotency_key(&parts.headers)?)?;
+        let mut creation = Creation::choose_id(
+            &self.operations.forward,
+            kind,
+            &prefix,
+            principal,
+            header::idempotency_key(&parts.headers)?,
+        )?;
         if let Some(EarlierKey(earlier)) = parts.extensions.get() {
-            let earlier = self.operations.choose_id(kind, &prefix, principal, HeaderValue::from_str(earlier).ok())?;
+            let earlier = Creation::choose_id(
+                &self.operations.forward,
+                kind,
+                &prefix,
+                principal,
+                HeaderValue::from_str(earlier).ok(),
+            )?;
             let time = Preferences::of_request(parts).deadline();
-            creation = self.operations.choose_among(creation, earlier, traceparent, time).await?;
+            creation = Creation::choose_among(&self.operations.forward, creation, earlier, traceparent, time).await?;
         }
+
+        // Roles may cover only some ids, so the caller can be authorized only now.
         let key = &creation.key;
         guard::authorize_or_use(
             &self.operations.guard,
@@ -72,6 +85,7 @@ impl<N: Nodes> Api<N> {
             Target::Entity(key),
             &guard::about(parts),
         )?;
+
         let addressed = Addressed {
             key,
             action: Action::Run(&name),
@@ -96,6 +110,8 @@ impl<N: Nodes> Api<N> {
     {
         let Addressed { key, action, is_sequenced, is_forced, ref until, creation } = addressed;
         let (operations, began) = (&self.operations, self.operations.seams.clock.now());
+
+        // Everything that the head of the request decides comes first, so that a malformed request takes no permit.
         let sequence = header::sequence(&parts.headers, is_sequenced)?;
         if is_forced {
             guard::authorize_force(&operations.guard, principal, key, &guard::about(parts))?;
@@ -113,18 +129,20 @@ impl<N: Nodes> Api<N> {
         if !body.is_end_stream() {
             header::check_content(&parts.headers)?;
         }
+
         let ticket = parts.extensions.get::<Ticket>();
         // Before the body is read, so that bodies in memory are bounded too.
-        let permit = ticket.and_then(Ticket::take_permit).map_or_else(|| operations.admit(), Ok)?;
-        let time = operations.body_timeout.min(preferences.deadline());
-        let body = operations.seams.spawner.timeout(time, body::collect(body, BODY_BYTES_MAX)).await;
-        let body = operations::arguments(action, body.ok_or_else(Problem::request_timeout)??)?;
+        let permit = ticket.and_then(Ticket::take_permit).map_or_else(|| operations.entrance.admit(), Ok)?;
+        let body = operations.receive(body, BODY_BYTES_MAX, preferences.deadline()).await?;
+        let body = operations::arguments(action, body)?;
+
         // The wait is boxed here and below, or the future of every command would have room for it.
         let wait = match until.is_empty() {
             true => None,
-            false => Some(Box::new(Box::pin(operations.prepare_wait(key, until, principal, left())).await?)),
+            false => Some(Box::new(Box::pin(operations.waits.prepare(key, until, principal, left())).await?)),
         };
-        let entity_permit = operations.admit_entity(key, Access::Command)?;
+
+        let entity_permit = operations.entrance.admit_entity(key, Access::Command)?;
         let earlier_key = parts.extensions.get::<EarlierKey>().map(|key| key.0.as_str());
         let mut command = Command {
             key,
@@ -140,25 +158,33 @@ impl<N: Nodes> Api<N> {
             time: left(),
             traceparent,
         };
-        operations.check_group(&mut command, principal).await?;
+
+        // These two may ask nodes, and so use up some of the time. Neither applies to an ordinary command.
+        groups::check(&operations.forward, &mut command).await?;
         if let Some(targets) = parts.extensions.get::<Arc<Targets>>() {
-            Box::pin(operations.note_target(targets, &command)).await.map_err(for_whole_request)?;
+            Box::pin(targets.note(&operations.forward, &operations.limits, &command))
+                .await
+                .map_err(for_whole_request)?;
             command.time = left();
         }
+
         let result = match creation {
-            Some(creation) => Box::pin(operations.create(creation, command, &session)).await,
-            None => operations.execute(command, &session).await,
+            Some(creation) => Box::pin(operations.commands.create(creation, command, &session)).await,
+            None => operations.commands.execute(command, &session).await,
         };
         if let Some(ticket) = ticket {
             ticket.note(&result);
         }
         let mut executed = if earlier_key.is_some() { result.map_err(for_whole_request) } else { result }?;
+
+        // A wait has a permit of its own, and must not keep other commands from the entity.
         drop((permit, entity_permit, body));
         let is_created = creation.is_some() && executed.version > 0;
         let is_met = match wait {
-            Some(wait) => Box::pin(operations.wait_after(*wait, &mut executed)).await,
+            Some(wait) => Box::pin(operations.waits.after_command(*wait, &mut executed)).await,
             None => true,
         };
+
         executed.state.take_if(|_| preferences.minimal || !matches!(action, Action::Run(_)));
         let tag = Tag { version: executed.version, history: executed.history };
         let tag = self.entity_tag(key, tag, executed.state.as_deref());
@@ -191,6 +217,7 @@ fn response(
     } else if is_created {
         *response.status_mut() = StatusCode::CREATED;
     }
+
     let headers = response.headers_mut();
     if is_created && let Ok(location) = HeaderValue::try_from(path::of_entity(key)) {
         headers.insert(LOCATION, location);

@@ -16,7 +16,7 @@ use super::prefer::Preferences;
 use super::query_string::{self, WAIT_SECONDS_MAX};
 use super::{Api, Body, accept, header, live, uncached};
 use crate::nodes::Nodes;
-use crate::operations::body::{self, BODY_BYTES_MAX};
+use crate::operations::body::BODY_BYTES_MAX;
 use crate::operations::feed::parameters::invalid_partition;
 use crate::operations::feed::{FeedEvent, Page, Parameters};
 use crate::operations::guard::about;
@@ -69,10 +69,8 @@ impl<N: Nodes> Api<N> {
             }
             header::check_content(&parts.headers)?;
             // Before the body is read, so that bodies in memory are bounded too.
-            let _permit = self.operations.admit()?;
-            let collecting = body::collect(body, BODY_BYTES_MAX);
-            let body = self.operations.seams.spawner.timeout(self.operations.body_timeout, collecting).await;
-            Request::of_body(&body.ok_or_else(Problem::request_timeout)??)?
+            let _permit = self.operations.entrance.admit()?;
+            Request::of_body(&self.operations.receive(body, BODY_BYTES_MAX, Duration::MAX).await?)?
         } else {
             Request::of_query(parts.uri.query())?
         };
@@ -94,11 +92,11 @@ impl<N: Nodes> Api<N> {
         if !accept::prefers_stream(&parts.headers)? {
             accept::check_json(&parts.headers)?;
             let (wait, time) = preferences.with_wait(wait);
-            let page = self.operations.feed_page(parameters, principal, &about, wait, time, traceparent).await?;
+            let page = self.operations.feed.page(parameters, principal, &about, wait, time, traceparent).await?;
             return Ok(uncached(json_response(json(&page))));
         }
         let (first, follower, permit) =
-            self.operations.follow_feed(parameters, principal, &about, preferences.deadline(), traceparent).await?;
+            self.operations.feed.follow(parameters, principal, &about, preferences.deadline(), traceparent).await?;
         self.wait_for_proxy(parts).await;
         let following = (follower, parts.uri.path().to_owned(), traceparent.to_owned());
         let rest = stream::unfold(Some(following), |following| async move {

@@ -31,7 +31,7 @@ impl<N: Nodes> Api<N> {
         query_string::none(parts.uri.query())?;
         accept::check_json(&parts.headers)?;
         let preferences = Preferences::of(&parts.headers);
-        let _permit = self.operations.admit()?;
+        let _permit = self.operations.entrance.admit()?;
         let (forward, time) = (&self.operations.forward, preferences.deadline());
         let reply = forward.kinds(Acting::Trusted, time).await.map_err(Problem::given_up)?;
         let response = match reply.response() {
@@ -53,7 +53,7 @@ impl<N: Nodes> Api<N> {
         }
         accept::check_json(&parts.headers)?;
         let preferences = Preferences::of(&parts.headers);
-        let _permit = self.operations.admit()?;
+        let _permit = self.operations.entrance.admit()?;
         let (forward, prefix) = (&self.operations.forward, parts.extensions.get());
         Ok(uncached(self.openapi.answer(forward, preferences.deadline(), principal, prefix, tool.is_some()).await?))
     }

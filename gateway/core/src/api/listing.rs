@@ -25,7 +25,8 @@ impl<N: Nodes> Api<N> {
         accept::check_json(&parts.headers)?;
         let time = Preferences::of(&parts.headers).deadline();
         let session = header::session(&parts.headers)?;
-        let found = self.operations.list(&request, Caller { principal, session: &session, time, traceparent }).await?;
+        let found =
+            self.operations.listings.list(&request, Caller { principal, session: &session, time, traceparent }).await?;
         let prefix = Some(("prefix", request.prefix)).filter(|(_, prefix)| !prefix.is_empty());
         Ok(page(kind, found, prefix.as_slice(), &request.paging))
     }

@@ -111,17 +111,20 @@ impl<N: Nodes> Api<N> {
         let (parts, mut body) = request.into_parts();
         let resource = Resource::parse(parts.uri.path());
         let route = resource.as_ref().map_or(Route::Other, |resource| route(&parts, resource));
+
         let state = tracestate(&parts.headers);
         let received = trace_context(&parts.headers, &state);
         let trace = tracing.request(route.span(), Role::Server, received, &*seams.random);
         describe(&trace, &parts, route);
         let traceparent = trace.traceparent.text();
         let passed_on = TraceContext::text_with(&traceparent, received.map_or("", |received| received.state));
+
         // Clients that ask for an event stream get a temporary refusal as a stream, unless they take problem documents.
         let follows = matches!(route, Route::Events | Route::Query | Route::Totals | Route::Feed)
             && reads(&parts.method)
             && accept::prefers_stream(&parts.headers).unwrap_or(false)
             && !accept::names_problems(&parts.headers);
+
         let mut quota = None;
         let unanswered = IfAbandoned::new(|| self.note_abandoned(route, &parts, started, &trace.span));
         let serving = async {
@@ -131,11 +134,12 @@ impl<N: Nodes> Api<N> {
             let principal = principal?;
             match self.serve(resource?, &parts, &mut body, &principal, &passed_on).await {
                 Ok(response) => Ok(response),
-                Err(problem) => Err(self.operations.with_known_kinds(problem, &principal).await),
+                Err(problem) => Err(self.operations.known_kinds.add_to(problem, &principal).await),
             }
         };
         let (served, waited) = traffic::with_waits(pin!(serving).instrument(trace.span.clone())).await;
         unanswered.finish();
+
         let problem = served.as_ref().err();
         trace
             .span
@@ -155,6 +159,7 @@ impl<N: Nodes> Api<N> {
                 }
             }
         };
+
         if parts.method != Method::OPTIONS {
             Preferences::of(&parts.headers).tell_applied(response.headers_mut());
         }
@@ -169,9 +174,11 @@ impl<N: Nodes> Api<N> {
             // The rest of this connection may be a part of the refused request.
             response.headers_mut().insert(names::CONNECTION, HeaderValue::from_static("close"));
         }
+
         let status = refused_with.unwrap_or(response.status());
         metrics.count_request(route, status, started + waited, seams.clock.now());
         trace.answered(status);
+
         // A client that sent `Expect: 100-continue` has not sent its body yet, and reading would ask for it.
         if !body.is_end_stream() && !parts.headers.contains_key(http::header::EXPECT) {
             seams.spawner.timeout(self.operations.body_timeout, body::discard(&mut body)).await;
@@ -201,7 +208,7 @@ impl<N: Nodes> Api<N> {
     /// check. The item of a batch has had its turn already.
     async fn take_turn(&self, parts: &Parts, route: Route, now: BootInstant) -> Result<Option<Turn>, Problem> {
         let is_exempt = || parts.method == Method::OPTIONS || parts.extensions.get::<TimeLeft>().is_some();
-        if !self.operations.is_saturated(now) || is_exempt() {
+        if !self.operations.entrance.is_saturated(now) || is_exempt() {
             return Ok(None);
         }
 
@@ -209,7 +216,8 @@ impl<N: Nodes> Api<N> {
         let is_cheap = matches!(route, Route::State | Route::Command | Route::Create | Route::Delete);
         let excess = if has_own_connection && is_cheap { Excess::Held } else { Excess::Refused };
         self.operations
-            .wait_for_processor((&parts.method, parts.uri.path()), Preferences::of(&parts.headers).deadline(), excess)
+            .entrance
+            .wait_for_processor(&parts.method, parts.uri.path(), Preferences::of(&parts.headers).deadline(), excess)
             .await
             .map(Some)
     }
@@ -236,12 +244,15 @@ impl<N: Nodes> Api<N> {
                 self.operations.guard.note_foreign_page(&operations::guard::about(parts));
                 Err(problem)
             });
+
         let identity = parts.extensions.get::<Identity>();
         let caller = match (checked, identity) {
             (Ok(()), Some(Identity::User(user))) => Ok(user.clone()),
             (Ok(()), _) => guard::authenticate_request(&self.operations.guard, parts, resource).await,
             (Err(problem), _) => Err(problem),
         };
+
+        // A refused request is charged too, so the quota comes before the roles.
         let is_free = parts.method == Method::OPTIONS || matches!(resource, Some(Resource::Socket));
         let (caller, quota) = if is_free { (caller, None) } else { self.operations.spend(caller, now) };
         let caller = caller.and_then(|principal| {
@@ -266,6 +277,7 @@ impl<N: Nodes> Api<N> {
         if method == Method::OPTIONS {
             return Ok(options(&resource));
         }
+
         match resource {
             Resource::Docs(file) if reads(method) => {
                 query_string::none(parts.uri.query())?;
@@ -366,15 +378,15 @@ impl<N: Nodes> Api<N> {
         if !until.is_empty() {
             return Box::pin(self.state_until(request, &until)).await;
         }
-        let _permits = self.operations.admit_read(key)?;
-        let state = self.operations.read(request).await?;
+        let _permits = self.operations.entrance.admit_read(key)?;
+        let state = self.operations.reads.read(request).await?;
         Ok(uncached(answer::state(key, self.tag_of_state(key, &state), state)))
     }
 
     async fn state_until(&self, request: StateRequest<'_>, until: &[String]) -> Result<Response<Body>, Problem> {
         let key = request.key;
-        let wait = self.operations.prepare_wait(key, until, request.principal, request.time).await?;
-        let (state, is_met) = self.operations.read_until(wait, request).await?;
+        let wait = self.operations.waits.prepare(key, until, request.principal, request.time).await?;
+        let (state, is_met) = self.operations.waits.read_until(wait, request).await?;
         let tag = self.tag_of_state(key, &state);
         let mut response = answer::entity(key, tag, None, state.json.as_deref(), state.session);
         if !is_met {
@@ -438,7 +450,7 @@ impl<N: Nodes> Api<N> {
         let (wait, time) = preferences.with_wait(page.wait);
         let read = async |page, time| {
             let request = HistoryRequest { key, page, counted, principal, session: &session, time, traceparent };
-            let history = self.operations.history(request).await?;
+            let history = self.operations.reads.history(request).await?;
             let events = history.events();
             let mut response = answer::events(key, &events, history.next, history.session.clone());
             put_history(response.headers_mut(), history.name);
@@ -446,7 +458,7 @@ impl<N: Nodes> Api<N> {
         };
         // The first read does not wait, and is limited like any other read: a long poll must not bypass the limits.
         let began = self.operations.seams.clock.now();
-        let permits = self.operations.admit_read(key)?;
+        let permits = self.operations.entrance.admit_read(key)?;
         let at_once = read(Page { wait: Duration::ZERO, ..page }, preferences.deadline()).await;
         drop(permits);
         let passed = self.operations.seams.clock.now().since(began);
@@ -459,7 +471,7 @@ impl<N: Nodes> Api<N> {
         if !may_come || wait.is_zero() {
             return at_once;
         }
-        let permit = self.operations.enter_stream(principal)?;
+        let permit = self.operations.limits.enter_stream(principal)?;
         let waited = read(Page { wait, ..page }, time.saturating_sub(passed));
         match permit.ending().run_until_cancelled(waited).await {
             Some(answer) => answer.map(|(_, response)| response),

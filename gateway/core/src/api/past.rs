@@ -31,7 +31,7 @@ impl<N: Nodes> Api<N> {
         let preferences = Preferences::of_request(parts);
         let (if_match, if_none_match) = condition::of_read(&parts.headers, self.names(key))?;
         let session = header::session(&parts.headers)?;
-        let _permits = self.operations.admit_read(key)?;
+        let _permits = self.operations.entrance.admit_read(key)?;
         let request = StateRequest {
             principal,
             key,
@@ -43,7 +43,7 @@ impl<N: Nodes> Api<N> {
             time: preferences.deadline(),
             traceparent,
         };
-        let state = self.operations.read(request).await?;
+        let state = self.operations.reads.read(request).await?;
         Ok(uncached(answer::state(key, self.tag_of_state(key, &state), state)))
     }
 }

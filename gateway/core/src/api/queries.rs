@@ -34,13 +34,13 @@ impl<N: Nodes> Api<N> {
         let caller =
             Caller { principal, session: &session, time: Preferences::of(&parts.headers).deadline(), traceparent };
         if accept::prefers_stream(&parts.headers)? {
-            let (live, kind) = (self.operations.live_query(request, caller).await?, kind.to_owned());
+            let (live, kind) = (self.operations.live_queries.query(request, caller).await?, kind.to_owned());
             return Ok(
                 self.stream_answers(live, parts, principal, traceparent, move |found| answer::found(&kind, found))
             );
         }
         accept::check_json(&parts.headers)?;
-        let found = self.operations.query(&request, caller).await?;
+        let found = self.operations.queries.query(&request, caller).await?;
         let is_last = request.through.is_some() && request.through == found.content.next;
         let mut response = listing::page(kind, found, &parameters(&request), &request.paging);
         if is_last {
@@ -61,11 +61,11 @@ impl<N: Nodes> Api<N> {
         let caller =
             Caller { principal, session: &session, time: Preferences::of(&parts.headers).deadline(), traceparent };
         if accept::prefers_stream(&parts.headers)? {
-            let live = self.operations.live_totals(request, caller).await?;
+            let live = self.operations.live_queries.totals(request, caller).await?;
             return Ok(self.stream_answers(live, parts, principal, traceparent, answer::totals));
         }
         accept::check_json(&parts.headers)?;
-        let totals = self.operations.totals(&request, caller).await?;
+        let totals = self.operations.queries.totals(&request, caller).await?;
         Ok(uncached(answer::with_headers(answer::totals(&totals.content), totals)))
     }
 

@@ -30,14 +30,14 @@ const BATCH_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// The body of a batch of reads.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Reads {
+struct ReadBatch {
     ids: Vec<String>,
 }
 
 /// The body of a batch of merges.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Merges<'a> {
+struct MergeBatch<'a> {
     #[serde(borrow)]
     replicas: Vec<Merge<'a>>,
 }
@@ -76,15 +76,13 @@ impl<N: Nodes> Api<N> {
         };
         header::check_content(&parts.headers)?;
         // Before the body is read, so that bodies in memory are bounded too.
-        let _permit = self.operations.admit()?;
+        let _permit = self.operations.entrance.admit()?;
         let sort = if parts.method == Method::POST { Sort::ReplicaReads } else { Sort::ReplicaMerges };
         let _batch = match resource {
-            Replicas::Kind(kind) => Some(self.operations.admit_replicas(Class::new(sort, kind))?),
+            Replicas::Kind(kind) => Some(self.operations.entrance.admit_replicas(Class::new(sort, kind))?),
             Replicas::All | Replicas::Entity(_) => None,
         };
-        let time = self.operations.body_timeout.min(time);
-        let body = self.operations.seams.spawner.timeout(time, body::collect(body, bytes_max)).await;
-        let body = body.ok_or_else(Problem::request_timeout)?.map_err(|problem| with_limit(problem, bytes_max))?;
+        let body = self.operations.receive(body, bytes_max, time).await.map_err(|it| with_limit(it, bytes_max))?;
         self.send_replicas(resource, parts, &body::without_mark(&body)?, peer).await.map(respond)
     }
 
@@ -93,19 +91,19 @@ impl<N: Nodes> Api<N> {
         let json = match resource {
             Replicas::All => {
                 query_string::none(parts.uri.query())?;
-                let Overview { cluster, lineage, kinds } = self.operations.overview(peer).await?;
+                let Overview { cluster, lineage, kinds } = self.operations.replication.overview(peer).await?;
                 json!({"cluster": cluster.to_string(), "lineage": format!("{lineage:016x}"), "kinds": kinds})
             }
             Replicas::Kind(kind) => {
                 let [limit, cursor] = query_string::parameters(parts.uri.query(), ["limit", "cursor"])?;
                 let paging = listing::paging(limit.as_deref(), cursor, &mut Vec::new())?;
                 let request = ListRequest { kind: kind.to_string(), prefix: String::new(), paging };
-                let (cluster, (ids, next)) = self.operations.list_replicas(&request, peer).await?;
+                let (cluster, (ids, next)) = self.operations.replication.list_replicas(&request, peer).await?;
                 json!({"cluster": cluster.to_string(), "ids": ids, "next": next})
             }
             Replicas::Entity(key) => {
-                let (consistency, _permit) = (consistency(parts)?, self.operations.admit()?);
-                return self.operations.read_replica(key, consistency, peer).await;
+                let (consistency, _permit) = (consistency(parts)?, self.operations.entrance.admit()?);
+                return self.operations.replication.read_replica(key, consistency, peer).await;
             }
         };
         Ok(json.to_string().into())
@@ -121,7 +119,8 @@ impl<N: Nodes> Api<N> {
     ) -> Result<Bytes, Problem> {
         if let (Replicas::Kind(kind), &Method::POST) = (resource, &parts.method) {
             let keys = parse_reads(kind, body)?;
-            let (cluster, results) = self.operations.read_replicas(&keys, consistency(parts)?, peer).await?;
+            let (cluster, results) =
+                self.operations.replication.read_replicas(&keys, consistency(parts)?, peer).await?;
             return Ok(batch(cluster, keys.iter().zip(results), |out, state| {
                 out.put_slice(b"\"state\":");
                 put_json(out, &state);
@@ -131,11 +130,11 @@ impl<N: Nodes> Api<N> {
         match resource {
             Replicas::Kind(kind) => {
                 let replicas = parse_merges(kind, body)?;
-                let (cluster, results) = self.operations.merge_replicas(&replicas, peer).await?;
+                let (cluster, results) = self.operations.replication.merge_replicas(&replicas, peer).await?;
                 Ok(batch(cluster, replicas.iter().map(|(key, _)| key).zip(results), put_merged))
             }
             Replicas::Entity(key) => {
-                Ok(json!(self.operations.merge_replica(key, body, peer).await?).to_string().into())
+                Ok(json!(self.operations.replication.merge_replica(key, body, peer).await?).to_string().into())
             }
             Replicas::All => Err(Problem::invalid("this path takes no body")),
         }
@@ -144,7 +143,7 @@ impl<N: Nodes> Api<N> {
 
 /// Parses a batch of reads.
 pub(super) fn parse_reads(kind: &str, body: &[u8]) -> Result<Vec<EntityKey>, Problem> {
-    let Reads { ids } = serde_json::from_slice(body).map_err(|error| malformed(r#"{"ids":["a"]}"#, &error))?;
+    let ReadBatch { ids } = serde_json::from_slice(body).map_err(|error| malformed(r#"{"ids":["a"]}"#, &error))?;
     check_count(ids.len())?;
     ids.iter().map(|id| entity_key(kind, id)).collect()
 }
@@ -152,7 +151,7 @@ pub(super) fn parse_reads(kind: &str, body: &[u8]) -> Result<Vec<EntityKey>, Pro
 /// Parses a batch of merges.
 pub(super) fn parse_merges<'a>(kind: &str, body: &'a [u8]) -> Result<Vec<(EntityKey, &'a [u8])>, Problem> {
     let example = r#"{"replicas":[{"id":"a","state":...}]}"#;
-    let Merges { replicas } = serde_json::from_slice(body).map_err(|error| malformed(example, &error))?;
+    let MergeBatch { replicas } = serde_json::from_slice(body).map_err(|error| malformed(example, &error))?;
     check_count(replicas.len())?;
     replicas.into_iter().map(|Merge { id, state }| Ok((entity_key(kind, &id)?, state.get().as_bytes()))).collect()
 }

@@ -42,16 +42,13 @@ use proptest::prelude::*;
 use serde_json::{Value, json};
 
 use super::*;
-use crate::admission::callers::{self, Callers};
 use crate::admission::rate::Rates;
 use crate::admission::{Admission, Config as Bounds};
+use crate::config::Config;
 use crate::forward::Forward;
 use crate::metrics::Metrics;
 use crate::nodes::CallError;
-use crate::operations::presence::Presences;
-use crate::operations::query::LiveQueries;
 use crate::operations::streams::Streams;
-use crate::operations::watch::Watches;
 use crate::router::Table;
 
 const CLUSTER: ClusterId = ClusterId(7);
@@ -269,23 +266,10 @@ fn api_within(bounds: Bounds, owners: Vec<ShardOwner>, script: AddressedScript) 
     let metrics = Arc::new(Metrics::new(telemetry::Metrics::new(&[]).unwrap(), &admission, &streams));
     let guard = Guard::open(metrics.registry(), crate::metrics::REFUSALS, "public", &seams);
     let (nodes, attempt_timeout) = (Arc::new(nodes), Duration::from_secs(2));
-    let forward = Arc::new(Forward::new(nodes, seams.clone(), attempt_timeout, metrics.clone(), admission.clone()));
-    let operations = Operations {
-        watches: Watches::new(forward.clone(), seams.clone(), WATCHED_MAX, WATCH_POLLS_MAX),
-        forward,
-        live_queries: LiveQueries::new(),
-        presences: Presences::new(WATCH_POLLS_MAX),
-        callers: Callers::new(callers::Config::default()),
-        admission,
-        rates: None,
-        awaits_kinds: Arc::default(),
-        guard: guard.into(),
-        streams,
-        body_timeout: Duration::from_secs(10),
-        seams,
-        tracing: Tracing::OFF,
-        metrics,
-    };
+    let forward = Forward::new(nodes, seams, attempt_timeout, metrics, admission);
+    // Watches get half as many long polls as `streams_max` says.
+    let config = Config { watched_entities_max: WATCHED_MAX, streams_max: 2 * WATCH_POLLS_MAX, ..Config::default() };
+    let operations = Operations::new(&config, forward, streams, guard.into(), Tracing::OFF);
     Api {
         operations: Arc::new(operations),
         origins: Origins::new(&[]),
@@ -499,7 +483,7 @@ async fn reads_answer_what_the_node_says() {
     assert_eq!(ask(&api, "GET", "/v1/kinds/counter", &[], "").await.json(), json!({"kind": "counter", "commands": {}}));
     assert_eq!(ask(&api, "GET", "/v1/kinds/wallet", &[], "").await.code(), "unknown-kind");
     // No kind is unknown before the first deployment of `--kinds`.
-    api.operations.awaits_kinds.store(true, std::sync::atomic::Ordering::Release);
+    api.operations.known_kinds.awaits_kinds.store(true, std::sync::atomic::Ordering::Release);
     assert_eq!(ask(&api, "GET", "/v1/kinds/wallet", &[], "").await.code(), "unavailable");
 }
 
@@ -580,5 +564,5 @@ async fn what_is_over_the_bounds_is_429_and_not_applied() {
         api_with(1, Box::new(|_, n| if n == 1 { Err(CallError::NotExecuted) } else { content(&Question::Kinds, n) }));
     let (first, second) = tokio::join!(ask(&api, "GET", "/v1/kinds", &[], ""), ask(&api, "POST", ADD, &[], ""));
     assert_eq!((first.status, second.status, second.code().as_str()), (200, 429, "overloaded"));
-    assert_eq!(api.operations.admission.taken(), 0);
+    assert_eq!(api.operations.entrance.admission.taken(), 0);
 }

@@ -22,7 +22,6 @@ use berth_shared::telemetry::{self, Tracing};
 use futures_util::future::{BoxFuture, Either};
 
 use crate::admin::{self, Admin, clock};
-use crate::admission::callers::Callers;
 use crate::admission::{self, Admission};
 use crate::api::Api;
 use crate::api::openapi::OpenApi;
@@ -36,10 +35,7 @@ use crate::metrics::{Metrics, REFUSALS};
 use crate::nodes::{self, Connections};
 use crate::operations::Operations;
 use crate::operations::bypass::warn_of_bypasses;
-use crate::operations::presence::Presences;
-use crate::operations::query::LiveQueries;
 use crate::operations::streams::Streams;
-use crate::operations::watch::Watches;
 use crate::readiness::Readiness;
 use crate::{grpc, local_nodes, served_by};
 
@@ -123,10 +119,11 @@ async fn begin(
     let readiness = Readiness::new(guards.public.clone(), connections.routable(), config.awaits_kinds);
     observe(&connections, &metrics);
 
-    let operations =
-        operations(&config, &connections, &guards, &metrics, (admission, streams.clone()), tracing, &seams);
+    let forward =
+        Forward::new(connections.clone(), seams.clone(), config.attempt_timeout.0, metrics.clone(), admission);
+    let operations = Arc::new(Operations::new(&config, forward, streams.clone(), guards.public.clone(), tracing));
     warn_of_bypasses(&config.auth, &operations.forward, seams.spawner);
-    let (api, awaits_kinds) = (api(&config, operations.clone()), operations.awaits_kinds.clone());
+    let (api, awaits_kinds) = (api(&config, operations.clone()), operations.known_kinds.awaits_kinds.clone());
     let access = console_access(&config, &guards, &*public, tls.is_some(), admin_tls.is_some());
     let deployments = Arc::new(Deployments::new(operations.forward.clone(), seams.clone()));
     let admin_state =
@@ -194,36 +191,6 @@ fn serve_public(
     let answer =
         move |request| name_node_if_local(&link, answer_with_extension(protocols.clone(), front.clone(), request));
     http_port::serve(listener, limits, seams, connections, answer)
-}
-
-fn operations(
-    config: &Config,
-    connections: &Arc<Connections>,
-    guards: &Guards,
-    metrics: &Arc<Metrics>,
-    (admission, streams): (Arc<Admission>, Streams),
-    tracing: Tracing,
-    seams: &Seams,
-) -> Arc<Operations<Connections>> {
-    let timeout = config.attempt_timeout.0;
-    let forward =
-        Arc::new(Forward::new(connections.clone(), seams.clone(), timeout, metrics.clone(), admission.clone()));
-    Arc::new(Operations {
-        watches: Watches::new(forward.clone(), seams.clone(), config.watched_entities_max, config.watch_polls_max()),
-        forward,
-        live_queries: LiveQueries::new(),
-        presences: Presences::new(config.watch_polls_max()),
-        callers: Callers::new(config.caller_limits),
-        admission,
-        rates: config.rate_limit.rates(),
-        awaits_kinds: Arc::new(config.awaits_kinds.into()),
-        guard: guards.public.clone(),
-        streams,
-        body_timeout: config.body_timeout.0,
-        seams: seams.clone(),
-        tracing,
-        metrics: metrics.clone(),
-    })
 }
 
 fn console(api: &Arc<Api<Connections>>, access: Access, admin: &Admin) -> Arc<Console> {
@@ -297,13 +264,8 @@ fn admin_state(
 }
 
 fn api(config: &Config, operations: Arc<Operations<Connections>>) -> Arc<Api<Connections>> {
-    let help = "Different entities that clients watch.";
-    operations.metrics.registry().observed_gauge(
-        "berth_gateway_watched_entities",
-        help,
-        &[],
-        operations.watches.counter(),
-    );
+    let (help, count) = ("Different entities that clients watch.", operations.watches.counter());
+    operations.metrics.registry().observed_gauge("berth_gateway_watched_entities", help, &[], count);
     let (help, count) = ("Different live queries. Clients share equal ones.", operations.live_queries.counter());
     operations.metrics.registry().observed_gauge("berth_gateway_distinct_live_queries", help, &[], count);
     let (help, count) = ("Different entities that sockets have joined for presence.", operations.presences.counter());

@@ -291,7 +291,7 @@ impl Console {
         let (kind, id) = entity.split_once('/').ok_or_else(unknown_path)?;
         let key = entity_key(kind, &decode(id)?)?;
         guard::authorize(&operations.guard, &client, Role::Read, Target::Entity(&key), &guard::about(parts))?;
-        let _permit = operations.admit()?;
+        let _permit = operations.entrance.admit()?;
         Ok(json(&pending::survey(self.connections(), &operations.seams, &key, &client).await))
     }
 
@@ -302,7 +302,7 @@ impl Console {
         let client = self.access.client(parts).await?;
         check_kind(kind)?;
         guard::authorize(&operations.guard, &client, Role::Read, Target::Kind(kind), &guard::about(parts))?;
-        let _permit = operations.admit()?;
+        let _permit = operations.entrance.admit()?;
         let catalog = operations
             .forward
             .fetch_catalog(

@@ -66,7 +66,7 @@ impl Core {
 
     /// Completes when the gateway would end an event stream that starts now, because it leaves.
     pub fn stream_dismissal(&self) -> BoxFuture<'static, ()> {
-        self.0.operations.streams.dismissal(self.seams().spawner)
+        self.0.operations.limits.streams.dismissal(self.seams().spawner)
     }
 
     /// Refuses a request with a foreign host, from a foreign page, or with ambiguous framing. `is_invited` says that the program

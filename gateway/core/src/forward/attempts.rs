@@ -1,5 +1,9 @@
 //! The loop of attempts for a request to one node: selects the node, sends, waits, pauses and counts. It does not know what is
 //! asked.
+//!
+//! During a hand-off, the old owner answers `WrongOwner`, and names the new one if it knows it. `classify` learns that,
+//! so the owner has moved, and the verdict is to retry at once. Otherwise the request pauses until the shard map has
+//! news. Either way, the next attempt has the same idempotency key.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -47,31 +51,39 @@ pub(crate) struct Unsettled {
     replacements: u64,
 }
 
+/// The part of a request that is the same in all its attempts.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Errand<'a> {
+    pub(super) operation: Operation,
+    pub(super) acting: Acting<'a>,
+    pub(super) target: Target<'a>,
+    pub(super) time: Time<'a>,
+}
+
 impl<N: Nodes> Forward<N> {
     /// Makes attempts until `verdict` ends the request or its time is over. `fits` accepts the responses that match the request.
-    pub(super) fn attempt(
+    pub(super) fn attempt<'a>(
         &self,
         operation: Operation,
-        acting: Acting<'_>,
-        target: Target<'_>,
-        time: Time<'_>,
+        acting: Acting<'a>,
+        target: Target<'a>,
+        time: Time<'a>,
         mut encode: impl FnMut(ShardId, u32) -> Option<Bytes>,
         fits: impl Fn(&Response<'_>) -> bool,
     ) -> impl Future<Output = Result<Reply, Code>> {
         let encode = move |shard, attempt, _: &str| encode(shard, attempt);
-        self.attempt_after((None, operation), acting, target, time, encode, fits)
+        self.attempt_after(Errand { operation, acting, target, time }, None, encode, fits)
     }
 
     /// Like [`Self::attempt`], but continues the `earlier` attempts. `encode` also gets the address of the node.
     pub(super) async fn attempt_after(
         &self,
-        (earlier, operation): (Option<Unsettled>, Operation),
-        acting: Acting<'_>,
-        target: Target<'_>,
-        time: Time<'_>,
+        errand: Errand<'_>,
+        earlier: Option<Unsettled>,
         mut encode: impl FnMut(ShardId, u32, &str) -> Option<Bytes>,
         fits: impl Fn(&Response<'_>) -> bool,
     ) -> Result<Reply, Code> {
+        let Errand { operation, target, time, .. } = errand;
         let mut history = AttemptHistory::new(operation, earlier.is_some());
         let mut attempts = earlier.map_or(0, |earlier| earlier.attempts);
         let mut pauses = 0;
@@ -79,16 +91,19 @@ impl<N: Nodes> Forward<N> {
         let mut replacements = earlier.map_or_else(|| self.nodes.replacements(), |earlier| earlier.replacements);
         // The owner's refusal of the last attempt of a command. It names the cause, such as an entity that cannot be read.
         let mut unavailable = None;
+
         while time.deadline.since(self.now()) >= ATTEMPT_TIME_MIN {
             // Rule G2: another cluster cannot tell what became of an earlier attempt, and would run the command again.
             let before = std::mem::replace(&mut replacements, self.nodes.replacements());
             if history.is_unsettled() && before != replacements {
                 break;
             }
+
             attempts += 1;
             let score = if attempts == 1 { Score::begin(self, operation, target, time) } else { None };
             let Call { shard, asked, span, result } =
-                self.call((history, acting, replacements), target, attempts, time, &mut admitted, &mut encode).await;
+                self.call(&errand, history, attempts, replacements, &mut admitted, &mut encode).await;
+
             let attempt = match &result {
                 // The response may be of either cluster, so it is neither learnt from nor delivered.
                 Ok(_) if replacements != self.nodes.replacements() => Attempt::MaybeExecuted,
@@ -99,6 +114,7 @@ impl<N: Nodes> Forward<N> {
             if let Some(admitted) = &admitted {
                 self.observe(admitted, attempt, result.as_ref().map_or(0, Bytes::len), span);
             }
+
             let table = self.nodes.table();
             let owner = owner(&table, target);
             // After a split, the key's new shard often has the same owner.
@@ -110,9 +126,11 @@ impl<N: Nodes> Forward<N> {
             if matches!(verdict, Verdict::RetryAtOnce | Verdict::RetryAfterPause) {
                 note_retry(asked.as_deref(), attempt);
             }
+
             // A request that a node may still be working on keeps its place, also during pauses. So a silent node cannot
             // accumulate more requests than its limit.
             admitted = admitted.filter(|_| attempt == Attempt::MaybeExecuted || history.is_unsettled());
+
             let is_explained =
                 matches!(attempt, Attempt::Refused { code: Code::Unavailable, .. }) && operation.is_command();
             let unsettled = history.is_unsettled().then_some(Unsettled { attempts, replacements });
@@ -121,6 +139,7 @@ impl<N: Nodes> Forward<N> {
                 frame: frame.clone(),
                 unsettled,
             });
+
             match (verdict, result) {
                 (Verdict::Deliver, Ok(frame)) => {
                     if let Some(address) = asked.filter(|_| !matches!(target, Target::Anyone)) {
@@ -139,20 +158,23 @@ impl<N: Nodes> Forward<N> {
                 }
             }
         }
+
+        // The time is over. The last refusal explains that best, but it would promise that nothing was applied (rule
+        // G2).
         unavailable.filter(|_| !history.is_unsettled()).ok_or(history.expired())
     }
 
     /// Selects a node, waits until it has room, and makes one call.
     async fn call(
         &self,
-        (history, acting, replacements): (AttemptHistory, Acting<'_>, u64),
-        target: Target<'_>,
+        errand: &Errand<'_>,
+        history: AttemptHistory,
         attempt: u32,
-        time: Time<'_>,
+        replacements: u64,
         admitted: &mut Option<Admitted>,
         encode: &mut impl FnMut(ShardId, u32, &str) -> Option<Bytes>,
     ) -> Call {
-        let (operation, mut target) = (history.operation(), target);
+        let Errand { operation, acting, mut target, ref time } = *errand;
         let (shard, asked) = match target {
             Target::Owner(key) | Target::Replica { key, .. } => match self.nodes.table().place(key) {
                 Some((shard, owner)) => (shard, owner.map(|owner| owner.address.clone())),
@@ -160,6 +182,7 @@ impl<N: Nodes> Forward<N> {
             },
             Target::Anyone => (ShardId(0), self.nodes.anyone(attempt)),
         };
+
         let replica = match target {
             Target::Replica { start, .. } if is_at_replica(attempt) => self.nodes.replica(shard, start, attempt / 2),
             _ => None,
@@ -170,12 +193,14 @@ impl<N: Nodes> Forward<N> {
         }
         let is_follower = replica.is_some() && replica != asked;
         let asked = replica.or(asked);
+
         let unsent = |asked, attempt| Call { shard, asked, span: [time.deadline; 2], result: Err(attempt) };
         let Some(address) = asked.as_deref() else { return unsent(None, Attempt::NoOwner) };
         if let Some(attempt) = self.check_version(operation, acting, target, address) {
             return unsent(asked, attempt);
         }
 
+        // A place that the request has kept from an earlier attempt counts only at the same node.
         admitted.take_if(|admitted| admitted.node.address() != address);
         if let (None, Some(load)) = (&admitted, time.load) {
             match self.admit(Destination { target, shard, address, is_follower }, load, history, time.deadline).await {
@@ -192,6 +217,7 @@ impl<N: Nodes> Forward<N> {
             true => acting.wrap_sheddable(request, self.admission.latency_target()),
             false => acting.wrap(request, || self.nodes.version(address)),
         };
+
         // Another cluster may have taken the address while the request waited.
         let payload =
             encode(shard, attempt, address).and_then(wrap).filter(|_| replacements == self.nodes.replacements());
@@ -201,6 +227,7 @@ impl<N: Nodes> Forward<N> {
         let until = time.of_attempt(operation, target, now, self.attempt_time());
         let settled = admitted.as_ref().filter(|_| is_sheddable).map(|admitted| &admitted.node);
         let moved = self.until_moved(target, address, settled);
+
         // A node ends a long read when its caller leaves.
         let lasting = admitted.as_ref().filter(|_| operation != Operation::LongRead);
         let awaited = IfAbandoned::new(|| lasting.iter().for_each(|admitted| admitted.slot.abandon(now, until)));

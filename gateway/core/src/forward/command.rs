@@ -18,6 +18,7 @@ use berth_shared::protocol::sequence::Sequence;
 use http::HeaderValue;
 
 use super::acting::Creation;
+use super::attempts::Errand;
 use super::target::{Load, Target, Time};
 use super::verdict::Operation;
 use super::{Acting, Forward, Reply, Unsettled, idempotency_key};
@@ -65,7 +66,16 @@ impl<'a> Command<'a> {
     }
 }
 
-impl Action<'_> {
+impl<'a> Action<'a> {
+    /// The name under which operators see the action.
+    pub(crate) fn name(self) -> &'a str {
+        match self {
+            Self::Run(name) => name,
+            Self::Delete => "(delete)",
+            Self::Erase => "(erase)",
+        }
+    }
+
     fn write(self) -> Write {
         match self {
             Self::Run(_) => Write::Execute,
@@ -76,6 +86,11 @@ impl Action<'_> {
 }
 
 impl<N: Nodes> Forward<N> {
+    /// Makes an idempotency key for a command that has none.
+    pub(crate) fn make_key(&self) -> HeaderValue {
+        idempotency_key::make(self.seams.clock.wall_micros(), self.seams.random.next_u128())
+    }
+
     /// Asks the owner of `key` whether the cluster has committed `version`.
     pub(crate) async fn has_committed(
         &self,
@@ -105,8 +120,9 @@ impl<N: Nodes> Forward<N> {
         // Visible ASCII: the key was either checked or made here.
         let idempotency_key = read(idempotency_key.to_str().unwrap_or_default());
         let paired = command.earlier_key.map(|earlier| (pair(&idempotency_key, earlier), earlier));
-        let make_other = || idempotency_key::make(self.seams.clock.wall_micros(), self.seams.random.next_u128());
-        let other = (planted::is(Bug::RetryWithoutKey) && command.sequence.is_none()).then(make_other);
+        let other = (planted::is(Bug::RetryWithoutKey) && command.sequence.is_none()).then(|| self.make_key());
+
+        // The request id is the same in all attempts. Only the fields that `encode` sets differ between them.
         let acting = command.acting().with_creation(creation);
         let mut execute = Execute {
             shard: ShardId(0),
@@ -127,6 +143,7 @@ impl<N: Nodes> Forward<N> {
             wants_state: command.wants_state,
             traceparent: command.traceparent,
         };
+
         let capacity = REQUEST_BYTES + command.body.len();
         let encode = |shard, attempt, address: &str| {
             execute.shard = shard;
@@ -137,6 +154,9 @@ impl<N: Nodes> Forward<N> {
                 (Some(_), KeyOrigin::Gateway { .. }) => ATTEMPT_OF_RETURNED_KEY,
                 (Some(_), _) => attempt + 1,
             };
+
+            // During a rolling update, the node of this attempt may know only the key that its own release gives the
+            // command.
             if let Some((both, earlier)) = &paired {
                 let takes_pairs = self.nodes.version(address)? >= ClusterVersion::KEY_PAIRS;
                 execute.idempotency_key = if takes_pairs { both.as_str() } else { *earlier };
@@ -144,6 +164,7 @@ impl<N: Nodes> Forward<N> {
             if let Some(other) = other.as_ref().filter(|_| attempt > 1) {
                 execute.idempotency_key = other.to_str().unwrap_or_default();
             }
+
             // Cheap: a few references and, rarely, a list of versions.
             let execute = execute.clone();
             let request = match (command.action, command.sequence) {
@@ -155,17 +176,14 @@ impl<N: Nodes> Forward<N> {
             peer::encode_with_capacity(&request, capacity).ok()
         };
         let fits = |response: &Response<'_>| matches!(response, Response::Executed(_));
-        let name = match command.action {
-            Action::Run(name) => name,
-            Action::Delete => "(delete)",
-            Action::Erase => "(erase)",
-        };
-        let time = Time::until(self.now() + command.time).with(Load::of_command(name, command.body));
+
+        let time = Time::until(self.now() + command.time).with(Load::of_command(command.action.name(), command.body));
         let operation = match command.sequence {
             Some(_) => Operation::SequencedCommand,
             None if command.precondition == Precondition::New => Operation::Creation,
             None => Operation::Command,
         };
-        self.attempt_after((earlier, operation), acting, Target::Owner(command.key), time, encode, fits).await
+        let errand = Errand { operation, acting, target: Target::Owner(command.key), time };
+        self.attempt_after(errand, earlier, encode, fits).await
     }
 }

@@ -50,16 +50,16 @@ const ATTEMPT_TRIPS: u32 = 2;
 #[derive(Debug)]
 pub(crate) struct Forward<N> {
     nodes: Arc<N>,
-    seams: Seams,
+    pub(crate) seams: Seams,
     /// Time limit of one attempt, without its round trips.
     attempt_timeout: Duration,
     /// Limits concurrent requests with replicas in their bodies.
     replications: Semaphore,
     catalogs: catalog::Cache,
     deployed: watch::Sender<()>,
-    metrics: Arc<Metrics>,
+    pub(crate) metrics: Arc<Metrics>,
     /// Limits the requests in flight per node, and adapts to the latency reported to it.
-    admission: Arc<Admission>,
+    pub(crate) admission: Arc<Admission>,
 }
 
 /// Response of a node that fits the request, or its refusal.
@@ -129,7 +129,7 @@ impl<N: Nodes> Forward<N> {
         self.seams.round_trip.get().extend(self.attempt_timeout, ATTEMPT_TRIPS)
     }
 
-    fn now(&self) -> BootInstant {
+    pub(crate) fn now(&self) -> BootInstant {
         self.seams.clock.now()
     }
 }

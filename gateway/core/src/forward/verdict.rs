@@ -105,6 +105,7 @@ impl AttemptHistory {
                 | Attempt::Shed { .. }
                 | Attempt::Refused { code: Code::Overloaded, .. }
         );
+
         let verdict = match attempt {
             Attempt::Answered => Verdict::Deliver,
             Attempt::Refused { code, decided } => self.judge_refusal(code, decided),
@@ -118,17 +119,17 @@ impl AttemptHistory {
         if verdict != Verdict::RetryAfterPause {
             return verdict;
         }
+
+        // A pause only waits for the next owner. If that is known already, as after a hand-off, the retry need not
+        // wait.
         if moved && self.redirected < REDIRECTED_AT_ONCE_MAX {
             self.redirected += 1;
             return Verdict::RetryAtOnce;
         }
+
         self.redirected = 0;
         self.waited = true;
         Verdict::RetryAfterPause
-    }
-
-    pub(super) fn operation(self) -> Operation {
-        self.operation
     }
 
     /// Returns whether an attempt may have reached an executor and was not definitely refused.

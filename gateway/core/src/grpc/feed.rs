@@ -61,12 +61,12 @@ impl<N: Nodes> Service<N> {
         let (principal, about, traceparent) = (&call.principal, &call.details(), &call.passed_on);
         if let Extent::Page(wait) = extent {
             let (wait, time) = call.with_wait(wait, self.operations.seams.clock.now());
-            let page = Box::pin(self.operations.feed_page(parameters, principal, about, wait, time, traceparent));
+            let page = Box::pin(self.operations.feed.page(parameters, principal, about, wait, time, traceparent));
             let page = unless_lapsed(call.lapse(self.operations.seams.spawner), page).await?;
             return Ok(stream::iter([Ok(message(page))]).boxed());
         }
         let (first, follower, permit) =
-            self.operations.follow_feed(parameters, principal, about, self.left(call), traceparent).await?;
+            self.operations.feed.follow(parameters, principal, about, self.left(call), traceparent).await?;
         let rest = following(follower, &first, extent);
         let source = Source { first: vec![message(first)], rest, remedy: "continue with the last cursor received" };
         Ok(self.stream(source, permit, call).boxed())

@@ -21,7 +21,7 @@ use super::stream::{Live, Source};
 use crate::forward::{Action, Page};
 use crate::nodes::Nodes;
 use crate::operations::header::{BERTH_LAG, BERTH_SESSION, put_history};
-use crate::operations::live::{PIECE_BYTES_MAX, following};
+use crate::operations::live::{PIECE_BYTES_MAX, Polls, following};
 use crate::operations::staleness::Lag;
 use crate::operations::{Counted, HistoryRequest};
 
@@ -55,7 +55,7 @@ impl<N: Nodes> Service<N> {
         let key = self.entity(&asked.kind, &asked.id, call, Role::Read)?;
         let session = service::session(&asked.session)?;
         let consistency = service::consistency(asked.consistency)?;
-        let permit = self.operations.enter_stream(&call.principal)?;
+        let permit = self.operations.limits.enter_stream(&call.principal)?;
         let page = Page {
             after: asked.after,
             limit: PAGE_EVENTS,
@@ -75,7 +75,7 @@ impl<N: Nodes> Service<N> {
             time,
             traceparent,
         };
-        let begun = self.operations.begin_live(request, messages).await?;
+        let begun = Polls::begin(&self.operations.reads, request, messages).await?;
         let rest = stream::try_unfold(begun.polls, async |mut polls| {
             let events = polls.next(messages).await?;
             Ok(Some((events, polls)))

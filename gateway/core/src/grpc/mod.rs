@@ -50,7 +50,7 @@ use self::service::Service;
 use crate::admission::Excess;
 use crate::admission::rate::Quota;
 use crate::nodes::Nodes;
-use crate::operations::body::{self, BODY_BYTES_MAX};
+use crate::operations::body::BODY_BYTES_MAX;
 use crate::operations::credential::Credential;
 use crate::operations::explaining::ABANDONED;
 use crate::operations::problem::Problem;
@@ -122,7 +122,7 @@ impl<N: Nodes> Grpc<N> {
     /// Refuses the excess of a saturated gateway. An ordinary refusal costs almost half as much as an answer.
     pub(crate) fn refuse_early<B>(&self, request: &Request<B>) -> Option<Response<Body>> {
         let (seams, path) = (&self.operations.seams, request.uri().path());
-        let problem = self.operations.check_processor(request.method().as_str(), path).err()?;
+        let problem = self.operations.entrance.check_processor(request.method().as_str(), path).err()?;
         self.count(Method::of(path), Code::ResourceExhausted, seams.clock.now());
 
         let headers = self.saturated.get_or_init(|| {
@@ -150,12 +150,14 @@ impl<N: Nodes> Grpc<N> {
         let passed_on = TraceContext::text_with(&traceparent, received.map_or("", |received| received.state));
         let mut quota = None;
         let served = async {
-            let _turn = match self.operations.is_saturated(started) && !method.is_health() {
+            let _turn = match self.operations.entrance.is_saturated(started) && !method.is_health() {
                 // The client's deadline runs meanwhile.
                 true => Some(
                     self.operations
+                        .entrance
                         .wait_for_processor(
-                            (&parts.method, parts.uri.path()),
+                            &parts.method,
+                            parts.uri.path(),
                             call::time_of(&parts.headers) / 2,
                             Excess::Refused,
                         )
@@ -260,19 +262,17 @@ impl<N: Nodes> Grpc<N> {
         }
         let (mut parts, mut body) = request.into_parts();
         check_encoding(&parts.headers)?;
-        let time = self.operations.body_timeout.min(call.time_left(self.operations.seams.clock.now()));
+        let time = call.time_left(self.operations.seams.clock.now());
         let reflecting =
-            (method == Method::Reflect).then(|| self.operations.enter_stream(&call.principal)).transpose()?;
+            (method == Method::Reflect).then(|| self.operations.limits.enter_stream(&call.principal)).transpose()?;
         parts.extensions.insert(call);
         if !method.is_ours() {
             return Ok(self.ask_beside(Request::from_parts(parts, body), reflecting).await);
         }
         // Taken before the message is read, so that messages in memory are bounded. Live histories need none, as in REST.
         let is_history = matches!(method, Method::Watch | Method::WatchHistory);
-        let permit = (!is_history).then(|| self.operations.admit()).transpose()?;
-        let arriving = body::collect(&mut body, PREFIX_BYTES + message_bytes_max(method));
-        let arrived = self.operations.seams.spawner.timeout(time, arriving).await;
-        let arrived = arrived.ok_or_else(Problem::request_timeout)??;
+        let permit = (!is_history).then(|| self.operations.entrance.admit()).transpose()?;
+        let arrived = self.operations.receive(&mut body, PREFIX_BYTES + message_bytes_max(method), time).await?;
         // Calls on one entity keep it until there is a response. Workflows, the feed and queries take their own.
         let _permit =
             permit.filter(|_| matches!(method, Method::Execute | Method::Delete | Method::Get | Method::Erase));

@@ -27,7 +27,7 @@ impl<N: Nodes> Queries for Service<N> {
         let listed = async {
             let session = self.open(&asked.kind, &asked.session, &call)?;
             let request = list_request(asked);
-            Ok(page(&request.kind, self.operations.list(&request, self.caller(&session, &call)).await?))
+            Ok(page(&request.kind, self.operations.listings.list(&request, self.caller(&session, &call)).await?))
         };
         self.finish(listed.await.map(Response::new), &call).await
     }
@@ -37,7 +37,7 @@ impl<N: Nodes> Queries for Service<N> {
         let found = async {
             let session = self.open(&asked.kind, &asked.session, &call)?;
             let request = query_request(asked)?;
-            Ok(page(&request.kind, self.operations.query(&request, self.caller(&session, &call)).await?))
+            Ok(page(&request.kind, self.operations.queries.query(&request, self.caller(&session, &call)).await?))
         };
         self.finish(found.await.map(Response::new), &call).await
     }
@@ -46,7 +46,7 @@ impl<N: Nodes> Queries for Service<N> {
         let (call, asked) = (Call::of(&request)?, request.into_inner());
         let counted = async {
             let session = self.open(&asked.kind, &asked.session, &call)?;
-            Ok(totals(self.operations.totals(&totals_request(asked)?, self.caller(&session, &call)).await?))
+            Ok(totals(self.operations.queries.totals(&totals_request(asked)?, self.caller(&session, &call)).await?))
         };
         self.finish(counted.await.map(Response::new), &call).await
     }
@@ -57,7 +57,7 @@ impl<N: Nodes> Queries for Service<N> {
         let (call, asked) = (Call::of(&request)?, request.into_inner());
         let begun = async {
             let (session, kind) = (self.open(&asked.kind, &asked.session, &call)?, asked.kind.clone());
-            let live = self.operations.live_query(query_request(asked)?, self.caller(&session, &call)).await?;
+            let live = self.operations.live_queries.query(query_request(asked)?, self.caller(&session, &call)).await?;
             Ok(self.stream_changes(live, move |answer| page(&kind, answer), &call))
         };
         self.finish(begun.await.map(Response::new), &call).await
@@ -69,7 +69,8 @@ impl<N: Nodes> Queries for Service<N> {
         let (call, asked) = (Call::of(&request)?, request.into_inner());
         let begun = async {
             let session = self.open(&asked.kind, &asked.session, &call)?;
-            let live = self.operations.live_totals(totals_request(asked)?, self.caller(&session, &call)).await?;
+            let live =
+                self.operations.live_queries.totals(totals_request(asked)?, self.caller(&session, &call)).await?;
             Ok(self.stream_changes(live, totals, &call))
         };
         self.finish(begun.await.map(Response::new), &call).await
@@ -82,7 +83,7 @@ impl<N: Nodes> References for Service<N> {
         let (call, asked) = (Call::of(&request)?, request.into_inner());
         let found = async {
             let (request, session) = self.open_references(asked, &call)?;
-            Ok(references(&request.kind, self.operations.query(&request, self.caller(&session, &call)).await?))
+            Ok(references(&request.kind, self.operations.queries.query(&request, self.caller(&session, &call)).await?))
         };
         self.finish(found.await.map(Response::new), &call).await
     }
@@ -94,7 +95,7 @@ impl<N: Nodes> References for Service<N> {
         let begun = async {
             let (request, session) = self.open_references(asked, &call)?;
             let kind = request.kind.clone();
-            let live = self.operations.live_query(request, self.caller(&session, &call)).await?;
+            let live = self.operations.live_queries.query(request, self.caller(&session, &call)).await?;
             Ok(self.stream_changes(live, move |answer| references(&kind, answer), &call))
         };
         self.finish(begun.await.map(Response::new), &call).await

@@ -32,7 +32,7 @@ use crate::operations::creation::Creation;
 use crate::operations::problem::Problem;
 use crate::operations::session::Session;
 use crate::operations::staleness::Lag;
-use crate::operations::{self, Executed, Known, Operations, State, StateRequest, guard, header, parse};
+use crate::operations::{self, Executed, Known, Operations, State, StateRequest, groups, guard, header, parse};
 
 /// Maximum length of a command's name; longer ones are unknown.
 const COMMAND_BYTES_MAX: usize = 1024;
@@ -87,7 +87,7 @@ impl<N: Nodes> Service<N> {
         };
         // A malformed field is refused without asking a node.
         if refusal.field.is_none() {
-            refusal.problem = self.operations.with_known_kinds(refusal.problem, &call.principal).await;
+            refusal.problem = self.operations.known_kinds.add_to(refusal.problem, &call.principal).await;
         }
         Err(refusal.into_status(call.traceparent))
     }
@@ -144,8 +144,9 @@ impl<N: Nodes> Service<N> {
             )
             .into());
         }
+
         let action = Action::Run(&asked.command);
-        let _permit = self.operations.admit_entity(key, Access::Command)?;
+        let _permit = self.operations.entrance.admit_entity(key, Access::Command)?;
         let body = arguments(action, asked.arguments)?;
         let mut command = Command {
             key,
@@ -161,11 +162,12 @@ impl<N: Nodes> Service<N> {
             time: self.left(call),
             traceparent: &call.passed_on,
         };
-        self.operations.check_group(&mut command, &call.principal).await?;
+
+        groups::check(&self.operations.forward, &mut command).await?;
         let session = session(&asked.session)?;
         let executed = match creation {
-            Some(creation) => Box::pin(self.operations.create(creation, command, &session)).await,
-            None => self.operations.execute(command, &session).await,
+            Some(creation) => Box::pin(self.operations.commands.create(creation, command, &session)).await,
+            None => self.operations.commands.execute(command, &session).await,
         };
         executed.map_err(Refusal::of_command(action))
     }
@@ -182,7 +184,8 @@ impl<N: Nodes> Service<N> {
         if call.is_forced {
             guard::authorize_force(&self.operations.guard, &call.principal, &key, &call.details())?;
         }
-        let _permit = self.operations.admit_entity(&key, Access::Command)?;
+
+        let _permit = self.operations.entrance.admit_entity(&key, Access::Command)?;
         let command = Command {
             key: &key,
             action,
@@ -197,8 +200,10 @@ impl<N: Nodes> Service<N> {
             time: self.left(call),
             traceparent: &call.passed_on,
         };
-        let executed = self.operations.execute(command, &session(&asked.session)?).await;
+
+        let executed = self.operations.commands.execute(command, &session(&asked.session)?).await;
         let executed = executed.map_err(Refusal::of_command(action))?;
+
         let deleted = DeleteResponse {
             kind: key.kind().to_owned(),
             id: key.id().to_owned(),
@@ -213,7 +218,7 @@ impl<N: Nodes> Service<N> {
     async fn read(&self, asked: GetRequest, call: &Call) -> Result<Response<GetResponse>, Refusal> {
         let key = self.entity(&asked.kind, &asked.id, call, Role::Read)?;
         check_length("known_versions", &asked.known_versions)?;
-        let _permit = self.operations.admit_entity(&key, Access::Read)?;
+        let _permit = self.operations.entrance.admit_entity(&key, Access::Read)?;
         let request = StateRequest {
             principal: &call.principal,
             key: &key,
@@ -226,7 +231,7 @@ impl<N: Nodes> Service<N> {
             time: self.left(call),
             traceparent: &call.passed_on,
         };
-        let state = self.operations.read(request).await?;
+        let state = self.operations.reads.read(request).await?;
         Ok(in_history(get_response(&key, &state), state.history))
     }
 }

@@ -21,7 +21,7 @@ use super::service::Service;
 use super::status::Refusal;
 use crate::metrics::Metrics;
 use crate::nodes::Nodes;
-use crate::operations::live::STALLED_MAX;
+use crate::operations::live::{STALLED_MAX, life};
 use crate::operations::problem::Problem;
 use crate::operations::streams::StreamPermit;
 
@@ -90,7 +90,7 @@ impl<N: Nodes> Service<N> {
             last_word: last_word.clone(),
             permit,
         };
-        let limit = limit(self.operations.life(), call.lifetime_left(seams.clock.now()));
+        let limit = limit(life(&self.operations.guard), call.lifetime_left(seams.clock.now()));
         seams.spawner.spawn(pump.run(source, limit, call.lapse(seams.spawner)));
         Live { batches, taken: Vec::new().into_iter(), last_word }
     }

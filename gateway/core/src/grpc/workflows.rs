@@ -46,7 +46,8 @@ impl<N: Nodes> Service<N> {
     async fn run_first(&self, asked: CreateRequest, call: &Call) -> Result<Response<CommandResponse>, Refusal> {
         let CreateRequest { kind, prefix, command, arguments, idempotency_key: key, session, omit_state, until } =
             asked;
-        let creation = self.operations.choose_id(&kind, &prefix, &call.principal, idempotency_key(&key)?)?;
+        let creation =
+            Creation::choose_id(&self.operations.forward, &kind, &prefix, &call.principal, idempotency_key(&key)?)?;
         let id = creation.key.id().to_owned();
         let execute = ExecuteRequest { kind, id, command, arguments, session, omit_state, ..ExecuteRequest::default() };
         self.run_until(execute, &until, Some(&creation), call).await
@@ -60,14 +61,14 @@ impl<N: Nodes> Service<N> {
         call: &Call,
     ) -> Result<Response<CommandResponse>, Refusal> {
         let key = self.entity(&asked.kind, &asked.id, call, Role::Write)?;
-        let permit = self.operations.admit()?;
+        let permit = self.operations.entrance.admit()?;
         let wait = if until.is_empty() { None } else { Some(self.prepare_wait(&key, until, call).await?) };
         let omits_state = asked.omit_state;
         let asked = ExecuteRequest { omit_state: omits_state && wait.is_none(), ..asked };
         let mut executed = self.send_command(&key, asked, creation, call).await?;
         drop(permit);
         let is_met = match wait {
-            Some(wait) => self.operations.wait_after(wait, &mut executed).await,
+            Some(wait) => self.operations.waits.after_command(wait, &mut executed).await,
             None => true,
         };
         executed.state.take_if(|_| omits_state);
@@ -89,7 +90,7 @@ impl<N: Nodes> Service<N> {
             traceparent: &call.passed_on,
         };
         let wait = self.prepare_wait(&key, &asked.until, call).await?;
-        let (state, is_met) = self.operations.read_until(wait, request).await?;
+        let (state, is_met) = self.operations.waits.read_until(wait, request).await?;
         Ok(in_history(GetUntilResponse { found: Some(get_response(&key, &state)), pending: !is_met }, state.history))
     }
 
@@ -103,6 +104,6 @@ impl<N: Nodes> Service<N> {
             ProblemCode::Shared(Code::InvalidRequest) => Refusal::at("until")(problem),
             _ => problem.into(),
         };
-        self.operations.prepare_wait(key, until, &call.principal, self.left(call)).await.map_err(blame)
+        self.operations.waits.prepare(key, until, &call.principal, self.left(call)).await.map_err(blame)
     }
 }

@@ -34,7 +34,7 @@ impl Exchange {
     /// Repairs the body of a call. A cached schema may only find that there is nothing to do, because a change by an outdated one
     /// could lose a field.
     pub(super) async fn repair(&self, call: &mut Command<'_>) -> Result<Hints, Problem> {
-        let _permit = self.operations().admit()?;
+        let _permit = self.operations().entrance.admit()?;
         let (spawner, body) = (self.operations().seams.spawner, call.body.clone());
         let json = String::from_utf8_lossy(&body);
         let by = |kinds: &Kinds| {

@@ -46,17 +46,24 @@ impl Exchange {
         let (key, creation) = match &call.entity {
             Entity::Named(key) => (key.clone(), None),
             Entity::Generated { prefix } => {
-                let creation =
-                    operations.choose_id(call.kind, prefix, &self.principal, call.idempotency_key.clone())?;
+                let creation = Creation::choose_id(
+                    &operations.forward,
+                    call.kind,
+                    prefix,
+                    &self.principal,
+                    call.idempotency_key.clone(),
+                )?;
                 (creation.key.clone(), Some(creation))
             }
         };
         self.authorize(Role::Write, call.kind, Some(&key))?;
+
         let started = operations.seams.clock.now();
         let result = match self.repair(&mut call).await {
             Ok(hints) => self.execute(&call, &key, creation.as_ref()).await.map_err(|problem| hints.add_to(problem)),
             Err(problem) => Err(problem),
         };
+
         if left.is_cancelled() {
             operations.metrics.outcomes.count_abandoned(started, operations.seams.clock.now());
         }
@@ -65,11 +72,13 @@ impl Exchange {
             Ok(done) => done,
             Err(problem) => return Err(self.explain(problem, &call, &key).await),
         };
+
         drop(call);
         let is_met = match wait {
-            Some(wait) => left.run_until_cancelled(operations.wait_after(wait, &mut executed)).await,
+            Some(wait) => left.run_until_cancelled(operations.waits.after_command(wait, &mut executed)).await,
             None => None,
         };
+
         let result = Object::entity(&key).with("version", executed.version).with_part("reply", &executed.reply);
         Ok(result
             .with_state(executed.state.as_deref())
@@ -85,12 +94,13 @@ impl Exchange {
     ) -> Result<(Executed, Option<Wait<'a>>), Problem> {
         let (operations, session, Waiting { until, time }) = (self.operations(), Session::none(), &call.waiting);
         let deadline = operations.seams.clock.now() + *time;
-        let _permit = operations.admit()?;
+        let _permit = operations.entrance.admit()?;
         let wait = match until.is_empty() {
             true => None,
-            false => Some(operations.prepare_wait(key, until, &self.principal, *time).await?),
+            false => Some(operations.waits.prepare(key, until, &self.principal, *time).await?),
         };
-        let _entity_permit = operations.admit_entity(key, Access::Command)?;
+        let _entity_permit = operations.entrance.admit_entity(key, Access::Command)?;
+
         let command = |precondition, idempotency_key| Command {
             key,
             action: Action::Run(call.name),
@@ -106,8 +116,12 @@ impl Exchange {
             traceparent: &self.traceparent,
         };
         if let Some(creation) = creation {
-            return Ok((operations.create(creation, command(Precondition::None, None), &session).await?, wait));
+            return Ok((
+                operations.commands.create(creation, command(Precondition::None, None), &session).await?,
+                wait,
+            ));
         }
+
         let precondition = match call.version {
             None => Precondition::None,
             // `Absent` would pass again after a deletion.
@@ -117,7 +131,9 @@ impl Exchange {
                 Conditions { if_match: Some(Tags::Listed(vec![tag])), if_none_match: None }.into_precondition()
             }
         };
-        let mut result = operations.execute(command(precondition, call.idempotency_key.clone()), &session).await;
+
+        let mut result =
+            operations.commands.execute(command(precondition, call.idempotency_key.clone()), &session).await;
         if let (Err(problem), Some(version)) = (&result, call.version)
             && problem.code() == ProblemCode::Shared(Code::VersionMismatch)
             && problem.current_version() == Some(version)
@@ -125,7 +141,7 @@ impl Exchange {
             // The entity was deleted at the version that the caller saw, and no precondition can say that. The key keeps two
             // copies of this call from both passing, if the entity is deleted again between them.
             let key = revival_key(version, call);
-            result = Box::pin(operations.execute(command(Precondition::Absent, key), &session)).await;
+            result = Box::pin(operations.commands.execute(command(Precondition::Absent, key), &session)).await;
         }
         Ok((result?, wait))
     }

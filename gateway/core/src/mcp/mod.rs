@@ -169,10 +169,11 @@ impl Mcp {
         turn: &mut Option<Turn>,
     ) -> Result<Step, Refused> {
         let operations = &self.operations;
-        if operations.is_saturated(now) && parts.method != Method::OPTIONS {
+        if operations.entrance.is_saturated(now) && parts.method != Method::OPTIONS {
             *turn = Some(
                 operations
-                    .wait_for_processor((&parts.method, parts.uri.path()), DEADLINE_DEFAULT, Excess::Refused)
+                    .entrance
+                    .wait_for_processor(&parts.method, parts.uri.path(), DEADLINE_DEFAULT, Excess::Refused)
                     .await?,
             );
         }
@@ -198,10 +199,8 @@ impl Mcp {
             return Err(Problem::method_not_allowed(ALLOW, detail).into());
         }
         // Before the body is read, so that bodies in memory are bounded too.
-        let permit = operations.admit()?;
-        let time = operations.body_timeout.min(DEADLINE_DEFAULT);
-        let bytes = operations.seams.spawner.timeout(time, body::collect(body, MESSAGE_BYTES_MAX)).await;
-        let bytes = body::without_mark(&bytes.ok_or_else(Problem::request_timeout)??)?;
+        let permit = operations.entrance.admit()?;
+        let bytes = body::without_mark(&operations.receive(body, MESSAGE_BYTES_MAX, DEADLINE_DEFAULT).await?)?;
         let (message, limited_seconds) = (Message::parse(&bytes), spent.and_then(Quota::exceeded));
         if let (Some(rates), None) = (&operations.rates, limited_seconds)
             && message.method.is_some_and(|method| method != "tools/call")

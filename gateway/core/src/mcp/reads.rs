@@ -34,8 +34,9 @@ impl Exchange {
             let state = self.read(&key, moment, time).await;
             (state.map_err(|problem| with_next_step(problem, &key, moment))?, None)
         } else {
-            let wait = operations.prepare_wait(&key, &until, &self.principal, time).await?;
-            let (state, is_met) = operations.read_until(wait, self.state_request(&key, None, &session, time)).await?;
+            let wait = operations.waits.prepare(&key, &until, &self.principal, time).await?;
+            let (state, is_met) =
+                operations.waits.read_until(wait, self.state_request(&key, None, &session, time)).await?;
             (state, Some(is_met))
         };
         // Each step of the pointer reads its part of the state again.
@@ -56,21 +57,21 @@ impl Exchange {
 
     pub(super) async fn list(&self, request: ListRequest) -> Result<Object, Refused> {
         self.authorize(Role::Read, &request.kind, None)?;
-        let found = self.operations().list(&request, self.caller(&Session::none())).await;
+        let found = self.operations().listings.list(&request, self.caller(&Session::none())).await;
         let found = found.map_err(|problem| self.with_other_ways(problem))?;
         Ok(output::found(&request.kind, &found.content))
     }
 
     pub(super) async fn query(&self, request: QueryRequest) -> Result<Object, Refused> {
         self.authorize(Role::Read, &request.kind, None)?;
-        let found = self.operations().query(&request, self.caller(&Session::none())).await;
+        let found = self.operations().queries.query(&request, self.caller(&Session::none())).await;
         let found = found.map_err(|problem| self.with_other_ways(problem))?;
         Ok(output::found(&request.kind, &found.content))
     }
 
     pub(super) async fn totals(&self, request: TotalsRequest) -> Result<Object, Refused> {
         self.authorize(Role::Read, &request.kind, None)?;
-        let totals = self.operations().totals(&request, self.caller(&Session::none())).await;
+        let totals = self.operations().queries.totals(&request, self.caller(&Session::none())).await;
         Ok(output::totals(&totals.map_err(|problem| self.with_other_ways(problem))?.content))
     }
 
@@ -88,13 +89,13 @@ impl Exchange {
 
     /// Admits a read of a state, and runs it.
     pub(super) async fn read(&self, key: &EntityKey, moment: Option<Moment>, time: Duration) -> Result<State, Problem> {
-        let _permits = self.operations().admit_read(key)?;
-        self.operations().read(self.state_request(key, moment, &Session::none(), time)).await
+        let _permits = self.operations().entrance.admit_read(key)?;
+        self.operations().reads.read(self.state_request(key, moment, &Session::none(), time)).await
     }
 
     /// Admits a read of a history, and runs it.
     pub(super) async fn events(&self, &History { ref key, after, limit }: &History) -> Result<Events, Problem> {
-        let _permits = self.operations().admit_read(key)?;
+        let _permits = self.operations().entrance.admit_read(key)?;
         let page = Page {
             after,
             limit,
@@ -107,7 +108,7 @@ impl Exchange {
         let session = Session::none();
         let Caller { principal, session, time, traceparent } = self.caller(&session);
         let request = HistoryRequest { key, page, counted: Counted::InPresent, principal, session, time, traceparent };
-        let history = self.operations().history(request).await?;
+        let history = self.operations().reads.history(request).await?;
         let events = history.events();
         let shows_next_event =
             events.first().is_some_and(|event| event.version - 1 == after && event.event_type != HIDDEN);

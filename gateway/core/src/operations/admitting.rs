@@ -1,23 +1,23 @@
 //! Takes whole requests through admission control: any request at a saturated gateway, commands, searches and batches.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use berth_shared::auth::Principal;
 use berth_shared::entity_permits::EntityPermit;
 use berth_shared::key::EntityKey;
 use berth_shared::problem::Code;
-use berth_shared::seam::BootInstant;
+use berth_shared::seam::{BootInstant, Seams};
 use futures_util::future::BoxFuture;
 use http::Method;
 use tokio::sync::SemaphorePermit;
 
-use super::Operations;
 use super::problem::Problem;
 use crate::admission::{
-    Access, Arrival, Class, Excess, LimitReached, Outcome, Permit, Refused, Slot, Sort, Turn, printable,
+    Access, Admission, Arrival, Class, Excess, LimitReached, Outcome, Permit, Refused, Slot, Sort, Turn, printable,
 };
 use crate::forward::Forward;
-use crate::nodes::Nodes;
+use crate::nodes::{MIXED_CLUSTERS, Nodes};
 
 /// What a listing, a query, totals or a page of the feed hold while they run. Dropping it tells the gate how long that took.
 pub(super) struct Search<'a, N: Nodes> {
@@ -30,7 +30,50 @@ pub(super) struct Search<'a, N: Nodes> {
     _permits: Option<(Permit, Option<EntityPermit>)>,
 }
 
-impl<N: Nodes> Operations<N> {
+/// Admits requests, and turns the refusals of admission control into problems.
+#[derive(Debug)]
+pub(crate) struct Entrance<N> {
+    forward: Arc<Forward<N>>,
+    pub(crate) admission: Arc<Admission>,
+    seams: Seams,
+}
+
+impl<N: Nodes> Entrance<N> {
+    pub(super) fn new(forward: &Arc<Forward<N>>) -> Self {
+        Self { forward: forward.clone(), admission: forward.admission.clone(), seams: forward.seams.clone() }
+    }
+
+    /// Admits a request to the gateway. Call it before the body is read, so that bodies in memory are bounded too.
+    pub(crate) fn admit(&self) -> Result<Permit, Problem> {
+        if self.forward.nodes().has_mixed_clusters() {
+            return Err(Problem::new(Code::Unavailable, MIXED_CLUSTERS));
+        }
+        self.admission.enter().map_err(|limit| self.refuse(limit))
+    }
+
+    /// Admits a request to its entity, after [`Self::admit`]. Call it after the body is read, so that slow senders do not keep
+    /// others from the entity.
+    pub(crate) fn admit_entity(&self, key: &EntityKey, access: Access) -> Result<EntityPermit, Problem> {
+        self.admission.enter_entity(key, access).map_err(|limit| {
+            if access == Access::Command {
+                self.note_overload(key);
+            }
+            self.refuse(limit)
+        })
+    }
+
+    /// Counts a command of a child that is refused for overload, so that operators learn its family.
+    pub(super) fn note_overload(&self, key: &EntityKey) {
+        if key.has_parent() {
+            self.forward.metrics.refused_families.note(key, self.seams.clock.now());
+        }
+    }
+
+    /// Admits a read to both. It has no body.
+    pub(crate) fn admit_read(&self, key: &EntityKey) -> Result<(Permit, EntityPermit), Problem> {
+        Ok((self.admit()?, self.admit_entity(key, Access::Read)?))
+    }
+
     /// True if a new request must [wait for processor time](Self::wait_for_processor) before anything else is done for it.
     pub(crate) fn is_saturated(&self, now: BootInstant) -> bool {
         self.admission.run_queue.applies(&self.seams, now)
@@ -41,10 +84,12 @@ impl<N: Nodes> Operations<N> {
         if !self.admission.run_queue.is_active() {
             return Ok(());
         }
+
         let (route, now) = (route_of(path), self.seams.clock.now());
         if !self.admission.run_queue.refuses(self.admission.tenant((method, route)), now) {
             return Ok(());
         }
+
         self.note_lack_of_processor(route, now);
         Err(self.refuse(LimitReached::Processor))
     }
@@ -52,7 +97,8 @@ impl<N: Nodes> Operations<N> {
     /// Refuses a request whose turn does not come within `patience`. The future is boxed, because few requests need it.
     pub(crate) fn wait_for_processor<'a>(
         &'a self,
-        (method, path): (&'a Method, &'a str),
+        method: &'a Method,
+        path: &'a str,
         patience: Duration,
         excess: Excess,
     ) -> BoxFuture<'a, Result<Turn, Problem>> {
@@ -99,12 +145,14 @@ impl<N: Nodes> Operations<N> {
         let refuse = |refused| self.refuse_excess(refused, class, family);
         let deadline = self.seams.clock.now() + time;
         let of_family = family.map(|key| self.admit_entity(key, Access::Read)).transpose()?;
+
         let (class, arrival) = self.arrive(class, family, caller);
         let mut slot = self.admission.join_search(class, arrival).map_err(refuse)?;
         let time = slot.wait(&self.seams, time).await.map_err(refuse)?;
 
         let pages = self.seams.spawner.timeout(time / 2, self.reserve_pages(family)).await;
         let pages = pages.ok_or_else(|| self.refuse(LimitReached::Gateway))?;
+
         // Only now, so that waiting searches take no room from commands.
         let permits = Some((self.admit()?, of_family));
         let began = self.seams.clock.now();
@@ -154,6 +202,11 @@ impl<N: Nodes> Operations<N> {
     pub(crate) fn admit_replicas(&self, class: Class<'_>) -> Result<SemaphorePermit<'_>, Problem> {
         let refuse = || self.refuse_excess(self.admission.count_refusal(class, self.seams.clock.now()), class, None);
         self.forward.enter_replication().ok_or_else(refuse)
+    }
+
+    pub(crate) fn refuse(&self, limit: LimitReached) -> Problem {
+        self.forward.metrics.count_limit_reached(limit);
+        Problem::limit_reached(limit)
     }
 
     /// The requests of one family go to the gate of its shard, where families take turns. At other gates, callers do.

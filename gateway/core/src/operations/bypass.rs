@@ -5,11 +5,9 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use berth_shared::auth::{self, Grants, Role, Target};
-use berth_shared::protocol::message::Response;
 use berth_shared::seam::Spawner;
 
-use super::DEADLINE_DEFAULT;
-use super::kinds::KindName;
+use super::{DEADLINE_DEFAULT, kinds};
 use crate::forward::{Acting, Forward};
 use crate::nodes::Nodes;
 
@@ -32,7 +30,8 @@ pub(crate) fn warn_of_bypasses<N: Nodes>(config: &auth::Config, forward: &Arc<Fo
 async fn check<N: Nodes>(granted: Vec<(String, Grants)>, forward: Weak<Forward<N>>, spawner: Spawner) {
     let mut checked = BTreeSet::new();
     while let Some(forward) = forward.upgrade() {
-        for kind in kinds_with_rules(&forward).await.unwrap_or_default() {
+        // End users see only the kinds that have rules.
+        for kind in kinds::names(&forward, Acting::ANY_USER, DEADLINE_DEFAULT).await.unwrap_or_default() {
             let bypassing = granted.iter().filter(|(_, grants)| grants.allow(Role::Read, Target::Kind(&kind)));
             for (setting, _) in bypassing.filter(|_| !checked.contains(&kind)) {
                 tracing::warn!(
@@ -46,10 +45,4 @@ async fn check<N: Nodes>(granted: Vec<(String, Grants)>, forward: Weak<Forward<N
         drop(forward);
         spawner.sleep(CHECK_INTERVAL).await;
     }
-}
-
-async fn kinds_with_rules<N: Nodes>(forward: &Forward<N>) -> Option<Vec<String>> {
-    let reply = forward.kinds(Acting::ANY_USER, DEADLINE_DEFAULT).await.ok()?;
-    let Response::Kinds { json } = reply.response() else { return None };
-    Some(serde_json::from_slice::<Vec<KindName>>(json).ok()?.into_iter().map(|named| named.kind).collect())
 }

@@ -8,15 +8,12 @@ use berth_shared::cluster_version::ClusterVersion;
 use berth_shared::key::{self, EntityKey, ID_BYTES_MAX};
 use berth_shared::problem::Code;
 use berth_shared::protocol::idempotency_key::read;
-use berth_shared::protocol::message::{Consistency, Precondition, Response};
+use berth_shared::protocol::message::{Consistency, Response};
 use http::HeaderValue;
 
-use super::Operations;
-use super::execute::Executed;
 use super::parse::{check_kind, entity_key, id_form};
 use super::problem::Problem;
-use super::session::Session;
-use crate::forward::{Acting, Command, idempotency_key};
+use crate::forward::{Acting, Forward};
 use crate::nodes::Nodes;
 
 /// Hexadecimal digits of an id after its prefix.
@@ -27,19 +24,19 @@ pub(crate) const PREFIX_BYTES_MAX: usize = ID_BYTES_MAX - DIGITS;
 #[derive(Debug)]
 pub(crate) struct Creation {
     pub(crate) key: EntityKey,
-    idempotency_key: HeaderValue,
-    is_key_made: bool,
+    pub(super) idempotency_key: HeaderValue,
+    pub(super) is_key_made: bool,
 }
 
-impl<N: Nodes> Operations<N> {
+impl Creation {
     /// Chooses the id. The caller's role on that entity is still to be checked.
-    pub(crate) fn choose_id(
-        &self,
+    pub(crate) fn choose_id<N: Nodes>(
+        forward: &Forward<N>,
         kind: &str,
         prefix: &str,
         principal: &Principal,
         clients_key: Option<HeaderValue>,
-    ) -> Result<Creation, Problem> {
+    ) -> Result<Self, Problem> {
         check_kind(kind)?;
         if prefix.len() > PREFIX_BYTES_MAX || key::check_prefix(prefix).is_err() {
             return Err(Problem::invalid(format!(
@@ -54,53 +51,31 @@ impl<N: Nodes> Operations<N> {
                 "a new {kind} needs a prefix of the form {form}/, which is its parent's id and a slash"
             )));
         }
+
         let is_key_made = clients_key.is_none();
-        let idempotency_key = clients_key
-            .unwrap_or_else(|| idempotency_key::make(self.seams.clock.wall_micros(), self.seams.random.next_u128()));
+        let idempotency_key = clients_key.unwrap_or_else(|| forward.make_key());
         let id = generated_id(prefix, &principal.name, kind, idempotency_key.to_str().unwrap_or_default());
-        Ok(Creation { key: entity_key(kind, &id)?, idempotency_key, is_key_made })
+        Ok(Self { key: entity_key(kind, &id)?, idempotency_key, is_key_made })
     }
 
     /// Chooses between the ids that follow from the two keys of a handler's command. They may be in different shards, so no node can
     /// look up both. An entity that an earlier attempt has created comes first, and otherwise the cluster version decides.
-    pub(crate) async fn choose_among(
-        &self,
-        newer: Creation,
-        earlier: Creation,
+    pub(crate) async fn choose_among<N: Nodes>(
+        forward: &Forward<N>,
+        newer: Self,
+        earlier: Self,
         traceparent: &str,
         time: Duration,
-    ) -> Result<Creation, Problem> {
-        let is_upgraded = self.forward.has_committed(ClusterVersion::KEY_PAIRS, &newer.key, time).await;
+    ) -> Result<Self, Problem> {
+        let is_upgraded = forward.has_committed(ClusterVersion::KEY_PAIRS, &newer.key, time).await;
         let (usual, other) = if is_upgraded.map_err(Problem::given_up)? { (newer, earlier) } else { (earlier, newer) };
 
-        let read = self.forward.read(Acting::Trusted, &other.key, Consistency::Linearizable, traceparent, time).await;
+        let read = forward.read(Acting::Trusted, &other.key, Consistency::Linearizable, traceparent, time).await;
         let reply = read.map_err(Problem::given_up)?;
         match reply.response() {
             Response::Refused(refusal) if matches!(refusal.code, Code::NotFound | Code::UnknownKind) => Ok(usual),
             Response::Refused(refusal) if refusal.code != Code::Deleted => Err(Problem::refused(&refusal)),
             _ => Ok(other),
-        }
-    }
-
-    /// Runs `command` as the first one of the entity.
-    pub(crate) async fn create(
-        &self,
-        creation: &Creation,
-        command: Command<'_>,
-        session: &Session,
-    ) -> Result<Executed, Problem> {
-        if command.precondition != Precondition::None || command.sequence.is_some() {
-            return Err(Problem::invalid(
-                "a request that creates an entity takes no If-Match, If-None-Match or Berth-Sequence; use an Idempotency-Key",
-            ));
-        }
-        let Creation { ref idempotency_key, is_key_made, .. } = *creation;
-        let command =
-            Command { precondition: Precondition::New, idempotency_key: Some(idempotency_key.clone()), ..command };
-        match self.execute(command, session).await {
-            Ok(executed) => Ok(Executed { is_key_made, ..executed }),
-            Err(problem) if is_key_made => Err(problem.with_idempotency_key(idempotency_key.clone())),
-            Err(problem) => Err(problem),
         }
     }
 }

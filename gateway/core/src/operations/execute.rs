@@ -1,4 +1,7 @@
-//! Commands and deletions.
+//! Runs commands and deletions: gives each its turn and its idempotency key, and turns the owner's reply into a result
+//! or a problem. The retries are in `forward`.
+
+use std::sync::Arc;
 
 use berth_shared::auth::{Role, Target};
 use berth_shared::ids::Version;
@@ -7,15 +10,24 @@ use berth_shared::protocol::message::{CREATION_NOT_YET, Precondition, Response};
 use berth_shared::protocol::tags::History;
 use berth_shared::protocol::{access, sequence};
 use berth_shared::seam::BootInstant;
+use berth_shared::telemetry::Tracing;
 use bytes::Bytes;
 use http::HeaderValue;
 
+use super::admitting::Entrance;
+use super::creation::Creation;
+use super::explaining::Running;
+use super::limits::{CallerLimits, NoReply};
 use super::problem::Problem;
 use super::session::Session;
-use super::{Operations, body, groups, tags};
-use crate::forward::{Action, Command, idempotency_key};
+use super::{body, groups, refused, tags};
+use crate::forward::{Action, Command, Forward};
 use crate::nodes::Nodes;
 use crate::outcomes::IfAbandoned;
+
+const CLOCKS_DISAGREE: &str = "the clocks of the cluster disagree; this request was not applied";
+const RETRY_WITH_SEQUENCE: &str =
+    "the command may or may not have been applied; retry with the same Berth-Sequence to get its outcome";
 
 /// Result of a command. Its JSON is a part of the node's response, and not copied.
 #[derive(Debug)]
@@ -45,97 +57,156 @@ pub(crate) fn arguments(action: Action<'_>, body: Bytes) -> Result<Bytes, Proble
             body::check_size(body.len())?;
             let text = body::without_mark(&body)?;
             body::check_depth(&text)?;
+
             // Clients generated from the OpenAPI document send omitted arguments as `null`.
             Ok(if text.is_empty() || text.trim_ascii() == b"null" { Bytes::from_static(b"{}") } else { text })
         }
     }
 }
 
-impl<N: Nodes> Operations<N> {
-    /// Runs a command, which must be admitted and authorized.
-    pub(crate) async fn execute(&self, command: Command<'_>, session: &Session) -> Result<Executed, Problem> {
-        let running = self.begin(&command);
-        let unfinished = IfAbandoned::new(|| self.note_abandoned(&running));
-        let result = self.run_command(command, session, running.started).await;
-        unfinished.finish();
-        result.map_err(|problem| self.note_problem(&running, problem))
+/// Runs commands and deletions.
+#[derive(Debug)]
+pub(crate) struct Commands<N> {
+    forward: Arc<Forward<N>>,
+    entrance: Arc<Entrance<N>>,
+    limits: Arc<CallerLimits>,
+    tracing: Tracing,
+}
+
+impl<N: Nodes> Commands<N> {
+    pub(super) fn new(
+        forward: &Arc<Forward<N>>,
+        entrance: &Arc<Entrance<N>>,
+        limits: &Arc<CallerLimits>,
+        tracing: Tracing,
+    ) -> Self {
+        Self { forward: forward.clone(), entrance: entrance.clone(), limits: limits.clone(), tracing }
     }
 
-    async fn run_command(
+    /// Runs a command, which must be admitted and authorized.
+    pub(crate) async fn execute(&self, command: Command<'_>, session: &Session) -> Result<Executed, Problem> {
+        let Forward { metrics, seams, .. } = &*self.forward;
+        let running = Running::begin(&command, self.tracing, seams.clock.now());
+
+        // A client that leaves drops this future, so only a guard can note that.
+        let unfinished = IfAbandoned::new(|| running.note_abandoned(metrics, seams));
+        let result = self.run(command, session, running.started).await;
+        unfinished.finish();
+
+        result.map_err(|problem| running.note_problem(problem, metrics, seams))
+    }
+
+    /// Runs `command` as the first one of the entity.
+    pub(crate) async fn create(
         &self,
+        creation: &Creation,
         command: Command<'_>,
         session: &Session,
-        began: BootInstant,
     ) -> Result<Executed, Problem> {
+        if command.precondition != Precondition::None || command.sequence.is_some() {
+            return Err(Problem::invalid(
+                "a request that creates an entity takes no If-Match, If-None-Match or Berth-Sequence; use an Idempotency-Key",
+            ));
+        }
+
+        let Creation { ref idempotency_key, is_key_made, .. } = *creation;
+        let command =
+            Command { precondition: Precondition::New, idempotency_key: Some(idempotency_key.clone()), ..command };
+        match self.execute(command, session).await {
+            Ok(executed) => Ok(Executed { is_key_made, ..executed }),
+            Err(problem) if is_key_made => Err(problem.with_idempotency_key(idempotency_key.clone())),
+            Err(problem) => Err(problem),
+        }
+    }
+
+    async fn run(&self, mut command: Command<'_>, session: &Session, began: BootInstant) -> Result<Executed, Problem> {
         if command.sequence.is_some() && !command.is_forced && command.acting().is_checked() {
             return Err(Problem::new(Code::Forbidden, access::NO_SEQUENCES).told_to(command.principal));
         }
+
         // The key of a handler's command was charged before its target was noted.
         if command.earlier_key.is_none() {
-            self.charge_key(&command)?;
+            self.limits.charge_key(&command)?;
         }
-        let (slot, time) = self.admit_command(command.key, began, command.time).await?;
+
+        // The wait for the family's turn counts towards the deadline, but not towards the latency that its gate learns.
+        let (slot, time) = self.entrance.admit_command(command.key, began, command.time).await?;
         let sent_at = began + command.time - time;
-        let command = Command { time, ..command };
-        // A sequence number makes retries safe by itself.
-        let is_keyless = command.idempotency_key.is_none() && command.sequence.is_some();
+        command.time = time;
+
+        // All attempts carry one key, so that the owner recognizes a retry. A sequence number does that by itself.
+        let is_keyless = is_keyless(&command);
         let is_key_made = command.idempotency_key.is_none() && !is_keyless;
         let idempotency_key = match &command.idempotency_key {
             Some(key) => key.clone(),
             None if is_keyless => HeaderValue::from_static(""),
-            None => idempotency_key::make(self.seams.clock.wall_micros(), self.seams.random.next_u128()),
+            None => self.forward.make_key(),
         };
-        let (key, principal, is_forced) = (command.key, command.principal, command.is_forced);
-        let (has_sequence, is_creation) = (command.sequence.is_some(), command.precondition == Precondition::New);
-        let forwarded = self.forward_within_limits(command, &idempotency_key).await?;
-        let problem = match forwarded.inspect(|_| slot.observe(self.forward.outcome(sent_at, Some(0)))) {
-            Ok(reply) => match reply.response() {
-                Response::Executed(executed) => {
-                    return Ok(Executed {
-                        version: executed.version,
-                        history: tags::history_at(self.forward.nodes(), executed.seen),
-                        reply: reply.part(executed.reply),
-                        state: executed.state.map(|state| reply.part(state)),
-                        replayed: executed.replayed,
-                        session: session.after(self.forward.nodes().cluster(), reply.shard, executed.seen),
-                        idempotency_key,
-                        is_key_made,
-                    });
-                }
-                Response::Refused(refusal) if is_key_made && refusal.code == Code::KeyExpired => {
-                    tracing::error!("a node refused a new idempotency key as too old or too new: clocks disagree");
-                    Problem::new(Code::Unavailable, "the clocks of the cluster disagree; this request was not applied")
-                }
-                response => {
-                    if matches!(&response, Response::Refused(refusal) if refusal.code == Code::Overloaded) {
-                        self.note_overload(key);
+
+        let problem = match self.limits.forward_within_limits(&self.forward, &mut command, &idempotency_key).await {
+            Err(NoReply::LimitReached(problem)) => return Err(problem),
+            Err(NoReply::GivenUp(code)) => self.explain(code, &command),
+            Ok(reply) => {
+                slot.observe(self.forward.outcome(sent_at, Some(0)));
+
+                let nodes = self.forward.nodes();
+                match reply.response() {
+                    Response::Executed(executed) => {
+                        return Ok(Executed {
+                            version: executed.version,
+                            history: tags::history_at(nodes, executed.seen),
+                            reply: reply.part(executed.reply),
+                            state: executed.state.map(|state| reply.part(state)),
+                            replayed: executed.replayed,
+                            session: session.after(nodes.cluster(), reply.shard, executed.seen),
+                            idempotency_key,
+                            is_key_made,
+                        });
                     }
-                    self.refused(&reply, &response, session, Code::UnknownOutcome).told_to(principal)
+                    Response::Refused(refusal) if is_key_made && refusal.code == Code::KeyExpired => {
+                        tracing::error!("a node refused a new idempotency key as too old or too new: clocks disagree");
+                        Problem::new(Code::Unavailable, CLOCKS_DISAGREE)
+                    }
+                    response => {
+                        if matches!(&response, Response::Refused(refusal) if refusal.code == Code::Overloaded) {
+                            self.entrance.note_overload(command.key);
+                        }
+                        refused(nodes, &reply, &response, session, Code::UnknownOutcome).told_to(command.principal)
+                    }
                 }
-            },
-            Err(code @ Code::Overloaded) => {
-                self.note_overload(key);
-                Problem::given_up(code)
             }
-            Err(Code::NeedsUpdate) if is_forced || !principal.grants.allow(Role::Write, Target::Entity(key)) => {
-                Problem::new(Code::NeedsUpdate, access::NOT_YET)
-            }
-            Err(Code::NeedsUpdate) if is_creation => Problem::new(Code::NeedsUpdate, CREATION_NOT_YET),
-            Err(Code::NeedsUpdate) if key.kind() == groups::KIND && !has_sequence => {
-                Problem::new(Code::NeedsUpdate, groups::KEYS_NOT_YET)
-            }
-            Err(Code::NeedsUpdate) if !self.forward.nodes().is_replicated(key.kind()) => {
-                Problem::new(Code::NeedsUpdate, sequence::NOT_YET)
-            }
-            Err(Code::UnknownOutcome) if is_keyless => Problem::new(
-                Code::UnknownOutcome,
-                "the command may or may not have been applied; retry with the same Berth-Sequence to get its outcome",
-            ),
-            Err(code) => Problem::given_up(code),
         };
+
+        // A client can retry safely only under the same key, so it is told the key that it may lack or must reuse.
         if is_key_made || (problem.is_unknown_outcome() && !is_keyless) {
             return Err(problem.with_idempotency_key(idempotency_key));
         }
         Err(problem)
     }
+
+    /// The problem for a command whose attempts have ended with `code`, and without a reply.
+    fn explain(&self, code: Code, command: &Command<'_>) -> Problem {
+        let &Command { key, principal, is_forced, .. } = command;
+        if code == Code::Overloaded {
+            self.entrance.note_overload(key);
+        }
+
+        // `NeedsUpdate` does not say which feature the owner lacks, so that is inferred from the command.
+        let detail = match code {
+            Code::NeedsUpdate if is_forced || !principal.grants.allow(Role::Write, Target::Entity(key)) => {
+                access::NOT_YET
+            }
+            Code::NeedsUpdate if command.precondition == Precondition::New => CREATION_NOT_YET,
+            Code::NeedsUpdate if key.kind() == groups::KIND && command.sequence.is_none() => groups::KEYS_NOT_YET,
+            Code::NeedsUpdate if !self.forward.nodes().is_replicated(key.kind()) => sequence::NOT_YET,
+            Code::UnknownOutcome if is_keyless(command) => RETRY_WITH_SEQUENCE,
+            _ => return Problem::given_up(code),
+        };
+        Problem::new(code, detail)
+    }
+}
+
+/// True if a sequence number takes the place of the command's idempotency key.
+fn is_keyless(command: &Command<'_>) -> bool {
+    command.idempotency_key.is_none() && command.sequence.is_some()
 }

@@ -3,14 +3,13 @@
 use berth_shared::auth::Principal;
 use berth_shared::key::EntityKey;
 use berth_shared::problem::Code;
-use berth_shared::seam::BootInstant;
-use berth_shared::telemetry::{CommandSpan, Role, TraceContext};
+use berth_shared::seam::{BootInstant, Seams};
+use berth_shared::telemetry::{CommandSpan, Role, TraceContext, Tracing};
 
-use super::Operations;
 use super::problem::{Problem, ProblemCode};
 use crate::failed_commands::FailedCommand;
-use crate::forward::{Action, Command};
-use crate::nodes::Nodes;
+use crate::forward::Command;
+use crate::metrics::Metrics;
 use crate::outcomes::PATIENCE_MIN;
 
 /// The log target of these lines.
@@ -62,73 +61,71 @@ impl Problem {
     }
 }
 
-impl<N: Nodes> Operations<N> {
+impl<'a> Running<'a> {
     /// Names the command in the request's span.
-    pub(super) fn begin<'a>(&self, command: &Command<'a>) -> Running<'a> {
+    pub(super) fn begin(command: &Command<'a>, tracing: Tracing, started: BootInstant) -> Self {
         let &Command { key, action, principal, traceparent, .. } = command;
-        let name = match action {
-            Action::Run(name) => name,
-            Action::Delete => "(delete)",
-            Action::Erase => "(erase)",
-        };
-        if self.tracing.exports() {
+        let name = action.name();
+        if tracing.exports() {
             let span = tracing::Span::current();
             span.set_command(key.kind(), name);
             span.set_entity(key);
         }
-        Running { key, name, principal, traceparent, started: self.seams.clock.now() }
+        Self { key, name, principal, traceparent, started }
     }
 
-    /// Names the entity of a read in the request's span.
-    pub(super) fn begin_read(&self, key: &EntityKey) {
-        if self.tracing.exports() {
-            let span = tracing::Span::current();
-            span.set_kind(key.kind());
-            span.set_entity(key);
-        }
+    pub(super) fn note_problem(&self, problem: Problem, metrics: &Metrics, seams: &Seams) -> Problem {
+        let entry = self.entry(seams, problem.code().as_str(), problem.reason());
+        metrics.failed_commands.add(entry, problem.is_failure());
+        problem.with_command(self.key.kind(), self.name)
     }
 
-    /// Begins the trace of one run of a live query, and returns its span with the context for nodes. Runs are shared and
-    /// go on for hours, so they only link to the request that has started the query.
-    pub(super) fn begin_live_run(&self, kind: &str, cause: &str) -> (tracing::Span, String) {
-        if !self.tracing.exports() {
-            return (tracing::Span::none(), String::new());
-        }
-        let cause = TraceContext::parse(cause).map(|cause| cause.parent);
-        let trace = self.tracing.linked("live query", Role::Internal, cause, &*self.seams.random);
-        trace.span.set_kind(kind);
-        (trace.span, trace.traceparent.to_string())
-    }
+    pub(super) fn note_abandoned(&self, metrics: &Metrics, seams: &Seams) {
+        let now = seams.clock.now();
+        metrics.outcomes.count_abandoned(self.started, now);
 
-    pub(super) fn note_problem(&self, running: &Running<'_>, problem: Problem) -> Problem {
-        let entry = self.entry(running, problem.code().as_str(), problem.reason());
-        self.metrics.failed_commands.add(entry, problem.is_failure());
-        problem.with_command(running.key.kind(), running.name)
-    }
-
-    pub(super) fn note_abandoned(&self, running: &Running<'_>) {
-        let now = self.seams.clock.now();
-        self.metrics.outcomes.count_abandoned(running.started, now);
-        let waited = now.since(running.started);
+        let waited = now.since(self.started);
         if waited >= PATIENCE_MIN {
-            let entry = self.entry(running, ABANDONED, None);
-            let (trace_id, kind, command) = (&*entry.trace_id, running.key.kind(), running.name);
+            let entry = self.entry(seams, ABANDONED, None);
+            let (trace_id, kind, command) = (&*entry.trace_id, self.key.kind(), self.name);
             tracing::warn!(target: REQUESTS, trace_id, kind, command, ?waited, "a client gave up waiting for a command");
-            self.metrics.failed_commands.add(entry, true);
+            metrics.failed_commands.add(entry, true);
         }
     }
 
-    fn entry(&self, running: &Running<'_>, outcome: &'static str, reason: Option<&str>) -> FailedCommand {
+    fn entry(&self, seams: &Seams, outcome: &'static str, reason: Option<&str>) -> FailedCommand {
         FailedCommand {
-            at_millis: self.seams.clock.wall_micros() / 1000,
-            entity: running.key.as_str().to_owned(),
-            command: running.name.to_owned(),
-            principal: running.principal.name.to_string(),
+            at_millis: seams.clock.wall_micros() / 1000,
+            entity: self.key.as_str().to_owned(),
+            command: self.name.to_owned(),
+            principal: self.principal.name.to_string(),
             outcome,
             reason: reason.map(str::to_owned),
-            trace_id: TraceContext::parse(running.traceparent)
+            trace_id: TraceContext::parse(self.traceparent)
                 .map(|trace| trace.parent.trace_id_text())
                 .unwrap_or_default(),
         }
     }
+}
+
+/// Names the entity of a read in the request's span.
+pub(super) fn begin_read(tracing: Tracing, key: &EntityKey) {
+    if tracing.exports() {
+        let span = tracing::Span::current();
+        span.set_kind(key.kind());
+        span.set_entity(key);
+    }
+}
+
+/// Begins the trace of one run of a live query, and returns its span with the context for nodes. Runs are shared and
+/// go on for hours, so they only link to the request that has started the query.
+pub(super) fn begin_live_run(tracing: Tracing, seams: &Seams, kind: &str, cause: &str) -> (tracing::Span, String) {
+    if !tracing.exports() {
+        return (tracing::Span::none(), String::new());
+    }
+
+    let cause = TraceContext::parse(cause).map(|cause| cause.parent);
+    let trace = tracing.linked("live query", Role::Internal, cause, &*seams.random);
+    trace.span.set_kind(kind);
+    (trace.span, trace.traceparent.to_string())
 }

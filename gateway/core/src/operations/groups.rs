@@ -7,9 +7,10 @@
 //! - No group is created for a filter that the feed refuses, unless it selects only the groups' own kind. Such a group hands out
 //!   leases without reading the feed, as `berth-connect` needs for its other sources.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use berth_shared::auth::{Grants, Principal, Role, Target};
+use berth_shared::auth::{Grants, Role, Target};
 use berth_shared::key;
 use berth_shared::problem::Code;
 use berth_shared::protocol::feed::{Hashes, Selection, View};
@@ -18,11 +19,12 @@ use berth_shared::round_trip::TimeLimit;
 use serde_json::Value;
 use tokio_util::sync::CancellationToken;
 
+use super::feed::may_replicate;
 use super::problem::Problem;
-use super::{BAD_NODE_RESPONSE, Operations, staleness};
+use super::{BAD_NODE_RESPONSE, staleness};
 use crate::forward::feed::cursor::{self, Cursor, Filter};
 use crate::forward::feed::{Failure, FeedQuery, Patience, Reading, Start};
-use crate::forward::{Acting, Action, Command};
+use crate::forward::{Acting, Action, Command, Forward};
 use crate::nodes::Nodes;
 
 pub(super) const KIND: &str = "berth-consumer";
@@ -36,73 +38,74 @@ const PROBE_TIME: TimeLimit = TimeLimit::from_millis(500).plus_trips(2);
 /// A reported cursor, with the number of its report.
 type Reported = (usize, Cursor);
 
-impl<N: Nodes> Operations<N> {
-    /// Checks a command before it is forwarded, and takes the time for that from it. Commands of other kinds always pass.
-    pub(crate) async fn check_group(&self, command: &mut Command<'_>, principal: &Principal) -> Result<(), Problem> {
-        if command.key.kind() != KIND || !matches!(command.action, Action::Run("sync" | "reset")) {
-            return Ok(());
-        }
-        let (began, body) = (self.seams.clock.now(), serde_json::from_slice::<Value>(command.body).unwrap_or_default());
-        check_roles(&body, &principal.grants, |kind| self.may_replicate(principal, kind))?;
-        let cursors = decode_cursors(&body)?;
-        // Boxed, or the future of every command would have room for these.
-        if !cursors.is_empty() {
-            Box::pin(self.check_partitions(command, &body, cursors)).await?;
-        } else if matches!(command.action, Action::Run("sync")) && command.precondition != Precondition::Exists {
-            Box::pin(self.probe_feed(command, &body)).await?;
-        }
-        command.time = command.time.saturating_sub(self.seams.clock.now().since(began));
-        Ok(())
+/// Checks a command before it is forwarded, and takes the time for that from it. Commands of other kinds always pass.
+pub(crate) async fn check<N: Nodes>(forward: &Arc<Forward<N>>, command: &mut Command<'_>) -> Result<(), Problem> {
+    if command.key.kind() != KIND || !matches!(command.action, Action::Run("sync" | "reset")) {
+        return Ok(());
     }
 
-    /// Reads the group, because only its state has the number of its partitions.
-    async fn check_partitions(
-        &self,
-        command: &Command<'_>,
-        body: &Value,
-        cursors: Vec<Reported>,
-    ) -> Result<(), Problem> {
-        let acting = Acting::reading(command.principal, command.key);
-        let read =
-            self.forward.read(acting, command.key, Consistency::Linearizable, command.traceparent, command.time / 2);
-        let reply = read.await.map_err(Problem::given_up)?;
-        match staleness::unwrapped(reply.response()).0 {
-            Response::State { state, .. } => {
-                check_coverage(body, cursors, &serde_json::from_slice(state).unwrap_or_default())
-            }
-            // Nobody holds a partition, so no report counts.
-            Response::Refused(refusal) if matches!(refusal.code, Code::NotFound | Code::Deleted) => Ok(()),
-            Response::Refused(refusal) => Err(Problem::refused(&refusal)),
-            _ => Err(Problem::new(Code::Unavailable, BAD_NODE_RESPONSE)),
-        }
+    let (began, body) = (forward.now(), serde_json::from_slice::<Value>(command.body).unwrap_or_default());
+    check_roles(&body, &command.principal.grants, |kind| may_replicate(forward.nodes(), command.principal, kind))?;
+    let cursors = decode_cursors(&body)?;
+
+    // Boxed, or the future of every command would have room for these.
+    if !cursors.is_empty() {
+        Box::pin(check_partitions(forward, command, &body, cursors)).await?;
+    } else if matches!(command.action, Action::Run("sync")) && command.precondition != Precondition::Exists {
+        Box::pin(probe_feed(forward, command, &body)).await?;
     }
 
-    /// Asks the feed for its present position, which owners answer from memory.
-    async fn probe_feed(&self, command: &Command<'_>, body: &Value) -> Result<(), Problem> {
-        let Some((kinds, prefix)) = filter(body).filter(|(kinds, _)| *kinds != [KIND]) else { return Ok(()) };
-        let mut selection = Selection::default();
-        for kind in kinds {
-            match kind {
-                ANY_KIND => selection.other_kinds = Some(vec![prefix.to_owned()]),
-                // The kind names the mistake.
-                kind if key::check_kind(kind).is_err() => return Ok(()),
-                kind => _ = selection.kinds.insert(kind.to_owned(), vec![prefix.to_owned()]),
-            }
+    command.time = command.time.saturating_sub(forward.now().since(began));
+    Ok(())
+}
+
+/// Reads the group, because only its state has the number of its partitions.
+async fn check_partitions<N: Nodes>(
+    forward: &Forward<N>,
+    command: &Command<'_>,
+    body: &Value,
+    cursors: Vec<Reported>,
+) -> Result<(), Problem> {
+    let acting = Acting::reading(command.principal, command.key);
+    let read = forward.read(acting, command.key, Consistency::Linearizable, command.traceparent, command.time / 2);
+    let reply = read.await.map_err(Problem::given_up)?;
+    match staleness::unwrapped(reply.response()).0 {
+        Response::State { state, .. } => {
+            check_coverage(body, cursors, &serde_json::from_slice(state).unwrap_or_default())
         }
-        if selection.kinds.len() > super::feed::parameters::KINDS_MAX || key::check_prefix(prefix).is_err() {
-            return Ok(());
+        // Nobody holds a partition, so no report counts.
+        Response::Refused(refusal) if matches!(refusal.code, Code::NotFound | Code::Deleted) => Ok(()),
+        Response::Refused(refusal) => Err(Problem::refused(&refusal)),
+        _ => Err(Problem::new(Code::Unavailable, BAD_NODE_RESPONSE)),
+    }
+}
+
+/// Asks the feed for its present position, which owners answer from memory.
+async fn probe_feed<N: Nodes>(forward: &Arc<Forward<N>>, command: &Command<'_>, body: &Value) -> Result<(), Problem> {
+    let Some((kinds, prefix)) = filter(body).filter(|(kinds, _)| *kinds != [KIND]) else { return Ok(()) };
+    let mut selection = Selection::default();
+    for kind in kinds {
+        match kind {
+            ANY_KIND => selection.other_kinds = Some(vec![prefix.to_owned()]),
+            // The kind names the mistake.
+            kind if key::check_kind(kind).is_err() => return Ok(()),
+            kind => _ = selection.kinds.insert(kind.to_owned(), vec![prefix.to_owned()]),
         }
-        let traceparent = command.traceparent.to_owned();
-        let wanted = FeedQuery { selection, view: View::Events, upcasts: false, limit: 1, traceparent };
-        let time = self.seams.time(PROBE_TIME).min(command.time / 4);
-        let patience = Patience { wait: Duration::ZERO, time, ends_caught_up: true };
-        let mut reading = Reading::new(self.forward.clone(), wanted, Start::Now(Hashes::ALL));
-        match reading.page(patience, &CancellationToken::new()).await {
-            Err(Failure::Refused(code @ (Code::UnknownKind | Code::NoFeed), detail)) => {
-                Err(Problem::new(code, format!("the feed refuses the group's filter: {detail}")))
-            }
-            _ => Ok(()),
+    }
+    if selection.kinds.len() > super::feed::parameters::KINDS_MAX || key::check_prefix(prefix).is_err() {
+        return Ok(());
+    }
+
+    let traceparent = command.traceparent.to_owned();
+    let wanted = FeedQuery { selection, view: View::Events, upcasts: false, limit: 1, traceparent };
+    let time = forward.time(PROBE_TIME).min(command.time / 4);
+    let patience = Patience { wait: Duration::ZERO, time, ends_caught_up: true };
+    let mut reading = Reading::new(forward.clone(), wanted, Start::Now(Hashes::ALL));
+    match reading.page(patience, &CancellationToken::new()).await {
+        Err(Failure::Refused(code @ (Code::UnknownKind | Code::NoFeed), detail)) => {
+            Err(Problem::new(code, format!("the feed refuses the group's filter: {detail}")))
         }
+        _ => Ok(()),
     }
 }
 

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_shared::auth::Principal;
+use berth_shared::auth::{Guard, Principal};
 use berth_shared::backoff::Backoff;
 use berth_shared::ids::Version;
 use berth_shared::key::EntityKey;
@@ -16,10 +16,10 @@ use berth_shared::seam::Seams;
 use http::HeaderValue;
 
 use super::problem::{Content, Problem, ProblemCode};
-use super::read::visible;
+use super::read::{Reads, visible};
 use super::session::Session;
 use super::staleness::{self, Lag};
-use super::{HistoryRequest, Operations, succession, tags};
+use super::{HistoryRequest, succession, tags};
 use crate::forward::{Acting, Forward, Page};
 use crate::nodes::Nodes;
 
@@ -75,21 +75,26 @@ pub(crate) struct Polls<N> {
     replacements: u64,
 }
 
-impl<N: Nodes> Operations<N> {
+/// Maximum duration of a live history, if there is one.
+pub(crate) fn life(guard: &Guard) -> Option<Duration> {
+    (!guard.is_off()).then_some(LIFE_MAX)
+}
+
+impl<N: Nodes> Polls<N> {
     /// Reads the first page, without a permit for requests in flight: after a restart of a gateway, all clients of an entity
     /// reconnect together. The limit on live histories bounds them. A history that has not begun is followed from its first
-    /// event. `convert` is as for [`Polls::next`].
-    pub(crate) async fn begin_live<T>(
-        &self,
+    /// event. `convert` is as for [`Self::next`].
+    pub(crate) async fn begin<T>(
+        reads: &Reads<N>,
         request: HistoryRequest<'_>,
         convert: impl FnOnce(Tag, &[Event<'_>]) -> Option<(Version, T)>,
     ) -> Result<Begun<N, T>, Problem> {
         let (key, traceparent) = (request.key.clone(), request.traceparent.to_owned());
-        let (shows_principals, replacements) = (request.shows_principals(), self.forward.nodes().replacements());
+        let (shows_principals, replacements) = (request.shows_principals(), reads.forward.nodes().replacements());
         let (principal, session) = (request.principal.clone(), request.session.clone());
         let page = Page { bytes_max: PIECE_BYTES_MAX, wait: Duration::ZERO, is_live: true, ..request.page };
-        let (forward, seams) = (self.forward.clone(), self.seams.clone());
-        let mut polls = Polls {
+        let (forward, seams) = (reads.forward.clone(), reads.forward.seams.clone());
+        let mut polls = Self {
             forward,
             seams,
             key,
@@ -102,7 +107,8 @@ impl<N: Nodes> Operations<N> {
             traceparent,
             replacements,
         };
-        match self.history(HistoryRequest { page, ..request }).await {
+
+        match reads.history(HistoryRequest { page, ..request }).await {
             Ok(first) => {
                 let (last, events) = convert(Tag { version: page.after, history: first.name }, &first.events()).unzip();
                 (polls.page.after, polls.incarnation) = (last.unwrap_or(page.after), Some(first.incarnation));
@@ -117,13 +123,6 @@ impl<N: Nodes> Operations<N> {
         }
     }
 
-    /// Maximum duration of a live history, if there is one.
-    pub(crate) fn life(&self) -> Option<Duration> {
-        (!self.guard.is_off()).then_some(LIFE_MAX)
-    }
-}
-
-impl<N: Nodes> Polls<N> {
     /// Polls until there are events, also through failovers. `convert` converts the events that follow a tag, if there are
     /// any, and returns the version of the last one. Fails if a retry makes no sense, or after [`OUTAGE_MAX`] without an answer.
     pub(crate) async fn next<T>(

@@ -1,5 +1,16 @@
-//! Operations that REST and gRPC share: the rules between a parsed request and the forwarder, and the refusals. Knows neither
-//! protocol; each formats its own responses.
+//! Operations that REST, gRPC and MCP share: the rules between a parsed request and the forwarder, and the refusals.
+//! Knows no protocol; each formats its own responses.
+//!
+//! A request first passes the `Entrance` (`admitting`) and its `CallerLimits` (`limits`). Then one type serves it:
+//!
+//! | request | type | module |
+//! | --- | --- | --- |
+//! | a command or a deletion | `Commands` | `execute`, after `creation`, `groups` and `targets` where they apply |
+//! | a state or a history | `Reads` | `read`; `live` follows a history |
+//! | `until` | `StateWaits` | `wait` |
+//! | a listing, a query or totals | `Listings`, `Queries` | `listing`, `query` |
+//! | a stream | `Watches`, `LiveQueries`, `Presences`, `ChangeFeed` | `watch`, `query/live`, `presence`, `feed` |
+//! | replicas for another region | `Replication` | `replication` |
 
 mod admitting;
 pub(crate) mod body;
@@ -9,7 +20,7 @@ pub(crate) mod credential;
 mod execute;
 pub(crate) mod explaining;
 pub(crate) mod feed;
-mod groups;
+pub(crate) mod groups;
 pub(crate) mod guard;
 pub(crate) mod header;
 pub(crate) mod kinds;
@@ -27,37 +38,43 @@ pub(crate) mod sequence;
 pub(crate) mod session;
 pub(crate) mod staleness;
 pub(crate) mod streams;
-mod succession;
+pub(crate) mod succession;
 mod tags;
 pub(crate) mod targets;
 pub(crate) mod wait;
 pub(crate) mod watch;
 
-use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use berth_shared::auth::{Guard, Principal};
-use berth_shared::entity_permits::EntityPermit;
-use berth_shared::key::EntityKey;
 use berth_shared::problem::Code;
 use berth_shared::protocol::message::Response;
 use berth_shared::seam::{BootInstant, Seams};
 use berth_shared::telemetry::Tracing;
+use bytes::Bytes;
 
+use self::admitting::Entrance;
+use self::execute::Commands;
+use self::feed::ChangeFeed;
+use self::kinds::KnownKinds;
+use self::limits::CallerLimits;
+use self::listing::Listings;
 use self::presence::Presences;
 use self::problem::Problem;
-use self::query::LiveQueries;
+use self::query::{LiveQueries, Queries};
+use self::read::Reads;
+use self::replication::Replication;
 use self::session::Session;
-use self::streams::{QueryPermit, StreamPermit, Streams};
+use self::streams::Streams;
+use self::wait::StateWaits;
 use self::watch::Watches;
-use crate::admission::callers::{Callers, Held, Hold, WatchHold};
 use crate::admission::rate::{Quota, Rates};
-use crate::admission::{Access, Admission, LimitReached, Permit};
+use crate::config::Config;
 use crate::forward::{Forward, Reply};
 use crate::metrics::Metrics;
-use crate::nodes::{MIXED_CLUSTERS, Nodes};
+use crate::nodes::Nodes;
 
 pub(crate) use self::execute::{Executed, arguments};
 pub(crate) use self::read::{HistoryRequest, State, StateRequest};
@@ -72,59 +89,88 @@ pub(crate) const BAD_NODE_RESPONSE: &str = "a node sent an unexpected response";
 /// Name in the rate limits that all unauthenticated requests share.
 const NOBODY: &str = "";
 
-/// Performs the operations on entities. Holds no state of any client.
+/// All that a protocol needs to serve its clients. Holds no state of any client.
+///
+/// Only the protocols get this type. No module below this one does, so each operation reaches only its own fields.
 #[derive(Debug)]
 pub(crate) struct Operations<N> {
+    pub(crate) entrance: Arc<Entrance<N>>,
+    pub(crate) limits: Arc<CallerLimits>,
+
+    pub(crate) commands: Commands<N>,
+    pub(crate) reads: Reads<N>,
+    pub(crate) waits: StateWaits<N>,
+    pub(crate) listings: Listings<N>,
+    pub(crate) queries: Arc<Queries<N>>,
+    pub(crate) replication: Replication<N>,
+    pub(crate) known_kinds: KnownKinds<N>,
+
+    pub(crate) feed: ChangeFeed<N>,
+    pub(crate) watches: Arc<Watches<N>>,
+    pub(crate) live_queries: Arc<LiveQueries<N>>,
+    pub(crate) presences: Presences<N>,
+
     pub(crate) forward: Arc<Forward<N>>,
-    pub(crate) admission: Arc<Admission>,
+    pub(crate) guard: Arc<Guard>,
     /// Rate limits per caller, if there are any.
     pub(crate) rates: Option<Rates>,
-    pub(crate) callers: Callers,
-    pub(crate) guard: Arc<Guard>,
-    /// Limits long polls and live histories.
-    pub(crate) streams: Streams,
-    pub(crate) watches: Watches<N>,
-    pub(crate) live_queries: LiveQueries,
-    pub(crate) presences: Presences,
     /// Time limit for receiving a body.
     pub(crate) body_timeout: Duration,
-    /// True until the program that embeds the gateway has first tried to deploy its kinds.
-    pub(crate) awaits_kinds: Arc<AtomicBool>,
     pub(crate) seams: Seams,
     pub(crate) tracing: Tracing,
     pub(crate) metrics: Arc<Metrics>,
 }
 
 impl<N: Nodes> Operations<N> {
-    /// Admits a request to the gateway. Call it before the body is read, so that bodies in memory are bounded too.
-    pub(crate) fn admit(&self) -> Result<Permit, Problem> {
-        if self.forward.nodes().has_mixed_clusters() {
-            return Err(Problem::new(Code::Unavailable, MIXED_CLUSTERS));
+    pub(crate) fn new(
+        config: &Config,
+        forward: Forward<N>,
+        streams: Streams,
+        guard: Arc<Guard>,
+        tracing: Tracing,
+    ) -> Self {
+        let (forward, awaits_kinds) = (Arc::new(forward), Arc::new(AtomicBool::new(config.awaits_kinds)));
+        let (seams, metrics) = (forward.seams.clone(), forward.metrics.clone());
+        let polls_max = config.watch_polls_max();
+
+        // Several operations build on these.
+        let entrance = Arc::new(Entrance::new(&forward));
+        let limits = Arc::new(CallerLimits::new(config.caller_limits, streams, &metrics, &seams));
+        let watches = Arc::new(Watches::new(&forward, &awaits_kinds, config.watched_entities_max, polls_max));
+        let queries = Arc::new(Queries::new(&forward, &entrance, &awaits_kinds));
+
+        Self {
+            commands: Commands::new(&forward, &entrance, &limits, tracing),
+            reads: Reads::new(&forward, tracing),
+            waits: StateWaits::new(&forward, &entrance, &limits, &watches, tracing),
+            listings: Listings::new(&forward, &entrance),
+            replication: Replication::new(&forward, &entrance),
+            known_kinds: KnownKinds::new(&forward, awaits_kinds),
+            feed: ChangeFeed::new(&forward, &entrance, &limits, &guard),
+            live_queries: Arc::new(LiveQueries::new(&queries, &limits, &watches, tracing)),
+            presences: Presences::new(&forward, &watches, polls_max),
+            rates: config.rate_limit.rates(),
+            body_timeout: config.body_timeout.0,
+            entrance,
+            limits,
+            queries,
+            watches,
+            forward,
+            guard,
+            seams,
+            tracing,
+            metrics,
         }
-        self.admission.enter().map_err(|limit| self.refuse(limit))
     }
 
-    /// Admits a request to its entity, after [`Self::admit`]. Call it after the body is read, so that slow senders do not keep
-    /// others from the entity.
-    pub(crate) fn admit_entity(&self, key: &EntityKey, access: Access) -> Result<EntityPermit, Problem> {
-        self.admission.enter_entity(key, access).map_err(|limit| {
-            if access == Access::Command {
-                self.note_overload(key);
-            }
-            self.refuse(limit)
-        })
-    }
-
-    /// Counts a command of a child that is refused for overload, so that operators learn its family.
-    fn note_overload(&self, key: &EntityKey) {
-        if key.has_parent() {
-            self.metrics.refused_families.note(key, self.seams.clock.now());
-        }
-    }
-
-    /// Admits a read to both. It has no body.
-    pub(crate) fn admit_read(&self, key: &EntityKey) -> Result<(Permit, EntityPermit), Problem> {
-        Ok((self.admit()?, self.admit_entity(key, Access::Read)?))
+    /// Reads a body of at most `bytes_max` bytes, within `time` and within the time limit for all bodies. Admit the
+    /// request first, so that bodies in memory are bounded too.
+    pub(crate) async fn receive<B>(&self, body: &mut B, bytes_max: usize, time: Duration) -> Result<Bytes, Problem>
+    where
+        B: hyper::body::Body<Data = Bytes> + Unpin,
+    {
+        let received = self.seams.spawner.timeout(self.body_timeout.min(time), body::collect(body, bytes_max)).await;
+        received.ok_or_else(Problem::request_timeout)?
     }
 
     /// Charges a request to the quota of its caller, if there are rate limits. Returns the caller, unless its quota is exceeded,
@@ -140,51 +186,18 @@ impl<N: Nodes> Operations<N> {
         let caller = quota.exceeded().map_or(caller, |seconds| Err(Problem::quota_exceeded(seconds)));
         (caller, Some(quota))
     }
+}
 
-    /// A permit for a long poll or an event stream.
-    pub(crate) fn enter_stream(&self, principal: &Principal) -> Result<StreamPermit, Problem> {
-        let overloaded =
-            "this gateway has reached its limit of long polls and live histories (streams_max); try again later";
-        let hold = self.callers.hold(principal, Held::Streams).map_err(|exceeded| self.refuse_caller(exceeded))?;
-        Ok(self.streams.enter().ok_or_else(|| Problem::new(Code::Overloaded, overloaded))?.with(hold))
-    }
-
-    /// Counts entities towards the limit of their watcher, each once however many watches have it.
-    pub(crate) fn hold_watched(&self, principal: &Principal, keys: &[EntityKey]) -> Result<Option<WatchHold>, Problem> {
-        self.callers.hold_watched(principal, keys).map_err(|exceeded| self.refuse_caller(exceeded))
-    }
-
-    /// Counts a command of a socket towards the limit of its caller.
-    pub(crate) fn hold_socket_command(&self, principal: &Principal) -> Result<Option<Hold>, Problem> {
-        self.callers.hold(principal, Held::SocketCommands).map_err(|exceeded| self.refuse_caller(exceeded))
-    }
-
-    /// A permit for a live query. The stream that carries it has one of its own. A limited caller's equal requests count once.
-    pub(crate) fn enter_live_query(&self, principal: &Principal, request: &impl Hash) -> Result<QueryPermit, Problem> {
-        let overloaded = "this gateway has reached its limit of live queries (live_queries_max); try again later";
-        let name = (principal.name.clone(), BuildHasherDefault::<DefaultHasher>::default().hash_one(request));
-        if let Some(permit) = self.streams.share_live_query(&name) {
-            return Ok(permit);
-        }
-        let hold = self.callers.hold(principal, Held::LiveQueries).map_err(|exceeded| self.refuse_caller(exceeded))?;
-        self.streams.enter_live_query(name, hold).ok_or_else(|| Problem::new(Code::Overloaded, overloaded))
-    }
-
-    pub(crate) fn refuse(&self, limit: LimitReached) -> Problem {
-        self.metrics.count_limit_reached(limit);
-        Problem::limit_reached(limit)
-    }
-
-    /// The problem for a response without a result, with the session token that includes what a refusal rests on. A response that
-    /// does not fit the request gets the code `bad_response`.
-    fn refused(&self, reply: &Reply, response: &Response<'_>, session: &Session, bad_response: Code) -> Problem {
-        match response {
-            Response::Refused(refusal) => {
-                let cluster = self.forward.nodes().cluster();
-                let session = refusal.seen.and_then(|seen| session.after(cluster, reply.shard, seen));
-                Problem::refused(refusal).with_session(session)
-            }
-            _ => Problem::new(bad_response, BAD_NODE_RESPONSE),
-        }
-    }
+/// The problem for a reply without a result, with the session token that includes what a refusal rests on. A response
+/// that does not fit the request gets the code `bad_response`.
+fn refused(
+    nodes: &impl Nodes,
+    reply: &Reply,
+    response: &Response<'_>,
+    session: &Session,
+    bad_response: Code,
+) -> Problem {
+    let Response::Refused(refusal) = response else { return Problem::new(bad_response, BAD_NODE_RESPONSE) };
+    let session = refusal.seen.and_then(|seen| session.after(nodes.cluster(), reply.shard, seen));
+    Problem::refused(refusal).with_session(session)
 }

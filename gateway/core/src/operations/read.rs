@@ -1,5 +1,6 @@
 //! Reads of a state, now or at an earlier moment, and of the history.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use berth_shared::auth::{Principal, Role, Target};
@@ -8,16 +9,17 @@ use berth_shared::key::EntityKey;
 use berth_shared::problem::Code;
 use berth_shared::protocol::message::{Consistency, Event, Moment, Response, UPCAST_NOT_YET};
 use berth_shared::protocol::tags::{self as shared_tags, Survival, Tag, Tags};
+use berth_shared::telemetry::Tracing;
 use bytes::Bytes;
 use http::HeaderValue;
 
-use super::Operations;
+use super::explaining::begin_read;
 use super::problem::Problem;
 use super::session::Session;
 use super::staleness::{self, Lag};
-use super::succession;
 use super::tags::{self, Counted, Known};
-use crate::forward::{Acting, Page, Reply};
+use super::{refused, succession};
+use crate::forward::{Acting, Forward, Page, Reply};
 use crate::nodes::Nodes;
 
 /// A read of a state.
@@ -103,16 +105,29 @@ pub(super) fn visible(mut events: Vec<Event<'_>>, shows_principals: bool) -> Vec
     events
 }
 
-impl<N: Nodes> Operations<N> {
+/// Reads states and histories.
+#[derive(Debug)]
+pub(crate) struct Reads<N> {
+    pub(super) forward: Arc<Forward<N>>,
+    tracing: Tracing,
+}
+
+impl<N: Nodes> Reads<N> {
+    pub(super) fn new(forward: &Arc<Forward<N>>, tracing: Tracing) -> Self {
+        Self { forward: forward.clone(), tracing }
+    }
+
     /// Reads a state. The read must be admitted.
     pub(crate) async fn read(&self, request: StateRequest<'_>) -> Result<State, Problem> {
         let StateRequest { principal, key, moment, consistency, if_match, if_none_match, session, time, traceparent } =
             request;
-        self.begin_read(key);
-        let (acting, began) = (Acting::reading(principal, key), self.seams.clock.now());
+        begin_read(self.tracing, key);
+
+        let nodes = self.forward.nodes();
+        let (acting, began) = (Acting::reading(principal, key), self.forward.now());
         let (reply, lag_of_past) = match moment {
             None => {
-                let consistency = self.consistency(key, consistency, session);
+                let consistency = staleness::of_key(nodes, key, consistency, session);
                 (self.forward.read(acting, key, consistency, traceparent, time).await, None)
             }
             Some(moment) => {
@@ -120,13 +135,16 @@ impl<N: Nodes> Operations<N> {
                 (self.forward.past(acting, key, moment, consistency, traceparent, time).await, lag)
             }
         };
+
         let reply = reply.map_err(|code| Problem::given_up_for(acting, code))?;
         let (response, lag) = staleness::unwrapped(reply.response());
         let lag = lag.or(lag_of_past);
         let Response::State { version, state, seen } = response else {
-            return Err(self.refused(&reply, &response, session, Code::Unavailable).with_lag(lag));
+            return Err(refused(nodes, &reply, &response, session, Code::Unavailable).with_lag(lag));
         };
-        let left = || time.saturating_sub(self.seams.clock.now().since(began));
+
+        // A tag may be from before a restore or a recovery, and only a node can tell whether its version has survived.
+        let left = || time.saturating_sub(self.forward.now().since(began));
         if let Some(wanted) = &if_match {
             let found = tags::find(&self.forward, key, wanted, (version, seen), left()).await?;
             if found != Some(Survival::Kept) {
@@ -141,7 +159,7 @@ impl<N: Nodes> Operations<N> {
             ),
             None => false,
         };
-        let nodes = self.forward.nodes();
+
         let (history, session) = (tags::history_at(nodes, seen), session.after(nodes.cluster(), reply.shard, seen));
         Ok(State { version, history, json: Some(reply.part(state)), is_known, session, lag })
     }
@@ -149,14 +167,17 @@ impl<N: Nodes> Operations<N> {
     /// Reads a page of the history. The read must be admitted or, if it waits, hold a permit for long polls.
     pub(crate) async fn history(&self, request: HistoryRequest<'_>) -> Result<History, Problem> {
         let HistoryRequest { key, page, counted, principal, session, time, traceparent } = request;
-        self.begin_read(key);
-        let began = self.seams.clock.now();
+        begin_read(self.tracing, key);
+
+        let nodes = self.forward.nodes();
+        let began = self.forward.now();
         let (acting, shows_principals) = (Acting::reading(principal, key), request.shows_principals());
-        let page = Page { consistency: self.consistency(key, page.consistency, session), ..page };
+        let page = Page { consistency: staleness::of_key(nodes, key, page.consistency, session), ..page };
         let reply = self.forward.events(acting, key, page, traceparent, time).await.map_err(|code| match code {
             Code::NeedsUpdate if page.upcasts && !acting.is_checked() => Problem::new(code, UPCAST_NOT_YET),
             code => Problem::given_up_for(acting, code),
         })?;
+
         let (response, lag) = staleness::unwrapped(reply.response());
         match response {
             Response::Events { events, next, seen } => {
@@ -164,16 +185,16 @@ impl<N: Nodes> Operations<N> {
                 let continues = if page.is_live { succession::check_stream(page.after, &events) } else { Ok(()) };
                 if let Counted::In(history) = counted {
                     // A long poll may have used up its time.
-                    let left = time.saturating_sub(self.seams.clock.now().since(began)).max(tags::CHECK_TIME_MIN);
+                    let left = time.saturating_sub(self.forward.now().since(began)).max(tags::CHECK_TIME_MIN);
                     tags::check_position(&self.forward, key, Tag { version: page.after, history }, seen, left).await?;
                     continues?;
                 }
-                let nodes = self.forward.nodes();
+
                 let (name, session) =
                     (tags::history_at(nodes, seen), session.after(nodes.cluster(), reply.shard, seen));
                 Ok(History { reply, shows_principals, next, session, lag, name, incarnation: seen.incarnation })
             }
-            response => Err(self.refused(&reply, &response, session, Code::Unavailable).with_lag(lag)),
+            response => Err(refused(nodes, &reply, &response, session, Code::Unavailable).with_lag(lag)),
         }
     }
 }

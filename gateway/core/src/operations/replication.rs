@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use berth_shared::auth::{Principal, Role, Target};
@@ -17,14 +18,15 @@ use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, StreamExt, stream};
 use serde::{Deserialize, Serialize};
 
+use super::admitting::Entrance;
 use super::listing::{self, cursor};
 use super::problem::{Problem, ProblemCode};
 use super::query::ListRequest;
 use super::session::Session;
-use super::{BAD_NODE_RESPONSE, Operations};
+use super::{BAD_NODE_RESPONSE, refused};
 use crate::admission::{Access, Class, Sort, as_admitted};
-use crate::forward::Reply;
 use crate::forward::listing::Listing;
+use crate::forward::{Forward, Reply};
 use crate::nodes::Nodes;
 
 /// Maximum number of entities in a batch.
@@ -66,11 +68,22 @@ pub(crate) struct Merged {
 /// A result, with the cluster that all of it comes from.
 pub(crate) type FromCluster<T> = Result<(ClusterId, T), Problem>;
 
-impl<N: Nodes> Operations<N> {
+/// Serves the connectors that replicate to and from other regions.
+#[derive(Debug)]
+pub(crate) struct Replication<N> {
+    forward: Arc<Forward<N>>,
+    entrance: Arc<Entrance<N>>,
+}
+
+impl<N: Nodes> Replication<N> {
+    pub(super) fn new(forward: &Arc<Forward<N>>, entrance: &Arc<Entrance<N>>) -> Self {
+        Self { forward: forward.clone(), entrance: entrance.clone() }
+    }
+
     /// Asks all owners for their origins and kinds.
     pub(crate) async fn overview(&self, peer: Peer<'_>) -> Result<Overview, Problem> {
         let class = Class::new(Sort::Queries, "");
-        let (_search, time) = self.admit_search(class, None, peer.principal, self.time_left(peer)).await?;
+        let (_search, time) = self.entrance.admit_search(class, None, peer.principal, self.time_left(peer)).await?;
         let replacements = self.forward.nodes().replacements();
         let mut survey = self.forward.survey(time).await?;
         survey.kinds.retain(|kind| peer.principal.grants.allow(Role::Replicate, Target::Kind(kind)));
@@ -89,7 +102,7 @@ impl<N: Nodes> Operations<N> {
     ) -> FromCluster<(Vec<String>, Option<String>)> {
         let (after, limit) = (listing::begin(request)?, request.paging.checked_limit()?);
         let class = Class::new(Sort::Queries, &request.kind).with_page(request.paging.limit.into());
-        let (_search, time) = self.admit_search(class, None, peer.principal, self.time_left(peer)).await?;
+        let (_search, time) = self.entrance.admit_search(class, None, peer.principal, self.time_left(peer)).await?;
         let replacements = self.forward.nodes().replacements();
         let (kind, traceparent) = (&*request.kind, peer.traceparent);
         let listing = Listing {
@@ -115,7 +128,7 @@ impl<N: Nodes> Operations<N> {
         peer: Peer<'a>,
     ) -> BoxFuture<'a, Result<Bytes, Problem>> {
         let read = async move {
-            let _permit = self.admit_entity(key, Access::Read)?;
+            let _permit = self.entrance.admit_entity(key, Access::Read)?;
             let reply = self.forward.replica(key, consistency, peer.traceparent, self.time_left(peer)).await;
             let reply = reply.map_err(Problem::given_up)?;
             match reply.response() {
@@ -137,7 +150,7 @@ impl<N: Nodes> Operations<N> {
             if replica.len() > REPLICA_BYTES_MAX {
                 return Err(Problem::new(Code::TooLarge, "the replica is larger than any state may be"));
             }
-            let _permit = self.admit_entity(key, Access::Command)?;
+            let _permit = self.entrance.admit_entity(key, Access::Command)?;
             let (principal, time) = (&peer.principal.name, self.time_left(peer));
             let reply = match self.forward.merge(key, replica, principal, peer.traceparent, time).await {
                 Ok(reply) => reply,
@@ -163,7 +176,7 @@ impl<N: Nodes> Operations<N> {
         peer: Peer<'_>,
     ) -> FromCluster<Vec<Result<Bytes, Problem>>> {
         let class = Class::new(Sort::ReplicaReads, keys.first().map_or("", EntityKey::kind));
-        let _turn = self.admit_search(class, None, peer.principal, self.time_left(peer)).await?;
+        let _turn = self.entrance.admit_search(class, None, peer.principal, self.time_left(peer)).await?;
         let replacements = self.forward.nodes().replacements();
         let reads: Vec<_> = keys.iter().map(|key| self.read_replica(key, consistency, peer)).collect();
         let mut reads = pin!(stream::iter(reads).buffered(READS_AT_ONCE));
@@ -184,7 +197,7 @@ impl<N: Nodes> Operations<N> {
         peer: Peer<'_>,
     ) -> FromCluster<Vec<Result<Merged, Problem>>> {
         let class = Class::new(Sort::ReplicaMerges, replicas.first().map_or("", |(key, _)| key.kind()));
-        let _turn = self.admit_search(class, None, peer.principal, self.time_left(peer)).await?;
+        let _turn = self.entrance.admit_search(class, None, peer.principal, self.time_left(peer)).await?;
         let replacements = self.forward.nodes().replacements();
         let merges = replicas.iter().enumerate().map(|(position, (key, replica))| {
             self.merge_replica(key, replica, peer).map(move |result| (position, result))
@@ -200,7 +213,7 @@ impl<N: Nodes> Operations<N> {
     }
 
     fn time_left(&self, peer: Peer<'_>) -> Duration {
-        peer.deadline.since(self.seams.clock.now())
+        peer.deadline.since(self.forward.now())
     }
 
     /// The gateway's cluster, unless another has replaced it since the gateway counted these `replacements`.
@@ -210,7 +223,7 @@ impl<N: Nodes> Operations<N> {
     }
 
     fn refusal(&self, reply: &Reply, bad_response: Code) -> Problem {
-        self.refused(reply, &reply.response(), &Session::none(), bad_response).with_session(None)
+        refused(self.forward.nodes(), reply, &reply.response(), &Session::none(), bad_response).with_session(None)
     }
 }
 

@@ -7,7 +7,6 @@ use berth_shared::protocol::peer;
 use berth_shared::protocol::session::Requirement;
 use http::HeaderValue;
 
-use super::Operations;
 use super::session::Session;
 use crate::nodes::Nodes;
 
@@ -37,19 +36,7 @@ impl Lag {
     }
 }
 
-impl<N: Nodes> Operations<N> {
-    /// The consistency to ask nodes for. If only the owner can satisfy the client's session token, the owner is asked.
-    pub(super) fn consistency(&self, key: &EntityKey, wanted: Consistency, session: &Session) -> Consistency {
-        of_key(self.forward.nodes(), key, wanted, session)
-    }
-
-    /// Likewise, for a read of a whole part.
-    pub(super) fn consistency_of_part(&self, part: Part, wanted: Consistency, session: &Session) -> Consistency {
-        of_part(self.forward.nodes(), part, wanted, session)
-    }
-}
-
-/// See [`Operations::consistency`].
+/// The consistency to ask nodes for. If only the owner can satisfy the client's session token, the owner is asked.
 pub(super) fn of_key(nodes: &impl Nodes, key: &EntityKey, wanted: Consistency, session: &Session) -> Consistency {
     if !matches!(wanted, Consistency::Session { .. }) {
         return wanted;
@@ -57,7 +44,8 @@ pub(super) fn of_key(nodes: &impl Nodes, key: &EntityKey, wanted: Consistency, s
     nodes.table().part_of(key).map_or(Consistency::Linearizable, |part| of_part(nodes, part, wanted, session))
 }
 
-fn of_part(nodes: &impl Nodes, part: Part, wanted: Consistency, session: &Session) -> Consistency {
+/// Like [`of_key`], for a read of a whole part.
+pub(super) fn of_part(nodes: &impl Nodes, part: Part, wanted: Consistency, session: &Session) -> Consistency {
     if !matches!(wanted, Consistency::Session { .. }) {
         return wanted;
     }

@@ -11,27 +11,25 @@ use berth_shared::protocol::message::{Consistency, Event, ReadPosition, Response
 
 use super::live::PIECE_BYTES_MAX;
 use super::problem::Problem;
-use super::{BAD_NODE_RESPONSE, DEADLINE_DEFAULT, Operations};
+use super::{BAD_NODE_RESPONSE, DEADLINE_DEFAULT};
 use crate::forward::{Acting, Forward, Page, Reply};
 use crate::nodes::Nodes;
 
-impl<N: Nodes> Operations<N> {
-    /// The version to which a new stream token is bound. `None` if the entity has no events yet, and during an upgrade.
-    pub(crate) async fn version_for_token(
-        &self,
-        key: &EntityKey,
-        traceparent: &str,
-    ) -> Result<Option<Version>, Problem> {
-        let _permits = self.admit_read(key)?;
-        let reply = next_event(&self.forward, key, 0, Consistency::Linearizable, traceparent).await?;
-        let version = events_of(&reply)?.and_then(|events| events.first().map(|first| first.version));
-        if version.is_none() {
-            return Ok(None);
-        }
-
-        let is_upgraded = self.forward.has_committed(ClusterVersion::BOUND_STREAM_TOKENS, key, DEADLINE_DEFAULT).await;
-        Ok(if is_upgraded.map_err(Problem::given_up)? { version } else { None })
+/// The version to which a new stream token is bound. `None` if the entity has no events yet, and during an upgrade.
+/// The read must be admitted.
+pub(crate) async fn version_for_token<N: Nodes>(
+    forward: &Forward<N>,
+    key: &EntityKey,
+    traceparent: &str,
+) -> Result<Option<Version>, Problem> {
+    let reply = next_event(forward, key, 0, Consistency::Linearizable, traceparent).await?;
+    let version = events_of(&reply)?.and_then(|events| events.first().map(|first| first.version));
+    if version.is_none() {
+        return Ok(None);
     }
+
+    let is_upgraded = forward.has_committed(ClusterVersion::BOUND_STREAM_TOKENS, key, DEADLINE_DEFAULT).await;
+    Ok(if is_upgraded.map_err(Problem::given_up)? { version } else { None })
 }
 
 /// Fails if these events, as a node has sent them, are not of the entity that had the version `after`.

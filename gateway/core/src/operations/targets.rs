@@ -17,10 +17,10 @@ use berth_shared::protocol::message::{Precondition, Response};
 use http::HeaderValue;
 use serde_json::json;
 
-use super::Operations;
+use super::limits::CallerLimits;
 use super::parse::entity_key;
 use super::problem::Problem;
-use crate::forward::{Action, Command, Creation};
+use crate::forward::{Action, Command, Creation, Forward};
 use crate::nodes::Nodes;
 
 /// Limit on the targets in one list, which must fit into a reply.
@@ -51,34 +51,31 @@ impl Targets {
         Self { request, asked: parking_lot::Mutex::default(), series: tokio::sync::Mutex::default() }
     }
 
-    fn proposal(&self, noted: &BTreeSet<String>) -> Vec<String> {
-        let asked = self.asked.lock();
-        let length = if noted.is_subset(&asked) { LIST_LENGTH_MAX } else { 0 };
-        asked.difference(noted).take(length).cloned().collect()
-    }
-}
-
-impl<N: Nodes> Operations<N> {
     /// Notes the command's entity, or refuses it.
-    pub(crate) async fn note_target(&self, targets: &Targets, command: &Command<'_>) -> Result<(), Problem> {
+    pub(crate) async fn note<N: Nodes>(
+        &self,
+        forward: &Forward<N>,
+        limits: &CallerLimits,
+        command: &Command<'_>,
+    ) -> Result<(), Problem> {
         // A caller that may store no more keys must store no lists either.
-        self.charge_key(command)?;
+        limits.charge_key(command)?;
 
         let reused =
             || Problem::new(Code::KeyReused, "an earlier request with this key may have changed other entities");
-        let (target, deadline) = (hash(command.key.as_str()), self.seams.clock.now() + command.time);
-        targets.asked.lock().insert(target.clone());
+        let (target, deadline) = (hash(command.key.as_str()), forward.now() + command.time);
+        self.asked.lock().insert(target.clone());
 
-        let series = self.seams.spawner.timeout(command.time, targets.series.lock()).await;
+        let series = forward.seams.spawner.timeout(command.time, self.series.lock()).await;
         let mut series = series.ok_or_else(|| Problem::given_up(Code::Unavailable))?;
         while !series.noted.contains(&target) {
-            let proposal = targets.proposal(&series.noted);
+            let proposal = self.proposal(&series.noted);
             if proposal.is_empty() && series.empty_lists >= EMPTY_LISTS_MAX {
                 return Err(reused());
             }
 
-            let time = deadline.since(self.seams.clock.now());
-            let (list, is_new) = self.propose_list((&targets.request, series.lists), proposal, command, time).await?;
+            let time = deadline.since(forward.now());
+            let (list, is_new) = self.propose_list(forward, series.lists, proposal, command, time).await?;
             series.lists += 1;
             series.empty_lists += usize::from(list.is_empty());
             if is_new && list.is_empty() {
@@ -89,16 +86,23 @@ impl<N: Nodes> Operations<N> {
         Ok(())
     }
 
+    fn proposal(&self, noted: &BTreeSet<String>) -> Vec<String> {
+        let asked = self.asked.lock();
+        let length = if noted.is_subset(&asked) { LIST_LENGTH_MAX } else { 0 };
+        asked.difference(noted).take(length).cloned().collect()
+    }
+
     /// Returns the request's list with this number, and whether it is new.
-    async fn propose_list(
+    async fn propose_list<N: Nodes>(
         &self,
-        (request, number): (&str, usize),
+        forward: &Forward<N>,
+        number: usize,
         proposal: Vec<String>,
         command: &Command<'_>,
         time: Duration,
     ) -> Result<(Vec<String>, bool), Problem> {
         let principal = Principal::new(command.principal.name.clone(), Grants::all());
-        let key = entity_key(TARGETS_KIND, &hash(&format!("{} {request}", principal.name)))?;
+        let key = entity_key(TARGETS_KIND, &hash(&format!("{} {}", principal.name, self.request)))?;
         let (idempotency_key, body) = (HeaderValue::from(number), json!({ "targets": proposal }).to_string());
         let note = Command {
             key: &key,
@@ -117,7 +121,7 @@ impl<N: Nodes> Operations<N> {
 
         // Even if the list's outcome is unknown, the handler's command has not been sent.
         let unsent = |code| Problem::given_up(if code == Code::Overloaded { code } else { Code::Unavailable });
-        let reply = self.forward.execute(&note, &idempotency_key, Creation::Allow, None).await.map_err(unsent)?;
+        let reply = forward.execute(&note, &idempotency_key, Creation::Allow, None).await.map_err(unsent)?;
         match reply.response() {
             Response::Executed(executed) => {
                 let list = serde_json::from_slice(executed.reply).map_err(|_| unsent(Code::Unavailable))?;

@@ -1,6 +1,7 @@
 //! `until`: a command or a read waits for a state that meets conditions. It follows the entity as a watch does, so it sees what
 //! the caller may see, and may miss states that last only briefly.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use berth_shared::auth::Principal;
@@ -10,20 +11,23 @@ use berth_shared::protocol::message::{Consistency, Response};
 use berth_shared::protocol::tags::Tag;
 use berth_shared::round_trip::TimeLimit;
 use berth_shared::seam::BootInstant;
-use berth_shared::telemetry::Role;
+use berth_shared::telemetry::{Role, Tracing};
 use bytes::Bytes;
 use futures_util::StreamExt;
 use http::HeaderValue;
 
+use super::admitting::Entrance;
 use super::execute::Executed;
+use super::limits::CallerLimits;
 use super::problem::{Problem, ProblemCode};
 use super::query::Until;
+use super::read::Reads;
 use super::session::Session;
 use super::streams::StreamPermit;
-use super::watch::{Snapshot, WatchTarget};
-use super::{Operations, State, StateRequest};
-use crate::forward::Acting;
+use super::watch::{Snapshot, WatchTarget, Watches};
+use super::{State, StateRequest};
 use crate::forward::catalog::{Asked, Subject};
+use crate::forward::{Acting, Forward};
 use crate::nodes::Nodes;
 use crate::traffic;
 
@@ -58,9 +62,37 @@ impl Seen {
     }
 }
 
-impl<N: Nodes> Operations<N> {
+/// Waits for states that meet conditions.
+#[derive(Debug)]
+pub(crate) struct StateWaits<N> {
+    forward: Arc<Forward<N>>,
+    entrance: Arc<Entrance<N>>,
+    limits: Arc<CallerLimits>,
+    watches: Arc<Watches<N>>,
+    reads: Reads<N>,
+    tracing: Tracing,
+}
+
+impl<N: Nodes> StateWaits<N> {
+    pub(super) fn new(
+        forward: &Arc<Forward<N>>,
+        entrance: &Arc<Entrance<N>>,
+        limits: &Arc<CallerLimits>,
+        watches: &Arc<Watches<N>>,
+        tracing: Tracing,
+    ) -> Self {
+        Self {
+            forward: forward.clone(),
+            entrance: entrance.clone(),
+            limits: limits.clone(),
+            watches: watches.clone(),
+            reads: Reads::new(forward, tracing),
+            tracing,
+        }
+    }
+
     /// Checks the conditions and admits the wait. `time` is that of the whole request.
-    pub(crate) async fn prepare_wait<'a>(
+    pub(crate) async fn prepare<'a>(
         &self,
         key: &'a EntityKey,
         conditions: &[String],
@@ -70,9 +102,13 @@ impl<N: Nodes> Operations<N> {
         let written = Until::parse(conditions)?;
         // Users get a schema without the hidden fields.
         let kind = Subject { name: key.kind(), is_for_users: Acting::reading(principal, key).is_checked() };
-        let permit = self.enter_stream(principal)?.watching(self.hold_watched(principal, std::slice::from_ref(key))?);
-        let now = self.seams.clock.now();
-        let (deadline, ends) = (now + time, now + time.saturating_sub(self.seams.time(MARGIN).min(time / 4)));
+        let permit = self
+            .limits
+            .enter_stream(principal)?
+            .watching(self.limits.hold_watched(principal, std::slice::from_ref(key))?);
+        let now = self.forward.now();
+        let (deadline, ends) = (now + time, now + time.saturating_sub(self.forward.time(MARGIN).min(time / 4)));
+
         // The cached schema may be out of date, so only a fresh one can refuse.
         let until = match self.forward.cached_catalog(kind).map(|catalog| written.typed(&catalog)) {
             Some(Ok(until)) => until,
@@ -87,15 +123,17 @@ impl<N: Nodes> Operations<N> {
 
     /// Waits after a command that has asked for its state, and puts the latest version and state into its result. Returns whether
     /// they meet the conditions. It cannot fail, because the command was applied.
-    pub(crate) async fn wait_after(&self, wait: Wait<'_>, executed: &mut Executed) -> bool {
+    pub(crate) async fn after_command(&self, wait: Wait<'_>, executed: &mut Executed) -> bool {
         if executed.state.as_ref().is_some_and(|state| wait.until.is_met(state)) {
             return true;
         }
+
         let mut seen = Seen::new(Tag { version: executed.version, history: executed.history }, executed.state.take());
         self.follow(&wait, &mut seen).await;
         if seen.tag.version != executed.version {
             executed.session = self.session_now(&wait, executed.session.take()).await;
         }
+
         (executed.version, executed.history, executed.state) = (seen.tag.version, seen.tag.history, seen.state);
         seen.is_met
     }
@@ -103,9 +141,9 @@ impl<N: Nodes> Operations<N> {
     /// Admits a read and waits. Returns the latest state and whether it meets the conditions. An entity that does not exist yet has
     /// version 0 and no JSON.
     pub(crate) async fn read_until(&self, wait: Wait<'_>, request: StateRequest<'_>) -> Result<(State, bool), Problem> {
-        let permits = self.admit_read(wait.key)?;
-        let time = wait.deadline.since(self.seams.clock.now());
-        let mut state = match self.read(StateRequest { if_none_match: None, time, ..request }).await {
+        let permits = self.entrance.admit_read(wait.key)?;
+        let time = wait.deadline.since(self.forward.now());
+        let mut state = match self.reads.read(StateRequest { if_none_match: None, time, ..request }).await {
             Ok(state) if state.json.as_ref().is_some_and(|json| wait.until.is_met(json)) => return Ok((state, true)),
             Ok(state) => state,
             Err(problem) if problem.code() == ProblemCode::Shared(Code::NotFound) => {
@@ -122,11 +160,13 @@ impl<N: Nodes> Operations<N> {
             Err(problem) => return Err(problem),
         };
         drop(permits);
+
         let mut seen = Seen::new(Tag { version: state.version, history: state.history }, state.json);
         self.follow(&wait, &mut seen).await;
         if let Some(refusal) = seen.refusal {
             return Err(refusal);
         }
+
         if seen.tag.version != state.version {
             state.session = self.session_now(&wait, state.session).await;
         }
@@ -135,20 +175,17 @@ impl<N: Nodes> Operations<N> {
 
     /// Updates `seen` until the conditions are met or cannot be met, the time is over, or the gateway shuts down.
     async fn follow(&self, wait: &Wait<'_>, seen: &mut Seen) {
-        let began = self.seams.clock.now();
+        let began = self.forward.now();
         let left = wait.ends.since(began);
         // It becomes a child of the request's span, which is the current one.
         let _span = self
             .tracing
             .exports()
-            .then(|| self.tracing.request("wait until", Role::Internal, None, &*self.seams.random));
+            .then(|| self.tracing.request("wait until", Role::Internal, None, &*self.forward.seams.random));
 
         let following = async {
-            let mut changes = self.watches.watch(
-                vec![WatchTarget { key: wait.key.clone(), version: None }],
-                wait.principal,
-                &self.awaits_kinds,
-            )?;
+            let mut changes =
+                self.watches.watch(vec![WatchTarget { key: wait.key.clone(), version: None }], wait.principal)?;
             while let Some((_, snapshot)) = changes.next().await {
                 match snapshot {
                     Snapshot::State(tag, state) => {
@@ -168,18 +205,20 @@ impl<N: Nodes> Operations<N> {
             }
             Ok(())
         };
-        let ended = wait.permit.ending().run_until_cancelled(self.seams.spawner.timeout(left, following)).await;
+
+        let ended = wait.permit.ending().run_until_cancelled(self.forward.seams.spawner.timeout(left, following)).await;
         seen.refusal = ended.flatten().and_then(Result::err);
-        traffic::note_wait(self.seams.clock.now().since(began));
+        traffic::note_wait(self.forward.now().since(began));
     }
 
     /// A session token that includes everything acknowledged so far on the entity's shard. Followers do not tell their position, so
     /// this takes a read. If that fails, the token stays as it is.
     async fn session_now(&self, wait: &Wait<'_>, token: Option<HeaderValue>) -> Option<HeaderValue> {
-        let time = (wait.deadline.since(self.seams.clock.now()) / 2).min(self.seams.time(MARGIN));
+        let time = (wait.deadline.since(self.forward.now()) / 2).min(self.forward.time(MARGIN));
         let read =
             self.forward.read(Acting::reading(wait.principal, wait.key), wait.key, Consistency::Linearizable, "", time);
         let Ok(reply) = read.await else { return token };
+
         let seen = match reply.response() {
             Response::State { seen, .. } => Some(seen),
             Response::Refused(refusal) => refusal.seen,

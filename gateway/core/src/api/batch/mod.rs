@@ -90,17 +90,15 @@ impl<N: Nodes> Api<N> {
         let (began, time) = (operations.seams.clock.now(), preferences.deadline());
         check_head(sort, parts)?;
 
-        let _place = operations.admission.enter_batch().map_err(|limit| operations.refuse(limit))?;
-        let read = body::collect(body, BYTES_MAX);
-        let read = operations.seams.spawner.timeout(operations.body_timeout.min(time), read).await;
-        let text = read.ok_or_else(Problem::request_timeout)?.map_err(with_own_limit)?;
+        let _place = operations.entrance.admission.enter_batch().map_err(|limit| operations.entrance.refuse(limit))?;
+        let text = operations.receive(body, BYTES_MAX, time).await.map_err(with_own_limit)?;
         let prefix = parts.extensions.get::<Prefix>();
         let chains = items::parse(sort, &body::without_mark(&text)?, prefix)?;
 
         let sort = if sort == Sort::Reads { admission::Sort::ReadBatches } else { admission::Sort::WriteBatches };
         let ((kind, family), deadline) = (items::subject(&chains), began + time);
         let class = Class::new(sort, &kind);
-        let slot = operations.admit_batch(class, family.as_ref(), principal, chains.len(), deadline).await?;
+        let slot = operations.entrance.admit_batch(class, family.as_ref(), principal, chains.len(), deadline).await?;
 
         let now = operations.seams.clock.now();
         let batch = Batch {
@@ -145,7 +143,7 @@ impl<'a, N: Nodes> Batch<'a, N> {
     async fn run_chains(&self, chains: &Mutex<IntoIter<Chain>>, slot: Slot) {
         // If no room comes in time, the items are refused for being late.
         let (operations, patience) = (&self.api.operations, self.last_start.since(self.now()));
-        let _room = operations.seams.spawner.timeout(patience, operations.admission.reserve_item()).await;
+        let _room = operations.seams.spawner.timeout(patience, operations.entrance.admission.reserve_item()).await;
 
         let next = || chains.lock().next();
         while let Some(chain) = next() {

@@ -31,10 +31,11 @@ use super::{Api, query_string};
 use crate::forward::Page;
 use crate::nodes::Nodes;
 use crate::operations::header::{BERTH_LAG, BERTH_SESSION};
+use crate::operations::live::{Polls, life};
 use crate::operations::problem::Problem;
 use crate::operations::staleness::Lag;
 use crate::operations::streams::StreamPermit;
-use crate::operations::{Counted, HistoryRequest};
+use crate::operations::{Counted, HistoryRequest, succession};
 use berth_shared::net::http_port::Connection;
 
 /// Minimum delay before a client reconnects, and the random part on top of it, so that not all of them return at once.
@@ -61,13 +62,14 @@ impl<N: Nodes> Api<N> {
         let session = header::session(&parts.headers)?;
         let resumed = header::last_event_id(&parts.headers)?.or(last_event_id);
         let (after, counted) = resumed.map_or((page.after, counted), |id| (id.version, Counted::In(id.history)));
-        let permit = self.operations.enter_stream(principal)?;
+        let permit = self.operations.limits.enter_stream(principal)?;
         // The Rust client before 0.3.0 reads ids as numbers, and is known by its lack of this header.
         let format = Format::new(key, &self.cloud_events, parts.headers.contains_key(names::USER_AGENT));
         let page = Page { after, ..page };
         let time = preferences.deadline();
         let request = HistoryRequest { key, page, counted, principal, session: &session, time, traceparent };
-        let begun = self.operations.begin_live(request, |after, events| format.messages(after, events)).await?;
+        let begun =
+            Polls::begin(&self.operations.reads, request, |after, events| format.messages(after, events)).await?;
         // Other readers may take every message for an event. They learn of the problem when they reconnect.
         let tells_problem = accept::names_problems(&parts.headers);
         let following = (begun.polls, format, parts.uri.path().to_owned(), traceparent.to_owned());
@@ -100,7 +102,7 @@ impl<N: Nodes> Api<N> {
         first: &[u8],
         rest: Pieces,
     ) -> Body {
-        self.event_stream_within(self.operations.life(), parts, principal, permit, first, rest)
+        self.event_stream_within(life(&self.operations.guard), parts, principal, permit, first, rest)
     }
 
     /// Likewise, and ends the stream after `life`.
@@ -153,7 +155,8 @@ impl<N: Nodes> Api<N> {
         };
         // Without a secret, no node is asked.
         issue(None)?;
-        let token = issue(self.operations.version_for_token(key, traceparent).await?)?;
+        let _permits = self.operations.entrance.admit_read(key)?;
+        let token = issue(succession::version_for_token(&self.operations.forward, key, traceparent).await?)?;
 
         let json = format!("{{\"accessToken\":\"{token}\",\"expiresIn\":{}}}", STREAM_TOKEN_LIFE.as_secs());
         let mut response = answer::json_response(json.into());

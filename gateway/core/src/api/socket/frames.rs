@@ -20,9 +20,8 @@ use super::wire::Wire;
 use crate::api::answer::{self, put_number};
 use crate::api::watch;
 use crate::nodes::Nodes;
-use crate::operations::Operations;
 use crate::operations::problem::Problem;
-use crate::operations::query::{Content, Frame, Framed, Framer, Report};
+use crate::operations::query::{Content, Frame, Framed, Framer, LiveQueries, Report};
 
 /// Once a frame has this size, its other watches leave. Many watches may have the same large state.
 const FRAME_BYTES_MAX: usize = 8 * 1024 * 1024;
@@ -60,10 +59,10 @@ impl<N: Nodes> Frames<N> {
         id: Id,
         (root, framed, time): (EntityKey, Framed, Duration),
         principal: &Principal,
-        operations: &Arc<Operations<N>>,
+        live_queries: &Arc<LiveQueries<N>>,
     ) -> Option<()> {
         let known = self.families.get(&root).map(|family| family.framer.clone());
-        let framer = known.or_else(|| Framer::new(operations, &root))?;
+        let framer = known.or_else(|| Framer::new(live_queries, &root))?;
         self.numbered += 1;
         framer.add(self.numbered, framed, principal, time)?;
         let family = self.families.entry(root.clone()).or_insert_with(|| {

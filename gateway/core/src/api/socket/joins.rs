@@ -126,11 +126,11 @@ fn begin<N: Nodes>(
 ) -> Result<Joined, Problem> {
     let (operations, principal) = (&api.operations, &caller.principal);
     // A join cannot wait for a turn, so it is refused whenever a watch would be.
-    operations.check_processor("GET", PATH)?;
+    operations.entrance.check_processor("GET", PATH)?;
     let named = WatchedEntity { kind: join.kind.clone(), id: join.id.clone(), version: None };
     let key = api.admit_to_watch(&named, &caller.parts(HeaderMap::new()), principal)?.key;
-    let hold = operations.hold_watched(principal, std::slice::from_ref(&key))?;
-    let (joined, told) = operations.join(&key, &join.key, principal)?;
+    let hold = operations.limits.hold_watched(principal, std::slice::from_ref(&key))?;
+    let (joined, told) = operations.presences.join(&key, &join.key, principal)?;
     let trace_id = operations.seams.random.next_u128();
     let messages = told.map(move |told| {
         // The stream owns the hold, so that both end together.

@@ -75,7 +75,7 @@ impl<N: Nodes> Api<N> {
         if !lines.flat_map(|line| line.split(',')).any(|offered| offered.trim() == PROTOCOL) {
             return Err(Problem::invalid(format!("a socket must offer the subprotocol {PROTOCOL}")));
         }
-        if self.operations.streams.is_ending() {
+        if self.operations.limits.streams.is_ending() {
             return Err(Problem::new(Code::Unavailable, "this gateway is shutting down; try again"));
         }
         let api = parts.extensions.get::<Arc<Self>>().cloned().ok_or_else(|| not_upgradable("not on this port"))?;

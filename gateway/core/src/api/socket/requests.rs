@@ -252,13 +252,13 @@ impl<N: Nodes> Requests<N> {
             let detail = "a socket has at most 128 unanswered requests, with 2 MiB in all; this one was not applied";
             return Err(Problem::new(Code::Overloaded, detail));
         }
-        self.api.operations.check_processor(&asked.method, envelope::path_of(asked))?;
+        self.api.operations.entrance.check_processor(&asked.method, envelope::path_of(asked))?;
         let request = envelope::open(asked, text)?;
         if *effect == Effect::Other {
             return Ok(Admitted { request, ticket: None, hold: None });
         }
-        let hold = self.api.operations.hold_socket_command(&caller.principal)?;
-        Ok(Admitted { request, ticket: Some(Ticket::new(self.api.operations.admit()?)), hold })
+        let hold = self.api.operations.limits.hold_socket_command(&caller.principal)?;
+        Ok(Admitted { request, ticket: Some(Ticket::new(self.api.operations.entrance.admit()?)), hold })
     }
 
     fn refuse(&self, id: Id, path: &str, problem: Problem, wire: &mut Wire) {

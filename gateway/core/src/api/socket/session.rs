@@ -115,7 +115,7 @@ async fn greet<N: Nodes>(api: &Api<N>, opening: Opening, wire: &mut Wire) -> Res
         return Err(Problem::invalid(r#"the first message must be {"auth":"TOKEN"}, or {"auth":null}"#).into());
     };
     let caller = Caller::authenticate(operations.clone(), Arc::new(opening), token).await?;
-    let permit = operations.enter_stream(&caller.principal)?;
+    let permit = operations.limits.enter_stream(&caller.principal)?;
     wire.trust();
     wire.send(caller.greeting(operations));
     Ok((caller, permit))
@@ -164,7 +164,8 @@ impl<'a, N: Nodes> Session<'a, N> {
         }
 
         let operations = &self.api.operations;
-        self.rest = operations.admission.run_queue.is_refusing().then(|| operations.seams.spawner.sleep(REST).boxed());
+        self.rest =
+            operations.entrance.admission.run_queue.is_refusing().then(|| operations.seams.spawner.sleep(REST).boxed());
         self.poll(context)
     }
 

@@ -151,7 +151,7 @@ impl Watched {
         let family = frames.is_used.then(|| framed.family()).flatten();
         if let Some(root) = family.clone().filter(|_| start == Start::Framed) {
             self.returns.note_attempt(operations.seams.clock.now());
-            if frames.add(id, (root, framed.clone(), time), principal, operations).is_some() {
+            if frames.add(id, (root, framed.clone(), time), principal, &operations.live_queries).is_some() {
                 return;
             }
         }
@@ -203,17 +203,18 @@ fn states<N: Nodes>(
         if is_stale {
             operations.seams.spawner.sleep(RETRY_PAUSE).await;
         }
-        let turn = match operations.is_saturated(operations.seams.clock.now()) {
+        let turn = match operations.entrance.is_saturated(operations.seams.clock.now()) {
             true => operations
-                .wait_for_processor((&Method::GET, super::PATH), DEADLINE_DEFAULT, Excess::Refused)
+                .entrance
+                .wait_for_processor(&Method::GET, super::PATH, DEADLINE_DEFAULT, Excess::Refused)
                 .await
                 .map(Some),
             false => Ok(None),
         };
 
         let key = &target.key;
-        let hold = operations.hold_watched(&principal, std::slice::from_ref(key));
-        let watch = || operations.watches.watch(vec![target.clone()], &principal, &operations.awaits_kinds);
+        let hold = operations.limits.hold_watched(&principal, std::slice::from_ref(key));
+        let watch = || operations.watches.watch(vec![target.clone()], &principal);
         match hold.and_then(|hold| Ok((turn?, hold, watch()?))) {
             Ok((mut turn, hold, changes)) => {
                 let messages = changes.map(move |(key, snapshot)| {

@@ -120,7 +120,7 @@ async fn buffered_pages_are_bounded_over_all_kinds() {
     let list = async |kind| ask(&api, "GET", &format!("/v1/entities/kind{kind}"), &[], "").await.status;
     let running = async {
         api.operations.seams.spawner.sleep(Duration::from_millis(10)).await;
-        api.operations.admission.taken()
+        api.operations.entrance.admission.taken()
     };
     assert_eq!(tokio::join!(join_all((0..200).map(list)), running), (vec![200; 200], 128));
 }
@@ -140,7 +140,10 @@ async fn long_polls_pass_no_gate() {
         assert!(answers.iter().all(|answer| answer.status == 200));
     }
     assert_eq!(
-        (waiting.operations.admission.limit(), waiting.operations.forward.nodes().polled.load(Ordering::Relaxed)),
+        (
+            waiting.operations.entrance.admission.limit(),
+            waiting.operations.forward.nodes().polled.load(Ordering::Relaxed)
+        ),
         (MANY, 10 * MANY)
     );
 }
@@ -220,7 +223,7 @@ async fn a_node_whose_disk_stalls_costs_the_shards_of_others_nothing() {
 #[tokio::test(start_paused = true)]
 async fn the_gauges_show_a_window_while_it_is_cut() {
     let api = of_three();
-    let gauges = || (api.operations.admission.limit(), api.operations.admission.least_node_limit());
+    let gauges = || (api.operations.entrance.admission.limit(), api.operations.entrance.admission.least_node_limit());
     takes(&api, 1900);
     flood(&api, "GET", ALICE, 5).await;
     assert!(matches!(gauges(), (4..16, 4..16)), "{:?}", gauges());
@@ -313,7 +316,7 @@ async fn a_hot_entity_is_429_while_others_are_served() {
     assert_eq!(statuses, [200, 200, 429, 429, 429]);
     assert_eq!((hot[2].code().as_str(), hot[2].header("retry-after")), ("overloaded", Some("1")));
     assert_eq!(others, [200; 5]);
-    assert_eq!((ask(&api, "POST", ADD, &[], "").await.status, api.operations.admission.taken()), (200, 0));
+    assert_eq!((ask(&api, "POST", ADD, &[], "").await.status, api.operations.entrance.admission.taken()), (200, 0));
 }
 
 /// A gateway whose nodes take 100 ms for every request. An entity may run two commands at once under competition.
@@ -372,7 +375,10 @@ async fn a_client_that_goes_away_gives_up_its_turn() {
     assert!(gone.is_none());
     let began = api.operations.seams.clock.now();
     assert_eq!(ask(&api, "DELETE", ALICE, &[], "").await.status, 204);
-    assert_eq!((api.operations.seams.clock.now().since(began).as_millis(), api.operations.admission.taken()), (100, 0));
+    assert_eq!(
+        (api.operations.seams.clock.now().since(began).as_millis(), api.operations.entrance.admission.taken()),
+        (100, 0)
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -397,7 +403,7 @@ async fn whoever_sends_no_body_keeps_nobody_from_the_entity() {
     let without_bodies = join_all((0..5).map(|_| ask_slowly(&api, "wait=5", 20_000)));
     let others = async {
         api.operations.seams.spawner.sleep(Duration::from_millis(100)).await;
-        assert_eq!(api.operations.admission.taken(), 5, "these hold places of the gateway");
+        assert_eq!(api.operations.entrance.admission.taken(), 5, "these hold places of the gateway");
         join_all((0..2).map(|_| ask(&api, "POST", ADD, &[], ""))).await
     };
     let (without_bodies, others) = tokio::join!(without_bodies, others);
@@ -412,7 +418,7 @@ async fn listings_at_once(count: usize, millis: u64, prefer: &str) -> Vec<u16> {
     let listings = join_all((0..count).map(|_| ask(&api, "GET", "/v1/entities/counter", &headers, "")));
     let between = async {
         api.operations.seams.spawner.sleep(Duration::from_millis(10)).await;
-        assert_eq!(api.operations.admission.taken(), 16, "the others wait without a permit");
+        assert_eq!(api.operations.entrance.admission.taken(), 16, "the others wait without a permit");
         ask(&api, "POST", ADD, &[], "").await.status
     };
     let (listings, between) = tokio::join!(listings, between);

@@ -125,7 +125,7 @@ async fn batches_leave_half_of_the_permits_to_others() {
     let batches = futures_util::future::join_all((0..5).map(|kind| send(&api, READS, &[], of_kind(kind))));
     let single = async {
         api.operations.seams.spawner.sleep(Duration::from_millis(50)).await;
-        assert_eq!(api.operations.admission.taken(), 8);
+        assert_eq!(api.operations.entrance.admission.taken(), 8);
         ask(&api, "POST", ADD, &[], "").await
     };
 

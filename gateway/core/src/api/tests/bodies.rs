@@ -9,7 +9,7 @@ async fn a_body_that_does_not_arrive_is_408() {
     let request = Request::post(ADD).header("host", "gateway").body(StreamBody::new(frames)).unwrap();
     let answer = finish(api.answer(request).await).await;
     assert_eq!((answer.status, answer.code().as_str()), (408, "request-timeout"));
-    assert_eq!(api.operations.admission.taken(), 0);
+    assert_eq!(api.operations.entrance.admission.taken(), 0);
 }
 
 #[tokio::test(start_paused = true)]

@@ -27,6 +27,13 @@ fn events(range: &Range, id: &'static str, times: &[u64]) -> RangeAnswer<'static
 /// A gateway whose shard 0, on node 1, has events of `a` at the times 2 and 4. `second` answers for shard 63, on node 2. The other
 /// shards are empty. Every answer takes a while, so that waiting readers let the time pass.
 fn gateway(second: impl Fn(&Range) -> RangeAnswer<'static> + Send + Sync + 'static) -> Api<Scripted> {
+    gateway_within(16, second)
+}
+
+fn gateway_within(
+    in_flight_max: usize,
+    second: impl Fn(&Range) -> RangeAnswer<'static> + Send + Sync + 'static,
+) -> Api<Scripted> {
     let owners = (0..64).map(|shard| owner(shard, if shard == 63 { 2 } else { 1 }, 1)).collect();
     let script = move |_: &str, question: &Question<'_>, _| {
         let Question::Feed(read) = question else { panic!("{question:?}") };
@@ -37,7 +44,7 @@ fn gateway(second: impl Fn(&Range) -> RangeAnswer<'static> + Send + Sync + 'stat
         });
         reply(&Reply::Feed(feed::Answer { parts: parts.collect(), horizons: feed::Horizons::new(), owners: vec![] }))
     };
-    let api = api_of(16, owners, Box::new(script));
+    let api = api_of(in_flight_max, owners, Box::new(script));
     *api.operations.forward.nodes().takes.lock() = Duration::from_millis(50);
     api
 }
@@ -140,9 +147,7 @@ async fn a_cursor_with_a_time_only_goes_back() {
 
 #[tokio::test(start_paused = true)]
 async fn pages_beyond_the_limit_wait_their_turn() {
-    let mut api = gateway(|range| events(range, "", &[]));
-    Arc::get_mut(&mut api.operations).unwrap().admission =
-        Admission::new(bounds(64), api.operations.seams.clock.clone());
+    let api = gateway_within(64, |range| events(range, "", &[]));
     let pages = futures_util::future::join_all((0..100).map(|_| page(&api, ""))).await;
     assert!(pages.iter().all(|(events, ..)| events == "a1 a2"));
 }
@@ -154,14 +159,14 @@ async fn waiting_readers_are_limited_and_end_with_the_gateway() {
     let others = async {
         api.operations.seams.spawner.sleep(Duration::from_secs(1)).await;
         assert_eq!(ask(&api, "GET", "/v1/feed?wait=1", &[], "").await.status, 429);
-        assert_eq!((api.operations.streams.taken(), api.operations.streams.live_queries()), (16, 0));
+        assert_eq!((api.operations.limits.streams.taken(), api.operations.limits.streams.live_queries()), (16, 0));
         assert_eq!(page(&api, "").await.0, "a1 a2");
-        api.operations.streams.end();
+        api.operations.limits.streams.end();
     };
     let both = futures_util::future::join(polls, others);
     let (pages, ()) = api.operations.seams.spawner.timeout(Duration::from_secs(2), both).await.unwrap();
     assert!(pages.iter().all(|(events, is_caught_up, _)| events.is_empty() && *is_caught_up));
-    assert_eq!(api.operations.streams.taken(), 0);
+    assert_eq!(api.operations.limits.streams.taken(), 0);
 }
 
 #[tokio::test(start_paused = true)]

@@ -329,7 +329,12 @@ async fn what_one_readable_prefix_holds_is_listed_though_the_next_one_fails() {
         is_of_replicas: false,
         traceparent: "",
     };
-    let page = api.operations.list_all(asked, &["a".to_owned(), "b".to_owned()], Duration::from_secs(5)).await.unwrap();
+    let page = api
+        .operations
+        .listings
+        .list_all(asked, &["a".to_owned(), "b".to_owned()], Duration::from_secs(5))
+        .await
+        .unwrap();
     let listed: Vec<_> = page.entities.iter().map(|entry| (entry.id.as_str(), entry.version)).collect();
     assert_eq!(listed, [("a1", 7), ("a2", 7)]);
     assert_eq!(page.more_after.as_deref(), Some("a2"), "the next page begins with the other prefix");

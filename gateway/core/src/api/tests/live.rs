@@ -225,7 +225,7 @@ async fn what_cannot_be_followed_is_refused_before_the_stream_begins() {
         (head.status, head.header("content-type"), head.header("content-length")),
         (200, Some(EVENT_STREAM), None)
     );
-    assert_eq!(api.operations.streams.taken(), 0);
+    assert_eq!(api.operations.limits.streams.taken(), 0);
 }
 
 /// A browser's `EventSource` reconnects only after a response that was a stream.
@@ -241,7 +241,7 @@ async fn a_temporary_refusal_gives_the_stream_a_retry_hint() {
         assert!(!reader.until(Duration::from_secs(1), |_| false).await);
         let millis: u64 = reader.text.strip_prefix("retry: ").unwrap().trim_end().parse().unwrap();
         assert!((1500..=3500).contains(&millis), "{millis}");
-        assert!(reader.body.frame().await.is_none() && api.operations.streams.taken() == 0, "it has ended");
+        assert!(reader.body.frame().await.is_none() && api.operations.limits.streams.taken() == 0, "it has ended");
         // Programs that read pages get the status itself.
         assert!(ask(&api, "GET", EVENTS, &[], "").await.status >= 429);
     }
@@ -313,13 +313,13 @@ async fn live_histories_are_counted_and_bounded_and_give_their_places_back() {
     let (mut refused, headers) = Reader::open(&api, EVENTS, &[]).await.ok().unwrap();
     assert!(headers.contains_key("retry-after") && !refused.until(Duration::from_secs(1), |_| false).await);
     assert_eq!(
-        (api.operations.streams.taken(), api.operations.admission.taken()),
+        (api.operations.limits.streams.taken(), api.operations.entrance.admission.taken()),
         (4, 0),
         "they take no place of other requests"
     );
     drop(readers.pop());
     api.operations.seams.spawner.sleep(Duration::from_millis(1)).await;
-    assert_eq!(api.operations.streams.taken(), 3);
+    assert_eq!(api.operations.limits.streams.taken(), 3);
     assert!(Reader::open(&api, EVENTS, &[]).await.is_ok());
 }
 
@@ -330,14 +330,14 @@ async fn the_end_of_the_gateway_ends_live_histories_with_a_hint_when_to_come_aga
     let api = following(&book);
     let (mut reader, _) = Reader::open(&api, EVENTS, &[]).await.ok().unwrap();
     reader.reads(1).await;
-    api.operations.streams.end();
+    api.operations.limits.streams.end();
     assert!(!reader.until(Duration::from_secs(1), |_| false).await);
     assert!(reader.body.frame().await.is_none(), "a whole stream");
     let hints: Vec<&str> = reader.text.lines().filter(|line| line.starts_with("retry: ")).collect();
     let millis: u64 = hints[1].strip_prefix("retry: ").unwrap().parse().unwrap();
     assert!((500..=2500).contains(&millis) && hints.len() == 2, "{}", reader.text);
     assert!(reader.text.ends_with("\n\n"));
-    assert_eq!(api.operations.streams.taken(), 0);
+    assert_eq!(api.operations.limits.streams.taken(), 0);
 }
 
 #[tokio::test(start_paused = true)]
@@ -347,9 +347,9 @@ async fn a_reader_that_takes_nothing_is_cut_off_and_can_come_back() {
     let api = following(&book);
     let (mut reader, _) = Reader::open(&api, EVENTS, &[]).await.ok().unwrap();
     api.operations.seams.spawner.sleep(Duration::from_secs(29)).await;
-    assert_eq!(api.operations.streams.taken(), 1);
+    assert_eq!(api.operations.limits.streams.taken(), 1);
     api.operations.seams.spawner.sleep(Duration::from_secs(2)).await;
-    assert_eq!(api.operations.streams.taken(), 0, "nothing waits for it any more");
+    assert_eq!(api.operations.limits.streams.taken(), 0, "nothing waits for it any more");
     let asked = api.operations.forward.nodes().asked();
     assert!(asked <= 3, "{asked} pages were fetched ahead");
     assert!(!reader.until(Duration::from_secs(1), |_| false).await);

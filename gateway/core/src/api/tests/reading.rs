@@ -250,7 +250,7 @@ async fn without_an_owner_a_long_poll_ends_at_its_deadline() {
 async fn a_long_poll_releases_its_admission_permit_while_it_waits() {
     let api = Arc::new(api_with(1, Box::new(later)));
     let poll = format!("{EVENTS}?wait=1");
-    let permit = api.operations.admission.enter().unwrap();
+    let permit = api.operations.entrance.admission.enter().unwrap();
     assert_eq!(ask(&api, "GET", EVENTS, &[], "").await.code(), "overloaded");
     assert_eq!(ask(&api, "GET", &poll, &[], "").await.code(), "overloaded");
     drop(permit);
@@ -260,12 +260,12 @@ async fn a_long_poll_releases_its_admission_permit_while_it_waits() {
     };
     let beside = async {
         api.operations.seams.spawner.sleep(Duration::from_millis(950)).await;
-        assert_eq!((api.operations.admission.taken(), api.operations.streams.taken()), (0, 1));
+        assert_eq!((api.operations.entrance.admission.taken(), api.operations.limits.streams.taken()), (0, 1));
         *api.operations.forward.nodes().takes.lock() = Duration::ZERO;
         ask(&api, "GET", ALICE, &[], "").await.status
     };
     assert_eq!(tokio::join!(polling, beside), (200, 200));
-    let _permit = api.operations.streams.enter().unwrap();
+    let _permit = api.operations.limits.streams.enter().unwrap();
     assert_eq!(ask(&api, "GET", &poll, &[], "").await.code(), "overloaded");
     assert_eq!(ask(&api, "GET", EVENTS, &[], "").await.status, 200);
 }
@@ -277,7 +277,7 @@ async fn where_the_gateway_ends_a_long_poll_is_answered_at_once_with_what_there_
     *api.operations.forward.nodes().takes.lock() = Duration::from_millis(900);
     let ending = async {
         api.operations.seams.spawner.sleep(Duration::from_millis(1000)).await;
-        api.operations.streams.end();
+        api.operations.limits.streams.end();
     };
     let began = api.operations.seams.clock.now();
     let poll = format!("{EVENTS}?wait=20");

@@ -65,7 +65,7 @@ async fn what_is_malformed_or_not_served_is_refused_without_asking_a_node() {
         assert!(!problem["title"].as_str().unwrap().is_empty() && !problem["detail"].as_str().unwrap().is_empty());
     }
     assert_eq!(api.operations.forward.nodes().asked(), 0);
-    assert_eq!(api.operations.admission.taken(), 0);
+    assert_eq!(api.operations.entrance.admission.taken(), 0);
 }
 
 #[tokio::test(start_paused = true)]

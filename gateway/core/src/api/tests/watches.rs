@@ -39,10 +39,12 @@ async fn a_passing_refusal_makes_a_watch_stale() {
             true => reply(&Reply::Refused(refused(code))),
             false => followed(question),
         });
-        let awaits_kinds = if code == Code::UnknownKind { is_early.clone() } else { Arc::default() };
-        let mut watch = api.operations.watches.watch(vec![target()], &user("key:ann"), &awaits_kinds).unwrap();
+        let awaits_kinds = &api.operations.known_kinds.awaits_kinds;
+        awaits_kinds.store(code == Code::UnknownKind, Ordering::Relaxed);
+        let mut watch = api.operations.watches.watch(vec![target()], &user("key:ann")).unwrap();
         assert_eq!(watch.next().await.unwrap().1, Snapshot::Stale);
         is_early.store(false, Ordering::Relaxed);
+        awaits_kinds.store(false, Ordering::Relaxed);
         assert!(matches!(watch.next().await.unwrap().1, Snapshot::State(..)));
     }
 }
@@ -51,11 +53,11 @@ async fn a_passing_refusal_makes_a_watch_stale() {
 async fn the_previous_release_gets_no_new_request() {
     let api = api(|question, _| followed(question));
     *api.operations.forward.nodes().version.lock() = ClusterVersion::FAMILIES;
-    let framer = Framer::new(&api.operations, &target().key).unwrap();
+    let framer = Framer::new(&api.operations.live_queries, &target().key).unwrap();
     framer.add(7, Framed::Entity(target()), &user("key:ann"), Duration::ZERO).unwrap();
     assert!(matches!(framer.next().await.leaving[..], [(7, _)]));
 
-    let watch = |name| api.operations.watches.watch(vec![target()], &user(name), &Arc::default()).unwrap();
+    let watch = |name| api.operations.watches.watch(vec![target()], &user(name)).unwrap();
     let (mut ann, mut eve) = (watch("key:ann"), watch("key:eve"));
     assert!(matches!(ann.next().await.unwrap().1, Snapshot::State(..)));
     assert_eq!(eve.next().await.unwrap().1, Snapshot::Absent);

@@ -5,6 +5,7 @@ mod queries;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use berth_shared::auth::{Principal, Role, Target};
 use berth_shared::ids::Version;
@@ -121,9 +122,9 @@ impl<N: Nodes> Api<N> {
         // Owners serve the entities, so only queries use the session.
         header::session(&parts.headers)?;
         // Before the body is read, so that bodies in memory are bounded too.
-        let permit = operations.admit()?;
-        let json = operations.seams.spawner.timeout(operations.body_timeout, body::collect(body, BODY_BYTES_MAX)).await;
-        let request = Request::parse(&body::without_mark(&json.ok_or_else(Problem::request_timeout)??)?)?;
+        let permit = operations.entrance.admit()?;
+        let json = operations.receive(body, BODY_BYTES_MAX, Duration::MAX).await?;
+        let request = Request::parse(&body::without_mark(&json)?)?;
         let response = self.begin_watch(request, parts, principal, traceparent)?;
         drop(permit);
         self.wait_for_proxy(parts).await;
@@ -137,7 +138,7 @@ impl<N: Nodes> Api<N> {
         principal: &Principal,
         traceparent: &str,
     ) -> Result<Response<Body>, Problem> {
-        let permit = self.operations.enter_stream(principal)?;
+        let permit = self.operations.limits.enter_stream(principal)?;
         let trace_id = TraceContext::parse(traceparent).map_or(0, |context| context.parent.trace_id());
         let (mut wanted, mut refusals) = (Vec::new(), Vec::new());
         for named in &request.entities {
@@ -147,8 +148,8 @@ impl<N: Nodes> Api<N> {
             }
         }
         let keys: Vec<_> = wanted.iter().map(|wanted| wanted.key.clone()).collect();
-        let permit = permit.watching(self.operations.hold_watched(principal, &keys)?);
-        let changes = self.operations.watches.watch(wanted, principal, &self.operations.awaits_kinds)?;
+        let permit = permit.watching(self.operations.limits.hold_watched(principal, &keys)?);
+        let changes = self.operations.watches.watch(wanted, principal)?;
         let changes = changes.map(move |(key, snapshot)| message(key.kind(), key.id(), snapshot, trace_id));
         let watch_query = |query| self.watch_query(query, parts, principal, (traceparent, trace_id), Arc::default());
         let queries = request.queries.iter().map(watch_query);

@@ -112,10 +112,12 @@ impl<N: Nodes> Api<N> {
         let caller = Caller { principal, session: &session, time, traceparent };
         Ok(match asked {
             Asked::Query(request) => {
-                let (kind, reports) = (request.kind.clone(), operations.watch_query(request, caller, refresh));
+                let (kind, reports) =
+                    (request.kind.clone(), operations.live_queries.watch_query(request, caller, refresh));
                 reports.map(move |report| report.map(|found| answer::found(&kind, found))).boxed()
             }
             Asked::Totals(request) => operations
+                .live_queries
                 .watch_totals(request, caller, refresh)
                 .map(|report| report.map(|it| answer::totals(it)))
                 .boxed(),

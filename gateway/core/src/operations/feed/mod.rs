@@ -2,9 +2,10 @@
 
 pub(crate) mod parameters;
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use berth_shared::auth::{About, Principal, Role, Target};
+use berth_shared::auth::{About, Guard, Principal, Role, Target};
 use berth_shared::problem::Code;
 use berth_shared::protocol::feed::Selection;
 use berth_shared::protocol::message::SUMMARY;
@@ -15,13 +16,15 @@ pub(crate) use self::parameters::Parameters;
 pub(crate) use crate::forward::feed::FeedEvent;
 
 use self::parameters::Checked;
-use super::Operations;
+use super::admitting::Entrance;
 use super::guard::authorize;
+use super::limits::CallerLimits;
 use super::live::OUTAGE_MAX;
 use super::parse::format_time;
 use super::problem::Problem;
 use super::streams::StreamPermit;
 use crate::admission::{Class, Sort};
+use crate::forward::Forward;
 use crate::forward::feed::cursor::Filter;
 use crate::forward::feed::{Break, Delay, Failure, FeedQuery, Patience, Reading};
 use crate::nodes::Nodes;
@@ -52,9 +55,27 @@ pub(crate) struct Follower<N> {
     is_caught_up: bool,
 }
 
-impl<N: Nodes> Operations<N> {
+/// Begins the reads of the feed.
+#[derive(Debug)]
+pub(crate) struct ChangeFeed<N> {
+    forward: Arc<Forward<N>>,
+    entrance: Arc<Entrance<N>>,
+    limits: Arc<CallerLimits>,
+    guard: Arc<Guard>,
+}
+
+impl<N: Nodes> ChangeFeed<N> {
+    pub(super) fn new(
+        forward: &Arc<Forward<N>>,
+        entrance: &Arc<Entrance<N>>,
+        limits: &Arc<CallerLimits>,
+        guard: &Arc<Guard>,
+    ) -> Self {
+        Self { forward: forward.clone(), entrance: entrance.clone(), limits: limits.clone(), guard: guard.clone() }
+    }
+
     /// Reads one page within `time`, which includes the `wait` for its first event.
-    pub(crate) async fn feed_page(
+    pub(crate) async fn page(
         &self,
         parameters: Parameters,
         principal: &Principal,
@@ -67,16 +88,16 @@ impl<N: Nodes> Operations<N> {
         let mut follower = self.follower(parameters, principal, about, traceparent)?;
         let patience = Patience { wait, time, ends_caught_up: false };
         let page = if wait.is_zero() {
-            let (_search, time) = self.admit_search(class, None, principal, time).await?;
+            let (_search, time) = self.entrance.admit_search(class, None, principal, time).await?;
             follower.page(Patience { time, ..patience }, &CancellationToken::new()).await
         } else {
-            follower.page(patience, self.enter_stream(principal)?.ending()).await
+            follower.page(patience, self.limits.enter_stream(principal)?.ending()).await
         };
         page.map_err(|failure| follower.problem(failure))
     }
 
     /// Begins a stream. Reads its first page within `time` and without a wait, so that the request can still be refused.
-    pub(crate) async fn follow_feed(
+    pub(crate) async fn follow(
         &self,
         parameters: Parameters,
         principal: &Principal,
@@ -86,25 +107,12 @@ impl<N: Nodes> Operations<N> {
     ) -> Result<(Page, Follower<N>, StreamPermit), Problem> {
         let class = class_of(&parameters);
         let mut follower = self.follower(parameters, principal, about, traceparent)?;
-        let permit = self.enter_stream(principal)?;
-        let (_search, time) = self.admit_search(class, None, principal, time).await?;
+        let permit = self.limits.enter_stream(principal)?;
+        let (_search, time) = self.entrance.admit_search(class, None, principal, time).await?;
         let patience = Patience { wait: Duration::ZERO, time, ends_caught_up: true };
         let first = follower.page(patience, permit.ending()).await.map_err(|failure| follower.problem(failure))?;
         (follower.cursor, follower.is_caught_up) = (first.cursor.clone(), first.is_caught_up);
         Ok((first, follower, permit))
-    }
-
-    /// True if the caller gets all of a kind's feed because it replicates the kind. Fails while that cannot be told, because other
-    /// roles might narrow the feed, and a connector would then pass changes for good.
-    pub(super) fn may_replicate(&self, principal: &Principal, kind: &str) -> Result<bool, Problem> {
-        let (nodes, grants) = (self.forward.nodes(), &principal.grants);
-        if !grants.allow(Role::Replicate, Target::Kind(kind)) || grants.readable(kind, "") == [""] {
-            return Ok(false);
-        }
-        if !nodes.knows_replicated_kinds() {
-            return Err(Problem::new(Code::Unavailable, "no node has named its replicated kinds yet; try again"));
-        }
-        Ok(nodes.is_replicated(kind))
     }
 
     /// Checks the parameters, and narrows the feed to what the caller may read.
@@ -117,14 +125,16 @@ impl<N: Nodes> Operations<N> {
     ) -> Result<Follower<N>, Problem> {
         authorize(&self.guard, principal, Role::Read, Target::Anything, about)?;
         let upcasts = parameters.upcasts;
-        let Checked { kinds, prefix, view, limit, filter, start } = parameters.check(self.seams.clock.wall_micros())?;
+        let Checked { kinds, prefix, view, limit, filter, start } =
+            parameters.check(self.forward.seams.clock.wall_micros())?;
+
         let mut selection = Selection::default();
         if kinds.is_empty() {
             let (kinds, other_kinds) = principal.grants.readable_by_kind(&prefix);
             selection = Selection { kinds, other_kinds: Some(other_kinds) };
         }
         for kind in kinds {
-            if self.may_replicate(principal, &kind)? {
+            if may_replicate(self.forward.nodes(), principal, &kind)? {
                 selection.kinds.insert(kind, vec![prefix.clone()]);
                 continue;
             }
@@ -132,9 +142,10 @@ impl<N: Nodes> Operations<N> {
             let readable = principal.grants.readable(&kind, &prefix);
             selection.kinds.insert(kind, readable);
         }
+
         let wanted = FeedQuery { selection, view, upcasts, limit, traceparent: traceparent.to_owned() };
         let reading = Reading::new(self.forward.clone(), wanted, start);
-        let (seams, principal) = (self.seams.clone(), principal.clone());
+        let (seams, principal) = (self.forward.seams.clone(), principal.clone());
         Ok(Follower { reading, filter, seams, principal, cursor: String::new(), is_caught_up: false })
     }
 }
@@ -216,6 +227,19 @@ impl<N: Nodes> Follower<N> {
             }
         }
     }
+}
+
+/// True if the caller gets all of a kind's feed because it replicates the kind. Fails while that cannot be told, because other
+/// roles might narrow the feed, and a connector would then pass changes for good.
+pub(super) fn may_replicate(nodes: &impl Nodes, principal: &Principal, kind: &str) -> Result<bool, Problem> {
+    let grants = &principal.grants;
+    if !grants.allow(Role::Replicate, Target::Kind(kind)) || grants.readable(kind, "") == [""] {
+        return Ok(false);
+    }
+    if !nodes.knows_replicated_kinds() {
+        return Err(Problem::new(Code::Unavailable, "no node has named its replicated kinds yet; try again"));
+    }
+    Ok(nodes.is_replicated(kind))
 }
 
 fn delayed(delay: Delay) -> Problem {

@@ -2,30 +2,43 @@
 
 pub(crate) mod cursor;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use berth_shared::auth::{Role, Target};
 use berth_shared::key;
 use berth_shared::protocol::query::{PAGE_BYTES_MAX, ancestor_of_prefix};
 
-use super::Operations;
+use super::admitting::Entrance;
 use super::parse::check_kind;
 use super::problem::Problem;
 use super::query::{Answer, Caller, Entity, FoundPage, ListRequest};
 use crate::admission::{Class, Sort};
-use crate::forward::Acting;
 use crate::forward::listing::{Entry, Listing, Page};
 use crate::forward::scatter::Failure;
+use crate::forward::{Acting, Forward};
 use crate::nodes::Nodes;
 
-impl<N: Nodes> Operations<N> {
+/// Lists entities.
+#[derive(Debug)]
+pub(crate) struct Listings<N> {
+    forward: Arc<Forward<N>>,
+    entrance: Arc<Entrance<N>>,
+}
+
+impl<N: Nodes> Listings<N> {
+    pub(super) fn new(forward: &Arc<Forward<N>>, entrance: &Arc<Entrance<N>>) -> Self {
+        Self { forward: forward.clone(), entrance: entrance.clone() }
+    }
+
     /// Admits a listing and reads one page. It asks the owners, so it includes everything that the session has seen.
     pub(crate) async fn list(&self, request: &ListRequest, caller: Caller<'_>) -> Result<Answer<FoundPage>, Problem> {
         let ListRequest { kind, prefix, paging } = request;
         let (after, limit) = (begin(request)?, paging.checked_limit()?);
         let (class, family) =
             (Class::new(Sort::Queries, kind).with_page(paging.limit.into()), ancestor_of_prefix(kind, prefix));
-        let (_search, time) = self.admit_search(class, family.as_ref(), caller.principal, caller.time).await?;
+        let (_search, time) = self.entrance.admit_search(class, family.as_ref(), caller.principal, caller.time).await?;
+
         let state_bytes_max = paging.includes_state.then_some(PAGE_BYTES_MAX);
         let grants = &caller.principal.grants;
         let (acting, prefixes) = match grants.readable(kind, prefix) {
@@ -34,6 +47,7 @@ impl<N: Nodes> Operations<N> {
             }
             readable => (Acting::Trusted, readable),
         };
+
         let listing = Listing {
             acting,
             kind,
@@ -46,6 +60,7 @@ impl<N: Nodes> Operations<N> {
         };
         let page = self.list_all(listing, &prefixes, time).await;
         let page = page.map_err(|failure| Problem::from(failure).told_to(caller.principal))?;
+
         let entity = |Entry { id, version, state }| {
             let history = super::tags::history_of_row(self.forward.nodes(), kind, &id, &page.seen);
             Entity { id, version, history, fields: None, state }
@@ -66,7 +81,7 @@ impl<N: Nodes> Operations<N> {
         prefixes: &[String],
         time: Duration,
     ) -> Result<Page, Failure> {
-        let began = self.seams.clock.now();
+        let began = self.forward.now();
         let mut found = Page::default();
         for prefix in prefixes {
             let is_begun = asked.after.starts_with(&**prefix);
@@ -79,7 +94,7 @@ impl<N: Nodes> Operations<N> {
                 break;
             };
             let listing = Listing { prefix, after: if is_begun { asked.after } else { "" }, ..room };
-            let time_left = time.saturating_sub(self.seams.clock.now().since(began));
+            let time_left = time.saturating_sub(self.forward.now().since(began));
             let page = match self.forward.list(listing, time_left).await {
                 Ok(page) => page,
                 // The entities found so far make a shorter page.

@@ -26,10 +26,9 @@ use tokio::sync::Semaphore;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use self::task::{Rooms, Shared, Task};
-use super::Operations;
 use super::problem::Problem;
-use super::watch::{Snapshot, WatchTarget};
-use crate::forward::Acting;
+use super::watch::{Snapshot, WatchTarget, Watches};
+use crate::forward::{Acting, Forward};
 use crate::nodes::Nodes;
 
 /// Limit on a client's key, and on the name of a broadcast.
@@ -37,10 +36,12 @@ pub(crate) const NAME_BYTES_MAX: usize = 64;
 
 /// The joined entities of a gateway. Each is also watched, which bounds their number.
 #[derive(Debug)]
-pub(crate) struct Presences {
+pub(crate) struct Presences<N> {
     rooms: Rooms,
     /// Limits the long polls. Entities beyond it are checked at intervals instead.
     polls: Arc<Semaphore>,
+    forward: Arc<Forward<N>>,
+    watches: Arc<Watches<N>>,
 }
 
 /// One client's membership of one entity. Dropping it leaves.
@@ -71,9 +72,10 @@ pub(crate) enum Told {
     Ended(Problem),
 }
 
-impl Presences {
-    pub(crate) fn new(polls_max: usize) -> Self {
-        Self { rooms: Rooms::default(), polls: Arc::new(Semaphore::new(polls_max)) }
+impl<N: Nodes> Presences<N> {
+    pub(super) fn new(forward: &Arc<Forward<N>>, watches: &Arc<Watches<N>>, polls_max: usize) -> Self {
+        let polls = Arc::new(Semaphore::new(polls_max));
+        Self { rooms: Rooms::default(), polls, forward: forward.clone(), watches: watches.clone() }
     }
 
     /// Returns a function that counts the joined entities.
@@ -81,9 +83,7 @@ impl Presences {
         let rooms = self.rooms.clone();
         move || rooms.lock().len() as f64
     }
-}
 
-impl<N: Nodes> Operations<N> {
     /// Joins an entity for a caller that may watch it. A later join with the same user and `client_key` takes over the entry.
     pub(crate) fn join(
         &self,
@@ -94,34 +94,40 @@ impl<N: Nodes> Operations<N> {
         if !(1..=NAME_BYTES_MAX).contains(&client_key.len()) {
             return Err(Problem::invalid(format!("the key of a join must have 1 to {NAME_BYTES_MAX} bytes")));
         }
-        let snapshots =
-            self.watches.watch(vec![WatchTarget { key: key.clone(), version: None }], principal, &self.awaits_kinds)?;
+
+        let snapshots = self.watches.watch(vec![WatchTarget { key: key.clone(), version: None }], principal)?;
         let sender = Sender {
             member: member_id(&principal.name, client_key),
             user: principal.name.to_string(),
             roles: principal.grants.roles(key).0,
             claims: principal.claims.as_json().to_owned(),
         };
+
         let (shared, seat) = {
-            let mut rooms = self.presences.rooms.lock();
+            let mut rooms = self.rooms.lock();
             let shared = rooms.entry(key.clone()).or_insert_with(|| self.open_room(key)).clone();
             let end_user = Acting::reading(principal, key).is_checked().then(|| principal.clone());
             let seat = shared.room.lock().enter(sender.member, end_user);
             (shared, seat)
         };
+
         // In a task of its own, because a stream is not polled while its client is slow, and a removal must count meanwhile.
         let stop = CancellationToken::new();
-        self.seams.spawner.spawn(stop.clone().run_until_cancelled_owned(guard_seat(shared.clone(), seat, snapshots)));
-        let (told, seams) = (messages(shared.clone(), seat, self.seams.clone()), self.seams.clone());
+        let seams = self.forward.seams.clone();
+        seams.spawner.spawn(stop.clone().run_until_cancelled_owned(guard_seat(shared.clone(), seat, snapshots)));
+        let told = messages(shared.clone(), seat, seams.clone());
         Ok((Joined { shared, seat, sender, stay: Duration::ZERO, seams, _watching: stop.drop_guard() }, told))
     }
 
     fn open_room(&self, key: &EntityKey) -> Arc<Shared> {
-        let shared = Arc::new(Shared::new(Source(self.seams.random.next_u64())));
-        let (rooms, polls) = (self.presences.rooms.clone(), self.presences.polls.clone());
-        let (forward, seams) = (self.forward.clone(), self.seams.clone());
+        let shared = Arc::new(Shared::new(Source(self.forward.seams.random.next_u64())));
+        let (rooms, polls) = (self.rooms.clone(), self.polls.clone());
+        let (forward, seams) = (self.forward.clone(), self.forward.seams.clone());
         let (key, access) = (key.clone(), self.watches.access_check());
-        self.seams.spawner.spawn(Task { key, shared: shared.clone(), rooms, polls, forward, access, seams }.run());
+        self.forward
+            .seams
+            .spawner
+            .spawn(Task { key, shared: shared.clone(), rooms, polls, forward, access, seams }.run());
         shared
     }
 }

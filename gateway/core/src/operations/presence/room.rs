@@ -17,7 +17,7 @@ use crate::operations::problem::Problem;
 const REFUSALS_MAX: usize = 16;
 
 #[derive(Debug)]
-pub(super) struct Room {
+pub(super) struct PresenceRoom {
     pub(super) outbox: Outbox,
     pub(super) mirror: Mirror,
     seats: BTreeMap<u64, Seat>,
@@ -66,7 +66,7 @@ enum Sight {
     },
 }
 
-impl Room {
+impl PresenceRoom {
     pub(super) fn new(source: Source) -> Self {
         Self {
             outbox: Outbox::new(source),

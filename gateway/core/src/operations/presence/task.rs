@@ -15,7 +15,7 @@ use berth_shared::seam::Seams;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore, watch};
 
-use super::room::Room;
+use super::room::PresenceRoom;
 use crate::forward::{Forward, Reply};
 use crate::nodes::Nodes;
 use crate::operations::problem::Problem;
@@ -40,7 +40,7 @@ pub(super) type Rooms = Arc<Mutex<BTreeMap<EntityKey, Arc<Shared>>>>;
 /// What a task shares with its joins.
 #[derive(Debug)]
 pub(super) struct Shared {
-    pub(super) room: Mutex<Room>,
+    pub(super) room: Mutex<PresenceRoom>,
     /// Notified when the outbox may have something, or the room may be empty.
     pub(super) has_work: Notify,
     /// Changes when a join may have something to tell.
@@ -59,11 +59,11 @@ pub(super) struct Task<N> {
 
 impl Shared {
     pub(super) fn new(source: Source) -> Self {
-        Self { room: Mutex::new(Room::new(source)), has_work: Notify::new(), has_news: watch::Sender::new(()) }
+        Self { room: Mutex::new(PresenceRoom::new(source)), has_work: Notify::new(), has_news: watch::Sender::new(()) }
     }
 
     /// Changes the room, and wakes its task and its joins.
-    pub(super) fn change<T>(&self, change: impl FnOnce(&mut Room) -> T) -> T {
+    pub(super) fn change<T>(&self, change: impl FnOnce(&mut PresenceRoom) -> T) -> T {
         let result = change(&mut self.room.lock());
         self.has_work.notify_one();
         self.has_news.send_replace(());

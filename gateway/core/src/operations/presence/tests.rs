@@ -4,7 +4,7 @@ use berth_shared::protocol::presence::{Listed, News, Position, Refused};
 use berth_shared::seam::BootInstant;
 use serde_json::{Value, json};
 
-use super::room::Room;
+use super::room::PresenceRoom;
 use super::*;
 
 fn at(seconds: u64) -> BootInstant {
@@ -32,8 +32,8 @@ fn news(epoch: u64, users: &[&str], serials: &[u64]) -> News {
 }
 
 /// A room in which these users may read, and their seats.
-fn room_with<const COUNT: usize>(users: [&str; COUNT]) -> (Room, [u64; COUNT]) {
-    let mut room = Room::new(Source(1));
+fn room_with<const COUNT: usize>(users: [&str; COUNT]) -> (PresenceRoom, [u64; COUNT]) {
+    let mut room = PresenceRoom::new(Source(1));
     let seats = users.map(|user| room.enter(sender(user).member, None));
     for seat in seats {
         room.admit(seat, true);
@@ -42,7 +42,7 @@ fn room_with<const COUNT: usize>(users: [&str; COUNT]) -> (Room, [u64; COUNT]) {
 }
 
 /// All that a join is told: `reset`, `+USER`, `-` for a departure, and `!DATA`.
-fn told(room: &mut Room, seat: u64, now: BootInstant) -> String {
+fn told(room: &mut PresenceRoom, seat: u64, now: BootInstant) -> String {
     let mut words = Vec::new();
     while let Some(told) = room.next(seat, now) {
         match told {

@@ -17,7 +17,8 @@ mod tenant;
 mod until;
 
 use std::collections::BTreeSet;
-use std::sync::atomic::Ordering;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use berth_shared::auth::{Principal, Role, Target};
@@ -44,9 +45,9 @@ use self::misses::{Miss, Misses};
 use self::plan::{Advice, Plan, Question};
 use self::reading::Reading;
 use self::spelling::Respelled;
-use super::Operations;
+use super::admitting::Entrance;
 use super::problem::{Problem, ProblemCode};
-use super::staleness::Lag;
+use super::staleness::{self, Lag};
 use crate::admission::{Class, Sort};
 use crate::forward::catalog::{Asked, Subject};
 use crate::forward::query::{FullPage, Page, Rows, Sources};
@@ -76,7 +77,8 @@ trait Request: Send + Sync + 'static {
     fn read<'a, N: Nodes>(
         &'a self,
         forward: &'a Forward<N>,
-        rows: (Rows<'a>, &'a Reading<'a>),
+        rows: Rows<'a>,
+        reading: &'a Reading<'a>,
         question: &'a Question<'a>,
         principal: &'a Principal,
     ) -> BoxFuture<'a, Result<(Self::Content, Sources), Failure>>;
@@ -106,7 +108,8 @@ impl Request for QueryRequest {
     fn read<'a, N: Nodes>(
         &'a self,
         forward: &'a Forward<N>,
-        (rows, reading): (Rows<'a>, &'a Reading<'a>),
+        rows: Rows<'a>,
+        reading: &'a Reading<'a>,
         question: &'a Question<'a>,
         principal: &'a Principal,
     ) -> BoxFuture<'a, Result<(FoundPage, Sources), Failure>> {
@@ -172,7 +175,8 @@ impl Request for TotalsRequest {
     fn read<'a, N: Nodes>(
         &'a self,
         forward: &'a Forward<N>,
-        (rows, reading): (Rows<'a>, &'a Reading<'a>),
+        rows: Rows<'a>,
+        reading: &'a Reading<'a>,
         question: &'a Question<'a>,
         _: &'a Principal,
     ) -> BoxFuture<'a, Result<(Totals, Sources), Failure>> {
@@ -191,7 +195,19 @@ impl Request for TotalsRequest {
     }
 }
 
-impl<N: Nodes> Operations<N> {
+/// Runs queries and totals, once. [`LiveQueries`] has them run again.
+#[derive(Debug)]
+pub(crate) struct Queries<N> {
+    forward: Arc<Forward<N>>,
+    entrance: Arc<Entrance<N>>,
+    awaits_kinds: Arc<AtomicBool>,
+}
+
+impl<N: Nodes> Queries<N> {
+    pub(super) fn new(forward: &Arc<Forward<N>>, entrance: &Arc<Entrance<N>>, awaits_kinds: &Arc<AtomicBool>) -> Self {
+        Self { forward: forward.clone(), entrance: entrance.clone(), awaits_kinds: awaits_kinds.clone() }
+    }
+
     /// Admits a query and reads one page.
     pub(crate) async fn query(&self, request: &QueryRequest, caller: Caller<'_>) -> Result<Answer<FoundPage>, Problem> {
         self.admit_and_run(request, &request.question()?, caller).await
@@ -208,11 +224,11 @@ impl<N: Nodes> Operations<N> {
         question: &Question<'_>,
         caller: Caller<'_>,
     ) -> Result<Answer<R::Content>, Problem> {
-        let (deadline, mut left) = (self.seams.clock.now() + caller.time, caller.time);
+        let (deadline, mut left) = (self.forward.now() + caller.time, caller.time);
         let mut backoff = Backoff::new(BUILDING_PAUSE_FIRST, BUILDING_PAUSE_MAX);
         loop {
             let (search, time) =
-                self.admit_search(request.class(), question.family().as_ref(), caller.principal, left).await?;
+                self.entrance.admit_search(request.class(), question.family().as_ref(), caller.principal, left).await?;
             let problem = match self.run(request, question, Caller { time, ..caller }).await {
                 Err(problem) if problem.code() == ProblemCode::Shared(Code::Building) => problem,
                 result => return result,
@@ -221,11 +237,11 @@ impl<N: Nodes> Operations<N> {
 
             // Its owner now prepares the family before all others. A whole kind may take minutes.
             let pause = backoff.step();
-            left = deadline.since(self.seams.clock.now() + pause);
-            if question.family().is_none() || left < self.seams.time(LAST_ATTEMPT_TIME) {
+            left = deadline.since(self.forward.now() + pause);
+            if question.family().is_none() || left < self.forward.time(LAST_ATTEMPT_TIME) {
                 return Err(problem);
             }
-            self.seams.spawner.sleep(pause).await;
+            self.forward.seams.spawner.sleep(pause).await;
         }
     }
 
@@ -257,7 +273,7 @@ impl<N: Nodes> Operations<N> {
         question: &Question<'_>,
         caller: Caller<'_>,
     ) -> Result<Answer<R::Content>, Problem> {
-        let deadline = self.seams.clock.now() + caller.time;
+        let deadline = self.forward.now() + caller.time;
         let kind = Subject { name: question.kind, is_for_users: acting.is_checked() };
         let scope = tenant::Scope::of_caller(caller.principal, kind.name, acting);
         let (mut cached, mut asked) = (self.forward.cached_catalog(kind), Asked::Owners);
@@ -338,7 +354,7 @@ impl<N: Nodes> Operations<N> {
             conditions: &conditions,
             includes: None,
             version: if is_new { ClusterVersion::FAMILIES } else { ClusterVersion::END_USERS },
-            consistency: &|part| self.consistency_of_part(part, question.consistency, caller.session),
+            consistency: &|part| staleness::of_part(self.forward.nodes(), part, question.consistency, caller.session),
             traceparent: caller.traceparent,
             deadline,
             sharing: None,
@@ -360,7 +376,7 @@ impl<N: Nodes> Operations<N> {
         deadline: BootInstant,
     ) -> Result<Answer<R::Content>, Failure> {
         let (kind, traceparent) = (question.kind, caller.traceparent);
-        let consistency = |part| self.consistency_of_part(part, question.consistency, caller.session);
+        let consistency = |part| staleness::of_part(self.forward.nodes(), part, question.consistency, caller.session);
         let mut misses = Misses::default();
         for reading in plan.indexes.iter().flat_map(|index| Reading::all(plan, index, question)) {
             let (index, version) = (reading.layout.stored(), reading.version);
@@ -379,7 +395,7 @@ impl<N: Nodes> Operations<N> {
             if let Some(interest) = question.interest {
                 interest.set_range(index, &reading.conditions, wire::ancestor_of(kind, &plan.conditions));
             }
-            match request.read(&self.forward, (rows, &reading), question, caller.principal).await {
+            match request.read(&self.forward, rows, &reading, question, caller.principal).await {
                 Ok((content, sources)) => {
                     let lag = (question.consistency == Consistency::Stale).then(|| Lag::of(sources.lag_micros));
                     let session = caller.session.after_all(self.forward.nodes().cluster(), sources.seen);
@@ -387,7 +403,7 @@ impl<N: Nodes> Operations<N> {
                 }
                 Err(failure) => {
                     if misses.note(failure, &reading)? == Miss::CatalogIsWrong {
-                        self.metrics.index_misses.increment();
+                        self.forward.metrics.index_misses.increment();
                         self.forward.forget_catalog(Subject { name: kind, is_for_users: acting.is_checked() });
                     }
                 }

@@ -18,7 +18,7 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 
 use super::reader::{Known, Reader};
-use super::{Mark, Snapshot};
+use super::{Snapshot, SnapshotMark};
 use crate::nodes::Nodes;
 
 /// Larger states, counted with their readers, are not kept, which bounds the memory per entity. Each watch reads them when its client is ready.
@@ -73,7 +73,7 @@ pub(super) struct Board {
 pub(super) struct News {
     /// The number of the read.
     pub(super) round: u64,
-    pub(super) mark: Mark,
+    pub(super) mark: SnapshotMark,
     /// `None` for a state that is too large to keep.
     pub(super) snapshot: Option<Snapshot>,
     /// The end users who may see `snapshot`, if the follower reads for such.
@@ -154,7 +154,7 @@ impl Board {
         }
     }
 
-    fn publish(&self, round: u64, snapshot: Snapshot, readers: Option<Readers>, waits: &Waits) -> Mark {
+    fn publish(&self, round: u64, snapshot: Snapshot, readers: Option<Readers>, waits: &Waits) -> SnapshotMark {
         let mut mark = snapshot.mark();
         if let Some(readers) = &readers {
             // An ancestor or a new release of the kind may change the readers, and leave the version as it is.

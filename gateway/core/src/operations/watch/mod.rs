@@ -58,6 +58,8 @@ pub(crate) struct Watches<N> {
     /// Has a clone for each entity that frames read, which counts like an entry of `followed`.
     framed: Arc<()>,
     entities_max: usize,
+    /// While this is true, an unknown kind is no reason for a refusal.
+    awaits_kinds: Arc<AtomicBool>,
     seams: Seams,
 }
 
@@ -104,14 +106,14 @@ struct Subscription {
     /// The version that the client named in its request.
     claimed: Option<Version>,
     /// Identifies the snapshot that the client has, once the first one is known.
-    sent: Option<Mark>,
+    sent: Option<SnapshotMark>,
     /// True if the client was last sent [`Snapshot::Stale`].
     is_stale: bool,
 }
 
 /// Tells snapshots apart. The version alone does not, because a recovery may reuse it for another state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Mark {
+struct SnapshotMark {
     version: Version,
     history: Option<History>,
     checksum: u32,
@@ -130,22 +132,28 @@ impl Snapshot {
         mark.version != Version::MAX && mark.history.is_none() && mark.version == version
     }
 
-    fn mark(&self) -> Mark {
+    fn mark(&self) -> SnapshotMark {
         let (Tag { version, history }, checksum) = match self {
             Self::Absent => (Tag::bare(0), 0),
             Self::State(tag, state) => (*tag, crc32c::crc32c(state)),
             Self::Deleted(tag) => (*tag, 0),
             Self::Refused(..) | Self::Stale => (Tag::bare(Version::MAX), 0),
         };
-        Mark { version, history, checksum }
+        SnapshotMark { version, history, checksum }
     }
 }
 
 impl<N: Nodes> Watches<N> {
     /// Follows at most `entities_max` different entities, and keeps at most `polls_max` long polls waiting at the nodes.
-    pub(crate) fn new(forward: Arc<Forward<N>>, seams: Seams, entities_max: usize, polls_max: usize) -> Self {
-        let (reader, waits) = (Arc::new(Reader::new(forward)), Arc::new(Waits::new(polls_max)));
-        Self { reader, waits, followed: Arc::default(), framed: Arc::new(()), entities_max, seams }
+    pub(super) fn new(
+        forward: &Arc<Forward<N>>,
+        awaits_kinds: &Arc<AtomicBool>,
+        entities_max: usize,
+        polls_max: usize,
+    ) -> Self {
+        let (reader, waits) = (Arc::new(Reader::new(forward.clone())), Arc::new(Waits::new(polls_max)));
+        let (awaits_kinds, seams) = (awaits_kinds.clone(), forward.seams.clone());
+        Self { reader, waits, followed: Arc::default(), framed: Arc::new(()), entities_max, awaits_kinds, seams }
     }
 
     /// Returns a function that counts the entities that are followed.
@@ -156,15 +164,13 @@ impl<N: Nodes> Watches<N> {
 
     /// Streams a snapshot of each entity, and another whenever it has changed. The first ones include everything that was
     /// acknowledged before this call. The stream ends once all entities are refused. Where `principal` lacks the role `read`, the
-    /// kind's rules apply. While `awaits_kinds` is true, an unknown kind is no reason for a refusal.
+    /// kind's rules apply.
     pub(crate) fn watch(
         &self,
         wanted: Vec<WatchTarget>,
         principal: &Principal,
-        awaits_kinds: &Arc<AtomicBool>,
     ) -> Result<BoxStream<'static, (EntityKey, Snapshot)>, Problem> {
-        let waiting: Waiting =
-            self.subscribe(wanted, principal, awaits_kinds)?.into_iter().map(|one| one.next().boxed()).collect();
+        let waiting: Waiting = self.subscribe(wanted, principal)?.into_iter().map(|one| one.next().boxed()).collect();
         let state = (waiting, self.reader.clone(), self.seams.clone());
         let changes = stream::unfold(state, |(mut waiting, reader, seams)| async move {
             let change = next_change(&mut waiting, &reader, &seams).await?;
@@ -173,12 +179,7 @@ impl<N: Nodes> Watches<N> {
         Ok(changes.boxed())
     }
 
-    fn subscribe(
-        &self,
-        wanted: Vec<WatchTarget>,
-        principal: &Principal,
-        awaits_kinds: &Arc<AtomicBool>,
-    ) -> Result<Vec<Subscription>, Problem> {
+    fn subscribe(&self, wanted: Vec<WatchTarget>, principal: &Principal) -> Result<Vec<Subscription>, Problem> {
         let follower_of = |key: &EntityKey| (key.clone(), Acting::reading(principal, key).is_checked());
         let mut followed = self.followed.lock();
         let added = wanted.iter().filter(|wanted| !followed.contains_key(&follower_of(&wanted.key))).count();
@@ -189,7 +190,7 @@ impl<N: Nodes> Watches<N> {
         let subscribe = |WatchTarget { key, version }| {
             let entry = followed
                 .entry(follower_of(&key))
-                .or_insert_with_key(|(_, is_for_users)| Followed::new(*is_for_users, awaits_kinds.clone()));
+                .or_insert_with_key(|(_, is_for_users)| Followed::new(*is_for_users, self.awaits_kinds.clone()));
             entry.subscriptions += 1;
             if entry.board.is_for_users {
                 entry.board.add_watcher(&principal.name);
@@ -320,7 +321,7 @@ impl Subscription {
     }
 
     /// Returns whether the client has the snapshot with this mark.
-    fn has(&self, mark: Mark) -> bool {
+    fn has(&self, mark: SnapshotMark) -> bool {
         match self.sent {
             Some(sent) => sent == mark,
             None => mark.version != Version::MAX && mark.history.is_none() && self.claimed == Some(mark.version),

@@ -10,14 +10,14 @@ use berth_shared::seam::Seams;
 
 use super::follower::News;
 use super::reader::Reader;
-use super::{Mark, OWN_READ_TIME, Snapshot, Subscription};
+use super::{OWN_READ_TIME, Snapshot, SnapshotMark, Subscription};
 use crate::nodes::Nodes;
 
 /// The caller of a subscription to which the kind's rules apply.
 pub(super) struct Watcher {
     pub(super) principal: Principal,
     /// Identifies the follower's last news that was dealt with. The client may have been sent something else, or nothing.
-    pub(super) taken: Option<Mark>,
+    pub(super) taken: Option<SnapshotMark>,
 }
 
 impl Subscription {

@@ -58,7 +58,7 @@ async fn a_live_query_waits_through_a_failover_and_ends_with_its_index() {
     let last = messages(&api, &mut body).await.concat();
     assert!(last.starts_with("event: problem\ndata: {") && last.contains(r#""code":"no-index""#), "{last}");
     assert!(body.frame().await.is_none());
-    assert_eq!(api.operations.streams.live_queries(), 0);
+    assert_eq!(api.operations.limits.streams.live_queries(), 0);
 }
 
 #[tokio::test(start_paused = true)]
@@ -76,7 +76,7 @@ async fn live_queries_are_limited_and_stop_asking_when_their_clients_leave() {
     api.operations.seams.spawner.sleep(Duration::from_millis(10)).await;
     let asked = api.operations.forward.nodes().asked();
     api.operations.seams.spawner.sleep(Duration::from_secs(10)).await;
-    assert_eq!((api.operations.forward.nodes().asked(), api.operations.streams.taken()), (asked, 0));
+    assert_eq!((api.operations.forward.nodes().asked(), api.operations.limits.streams.taken()), (asked, 0));
     assert_eq!(messages(&api, &mut open(&api, TOTALS).await).await, count(30));
 }
 
@@ -241,7 +241,7 @@ async fn queries_share_a_watch_and_fail_on_their_own() {
 
     drop(body);
     api.operations.seams.spawner.sleep(Duration::from_secs(1)).await;
-    assert_eq!(api.operations.streams.taken(), 0);
+    assert_eq!(api.operations.limits.streams.taken(), 0);
 }
 
 #[tokio::test(start_paused = true)]

@@ -39,7 +39,7 @@ pub(in crate::operations::query) struct Interest {
 
 #[derive(Debug)]
 struct Kind {
-    queries: Arc<Mutex<Queries>>,
+    queries: Arc<Mutex<QueriesOfKind>>,
     /// Lets the task begin once a query has a range, which shows that the kind exists.
     has_range: Arc<Notify>,
     /// Ends the task.
@@ -47,7 +47,7 @@ struct Kind {
 }
 
 #[derive(Debug, Default)]
-struct Queries {
+struct QueriesOfKind {
     due: BTreeMap<u64, Arc<Due>>,
     /// The queries whose answers depend on nothing but the values in their rows.
     of_values: BTreeSet<u64>,
@@ -164,7 +164,7 @@ impl Kind {
     }
 }
 
-impl Queries {
+impl QueriesOfKind {
     /// The queries that depend on one of the touched keys. `None` if all may.
     fn having(&self, index: &Touched, key: &[u8]) -> Option<Vec<u64>> {
         match index.on.first().map(String::as_str) {

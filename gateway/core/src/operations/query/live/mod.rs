@@ -28,7 +28,8 @@ use std::time::Duration;
 
 use berth_shared::key::EntityKey;
 use berth_shared::protocol::message::Consistency;
-use berth_shared::seam::BootInstant;
+use berth_shared::seam::{BootInstant, Seams};
+use berth_shared::telemetry::Tracing;
 use futures_util::stream::BoxStream;
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, SemaphorePermit};
@@ -44,11 +45,12 @@ use self::kind::Kinds;
 use self::shared::Table;
 use self::subscription::Subscription;
 use super::plan::Question;
-use super::{Answer, Caller, Condition, FoundPage, Operator, QueryRequest, Request, Totals, TotalsRequest};
+use super::{Answer, Caller, Condition, FoundPage, Operator, Queries, QueryRequest, Request, Totals, TotalsRequest};
 use crate::nodes::Nodes;
-use crate::operations::Operations;
+use crate::operations::limits::CallerLimits;
 use crate::operations::problem::Problem;
 use crate::operations::streams::StreamPermit;
+use crate::operations::watch::Watches;
 
 /// Limit on concurrent runs with a low urgency, so that a failover delays neither commands nor the queries that have changes.
 const UNHURRIED_RUNS_MAX: usize = 8;
@@ -60,7 +62,7 @@ const PAUSE_FACTOR: u32 = 4;
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 /// The running live queries of a gateway.
-pub(crate) struct LiveQueries {
+pub(crate) struct LiveQueries<N> {
     pages: Table<QueryRequest>,
     totals: Table<TotalsRequest>,
     kinds: Kinds,
@@ -69,6 +71,13 @@ pub(crate) struct LiveQueries {
     replica_turns: Semaphore,
     /// When any of them last got an answer.
     answered_at: Mutex<Option<BootInstant>>,
+
+    queries: Arc<Queries<N>>,
+    limits: Arc<CallerLimits>,
+    /// Frames include watched entities.
+    watches: Arc<Watches<N>>,
+    seams: Seams,
+    tracing: Tracing,
 }
 
 /// A live query that has its first answer.
@@ -90,7 +99,7 @@ pub(crate) enum Report<T> {
 
 /// A request that equal ones can share.
 trait Shareable: Request + Clone + Eq + Hash {
-    fn table(all: &LiveQueries) -> &Table<Self>;
+    fn table<N>(all: &LiveQueries<N>) -> &Table<Self>;
     fn kind(&self) -> &str;
     fn conditions(&self) -> &[Condition];
     fn consistency(&mut self) -> &mut Consistency;
@@ -121,21 +130,43 @@ impl<T> Report<T> {
     }
 }
 
-impl<N: Nodes> Operations<N> {
-    pub(crate) async fn live_query(
+impl<N: Nodes> LiveQueries<N> {
+    pub(in crate::operations) fn new(
+        queries: &Arc<Queries<N>>,
+        limits: &Arc<CallerLimits>,
+        watches: &Arc<Watches<N>>,
+        tracing: Tracing,
+    ) -> Self {
+        Self {
+            pages: Table::default(),
+            totals: Table::default(),
+            kinds: Kinds::default(),
+            families: Families::default(),
+            unhurried_turns: Semaphore::new(UNHURRIED_RUNS_MAX),
+            replica_turns: Semaphore::new(REPLICA_READS_MAX),
+            answered_at: Mutex::default(),
+            queries: queries.clone(),
+            limits: limits.clone(),
+            watches: watches.clone(),
+            seams: queries.forward.seams.clone(),
+            tracing,
+        }
+    }
+
+    pub(crate) async fn query(
         self: &Arc<Self>,
         request: QueryRequest,
         caller: Caller<'_>,
     ) -> Result<Live<FoundPage>, Problem> {
-        self.begin_live_query(request, caller).await
+        self.begin(request, caller).await
     }
 
-    pub(crate) async fn live_totals(
+    pub(crate) async fn totals(
         self: &Arc<Self>,
         request: TotalsRequest,
         caller: Caller<'_>,
     ) -> Result<Live<Totals>, Problem> {
-        self.begin_live_query(request, caller).await
+        self.begin(request, caller).await
     }
 
     /// Begins a live query that shares its stream with others, and so outlasts outages of any length.
@@ -158,31 +189,20 @@ impl<N: Nodes> Operations<N> {
         Subscription::new(self, request, caller).into_reports(refresh)
     }
 
+    /// Begins a live query with a stream of its own.
+    ///
     /// The first answer is the caller's own, because it comes with a session token and a lag.
-    async fn begin_live_query<R: Shareable>(
+    async fn begin<R: Shareable>(
         self: &Arc<Self>,
         request: R,
         caller: Caller<'_>,
     ) -> Result<Live<R::Content>, Problem> {
         let (permit, place) =
-            (self.enter_stream(caller.principal)?, self.enter_live_query(caller.principal, &request)?);
-        let first = self.admit_and_run(&request, &Question { is_live: true, ..request.question()? }, caller).await?;
+            (self.limits.enter_stream(caller.principal)?, self.limits.enter_live_query(caller.principal, &request)?);
+        let first =
+            self.queries.admit_and_run(&request, &Question { is_live: true, ..request.question()? }, caller).await?;
         let changes = Subscription::new(self, request, caller).into_changes(place, &first);
         Ok(Live { first, permit, changes })
-    }
-}
-
-impl LiveQueries {
-    pub(crate) fn new() -> Self {
-        Self {
-            pages: Table::default(),
-            totals: Table::default(),
-            kinds: Kinds::default(),
-            families: Families::default(),
-            unhurried_turns: Semaphore::new(UNHURRIED_RUNS_MAX),
-            replica_turns: Semaphore::new(REPLICA_READS_MAX),
-            answered_at: Mutex::default(),
-        }
     }
 
     /// Returns a function that counts the different queries.
@@ -201,14 +221,14 @@ impl LiveQueries {
     }
 }
 
-impl fmt::Debug for LiveQueries {
+impl<N> fmt::Debug for LiveQueries<N> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("LiveQueries").finish_non_exhaustive()
     }
 }
 
 impl Shareable for QueryRequest {
-    fn table(all: &LiveQueries) -> &Table<Self> {
+    fn table<N>(all: &LiveQueries<N>) -> &Table<Self> {
         &all.pages
     }
 
@@ -230,7 +250,7 @@ impl Shareable for QueryRequest {
 }
 
 impl Shareable for TotalsRequest {
-    fn table(all: &LiveQueries) -> &Table<Self> {
+    fn table<N>(all: &LiveQueries<N>) -> &Table<Self> {
         &all.totals
     }
 

@@ -12,10 +12,10 @@ use http::HeaderValue;
 
 use super::{PAUSE_FACTOR, RETRY_PAUSE, Shareable};
 use crate::nodes::Nodes;
-use crate::operations::Operations;
+use crate::operations::explaining::begin_live_run;
 use crate::operations::problem::Problem;
 use crate::operations::query::plan::Question;
-use crate::operations::query::{Answer, Caller};
+use crate::operations::query::{Answer, Caller, LiveQueries};
 use crate::operations::session::Session;
 
 pub(super) struct Replicas<R> {
@@ -58,33 +58,34 @@ impl<R: Shareable> Replicas<R> {
     /// Reads once, and sets the pause before the next read of an outage.
     pub(super) async fn read<N: Nodes>(
         &mut self,
-        operations: &Arc<Operations<N>>,
+        live: &Arc<LiveQueries<N>>,
         principal: &Principal,
         time: Duration,
         traceparent: &str,
     ) -> Result<R::Content, Problem> {
         let (request, session, is_first) =
             (self.request.clone(), self.session.clone(), matches!(self.need, Need::FirstAnswer));
-        let (shared, principal, traceparent) = (operations.clone(), principal.clone(), traceparent.to_owned());
+        let (shared, principal, traceparent) = (live.clone(), principal.clone(), traceparent.to_owned());
         // In a task of its own, because it holds a turn, and a stream is not polled while its client is slow.
-        let read = operations.seams.spawner.spawn(async move {
+        let read = live.seams.spawner.spawn(async move {
             let question = Question { is_live: true, ..request.question()? };
             let caller = Caller { principal: &principal, session: &session, time, traceparent: &traceparent };
             if is_first {
-                return Ok((shared.admit_and_run(&request, &question, caller).await?, Duration::ZERO));
+                return Ok((shared.queries.admit_and_run(&request, &question, caller).await?, Duration::ZERO));
             }
-            let _turn = shared.live_queries.replica_turns.acquire().await;
+            let _turn = shared.replica_turns.acquire().await;
             let began = shared.seams.clock.now();
-            let (span, traceparent) = shared.begin_live_run(request.kind(), &traceparent);
+            let (span, traceparent) = begin_live_run(shared.tracing, &shared.seams, request.kind(), &traceparent);
             let caller = Caller { traceparent: &traceparent, ..caller };
-            let answer = shared.run(&request, &question, caller).await.inspect_err(|problem| problem.mark(&span))?;
+            let answer =
+                shared.queries.run(&request, &question, caller).await.inspect_err(|problem| problem.mark(&span))?;
             Ok((answer, shared.seams.clock.now().since(began)))
         });
         let result = read.await.unwrap_or_else(|_| Err(Problem::new(Code::Internal, "the query has failed")));
         self.need = match (self.need, &result) {
             (Need::Outage { .. }, Ok((_, duration))) => {
                 let pause = RETRY_PAUSE.max(PAUSE_FACTOR * *duration);
-                Need::Outage { pause, answered_at: operations.seams.clock.now() }
+                Need::Outage { pause, answered_at: live.seams.clock.now() }
             }
             (Need::Outage { answered_at, .. }, Err(_)) => Need::Outage { pause: RETRY_PAUSE, answered_at },
             (Need::FirstAnswer | Need::None, _) => Need::None,

@@ -11,14 +11,14 @@ use super::shared::Key;
 use super::{Shareable, is_temporary};
 use crate::forward::query::Sharing;
 use crate::nodes::Nodes;
-use crate::operations::Operations;
+use crate::operations::explaining::begin_live_run;
 use crate::operations::problem::{Problem, ProblemCode};
 use crate::operations::query::plan::Question;
-use crate::operations::query::{Answer, Caller};
+use crate::operations::query::{Answer, Caller, LiveQueries};
 use crate::operations::session::Session;
 
 pub(super) struct Run<'a, N, R> {
-    pub(super) operations: &'a Operations<N>,
+    pub(super) live: &'a LiveQueries<N>,
     pub(super) key: &'a Key<R>,
     pub(super) interest: &'a Interest,
     /// Without one, the newest data is read.
@@ -66,10 +66,10 @@ impl<N: Nodes, R: Shareable> Run<'_, N, R> {
     async fn read(&self, principal: &Principal, sharing: Option<&Sharing<'_>>) -> Result<Answer<R::Content>, Problem> {
         let Key { request, viewer, time, .. } = self.key;
         let question = Question { is_live: true, interest: Some(self.interest), sharing, ..request.question()? };
-        let (span, traceparent) = self.operations.begin_live_run(request.kind(), self.traceparent);
+        let (span, traceparent) = begin_live_run(self.live.tracing, &self.live.seams, request.kind(), self.traceparent);
         let caller = Caller { principal, session: &Session::none(), time: *time, traceparent: &traceparent };
-        self.operations.metrics.live_query_runs.increment();
-        let result = self.operations.run_as(viewer.acting(principal), &**request, &question, caller).await;
+        self.live.queries.forward.metrics.live_query_runs.increment();
+        let result = self.live.queries.run_as(viewer.acting(principal), &**request, &question, caller).await;
         result.inspect_err(|problem| problem.mark(&span))
     }
 }

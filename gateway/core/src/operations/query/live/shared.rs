@@ -19,9 +19,8 @@ use super::kind::Interest;
 use super::roster::{Admitted, Roster, Seat};
 use super::run::{Run, not_shared};
 use super::viewer::{Rights, Viewer};
-use super::{PAUSE_FACTOR, RETRY_PAUSE, Shareable, is_temporary};
+use super::{LiveQueries, PAUSE_FACTOR, RETRY_PAUSE, Shareable, is_temporary};
 use crate::nodes::Nodes;
-use crate::operations::Operations;
 use crate::operations::live::OUTAGE_MAX;
 use crate::operations::problem::Problem;
 use crate::operations::query::Answer;
@@ -81,7 +80,7 @@ pub(super) struct Outcome<T> {
 }
 
 struct Runner<N, R: Shareable> {
-    operations: Arc<Operations<N>>,
+    live: Arc<LiveQueries<N>>,
     key: Arc<Key<R>>,
     /// The first subscriber. Only what the key has of it affects the answers.
     principal: Principal,
@@ -112,15 +111,15 @@ impl<R: Shareable> Key<R> {
 impl<R: Shareable> Membership<R> {
     /// Joins the query with this key, and starts it if it does not run.
     pub(super) fn new<N: Nodes>(
-        operations: &Arc<Operations<N>>,
+        live: &Arc<LiveQueries<N>>,
         mut key: Key<R>,
         principal: &Principal,
         traceparent: &str,
     ) -> Self {
         let (query, seat) = loop {
-            let mut table = R::table(&operations.live_queries).lock();
+            let mut table = R::table(&**live).lock();
             let query = table.get(&key).and_then(Weak::upgrade).unwrap_or_else(|| {
-                let query = Arc::new(Shared::start(operations, Arc::new(key.clone()), principal, traceparent));
+                let query = Arc::new(Shared::start(live, Arc::new(key.clone()), principal, traceparent));
                 table.insert(query.key.clone(), Arc::downgrade(&query));
                 query
             });
@@ -158,27 +157,22 @@ impl<R: Shareable> Membership<R> {
 }
 
 impl<R: Shareable> Shared<R> {
-    fn start<N: Nodes>(
-        operations: &Arc<Operations<N>>,
-        key: Arc<Key<R>>,
-        principal: &Principal,
-        traceparent: &str,
-    ) -> Self {
-        let Operations { live_queries, forward, seams, .. } = &**operations;
+    fn start<N: Nodes>(live: &Arc<LiveQueries<N>>, key: Arc<Key<R>>, principal: &Principal, traceparent: &str) -> Self {
+        let (forward, seams) = (&live.queries.forward, &live.seams);
         let (due, stop, (sender, outcome)) = (Arc::<Due>::default(), CancellationToken::new(), watch::channel(None));
         let roster = Arc::<Roster>::default();
         let runner = Runner {
-            operations: operations.clone(),
+            live: live.clone(),
             key: key.clone(),
             principal: principal.clone(),
             traceparent: traceparent.to_owned(),
             due: due.clone(),
             roster: roster.clone(),
-            interest: live_queries.kinds.register(&*key.request, due.clone(), forward, seams),
+            interest: live.kinds.register(&*key.request, due.clone(), forward, seams),
             outcome: sender,
         };
         seams.spawner.spawn(stop.clone().run_until_cancelled_owned(Box::pin(runner.run())));
-        Self { key, table: R::table(live_queries).clone(), due, roster, outcome, _stop: stop.drop_guard() }
+        Self { key, table: R::table(&**live).clone(), due, roster, outcome, _stop: stop.drop_guard() }
     }
 }
 
@@ -201,13 +195,13 @@ impl<N: Nodes, R: Shareable> Runner<N, R> {
             let duration = Box::pin(self.settle()).await;
             // The shorter of two durations counts, because a single slow answer may have waited for a failover.
             let pause = PAUSE_FACTOR * duration.min(std::mem::replace(&mut previous, duration));
-            self.operations.seams.spawner.sleep(pause.max(INTERVAL_MIN.saturating_sub(duration))).await;
+            self.live.seams.spawner.sleep(pause.max(INTERVAL_MIN.saturating_sub(duration))).await;
         }
     }
 
     /// Runs the query until it has an answer or a refusal, and returns how long that run took.
     async fn settle(&self) -> Duration {
-        let spawner = self.operations.seams.spawner;
+        let spawner = self.live.seams.spawner;
         let mut attempts = pin!(async {
             loop {
                 let (round, ran, duration) = self.attempt().await;
@@ -228,22 +222,22 @@ impl<N: Nodes, R: Shareable> Runner<N, R> {
     }
 
     async fn attempt(&self) -> (Round, Ran<R::Content>, Duration) {
-        let Operations { live_queries, seams, .. } = &*self.operations;
+        let (live, seams) = (&self.live, &self.live.seams);
         let (class, family) = (self.key.request.class(), self.key.request.family());
-        let _unhurried = live_queries.let_urgent_ones_pass(&self.due).await;
-        let _search = self.operations.admit_live_run(class, family.as_ref(), &self.principal).await;
+        let _unhurried = live.let_urgent_ones_pass(&self.due).await;
+        let _search = self.live.queries.entrance.admit_live_run(class, family.as_ref(), &self.principal).await;
         let (round, began) = (self.due.begin(), seams.clock.now());
         let ran = self.read().await;
         if ran.result.is_ok() {
-            *live_queries.answered_at.lock() = Some(seams.clock.now());
+            *live.answered_at.lock() = Some(seams.clock.now());
         }
         (round, ran, seams.clock.now().since(began))
     }
 
     /// To be called after the round has begun, so that it names all members who have joined before.
     async fn read(&self) -> Ran<R::Content> {
-        let (operations, key, interest) = (&*self.operations, &*self.key, &self.interest);
-        let run = Run { operations, key, interest, view: None, traceparent: &self.traceparent };
+        let (live, key, interest) = (&*self.live, &*self.key, &self.interest);
+        let run = Run { live, key, interest, view: None, traceparent: &self.traceparent };
         let without_verdicts = |result| Ran { result, admitted: Admitted::new(), has_refused: false };
         if key.viewer != Viewer::Members {
             return without_verdicts(run.for_one(&self.principal).await);
@@ -276,8 +270,8 @@ impl<N: Nodes, R: Shareable> Runner<N, R> {
 
     /// A query that merely waits for its turn is not overdue while others get answers.
     fn mark_overdue(&self) {
-        let Operations { live_queries, seams, .. } = &*self.operations;
-        let is_queued = live_queries.answered_at.lock().is_some_and(|at| seams.clock.now().since(at) < OUTAGE_MAX / 2);
+        let (live, seams) = (&self.live, &self.live.seams);
+        let is_queued = live.answered_at.lock().is_some_and(|at| seams.clock.now().since(at) < OUTAGE_MAX / 2);
         self.outcome.send_if_modified(|outcome| {
             let cause = match outcome.as_ref().map(|outcome| &outcome.result) {
                 Some(Err(cause)) if is_temporary(cause) => cause.clone(),

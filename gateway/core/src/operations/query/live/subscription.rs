@@ -15,14 +15,13 @@ use super::shared::{Key, Membership};
 use super::viewer::Viewer;
 use super::{RETRY_PAUSE, Refresh, Report, Shareable, is_temporary};
 use crate::nodes::Nodes;
-use crate::operations::Operations;
 use crate::operations::live::OUTAGE_MAX;
 use crate::operations::problem::{Problem, ProblemCode};
-use crate::operations::query::{Answer, Caller};
+use crate::operations::query::{Answer, Caller, LiveQueries};
 use crate::operations::streams::QueryPermit;
 
 pub(super) struct Subscription<N, R: Shareable> {
-    operations: Arc<Operations<N>>,
+    live: Arc<LiveQueries<N>>,
     /// Reads at the owners, because a replica may not have a change yet when its owner reports it.
     request: Arc<R>,
     principal: Principal,
@@ -43,10 +42,10 @@ pub(super) struct Subscription<N, R: Shareable> {
 }
 
 impl<N: Nodes, R: Shareable> Subscription<N, R> {
-    pub(super) fn new(operations: &Arc<Operations<N>>, mut request: R, caller: Caller<'_>) -> Self {
+    pub(super) fn new(live: &Arc<LiveQueries<N>>, mut request: R, caller: Caller<'_>) -> Self {
         let replicas = Replicas::take_from(&mut request, caller.session);
         Self {
-            operations: operations.clone(),
+            live: live.clone(),
             viewers: Viewer::all_of(caller.principal, &request),
             request: Arc::new(request),
             principal: caller.principal.clone(),
@@ -95,7 +94,7 @@ impl<N: Nodes, R: Shareable> Subscription<N, R> {
     async fn next_report(&mut self, refresh: &Refresh) -> Report<Arc<R::Content>> {
         loop {
             if self.permit.is_none() && self.stale_with.is_some() {
-                self.operations.seams.spawner.sleep(RETRY_PAUSE).await;
+                self.live.seams.spawner.sleep(RETRY_PAUSE).await;
             }
             // A refresh is not interrupted by the next, or a steady flow of them would get no answer.
             let is_free = self.serves.is_none();
@@ -146,7 +145,7 @@ impl<N: Nodes, R: Shareable> Subscription<N, R> {
     /// Waits for an answer that the client lacks. While it has one, temporary failures count only after [`OUTAGE_MAX`].
     async fn next(&mut self) -> Result<Arc<R::Content>, Problem> {
         if self.permit.is_none() {
-            self.permit = Some(self.operations.enter_live_query(&self.principal, &self.request)?);
+            self.permit = Some(self.live.limits.enter_live_query(&self.principal, &self.request)?);
         }
         loop {
             // Boxed, because most subscriptions wait for the owners, and should be small then.
@@ -174,7 +173,7 @@ impl<N: Nodes, R: Shareable> Subscription<N, R> {
             if outcome.result.is_ok() {
                 replicas.advance(outcome.session.as_ref());
             } else if outcome.result.as_ref().is_err_and(is_outage) {
-                replicas.need = Need::Outage { pause: Duration::ZERO, answered_at: self.operations.seams.clock.now() };
+                replicas.need = Need::Outage { pause: Duration::ZERO, answered_at: self.live.seams.clock.now() };
                 return Ok(None);
             }
         }
@@ -206,7 +205,7 @@ impl<N: Nodes, R: Shareable> Subscription<N, R> {
         let membership = self.membership.take().unwrap_or_else(|| self.join());
         let membership = self.membership.insert(membership);
         let recovery = async { while membership.next().await.result.as_ref().is_err_and(is_outage) {} };
-        if self.operations.seams.spawner.timeout(pause, recovery).await.is_some() {
+        if self.live.seams.spawner.timeout(pause, recovery).await.is_some() {
             // That outcome may be older than the replicas' last answer. A new member gets only later ones.
             self.membership = Some(self.join());
             if let Some(replicas) = &mut self.replicas {
@@ -215,18 +214,18 @@ impl<N: Nodes, R: Shareable> Subscription<N, R> {
             return Ok(None);
         }
         let result = self.read_replicas().await;
-        let is_patient = self.last.is_some() && self.operations.seams.clock.now().since(answered_at) < OUTAGE_MAX;
+        let is_patient = self.last.is_some() && self.live.seams.clock.now().since(answered_at) < OUTAGE_MAX;
         if is_patient && result.as_ref().is_err_and(is_temporary) { Ok(None) } else { result }
     }
 
     async fn read_replicas(&mut self) -> Result<Option<Arc<R::Content>>, Problem> {
         let Some(replicas) = &mut self.replicas else { return Ok(None) };
-        Ok(Some(Arc::new(replicas.read(&self.operations, &self.principal, self.time, &self.traceparent).await?)))
+        Ok(Some(Arc::new(replicas.read(&self.live, &self.principal, self.time, &self.traceparent).await?)))
     }
 
     fn join(&self) -> Membership<R> {
         let key = Key::new(self.request.clone(), self.viewers[0].clone(), &self.principal, self.time);
-        Membership::new(&self.operations, key, &self.principal, &self.traceparent)
+        Membership::new(&self.live, key, &self.principal, &self.traceparent)
     }
 }
 

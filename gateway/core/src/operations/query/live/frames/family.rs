@@ -18,7 +18,7 @@ use super::reading::{News, Reading};
 use super::topic::{Name, Topic};
 use crate::forward::Forward;
 use crate::nodes::Nodes;
-use crate::operations::Operations;
+use crate::operations::query::LiveQueries;
 
 /// Time for which a poll waits for a change.
 const WAIT: Duration = Duration::from_secs(10);
@@ -86,12 +86,12 @@ struct State {
 
 impl Families {
     /// `None` if the gateway has no room for another long poll.
-    pub(super) fn follow<N: Nodes>(&self, root: &EntityKey, operations: &Operations<N>) -> Option<Arc<Following>> {
+    pub(super) fn follow<N: Nodes>(&self, root: &EntityKey, live: &LiveQueries<N>) -> Option<Arc<Following>> {
         let mut by_root = self.by_root.lock();
         if let Some(following) = by_root.get(root).and_then(Weak::upgrade) {
             return Some(following);
         }
-        let (poll, stop, seams) = (operations.watches.enter_poll()?, CancellationToken::new(), &operations.seams);
+        let (poll, stop, seams) = (live.watches.enter_poll()?, CancellationToken::new(), &live.seams);
         let family = Arc::new(Family {
             state: Mutex::default(),
             asked: Notify::new(),
@@ -99,7 +99,7 @@ impl Families {
             topics: Mutex::default(),
             seams: seams.clone(),
         });
-        let polls = family.clone().poll(root.clone(), operations.forward.clone());
+        let polls = family.clone().poll(root.clone(), live.queries.forward.clone());
         seams.spawner.spawn(stop.clone().run_until_cancelled_owned(polls));
         let following = Arc::new(Following { family, _stop: stop.drop_guard(), _poll: poll });
         if by_root.len().is_power_of_two() {

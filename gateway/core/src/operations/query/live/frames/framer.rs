@@ -21,8 +21,8 @@ use super::topic::{Name, Topic};
 use super::{Content, Framed};
 use crate::admission::callers::WatchHold;
 use crate::nodes::Nodes;
-use crate::operations::Operations;
 use crate::operations::problem::Problem;
+use crate::operations::query::LiveQueries;
 use crate::operations::streams::QueryPermit;
 use crate::operations::watch::Snapshot;
 
@@ -34,7 +34,7 @@ const FIRST_PATIENCE: Duration = Duration::from_secs(5);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 pub(crate) struct Framer<N> {
-    operations: Arc<Operations<N>>,
+    live: Arc<LiveQueries<N>>,
     following: Arc<Following>,
     state: Mutex<State>,
     /// Notified when `state` has changed.
@@ -76,29 +76,23 @@ struct Watch {
 
 impl<N: Nodes> Framer<N> {
     /// `None` if the gateway cannot follow another family.
-    pub(crate) fn new(operations: &Arc<Operations<N>>, root: &EntityKey) -> Option<Arc<Self>> {
-        let following = operations.live_queries.families.follow(root, operations)?;
-        Some(Arc::new(Self {
-            operations: operations.clone(),
-            following,
-            state: Mutex::default(),
-            changed: Notify::new(),
-        }))
+    pub(crate) fn new(live: &Arc<LiveQueries<N>>, root: &EntityKey) -> Option<Arc<Self>> {
+        let following = live.families.follow(root, live)?;
+        Some(Arc::new(Self { live: live.clone(), following, state: Mutex::default(), changed: Notify::new() }))
     }
 
     /// Adds a watch of this family, unless a limit is reached. `time` is the limit for a run of a query. Its first content includes
     /// everything that was acknowledged before this call.
     pub(crate) fn add(&self, number: u64, framed: Framed, principal: &Principal, time: Duration) -> Option<()> {
-        let operations = &*self.operations;
+        let live = &*self.live;
         let (claimed, held) = match &framed {
             Framed::Entity(target) => {
-                (target.version, (operations.hold_watched(principal, std::slice::from_ref(&target.key)).ok()?, None))
+                (target.version, (live.limits.hold_watched(principal, std::slice::from_ref(&target.key)).ok()?, None))
             }
-            Framed::Page(request) => (None, (None, Some(operations.enter_live_query(principal, request).ok()?))),
-            Framed::Totals(request) => (None, (None, Some(operations.enter_live_query(principal, request).ok()?))),
+            Framed::Page(request) => (None, (None, Some(live.limits.enter_live_query(principal, request).ok()?))),
+            Framed::Totals(request) => (None, (None, Some(live.limits.enter_live_query(principal, request).ok()?))),
         };
-        let (topic, seat) =
-            Topic::join(Name::of(framed, principal, time), principal, &self.following.family, operations)?;
+        let (topic, seat) = Topic::join(Name::of(framed, principal, time), principal, &self.following.family, live)?;
         let (ticket, mut state) = (self.following.family.ask(), self.state.lock());
         let watch =
             Watch { topic, seat, ticket, claimed, reading: Mutex::default(), shown: Mutex::default(), _held: held };
@@ -124,7 +118,7 @@ impl<N: Nodes> Framer<N> {
     /// Waits for the next frame, which may be empty. Without watches, it returns at once.
     pub(crate) async fn next(self: Arc<Self>) -> Frame {
         self.until_due().await;
-        let spawner = self.operations.seams.spawner;
+        let spawner = self.live.seams.spawner;
         let attempts = async {
             loop {
                 if let Some(frame) = self.attempt().await {
@@ -176,7 +170,7 @@ impl<N: Nodes> Framer<N> {
             let readings: Vec<_> = watches.values().map(|watch| self.reading_for(watch, view, all)).collect();
             (view.poll, watches, readings)
         };
-        let (patience, spawner) = (if is_first { FIRST_PATIENCE } else { PATIENCE }, self.operations.seams.spawner);
+        let (patience, spawner) = (if is_first { FIRST_PATIENCE } else { PATIENCE }, self.live.seams.spawner);
         let Some(Some((ticket, watches, readings))) =
             spawner.timeout(patience, self.following.family.with_view(ticket, take)).await
         else {
@@ -202,7 +196,7 @@ impl<N: Nodes> Framer<N> {
 
     /// Waits until the touched topics may be read again. The sockets that share a topic wake together, and so take the same view.
     async fn await_rests(&self) {
-        let (seams, newest) = (&self.operations.seams, self.following.family.newest_poll());
+        let (seams, newest) = (&self.live.seams, self.following.family.newest_poll());
         let touched = |watch: &Arc<Watch>| {
             let own = watch.reading.lock().clone().filter(|own| own.touched.is_cancelled())?;
             Some(watch.topic.latest().unwrap_or(own)).filter(|latest| Some(latest.poll) != newest)
@@ -226,7 +220,7 @@ impl<N: Nodes> Framer<N> {
         let (seat, mut own) = (watch.seat.as_ref().map_or(0, |seat| seat.number), watch.reading.lock());
         let found = [watch.topic.latest(), own.clone()].into_iter().flatten().find(|it| it.holds(view.poll, seat));
         let reading = found.unwrap_or_else(|| {
-            let reading = watch.topic.read(&self.operations, &self.following.family, view);
+            let reading = watch.topic.read(&self.live, &self.following.family, view);
             all.push(Arc::downgrade(&reading));
             reading
         });

@@ -24,9 +24,8 @@ use super::reading::{Footprint, Found, Kept, Outcome, Reading};
 use super::{Content, Framed};
 use crate::forward::Acting;
 use crate::nodes::Nodes;
-use crate::operations::Operations;
 use crate::operations::problem::ProblemCode;
-use crate::operations::query::{QueryRequest, TotalsRequest};
+use crate::operations::query::{LiveQueries, QueryRequest, TotalsRequest};
 use crate::operations::watch::EntityPlace;
 
 /// A query that takes longer leaves the frames, so that it does not hold up the other watches.
@@ -55,7 +54,7 @@ pub(super) struct Topic {
 
 /// One read of a topic.
 struct Read<N> {
-    operations: Arc<Operations<N>>,
+    live: Arc<LiveQueries<N>>,
     family: Arc<Family>,
     principal: Principal,
     members: Members,
@@ -88,14 +87,14 @@ impl Topic {
         name: Name,
         principal: &Principal,
         family: &Family,
-        operations: &Operations<N>,
+        live: &LiveQueries<N>,
     ) -> Option<(Arc<Self>, Option<Seat>)> {
         let (mut place, mut topics) = ((Arc::new(name), 0), family.topics.lock());
         loop {
             let topic = match topics.get(&place).and_then(Weak::upgrade) {
                 Some(topic) => topic,
                 None => {
-                    let topic = Arc::new(Self::new(place.0.clone(), principal, operations)?);
+                    let topic = Arc::new(Self::new(place.0.clone(), principal, live)?);
                     if topics.len().is_power_of_two() {
                         topics.retain(|_, topic| topic.strong_count() > 0);
                     }
@@ -113,10 +112,10 @@ impl Topic {
         }
     }
 
-    fn new<N: Nodes>(name: Arc<Name>, principal: &Principal, operations: &Operations<N>) -> Option<Self> {
+    fn new<N: Nodes>(name: Arc<Name>, principal: &Principal, live: &LiveQueries<N>) -> Option<Self> {
         let counted = match *name {
-            Name::Entity { .. } => (Some(operations.watches.enter_framed()?), None),
-            Name::Page(_) | Name::Totals(_) => (None, Some(operations.live_queries.families.queries.clone())),
+            Name::Entity { .. } => (Some(live.watches.enter_framed()?), None),
+            Name::Page(_) | Name::Totals(_) => (None, Some(live.families.queries.clone())),
         };
         Some(Self {
             name,
@@ -132,19 +131,14 @@ impl Topic {
     }
 
     /// Begins a read in `view`, for all present members. It ends if the result is dropped.
-    pub(super) fn read<N: Nodes>(
-        &self,
-        operations: &Arc<Operations<N>>,
-        family: &Arc<Family>,
-        view: View,
-    ) -> Arc<Reading> {
+    pub(super) fn read<N: Nodes>(&self, live: &Arc<LiveQueries<N>>, family: &Arc<Family>, view: View) -> Arc<Reading> {
         let (members, stop) = (self.roster.members(), CancellationToken::new());
         let last_seat = members.last().map_or(0, |(seat, _)| *seat);
         let reading = Arc::new(Reading::new(view.poll, last_seat, stop.clone().drop_guard()));
         *self.latest.lock() = Arc::downgrade(&reading);
         let (name, principal, wanted) = (self.name.clone(), self.principal.clone(), Arc::downgrade(&reading));
-        let read = Read { operations: operations.clone(), family: family.clone(), principal, members, view };
-        operations.seams.spawner.spawn(stop.run_until_cancelled_owned(Box::pin(async move {
+        let read = Read { live: live.clone(), family: family.clone(), principal, members, view };
+        live.seams.spawner.spawn(stop.run_until_cancelled_owned(Box::pin(async move {
             let (found, footprint) = match &*name {
                 Name::Entity { key, is_for_users } => read.entity(key, *is_for_users).await,
                 Name::Page(key) => read.query(key, |page| Content::Page(key.request.kind.clone(), page)).await,
@@ -160,7 +154,7 @@ impl Topic {
 
 impl<N: Nodes> Read<N> {
     async fn entity(&self, key: &EntityKey, is_for_users: bool) -> (Found, Option<Footprint>) {
-        let (watches, rests_until) = (&self.operations.watches, self.now() + ENTITY_INTERVAL_MIN);
+        let (watches, rests_until) = (&self.live.watches, self.now() + ENTITY_INTERVAL_MIN);
         let names: Vec<_> = self.members.iter().map(|(_, member)| &*member.name).collect();
         let read = watches.read_in_view(key, is_for_users.then_some(&names[..]), self.view.id).await;
         let Some((snapshot, readers)) = read else { return (Found { outcome: Outcome::Retry, rests_until }, None) };
@@ -180,8 +174,9 @@ impl<N: Nodes> Read<N> {
         key: &Key<R>,
         content: impl FnOnce(R::Content) -> Content,
     ) -> (Found, Option<Footprint>) {
-        let (operations, request) = (&*self.operations, &*key.request);
-        let _search = operations.admit_live_run(request.class(), request.family().as_ref(), &self.principal).await;
+        let (live, request) = (&*self.live, &*key.request);
+        let _search =
+            live.queries.entrance.admit_live_run(request.class(), request.family().as_ref(), &self.principal).await;
         let (interest, began) = (Interest::detached(request), self.now());
         let outcome = tokio::select! {
             biased;
@@ -192,7 +187,7 @@ impl<N: Nodes> Read<N> {
         let footprint =
             matches!(outcome, Outcome::Read(..)).then_some(Footprint::Rows { kind, interest, has_references });
         // A query rests for as long as it has run, so that it cannot keep a node scanning all the time.
-        let rests_until = began + INTERVAL_MIN.max(self.now().since(began).min(operations.seams.time(SLOW)) * 2);
+        let rests_until = began + INTERVAL_MIN.max(self.now().since(began).min(live.seams.time(SLOW)) * 2);
         (Found { outcome, rests_until }, footprint)
     }
 
@@ -203,7 +198,7 @@ impl<N: Nodes> Read<N> {
         view: ViewId,
         content: impl FnOnce(R::Content) -> Content,
     ) -> Outcome {
-        let run = Run { operations: &*self.operations, key, interest, view: Some(view), traceparent: "" };
+        let run = Run { live: &*self.live, key, interest, view: Some(view), traceparent: "" };
         let result = match key.viewer {
             Viewer::Members => run.for_members(&self.members).await.map(|(answer, admitted)| (answer, Some(admitted))),
             _ => run.for_one(&self.principal).await.map(|answer| (answer, None)),
@@ -222,7 +217,7 @@ impl<N: Nodes> Read<N> {
 
     /// Gives a query up after a while. It is slow only if its owner still answers.
     async fn overdue(&self) -> Outcome {
-        let seams = &self.operations.seams;
+        let seams = &self.live.seams;
         seams.spawner.sleep(seams.time(SLOW)).await;
         match self.family.with_view(self.family.ask(), |view, _| view.gaps).await {
             Some(gaps) if gaps != self.view.gaps => Outcome::Retry,
@@ -231,7 +226,7 @@ impl<N: Nodes> Read<N> {
     }
 
     fn now(&self) -> BootInstant {
-        self.operations.seams.clock.now()
+        self.live.seams.clock.now()
     }
 }
 
