@@ -20,7 +20,7 @@ export default kind({
       const left = items.map((item) => run({ kind: "shop.shelf", id: id + "/" + item, command: "take", body: {} }));
       return { events: [{ type: "ordered" }], reply: [left, items.map((item) => read("shop.shelf", id + "/" + item))] };
     },
-    look: (_, __, { now }) => ({ reply: [Date.now() - now, cron("0 9 * * *").next(now) - now, Math.random(), new Date(0).getHours()] }),
+    look: (_, __, { now }) => ({ reply: [Date.now() - now, cron("CRON_TZ=Asia/Kathmandu 45 14 * * *").next(now) - now, Math.random(), new Date(0).getHours()] }),
     crash: (state) => ({ reply: state.missing.member }),
     close() {
       return reject("never-tested");

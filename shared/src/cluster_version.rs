@@ -220,6 +220,8 @@ impl ClusterVersion {
     pub const STATE_DIGESTS: Self = Self(23);
     /// Nodes answer requests about the machines of all nodes. Nothing is stored, so each node that supports it is asked.
     pub const MACHINES: Self = Self(23);
+    /// The schedules of a deployment may name time zones.
+    pub const ZONED_SCHEDULES: Self = Self(23);
     /// The newest version that this program supports.
     pub const NEWEST: Self = Self(23);
 

@@ -52,3 +52,14 @@ export function adviseTime(what, at, now, culprit) {
     `${what} is due at once, because its at counts milliseconds since 1970, but looks like ${cause}`,
   );
 }
+
+/**
+ * Looks at a second argument of `cron`, where other libraries take a time zone. It is no error, because deployed kinds may have one.
+ * @param {unknown} ignored
+ */
+export function adviseSchedule(ignored) {
+  // `map` passes a number.
+  if (ignored === undefined || typeof ignored === "number") return;
+  const text = 'cron ignores its second argument; put a time zone into the schedule, as in "CRON_TZ=Europe/Berlin 0 6 * * *"';
+  warn(parse(native.placeIn(new Error().stack ?? "")), text);
+}

@@ -1,6 +1,6 @@
 // The module "berth", which the modules of kinds import. It only builds data; "berth/runtime" runs the kinds.
 
-import { noteRejection } from "berth/advice";
+import { adviseSchedule, noteRejection } from "berth/advice";
 import { decimalSchema } from "berth/decimal";
 import { define } from "berth/definition";
 import { Rejection, isStandard, native } from "berth/shared";
@@ -16,8 +16,9 @@ export function reject(code, detail = code) {
 
 export const nameOf = (principal) => (principal.includes(":") ? principal.slice(principal.indexOf(":") + 1) : null);
 
-export function cron(schedule) {
+export function cron(schedule, ...ignored) {
   const text = String(schedule);
+  adviseSchedule(ignored[0]);
   native.nextTime(text, 0);
   return { next: (now) => native.nextTime(text, now) };
 }

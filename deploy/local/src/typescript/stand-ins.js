@@ -5,6 +5,7 @@ const project = (globalThis[Symbol.for("berth")] ??= { kinds: [] });
 
 export const define = (definition) => (project.kinds.push(definition), definition);
 export const isStandard = (value) => value?.["~standard"] !== undefined;
+export const adviseSchedule = () => {};
 export const noteRejection = () => project.engine?.noteRejection();
 
 export class Rejection {

@@ -31,6 +31,8 @@ pub struct Terms {
     pub lacks_decimal_bounds: bool,
     /// True before cluster version 22, when a node may ignore `shownPast` and `expiresAt`.
     pub lacks_hidden_past: bool,
+    /// True before cluster version 23, when a node may refuse a schedule with a time zone.
+    pub lacks_zoned_schedules: bool,
     /// True before cluster version 20, when nodes neither try a deployment nor set timers anew after it.
     pub lacks_trials: bool,
     /// See [`History::restores_earlier_rules`].

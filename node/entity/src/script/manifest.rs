@@ -212,6 +212,9 @@ impl Manifest {
         if terms.lacks_hidden_past {
             older_nodes::refuse_newest_members(&manifest)?;
         }
+        if terms.lacks_zoned_schedules && !terms.is_rollback {
+            older_nodes::refuse_zoned_schedules(modules)?;
+        }
         if terms.lacks_decimal_bounds {
             older_nodes::refuse_new_decimals(&manifest, modules)?;
             older_nodes::refuse_forgetting(&manifest)?;

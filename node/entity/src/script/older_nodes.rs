@@ -6,6 +6,7 @@ use berth_types::decimal;
 
 use super::manifest::{Callers, Rule};
 use super::{Definition, Failure, Manifest, Modules, Terms};
+use crate::cron::ZONE_PREFIX;
 use crate::violations::has_member;
 use crate::{Registry, family};
 
@@ -75,6 +76,16 @@ pub(super) fn refuse_new_decimals(manifest: &Manifest, modules: &Modules) -> Res
         Some((path, _)) => Err(refusal(format!("{path} uses decimal.divide"))),
         None => Ok(()),
     }
+}
+
+/// Refuses schedules with a time zone, which nodes of release 0.6.0 cannot parse. One that comes from a command's body is not
+/// found, and fails its command there.
+pub(super) fn refuse_zoned_schedules(modules: &Modules) -> Result<(), Failure> {
+    let Some((path, _)) = modules.iter().find(|(_, source)| source.contains(ZONE_PREFIX)) else { return Ok(()) };
+    Err(Failure::invalid(format!(
+        "{path} gives a schedule a time zone with {ZONE_PREFIX}; that needs release 0.7.0, so finish the upgrade of the \
+         cluster first"
+    )))
 }
 
 /// Refuses the members of a kind that release 0.5.0 lacks, while one of its nodes may have to load the code.

@@ -11,6 +11,7 @@ mod limits;
 mod mistakes;
 mod queries;
 mod releases;
+mod schedules;
 mod schemas;
 mod signals;
 mod values;
