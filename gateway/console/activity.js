@@ -1,9 +1,9 @@
-// The view of the recent decisions of all nodes: their outcomes, their log lines, and where their time went. The nodes
-// apply the filters, and the page keeps only the latest answer, so an erased entity leaves it too.
+// The view of the recent decisions and calls of all nodes: their outcomes, log lines, and where their time went. The
+// nodes apply the filters, and the page keeps only the latest answer, so an erased entity leaves it too.
 
 import { call } from "./api.js";
 import { h, render, submitting } from "./dom.js";
-import { duration, some, time } from "./format.js";
+import { duration, plural, some, time } from "./format.js";
 import { badge, card, empty, heading, progressOf, table, verbatim } from "./notices.js";
 import { poll } from "./poll.js";
 import { current, link, queryOf } from "./routes.js";
@@ -26,6 +26,8 @@ import { current, link, queryOf } from "./routes.js";
  * @property {{ summary: string, stack: string, message: string | null } | null} failure
  * @property {Times} times
  * @property {{ level: string, text: string }[]} lines
+ * @property {Call} [call] Set if the report is about an HTTP call.
+ * @typedef {{ endpoint: string, status: number | null, attempts: number }} Call
  * @typedef {{ decisions: Decision[], keepsAll: boolean, unanswered: string[] }} Page
  * @typedef {Record<string, "good" | "warn" | "bad" | "plain">} Tones
  */
@@ -78,7 +80,7 @@ export function activityView({ root, signal }) {
   function draw() {
     const { data } = loaded;
     const isPaused = polling.signal.aborted;
-    const kept = "Nodes keep only the decisions that have failed, were slow, or have logged";
+    const kept = "Nodes keep only the decisions and calls that have failed, were slow, or have logged";
     const missing = data?.unanswered ?? [];
     const controls = [
       PHASES.map((phase) => h(`span.phase-key.phase-${phase}`, null, phase)),
@@ -128,7 +130,8 @@ function list({ decisions }) {
       ? empty("No recent decision matches the filter", "Kinds and ids must match exactly.")
       : empty("No decisions yet", "Commands, messages and timers appear here, with the lines that they log.");
   }
-  const longest = Math.max(1, ...decisions.map(({ times }) => totalOf(times)));
+  // Calls have no bars, because theirs would dwarf those of decisions.
+  const longest = Math.max(1, ...decisions.map((decision) => (decision.call ? 0 : totalOf(decision.times))));
   return table("Decisions", COLUMNS, decisions.map((decision) => row(decision, longest)).toReversed());
 }
 
@@ -141,14 +144,17 @@ function row(decision, longest) {
   const entity = h("a", { href: link(["entities", kind, id]) }, verbatim(`${kind}/${id}`));
   const sender = decision.sender ? [" from ", verbatim(decision.sender)] : [];
   const origin = cause !== "command" && [" ", badge("plain", cause), ...sender];
+  const subject = decision.call
+    ? [badge("plain", "call"), " to ", verbatim(decision.call.endpoint)]
+    : [verbatim(command), origin];
   return h(
     "tr",
     { key: `${node}@${timeMicros}` },
     h("td.muted", null, time(new Date(timeMicros / 1000).toISOString())),
-    h("th.id", { scope: "row" }, h("div.row", null, entity, " ", verbatim(command), origin), logOf(decision)),
+    h("th.id", { scope: "row" }, h("div.row", null, entity, " ", ...subject), logOf(decision)),
     h("td", null, badge(OUTCOMES[outcome] ?? "plain", outcome), reason && [" ", h("span.name", null, reason)]),
     h("td.number", null, duration(totalOf(times) / 1e6)),
-    h("td", null, bar(times, longest)),
+    h("td", null, decision.call ? attemptsOf(decision.call) : bar(times, longest)),
     h("td.muted.name", { title: `Shard ${shard}` }, node),
     h(
       "td",
@@ -156,6 +162,11 @@ function row(decision, longest) {
       trace && h("a", { href: link(["activity"], { trace }), title: trace }, h("code", null, trace.slice(0, 8))),
     ),
   );
+}
+
+/** @param {Call} call */
+function attemptsOf({ status, attempts }) {
+  return `${status === null ? "no response" : `status ${status}`}, ${plural(attempts, "attempt")}`;
 }
 
 /** @param {Decision} decision */

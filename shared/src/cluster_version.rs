@@ -23,7 +23,7 @@
 //! | 20 | 0.4.0 | trials of deployments, marks for the renewed timers of scripts, requests to compare what replicas have stored, answers of the feed that name histories, shared reads and views of families, queries that compare times as instants and decimals as numbers |
 //! | 21 | 0.5.0 | snapshots that name the shape of their kind, trials that cover all entities, relays, bounds of decimals, claims of unique values that are already stored, commands that an overloaded owner may shed, undeleting, forgetting, the holds of copies, and more replicas |
 //! | 22 | 0.6.0 | unsampled traces and `tracestate` in messages and calls, requests for recent decisions, migrations that keep `@updated`, pairs of idempotency keys, kinds that hide their past, forgotten children, gaps in the feed that can be resumed, reports of the requests that gateways refuse for overload |
-//! | 23 | 0.7.0 | requests about the machines of nodes, and entity tags with the digest of a state |
+//! | 23 | 0.7.0 | reports of calls, schedules with time zones, requests about the machines of nodes, and entity tags with the digest of a state |
 
 use std::fmt;
 use std::sync::Arc;
@@ -220,6 +220,8 @@ impl ClusterVersion {
     pub const STATE_DIGESTS: Self = Self(23);
     /// Nodes answer requests about the machines of all nodes. Nothing is stored, so each node that supports it is asked.
     pub const MACHINES: Self = Self(23);
+    /// Reports of calls have their endpoint, status and attempts. Nothing is stored, so a node tells each gateway that supports it.
+    pub const CALL_REPORTS: Self = Self(23);
     /// The schedules of a deployment may name time zones.
     pub const ZONED_SCHEDULES: Self = Self(23);
     /// The newest version that this program supports.

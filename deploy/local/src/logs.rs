@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{bail, ensure};
 use berth_shared::seam::Seams;
 use berth_shared::views::activity_page::{Decision, PATH, Page};
-use berth_shared::views::activity_view::{Outcome, REPORTS_MAX, Report};
+use berth_shared::views::activity_view::{Call, Outcome, REPORTS_MAX, Report};
 use clap::Args;
 use http::StatusCode;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
@@ -17,10 +17,10 @@ use crate::output::{self, Reader};
 
 const HINT: &str = "Give the admin port of a gateway with --url URL";
 const POLL_PAUSE: Duration = Duration::from_millis(500);
-const KEEPS_SOME: &str = "these nodes keep only the decisions that have failed, were slow, or have logged";
+const KEEPS_SOME: &str = "these nodes keep only the decisions and calls that have failed, were slow, or have logged";
 const GAP: &str = "some decisions were left out, because there were too many";
 
-/// Prints recent decisions, with their outcomes, times and log lines. It needs the role admin.
+/// Prints recent decisions and HTTP calls, with their outcomes, times and log lines. It needs the role admin.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Arguments {
     /// Keep printing new decisions.
@@ -134,7 +134,7 @@ impl Arguments {
 }
 
 /// One line for the decision, and indented ones for its log and its failure.
-fn shown(Decision { report, .. }: &Decision) -> String {
+fn shown(Decision { report, call, .. }: &Decision) -> String {
     let mut details: Vec<_> =
         report.lines.iter().map(|line| format!("{}: {}", line.level.as_str(), line.text)).collect();
     if let Some(failure) = &report.failure {
@@ -143,12 +143,12 @@ fn shown(Decision { report, .. }: &Decision) -> String {
 
     // Ids and lines come from users, and must not steer the terminal.
     let plain = |text: &str| text.replace(char::is_control, " ");
-    let mut lines = vec![plain(&headline(report))];
+    let mut lines = vec![plain(&headline(report, call.as_ref()))];
     lines.extend(details.iter().flat_map(|detail| detail.lines()).map(plain));
     lines.join("\n    ")
 }
 
-fn headline(report: &Report) -> String {
+fn headline(report: &Report, call: Option<&Call>) -> String {
     let Report { kind, id, command, times, .. } = report;
     let time = jiff::Timestamp::from_microsecond(report.time_micros.cast_signed()).unwrap_or_default();
     let (cause, outcome) = (report.cause.as_str(), report.outcome.as_str());
@@ -164,8 +164,16 @@ fn headline(report: &Report) -> String {
     ]
     .map(|micros| micros as f64 / 1000.0);
 
-    format!(
-        "{time:.3}  {kind}/{id}  {cause} {command}{sender}  {outcome}{reason}  \
-         {total:.1} ms (wait {wait:.1}, load {load:.1}, decide {decide:.1}, commit {commit:.1}){trace}"
-    )
+    let (subject, details) = match call {
+        Some(Call { endpoint, status, attempts }) => {
+            let status = status.map_or_else(|| "no response".to_owned(), |status| format!("status {status}"));
+            let noun = if *attempts == 1 { "attempt" } else { "attempts" };
+            (format!("call to {endpoint}"), format!("{status}, {attempts} {noun}"))
+        }
+        None => (
+            format!("{cause} {command}{sender}"),
+            format!("wait {wait:.1}, load {load:.1}, decide {decide:.1}, commit {commit:.1}"),
+        ),
+    };
+    format!("{time:.3}  {kind}/{id}  {subject}  {outcome}{reason}  {total:.1} ms ({details}){trace}")
 }

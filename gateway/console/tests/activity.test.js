@@ -2,6 +2,8 @@
 
 import assert from "node:assert/strict";
 import { spawn, spawnSync } from "node:child_process";
+import { once } from "node:events";
+import { createServer } from "node:http";
 import { join } from "node:path";
 import { test } from "node:test";
 import { offScreen, violationsOf } from "../../../loadtests/javascript/accessibility.js";
@@ -164,4 +166,42 @@ test("admins see the decisions of all nodes, and everybody each command's figure
     assert.deepEqual([await violationsOf(page), await offScreen(page)], [[], []]);
   });
   assert.deepEqual(problems, []);
+});
+
+const ORDER = `import { kind, t } from "berth";
+kind({
+  name: "order", state: t.null(), initial: null, endpoints: ["payments"],
+  commands: { pay: t.object({}) }, events: { paying: t.object({}) }, evolve: { paying() {} },
+  decide: { pay: () => ({ events: [{ type: "paying" }], calls: [{ endpoint: "payments", path: "/zanzibar", body: "zanzibar" }] }) },
+});`;
+
+test("a declined payment appears with its status and attempts", async (context) => {
+  const statuses = [503, 402];
+  const provider = createServer((_, response) => response.writeHead(statuses.shift()).end("zanzibar"));
+  await once(provider.listen(0, "127.0.0.1"), "listening");
+  context.after(() => provider.close());
+  const config = `node.scripts.time_max = "5s"
+    node.endpoints.payments.url = "http://127.0.0.1:${provider.address().port}/zanzibar"`;
+  const { url, admin, stop } = await startBerth({ nodes: 1, shards: 1, args: ["--scripts"], config });
+  context.after(stop);
+  const headers = { "content-type": "application/json" };
+  const upload = { method: "PUT", headers, body: JSON.stringify({ modules: { "order.js": ORDER } }) };
+  await until("the deployment", async () => (await fetch(`${admin}/v1/deployment`, upload)).ok);
+  assert.ok((await fetch(`${url}/v1/entities/order/7/pay`, { method: "POST", headers, body: "{}" })).ok);
+
+  const browser = await launch();
+  context.after(() => browser.close());
+  const { page, problems } = await openPage(browser);
+  await page.goto(`${admin}/console/#/activity`);
+  await page.getByRole("row", { name: /order\/7 call to payments postponed .* status 503, 1 attempt / }).waitFor();
+  await page.getByRole("row", { name: /order\/7 call to payments failed .* status 402, 2 attempts / }).waitFor();
+  if (process.env.BERTH_SCREENSHOT) await page.screenshot({ path: process.env.BERTH_SCREENSHOT });
+  assert.deepEqual([await violationsOf(page), problems], [[], []]);
+
+  const logs = (...options) =>
+    spawnSync(join(programs, "berth"), ["logs", "--url", admin, ...options], { encoding: "utf8" }).stdout;
+  assert.match(logs(), /order\/7 {2}call to payments {2}failed {2}[\d.]+ ms \(status 402, 2 attempts\) {2}trace /);
+  const { call } = JSON.parse(logs("--json", "--outcome", "failed"));
+  assert.deepEqual(call, { endpoint: "payments", status: 402, attempts: 2 });
+  assert.doesNotMatch(logs("--json"), /zanzibar/);
 });

@@ -42,6 +42,7 @@ use berth_shared::protocol::shard_map::ShardOwner;
 use berth_shared::refused_families::RefusedFamilies;
 use berth_shared::seam::{BootInstant, Seams};
 use berth_shared::telemetry::{self, CommandSpan, TraceContext, Tracing};
+use berth_shared::views::activity_view;
 use berth_shared::views::agenda_view;
 use berth_shared::views::capacity_view::CapacityReport;
 use berth_shared::views::finding::Finding;
@@ -231,6 +232,14 @@ impl Handler for Service {
 }
 
 impl Service {
+    fn activity(&self, ask: &activity_view::Ask, gateway: ClusterVersion) -> Response<'static> {
+        let (activity, calls) = self.program.reports().activity_with_calls(ask, self.seams.clock.now());
+        match gateway >= ClusterVersion::CALL_REPORTS {
+            true => Response::ActivityWithCalls(activity, calls),
+            false => Response::Activity(activity),
+        }
+    }
+
     /// Serves a gateway's request, once it is unwrapped and its caller is checked.
     fn dispatch(
         &self,
@@ -300,12 +309,12 @@ impl Service {
             Request::Feed(read) => {
                 self.span("feed", read.traceparent).in_scope(|| self.feed(read, upcasts, gateway, deadline, reply));
             }
-            request => self.describe(request, reply),
+            request => self.describe(request, gateway, reply),
         }
     }
 
     /// Serves the requests that concern the node or the cluster, and those of operators.
-    fn describe(&self, request: Request<'_>, reply: Reply) {
+    fn describe(&self, request: Request<'_>, gateway: ClusterVersion, reply: Reply) {
         match request {
             Request::Splits(ask) => self.respond_later(reply, (self.splits)(ask), Response::Splits),
             Request::Agenda(ask) => self.respond_later(reply, (self.agendas)(ask), Response::Agenda),
@@ -324,9 +333,7 @@ impl Service {
                 self.respond_later(reply, (self.capacity)(), |report| Response::Capacity(Box::new(report)));
             }
             Request::Penalties(ask) => send(reply, &Response::Penalties(Box::new(self.penalties.keeper.answer(&ask)))),
-            Request::Activity(ask) => {
-                send(reply, &Response::Activity(self.program.reports().activity(&ask, self.seams.clock.now())));
-            }
+            Request::Activity(ask) => send(reply, &self.activity(&ask, gateway)),
             Request::Balance => send(reply, &Response::Balance(self.load.view().map(Box::new))),
             Request::Report => send(reply, &Response::Report(Box::new(self.reporter.report()))),
             Request::BriefReport => send(reply, &Response::Report(Box::new(self.reporter.report().brief()))),

@@ -181,7 +181,7 @@ pub enum Request<'a> {
     Undelete { shard: ShardId, principal: &'a str, ask: undeletion_view::Ask },
     /// Answered with no bytes. Since version 22.
     Overload(#[serde(borrow)] Overload<'a>),
-    /// Answered with [`Response::Activity`]. Since version 22.
+    /// Answered with [`Response::Activity`] or [`Response::ActivityWithCalls`]. Since version 22.
     Activity(activity_view::Ask),
     /// Answered with no bytes. Since version 22.
     Results(Results),
@@ -406,6 +406,8 @@ pub enum Response<'a> {
     Activity(activity_view::Activity),
     /// Since version 23.
     Machines(MachineReport),
+    /// Takes the place of [`Self::Activity`] since version 23.
+    ActivityWithCalls(activity_view::Activity, activity_view::Calls),
 }
 
 /// Response to [`List`].

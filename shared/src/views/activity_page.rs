@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::activity_view::{BusyRoot, Report};
+use super::activity_view::{BusyRoot, Call, Report};
 
 /// The path on a gateway's admin port.
 pub const PATH: &str = "/v1/activity";
@@ -30,6 +30,9 @@ pub struct Decision {
     pub node: String,
     #[serde(flatten)]
     pub report: Report,
+    /// Set if the report is about an HTTP call of the entity.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub call: Option<Call>,
 }
 
 /// The families with the most decisions within the last minute, the busiest first.

@@ -51,7 +51,10 @@ pub struct Activity {
     pub busiest: Vec<BusyRoot>,
 }
 
-/// The end of one decision. Only its lines and the message of its failure may quote data.
+/// The details of the reports of an [`Activity`] that are about calls, by their `time_micros`.
+pub type Calls = BTreeMap<u64, Call>;
+
+/// The end of one decision, or the state of a [`Call`]. Only its lines and the message of its failure may quote data.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Report {
@@ -77,6 +80,19 @@ pub struct Report {
     pub failure: Option<Failure>,
     pub times: Times,
     pub lines: Vec<Line>,
+}
+
+/// The details of a report about an HTTP call. They have nothing of its path, headers or bodies.
+///
+/// So that the gateways and tools of release 0.6.0 can read it, the report itself has the command `(call)` and the cause
+/// [`Cause::Answer`]. Its outcome is `Ok` after a status from 200 to 299, `Postponed` while the call is repeated, and otherwise
+/// `Failed`. The call's duration counts as waiting. Like the attempts, it starts anew when the shard gets another owner.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Call {
+    pub endpoint: String,
+    /// The status of the last response, if there was one.
+    pub status: Option<u16>,
+    pub attempts: u32,
 }
 
 /// The origin of a decision.
@@ -107,9 +123,9 @@ pub enum Outcome {
     Rejected,
     /// It was not decided, for example because of an overload or a change of the owner.
     Refused,
-    /// The kind's code has failed.
+    /// The kind's code or a call has failed.
     Failed,
-    /// A message or a timer runs later.
+    /// A message or a timer runs later, or a call is repeated.
     Postponed,
     /// A message waits for an operator.
     Parked,
@@ -127,7 +143,7 @@ pub struct Times {
     pub committing_micros: u64,
 }
 
-/// A failure of a kind's code.
+/// A failure of a kind's code, or the reason why an attempt of a call has got no usable response.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Failure {
     /// Describes it without any data.
@@ -229,6 +245,7 @@ impl BusyRoot {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::protocol::message::Response;
     use crate::protocol::peer;
 
     #[test]
@@ -261,5 +278,9 @@ mod tests {
         let sample = b"\x01\x07\x01k\x01i\x01r\x01m\x04\x00\x02\x01\x03\x01\x01t\x04\x00\x01\x01s\x00\x00\
                        \x01\x02\x03\x04\x01\x02\x01x\x07\x01\x00\x01\x01r\x05\x06";
         assert_eq!(peer::encode(&activity).unwrap(), &sample[..]);
+
+        let calls = Calls::from([(7, Call { endpoint: "e".into(), status: Some(403), attempts: 2 })]);
+        let response = Response::ActivityWithCalls(Activity::default(), calls);
+        assert_eq!(peer::encode(&response).unwrap(), &b"\x28\0\0\0\0\0\x01\x07\x01e\x01\x93\x03\x02"[..]);
     }
 }

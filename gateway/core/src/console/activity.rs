@@ -10,7 +10,7 @@ use berth_shared::protocol::message::{Request, Response};
 use berth_shared::protocol::peer;
 use berth_shared::seam::Seams;
 use berth_shared::views::activity_page::{Decision, Page};
-use berth_shared::views::activity_view::{Activity, Ask, BusyRoot, Filter, Outcome, REPORTS_MAX};
+use berth_shared::views::activity_view::{Activity, Ask, BusyRoot, Calls, Filter, Outcome, REPORTS_MAX};
 use futures_util::future::join_all;
 
 use super::asking::{self, NO_ANSWER, SURVEY_TIME};
@@ -19,6 +19,9 @@ use crate::nodes::Connections;
 use crate::operations::problem::Problem;
 
 const LIMIT_DEFAULT: usize = 100;
+
+/// A node's address, and its answer or the reason why it has given none.
+type Answer = (String, Result<(Activity, Calls), &'static str>);
 
 /// The parameters of a request.
 #[derive(Debug)]
@@ -44,21 +47,18 @@ pub(crate) async fn survey(nodes: &Connections, seams: &Seams, query: Option<&st
 
 pub(crate) async fn busiest(nodes: &Connections, seams: &Seams) -> Vec<BusyRoot> {
     let answers = ask_all(nodes, seams, |_| Ask::default()).await;
-    BusyRoot::busiest(answers.into_iter().flat_map(|(_, answer)| answer.unwrap_or_default().busiest))
+    BusyRoot::busiest(answers.into_iter().flat_map(|(_, answer)| answer.unwrap_or_default().0.busiest))
 }
 
-async fn ask_all(
-    nodes: &Connections,
-    seams: &Seams,
-    ask: impl Fn(&str) -> Ask,
-) -> Vec<(String, Result<Activity, &'static str>)> {
+async fn ask_all(nodes: &Connections, seams: &Seams, ask: impl Fn(&str) -> Ask) -> Vec<Answer> {
     let deadline = seams.clock.now() + seams.time(SURVEY_TIME);
     let asked = nodes.distinct_addresses().into_iter().map(|address| {
         let request = Request::Activity(ask(&address));
         async move {
             let frame = asking::ask(nodes, &address, &request, ClusterVersion::DECISION_REPORTS, deadline).await;
             let answer = frame.and_then(|frame| match peer::decode(&frame) {
-                Ok(Response::Activity(activity)) => Ok(activity),
+                Ok(Response::Activity(activity)) => Ok((activity, Calls::new())),
+                Ok(Response::ActivityWithCalls(activity, calls)) => Ok((activity, calls)),
                 _ => Err(NO_ANSWER),
             });
             (address, answer)
@@ -88,13 +88,16 @@ impl Query {
     }
 
     /// A node without an answer keeps its cursor, so that it neither repeats nor skips reports when it returns.
-    fn merge(self, answers: Vec<(String, Result<Activity, &'static str>)>) -> Page {
+    fn merge(self, answers: Vec<Answer>) -> Page {
         let (is_continued, mut cursors) = (!self.after.is_empty(), self.after);
         let mut page = Page { keeps_all: true, ..Page::default() };
         for (node, answer) in answers {
             match answer {
-                Ok(Activity { reports, cursor, has_gap, keeps_all, .. }) => {
-                    page.decisions.extend(reports.into_iter().map(|report| Decision { node: node.clone(), report }));
+                Ok((Activity { reports, cursor, has_gap, keeps_all, .. }, mut calls)) => {
+                    for report in reports {
+                        let call = calls.remove(&report.time_micros);
+                        page.decisions.push(Decision { node: node.clone(), report, call });
+                    }
                     page.has_gap |= has_gap;
                     page.keeps_all &= keeps_all;
                     // A node takes 0 for a first request, which has no gap.
@@ -138,7 +141,7 @@ mod tests {
     fn merged(query: &str) -> Page {
         let answer = |node: &str, times: [u64; 2]| {
             let reports = times.map(|time_micros| Report { time_micros, ..Report::default() }).to_vec();
-            (node.to_owned(), Ok(Activity { reports, cursor: times[1], ..Activity::default() }))
+            (node.to_owned(), Ok((Activity { reports, cursor: times[1], ..Activity::default() }, Calls::new())))
         };
         let answers = vec![answer("a:1", [11, 14]), answer("b:1", [12, 13]), ("c:1".to_owned(), Err(NO_ANSWER))];
         Query::parse(Some(query)).unwrap().merge(answers)

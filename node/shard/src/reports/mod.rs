@@ -4,10 +4,13 @@
 //! dropped, the closed report becomes `spans` and log `lines`, is added to a `tally` for the metrics and the `busiest`
 //! families, and may be kept among the `recent` ones.
 //!
+//! The HTTP `calls` that fail or are slow are kept among the recent reports too.
+//!
 //! Most decisions succeed quickly, log nothing and are not traced. Such a report is one allocation, copies no text, and
 //! takes no lock that the whole node shares.
 
 mod busiest;
+mod calls;
 mod closed;
 mod failures;
 mod lines;
@@ -24,15 +27,16 @@ use berth_shared::ids::ShardId;
 use berth_shared::key::EntityKey;
 use berth_shared::seam::BootInstant;
 use berth_shared::telemetry::{self, Metrics, Tracer, Tracing};
-use berth_shared::views::activity_view::{Activity, Ask, BusyRoot, Cause, Failure, Outcome};
+use berth_shared::views::activity_view::{Activity, Ask, BusyRoot, Calls, Cause, Failure, Outcome};
 use parking_lot::Mutex;
 
 use crate::kinds::penalties::ERASURE;
 use busiest::Busiest;
 use closed::Closed;
-use recent::Recent;
+use recent::{Kept, Recent};
 use tally::Tally;
 
+pub(crate) use calls::{CallReport, CallSubject};
 pub(crate) use closed::is_id_exported;
 pub use failures::{failure_of, failure_of_body, failure_of_script, failure_with};
 pub use open::{OpenReport, Origin, Subject};
@@ -90,15 +94,23 @@ impl Reports {
     }
 
     pub fn activity(&self, ask: &Ask, now: BootInstant) -> Activity {
+        self.activity_with_calls(ask, now).0
+    }
+
+    pub fn activity_with_calls(&self, ask: &Ask, now: BootInstant) -> (Activity, Calls) {
         // The reports are copied after the lock is released, because decisions need it.
         let selection = self.recent.lock().select(ask);
-        Activity {
-            reports: selection.reports.into_iter().map(Arc::unwrap_or_clone).collect(),
+        let calls = selection.reports.iter().filter_map(|kept| Some((kept.report.time_micros, kept.call.clone()?)));
+        let calls = calls.collect();
+
+        let activity = Activity {
+            reports: selection.reports.iter().map(|kept| kept.report.clone()).collect(),
             cursor: selection.cursor,
             has_gap: selection.has_gap,
             keeps_all: self.options.is_development,
             busiest: BusyRoot::busiest(self.stripes.iter().flat_map(|stripe| stripe.lock().busiest.list(now))),
-        }
+        };
+        (activity, calls)
     }
 
     /// The text of a failure that the log may have.
@@ -134,8 +146,8 @@ impl Reports {
 
         lines::write(report);
         if self.options.is_development || recent::is_notable(report) || self.samples_refusal(report) {
-            let view = recent::view_of(report);
-            self.recent.lock().add(report.key, view, report.began);
+            let kept = Kept { report: recent::view_of(report), call: None };
+            self.recent.lock().add(report.key, kept, report.began);
         }
     }
 

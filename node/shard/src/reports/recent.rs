@@ -7,7 +7,7 @@ use berth_shared::key::{EntityKey, is_ancestor_kind};
 use berth_shared::kind_log::{self, Level};
 use berth_shared::seam::BootInstant;
 use berth_shared::telemetry::Traceparent;
-use berth_shared::views::activity_view::{Ask, Line, Outcome, REPORTS_MAX, Report};
+use berth_shared::views::activity_view::{Ask, Call, Line, Outcome, REPORTS_MAX, Report};
 
 use super::closed::{Closed, root_text};
 
@@ -17,15 +17,17 @@ const SLOW_MICROS: u64 = 100_000;
 const LINES_BYTES_MAX: usize = 16 * 1024;
 /// Limit on the reports of one answer, which must fit into a frame.
 const ANSWER_BYTES_MAX: usize = 2 * 1024 * 1024;
+/// Calls push out decisions only until they are this many, so that the outage of a provider hides no failure of a kind.
+const CALLS_MAX: usize = REPORTS_MAX / 2;
 /// Limit on the erasures that are remembered.
 const ERASURES_MAX: usize = 1024;
 
 #[derive(Debug, Default)]
 pub(super) struct Recent {
     /// Invariant: their times rise, and none is later than `newest_micros`.
-    reports: VecDeque<(EntityKey, Arc<Report>)>,
+    reports: VecDeque<(EntityKey, Arc<Kept>)>,
     newest_micros: u64,
-    /// The time of the last report that had to make room.
+    /// The latest time of a report that had to make room.
     evicted_micros: u64,
     /// The latest erasures, because a command that was decided before one may be answered after it.
     erasures: VecDeque<(EntityKey, BootInstant)>,
@@ -33,26 +35,41 @@ pub(super) struct Recent {
     quotes: Vec<(EntityKey, Arc<String>)>,
 }
 
+#[derive(Debug)]
+pub(super) struct Kept {
+    pub(super) report: Report,
+    pub(super) call: Option<Call>,
+}
+
 pub(super) struct Selection {
-    pub(super) reports: Vec<Arc<Report>>,
+    pub(super) reports: Vec<Arc<Kept>>,
     pub(super) cursor: u64,
     pub(super) has_gap: bool,
 }
 
 impl Recent {
-    pub(super) fn add(&mut self, key: &EntityKey, mut report: Report, began: BootInstant) {
+    pub(super) fn add(&mut self, key: &EntityKey, mut kept: Kept, began: BootInstant) {
         if self.may_be_erased_since(key, began) {
             return;
         }
 
         if self.reports.len() == REPORTS_MAX
-            && let Some((_, oldest)) = self.reports.pop_front()
+            && let Some((_, evicted)) = self.reports.remove(self.place_to_evict(&kept))
         {
-            self.evicted_micros = oldest.time_micros;
+            self.evicted_micros = self.evicted_micros.max(evicted.report.time_micros);
         }
-        self.newest_micros = report.time_micros.max(self.newest_micros + 1);
-        report.time_micros = self.newest_micros;
-        self.reports.push_back((key.clone(), Arc::new(report)));
+        self.newest_micros = kept.report.time_micros.max(self.newest_micros + 1);
+        kept.report.time_micros = self.newest_micros;
+        self.reports.push_back((key.clone(), Arc::new(kept)));
+    }
+
+    /// The place of the oldest report, or that of the oldest call if another call would exceed their share.
+    fn place_to_evict(&self, new: &Kept) -> usize {
+        let calls = || self.reports.iter().enumerate().filter(|(_, (_, kept))| kept.call.is_some());
+        if new.call.is_none() || calls().count() < CALLS_MAX {
+            return 0;
+        }
+        calls().next().map_or(0, |(place, _)| place)
     }
 
     pub(super) fn keep_quote(&mut self, key: EntityKey, text: String, began: BootInstant) -> Weak<String> {
@@ -71,14 +88,14 @@ impl Recent {
 
     pub(super) fn select(&self, ask: &Ask) -> Selection {
         let (mut reports, mut bytes, mut has_gap) = (Vec::new(), 0, self.evicted_micros > ask.after);
-        let newer = self.reports.iter().rev().take_while(|(_, report)| report.time_micros > ask.after);
-        for (_, report) in newer.filter(|(_, report)| ask.filter.matches(report)) {
-            bytes += bytes_of(report);
+        let newer = self.reports.iter().rev().take_while(|(_, kept)| kept.report.time_micros > ask.after);
+        for (_, kept) in newer.filter(|(_, kept)| ask.filter.matches(&kept.report)) {
+            bytes += bytes_of(&kept.report);
             if reports.len() >= ask.limit as usize || bytes > ANSWER_BYTES_MAX {
                 has_gap = true;
                 break;
             }
-            reports.push(report.clone());
+            reports.push(kept.clone());
         }
 
         reports.reverse();
@@ -166,12 +183,12 @@ mod tests {
 
     fn add(recent: &mut Recent, kind: &str, id: &str, began: u64) {
         let report = Report { kind: kind.to_owned(), id: id.to_owned(), ..Report::default() };
-        recent.add(&EntityKey::new(kind, id).unwrap(), report, BootInstant(began));
+        recent.add(&EntityKey::new(kind, id).unwrap(), Kept { report, call: None }, BootInstant(began));
     }
 
     fn select(recent: &Recent, filter: Filter, after: u64, limit: u32) -> (String, bool) {
         let selection = recent.select(&Ask { filter, after, limit });
-        (selection.reports.iter().map(|report| &report.id[..]).collect::<Vec<_>>().join(" "), selection.has_gap)
+        (selection.reports.iter().map(|kept| &kept.report.id[..]).collect::<Vec<_>>().join(" "), selection.has_gap)
     }
 
     #[test]
@@ -184,6 +201,21 @@ mod tests {
         assert_eq!(select(&recent, Filter::default(), 1002, 2), ("1004 1005".to_owned(), true));
         assert_eq!(select(&recent, of("6"), 5, 2), ("6".to_owned(), false));
         assert_eq!(select(&recent, of("5"), 4, 2), (String::new(), true));
+    }
+
+    #[test]
+    fn calls_leave_room_for_decisions() {
+        let (mut recent, key) = (Recent::default(), EntityKey::new("cart", "a").unwrap());
+        (1..=1000).for_each(|number| add(&mut recent, "cart", &number.to_string(), 0));
+        for attempts in 1..=2000 {
+            let call = Some(Call { attempts, ..Call::default() });
+            recent.add(&key, Kept { report: Report::default(), call }, BootInstant(0));
+        }
+
+        let kept = recent.select(&Ask { limit: 1000, ..Ask::default() }).reports;
+        assert_eq!((kept.len(), &kept[0].report.id[..], &kept[499].report.id[..]), (1000, "501", "1000"));
+        assert_eq!(kept[500].call.as_ref().unwrap().attempts, 1501);
+        assert!(select(&recent, Filter::default(), 2499, 1000).1);
     }
 
     #[test]
@@ -205,9 +237,10 @@ mod tests {
         assert_eq!((lines[7].level, &lines[8].text[..]), (Level::Error, "(92 more lines)"));
 
         let (mut recent, key) = (Recent::default(), EntityKey::new("cart", "a").unwrap());
-        (0..200).for_each(|_| recent.add(&key, Report { lines: lines.clone(), ..Report::default() }, BootInstant(0)));
+        let kept = || Kept { report: Report { lines: lines.clone(), ..Report::default() }, call: None };
+        (0..200).for_each(|_| recent.add(&key, kept(), BootInstant(0)));
         let selection = recent.select(&Ask { after: 1, limit: 1000, ..Ask::default() });
-        let bytes: usize = selection.reports.iter().map(|report| peer::encode(&**report).unwrap().len()).sum();
+        let bytes: usize = selection.reports.iter().map(|kept| peer::encode(&kept.report).unwrap().len()).sum();
         assert!(selection.has_gap && (ANSWER_BYTES_MAX / 2..ANSWER_BYTES_MAX).contains(&bytes), "{bytes}");
     }
 }

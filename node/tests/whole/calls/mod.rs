@@ -8,6 +8,7 @@ mod guards;
 mod moving;
 mod pacing;
 mod provider;
+mod reporting;
 mod restoring;
 mod sending;
 mod signing_in;

@@ -22,6 +22,7 @@ use super::operating::submit;
 use super::relay::Run;
 use super::{AttemptTrace, Failure, Response, pace};
 use crate::executor::agenda::attempts::Running;
+use crate::reports::{CallReport, CallSubject};
 use crate::state::agenda::{CallKey, Envelope, Request, entity_of};
 
 /// The first and the longest pause between two attempts of a call.
@@ -50,6 +51,7 @@ pub(super) struct Attempting<'a> {
     attempts: u32,
     /// The status of the last response that was no success.
     refusal: Option<u16>,
+    report: CallReport,
 }
 
 impl<'a> Attempting<'a> {
@@ -71,6 +73,7 @@ impl<'a> Attempting<'a> {
             pause: RETRY_PAUSE_MIN,
             attempts: 0,
             refusal: None,
+            report: CallReport::begin(shard.seams.clock.now()),
         })
     }
 
@@ -117,6 +120,7 @@ impl<'a> Attempting<'a> {
             (Some(self.progress.give_up()), None)
         } else if let Err(cause) = settings.transport.prepare().await {
             endpoint.note_attempt(&envelope, Duration::ZERO, Some(&cause), None);
+            self.report.note_attempt(None, Some(&cause));
             (None, None)
         } else if self.begin().await {
             let sent = self.send(endpoint, settings, &envelope, &request).await;
@@ -130,6 +134,10 @@ impl<'a> Attempting<'a> {
             self.conclude(endpoint, &envelope, &request, ending).await;
             return None;
         }
+        if let Some(subject) = self.subject(&envelope) {
+            self.report.publish_repetition(subject);
+        }
+
         let pause = self.pause;
         self.pause = (pause * 2).min(RETRY_PAUSE_MAX);
         let jitter = Duration::from_micros(self.seams().random.next_u64() % (pause / 4).as_micros() as u64);
@@ -188,6 +196,13 @@ impl<'a> Attempting<'a> {
 
         let began = clock.now();
         let sent = settings.transport.send(request, trace).await;
+        match &sent {
+            Ok(response) => self.report.note_attempt(Some(response.received.status), None),
+            Err(Failure { head, cause, .. }) => {
+                self.report.note_attempt(head.as_ref().map(|it| it.status), Some(cause));
+            }
+        }
+
         let refused = sent.as_ref().ok().map(|response| &response.received).filter(|received| received.status >= 300);
         let quoted = refused.and_then(Received::excerpt).zip(envelope.sender());
         let reason = quoted.map(|(text, key)| self.run.relay.shard.reports().keep_quote(key, text, began));
@@ -231,6 +246,9 @@ impl<'a> Attempting<'a> {
         while !self.run.group.holds_lease(self.run.term) {
             self.seams().spawner.sleep(PAUSE).await;
         }
+        if endpoint.settings.is_none() {
+            self.report.note_obstacle("the endpoint is not configured on this node");
+        }
         let ending = self.progress.give_up();
         self.conclude(endpoint, &envelope, &request, ending).await;
     }
@@ -238,6 +256,10 @@ impl<'a> Attempting<'a> {
     async fn conclude(&mut self, endpoint: &Endpoint, envelope: &Envelope, request: &Request, ending: Ending) {
         endpoint.note_result(&ending);
         endpoint.note_outcome(envelope.from.split('/').next().unwrap_or_default(), &ending);
+        if let Some(subject) = self.subject(envelope) {
+            self.report.publish_end(subject, &ending);
+        }
+
         let is_new = self.run.relay.internal.version.allows(ClusterVersion::CALL_DETAILS);
         let ending = if is_new { ending } else { ending.without_newer_members() };
         let answer = request.answer(envelope, &ending);
@@ -255,6 +277,18 @@ impl<'a> Attempting<'a> {
             );
         }
         self.settle(envelope, answer.as_ref()).await;
+    }
+
+    /// `None` if the caller is erased, because a report would bring its id back.
+    fn subject(&self, envelope: &Envelope) -> Option<CallSubject<'_>> {
+        // Taken before the check, so that the reports notice an erasure that follows it.
+        let now = self.seams().clock.now();
+        if self.call.is_purge || self.run.is_erased(self.key, self.call) {
+            return None;
+        }
+
+        let (shard, trace) = (&*self.run.relay.shard, envelope.trace().map(|trace| trace.parent));
+        Some(CallSubject { shard, caller: &self.caller, endpoint: self.call.endpoint, trace, now })
     }
 
     /// Removes the call's row, and runs `answer` in the same record.
