@@ -126,6 +126,17 @@ pub trait Kind: fmt::Debug + Send + Sync {
     /// True if only other entities and timers may run this command.
     fn is_internal(&self, command: &str) -> bool;
 
+    /// The names of those commands.
+    fn internal(&self) -> Vec<&str> {
+        Vec::new()
+    }
+
+    /// The name of a command, if it can be told. Unlike [`Command::name`], this searches for that of a timer in Rust, which
+    /// takes too long for a node.
+    fn find_name(&self, command: &Command) -> Option<&'static str> {
+        Some(command.name()).filter(|name| !name.is_empty())
+    }
+
     /// Returns the declared name if the kind has such a command, also for an alias.
     fn declared_command(&self, command: &str) -> Option<&'static str>;
 

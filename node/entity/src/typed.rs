@@ -149,6 +149,21 @@ impl<E: Entity> Kind for Erased<E> {
         E::INTERNAL.contains(&self.commands.without_alias(command))
     }
 
+    fn internal(&self) -> Vec<&str> {
+        E::INTERNAL.to_vec()
+    }
+
+    fn find_name(&self, command: &Command) -> Option<&'static str> {
+        if !command.name().is_empty() {
+            return Some(command.name());
+        }
+
+        // Commands cannot be written, so this finds only the internal ones that need no body.
+        let variant = |command: &Command| command.get::<E::Command>(E::KIND).ok().map(std::mem::discriminant);
+        let is_same = |name: &&str| self.decode(name, b"{}").is_ok_and(|named| variant(&named) == variant(command));
+        E::INTERNAL.iter().copied().find(is_same)
+    }
+
     fn signals(&self) -> Option<&Signals> {
         self.signals.as_ref()
     }

@@ -5,17 +5,26 @@
 let worlds = [];
 /** Its random tests that have not run, each with an error that has the stack of its beginning. */
 const idle = new Map();
+/** The notes of its random tests that have passed. */
+let notes = [];
 /** A method that tests cannot call. */
 const finish = Symbol("finish");
 
 export function explore(kinds) {
   if (Array.isArray(kinds)) return new Explore(kinds.map(nameOf), (holds) => holds);
   const each = (holds) => (entities) => entities.all(kinds).every(([, state]) => verdict(holds(state)));
-  return new Explore([nameOf(kinds)], each).ids(kinds, [testId(kinds)]);
+  return new Explore([nameOf(kinds)], each, kinds);
 }
 
 /** The id of a test's entity, with one segment for each name of the kind. */
 export const testId = (kind) => kind.name.replace(/[^.]+/g, "test").replaceAll(".", "/");
+
+/** The id of the one entity of a random test. A child gets a parent that a command is given for, the usual one if it can. */
+function singleId(kind, given) {
+  const prefix = `${kind.name.split(".").slice(0, -1).join(".")}/`;
+  const ids = given.filter((key) => key.startsWith(prefix)).map((key) => `${key.slice(prefix.length)}/test`);
+  return ids.length === 0 || ids.includes(testId(kind)) ? testId(kind) : ids[0];
+}
 
 /** The body of a call's result as text, which keeps the order of its keys. */
 export const bodyOf = (result) => JSON.stringify(result?.response?.body ?? result?.unknown?.lastBody);
@@ -26,13 +35,18 @@ export function world() {
 
 export function forgetWorlds() {
   worlds = [];
+  notes = [];
   idle.clear();
 }
 
-/** Fails if the last step of one of the test's worlds has a rejection that the test did not check, or a random test has not run. */
+/**
+ * Fails if the last step of one of the test's worlds has a rejection that the test did not check, or a random test has not run.
+ * Returns the notes of the random tests.
+ */
 export function finishWorlds() {
   for (const each of worlds) each[finish]();
   for (const error of idle.values()) throw error;
+  return notes;
 }
 
 class Explore {
@@ -40,10 +54,13 @@ class Explore {
   #invariants = [];
   /** Turns the user's function into one of all entities. */
   #widen;
+  /** The kind, if the test is about one entity. */
+  #single;
 
-  constructor(kinds, widen) {
+  constructor(kinds, widen, single) {
     this.#settings = [{ kinds }];
     this.#widen = widen;
+    this.#single = single;
     idle.set(this, new Error("this random test has not run; end it with .run()"));
   }
 
@@ -101,12 +118,20 @@ class Explore {
 
   run() {
     idle.delete(this);
-    converse(ask({ open: this.#settings }), "run", this.#invariants);
+    const note = converse(ask({ open: this.#allSettings() }), "run", this.#invariants);
+    if (note !== null) notes.push(note);
   }
 
   world() {
     idle.delete(this);
-    return new World(this.#settings, this.#invariants);
+    return new World(this.#allSettings(), this.#invariants);
+  }
+
+  #allSettings() {
+    if (this.#single === undefined) return this.#settings;
+    const given = this.#settings.flatMap((setting) => (setting.given ? [String(setting.given[0])] : []));
+    // It comes first, so that the test's own ids replace it.
+    return [{ ids: [this.#single.name, [singleId(this.#single, given)]] }, ...this.#settings];
   }
 
   #add(holds) {

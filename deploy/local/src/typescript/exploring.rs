@@ -87,7 +87,7 @@ fn open(registry: Registry, settings: Value) -> Result<(Sender<Order>, Receiver<
     let work = move || {
         while let Some(order) = next() {
             let result = match order {
-                Order::Run => exploration.run().map(|()| Value::Null),
+                Order::Run => exploration.run().map(Value::from),
                 Order::Step(step) => exploration.step(step),
                 Order::Answer(_) => Err("an invariant must not take steps".to_owned()),
             };

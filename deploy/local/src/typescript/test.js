@@ -38,24 +38,24 @@ export function beginTest(name) {
   return ask({ begin: name });
 }
 
-/** Fails if the test has left a refusal unchecked. */
+/** Fails if the test has left a refusal unchecked. Returns the notes to show with its result. */
 export function finishTest() {
   for (const each of scenarios) each[finish]();
-  finishWorlds();
+  return finishWorlds();
 }
 
 Reflect.set(globalThis, "__main", () => {
   for (const { name, run } of tests) {
     if (!beginTest(name)) continue;
-    let failure = null;
+    let [failure, notes] = [null, []];
     try {
       if (run() instanceof Promise) throw new Error("a test cannot be async; scenarios need no await");
-      finishTest();
+      notes = finishTest();
     } catch (error) {
       const message = error instanceof Error && error.name === "Error" ? error.message : String(error);
       failure = { message, stack: String(error?.stack ?? "") };
     }
-    ask({ end: failure });
+    ask({ end: [failure, notes] });
   }
 });
 

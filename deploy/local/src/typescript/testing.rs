@@ -47,7 +47,8 @@ pub(crate) struct Arguments {
 enum Request {
     /// Answered with whether to run the test of this name.
     Begin(String),
-    End(Option<Thrown>),
+    /// The failure of the test, and the notes to show if it has none.
+    End(Option<Thrown>, Vec<String>),
     /// Answered with the number of the new scenario.
     Open {
         kind: String,
@@ -142,12 +143,16 @@ impl Run {
                 self.running = self.arguments.only.as_ref().is_none_or(matches).then(|| (name, Vec::new()));
                 self.running.is_some().into()
             }
-            (Request::End(thrown), _) => {
+            (Request::End(thrown, notes), _) => {
                 self.end(
                     thrown.map(|Thrown { message, stack }| {
                         mistake::at(engine::own_place(&self.modules, &stack), message)
                     }),
                 )?;
+                notes
+                    .iter()
+                    .flat_map(|note| note.lines())
+                    .try_for_each(|line| output::line(&format!("      {line}")).map(drop))?;
                 Value::Null
             }
             (Request::Open { kind, id }, Some((_, sessions))) => {

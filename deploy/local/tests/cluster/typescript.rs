@@ -232,6 +232,41 @@ async fn random_failures_repeat_when_pasted() {
     assert!(output.contains(r#"the invariant "unsold" does not hold"#), "{output}");
 }
 
+#[tokio::test]
+async fn random_tests_use_given_parents_and_name_gaps() {
+    const KINDS: &str = r#"import { kind, reject, t } from "berth";
+        const [nothing, added] = [t.object({}), { events: [{ type: "added" }] }];
+        const counter = { state: t.integer(), initial: 0, events: { added: nothing }, evolve: { added: (count) => count + 1 } };
+        export const shop = kind({ ...counter, name: "shop", internal: ["count", "bill"],
+          commands: { open: nothing, count: nothing, bill: nothing },
+          decide: { open: () => added, count: () => added, bill: () => added } });
+        export const cart = kind({ ...counter, name: "shop.cart", internal: ["paid"],
+          commands: { add: nothing, pay: nothing, paid: nothing },
+          decide: {
+            add: (_, __, { root, run }) => (run({ kind: "shop", id: root, command: "count" }), added),
+            pay: (_, __, { root, run }) => (run({ kind: "shop", id: root, command: "bill" }), reject("no-card")),
+            paid: () => added,
+          } });"#;
+    const TESTS: &str = r#"import { explore, test } from "berth/test";
+        import { cart, shop } from "./kinds.ts";
+        for (const [name, kinds] of Object.entries({ one: cart, list: [cart], both: [shop, cart] })) {
+          test(name, () => explore(kinds).given("shop/pizza", "open").exempt("pay").sequences(8).steps(20).run());
+        }"#;
+    let folder = tempfile::tempdir().unwrap();
+    fs::write(folder.path().join("kinds.ts"), KINDS).unwrap();
+    fs::write(folder.path().join("a.test.ts"), TESTS).unwrap();
+
+    let output = printed(&["test", text(folder.path())]).await;
+    let named = |result: &str| {
+        let commands = result.lines().filter_map(|line| line.strip_prefix("        ")?.split(':').next());
+        commands.collect::<Vec<_>>().join(" ")
+    };
+    let of_carts = "shop.cart/paid shop.cart/pay";
+    let results: Vec<_> = output.split("ok    a.test.ts").skip(1).map(named).collect();
+    assert_eq!(results, [of_carts, of_carts, &format!("shop/bill {of_carts}")], "{output}");
+    assert!(output.contains(" rejected with no-card") && output.ends_with("3 passed, 0 failed"), "{output}");
+}
+
 /// Each continues a scenario in which a guest has held a seat, and has a part of its failure's text.
 const WRONG: [(&str, &str); 22] = [
     (".thenEvents([])", "unexpected events"),

@@ -306,6 +306,10 @@ impl Kind for ScriptKind {
         self.definition.internal.iter().any(|name| name == command)
     }
 
+    fn internal(&self) -> Vec<&str> {
+        self.definition.internal.iter().map(String::as_str).collect()
+    }
+
     fn initial(&self) -> State {
         self.initial.clone()
     }

@@ -7,6 +7,7 @@ use serde_json::Value;
 
 use super::lifecycle::Claims;
 use super::runner::{Effects, Error, Runner};
+use super::successes::Runs;
 use super::users::Caller;
 use super::watch::Watch;
 use crate::access::Audience;
@@ -58,7 +59,8 @@ impl Runner {
         effects: &mut Effects,
     ) -> Result<Outcome, Error> {
         self.assume_ancestors()?;
-        let Group { verdict, refuser, has_asked, relatives } = match self.decide(command, principal) {
+        let mut runs = Runs::default();
+        let Group { verdict, refuser, has_asked, relatives } = match self.decide(command, principal, &mut runs) {
             Ok(group) => group,
             Err(Halt::Failed(error @ erased::Error::TooLarge { .. })) => {
                 return self.exceed(&error, principal, is_answered, effects);
@@ -115,6 +117,7 @@ impl Runner {
             }
         }
         self.commit_all(changes, effects)?;
+        runs.commit(&*self.kind, command, &mut self.successes);
         let outcome = Outcome::Accepted(serde_json::from_slice(&reply).unwrap_or_default());
         effects.reply = Some(reply);
         Ok(outcome)
@@ -232,6 +235,7 @@ impl Runner {
             return Ok(false);
         };
         effects.reply = Some(erasure.reply);
+        Runs::default().commit(&*self.kind, command, &mut self.successes);
         self.remove(EventBody::erasure(), effects).map(|()| true)
     }
 
@@ -245,7 +249,7 @@ impl Runner {
         ambient
     }
 
-    fn decide(&mut self, command: &Command, principal: &str) -> Result<Group, Halt> {
+    fn decide(&mut self, command: &Command, principal: &str, runs: &mut Runs) -> Result<Group, Halt> {
         let ambient = self.next_ambient();
         let orphaned = self.is_orphan().then(|| Rejected { reason: NOT_FOUND, detail: NO_PARENT_DETAIL.to_owned() });
         if let Some(rejected) = orphaned.or_else(|| family::retired(&self.registry, &*self.kind, self.life())) {
@@ -266,7 +270,7 @@ impl Runner {
             first: None,
             may_block: true,
         };
-        family::decide(deciding, &mut &*self)
+        family::decide_observed(deciding, &mut |step| runs.note(step), &mut &*self)
     }
 
     fn is_orphan(&self) -> bool {

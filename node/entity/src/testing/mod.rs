@@ -33,6 +33,7 @@ mod session;
 mod sets;
 mod source;
 mod step;
+mod successes;
 #[cfg(test)]
 mod tests;
 mod typed;

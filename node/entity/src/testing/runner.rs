@@ -1,7 +1,7 @@
 //! Runs one entity for a scenario, by the rules of a shard's executor: internal commands, the timer and messages.
 //! It reports results and never panics.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
 use std::fmt::Display;
 use std::sync::Arc;
@@ -15,6 +15,7 @@ use serde_json::{Value, json};
 
 use super::key_order::KeyOrder;
 use super::lifecycle::ValueClaims;
+use super::successes::Success;
 use super::users::Caller;
 use super::watch::Watch;
 use super::world::network::answer_message;
@@ -73,6 +74,8 @@ pub(super) struct Runner {
     pub(super) unanswered: Vec<(EntityKey, String, Option<String>)>,
     /// Pending calls with their deadlines, oldest first.
     pub(super) calls: Vec<(Timestamp, Call)>,
+    /// The commands that have taken effect in its decisions, also on relatives.
+    pub(super) successes: BTreeSet<Success>,
     /// Set in random tests and worlds.
     pub(super) watch: Option<Watch>,
     /// The other entities. A world lends all of its own for one step.
@@ -163,6 +166,7 @@ impl Runner {
             own,
             unanswered,
             calls: Vec::new(),
+            successes: BTreeSet::new(),
             watch: None,
             relatives: BTreeMap::new(),
             is_in_world: false,

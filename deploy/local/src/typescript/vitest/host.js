@@ -187,7 +187,8 @@ export async function ready(vitest, send, files) {
   });
   vitest.beforeEach(() => void tests.beginTest(""));
   vitest.afterEach((/** @type {any} */ { task }) => {
-    if (task.result?.state !== "fail") tests.finishTest();
+    if (task.result?.state === "fail") return;
+    for (const note of tests.finishTest()) console.log(note);
   });
   // Without a time limit, which a random test or a breakpoint would pass.
   return { ...tests, test: (/** @type {string} */ name, /** @type {Function} */ run) => vitest.test(name, run, 0) };

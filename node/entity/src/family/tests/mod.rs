@@ -291,6 +291,29 @@ fn a_search_reaches_every_command_of_a_family() {
 }
 
 #[test]
+fn a_search_uses_the_given_parents() {
+    let search = |orgs: &[&str]| {
+        let search = Explore::kinds(all()).without("try").without("counter/*").without("org/*").without_deletions();
+        let found = |search: Explore<World>, org| search.given(&format!("org/{org}"), "found", json!({}));
+        orgs.iter().fold(search.sequences(32).steps(40), found)
+    };
+    // The invariant fails once a command has created such an entity.
+    let reaches = |search: Explore<World>, kind: &'static str, prefix: &'static str| {
+        let search = search.invariant("absent", move |all| !all.json(kind).any(|(id, _)| id.starts_with(prefix)));
+        search.try_run().is_err_and(|failure| failure.steps() > 0)
+    };
+
+    assert!(reaches(search(&["acme"]), "org.issue", "acme/"));
+    assert!(reaches(search(&["acme"]), "org.issue.comment", "acme/"));
+    assert!(reaches(search(&["acme", "bolt", "core"]), "org.issue", "core/"));
+    assert!(reaches(search(&["acme"]).ids("org.issue", ["seven"]), "org.issue", "acme/seven"));
+    assert!(!reaches(search(&["acme", "bolt"]).ids("org", ["bolt"]), "org.issue", "acme/"));
+
+    let report = search(&[]).try_run().unwrap_err().to_string();
+    assert!(report.contains("create that with `given`, or name it with `ids`"), "{report}");
+}
+
+#[test]
 fn broken_families_are_refused() {
     let refusal = |kinds: Registry| kinds.check_complete().unwrap_err().to_string();
     let orphan = refusal(Registry::new().add(Org).unwrap().add(Comment).unwrap());

@@ -18,6 +18,7 @@ mod tests;
 mod values;
 
 use std::fmt;
+use std::io::{self, Write};
 use std::marker::PhantomData;
 
 use serde::Serialize;
@@ -156,13 +157,14 @@ impl Explore<World> {
 
     /// Sets the ids of a kind's entities that get commands. The default is those in `START`, the names of the users, and as many
     /// of `a`, `b` and `c` as users are missing to three. Without this, commands that create entities also use `1`, `2` and so on.
+    /// The id of a child may be only its last segment.
     #[track_caller]
     pub fn ids<'a>(self, kind: &str, ids: impl IntoIterator<Item = &'a str>) -> Self {
         self.with(|plan| plan.set_ids(kind, ids.into_iter().map(str::to_owned).collect()))
     }
 
     /// Adds a client's command that runs before every sequence, and must be accepted. The invariants apply once the last of
-    /// these has run.
+    /// these has run. If the entity is a parent, and [`ids`](Self::ids) names no others, it and its children get commands.
     #[track_caller]
     pub fn given(self, entity: &str, command: &str, body: Value) -> Self {
         self.with(|plan| plan.add_given(entity, command, body, KeyOrder::default()))
@@ -241,7 +243,7 @@ impl<S> Explore<S> {
         self
     }
 
-    /// Runs the test. Panics with the report if it fails.
+    /// Runs the test. Panics with the report if it fails. If it passes, standard error names the commands that never succeeded.
     #[track_caller]
     pub fn run(self) {
         or_panic(self.try_run());
@@ -249,10 +251,17 @@ impl<S> Explore<S> {
 
     /// Runs the test, and returns its failure.
     pub fn try_run(mut self) -> Result<(), Failure> {
-        self.plan.read_seed().map_err(Finding::Mistake).and_then(|()| self.plan.search()).map_err(|finding| Failure {
+        let searched = self.plan.read_seed().map_err(Finding::Mistake).and_then(|()| self.plan.search());
+        let unreached = searched.map_err(|finding| Failure {
             report: finding.describe(&self.plan, |run| print::instructions(run, self.plan.alone.is_none())),
             steps: if let Finding::Fault { run, .. } = &finding { run.steps.len() } else { 0 },
-        })
+        })?;
+
+        if let Some(note) = unreached.describe() {
+            // `cargo test` names each thread after its test, and would hide the output of `eprintln!` in one that passes.
+            let _ = writeln!(io::stderr(), "note: {}: {note}", std::thread::current().name().unwrap_or("test"));
+        }
+        Ok(())
     }
 
     #[track_caller]

@@ -1,7 +1,7 @@
 //! The settings of a search, for kinds in any language. Each method checks its names against the kinds, so that a misspelt
 //! one fails the test instead of weakening it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use berth_types::key;
 use serde_json::Value;
@@ -25,6 +25,8 @@ pub struct Plan {
     /// The invariants of that entity.
     pub(super) own_invariants: Vec<Invariant<State>>,
     pub(super) commands: Vec<Sent>,
+    /// All commands of the explored kinds, also those that clients do not send, by kind and name.
+    pub(super) declared: BTreeSet<(&'static str, String)>,
     ids: BTreeMap<String, Vec<String>>,
     /// The first one has the role `write`.
     pub(super) callers: Vec<Caller>,
@@ -57,12 +59,16 @@ impl Plan {
     pub fn new(registry: Registry, alone: Option<&str>) -> Result<Self, String> {
         registry.check_complete().map_err(|error| error.to_string())?;
         crate::testing::warnings::print(&registry);
-        let mut commands = Vec::new();
+        let (mut commands, mut declared) = (Vec::new(), BTreeSet::new());
         for kind in registry.iter().filter(|kind| !kind.is_replicated() && alone.is_none_or(|one| one == kind.name())) {
             let description: Value = serde_json::from_slice(kind.description()).unwrap_or_default();
             for (name, schema) in description["commands"].as_object().into_iter().flatten() {
+                declared.insert((kind.name(), name.clone()));
                 let (kind, name, schema) = (kind.name().to_owned(), name.clone(), schema.clone());
                 commands.push(Sent { kind, name, schema, examples: Vec::new(), is_exempt: false });
+            }
+            if kind.name() != UniqueValue::KIND {
+                declared.extend(kind.internal().into_iter().map(|name| (kind.name(), name.to_owned())));
             }
         }
         let plan = Self {
@@ -70,6 +76,7 @@ impl Plan {
             alone: alone.map(str::to_owned),
             own_invariants: Vec::new(),
             commands,
+            declared,
             ids: BTreeMap::new(),
             callers: vec![Caller::trusted("")],
             given: Vec::new(),
@@ -110,7 +117,11 @@ impl Plan {
         if ids.is_empty() {
             return Err(format!("the kind {kind} needs at least one id; to send it no commands, leave those out"));
         }
-        ids.iter().try_for_each(|id| parse_key(&format!("{kind}/{id}")).map(drop))?;
+        for id in &ids {
+            // A child may be named by its last segment, and then gets the usual parents.
+            let kind = if id.contains('/') { kind } else { key::root_kind(kind) };
+            parse_key(&format!("{kind}/{id}"))?;
+        }
         self.ids.insert(kind.to_owned(), ids);
         Ok(())
     }
@@ -160,17 +171,44 @@ impl Plan {
             None if self.alone.is_some() => starts.chain(users).chain(["test"]).collect(),
             None => starts.chain(users).chain(IDS.into_iter().skip(self.callers.len() - 1)).collect(),
         };
-        let Some(parent) = key::parent_kind(kind).filter(|_| !self.ids.contains_key(kind)) else {
-            return ids.into_iter().flat_map(|id| EntityKey::new(kind, id)).collect();
-        };
-        // Most children share a parent, because their races are what matters.
-        let parents = self.entities(parent).into_iter().zip([usize::MAX, 1]);
-        let names = ids.iter().filter(|id| !id.contains('/'));
-        let child = |parent: &EntityKey, name| EntityKey::new(kind, &format!("{}/{name}", parent.id())).ok();
-        let children = |(parent, count)| names.clone().take(count).filter_map(move |name| child(&parent, name));
-        let mut all: Vec<_> = parents.flat_map(children).collect();
-        all.extend(ids.iter().flat_map(|id| EntityKey::new(kind, id)));
+
+        let mut all = self.given_parents(kind);
+        let usual = self.children(kind, &ids).into_iter().chain(ids.iter().flat_map(|id| EntityKey::new(kind, id)));
+        let usual: Vec<_> = usual.filter(|key| !all.contains(key)).collect();
+        all.extend(usual);
         all
+    }
+
+    /// The entities of a kind that the given commands go to, if its descendants get commands, and the test has not set its ids.
+    fn given_parents(&self, kind: &str) -> Vec<EntityKey> {
+        let mut parents = Vec::new();
+        if self.ids.contains_key(kind) || !self.commands.iter().any(|sent| key::is_ancestor_kind(kind, &sent.kind)) {
+            return parents;
+        }
+
+        for step in &self.given {
+            if let Step::Command { to, .. } = step
+                && to.kind() == kind
+                && !parents.contains(to)
+            {
+                parents.push(to.clone());
+            }
+        }
+        parents
+    }
+
+    /// The children whose last segments are among `ids`. Most share a parent, because their races are what matters. The second
+    /// parent and each further given one get one child.
+    fn children(&self, kind: &str, ids: &[&str]) -> Vec<EntityKey> {
+        let Some(parent_kind) = key::parent_kind(kind) else { return Vec::new() };
+        let parents = self.entities(parent_kind).into_iter().take(self.given_parents(parent_kind).len().max(2));
+
+        let mut children = Vec::new();
+        for (place, parent) in parents.enumerate() {
+            let names = ids.iter().filter(|id| !id.contains('/')).take(if place == 0 { usize::MAX } else { 1 });
+            children.extend(names.flat_map(|name| EntityKey::new(kind, &format!("{}/{name}", parent.id()))));
+        }
+        children
     }
 
     /// True if commands may also go to entities of this kind that [`Self::entities`] does not list.
@@ -200,15 +238,15 @@ impl Plan {
         };
         let places: Vec<usize> = (0..self.commands.len()).filter(|place| is_named(&self.commands[*place])).collect();
         if places.is_empty() {
-            let known: Vec<String> = self.commands.iter().map(|sent| self.name_of(sent)).collect();
+            let known: Vec<String> = self.commands.iter().map(|sent| self.name_of(&sent.kind, &sent.name)).collect();
             return Err(format!("clients send no command {pattern}; they send: {}", known.join(", ")));
         }
         Ok(places)
     }
 
     /// The name of a command in this plan's methods.
-    pub(super) fn name_of(&self, sent: &Sent) -> String {
-        if self.alone.is_some() { sent.name.clone() } else { format!("{}/{}", sent.kind, sent.name) }
+    pub(super) fn name_of(&self, kind: &str, command: &str) -> String {
+        if self.alone.is_some() { command.to_owned() } else { format!("{kind}/{command}") }
     }
 
     pub(super) fn check_body(&self, kind: &str, command: &str, body: &Value) -> Result<(), String> {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde_json::Value;
 
 use super::plan::Plan;
-use super::search::Finding;
+use super::search::{Finding, Unreached};
 use super::shrink::Run;
 use crate::testing::step::{Caller, Step};
 use crate::{CallResult, Outcome, name_of};
@@ -28,13 +28,25 @@ impl Finding {
                 format!("{text}\n\n{found}, and shrunk from {length} steps to {steps}. {}", code(run))
             }
             Self::NeverAccepted(commands) => {
-                let list: String = commands.iter().map(|(name, refusals)| format!("\n  {name}: {refusals}")).collect();
+                let list = list(commands);
                 let advice = "Give each a body that works with `example`, run more `sequences`, or `exempt` it.";
                 format!("these commands were never accepted, so the test shows nothing about them:{list}\n{advice}")
             }
             Self::Mistake(text) => text.clone(),
         }
     }
+}
+
+impl Unreached {
+    /// The message for people. `None` if every command has succeeded.
+    pub fn describe(&self) -> Option<String> {
+        let Self(commands) = self;
+        (!commands.is_empty()).then(|| format!("these commands never succeeded in the random test:{}", list(commands)))
+    }
+}
+
+fn list(commands: &[(String, String)]) -> String {
+    commands.iter().map(|(name, cause)| format!("\n  {name}: {cause}")).collect()
 }
 
 /// The instructions that repeat a run in Rust.

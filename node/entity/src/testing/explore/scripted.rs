@@ -96,10 +96,10 @@ impl Exploration {
         Ok(Self { plan, world: None })
     }
 
-    /// Runs the search. An error is its report.
-    pub fn run(&mut self) -> Result<(), String> {
+    /// Runs the search. An error is its report. If it passes, returns a note about the commands that never succeeded.
+    pub fn run(&mut self) -> Result<Option<String>, String> {
         let searched = self.plan.read_seed().map_err(Finding::Mistake).and_then(|()| self.plan.search());
-        searched.map_err(|finding| finding.describe(&self.plan, instructions))
+        searched.map(|unreached| unreached.describe()).map_err(|finding| finding.describe(&self.plan, instructions))
     }
 
     /// Takes a step in the world, or none if it is `null`. Returns the step's rejection, the time and the entities.
@@ -130,6 +130,7 @@ impl Setting {
             Self::Kinds(kinds) => {
                 kinds.iter().try_for_each(|kind| plan.check_kind(kind))?;
                 plan.commands.retain(|sent| kinds.contains(&sent.kind));
+                plan.declared.retain(|(kind, _)| kinds.iter().any(|listed| listed == kind));
             }
             Self::Invariant(name, number) => plan.rules.invariants.push(invariant(&name, number)),
             Self::InvariantAtRest(name, number) => plan.rules.invariants_at_rest.push(invariant(&name, number)),

@@ -7,14 +7,17 @@ use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Once;
 
+use berth_types::key;
 use bytes::Bytes;
 
 use super::generator::Generator;
 use super::plan::Plan;
 use super::shrink::{self, Run};
 use super::subject::{Inner, Subject};
+use crate::family::NOT_FOUND;
 use crate::testing::start;
 use crate::testing::step::{Done, Step, Stop};
+use crate::testing::successes::Success;
 
 /// Limit on the steps that bring a world to rest at the end of a sequence.
 const RESTING_STEPS_MAX: usize = 50;
@@ -32,11 +35,18 @@ pub enum Finding {
     Mistake(String),
 }
 
+/// The commands that have never succeeded in a search that passes, each with what is known about the cause. They are exempt,
+/// internal, or left out.
+#[derive(Debug)]
+pub struct Unreached(pub(super) Vec<(String, String)>);
+
 /// What the sequences have reached so far.
 #[derive(Default)]
 struct Coverage {
-    /// By kind and command.
+    /// Those of clients' commands, by kind and command.
     outcomes: BTreeMap<(String, String), Outcomes>,
+    /// The commands that have taken effect, whatever has caused them.
+    successes: BTreeSet<Success>,
     /// The kinds and types of events that have followed each other in one entity.
     successions: BTreeSet<(&'static str, Bytes, Bytes)>,
     /// The sequences that have added to them.
@@ -61,7 +71,7 @@ impl Plan {
         Ok(())
     }
 
-    pub fn search(&self) -> Result<(), Finding> {
+    pub fn search(&self) -> Result<Unreached, Finding> {
         if self.sequences == 0 || self.steps == 0 {
             return Err(Finding::Mistake("a search needs at least one sequence and one step".to_owned()));
         }
@@ -75,6 +85,7 @@ impl Plan {
             }
             has_rested |= matches!(&subject.0, Inner::Many(network) if network.has_rested);
             decisions += subject.decisions();
+            coverage.successes.extend(subject.runners().flat_map(|runner| &runner.successes));
         }
         let missed = coverage.missed(self);
         if !missed.is_empty() {
@@ -86,7 +97,7 @@ impl Plan {
                 "the invariant {:?} was never checked, because a message or call was always under way",
                 invariant.name
             ))),
-            _ => Ok(()),
+            _ => Ok(coverage.unreached(self)),
         }
     }
 
@@ -144,15 +155,43 @@ impl Coverage {
         }
     }
 
-    fn missed(mut self, plan: &Plan) -> Vec<(String, String)> {
-        let missed = plan.commands.iter().filter(|sent| !sent.is_exempt).filter_map(|sent| {
-            let outcomes = self.outcomes.remove(&(sent.kind.clone(), sent.name.clone())).unwrap_or_default();
-            let rejections = outcomes.rejections.iter().map(|(code, count)| format!("{count} rejected with {code}"));
-            let refusals: Vec<String> = rejections.chain(outcomes.invalid).collect();
-            let refusals = if refusals.is_empty() { "never sent".to_owned() } else { refusals.join("; ") };
-            (!outcomes.is_accepted).then(|| (plan.name_of(sent), refusals))
+    /// The commands that clients must get accepted, and have not.
+    fn missed(&self, plan: &Plan) -> Vec<(String, String)> {
+        let missed = plan.commands.iter().filter(|sent| !sent.is_exempt).filter(|sent| {
+            !self.outcomes.get(&(sent.kind.clone(), sent.name.clone())).is_some_and(|outcomes| outcomes.is_accepted)
         });
-        missed.collect()
+        let describe = |kind, name| self.refusals(kind, name).unwrap_or_else(|| "never sent".to_owned());
+        missed.map(|sent| (plan.name_of(&sent.kind, &sent.name), describe(&sent.kind, &sent.name))).collect()
+    }
+
+    fn unreached(&self, plan: &Plan) -> Unreached {
+        let mut unreached = Vec::new();
+        for (kind, name) in &plan.declared {
+            if self.successes.iter().any(|(of, command)| of == kind && *command == Some(name.as_str())) {
+                continue;
+            }
+
+            let is_internal = plan.rules.registry.get(kind).is_some_and(|kind| kind.is_internal(name));
+            let cause = match is_internal {
+                true if self.successes.contains(&(*kind, None)) => "internal; only a timer may have run it",
+                true => "internal",
+                false => "never sent by a client",
+            };
+            unreached.push((plan.name_of(kind, name), self.refusals(kind, name).unwrap_or_else(|| cause.to_owned())));
+        }
+        Unreached(unreached)
+    }
+
+    /// Describes the refusals that clients have got for a command. `None` if they have never sent it.
+    fn refusals(&self, kind: &str, command: &str) -> Option<String> {
+        let outcomes = self.outcomes.get(&(kind.to_owned(), command.to_owned()))?;
+        let rejections = outcomes.rejections.iter().map(|(code, count)| format!("{count} rejected with {code}"));
+        let mut refusals: Vec<String> = rejections.chain(outcomes.invalid.clone()).collect();
+
+        if key::parent_kind(kind).is_some() && outcomes.rejections.keys().eq([NOT_FOUND]) {
+            refusals.push("if its parent is missing, create that with `given`, or name it with `ids`".to_owned());
+        }
+        Some(refusals.join("; "))
     }
 }
 

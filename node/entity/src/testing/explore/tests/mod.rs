@@ -125,6 +125,21 @@ fn unreached_commands_fail_the_test() {
     assert_eq!(report, "no step has run a command, so nothing was tested");
 }
 
+/// The note of a search that passes.
+fn note_of<S>(explore: Explore<S>) -> String {
+    explore.plan.search().unwrap().describe().unwrap_or_default()
+}
+
+#[test]
+fn a_pass_names_the_unreached_commands() {
+    assert_eq!(note_of(Explore::new(Account).sequences(32)), "");
+
+    let note = note_of(Explore::new(Account).without("open").exempt("account/*").sequences(20));
+    let lines: Vec<_> = note.lines().collect();
+    assert!(lines.len() == 5 && lines[1].starts_with("  close: ") && lines[1].ends_with(" with not-open"), "{note}");
+    assert_eq!(lines[3], "  open: never sent by a client");
+}
+
 #[test]
 fn mistaken_settings_name_their_cause() {
     let mistakes: [(fn(), &str); 8] = [

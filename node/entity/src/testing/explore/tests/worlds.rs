@@ -6,7 +6,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use super::panic_of;
+use super::{note_of, panic_of};
 use crate::kinds::topic::Refusal;
 use crate::testing::{Entities, Explore, World, start};
 use crate::{Call, CallResult, Context, Decision, Due, Entity, Message, Outcome, Registry, Timestamp, Unique};
@@ -164,6 +164,15 @@ fn timers_can_be_late() {
     let is_punctual = |all: &Entities| all.all::<Peer>().all(|(_, peer)| !peer.is_late);
     let failure = only("arm").invariant("punctual", is_punctual).try_run().unwrap_err();
     assert!(failure.steps() == 3 && failure.to_string().contains(".when_clock_moves("), "{failure}");
+}
+
+#[test]
+fn messages_results_and_timers_count_as_successes() {
+    for (sent, reached) in [("tell", "hear"), ("ask", "asked"), ("want", "claimed"), ("arm", "ring")] {
+        let note = note_of(only(sent).sequences(16));
+        let internal: Vec<_> = note.lines().filter_map(|line| line.strip_suffix(": internal")).collect();
+        assert!(internal.len() == 3 && !internal.contains(&&*format!("  peer/{reached}")), "{sent}: {note}");
+    }
 }
 
 #[test]
