@@ -124,7 +124,7 @@ fn sorted(mut items: Vec<(String, &Value)>) -> Vec<(String, &Value)> {
 }
 
 /// A text that is the same for values that differ only in order, or as `1` and `1.0` do.
-fn canonical(value: &Value) -> String {
+pub(crate) fn canonical(value: &Value) -> String {
     let join = |mut parts: Vec<String>| {
         parts.sort_unstable();
         parts.join(",")

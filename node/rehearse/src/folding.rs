@@ -16,16 +16,17 @@ use crate::findings::{Check, Finding, Level};
 
 /// A kind's result for one entity.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Folded {
+pub struct Folded {
     /// As clients see it.
-    pub(crate) state: Bytes,
-    pub(crate) due_micros: Option<u64>,
-    pub(crate) expiry_micros: Option<u64>,
+    pub state: Bytes,
+    pub due_micros: Option<u64>,
+    pub expiry_micros: Option<u64>,
 }
 
+/// The reason why a kind has no result for an entity.
 #[derive(Debug)]
-pub(crate) struct Fault {
-    error: erased::Error,
+pub struct Fault {
+    pub error: erased::Error,
     /// The type and version of the event that could not be folded.
     event: Option<(Bytes, Version)>,
 }
@@ -50,6 +51,13 @@ pub(crate) fn finish(kind: &dyn Kind, state: &State, is_deleted: bool) -> Result
     })
 }
 
+impl Folded {
+    /// Kinds write only states that can be parsed.
+    pub(crate) fn parse(&self) -> Value {
+        serde_json::from_slice(&self.state).unwrap_or_default()
+    }
+}
+
 impl From<erased::Error> for Fault {
     fn from(error: erased::Error) -> Self {
         Self { error, event: None }
@@ -58,8 +66,8 @@ impl From<erased::Error> for Fault {
 
 impl Fault {
     /// The fault of a replay whose script does not expect the data of this event.
-    pub(crate) fn of_stored_event(error: erased::Error, event_type: Bytes, version: Version) -> Self {
-        Self { error, event: Some((event_type, version)) }
+    pub(crate) fn of_stored_event(error: erased::Error, event: &StoredEvent) -> Self {
+        Self { error, event: Some((event.event_type.clone(), event.version)) }
     }
 
     /// True if both have the same cause. The place in a script does not count, because any edit moves it.

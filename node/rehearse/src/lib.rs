@@ -8,13 +8,14 @@
 //! | `deployed` | adds the scripts that are deployed, or are about to be |
 //! | `outline` | the declarations of a release that can be compared with another's |
 //! | `pages` | reads all entities and events of a store |
+//! | `judge` | says what a release does to one entity, also for the trial of a deployment |
 //! | `check` | compares declarations, and walks the histories, timers and messages of each shard |
 //! | `findings` | groups what the checks find, and writes the report |
 //!
 //! # Invariants
 //!
 //! 1. A finding is an error only if nodes would really fail or serve something wrong. So a change of the rules for states, timers
-//!    or messages in `berth-node-shard` needs the same change in `check`.
+//!    or messages in `berth-node-shard` needs the same change in `judge` or `check`.
 //! 2. Stored values appear only in [`findings::Finding::values`], which is dropped without `--show-values`. The keys of maps are
 //!    values too.
 //! 3. Memory does not depend on the number of entities, events or findings.
@@ -31,6 +32,7 @@ mod findings;
 mod folding;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
+pub mod judge;
 mod outline;
 pub mod pages;
 mod pointer;
@@ -40,7 +42,7 @@ mod rehearsal;
 
 pub use arguments::{Archive, Arguments, Target};
 pub use check::exposure::new_access;
-pub use check::losses::{Dropped, lost_access};
+pub use check::losses::lost_access;
 pub use command::{Release, interrupted, run};
 pub use deployed::Scripts;
 pub use error::Error;

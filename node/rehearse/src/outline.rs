@@ -10,7 +10,7 @@ use serde_json::Value;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-pub(crate) struct Outline {
+pub struct Outline {
     pub(crate) state_version: u32,
     /// `None` if the kind has none, or the program does not tell it.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -47,7 +47,7 @@ impl Outline {
         kinds.iter().map(|kind| (kind.name().to_owned(), Self::of(&**kind, kinds))).collect()
     }
 
-    pub(crate) fn of(kind: &dyn Kind, kinds: &Registry) -> Self {
+    pub fn of(kind: &dyn Kind, kinds: &Registry) -> Self {
         let parse = |json: &[u8]| serde_json::from_slice(json).unwrap_or_default();
         let mut outline =
             Self { state_version: kind.state_version(), description: parse(kind.description()), ..Self::default() };
@@ -83,6 +83,11 @@ impl Outline {
         let keeps_all = before.keeps_seconds.is_none() && before.keeps_events.is_none();
         let is_reshaped = self.shape.zip(before.shape).is_some_and(|(new, old)| new != old);
         self.state_version != before.state_version || (is_reshaped && keeps_all)
+    }
+
+    /// Also true if the program does not tell its unique fields.
+    pub fn may_be_unique(&self, field: &str) -> bool {
+        self.unique.as_ref().is_none_or(|fields| fields.iter().any(|unique| unique == field))
     }
 
     pub(crate) fn state_schema(&self) -> &Value {

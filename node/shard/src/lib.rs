@@ -73,6 +73,10 @@ impl Shard {
         self.id
     }
 
+    pub fn store(&self) -> &Store {
+        &self.store
+    }
+
     pub fn seams(&self) -> &Seams {
         &self.seams
     }

@@ -1,4 +1,5 @@
 //! Tries a proposed deployment on single entities, to answer its [questions](super::questions). It writes nothing.
+//! The rules are in [`judge`], which a rehearsal uses too.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,12 +12,11 @@ use berth_shared::views::release_view::Uses;
 use super::questions::{Question, Tally};
 use crate::entity::erased::{self, Kind, State};
 use crate::entity::indexes::Indexes;
-use crate::entity::script::{Host, Pace, ScriptKind};
-use crate::entity::uniqueness::UniqueFields;
+use crate::entity::script::{Host, Pace};
 use crate::entity::{Registry, Timestamp};
-use crate::rehearse::Dropped;
+use crate::rehearse::judge::{self, Case, Folded, Harm, Outline};
 use crate::shard::Shard;
-use crate::shard::executor::scripts::migration_step::{SLICE_BYTES, SLICE_EVENTS, Step, replayable};
+use crate::shard::executor::scripts::migration_step::{SLICE_BYTES, SLICE_EVENTS};
 use crate::store;
 
 /// The entities that a node looks at for a question that does not need all of them.
@@ -25,17 +25,18 @@ const SAMPLE_SIZE: usize = 256;
 type Counts = BTreeMap<String, Uses>;
 
 /// One question about one kind, during one round.
+#[derive(Clone)]
 pub(super) struct Search {
     pub(super) question: Question,
     serving: Arc<dyn Kind>,
     proposed: Arc<dyn Kind>,
+    /// Of the serving kind, and of the proposed one.
+    outlines: Arc<[Outline; 2]>,
     /// Those of the proposed kind.
     indexes: Option<Arc<Indexes>>,
-    unique: Option<Arc<UniqueFields>>,
-    serving_unique: Option<Arc<UniqueFields>>,
     looked_at: usize,
     has_found_harm: bool,
-    /// No script starts after this time.
+    /// No further slice of a history is replayed after this time.
     until: BootInstant,
     seams: Seams,
 }
@@ -57,13 +58,13 @@ impl Search {
         until: BootInstant,
         seams: &Seams,
     ) -> Option<Self> {
+        let (old, new) = (serving.get(kind)?, proposed.get(kind)?);
         Some(Self {
             question,
-            serving: serving.get(kind)?.clone(),
-            proposed: proposed.get(kind)?.clone(),
+            serving: old.clone(),
+            proposed: new.clone(),
+            outlines: Arc::new([Outline::of(&**old, serving), Outline::of(&**new, proposed)]),
             indexes: proposed.indexes(kind).cloned(),
-            unique: proposed.unique_fields(kind).cloned(),
-            serving_unique: serving.unique_fields(kind).cloned(),
             looked_at: 0,
             has_found_harm: false,
             until,
@@ -97,7 +98,7 @@ impl Search {
     /// Adds the entity to `counts`, unless it returns an error.
     pub(super) async fn try_entity(
         &mut self,
-        shard: &Shard,
+        shard: &Arc<Shard>,
         (key, version): (&EntityKey, Version),
         state: State,
         counts: &mut Counts,
@@ -110,8 +111,14 @@ impl Search {
             return Ok(());
         }
 
-        match self.examine(shard, (key, version), state, counts).await {
-            Ok(tally) => self.count(counts, tally, key.as_str()),
+        // The scripts run as slow work, which leaves a worker to commands.
+        let (search, shard, entity) = (self.clone(), shard.clone(), key.clone());
+        let examine = move || search.examine(&shard, (&entity, version), &state);
+        match self.seams.spawner.blocking(move || Host::measure(Pace::Slow, examine).0).await {
+            Ok((tally, details)) => {
+                self.count(counts, tally, key.as_str());
+                details.into_iter().for_each(|name| add(counts, name, key.as_str()));
+            }
             Err(Stop::Failed(error)) if self.question == Question::Migration => {
                 let tally = if is_left_behind { Tally::StillFailing } else { Tally::Harmed };
                 self.count(counts, tally, &failure(key, &error));
@@ -129,155 +136,86 @@ impl Search {
         Ok(())
     }
 
-    /// Returns the entity's result, and adds it to the counts of single indexes and fields.
-    async fn examine(
+    /// Returns the entity's result, and the names of the further counts that it belongs to. Blocks.
+    fn examine(
         &self,
         shard: &Shard,
         (key, version): (&EntityKey, Version),
-        stored: State,
-        counts: &mut Counts,
-    ) -> Result<Tally, Stop> {
-        let state = self.migrated(shard, (key, version), stored.clone()).await?;
-
-        let members = match self.question {
-            Question::FirstTimers | Question::Timers => return self.judge_timer(stored, state).await,
-            Question::Expiry => return self.judge_expiry(stored, state).await,
-            Question::Migration => {
-                // The owner ends a migration by setting the entity's timer.
-                self.due(state.clone()).await?;
-                self.expiry(&self.proposed, state.clone()).await?;
-                self.count_dropped(counts, key, &stored, &state);
-                if self.rewrites_unique_value(key, &stored, &state) {
-                    add(counts, self.question.count(self.kind(), Tally::Rewritten), key.as_str());
-                }
-                self.omitting(key, &state)
-            }
-            Question::Indexes => self.omitting(key, &state),
-            Question::Unique => {
-                let held = self.unique.iter().flat_map(|fields| fields.held(key, &state).unwrap_or_default());
-                let is_new = |field: &&str| self.serving.unique().iter().all(|unique| unique.path() != *field);
-                held.map(|(field, _)| field).filter(is_new).collect()
-            }
-            Question::Retiring => Vec::new(),
+        stored: &State,
+    ) -> Result<(Tally, Vec<String>), Stop> {
+        let read = |after| match after {
+            _ if after >= version => Ok(None),
+            _ if self.seams.clock.now() > self.until => Err(Stop::Late),
+            _ => shard
+                .store()
+                .events(shard.id(), key, after, SLICE_EVENTS, SLICE_BYTES)?
+                .map(Some)
+                .ok_or(Stop::Unfinished),
         };
+        let state = match self.proposed.script() {
+            Some(script) => judge::migrated(script, stored, read)?.map_err(|fault| fault.error)?,
+            None => stored.clone(),
+        };
+        let harm = self.harm(stored, &state)?;
 
-        for member in members {
-            add(counts, self.question.count_of_member(self.kind(), member), key.as_str());
-        }
-        Ok(Tally::Fine)
-    }
+        let (question, kind) = (self.question, self.kind());
+        let of_member = |member: &str| question.count_of_member(kind, member);
+        let omitting = || self.indexes.iter().flat_map(|it| it.omitting(key.id(), Some(&state))).map(of_member);
+        let (rewritten, newly_unique): (Vec<_>, Vec<_>) =
+            harm.unclaimed.keys().map(String::as_str).partition(|field| self.outlines[0].may_be_unique(field));
 
-    fn count_dropped(&self, counts: &mut Counts, key: &EntityKey, stored: &State, migrated: &State) {
-        // The schema of a state that an earlier migration has left behind is not known.
-        if self.serving.script().is_some_and(|script| script.is_outdated(stored)) {
-            return;
-        }
-
-        let bytes = stored.script_json().map_or(0, |json| json.len());
-        let find = || Dropped::between((&*self.serving, stored), (&*self.proposed, migrated));
-        let Dropped { pointers, has_empty_field } = self.seams.spawner.in_place(bytes, find).unwrap_or_default();
-        let tally = if has_empty_field { Tally::Misplaced } else { Tally::Dropped };
-        for pointer in pointers {
-            add(counts, self.question.count(self.kind(), tally) + pointer.as_str(), key.as_str());
-        }
-    }
-
-    /// True if the migrated state has a new value in a field that is unique already.
-    fn rewrites_unique_value(&self, key: &EntityKey, stored: &State, migrated: &State) -> bool {
-        let Some((serving, proposed)) = self.serving_unique.as_ref().zip(self.unique.as_ref()) else { return false };
-        let was_unique = |field: &str| self.serving.unique().iter().any(|unique| unique.path() == field);
-
-        let before = serving.held(key, stored).unwrap_or_default();
-        proposed.held(key, migrated).unwrap_or_default().iter().any(|held| was_unique(held.0) && !before.contains(held))
-    }
-
-    fn omitting(&self, key: &EntityKey, state: &State) -> Vec<&str> {
-        let bytes = state.script_json().map_or(0, |json| json.len());
-        let find = || self.indexes.as_ref().map(|indexes| indexes.omitting(key.id(), Some(state)));
-        self.seams.spawner.in_place(bytes, find).unwrap_or_default()
-    }
-
-    async fn judge_timer(&self, stored: State, migrated: State) -> Result<Tally, Stop> {
-        let now_micros = self.seams.clock.wall_micros();
-        let is_overdue = |due: Option<Timestamp>| due.is_some_and(|at| at.as_micros() <= now_micros);
-        if !is_overdue(self.due(migrated).await?) {
-            return Ok(Tally::Fine);
-        }
-
-        // A deployment of an earlier release may have had the same `due`, without setting the timer.
-        let has_rung = self.serving.script().is_some_and(|script| script.definition().renews_timers)
-            && self.run(&self.serving, move |script| script.due_at(&stored)).await.is_ok_and(is_overdue);
-        Ok(if has_rung { Tally::Fine } else { Tally::Harmed })
-    }
-
-    async fn judge_expiry(&self, stored: State, migrated: State) -> Result<Tally, Stop> {
-        let now_micros = self.seams.clock.wall_micros();
-        let has_come = |expiry: Option<Timestamp>| expiry.is_some_and(|at| at.as_micros() <= now_micros);
-        if !has_come(self.expiry(&self.proposed, migrated).await?) {
-            return Ok(Tally::Fine);
-        }
-
-        // The serving code may be about to delete it anyway.
-        match self.expiry(&self.serving, stored).await {
-            Ok(expiry) if has_come(expiry) => Ok(Tally::Fine),
-            Ok(_) | Err(Stop::Failed(_)) => Ok(Tally::Harmed),
-            Err(stop) => Err(stop),
-        }
-    }
-
-    async fn expiry(&self, kind: &Arc<dyn Kind>, state: State) -> Result<Option<Timestamp>, Stop> {
-        if kind.script().is_none_or(|script| !script.definition().has_expiry()) {
-            return Ok(None);
-        }
-        self.run(kind, move |script| script.expires_at(&state)).await
-    }
-
-    async fn migrated(&self, shard: &Shard, entity: (&EntityKey, Version), state: State) -> Result<State, Stop> {
-        Ok(match self.proposed.script().map(|script| Step::of(script, &state)) {
-            Some(Step::Convert) => self.run(&self.proposed, move |script| script.migrate(&state)).await?.state,
-            Some(Step::Replay) => {
-                let replayed = self.replay(shard, entity).await?;
-                self.run(&self.proposed, move |script| script.migrated(&state, replayed)).await?.state
+        Ok(match question {
+            Question::FirstTimers | Question::Timers if harm.rings_at_once => (Tally::Harmed, Vec::new()),
+            Question::Expiry if harm.expires_at_once => (Tally::Harmed, Vec::new()),
+            Question::Migration => {
+                let loss = question.count(kind, if harm.has_empty_field { Tally::Misplaced } else { Tally::Dropped });
+                let losses = harm.dropped.keys().map(|pointer| format!("{loss}{pointer}"));
+                let rewritten = rewritten.first().map(|_| question.count(kind, Tally::Rewritten));
+                (Tally::Fine, losses.chain(rewritten).chain(omitting()).collect())
             }
-            Some(Step::Keep) | None => state,
+            Question::Indexes => (Tally::Fine, omitting().collect()),
+            Question::Unique => (Tally::Fine, newly_unique.into_iter().map(of_member).collect()),
+            _ => (Tally::Fine, Vec::new()),
         })
     }
 
-    async fn due(&self, state: State) -> Result<Option<Timestamp>, Stop> {
-        if self.proposed.script().is_none_or(|script| !script.definition().has_due()) {
-            return Ok(None);
-        }
-        // Not `due_at`, which would leave the proposed code's time with a state that serves.
-        Ok(self.run(&self.proposed, move |script| script.due(&state)).await?.map(|(at, _)| at))
-    }
+    /// Runs only the scripts that the question is about, and has the results judged. Blocks.
+    fn harm(&self, stored: &State, migrated: &State) -> Result<Harm, Stop> {
+        let (serving, proposed, now_micros) = (&self.serving, &self.proposed, self.seams.clock.wall_micros());
+        let mut old = Folded { state: serving.state_json(stored)?, due_micros: None, expiry_micros: None };
+        let mut new = Folded { state: proposed.state_json(migrated)?, ..old };
 
-    async fn replay(&self, shard: &Shard, (key, version): (&EntityKey, Version)) -> Result<State, Stop> {
-        let (mut state, mut folded) = (self.proposed.initial(), 0);
-        while folded < version {
-            let stored =
-                shard.events_within(key, folded, SLICE_EVENTS, SLICE_BYTES).await?.ok_or(Stop::Unfinished)?.events;
-            folded = stored.last().ok_or(Stop::Unfinished)?.version;
-            state =
-                self.run(&self.proposed, move |script| script.replay(&state, &replayable(script, &stored)?)).await?;
+        // The owner ends a migration by setting the entity's timer, so that fails with either function.
+        if matches!(self.question, Question::Migration | Question::FirstTimers | Question::Timers) {
+            // Not `due_at`, which would leave the proposed code's time with a state that serves.
+            new.due_micros = proposed.due(migrated)?.map(|(at, _)| at.as_micros());
         }
-        Ok(state)
-    }
+        if matches!(self.question, Question::Migration | Question::Expiry) {
+            new.expiry_micros = proposed.expires_at(migrated)?.map(Timestamp::as_micros);
+        }
 
-    /// Runs scripts as slow work, which leaves a worker to commands.
-    async fn run<T: Send + 'static>(
-        &self,
-        kind: &Arc<dyn Kind>,
-        work: impl FnOnce(&ScriptKind) -> Result<T, erased::Error> + Send + 'static,
-    ) -> Result<T, Stop> {
-        if self.seams.clock.now() > self.until {
-            return Err(Stop::Late);
+        // The serving code matters only for a time that has come. If it fails, it has named no time.
+        if new.due_micros.is_some_and(|at| at <= now_micros) {
+            // A deployment of an earlier release may have had the same `due`, without setting the timer.
+            let script = serving.script().filter(|script| script.definition().renews_timers);
+            old.due_micros = script.and_then(|script| script.due_at(stored).ok()?).map(Timestamp::as_micros);
         }
-        let kind = kind.clone();
-        match self.seams.spawner.blocking(move || Host::measure(Pace::Slow, || kind.script().map(work)).0).await {
-            Some(Ok(result)) => Ok(result),
-            Some(Err(error)) if !error.is_passing() => Err(Stop::Failed(error)),
-            _ => Err(Stop::Unfinished),
+        if new.expiry_micros.is_some_and(|at| at <= now_micros) {
+            old.expiry_micros = match serving.expires_at(stored) {
+                Err(error) if error.is_passing() => return Err(Stop::Unfinished),
+                expiry => expiry.unwrap_or_default().map(Timestamp::as_micros),
+            };
         }
+
+        Ok(judge::harm(&Case {
+            outlines: self.outlines.each_ref(),
+            results: [&old, &new],
+            // The schema of a state that an earlier migration has left behind is not known.
+            is_converted: serving.script().is_some_and(|script| !script.is_outdated(stored)),
+            counts_replaced: false,
+            served_until_micros: now_micros,
+            start_micros: now_micros,
+        }))
     }
 
     pub(super) fn count(&mut self, counts: &mut Counts, tally: Tally, example: &str) {
@@ -298,6 +236,12 @@ fn add(counts: &mut Counts, name: String, example: &str) {
     let count = counts.entry(name).or_default();
     count.count += 1;
     count.example.get_or_insert_with(|| example.replace(char::is_control, " "));
+}
+
+impl From<erased::Error> for Stop {
+    fn from(error: erased::Error) -> Self {
+        if error.is_passing() { Self::Unfinished } else { Self::Failed(error) }
+    }
 }
 
 impl From<store::Error> for Stop {

@@ -39,7 +39,7 @@ pub(super) enum Subject {
 }
 
 /// The names of fields. `None` stands for every item of an array, or every value of a map.
-pub(super) type Path = Vec<Option<String>>;
+pub(crate) type Path = Vec<Option<String>>;
 
 /// Warnings about the deployed kinds of `before` that end users get more of in `after`. It needs no data.
 pub fn new_access(before: &Registry, after: &Registry) -> Vec<Change> {
@@ -114,7 +114,7 @@ impl Exposure {
 }
 
 /// The first value at this place, other than `null`.
-pub(super) fn value_at<'a>(value: &'a Value, path: &[Option<String>]) -> Option<&'a Value> {
+pub(crate) fn value_at<'a>(value: &'a Value, path: &[Option<String>]) -> Option<&'a Value> {
     match (path.split_first(), value) {
         (None, Value::Null) => None,
         (None, value) => Some(value),
@@ -200,7 +200,7 @@ fn users_of(condition: &str) -> String {
 }
 
 /// The highest places that the schema `after` has, and `before` lacks or restricts to known fields.
-pub(super) fn new_paths(before: &Value, after: &Value) -> Vec<Path> {
+pub(crate) fn new_paths(before: &Value, after: &Value) -> Vec<Path> {
     let (mut found, mut seen) = (Vec::new(), BTreeSet::new());
     let mut open = VecDeque::from([(Path::new(), Forms::new(before), Forms::new(after))]);
     // Breadth first, so that a field of a recursive type is named at its highest place.

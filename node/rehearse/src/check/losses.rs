@@ -1,15 +1,13 @@
-//! Finds what a release takes away from a kind: stored values, rights, shown fields, events and queries. Pure.
+//! Finds what a release takes away from a kind: rights, shown fields, events and queries. Pure.
 
 use berth_node_entity::Registry;
 use berth_node_entity::access::Access;
-use berth_node_entity::erased::{Kind, State};
 use berth_node_entity::indexes::Definition;
 use berth_node_entity::script::Change;
 use berth_shared::field_path::FieldPath;
 use serde_json::Value;
 
-use super::exposure::{HIDDEN, further_rules, new_paths, pointer, value_at, verb_of, who_of};
-use crate::dropped;
+use super::exposure::{HIDDEN, further_rules, new_paths, pointer, verb_of, who_of};
 use crate::outline::{Outline, names};
 
 /// Warnings about the deployed kinds of `before` that clients get less of in `after`. It needs no data.
@@ -31,29 +29,6 @@ pub fn lost_access(before: &Registry, after: &Registry) -> Vec<Change> {
         warnings.extend(texts.map(|text| Change::warning(new.name(), text)));
     }
     warnings
-}
-
-/// The values of one state that a migration puts nowhere.
-#[derive(Debug, Default)]
-pub struct Dropped {
-    /// They have `*` for keys and positions.
-    pub pointers: Vec<String>,
-    /// True if a new field stays empty, as after a renaming that has gone wrong.
-    pub has_empty_field: bool,
-}
-
-impl Dropped {
-    /// Takes the kind and the state before the migration, and those after it.
-    pub fn between(before: (&dyn Kind, &State), after: (&dyn Kind, &State)) -> Option<Self> {
-        let parse = |state: &State| serde_json::from_slice::<Value>(&state.script_json()?).ok();
-        let (old, new) = (parse(before.1)?, parse(after.1)?);
-        let (old_schema, new_schema) = (before.0.state_schema(), after.0.state_schema());
-
-        let pointers: Vec<_> = dropped::values([(&old, old_schema), (&new, new_schema)], false).into_keys().collect();
-        let has_empty_field =
-            !pointers.is_empty() && new_paths(old_schema, new_schema).iter().any(|path| value_at(&new, path).is_none());
-        Some(Self { pointers, has_empty_field })
-    }
 }
 
 /// The rights, fields and events that end users lose.

@@ -10,7 +10,6 @@ use berth_shared::key::EntityKey;
 use berth_shared::schema::Forms;
 use serde_json::json;
 
-use super::declarations::to_review;
 use super::{Plan, Walk};
 use crate::findings::{Check, Finding, Level};
 use crate::outline::is_system_kind;
@@ -75,8 +74,7 @@ impl Walk<'_> {
         );
         match plan {
             _ if is_removed => {
-                let name = format!("{kind}/messages");
-                finding = to_review(Check::Message, &parked("the kind is removed"), &name, &checks.arguments);
+                finding = checks.review(&key, Check::Message, &parked("the kind is removed"), "messages");
             }
             None if is_system_kind(kind) => finding.level = Level::Note,
             None => {}

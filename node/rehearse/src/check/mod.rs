@@ -121,6 +121,11 @@ impl Checks {
         checks
     }
 
+    /// The finding for a change of an entity that `--accept KIND/subject` allows.
+    fn review(&self, key: &EntityKey, check: Check, text: &str, subject: &str) -> Finding {
+        declarations::to_review(check, text, &format!("{}/{subject}", key.kind()), &self.arguments)
+    }
+
     /// The finding for a change that the cluster refuses without consent, unless it is part of a rollback.
     fn to_accept(&self, check: Check, text: &str, name: &str) -> Finding {
         match self.combined.is_rollback {

@@ -4,19 +4,19 @@
 use std::collections::BTreeSet;
 
 use berth_node_entity::Timestamp;
-use berth_node_entity::erased::{Kind, State};
+use berth_node_entity::erased::State;
 use berth_node_entity::script::ScriptKind;
-use berth_node_shard::executor::scripts::migration_step::{SLICE_BYTES, SLICE_EVENTS, Step, replayable};
+use berth_node_shard::executor::scripts::migration_step::{SLICE_BYTES, SLICE_EVENTS, Step};
 use berth_shared::key::EntityKey;
 use berth_shared::schema::Forms;
 
 use super::states::Before;
 use super::{Checks, Plan, Walk};
-use crate::Error;
 use crate::difference::named;
 use crate::findings::{Check, Finding, Level};
 use crate::folding::{self, Fault, Folded};
 use crate::pointer::without_keys;
+use crate::{Error, judge};
 
 impl Walk<'_> {
     /// The state that the new deployment would work with.
@@ -24,47 +24,25 @@ impl Walk<'_> {
         &self,
         script: &ScriptKind,
         key: &EntityKey,
-        stored: State,
+        stored: &State,
     ) -> Result<Result<State, Fault>, Error> {
         self.progress.add(0, 0)?;
-        let state = match Step::of(script, &stored) {
-            Step::Keep if script.definition().is_removed => Ok(stored),
-            Step::Keep => script.check_state(&stored).map(|()| stored),
-            Step::Replay => return self.replayed(script, key),
-            Step::Convert => script.migrate(&stored).map(|accepted| accepted.state),
-        };
-        Ok(state.map_err(Fault::from))
+        if Step::of(script, stored) == Step::Keep && !script.definition().is_removed {
+            return Ok(script.check_state(stored).map(|()| stored.clone()).map_err(Fault::from));
+        }
+
+        judge::migrated(script, stored, |after| {
+            self.progress.add(0, 0)?;
+            Ok(self.shard.store.events(self.shard.id, key, after, SLICE_EVENTS, SLICE_BYTES)?)
+        })
     }
 
     /// What the running deployment makes of the stored state.
     pub(super) fn before_deployment(&self, plan: &Plan, key: &EntityKey, stored: &State) -> Result<Before, Error> {
         let Some(script) = plan.replaced.as_ref().and_then(|kind| kind.script()) else { return Ok(Before::Unknown) };
-        let state = self.migrated(script, key, stored.clone())?;
+        let state = self.migrated(script, key, stored)?;
         let folded: Result<Folded, Fault> = state.and_then(|state| folding::finish(script, &state, false));
         Ok(folded.map_or_else(|fault| Before::Failed(Some(fault)), Before::Folded))
-    }
-
-    fn replayed(&self, script: &ScriptKind, key: &EntityKey) -> Result<Result<State, Fault>, Error> {
-        let (mut state, mut next) = (script.initial(), Some(0));
-        while let Some(after) = next
-            && let Some(page) = self.shard.store.events(self.shard.id, key, after, SLICE_EVENTS, SLICE_BYTES)?
-        {
-            self.progress.add(0, 0)?;
-            let events = match replayable(script, &page.events) {
-                Ok(events) => events,
-                Err(error) => return Ok(Err(error.into())),
-            };
-            for (event, stored) in events.iter().zip(page.events.into_iter().filter(|event| !event.is_creation())) {
-                if let Err(error) = script.check_stored_event(event) {
-                    return Ok(Err(Fault::of_stored_event(error, stored.event_type, stored.version)));
-                }
-            }
-            (state, next) = match script.replay(&state, &events) {
-                Ok(state) => (state, page.next),
-                Err(error) => return Ok(Err(error.into())),
-            };
-        }
-        Ok(script.check_state(&state).map(|()| state).map_err(Fault::from))
     }
 }
 

@@ -9,14 +9,14 @@ use berth_node_entity::shape::Fit;
 use berth_shared::key::EntityKey;
 use serde_json::Value;
 
-use super::declarations::to_review;
 use super::exposure::{self, Subject};
 use super::{Checks, Plan, Walk};
+use crate::Error;
 use crate::difference::{self, Change, Side, named};
 use crate::findings::{Check, Finding, Level};
 use crate::folding::{self, Fault, Folded};
+use crate::judge::{self, Case, Harm};
 use crate::outline::Outline;
-use crate::{Error, dropped};
 
 /// An entity after its whole history.
 pub(super) struct Entity<'a> {
@@ -51,7 +51,7 @@ impl Walk<'_> {
                 return Ok(());
             }
             (before, is_migrated) = (self.before_deployment(plan, key, stored)?, script.is_outdated(stored));
-            state = self.migrated(script, key, stored.clone())?;
+            state = self.migrated(script, key, stored)?;
             state.iter().for_each(|state| checks.find_broken_refinements((plan, script), key, state));
         }
         if !is_deleted {
@@ -79,16 +79,28 @@ impl Walk<'_> {
         from_snapshot
             .into_iter()
             .for_each(|from_snapshot| checks.compare_with_snapshot(plan, key, &now, from_snapshot));
-        if let Some((old, outline)) = before.zip(plan.before.as_ref()).filter(|(old, _)| old.state != now.state) {
-            let is_same_version = !plan.outline.refolds_after(outline) && !is_migrated;
-            checks.compare_with_previous((plan, outline, is_same_version), key, [&parse(old), &parse(&now)]);
-        }
+
+        let mut harm = Harm::default();
         if let Some((old, outline)) = before.zip(plan.before.as_ref()) {
-            checks.find_unclaimed_values((plan, outline), key, [old, &now]);
+            let is_converted = is_migrated || plan.outline.refolds_after(outline);
+            if old.state != now.state {
+                checks.compare_with_previous((plan, outline, !is_converted), key, [&old.parse(), &now.parse()]);
+            }
+            harm = judge::harm(&Case {
+                outlines: [outline, &plan.outline],
+                results: [old, &now],
+                is_converted,
+                // A value that events give anew may well differ. Only a function `migrate` replaces one by itself.
+                counts_replaced: plan.kind.script().is_some_and(|it| it.definition().migrate == Migrate::Function),
+                served_until_micros: self.timers.now_micros,
+                start_micros: self.timers.now_micros.max(checks.now_micros),
+            });
         }
+
+        checks.report_values(key, &harm);
         checks.find_exposed_state(plan, key, &now);
-        self.timers.check_expiry(plan, key, now.expiry_micros, before.map(|old| old.expiry_micros));
-        self.timers.check(plan, key, now.due_micros, before.map(|old| old.due_micros))
+        self.timers.check_expiry(plan, key, now.expiry_micros, before.map(|old| old.expiry_micros), &harm);
+        self.timers.check(plan, key, now.due_micros, before.map(|old| old.due_micros), &harm)
     }
 }
 
@@ -100,13 +112,8 @@ impl Checks {
         for name in indexes.iter().flat_map(|indexes| indexes.omitting(key.id(), state)) {
             let text = format!("the index {name:?} omits the entity, so the commands of its family cannot query it");
             let finding = if state.is_some() {
-                let accept = format!("{}/indexes/{name}", key.kind());
-                to_review(
-                    Check::Index,
-                    &format!("an array is too large or a value has the wrong type, and {text}"),
-                    &accept,
-                    &self.arguments,
-                )
+                let text = format!("an array is too large or a value has the wrong type, and {text}");
+                self.review(key, Check::Index, &text, &format!("indexes/{name}"))
             } else {
                 Finding::new(Level::Note, Check::Index, text)
             };
@@ -131,10 +138,10 @@ impl Checks {
         };
         let other = match other {
             Ok(other) if other.state == now.state => return,
-            Ok(other) => parse(&other),
+            Ok(other) => other.parse(),
             Err(fault) => return self.findings.add(key, fault.finding(&plan.outline.description)),
         };
-        let (schema, now) = (plan.outline.state_schema(), parse(now));
+        let (schema, now) = (plan.outline.state_schema(), now.parse());
         for ((change, pointer), values) in difference::between(&Side::new(&other, schema), &Side::new(&now, schema)) {
             let place = named(&pointer);
             let (level, text) = match change {
@@ -172,7 +179,6 @@ impl Checks {
             self.findings.add(key, Finding::new(level, Check::State, text).at(&pointer).with_values(values));
         }
         if !is_same_version {
-            self.find_dropped_values((plan, before), key, [old, new]);
             self.find_emptied_fields((plan, before), key, [old, new]);
         }
         // Only another state version or shape renews an index.
@@ -187,22 +193,25 @@ impl Checks {
             let members = difference::principals_at(old, field);
             if let Some(member) = difference::principals_at(new, field).difference(&members).next() {
                 let text = format!("further users would be in {field:?}, and get its rights");
-                let finding =
-                    to_review(Check::Access, &text, &format!("{}/members/{field}", key.kind()), &self.arguments);
+                let finding = self.review(key, Check::Access, &text, &format!("members/{field}"));
                 self.findings.add(key, finding.with_values((*member).to_owned()));
             }
         }
     }
 
-    /// A value that events give anew may well differ. Only a function `migrate` replaces one by itself.
-    fn find_dropped_values(&self, (plan, before): (&Plan, &Outline), key: &EntityKey, [old, new]: [&Value; 2]) {
-        let is_function = plan.kind.script().is_some_and(|script| script.definition().migrate == Migrate::Function);
-        let states = [(old, before.state_schema()), (new, plan.outline.state_schema())];
-        for (pointer, values) in dropped::values(states, is_function) {
-            let text = format!("the value at {} is dropped: the new state has it nowhere", named(&pointer));
-            let name = format!("{}/drop{}", key.kind(), pointer.replace("/*", ""));
-            let finding = to_review(Check::State, &text, &name, &self.arguments);
-            self.findings.add(key, finding.at(&pointer).with_values(values));
+    fn report_values(&self, key: &EntityKey, harm: &Harm) {
+        for (pointer, values) in &harm.dropped {
+            let text = format!("the value at {} is dropped: the new state has it nowhere", named(pointer));
+            let finding = self.review(key, Check::State, &text, &format!("drop{}", pointer.replace("/*", "")));
+            self.findings.add(key, finding.at(pointer).with_values(values.clone()));
+        }
+
+        for (field, value) in &harm.unclaimed {
+            let text = format!(
+                "the value of the unique field {field:?} would not be claimed at once, so others could take it"
+            );
+            let finding = self.review(key, Check::Unique, &text, &format!("unique/{field}"));
+            self.findings.add(key, finding.with_values(value.clone()));
         }
     }
 
@@ -217,29 +226,8 @@ impl Checks {
             let lost = difference::principals_at(old, field).pop_first();
             if let Some(member) = lost.or(left_out.filter(|_| !earlier.contains(field))) {
                 let text = format!("the migration leaves {field:?} empty, so the rules that name it allow nobody");
-                let finding =
-                    to_review(Check::Access, &text, &format!("{}/empty/{field}", key.kind()), &self.arguments);
+                let finding = self.review(key, Check::Access, &text, &format!("empty/{field}"));
                 self.findings.add(key, finding.with_values(member.to_owned()));
-            }
-        }
-    }
-
-    /// A value that a release puts into a unique field, or newly declares unique, is claimed only in the background.
-    fn find_unclaimed_values(&self, (plan, before): (&Plan, &Outline), key: &EntityKey, [old, new]: [&Folded; 2]) {
-        for field in plan.outline.unique.iter().flatten() {
-            let was_unique = before.unique.as_ref().is_none_or(|fields| fields.contains(field));
-            if was_unique && old.state == new.state {
-                continue;
-            }
-            let claimed = if was_unique { difference::values_at(&parse(old), field) } else { BTreeSet::new() };
-            let values = difference::values_at(&parse(new), field);
-            if let Some(value) = values.difference(&claimed).find(|value| *value != r#""""#) {
-                let text = format!(
-                    "the value of the unique field {field:?} would not be claimed at once, so others could take it"
-                );
-                let finding =
-                    to_review(Check::Unique, &text, &format!("{}/unique/{field}", key.kind()), &self.arguments);
-                self.findings.add(key, finding.with_values(value.clone()));
             }
         }
     }
@@ -250,7 +238,7 @@ impl Checks {
             match &exposure.subject {
                 Subject::All => self.findings.add(key, finding.clone()),
                 Subject::State(path) => {
-                    if let Some(value) = exposure::value_at(state.get_or_insert_with(|| parse(now)), path) {
+                    if let Some(value) = exposure::value_at(state.get_or_insert_with(|| now.parse()), path) {
                         self.findings.add(key, finding.clone().with_values(exposure::quoted(path, value)));
                     }
                 }
@@ -258,9 +246,4 @@ impl Checks {
             }
         }
     }
-}
-
-/// Kinds write only states that can be parsed.
-fn parse(folded: &Folded) -> Value {
-    serde_json::from_slice(&folded.state).unwrap_or_default()
 }

@@ -17,11 +17,11 @@ use berth_node_storage::store::Table;
 use berth_shared::key::EntityKey;
 use bytes::Bytes;
 
-use super::declarations::to_review;
 use super::{Checks, PAGE_ROWS, Plan};
 use crate::Error;
 use crate::copy::CopiedShard;
 use crate::findings::{Check, Finding, Level};
+use crate::judge::Harm;
 
 /// Limit on the entities of a shard that wait for a scan of its timers.
 const SUSPECTS_MAX: usize = 50_000;
@@ -33,7 +33,7 @@ pub(super) struct Timers<'a> {
     checks: &'a Checks,
     marks: Agenda,
     /// The time of the shard's last record. No later timer has run.
-    now_micros: u64,
+    pub(super) now_micros: u64,
     /// Timers that are to be looked up at their exact time, where nearly all are.
     unchecked: Vec<(EntityKey, Wanted)>,
     /// Those that were not there. Rows are sorted by time, so only a scan finds an earlier one.
@@ -76,6 +76,7 @@ impl<'a> Timers<'a> {
         key: &EntityKey,
         due: Option<u64>,
         before: Before,
+        harm: &Harm,
     ) -> Result<(), Error> {
         let is_changed = before.is_some_and(|before| before != due);
         let was_future = before.flatten().is_some_and(|old| old > self.now_micros);
@@ -91,10 +92,10 @@ impl<'a> Timers<'a> {
         let is_renewed = self.is_renewed(&*plan.kind, key);
         let replaced = plan.replaced.as_ref().and_then(|kind| Some(kind.script()?.definition()));
         let is_back = replaced.is_some_and(|replaced| replaced.has_had_due() && !replaced.has_due());
-        let rings = is_renewed && micros <= self.now_micros.max(self.checks.now_micros);
-        if rings && was_future && before.flatten() > due {
+        let rings = is_renewed && harm.rings_at_once;
+        if rings && was_future {
             self.review(key, "a timer that was set for the future rings at once", due, before);
-        } else if rings && before == Some(None) && !is_back {
+        } else if rings && !is_back {
             self.review(key, "a new timer is overdue, and rings at once", due, before);
         } else if is_renewed && micros <= self.now_micros && before != Some(due) {
             self.note(key, "the timer is overdue, and runs at once", due, before);
@@ -108,7 +109,7 @@ impl<'a> Timers<'a> {
     }
 
     /// Without the previous release, only an expiry before the shard's last record shows that the code has changed.
-    pub(super) fn check_expiry(&self, plan: &Plan, key: &EntityKey, expiry: Option<u64>, before: Before) {
+    pub(super) fn check_expiry(&self, plan: &Plan, key: &EntityKey, expiry: Option<u64>, before: Before, harm: &Harm) {
         let is_earlier = |micros: &u64| before.flatten().is_none_or(|old| *micros < old);
         let Some(micros) = expiry.filter(is_earlier) else {
             if before.is_some_and(|before| before != expiry) {
@@ -117,16 +118,10 @@ impl<'a> Timers<'a> {
             return;
         };
 
-        let deletes = match before {
-            Some(old) => {
-                micros <= self.now_micros.max(self.checks.now_micros) && old.is_none_or(|old| old > self.now_micros)
-            }
-            None => micros.saturating_add(LATENESS_MICROS_MAX) <= self.now_micros,
-        };
+        let is_long_overdue = before.is_none() && micros.saturating_add(LATENESS_MICROS_MAX) <= self.now_micros;
         let add = |finding: Finding| self.checks.findings.add(key, finding.with_values(times(expiry, before)));
-        if deletes {
-            let name = format!("{}/{}", key.kind(), Change::EXPIRY);
-            add(to_review(Check::Timer, "the entity expires at once", &name, &self.checks.arguments));
+        if harm.expires_at_once || is_long_overdue {
+            add(self.checks.review(key, Check::Timer, "the entity expires at once", Change::EXPIRY));
         } else if before.is_some() {
             self.note(key, "the entity expires earlier", expiry, before);
         }
@@ -189,7 +184,7 @@ impl<'a> Timers<'a> {
     }
 
     fn review(&self, key: &EntityKey, text: &str, due: Option<u64>, before: Before) {
-        let finding = to_review(Check::Timer, text, &format!("{}/timers", key.kind()), &self.checks.arguments);
+        let finding = self.checks.review(key, Check::Timer, text, "timers");
         self.checks.findings.add(key, finding.with_values(times(due, before)));
     }
 
