@@ -224,6 +224,8 @@ impl ClusterVersion {
     pub const CALL_REPORTS: Self = Self(23);
     /// The schedules of a deployment may name time zones.
     pub const ZONED_SCHEDULES: Self = Self(23);
+    /// A trial counts the histories that a deployment without `expiresAt` reopens.
+    pub const REOPENED_HISTORIES: Self = Self(23);
     /// The newest version that this program supports.
     pub const NEWEST: Self = Self(23);
 

@@ -33,6 +33,7 @@ struct Case {
     has_older_nodes: bool,
     lacks_trials: bool,
     lacks_full_trials: bool,
+    lacks_reopened_histories: bool,
     now_micros: u64,
 }
 
@@ -81,6 +82,7 @@ impl Deployments {
             has_older_nodes: !self.committed.allows(ClusterVersion::DEPLOYMENT_HISTORY),
             lacks_trials: !self.committed.allows(ClusterVersion::DEPLOYMENT_TRIALS),
             lacks_full_trials: !self.committed.allows(ClusterVersion::FULL_TRIALS),
+            lacks_reopened_histories: !self.committed.allows(ClusterVersion::REOPENED_HISTORIES),
             now_micros: self.seams.clock.wall_micros(),
         };
         let (decision, row) = self.seams.spawner.blocking(move || case.decide()).await?;
@@ -180,7 +182,9 @@ impl Case {
         let mut changes = of_commands.map_err(Decision::NeedsUses)?;
         let mut uses = uses.clone();
         for (kind, question) in questions {
-            if question.needs_full_trials() && self.lacks_full_trials && !terms.is_development {
+            let may_be_ignored = (question.needs_full_trials() && self.lacks_full_trials)
+                || (question == Question::Reopening && self.lacks_reopened_histories);
+            if may_be_ignored && !terms.is_development {
                 uses.entry(question.count(kind, Tally::Harmed)).or_default().is_partial = true;
             }
             changes.extend(question.answers(kind, kinds, &uses));

@@ -134,8 +134,13 @@ impl Walk {
         }
         check_time()?;
 
-        if search.question == Question::Retiring {
-            let (keys, more_after) = shard.reusable_ids(kind, position.tried.clone()).await?;
+        // These questions are about deleted entities, which need no script.
+        let deleted = match search.question {
+            Question::Retiring => Some(shard.reusable_ids(kind, position.tried.clone()).await?),
+            Question::Reopening => Some(shard.expired_ids(kind, position.tried.clone()).await?),
+            _ => None,
+        };
+        if let Some((keys, more_after)) = deleted {
             keys.iter().for_each(|key| search.count(&mut advance.uses, Tally::Harmed, key.as_str()));
             return Ok(more_after.map(|after| position.tried = after).is_some());
         }
