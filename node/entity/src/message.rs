@@ -41,6 +41,8 @@ pub struct Message {
     #[doc(hidden)]
     pub tag: Option<Value>,
     pub(crate) is_checked: bool,
+    /// True if a script has written `ifExists: false`. Only the warnings of the test kit depend on it.
+    pub(crate) may_create: bool,
     /// Set if the sender's script knows that a library such as zod would refuse the body.
     pub(crate) refusal: Option<Box<str>>,
     pub(crate) body_json: Written,
@@ -101,6 +103,7 @@ impl Message {
             if_exists: false,
             tag,
             is_checked: true,
+            may_create: false,
             refusal: None,
             body_json,
             tag_json,

@@ -1,5 +1,6 @@
 //! The command `deploy`: uploads kinds to the admin port of a gateway, or writes them to a file.
 
+use std::cell::LazyCell;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -17,8 +18,10 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::runtime::Runtime;
 
+use super::compile::Compiler;
 use super::progress::{self, deployed, listed};
 use super::release::Release;
+use super::revivals;
 use super::trial::{Coverage, TrialBar};
 use crate::admin_port::{Access, Address, Asking, Error, ask_within};
 use crate::output;
@@ -111,6 +114,13 @@ pub(crate) fn run(
         Err(shown) => return Ok(refuse(&shown)),
     };
     let mut proposal = Proposal { accept: accept.clone(), ..options.proposal(release.proposal.clone()) };
+
+    // A plain deployment needs the program's own kinds only for warnings, and leaves all mistakes to the cluster.
+    let own = LazyCell::new(kinds);
+    let kinds = || own.as_ref().cloned().map_err(|error| anyhow!("{error:#}"));
+    let load = || Compiler::new(&kinds().ok()?).ok()?.load(&proposal.modules).ok();
+    revivals::warn(&proposal.modules, load, |warning| release.show(warning));
+
     if let Some(out) = out {
         return match release.check(&kinds()?)? {
             Err(mistake) => Ok(refuse(&release.show(&mistake))),

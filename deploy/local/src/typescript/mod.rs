@@ -9,6 +9,8 @@ mod exploring;
 mod folder;
 pub(crate) mod history;
 mod local_module;
+#[cfg(feature = "typescript")]
+mod messages;
 mod mistake;
 pub(crate) mod once;
 mod paths;
@@ -17,6 +19,7 @@ pub(crate) mod project;
 #[cfg(feature = "typescript")]
 mod rejections;
 pub(crate) mod release;
+mod revivals;
 mod selection;
 mod source_map;
 #[cfg(feature = "typescript")]
@@ -48,6 +51,10 @@ mod strip {
     #[expect(clippy::unnecessary_wraps, reason = "the signature is that of the real one")]
     pub(super) fn check_rejections(_: &str, _: &str) -> Result<(), Mistake> {
         Ok(())
+    }
+
+    pub(super) fn unguarded_messages(_: &str, _: &str) -> Vec<super::revivals::Unguarded> {
+        Vec::new()
     }
 }
 

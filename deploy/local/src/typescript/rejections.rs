@@ -28,15 +28,21 @@ struct Search {
 
 /// Returns the offset of the first such call in a module, and the message. The engine reports syntax errors.
 pub(super) fn find_unused(source: &str, is_typed: bool) -> Option<(usize, &'static str)> {
+    let module = parse(source, is_typed)?;
+    let mut search = Search::in_module(&module);
+    module.visit_with(&mut search);
+    search.found
+}
+
+/// `None` after a syntax error.
+pub(super) fn parse(source: &str, is_typed: bool) -> Option<Module> {
     // Position 0 means "none".
     let input = StringInput::new(source, BytePos(1), BytePos(1 + u32::try_from(source.len()).ok()?));
     let syntax = if is_typed { Syntax::Typescript(TsSyntax::default()) } else { Syntax::default() };
     let mut module = Parser::new(syntax, input, None).parse_module().ok()?;
     // This tells apart variables of the same name, such as the `reject` of a promise.
     GLOBALS.set(&Globals::new(), || module.visit_mut_with(&mut resolver(Mark::new(), Mark::new(), is_typed)));
-    let mut search = Search::in_module(&module);
-    module.visit_with(&mut search);
-    search.found
+    Some(module)
 }
 
 impl Search {

@@ -10,7 +10,8 @@ use swc_common::sync::Lrc;
 use swc_common::{GLOBALS, Globals, SourceMap};
 use swc_ts_fast_strip::{Options, operate};
 
-use super::{mistake, rejections, selection};
+use super::revivals::Unguarded;
+use super::{messages, mistake, rejections, selection};
 
 /// The parser is recursive and unoptimized. Only the part of the stack that it uses takes memory.
 const STACK_BYTES: usize = 512 << 20;
@@ -35,6 +36,14 @@ pub(super) fn check_rejections(file: &str, source: &str) -> Result<(), Mistake> 
         let unused = rejections::find_unused(source, selection::is_typed(file));
         unused.map_or(Ok(()), |(offset, message)| Err(at_offset(file, source, offset, message.to_owned())))
     })
+}
+
+/// The messages in a module of JavaScript that say nothing about `ifExists`. One that cannot be parsed has none.
+pub(super) fn unguarded_messages(file: &str, source: &str) -> Vec<Unguarded> {
+    if !source.contains("command") || check_depth(file, source).is_err() {
+        return Vec::new();
+    }
+    with_large_stack(file, source, |_, source| Ok(messages::find_unguarded(source))).unwrap_or_default()
 }
 
 fn with_large_stack<T: Send + 'static>(

@@ -93,8 +93,8 @@ pub(super) struct Sent {
     answer: Option<String>,
     tag: Option<Box<RawValue>>,
     at: Option<Millis>,
-    #[serde(default)]
-    if_exists: bool,
+    #[serde(default, deserialize_with = "given")]
+    if_exists: Option<bool>,
     #[serde(default)]
     unchecked: bool,
 }
@@ -142,6 +142,11 @@ enum Method {
 #[derive(Clone, Copy, Deserialize)]
 #[serde(transparent)]
 pub(super) struct Millis(f64);
+
+/// Refuses `null`, which would otherwise count as left out.
+fn given<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<Option<bool>, D::Error> {
+    bool::deserialize(deserializer).map(Some)
+}
 
 fn empty_body() -> Box<RawValue> {
     RawValue::from_string("{}".to_owned()).unwrap_or_default()
@@ -209,7 +214,8 @@ impl Sent {
             body: serde_json::from_str(body.get())?,
             answer,
             at: at.map(Millis::time),
-            if_exists,
+            if_exists: if_exists == Some(true),
+            may_create: if_exists == Some(false),
             tag_json: written(tag.as_deref()),
             tag: tag.map(|tag| serde_json::from_str(tag.get())).transpose()?,
             is_checked: !unchecked,

@@ -152,6 +152,11 @@ impl ScriptKind {
         earlier.any(|was| (was.boolean && !now.boolean) || (was.number && !now.number) || (was.text && !now.text))
     }
 
+    /// Also of an internal command, which the description lacks.
+    pub(crate) fn command_schema(&self, command: &str) -> Option<&Value> {
+        self.definition.commands.get(command)
+    }
+
     /// Identifies the modules of the deployment.
     pub fn code_id(&self) -> u128 {
         self.code.id

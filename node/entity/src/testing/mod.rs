@@ -28,6 +28,7 @@ mod key_order;
 mod lifecycle;
 mod regions;
 mod relatives;
+mod revival;
 mod runner;
 mod session;
 mod sets;

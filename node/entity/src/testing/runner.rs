@@ -342,6 +342,7 @@ impl Runner {
         if !messages.is_empty() {
             self.own.insert(at, messages);
         }
+        self.warn_of_received(&self.key, &message);
         self.answer = details.map(Box::new);
         // The answer goes before the messages that the command sends.
         let place = self.own.get(&self.now).map_or(0, VecDeque::len);
@@ -410,6 +411,7 @@ impl Runner {
             } else if let (Some(answer), Ok(to)) = (&message.answer, EntityKey::new(&message.kind, &message.id)) {
                 self.unanswered.push((to, answer.clone(), message.tag_json()));
             }
+            self.warn_of_sent(&message);
             effects.messages.push(message);
         }
         Ok(())

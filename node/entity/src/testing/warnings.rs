@@ -6,14 +6,16 @@ use std::sync::{Mutex, PoisonError};
 
 use crate::{Registry, warnings};
 
-/// Prints each warning once per process.
-pub(super) fn print(registry: &Registry) {
-    static PRINTED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
+pub(super) static PRINTED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
 
-    for warning in warnings::of(registry) {
-        if PRINTED.lock().unwrap_or_else(PoisonError::into_inner).insert(warning.clone()) {
-            // `cargo test` would hide the output of `eprintln!` in a test that passes.
-            let _ = writeln!(io::stderr(), "warning: {warning}");
-        }
+pub(super) fn print(registry: &Registry) {
+    warnings::of(registry).iter().for_each(|warning| print_once(warning));
+}
+
+/// Prints each warning once per process.
+pub(super) fn print_once(warning: &str) {
+    if PRINTED.lock().unwrap_or_else(PoisonError::into_inner).insert(warning.to_owned()) {
+        // `cargo test` would hide the output of `eprintln!` in a test that passes.
+        let _ = writeln!(io::stderr(), "warning: {warning}");
     }
 }
