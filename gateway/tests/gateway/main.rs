@@ -19,7 +19,6 @@ mod live;
 mod names;
 mod prefix;
 mod process;
-mod protobuf;
 mod readiness;
 mod replacement;
 mod scripted_node;

@@ -1,5 +1,5 @@
 //! Checks that the generated gRPC code is that of `gateway/proto`. After a change there, run
-//! `BERTH_WRITE_GOLDEN=1 cargo test --workspace --test gateway protobuf`
+//! `BERTH_WRITE_GOLDEN=1 cargo test --workspace --features protobuf-compiler --test protobuf`
 
 #![expect(clippy::disallowed_methods, reason = "these are the files of the repository, not those of a node")]
 
@@ -9,9 +9,9 @@ use protox::prost::Message;
 use protox::prost_reflect::prost_types::FileDescriptorSet;
 
 /// Folder of the protobuf files.
-const PROTO: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/proto");
+const PROTO: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../gateway/proto");
 /// Folder of the generated code.
-const GENERATED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/core/src/grpc/generated");
+const GENERATED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../gateway/core/src/grpc/generated");
 
 fn compiler(with_comments: bool) -> protox::Compiler {
     let mut compiler = protox::Compiler::new([PROTO]).unwrap();
