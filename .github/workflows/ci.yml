@@ -23,6 +23,8 @@ jobs:
       - uses: actions/checkout@v6
         with:
           persist-credentials: false
+          # Some commands run only if their files differ from main.
+          fetch-depth: 0
       # Installs the version in rust-toolchain.toml, which is part of the cache's key.
       - run: rustup toolchain install
       - uses: Swatinem/rust-cache@v2

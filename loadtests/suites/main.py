@@ -23,7 +23,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 sys.path[0] = str(Path(__file__).resolve().parents[1])
-from suites.table import OCCASIONS, STAGES, Error, Suite, Table, changed_files, check_known, default_base, read  # noqa: E402
+from suites.table import OCCASIONS, STAGES, Error, Suite, Table, changed_files, check_known, default_base, merged_files, read  # noqa: E402
 
 ROOT = Path(__file__).resolve().parents[2]
 QUOTED_LINES = 12
@@ -73,6 +73,7 @@ def parse() -> argparse.Namespace:
         parser.error("name a suite, or give --changed or --when; --list shows all suites")
     if options.jobs < 1 or not os.environ.get("RUN", "1").isdecimal():
         parser.error("--jobs must be at least 1, and the variable RUN a number")
+    options.merged = merged_files(ROOT) if options.when == "merge" else None
     return options
 
 
@@ -101,7 +102,7 @@ def size_of(suite: Suite, options: argparse.Namespace) -> str:
 
 
 def lines_of(suite: Suite, options: argparse.Namespace) -> list[str]:
-    return [line for line in suite.lines(size_of(suite, options), options.when) if options.only in line]
+    return [line for line in suite.lines(size_of(suite, options), options.when, options.merged) if options.only in line]
 
 
 def run_all(table: Table, suites: list[Suite], options: argparse.Namespace) -> int:
@@ -113,6 +114,8 @@ def run_all(table: Table, suites: list[Suite], options: argparse.Namespace) -> i
     failed = [suite.name for suite, (has_passed, _) in zip(suites, results, strict=True) if not has_passed]
     usage = resource.getrusage(resource.RUSAGE_CHILDREN)
     summary = "".join(times for _, times in results)
+    if options.when == "merge":
+        summary += "".join(overrun(suite, times) for suite, (_, times) in zip(suites, results, strict=True))
     verdict = f"FAILED: {' '.join(failed)}" if failed else "all passed"
     summary += f"{verdict}, after {time.monotonic() - began:.0f} s and {usage.ru_utime + usage.ru_stime:.0f} processor seconds\n"
     print(f"--- summary\n{summary}", end="")
@@ -145,6 +148,14 @@ def run(table: Table, suite: Suite, options: argparse.Namespace) -> tuple[bool, 
         print(printed, end="", flush=True)
         summary = times.read_text() or (f"FAILED {suite.name}: its tools or programs are not ready\n" if status else "")
         return status == 0, summary + ends_of_failures(suite, printed)
+
+
+def overrun(suite: Suite, times: str) -> str:
+    """A line for a suite whose commands have exceeded its budget. That fails nothing, because a busy machine slows all suites."""
+    seconds = sum(map(int, re.findall(r"^(?:ok|FAILED) +(\d+) s  ", times, flags=re.MULTILINE)))
+    if suite.budget is None or seconds <= suite.budget:
+        return ""
+    return f"over budget: {suite.name} took {seconds} s, and its budget is {suite.budget} s\n"
 
 
 def ends_of_failures(suite: Suite, printed: str) -> str:

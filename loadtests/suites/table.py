@@ -27,7 +27,13 @@ class Command:
     run: str
     small: str | Literal[False] = ""
     full: str | Literal[False] = ""
-    merge: bool = True
+    merge: bool | list[str] = True
+
+    def runs_at_merge(self, changed: list[str] | None) -> bool:
+        """`changed` is None if the changes are not known."""
+        if isinstance(self.merge, bool):
+            return self.merge
+        return changed is None or any(is_within(file, pattern) for file in changed for pattern in self.merge)
 
 
 @dataclass(frozen=True)
@@ -40,10 +46,11 @@ class Suite:
     guards: list[str] = field(default_factory=list)
     includes: list[str] = field(default_factory=list)
     stage: str = "programs"
+    budget: int | None = None
 
-    def lines(self, size: str, occasion: str | None = None) -> list[str]:
-        """The shell commands of a size."""
-        commands = [command for command in self.commands if command.merge or occasion != "merge"]
+    def lines(self, size: str, occasion: str | None = None, changed: list[str] | None = None) -> list[str]:
+        """The shell commands of a size. `changed` are the files that a merge changes."""
+        commands = [command for command in self.commands if occasion != "merge" or command.runs_at_merge(changed)]
         sized = ((command.run, getattr(command, size)) for command in commands)
         return [f"{run} {arguments}".strip() for run, arguments in sized if arguments is not False]
 
@@ -89,11 +96,14 @@ class Table:
         for suite in suites:
             if not suite.guards and not self.needs_only_berth(suite):
                 yield f"the suite {suite.name} needs `guards`, because it has other tools than Berth's programs"
+            if ("merge" in suite.when) != (suite.budget is not None):
+                yield f"the suite {suite.name} must have a `budget` in seconds if it runs at a merge, and otherwise none"
             words = {word for size in SIZES for line in suite.lines(size) for word in line.split()}
             if any("&&" in word for word in words):
                 yield f"the suite {suite.name} has && in a command: use a semicolon, because Bash goes on after a failure before &&"
             named = [word for word in words if re.fullmatch(r"[\w.-]+/[\w./-]+", word) and word.partition("/")[0] in folders]
-            for pattern in [*suite.guards, *suite.includes, *named]:
+            triggers = [pattern for command in suite.commands if isinstance(command.merge, list) for pattern in command.merge]
+            for pattern in [*suite.guards, *suite.includes, *named, *triggers]:
                 if not any(is_within(file, pattern) for file in files):
                     yield f"the suite {suite.name} names {pattern}, which matches no file"
 
@@ -123,8 +133,12 @@ def read_suite(name: str, row: dict[str, Any], tools: Iterable[str]) -> Suite:
         check_known("stage", [suite.stage], STAGES)
         if not all(suite.lines(size) for size in SIZES):
             raise Error("it needs a command at each size")
-        if "merge" in when and not suite.lines(when["merge"], "merge"):
+        if "merge" in when and not suite.lines(when["merge"], "merge", changed=[]):
             raise Error("it needs a command for a merge")
+        if not all(isinstance(command.merge, bool | list) for command in commands):
+            raise Error("`merge` must be false, or a list of paths")
+        if suite.budget is not None and (type(suite.budget) is not int or suite.budget < 1):
+            raise Error("`budget` must be a number of seconds, such as 30")
     except (TypeError, Error) as error:
         raise Error(f"suite {name}: {error}") from error
     return suite
@@ -155,6 +169,14 @@ def changed_files(root: Path, base: str) -> list[str]:
     """The files that differ from the commit at which this branch left `base`, whether they are committed or not."""
     tracked = git(root, "diff", "-z", "--name-only", "--no-renames", "--merge-base", base, "--")
     return tracked + git(root, "ls-files", "-z", "--others", "--exclude-standard")
+
+
+def merged_files(root: Path) -> list[str] | None:
+    """The files that a merge changes. On main itself, they are those of the last commit. None if the clone lacks the history to tell."""
+    try:
+        return changed_files(root, default_base(root)) or changed_files(root, "HEAD^")
+    except Error:
+        return None
 
 
 def git(root: Path, *words: str) -> list[str]:

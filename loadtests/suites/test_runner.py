@@ -23,6 +23,7 @@ broken = "false"
 [suites.good]
 about = "Passes."
 when = { merge = "small", night = "full" }
+budget = 60
 tools = ["greeting"]
 guards = ["source"]
 commands = [{ run = "echo $word", small = "few", full = "many" }, { run = "echo slow", small = false }]
@@ -82,6 +83,28 @@ class Runner(unittest.TestCase):
         self.write("loadtests/suites.toml", TABLE.replace("small = false", "merge = false"))
         self.assertEqual(self.echoed("--when merge"), ["hello few"])
         self.assertEqual(self.echoed("good"), ["hello few", "slow"])
+
+    def test_a_command_can_wait_for_changes_of_its_files(self):
+        self.write("loadtests/suites.toml", TABLE.replace("small = false", 'merge = ["source"]'))
+        self.git("commit --all --amend --no-gpg-sign --no-edit")
+        self.assertEqual(self.echoed("--when merge"), ["hello few", "slow"], "without a history, nothing is left out")
+
+        for changed, expected in [("engine/a", ["hello few"]), ("source/a", ["hello few", "slow"])]:
+            self.write(changed, "b")
+            self.assertEqual(self.echoed("--when merge"), expected)
+            self.git("commit --all --no-gpg-sign --message next")
+            self.assertEqual(self.echoed("--when merge"), expected, "on main, the last commit counts")
+
+    def test_overruns_are_printed_and_fail_nothing(self):
+        self.assertNotIn("over budget", self.output("--when merge"))
+
+        self.write("loadtests/suites.toml", TABLE.replace("budget = 60", "budget = 1").replace("echo $word", "sleep 2; echo"))
+        self.assertRegex(self.output("--when merge"), r"over budget: good took \d+ s, and its budget is 1 s")
+
+    def test_each_suite_of_a_merge_needs_a_budget(self):
+        for wrong in ["", 'budget = "1m"', "budget = 0"]:
+            self.write("loadtests/suites.toml", TABLE.replace("budget = 60", wrong))
+            self.assertIn("`budget`", self.output("--check", 1))
 
     def test_product_code_chooses_suites_without_other_tools(self):
         self.write("engine/a", "b")
