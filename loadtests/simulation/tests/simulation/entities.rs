@@ -43,7 +43,7 @@ async fn listed(
 
 #[tokio::test(start_paused = true)]
 async fn a_deletion_that_is_tried_sixteen_times_while_its_owner_goes_happens_once() {
-    for seed in 1..=3 {
+    for seed in 1..=berth_testkit::repetitions(1, 3) {
         let mut cluster = start(seed).await;
         let (path, key) = ("/v1/entities/counter/a", ("idempotency-key", "bye"));
         assert_eq!(add(&cluster, "a").await["version"], 1);

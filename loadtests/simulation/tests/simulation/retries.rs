@@ -125,14 +125,14 @@ async fn play(case: &Case, seed: u64) -> (usize, usize) {
 
 #[tokio::test(start_paused = true)]
 async fn sixteen_requests_with_one_key_whose_owner_is_killed_have_one_effect() {
-    let (mut outcomes, mut late) = (0, 0);
+    let (seeds, mut outcomes, mut late) = (berth_testkit::repetitions(2, 6), 0, 0);
     for case in [Case::accepted(), Case::rejected()] {
-        for seed in 0..6 {
+        for seed in 0..seeds {
             let (told, told_late) = play(&case, seed).await;
             outcomes += told;
             late += told_late;
         }
     }
-    assert!(outcomes >= 12, "somebody is told the outcome each time: {outcomes}");
-    assert!(late > 8, "some were under way when the owner was killed: {late}");
+    assert!(outcomes as u64 >= 2 * seeds, "somebody is told the outcome each time: {outcomes}");
+    assert!(3 * late as u64 > 4 * seeds, "some were under way when the owner was killed: {late}");
 }

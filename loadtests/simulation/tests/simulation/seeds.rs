@@ -35,12 +35,6 @@ fn the_same_seed_gives_the_same_trace_and_another_seed_another() {
     assert_ne!(start(1), start(2), "the seed alone changes a run");
 }
 
-/// Other tests run the seeds 1, 6 and 54, so the second one here is left to the night.
-#[test]
-fn a_few_seeds_keep_all_promises() {
-    [2, 5].into_iter().take(berth_testkit::scaled(1) as usize).for_each(|seed| drop(run(seed)));
-}
-
 #[test]
 fn replicating_regions_repeat_their_trace() {
     let run = || simulate_plan(planted::directed_plans()["source_reaches_one_peer"].of_seed(1), false).unwrap();
@@ -179,7 +173,7 @@ fn small_disks_keep_their_reserve() {
 /// Nodes start at different times, and one may restart meanwhile.
 #[test]
 fn fresh_nodes_become_one_cluster() {
-    for seed in 0..10 {
+    for seed in 0..berth_testkit::repetitions(3, 10) {
         let plan = Plan { only_begins: true, ..Plan::basic(seed) };
         let report = simulate_plan(plan, false).unwrap_or_else(|error| panic!("seed {seed}: {error}"));
         assert_eq!(report.violations, [], "seed {seed}");

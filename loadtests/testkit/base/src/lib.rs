@@ -21,3 +21,8 @@ pub fn scaled(count: u64) -> u64 {
     let factor: std::num::NonZeroU64 = text.parse().expect("TEST_SEEDS_FACTOR must be a whole number above 0");
     count * factor.get()
 }
+
+/// The number of repetitions of a slow test: `usual`, or `at_night` if the seeds are [`scaled`].
+pub fn repetitions(usual: u64, at_night: u64) -> u64 {
+    if scaled(1) > 1 { at_night } else { usual }
+}

@@ -82,7 +82,7 @@ fn check(plan: &Plan, nodes: &[Candidate]) {
 
 #[test]
 fn every_plan_spreads_over_zones_then_machines() {
-    for seed in 0..berth_testkit_base::scaled(100) {
+    for seed in 0..berth_testkit_base::repetitions(30, berth_testkit_base::scaled(100)) {
         let random = SeededRandom::new(seed);
         let below = |limit: u64| random.next_u64() % limit;
         let (regions, zones, machines) = (below(2) * below(4), below(4), 1 + below(4));

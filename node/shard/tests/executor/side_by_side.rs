@@ -268,7 +268,7 @@ async fn slow_families_use_idle_workers() {
 /// order, and must give the same versions, replies, states and failures.
 #[tokio::test(start_paused = true)]
 async fn jobs_in_random_order_equal_one_worker() {
-    for seed in 0..berth_testkit_base::scaled(6) {
+    for seed in 0..berth_testkit_base::repetitions(2, berth_testkit_base::scaled(6)) {
         let (random, engine) = (Seams::simulated(seed).random, Arc::new(Mixer::new(7)));
         let (commands, stage) = (Drawn::all(&*random), stage_with(engine.clone()).await);
 

@@ -249,7 +249,7 @@ async fn an_erasure_is_finished_by_the_half_with_the_entity() {
 #[tokio::test(start_paused = true)]
 async fn every_message_arrives_once_and_in_order_through_random_splits_and_faults() {
     let ids: Vec<String> = (0..8).map(|shard| mailer_in(shard, 8)).collect();
-    for seed in 0..6 {
+    for seed in 0..berth_testkit_base::repetitions(2, 6) {
         let (mut cluster, mut random) = (Cluster::found().await, StdRng::seed_from_u64(seed));
         cluster.network.lock().lacks_gossip = seed % 2 == 0;
         for _ in 0..150 {

@@ -336,7 +336,7 @@ async fn crash(seed: u64, lives: usize, faults: Faults) -> Result<(), String> {
 
 #[tokio::test(start_paused = true)]
 async fn whatever_was_called_back_survives_power_cuts_and_nothing_else_appears() {
-    for seed in 0..berth_testkit_base::scaled(80) {
+    for seed in 0..berth_testkit_base::repetitions(25, berth_testkit_base::scaled(80)) {
         if let Err(wrong) = crash(seed, 4, Faults::default()).await {
             panic!("seed {seed}: {wrong}");
         }

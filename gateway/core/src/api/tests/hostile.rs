@@ -74,7 +74,7 @@ fn any_target() -> impl Strategy<Value = String> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(2000))]
+    #![proptest_config(ProptestConfig::with_cases(berth_testkit_base::repetitions(400, 2000) as u32))]
 
     /// All responses of the node are valid, so a server error would be a fault of the gateway.
     #[test]

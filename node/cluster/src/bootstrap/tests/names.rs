@@ -22,7 +22,7 @@ async fn nodes_of_one_name_are_one_cluster_soon_after_dns_lists_them() {
 /// or after its start, and may drop it while it is down.
 #[tokio::test(start_paused = true)]
 async fn exactly_one_cluster_comes_of_every_start_through_one_name() {
-    for seed in 0..berth_testkit_base::scaled(20) {
+    for seed in 0..berth_testkit_base::repetitions(7, berth_testkit_base::scaled(20)) {
         let count = if seed % 2 == 0 { 3 } else { 5 };
         let mut world = World::named(seed, count, count);
         let late = world.below(count as u64) as usize;

@@ -62,7 +62,7 @@ async fn a_node_that_loses_power_at_any_step_comes_back_into_the_same_cluster() 
 /// Nodes start in any order, one of them late; some are killed or lose power on the way.
 #[tokio::test(start_paused = true)]
 async fn exactly_one_cluster_comes_of_every_start() {
-    for seed in 0..berth_testkit_base::scaled(20) {
+    for seed in 0..berth_testkit_base::repetitions(7, berth_testkit_base::scaled(20)) {
         let count = if seed % 2 == 0 { 3 } else { 5 };
         let mut world = World::new(seed, count, count);
         let late = world.below(count as u64) as usize;
