@@ -226,6 +226,10 @@ impl ClusterVersion {
     pub const ZONED_SCHEDULES: Self = Self(23);
     /// A trial counts the histories that a deployment without `expiresAt` reopens.
     pub const REOPENED_HISTORIES: Self = Self(23);
+    /// Conditions may have the operator `search`.
+    pub const SEARCH: Self = Self(23);
+    /// A deployment may be that of a strict project.
+    pub const STRICT_PROJECTS: Self = Self(23);
     /// The newest version that this program supports.
     pub const NEWEST: Self = Self(23);
 

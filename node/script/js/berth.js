@@ -4,6 +4,7 @@ import { adviseSchedule, noteRejection } from "berth/advice";
 import { decimalSchema } from "berth/decimal";
 import { define } from "berth/definition";
 import { Rejection, isStandard, native } from "berth/shared";
+import { markCache } from "berth/strict";
 
 export { decimal } from "berth/decimal";
 
@@ -13,6 +14,8 @@ export function reject(code, detail = code) {
   noteRejection();
   return new Rejection(code, detail);
 }
+
+export const cache = (value) => markCache(value);
 
 export const nameOf = (principal) => (principal.includes(":") ? principal.slice(principal.indexOf(":") + 1) : null);
 

@@ -5,6 +5,7 @@ import * as berth from "berth";
 import { advise, adviseTime, forgetRejection } from "berth/advice";
 // oxlint-disable-next-line import/no-unassigned-import -- It adds a global.
 import "berth/console";
+import { separateDefaults } from "berth/defaults";
 import { describe, kinds } from "berth/definition";
 import { copyOf, stateOf, writeState } from "berth/drafts";
 import { beginAsking, endAsking, query, read, run, tryRun } from "berth/family";
@@ -26,7 +27,8 @@ import {
   write,
   writeDecision,
 } from "berth/shared";
-import { checkVariables, freezeLasting, isFresh, isSpoiled, noteVariables, spoil } from "berth/variables";
+import { explained, freezeModules, restoreFreeze } from "berth/strict";
+import { checkVariables, freezeLasting, isFresh, isSpoiled, noteVariables, spoil, watchResults } from "berth/variables";
 // oxlint-disable-next-line import/no-unassigned-import -- It adds globals.
 import "berth/web";
 
@@ -234,6 +236,8 @@ function invoke(name, number, state, input) {
   const outer = setDeciding(isDecision);
   try {
     return isDecision || FUNCTIONS[number] === refine ? call() : timeless(null, call);
+  } catch (thrown) {
+    throw native.isStrictProject ? explained(thrown) : thrown;
   } finally {
     setDeciding(outer);
     throwRefusal();
@@ -243,8 +247,13 @@ function invoke(name, number, state, input) {
 
 function finishLoading() {
   endLoading();
-  if (native.isUniform) noteVariables(kinds);
+  if (native.isStrictProject) restoreFreeze();
+  else if (native.isUniform) noteVariables(kinds);
   seal([...Object.values(berth), Context, Mistake, Rejection, random, randomId, query, read, run, tryRun]);
+  if (!native.isStrictProject) return;
+  separateDefaults(kinds.values(), freezeModules(kinds.values()));
+  // A witness still looks for changes in caches and closures.
+  if (native.isDevelopment) watchResults();
 }
 
 Object.defineProperties(globalThis, {
@@ -254,6 +263,6 @@ Object.defineProperties(globalThis, {
   __isFresh: { value: isFresh },
   __seal: { value: finishLoading },
   __spoil: { value: spoil },
-  __tidy: { value: () => !hasRefused() && !isSpoiled() && tidyGlobals() },
+  __tidy: { value: () => !hasRefused() && !isSpoiled() && (native.isStrictProject || tidyGlobals()) },
 });
 noteGlobals();

@@ -5,6 +5,8 @@
 // copy. The variables of packages are left alone, because they hold caches. src/variables.rs finds the names.
 //
 // Two changes may be harmless: an empty table is filled once, or a list gets another order. src/witness.rs judges those.
+//
+// A strict project declares no variables here, because "berth/strict" keeps them from changing.
 
 import { separateDefaults } from "berth/defaults";
 import { LARGE_BYTES } from "berth/drafts";
@@ -53,6 +55,8 @@ export function declare(readers) {
   for (const [name, read] of readers) if (!(name in globalThis)) variables.push({ name, read, parts: [] });
 }
 
+export const watchResults = () => setWatcher(watch);
+
 /** @type {(kinds: Map<string, any>) => void} Remembers the variables as the modules have left them. */
 export function noteVariables(kinds) {
   variables = variables.filter((variable) => succeeds(() => ((variable.value = variable.read()), true)));
@@ -72,7 +76,7 @@ export function noteVariables(kinds) {
     owner.parts.push(value);
     for (const member of members) if (typeof member === "object") waiting.push([member, owner]);
   }
-  setWatcher(watch);
+  watchResults();
   separateDefaults(
     kinds.values(),
     waiting.map(([value]) => value).filter((value) => typeof value === "object" && value !== null),

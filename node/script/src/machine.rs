@@ -59,7 +59,15 @@ impl Machine {
         runtime.set_interrupt_handler(Some(Box::new(move || own.is_late())));
         let context = Context::custom::<Intrinsics>(&runtime).map_err(failed)?;
         let (is_strict, is_uniform) = (code.is_strict(), code.is_uniform());
-        let setting = Setting { sources: sources.clone(), purpose, is_strict, is_uniform, outside: outside.clone() };
+        let is_strict_project = code.is_strict_project();
+        let setting = Setting {
+            sources: sources.clone(),
+            purpose,
+            is_strict,
+            is_uniform,
+            is_strict_project,
+            outside: outside.clone(),
+        };
         let calls = Calls { sources, shared, outside, witness };
         context.with(|ctx| calls.install(&ctx, &natives::install(&ctx, &calls.shared, setting)?)).map_err(failed)?;
         Ok(Self { context, calls, finished_calls: AtomicU32::new(0) })
@@ -69,7 +77,7 @@ impl Machine {
     pub(crate) fn load_quietly(&self, code: &Code, time_max: Duration) -> Result<(), Failure> {
         self.calls.shared.lock().is_muted = true;
         // Not for a description, where a further statement would change the message about an unfinished module.
-        if code.is_uniform() {
+        if code.is_uniform() && !code.is_strict_project() {
             self.context.runtime().set_loader(self.calls.sources.clone(), Declaring(self.calls.sources.clone()));
         }
         self.within(time_max, |ctx| ctx.globals().get::<_, Object<'_>>("berthNative")?.set("skipsDescription", true))?;
@@ -103,7 +111,9 @@ impl Machine {
         });
         loaded.map_err(|mut failure| {
             let place = self.calls.sources.place_of_missing_export(&failure.message);
-            if place
+            if failure.message.contains("export 'cache' in module 'berth'") {
+                failure.message += r#"; only strict projects have it, so put { "strict": true } into berth.json"#;
+            } else if place
                 .as_ref()
                 .is_some_and(|place| Path::new(&place.file).extension().is_some_and(|ending| ending == "ts"))
             {

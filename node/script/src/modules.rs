@@ -38,6 +38,7 @@ const BUILT_IN: &[(&str, &str)] = &[
     ("berth/sorting", include_str!("../js/sorting.js")),
     ("berth/spellings", include_str!("../js/spellings.js")),
     ("berth/standard", include_str!("../js/standard.js")),
+    ("berth/strict", include_str!("../js/strict.js")),
     ("berth/url", include_str!("../js/url.js")),
     ("berth/variables", include_str!("../js/variables.js")),
     ("berth/web", include_str!("../js/web.js")),
@@ -48,6 +49,9 @@ pub(crate) const ENTRY: &str = "berth/entry";
 
 /// The statement of the module "berth" that release 0.3.0 lacks.
 const NEWER_EXPORTS: &str = r#"export { decimal } from "berth/decimal";"#;
+
+/// The statement that only strict projects have. Others may run on nodes of release 0.6.0, which lack it.
+const STRICT_EXPORTS: &str = "export const cache = (value) => markCache(value);";
 
 const NEEDS_ESBUILD: &str = "run `npm install --save-dev esbuild` in the project";
 
@@ -68,10 +72,10 @@ impl Sources {
     /// Code that keeps the rules of release 0.3.0 may also run on nodes of that release, so it cannot import what those lack.
     pub(crate) fn of(code: &Code) -> Self {
         let mut sources = Self::new(&code.modules);
-        if !code.is_uniform()
-            && let Some(berth) = Arc::make_mut(&mut sources.0).get_mut("berth")
-        {
-            *berth = berth.replace(NEWER_EXPORTS, "");
+        for (exports, is_offered) in [(NEWER_EXPORTS, code.is_uniform()), (STRICT_EXPORTS, code.is_strict_project())] {
+            if !is_offered && let Some(berth) = Arc::make_mut(&mut sources.0).get_mut("berth") {
+                *berth = berth.replace(exports, "");
+            }
         }
         sources
     }

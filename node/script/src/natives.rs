@@ -149,16 +149,19 @@ pub(crate) struct Setting {
     pub(crate) purpose: Purpose,
     pub(crate) is_strict: bool,
     pub(crate) is_uniform: bool,
+    pub(crate) is_strict_project: bool,
     pub(crate) outside: Arc<dyn Outside>,
 }
 
 /// Sets `globalThis.berthNative`, which the module "berth/shared" takes, and returns it.
 pub(crate) fn install<'js>(ctx: &Ctx<'js>, shared: &Shared, setting: Setting) -> rquickjs::Result<Object<'js>> {
-    let (native, Setting { sources, purpose, is_strict, is_uniform, outside }) = (Object::new(ctx.clone())?, setting);
+    let Setting { sources, purpose, is_strict, is_uniform, is_strict_project, outside } = setting;
+    let native = Object::new(ctx.clone())?;
     native.set("runsKinds", purpose != Purpose::Tests)?;
     native.set("isDevelopment", purpose == Purpose::Development)?;
     native.set("isStrict", is_strict)?;
     native.set("isUniform", is_uniform)?;
+    native.set("isStrictProject", is_strict_project)?;
     native.set("millisOf", Function::new(ctx.clone(), |text: String| millis_of(&text))?)?;
     native.set("nextTime", Function::new(ctx.clone(), next_time)?)?;
     let own = shared.clone();

@@ -12,7 +12,9 @@ use bytes::Bytes;
 use super::questions::{Question, Tally};
 use super::{Deployments, review};
 use crate::config::Config;
-use crate::entity::script::{Cause, Change, Deployment, Failure, History, Host, Manifest, RUNTIME, Terms};
+use crate::entity::script::{
+    Cause, Change, Deployment, Failure, History, Host, Manifest, RUNTIME, STRICT_MODULE, STRICT_NOT_YET, Terms,
+};
 use crate::entity::{Registry, family};
 use crate::maintenance::tombstones;
 use crate::rehearse;
@@ -65,6 +67,11 @@ impl Deployments {
         let host = self.program.host().cloned().ok_or_else(|| unavailable("the owner of shard 0 runs no scripts"))?;
         if !self.committed.allows(ClusterVersion::SCRIPTS) {
             return Err(unavailable("the cluster has not committed the version for scripts yet"));
+        }
+        if submission.proposal.modules.contains_key(STRICT_MODULE)
+            && !self.committed.allows(ClusterVersion::STRICT_PROJECTS)
+        {
+            return Err(Refusal::Mistake(Mistake::new(STRICT_NOT_YET)));
         }
         let previous = self.program.newest();
         if previous.id < submission.after || (previous.id.number > 0 && previous.deployment.is_none()) {
@@ -132,6 +139,7 @@ impl Case {
                 return Ok((Decision::Taken { id: previous.id, changes: Vec::new() }, None));
             }
             changes.extend(Change::of_files(modules, &proposal.modules));
+            changes.extend(Change::of_strictness(modules, &proposal.modules));
             changes.extend(self.remarks(before, &manifest, restores));
         }
         let id = DeploymentId {

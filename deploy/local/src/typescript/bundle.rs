@@ -9,20 +9,28 @@ use berth_shared::process::cause::in_one_line;
 use berth_shared::views::deployment_view::Mistake;
 
 use super::esbuild::{Bundled, Complaint, ENTRY, Esbuild, Import};
-use super::strip::check_rejections;
+use super::source_map::Mapping;
+use super::strip::{check_rejections, find_guards};
 use super::{mistake, paths, selection};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Purpose {
+    Tests,
+    Deployment,
+    StrictDeployment,
+}
 
 /// Bundles these files of the folder. It adds to `read` the user's files that have mattered, also if it fails.
 pub(super) fn of(
     esbuild: &Esbuild,
     entries: &[&str],
-    is_deployed: bool,
+    purpose: Purpose,
     read: &mut Vec<PathBuf>,
 ) -> Result<Modules, Mistake> {
     let path = |file: &str| paths::joined(&esbuild.folder, file);
     read.extend(entries.iter().filter_map(|file| path(file)));
     let bundled = esbuild.run(entries, &[]).map_err(|error| Mistake::new(in_one_line(&*error)))?;
-    let bundled = bundled.map_err(|complaints| {
+    let mut bundled = bundled.map_err(|complaints| {
         let mistake = explain(esbuild, entries, &complaints);
         read.extend(mistake.file.as_deref().and_then(path));
         mistake
@@ -34,14 +42,33 @@ pub(super) fn of(
     let mut origins = Origins::default();
     for file in own {
         let source = esbuild.read(file).unwrap_or_default();
-        if is_deployed {
+        if purpose != Purpose::Tests {
             check_rejections(file, &source)?;
         }
         origins.note(file, source.as_bytes());
     }
     note_packages(esbuild, &bundled, &mut origins);
-    module(esbuild, &bundled, origins)
-        .ok_or_else(|| Mistake::new("the source map that esbuild has written cannot be read"))
+
+    let unreadable = || Mistake::new("the source map that esbuild has written cannot be read");
+    let mut mappings = bundled.map.mappings(&bundled.code).ok_or_else(unreadable)?;
+    if purpose == Purpose::StrictDeployment {
+        add_guards(esbuild, &mut bundled, &mut mappings)?;
+    }
+    module(esbuild, &bundled, &mappings, origins).ok_or_else(unreadable)
+}
+
+/// Guards the variables of the user's own files, and moves the mappings along.
+fn add_guards(esbuild: &Esbuild, bundled: &mut Bundled, mappings: &mut [Mapping]) -> Result<(), Mistake> {
+    let is_own_source = |file: &String| is_own(file) && esbuild.folder.join(file).is_file();
+    let own: Vec<bool> = bundled.map.sources.iter().map(is_own_source).collect();
+    let parts: Vec<_> = mappings.iter().map(|it| (it.offset, own.get(it.source) == Some(&true))).collect();
+    let is_own_code =
+        move |offset| parts[..parts.partition_point(|(at, _)| *at <= offset)].last().is_some_and(|it| it.1);
+
+    let guards = find_guards(Origins::BUNDLE, &bundled.code, is_own_code)?;
+    bundled.code = guards.apply(&bundled.code);
+    guards.shift(mappings.iter_mut().map(|mapping| &mut mapping.offset));
+    Ok(())
 }
 
 /// Notes their sources, because esbuild renames variables in a package's code when other code takes their names.
@@ -80,11 +107,16 @@ fn is_own(file: &str) -> bool {
     file != ENTRY && !file.starts_with("(disabled):") && !file.starts_with('<') && paths::in_package(file).is_none()
 }
 
-fn module(esbuild: &Esbuild, Bundled { code, map, inputs }: &Bundled, mut origins: Origins) -> Option<Modules> {
+fn module(
+    esbuild: &Esbuild,
+    Bundled { code, map, inputs }: &Bundled,
+    mappings: &[Mapping],
+    mut origins: Origins,
+) -> Option<Modules> {
     let (mut text, mut copied) = (String::with_capacity(code.len()), 0);
     let roots: BTreeSet<&str> = inputs.keys().filter_map(|file| paths::package_folder(file)).collect();
     let sources: Vec<_> = map.sources.iter().map(|file| source(esbuild, &roots, file)).collect();
-    for mapping in map.mappings(code)? {
+    for mapping in mappings {
         push_without_paths(&mut text, code.get(copied..mapping.offset)?);
         let (file, has_lines) = *sources.get(mapping.source)?;
         copied = mapping.offset;

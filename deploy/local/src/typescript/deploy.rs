@@ -190,6 +190,10 @@ impl Cluster {
         again: &str,
     ) -> anyhow::Result<ExitCode> {
         let view = match self.put(proposal, coverage).await? {
+            // This is how nodes of release 0.6.0 refuse a strict project.
+            Err(Error::Mistake(mistake)) if mistake.message.contains("import \"berth/strict\"") => {
+                return Ok(refuse(berth_node::entity::script::STRICT_NOT_YET));
+            }
             Err(Error::Mistake(mistake)) => return Ok(refuse(&show(&mistake))),
             Err(Error::InDoubt(error)) if options.dry_run => bail!("{error}"),
             Err(Error::InDoubt(error)) => {

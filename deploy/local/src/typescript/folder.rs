@@ -10,8 +10,10 @@ use berth_node::entity::script::{Modules, Origins};
 use berth_shared::process::text;
 use berth_shared::views::deployment_view::Mistake;
 
+use super::bundle::Purpose;
 use super::esbuild::Esbuild;
-use super::strip::{check_rejections, strip};
+use super::settings::Settings;
+use super::strip::{check_rejections, find_guards, strip};
 use super::{bundle, mistake, selection};
 
 /// Bounds all sources of a folder, tests included. The cluster has a lower limit for a deployment.
@@ -24,6 +26,7 @@ pub(super) struct Sources {
     /// The text of each source file, by its path within the folder.
     files: BTreeMap<String, String>,
     esbuild: Option<Esbuild>,
+    pub(super) settings: Settings,
 }
 
 impl Sources {
@@ -55,11 +58,11 @@ impl Sources {
                 }
             }
         }
-        Ok(Self { files: sources, esbuild: Esbuild::find(folder) })
+        Ok(Self { files: sources, esbuild: Esbuild::find(folder), settings: Settings::read(folder)? })
     }
 
     pub(super) fn of(modules: Modules) -> Self {
-        Self { files: modules, esbuild: None }
+        Self { files: modules, ..Self::default() }
     }
 
     pub(super) fn without_tests(self) -> Self {
@@ -84,19 +87,27 @@ impl Sources {
     /// Like [`Self::modules`]. It adds to `read` the user's files that a bundle has needed, also if that fails.
     pub(super) fn build(&self, read: &mut Vec<PathBuf>) -> Result<Modules, Mistake> {
         if let Some(esbuild) = self.esbuild.as_ref().filter(|_| !self.files.is_empty()) {
-            return bundle::of(esbuild, &self.names().collect::<Vec<_>>(), true, read);
+            let purpose = if self.settings.is_strict() { Purpose::StrictDeployment } else { Purpose::Deployment };
+            return Ok(self.settings.marked(bundle::of(esbuild, &self.names().collect::<Vec<_>>(), purpose, read)?));
         }
-        let modules = stripped(&self.files)?;
+
+        let mut modules = stripped(&self.files)?;
         self.files.iter().try_for_each(|(file, source)| check_rejections(file, source))?;
-        Ok(modules)
+        if self.settings.is_strict() {
+            for (file, code) in &mut modules {
+                *code = find_guards(file, code, |_| true)?.apply(code);
+            }
+        }
+        Ok(self.settings.marked(modules))
     }
 
     /// The modules that run a file of tests, and the name of the one to begin with.
     pub(super) fn program<'a>(&self, test: &'a str) -> Result<(Modules, &'a str), Mistake> {
-        match &self.esbuild {
-            Some(esbuild) => Ok((bundle::of(esbuild, &[test], false, &mut Vec::new())?, Origins::BUNDLE)),
-            None => Ok((stripped(&selection::for_test(&self.files, test))?, test)),
-        }
+        let (modules, entry) = match &self.esbuild {
+            Some(esbuild) => (bundle::of(esbuild, &[test], Purpose::Tests, &mut Vec::new())?, Origins::BUNDLE),
+            None => (stripped(&selection::for_test(&self.files, test))?, test),
+        };
+        Ok((self.settings.marked(modules), entry))
     }
 
     /// The text of a mistake for a terminal, with its line.

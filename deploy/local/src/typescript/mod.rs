@@ -7,7 +7,10 @@ pub(crate) mod deploy;
 mod esbuild;
 mod exploring;
 mod folder;
+#[cfg(feature = "typescript")]
+mod guards;
 pub(crate) mod history;
+mod insertions;
 mod local_module;
 #[cfg(feature = "typescript")]
 mod messages;
@@ -21,6 +24,7 @@ mod rejections;
 pub(crate) mod release;
 mod revivals;
 mod selection;
+mod settings;
 mod source_map;
 #[cfg(feature = "typescript")]
 mod strip;
@@ -44,6 +48,10 @@ mod strip {
     use berth_shared::views::deployment_view::Mistake;
 
     pub(super) fn strip(_: &str, _: &str) -> Result<String, Mistake> {
+        Err(Mistake::new(super::SWITCHED_OFF))
+    }
+
+    pub(super) fn find_guards<F>(_: &str, _: &str, _: F) -> Result<super::insertions::Insertions, Mistake> {
         Err(Mistake::new(super::SWITCHED_OFF))
     }
 

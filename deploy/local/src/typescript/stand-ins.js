@@ -6,6 +6,7 @@ const project = (globalThis[Symbol.for("berth")] ??= { kinds: [] });
 export const define = (definition) => (project.kinds.push(definition), definition);
 export const isStandard = (value) => value?.["~standard"] !== undefined;
 export const adviseSchedule = () => {};
+export const markCache = (value) => value;
 export const noteRejection = () => project.engine?.noteRejection();
 
 export class Rejection {

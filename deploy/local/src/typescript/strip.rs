@@ -10,8 +10,9 @@ use swc_common::sync::Lrc;
 use swc_common::{GLOBALS, Globals, SourceMap};
 use swc_ts_fast_strip::{Options, operate};
 
+use super::insertions::Insertions;
 use super::revivals::Unguarded;
-use super::{messages, mistake, rejections, selection};
+use super::{guards, messages, mistake, rejections, selection};
 
 /// The parser is recursive and unoptimized. Only the part of the stack that it uses takes memory.
 const STACK_BYTES: usize = 512 << 20;
@@ -46,10 +47,22 @@ pub(super) fn unguarded_messages(file: &str, source: &str) -> Vec<Unguarded> {
     with_large_stack(file, source, |_, source| Ok(messages::find_unguarded(source))).unwrap_or_default()
 }
 
+/// What a module of a strict project needs in addition. `is_own` tells whether the code at an offset is the user's own.
+pub(super) fn find_guards(
+    file: &str,
+    code: &str,
+    is_own: impl Fn(usize) -> bool + Send + 'static,
+) -> Result<Insertions, Mistake> {
+    check_depth(file, code)?;
+    with_large_stack(file, code, move |file, code| {
+        guards::find(file, code, &is_own).map_err(|(offset, message)| at_offset(file, code, offset, message))
+    })
+}
+
 fn with_large_stack<T: Send + 'static>(
     file: &str,
     source: &str,
-    parse: fn(&str, &str) -> Result<T, Mistake>,
+    parse: impl FnOnce(&str, &str) -> Result<T, Mistake> + Send + 'static,
 ) -> Result<T, Mistake> {
     let (name, text) = (file.to_owned(), source.to_owned());
     #[expect(clippy::disallowed_methods, reason = "needs a large stack, and runs in no simulation")]

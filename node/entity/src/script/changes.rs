@@ -7,7 +7,7 @@ use serde_json::{Map, Value};
 use super::bodies::{ignored_fields, may_be_refused, refusal};
 use super::manifest::Kept;
 use super::newer::{self, Field};
-use super::{Definition, Failure, Manifest, Migrate, Modules, Origins, Terms, field_types, widening};
+use super::{Definition, Failure, Manifest, Migrate, Modules, Origins, STRICT_MODULE, Terms, field_types, widening};
 use crate::Registry;
 
 /// Limit on the names in one sentence.
@@ -50,7 +50,12 @@ impl Change {
 
     /// The files that differ; `None` if there are none.
     pub fn of_files(before: &Modules, after: &Modules) -> Option<Self> {
-        let (before, after) = (Origins::files_of(before), Origins::files_of(after));
+        let files = |modules| {
+            let mut files = Origins::files_of(modules);
+            files.remove(STRICT_MODULE);
+            files
+        };
+        let (before, after) = (files(before), files(after));
         let changed = after.iter().filter(|(file, source)| before.get(*file).is_some_and(|old| old != *source));
         let parts = [
             ("changed", names(changed.map(|(file, _)| file))),
@@ -60,6 +65,19 @@ impl Change {
         let parts: Vec<_> = parts.into_iter().filter_map(|(how, files)| Some(format!("{how} {}", files?))).collect();
         let text = (!parts.is_empty()).then(|| format!("files: {}", parts.join("; ")))?;
         Some(Self { kind: None, text, is_warning: false, accept: None })
+    }
+
+    /// A warning if the project becomes strict, or ceases to be.
+    pub fn of_strictness(before: &Modules, after: &Modules) -> Option<Self> {
+        let text = match (before.contains_key(STRICT_MODULE), after.contains_key(STRICT_MODULE)) {
+            (false, true) => {
+                "the project becomes strict: a command fails if it changes what a module holds, and le or gt with a bare day \
+                 on a field of times is refused"
+            }
+            (true, false) => "the project is no longer strict, so a command can change what other entities see",
+            _ => return None,
+        };
+        Some(Self { kind: None, text: text.to_owned(), is_warning: true, accept: None })
     }
 
     /// The warnings about indexes that decisions query: those that go away, and those for which commands will wait.

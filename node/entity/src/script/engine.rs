@@ -179,6 +179,11 @@ impl Code {
         self.runtime >= STRICT_RUNTIME
     }
 
+    /// See [`STRICT_MODULE`](super::STRICT_MODULE).
+    pub fn is_strict_project(&self) -> bool {
+        self.modules.contains_key(super::STRICT_MODULE)
+    }
+
     /// False for code that keeps the checks, the sorting and the date parsing of release 0.3.0 or earlier.
     pub fn is_uniform(&self) -> bool {
         self.runtime >= RUNTIME

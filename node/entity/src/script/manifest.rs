@@ -50,6 +50,9 @@ pub struct Definition {
     /// ever had `due`. Deployments before cluster version 20 lack it, so an upgrade of Berth changes no timer.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub renews_timers: bool,
+    /// True if its deployment is that of a [strict project](super::STRICT_MODULE).
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_strict: bool,
     /// The place of the call of `kind`.
     pub place: Option<Place>,
     /// The places of the kind's functions, by names such as `due` and `decide.hold`.
@@ -287,7 +290,10 @@ impl Manifest {
             }
             failure
         })?;
-        let manifest = Self { runtime, ..Self::read(&described)? };
+        let mut manifest = Self { runtime, ..Self::read(&described)? };
+        for definition in manifest.kinds.values_mut() {
+            definition.is_strict = modules.contains_key(super::STRICT_MODULE);
+        }
         if terms.lacks_trials && !terms.is_rollback {
             older_nodes::refuse_new_calls(&manifest, &described, modules)?;
         }

@@ -66,6 +66,13 @@ pub use usage::{BusyEntity, CommandTotals};
 /// Type of the event that gives an entity the state of a higher version. Its data is `{"from":0,"to":1}`.
 pub const MIGRATED: &str = "berth-migrated";
 
+/// A deployment that has a module of this name is that of a strict project: commands cannot change what its modules hold, and
+/// ambiguous bounds are refused. The setting is a module, so that it is compared, kept and rolled back with the code.
+pub const STRICT_MODULE: &str = "berth.strict.js";
+/// Explains why a cluster refuses such a deployment.
+pub const STRICT_NOT_YET: &str = "a strict project needs release 0.7.0 and cluster version 23; finish the upgrade of the \
+                                  cluster first, or set \"strict\" to false in berth.json";
+
 /// A hash of 128 bits for stored JSON.
 fn short_hash(bytes: &[u8]) -> String {
     blake3::hash(bytes).to_hex()[..32].to_owned()

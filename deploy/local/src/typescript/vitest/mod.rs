@@ -40,6 +40,7 @@ const SHARED: &[(&str, &str)] = &of_workers!(
     "shared",
     "spellings",
     "standard",
+    "strict",
     "variables"
 );
 /// The other modules that it needs. It has its own console, locales and globals of browsers.

@@ -1,0 +1,183 @@
+// The module "berth/strict": makes what the modules of a strict project hold unchangeable once they have loaded. All of its work is
+// done then, or when a command attempts a change.
+//
+// Nothing outside a module can reach its variables. So `berth` adds calls of `hold`, `variable` and `changing` to the user's own
+// code (deploy/local/src/typescript/guards.rs). Deployments store those calls, so the three never change their parameters.
+
+import { Mistake, Rejection, native, placeOf } from "berth/shared";
+
+const REMEDY =
+  "in a strict project, commands cannot change what a module holds, because other entities would see it. Change a copy, keep " +
+  "the value in the state, or mark a deliberate cache with cache(…)";
+/** The engine's messages about a frozen object. */
+const FROZEN = /is read-only|is not extensible|could not delete property|is not configurable/;
+
+const { defineProperty, freeze, getOwnPropertyDescriptor, getPrototypeOf, hasOwn, isExtensible } = Object;
+const { ownKeys } = Reflect;
+const { Iterator } = /** @type {any} */ (globalThis);
+const TypedArray = getPrototypeOf(Uint8Array);
+
+/** @type {[Function, string, string[]][]} The types whose content freezing does not protect, and the methods that change it. */
+const MUTATORS = [
+  [Map, "a Map", ["set", "delete", "clear", "getOrInsert", "getOrInsertComputed"]],
+  [Set, "a Set", ["add", "delete", "clear"]],
+  [WeakMap, "a WeakMap", ["set", "delete", "getOrInsert", "getOrInsertComputed"]],
+  [WeakSet, "a WeakSet", ["add", "delete"]],
+  [Date, "a Date", Object.getOwnPropertyNames(Date.prototype).filter((name) => name.startsWith("set"))],
+  [TypedArray, "a typed array", ["set", "fill", "sort", "reverse", "copyWithin"]],
+  [Iterator ?? class {}, "an iterator", ["next", "return", "throw"]],
+];
+const DATA = new Set(
+  [Object, Array, Map, Set, WeakMap, WeakSet, Date, RegExp, Rejection].map((type) => type.prototype),
+);
+
+/** @type {(() => unknown)[]} */
+let readers = [];
+const caches = new WeakSet();
+let isLoaded = false;
+
+/** @type {(more: (() => unknown)[]) => void} Takes a reader for each variable of a scope that lasts. */
+export function hold(more) {
+  if (!isLoaded) for (const read of more) readers.push(read);
+}
+
+/** @type {<Value>(name: string, object?: Value) => Value | undefined} Precedes an assignment to a private static field. */
+export function changing(name, object) {
+  if (isLoaded) throw new Mistake(`the variable ${name} is assigned to; ${REMEDY}`);
+  return object;
+}
+
+/** @type {(name: string, read: () => unknown, write: (value: unknown) => void) => object} The target of an assignment. */
+export const variable = (name, read, write) => ({
+  get value() {
+    return read();
+  },
+  set value(value) {
+    changing(name);
+    write(value);
+  },
+});
+
+/** @type {<Value>(value: Value) => Value} */
+export function markCache(value) {
+  if (Object(value) !== value)
+    throw new TypeError("cache takes an object, as in cache(new Map()) or cache({ table: null })");
+  caches.add(/** @type {object} */ (value));
+  return value;
+}
+
+// A Map that a module has frozen itself could get no guards later.
+if (native.isStrictProject && native.runsKinds) {
+  Object.freeze = (/** @type {any} */ value) => {
+    if (!isLoaded && Object(value) === value) guardMethods(value);
+    return freeze(value);
+  };
+}
+
+/** Must precede the sealing of the built-in objects. */
+export function restoreFreeze() {
+  Object.freeze = freeze;
+}
+
+/** @type {(kinds: Iterable<object>) => object[]} Freezes all that the modules hold. Returns the objects that it has met. */
+export function freezeModules(kinds) {
+  /** @type {Set<any>} */
+  const met = new Set(kinds);
+  const meet = (/** @type {unknown} */ value) => void (Object(value) === value && met.add(value));
+  for (const read of readers) attempt(() => meet(read()));
+  for (const object of met) {
+    if (object !== globalThis && !caches.has(object)) attempt(() => protect(object, meet));
+  }
+
+  freeze(globalThis);
+  readers = [];
+  isLoaded = true;
+  return [...met].filter((object) => typeof object === "object");
+}
+
+/** @type {(thrown: unknown) => unknown} Adds the remedy to the engine's error about a frozen object. */
+export function explained(thrown) {
+  if (thrown instanceof TypeError && FROZEN.test(thrown.message) && !thrown.message.endsWith(REMEDY)) {
+    Reflect.set(thrown, "message", `${thrown.message}; ${REMEDY}`);
+  }
+  return thrown;
+}
+
+/** @type {(work: () => void) => void} A variable may never have got its value, and a proxy may throw. A full heap must fail. */
+function attempt(work) {
+  try {
+    work();
+  } catch (error) {
+    if (error === null || /** @type {any} */ (error)?.name === "InternalError") throw error;
+  }
+}
+
+/** @type {(object: any, meet: (value: unknown) => void) => void} Protects one object, and passes on those that it holds. */
+function protect(object, meet) {
+  if (object instanceof TypedArray || object instanceof Iterator) return guardMethods(object);
+  // Schemas and the other objects of packages fill caches of their own when they are first used.
+  if ("~standard" in object || !isOwn(object)) return;
+
+  guardMethods(object);
+  if (object instanceof Map) for (const entry of object) entry.forEach(meet);
+  if (object instanceof Set) for (const item of object) meet(item);
+  for (const key of ownKeys(object)) meet(getOwnPropertyDescriptor(object, key)?.value);
+  const prototype = getPrototypeOf(object);
+  if (prototype !== null && !DATA.has(prototype)) meet(prototype);
+
+  if (object instanceof RegExp) protectPattern(object);
+  // Frozen methods could not be overridden by an instance, as in `this.add = this.add.bind(this)`.
+  else if (classOf(object)?.prototype === object) Object.seal(object);
+  else freeze(object);
+}
+
+/** @type {(prototype: object) => any} */
+const classOf = (prototype) => getOwnPropertyDescriptor(prototype, "constructor")?.value;
+
+/** @type {(object: any) => boolean} True for plain data, and for the user's own functions, classes and their instances. */
+function isOwn(object) {
+  const prototype = getPrototypeOf(object);
+  if (typeof object !== "function") {
+    if (prototype === null || DATA.has(prototype)) return true;
+    const type = classOf(object) ?? classOf(prototype);
+    return typeof type === "function" && isOwn(type);
+  }
+  // A class of a package may keep something in the statics of its subclasses.
+  const extendsPackage = typeof prototype === "function" && Boolean(prototype.fileName) && !isOwn(prototype);
+  return placeOf(object) !== null && !extendsPackage;
+}
+
+/** @type {(object: any) => void} Hides the changing methods behind members of the object itself, so that others stay quick. */
+function guardMethods(object) {
+  if (Array.isArray(object) || getPrototypeOf(object) === Object.prototype || !isExtensible(object)) return;
+  const [, what, names = []] = MUTATORS.find(([type]) => object instanceof type) ?? [];
+  for (const name of names.filter((it) => it in object && !hasOwn(object, it))) {
+    const method = object[name];
+    const value = (/** @type {unknown[]} */ ...values) => {
+      if (isLoaded) throw new Mistake(`${name} is called on ${what} of a module; ${REMEDY}`);
+      return method.apply(object, values);
+    };
+    defineProperty(object, name, { value });
+  }
+}
+
+/**
+ * With the flag g or y, `test` and `exec` leave their position in `lastIndex` for the next command. `replace` and `match` with g
+ * always begin at 0, and `search` ignores it, so those go to a copy.
+ * @type {(pattern: RegExp) => void}
+ */
+function protectPattern(pattern) {
+  // Without those flags, `lastIndex` has no effect, and libraries reset it.
+  if (!(pattern.global || pattern.sticky) || !isExtensible(pattern)) return void Object.seal(pattern);
+
+  const copy = /** @type {any} */ (new RegExp(pattern));
+  const refuse = () => {
+    const remedy = "remove the flag, use matchAll, or create the pattern inside the function";
+    throw new Mistake(`${pattern} of a module would keep its lastIndex for other entities; ${remedy}`);
+  };
+  for (const key of ["test", "exec", Symbol.match, Symbol.replace, Symbol.search]) {
+    const isHarmless = key === Symbol.search || (pattern.global && typeof key === "symbol");
+    defineProperty(pattern, key, { value: isHarmless ? copy[key].bind(copy) : refuse });
+  }
+  freeze(pattern);
+}
