@@ -46,6 +46,8 @@ const (
 	In = "in"
 	// Has finds texts that contain each word of the value.
 	Has = "has"
+	// Search is like Has, but also ignores accents and apostrophes.
+	Search = "search"
 )
 
 // Where compares a field, such as "address.city" or "@updated", with a value. The operator is one such as [Eq].

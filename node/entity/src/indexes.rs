@@ -2,6 +2,7 @@
 //! entity's rows. Storing the rows is up to the shard.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use smallvec::SmallVec;
 
@@ -61,6 +62,8 @@ pub struct Declared {
     lists: Vec<usize>,
     /// A superseded index has none, because its rows are those of earlier releases.
     checks: Checks,
+    /// Set once the log has a warning about a decision's query of this index.
+    has_warned: Arc<AtomicBool>,
 }
 
 /// A limit that keeps an entity out of an index with arrays.
@@ -146,6 +149,7 @@ impl Indexes {
             array,
             lists,
             checks,
+            has_warned: Arc::default(),
         };
         if let Some(layout) = declared.layout.superseded() {
             let (hash, checks) = (hash_of(&layout, &source), Checks::default());
@@ -311,6 +315,11 @@ fn find_arrays(layout: &Layout) -> Result<(Option<usize>, Vec<usize>), Cause> {
 }
 
 impl Declared {
+    /// True only at the first call, so that a warning for each command does not flood the log.
+    pub(crate) fn is_first_warning(&self) -> bool {
+        !self.has_warned.swap(true, Ordering::Relaxed)
+    }
+
     /// The field of `on` that leads into an array, if there is one. An entity then has any number of rows, and otherwise one with
     /// its values, one that marks it as unreadable, or both.
     pub fn array_field(&self) -> Option<&str> {

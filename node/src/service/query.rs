@@ -12,7 +12,7 @@ use berth_shared::protocol::message::Response;
 use berth_shared::protocol::peer::Reply;
 use berth_shared::protocol::query::{
     ARRAYS_AND_IN_NOT_YET, Answer, COLLATIONS_NOT_YET, Catalog, Coverage, FAMILIES_NOT_YET, Includes, PARENT, Paging,
-    Request, Selection,
+    Request, SEARCH_NOT_YET, STRICT_KEYWORD, Selection,
 };
 use berth_shared::protocol::views::{VIEWERS_MAX, ViewId, Viewer};
 use berth_shared::seam::BootInstant;
@@ -79,6 +79,8 @@ impl Service {
             Request::Catalog { kind } => {
                 let schema =
                     user.as_ref().map_or_else(|| schema.to_string(), |user| user.access.query_schema().to_owned());
+                let is_strict = registry.get(&kind).is_some_and(|kind| kind.is_strict());
+                let schema = if is_strict { marked_as_strict(schema) } else { schema };
                 self.catalog(&kind, schema, user, deadline, reply);
             }
             Request::Page { selection, paging } => {
@@ -181,6 +183,7 @@ impl Service {
             version if self.versions.committed.allows(version) => Ok(plan),
             ClusterVersion::ARRAYS_AND_IN => Err(Error::NeedsUpdate(ARRAYS_AND_IN_NOT_YET)),
             ClusterVersion::COLLATIONS => Err(Error::NeedsUpdate(COLLATIONS_NOT_YET)),
+            ClusterVersion::SEARCH => Err(Error::NeedsUpdate(SEARCH_NOT_YET)),
             _ => Err(Error::NeedsUpdate(FAMILIES_NOT_YET)),
         }
     }
@@ -230,6 +233,13 @@ impl Audience {
     fn has_member(&self) -> bool {
         is_member(self.user.as_ref()) || self.sharing.as_ref().is_some_and(|sharing| sharing.has_member)
     }
+}
+
+/// A schema that is no object has no field of times, so it needs no mark.
+fn marked_as_strict(schema: String) -> String {
+    let Ok(serde_json::Value::Object(mut members)) = serde_json::from_str(&schema) else { return schema };
+    members.insert(STRICT_KEYWORD.to_owned(), true.into());
+    serde_json::Value::Object(members).to_string()
 }
 
 /// True for an end user who may read only some entities of the kind.

@@ -72,6 +72,8 @@ pub enum Operator {
     In,
     /// The field is text that contains each word of the value, ignoring case.
     Has,
+    /// Like [`Self::Has`], but it also ignores accents and apostrophes.
+    Search,
 }
 
 /// A page of a query. It may be short or empty although more follows, so read until `next` is `None`.
@@ -87,6 +89,9 @@ pub struct Matches {
     /// Not 0 if entities may be left out, because their states cannot be read or their indexed arrays are too large.
     #[serde(default)]
     pub unreadable: u64,
+    /// Advice about ambiguous conditions.
+    #[serde(default)]
+    pub warnings: Vec<String>,
 }
 
 /// An entity that a query found.
@@ -126,6 +131,9 @@ pub struct Totals {
     /// As in [`Matches`].
     #[serde(default)]
     pub unreadable: u64,
+    /// Advice about ambiguous conditions.
+    #[serde(default)]
+    pub warnings: Vec<String>,
 }
 
 /// The totals of one group. The maps are by field, and have the fields that were asked for.
@@ -277,6 +285,7 @@ impl Operator {
             Self::Prefix => "prefix",
             Self::In => "in",
             Self::Has => "has",
+            Self::Search => "search",
         }
     }
 }

@@ -226,6 +226,7 @@ fn conditions(all: &Value) -> impl Iterator<Item = (&str, Operator, Value)> {
             "eq" => Operator::Eq,
             "ge" => Operator::Ge,
             "has" => Operator::Has,
+            "search" => Operator::Search,
             "in" => Operator::In,
             other => panic!("the driver has no operator {other}"),
         };

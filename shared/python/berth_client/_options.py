@@ -25,7 +25,7 @@ class Versioned(Protocol):
 
 Version: TypeAlias = int | Versioned | Mapping[str, object]
 """A number, or better the result or event that has it, which stays unambiguous after a restore."""
-Operator: TypeAlias = Literal["eq", "ne", "lt", "le", "gt", "ge", "prefix", "in", "has"]
+Operator: TypeAlias = Literal["eq", "ne", "lt", "le", "gt", "ge", "prefix", "in", "has", "search"]
 Condition: TypeAlias = str | tuple[str, Operator, object]
 """`("status", "eq", "open")`, or `"status:eq:open"` if no part comes from a user."""
 Conditions: TypeAlias = Condition | Sequence[Condition]

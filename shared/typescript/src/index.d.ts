@@ -360,6 +360,8 @@ export interface Pages<Kind extends KindShape = AnyKind> {
   loadingMore: boolean;
   /** Present if entities may be left out, as in a `Page`. */
   unreadable?: number;
+  /** Advice about ambiguous conditions. */
+  warnings?: string[];
 }
 
 /** A command or a creation of this client whose effect a list does not have yet. `command` tells the type of `body`. */
@@ -449,6 +451,8 @@ export interface Snapshot<Kind extends KindShape = AnyKind> {
   state: Kind["state"];
   /** Set if the state does not meet `until` yet. */
   pending?: true;
+  /** Advice about ambiguous conditions of `until`. */
+  warnings?: string[];
 }
 
 export interface Written {
@@ -468,6 +472,8 @@ export interface Accepted<Kind extends KindShape = AnyKind> extends Written {
   state?: Kind["state"];
   /** Set if the state does not meet `until` yet. The command has been applied all the same. */
   pending?: true;
+  /** Advice about ambiguous conditions of `until`. */
+  warnings?: string[];
 }
 
 export interface Rejected<Code extends string = string> {
@@ -529,7 +535,7 @@ export type Condition<Name extends string = string> = readonly [
   operator: "eq" | "ne" | "lt" | "le" | "gt" | "ge" | "prefix",
   value: Value | Date,
 ] | readonly [field: Name, operator: "in", values: readonly (Value | Date)[]]
-  | readonly [field: Name, operator: "has", words: string];
+  | readonly [field: Name, operator: "has" | "search", words: string];
 
 /** The fields of a kind in conditions, orders and totals, such as "address.city", "tags[]" and "@updated". */
 export type Field<Kind extends KindShape = AnyKind> =
@@ -594,6 +600,8 @@ export interface Page<Kind extends KindShape = AnyKind> {
   next: string | null;
   /** Present if entities may be left out, because their states or indexed values cannot be read. */
   unreadable?: number;
+  /** Advice about ambiguous conditions. */
+  warnings?: string[];
 }
 
 export interface QueryAllOptions {
@@ -622,6 +630,8 @@ export interface Totals<Decimals extends string = never> {
     max?: Record<string, Value>;
   }[];
   unreadable?: number;
+  /** Advice about ambiguous conditions. */
+  warnings?: string[];
 }
 
 // The change feed

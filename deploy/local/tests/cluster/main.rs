@@ -2,6 +2,7 @@
 //! restarts, kill -9, and refused starts. Ports are free ones, so that clusters can run side by side.
 
 mod archives;
+mod bounds;
 mod calls;
 mod contract;
 mod creating;

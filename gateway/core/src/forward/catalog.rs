@@ -9,7 +9,7 @@ use berth_shared::cluster_version::ClusterVersion;
 use berth_shared::problem::Code;
 use berth_shared::protocol::message::{Request, Response};
 use berth_shared::protocol::peer;
-use berth_shared::protocol::query::{self, Definition, FieldError, Layout, TypedField, schema};
+use berth_shared::protocol::query::{self, Bounds, Definition, FieldError, Layout, TypedField, schema};
 use berth_shared::round_trip::TimeLimit;
 use berth_shared::seam::BootInstant;
 use futures_util::StreamExt;
@@ -94,6 +94,11 @@ impl Catalog {
     /// The layout of one of the indexes, followed by its superseded one if it has any.
     pub(crate) fn layouts(&self, index: &Definition) -> &[Layout] {
         self.layouts.get(index).map_or(&[], Vec::as_slice)
+    }
+
+    /// The judge of one request's bounds. While a deployment spreads, it refuses only what all nodes would.
+    pub(crate) fn bounds(&self) -> Bounds {
+        Bounds::new(self.schemas.iter().all(|schema| schema[query::STRICT_KEYWORD] == true))
     }
 
     /// True if the field, in the spelling of indexes, leads into an array in any of the schemas.

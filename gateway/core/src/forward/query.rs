@@ -11,8 +11,8 @@ use berth_shared::part::Part;
 use berth_shared::problem::Code;
 use berth_shared::protocol::message::{Consistency, ReadPosition, Request, Response};
 use berth_shared::protocol::query::{
-    self, Aggregates, Condition, Coverage, Definition, GROUPS_MAX, Group, Included, Includes, Match, Operator,
-    PAGE_BYTES_MAX, Paging, Selection,
+    self, Aggregates, Condition, Coverage, Definition, GROUPS_MAX, Group, Included, Includes, Match, PAGE_BYTES_MAX,
+    Paging, Selection,
 };
 use berth_shared::protocol::views::{ViewId, Viewer};
 use berth_shared::seam::BootInstant;
@@ -102,7 +102,7 @@ impl Page {
 
 impl Rows<'_> {
     fn is_search(&self) -> bool {
-        self.conditions.iter().any(|condition| condition.operator == Operator::Has)
+        self.conditions.iter().any(|condition| condition.operator.finds_words())
     }
 
     /// True if the run of a live query may go on after this many reads. A search may use three quarters of its time,

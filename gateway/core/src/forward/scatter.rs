@@ -207,6 +207,7 @@ impl<N: Nodes> Forward<N> {
                     ClusterVersion::END_USERS => no_users_yet(),
                     ClusterVersion::REPLICATED_KINDS => not_yet(),
                     ClusterVersion::FAMILIES => Failure::Refused(Code::NeedsUpdate, query::FAMILIES_NOT_YET.to_owned()),
+                    ClusterVersion::SEARCH => Failure::Refused(Code::NeedsUpdate, query::SEARCH_NOT_YET.to_owned()),
                     ClusterVersion::SHARED_READS => {
                         Failure::Refused(Code::NeedsUpdate, "a node runs a release without shared reads".to_owned())
                     }

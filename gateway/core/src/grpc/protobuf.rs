@@ -17,6 +17,8 @@ pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!("generated/berth.v1.bin");
 pub const OPERATOR_IN: i32 = 8;
 /// Likewise for `OPERATOR_HAS`.
 pub const OPERATOR_HAS: i32 = 9;
+/// Likewise for `OPERATOR_SEARCH`.
+pub const OPERATOR_SEARCH: i32 = 10;
 
 include!("generated/berth.v1.rs");
 

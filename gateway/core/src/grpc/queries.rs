@@ -37,18 +37,20 @@ impl<N: Nodes> Queries for Service<N> {
         let found = async {
             let session = self.open(&asked.kind, &asked.session, &call)?;
             let request = query_request(asked)?;
-            Ok(page(&request.kind, self.operations.queries.query(&request, self.caller(&session, &call)).await?))
+            let answer = self.operations.queries.query(&request, self.caller(&session, &call)).await?;
+            Ok(respond(answer, |answer| page(&request.kind, answer)))
         };
-        self.finish(found.await.map(Response::new), &call).await
+        self.finish(found.await, &call).await
     }
 
     async fn totals(&self, request: Request<TotalsRequest>) -> Result<Response<TotalsResponse>, Status> {
         let (call, asked) = (Call::of(&request)?, request.into_inner());
         let counted = async {
             let session = self.open(&asked.kind, &asked.session, &call)?;
-            Ok(totals(self.operations.queries.totals(&totals_request(asked)?, self.caller(&session, &call)).await?))
+            let answer = self.operations.queries.totals(&totals_request(asked)?, self.caller(&session, &call)).await?;
+            Ok(respond(answer, totals))
         };
-        self.finish(counted.await.map(Response::new), &call).await
+        self.finish(counted.await, &call).await
     }
 
     type WatchQueryStream = Live<EntityPage>;
@@ -60,7 +62,7 @@ impl<N: Nodes> Queries for Service<N> {
             let live = self.operations.live_queries.query(query_request(asked)?, self.caller(&session, &call)).await?;
             Ok(self.stream_changes(live, move |answer| page(&kind, answer), &call))
         };
-        self.finish(begun.await.map(Response::new), &call).await
+        self.finish(begun.await, &call).await
     }
 
     type WatchTotalsStream = Live<TotalsResponse>;
@@ -73,7 +75,7 @@ impl<N: Nodes> Queries for Service<N> {
                 self.operations.live_queries.totals(totals_request(asked)?, self.caller(&session, &call)).await?;
             Ok(self.stream_changes(live, totals, &call))
         };
-        self.finish(begun.await.map(Response::new), &call).await
+        self.finish(begun.await, &call).await
     }
 }
 
@@ -83,9 +85,10 @@ impl<N: Nodes> References for Service<N> {
         let (call, asked) = (Call::of(&request)?, request.into_inner());
         let found = async {
             let (request, session) = self.open_references(asked, &call)?;
-            Ok(references(&request.kind, self.operations.queries.query(&request, self.caller(&session, &call)).await?))
+            let answer = self.operations.queries.query(&request, self.caller(&session, &call)).await?;
+            Ok(respond(answer, |answer| references(&request.kind, answer)))
         };
-        self.finish(found.await.map(Response::new), &call).await
+        self.finish(found.await, &call).await
     }
 
     type WatchStream = Live<ReferencesPage>;
@@ -98,7 +101,7 @@ impl<N: Nodes> References for Service<N> {
             let live = self.operations.live_queries.query(request, self.caller(&session, &call)).await?;
             Ok(self.stream_changes(live, move |answer| references(&kind, answer), &call))
         };
-        self.finish(begun.await.map(Response::new), &call).await
+        self.finish(begun.await, &call).await
     }
 }
 
@@ -131,16 +134,40 @@ impl<N: Nodes> Service<N> {
     }
 
     /// Streams the first answer of a live query, and then each changed one.
-    fn stream_changes<T: Send + 'static, M: Send + 'static>(
+    fn stream_changes<T: Warned + Send + 'static, M: Send + 'static>(
         &self,
         live: query::Live<T>,
         message: impl Fn(Answer<T>) -> M + Send + 'static,
         call: &Call,
-    ) -> Live<M> {
+    ) -> Response<Live<M>> {
+        let warnings = live.first.content.warnings().to_vec();
         let first = vec![message(live.first)];
         let rest = live.changes.map_ok(move |content| vec![message(Answer { content, session: None, lag: None })]);
-        self.stream(Source { first, rest: rest.boxed(), remedy: "start a new stream" }, live.permit, call)
+        let stream = self.stream(Source { first, rest: rest.boxed(), remedy: "start a new stream" }, live.permit, call);
+        service::with_warnings(Response::new(stream), &warnings)
     }
+}
+
+/// The content of an answer, whose warnings go into the response's metadata.
+trait Warned {
+    fn warnings(&self) -> &[String];
+}
+
+impl Warned for FoundPage {
+    fn warnings(&self) -> &[String] {
+        &self.warnings
+    }
+}
+
+impl Warned for Totals {
+    fn warnings(&self) -> &[String] {
+        &self.warnings
+    }
+}
+
+fn respond<T: Warned, M>(answer: Answer<T>, message: impl FnOnce(Answer<T>) -> M) -> Response<M> {
+    let warnings = answer.content.warnings().to_vec();
+    service::with_warnings(Response::new(message(answer)), &warnings)
 }
 
 pub(super) fn list_request(asked: ListRequest) -> query::ListRequest {
@@ -183,8 +210,10 @@ fn conditions(asked: Vec<FieldCondition>) -> Result<Vec<query::Condition>, Refus
             Ok(protobuf::Operator::Prefix) => Operator::Prefix,
             Err(_) if operator == protobuf::OPERATOR_IN => Operator::In,
             Err(_) if operator == protobuf::OPERATOR_HAS => Operator::Has,
+            Err(_) if operator == protobuf::OPERATOR_SEARCH => Operator::Search,
             Ok(protobuf::Operator::Unspecified) | Err(_) => {
-                let detail = "each condition needs one of the operators EQ, NE, LT, LE, GT, GE, PREFIX, IN and HAS";
+                let detail =
+                    "each condition needs one of the operators EQ, NE, LT, LE, GT, GE, PREFIX, IN, HAS and SEARCH";
                 return Err(Refusal::at("conditions")(Problem::invalid(detail)));
             }
         };

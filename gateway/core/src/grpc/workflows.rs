@@ -12,7 +12,7 @@ use super::protobuf::workflows_server::Workflows;
 use super::protobuf::{
     CommandResponse, CreateRequest, ExecuteRequest, ExecuteUntilRequest, GetUntilRequest, GetUntilResponse,
 };
-use super::service::{Service, execute_response, get_response, idempotency_key, in_history, session};
+use super::service::{Service, execute_response, get_response, idempotency_key, in_history, session, with_warnings};
 use super::status::Refusal;
 use crate::nodes::Nodes;
 use crate::operations::StateRequest;
@@ -67,13 +67,14 @@ impl<N: Nodes> Service<N> {
         let asked = ExecuteRequest { omit_state: omits_state && wait.is_none(), ..asked };
         let mut executed = self.send_command(&key, asked, creation, call).await?;
         drop(permit);
+        let warnings = wait.as_ref().map(|wait| wait.warnings.clone()).unwrap_or_default();
         let is_met = match wait {
             Some(wait) => self.operations.waits.after_command(wait, &mut executed).await,
             None => true,
         };
         executed.state.take_if(|_| omits_state);
         let response = CommandResponse { executed: Some(execute_response(&key, &executed)), pending: !is_met };
-        Ok(in_history(response, executed.history))
+        Ok(with_warnings(in_history(response, executed.history), &warnings))
     }
 
     async fn read_until(&self, asked: GetUntilRequest, call: &Call) -> Result<Response<GetUntilResponse>, Refusal> {
@@ -90,8 +91,10 @@ impl<N: Nodes> Service<N> {
             traceparent: &call.passed_on,
         };
         let wait = self.prepare_wait(&key, &asked.until, call).await?;
+        let warnings = wait.warnings.clone();
         let (state, is_met) = self.operations.waits.read_until(wait, request).await?;
-        Ok(in_history(GetUntilResponse { found: Some(get_response(&key, &state)), pending: !is_met }, state.history))
+        let response = GetUntilResponse { found: Some(get_response(&key, &state)), pending: !is_met };
+        Ok(with_warnings(in_history(response, state.history), &warnings))
     }
 
     async fn prepare_wait<'a>(

@@ -74,6 +74,7 @@ impl Exchange {
         };
 
         drop(call);
+        let warnings = wait.as_ref().map(|wait| wait.warnings.clone()).unwrap_or_default();
         let is_met = match wait {
             Some(wait) => left.run_until_cancelled(operations.waits.after_command(wait, &mut executed)).await,
             None => None,
@@ -83,6 +84,7 @@ impl Exchange {
         Ok(result
             .with_state(executed.state.as_deref())
             .with_some("untilMet", is_met)
+            .with_warnings(&warnings)
             .with_some("replayed", executed.replayed.then_some(true)))
     }
 

@@ -21,7 +21,7 @@ const NAME_BYTES_MAX: usize = 64;
 const HASH_DIGITS: usize = 10;
 
 const CONDITIONS: &str = "Conditions that must all hold, each FIELD:OPERATOR:VALUE, such as status:eq:open. The operators are eq, \
-    ne, lt, le, gt, ge, prefix, in with a JSON array, and has with words to search for.";
+    ne, lt, le, gt, ge, prefix, in with a JSON array, has with exact words, and search with words in any spelling.";
 
 /// A kind as one caller may use it.
 #[derive(Debug)]

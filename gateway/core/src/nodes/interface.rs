@@ -74,6 +74,11 @@ pub(crate) trait Nodes: Send + Sync + 'static {
         false
     }
 
+    /// True once all programs know the operator `search`, which came with the same cluster version as digests.
+    fn allows_search(&self) -> bool {
+        self.allows_digests()
+    }
+
     /// The shortest time for which a node has said that it keeps clients' idempotency keys.
     fn key_lifetime(&self) -> Option<Duration> {
         None

@@ -8,6 +8,7 @@ use berth_shared::auth::Principal;
 use berth_shared::key::EntityKey;
 use berth_shared::problem::Code;
 use berth_shared::protocol::message::{Consistency, Response};
+use berth_shared::protocol::query::{Operator, SEARCH_NOT_YET};
 use berth_shared::protocol::tags::Tag;
 use berth_shared::round_trip::TimeLimit;
 use berth_shared::seam::BootInstant;
@@ -40,6 +41,8 @@ pub(crate) struct Wait<'a> {
     key: &'a EntityKey,
     principal: &'a Principal,
     until: Until,
+    /// Advice about the conditions, for the answer.
+    pub(crate) warnings: Vec<String>,
     permit: StreamPermit,
     ends: BootInstant,
     deadline: BootInstant,
@@ -110,15 +113,19 @@ impl<N: Nodes> StateWaits<N> {
         let (deadline, ends) = (now + time, now + time.saturating_sub(self.forward.time(MARGIN).min(time / 4)));
 
         // The cached schema may be out of date, so only a fresh one can refuse.
-        let until = match self.forward.cached_catalog(kind).map(|catalog| written.typed(&catalog)) {
-            Some(Ok(until)) => until,
+        let (until, warnings) = match self.forward.cached_catalog(kind).map(|catalog| written.typed(&catalog)) {
+            Some(Ok(typed)) => typed,
             cached => {
                 let asked = if cached.is_some() { Asked::All } else { Asked::Owners };
                 let catalog = self.forward.fetch_catalog(kind, asked, deadline).await;
                 written.typed(&*catalog.map_err(|failure| Problem::from(failure).told_to(principal))?)?
             }
         };
-        Ok(Wait { key, principal, until, permit, ends, deadline })
+        // No node sees these conditions, but a retry may reach a gateway that lacks the operator.
+        if written.uses(Operator::Search) && !self.forward.nodes().allows_search() {
+            return Err(Problem::new(Code::NeedsUpdate, SEARCH_NOT_YET));
+        }
+        Ok(Wait { key, principal, until, warnings, permit, ends, deadline })
     }
 
     /// Waits after a command that has asked for its state, and puts the latest version and state into its result. Returns whether

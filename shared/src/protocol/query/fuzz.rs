@@ -65,7 +65,7 @@ fn check_conditions(value: &Value, operand: &Value) {
     assert_eq!(holds(Operator::Lt), is_comparable && value < operand);
     assert_eq!(holds(Operator::Gt), is_comparable && value > operand);
     if operand.as_prefix().is_some() {
-        assert!(holds(Operator::Has) || value != operand, "a text has its own words");
+        assert!((holds(Operator::Has) && holds(Operator::Search)) || value != operand, "a text has its own words");
     }
 }
 

@@ -19,9 +19,9 @@ use serde::{Deserialize, Serialize};
 
 pub use berth_types::field_path::FieldPath;
 pub use berth_types::index::{
-    CONDITIONS_MAX, Collation, Condition, Definition, ELEMENTS_MAX, FIELDS_MAX, FieldError, Filter, IN_VALUES_MAX,
-    INDEXES_MAX, Layout, Number, Operator, PARENT, STORED_FIELDS_MAX, Scalar, TENANT, TEXT_BYTES_MAX, TypedField,
-    UPDATED, Value, Words, check_field, declared_field, is_built_in, parent, row, tenant,
+    Bounds, CONDITIONS_MAX, Collation, Condition, Definition, ELEMENTS_MAX, FIELDS_MAX, FieldError, Filter,
+    IN_VALUES_MAX, INDEXES_MAX, Layout, Number, Operator, PARENT, STORED_FIELDS_MAX, Scalar, TENANT, TEXT_BYTES_MAX,
+    TypedField, UPDATED, Value, Words, check_field, declared_field, is_built_in, parent, row, tenant,
 };
 pub use berth_types::{decimal, schema};
 pub use family::{Included, Includes, NO_READER_BELOW, Reference, ancestor_of, ancestor_of_prefix, id_prefix};
@@ -46,6 +46,13 @@ pub const FAMILIES_NOT_YET: &str = "the operator has, include of references, and
 /// [`ClusterVersion::COLLATIONS`]: crate::cluster_version::ClusterVersion::COLLATIONS
 pub const COLLATIONS_NOT_YET: &str = "indexes with decimals, and the order of instants, work once all nodes and gateways are \
                                       updated; try again after the rolling update";
+/// Explains why a condition that needs [`ClusterVersion::SEARCH`] is refused.
+///
+/// [`ClusterVersion::SEARCH`]: crate::cluster_version::ClusterVersion::SEARCH
+pub const SEARCH_NOT_YET: &str = "the operator search needs cluster version 23, which begins once all nodes and gateways are \
+                                  updated; use has until then";
+/// The keyword that is true at the top of a [`Catalog`]'s schema if the kind belongs to a strict project.
+pub const STRICT_KEYWORD: &str = "x-berth-strict";
 /// Limit on the entities of a page.
 pub const LIMIT_MAX: u32 = 1000;
 /// Limit on the groups of totals, on each node and in the whole answer.

@@ -39,7 +39,7 @@ fn holds(value: &Json, operator: Operator, operand: &Json) -> bool {
         Operator::Ge => order.is_some_and(std::cmp::Ordering::is_ge),
         Operator::Prefix => value.as_str().zip(operand.as_str()).is_some_and(|(text, start)| text.starts_with(start)),
         // A row has only the start of a long text, so its search stays open.
-        Operator::Has => value
+        Operator::Has | Operator::Search => value
             .as_str()
             .zip(operand.as_str())
             .is_some_and(|(text, word)| text.len() > TEXT_BYTES_MAX || text.contains(word)),
@@ -61,7 +61,7 @@ fn sum(numbers: &[Number]) -> Sum {
 #[test]
 fn one_condition_after_the_fixed_fields_reads_exactly_its_rows() {
     let index = Definition::new(&["a", "b"], &[]);
-    let operators = Operator::ALL.into_iter().filter(|operator| *operator != Operator::Has);
+    let operators = Operator::ALL.into_iter().filter(|operator| !operator.finds_words());
     for (operator, operand) in operators.flat_map(|o| samples().into_iter().map(move |s| (o, s))) {
         let conditions = [condition("a", Operator::Eq, &json!("a")), condition("b", operator, &operand)];
         let Ok(filter) = Filter::new(&index, &conditions) else { continue };
@@ -113,6 +113,47 @@ fn has_finds_all_words_in_any_case_and_form() {
     }
     assert!(!condition("a", Operator::Has, &json!("")).holds(&Value::null()));
     assert!(condition("a", Operator::Has, &json!(1)).check().unwrap_err().contains("needs text"));
+}
+
+#[test]
+fn a_search_ignores_accents_and_apostrophes() {
+    let cut = format!("{} Crème", "é".repeat(200));
+    for (text, words, is_found) in [
+        ("Café Olé", "ole CAFE", true),
+        ("Cafe\u{301}", "café", true),
+        ("Cafe", "cafe\u{301}", true),
+        ("Café", "cafes", false),
+        ("Joe’s Pizza", "joe's", true),
+        ("Joe's Pizza", "joe’s", true),
+        ("Joe's Pizza", "joes", true),
+        ("Joe´s", "joe`s", true),
+        ("Große STRAẞE", "grosse strasse", true),
+        ("SMØRREBRØD Ærø", "smorrebrod aero", true),
+        ("Łódź", "lodz", true),
+        ("Phở Đặc Biệt", "pho dac biet", true),
+        ("Diyarbakır İskender", "diyarbakir iskender", true),
+        ("Bar–Grill „Zur Post“", "bar-grill \"zur", true),
+        ("Ταβέρνα", "ΤΑΒΕΡΝΑ", true),
+        ("Ёлка за\u{301}мок", "елка замок", true),
+        ("שָׁלוֹם", "שלום", true),
+        ("مَطْعَم أحمد", "مطعم احمد", true),
+        ("ｶﾞｽ", "ガス", true),
+        // Here, the mark makes another letter or word.
+        ("мой", "мои", false),
+        ("ガス", "カス", false),
+        ("कुल", "कल", false),
+        ("ข้าว", "ขาว", false),
+        ("한", "하", false),
+        (&cut, "eee creme", true),
+        (&cut, "eee brulee", false),
+    ] {
+        let search = condition("a", Operator::Search, &json!(words));
+        let filter = Filter::new(&Definition::new(&["a"], &[]), std::slice::from_ref(&search)).unwrap();
+        let row = Row::new(&[Value::text(text).as_bytes()], &[], "id", 1);
+        let row = Parts::of(&row.key, &row.value, 1, 0).unwrap();
+        let has_all = filter.matches(&row) && filter.open_searches(&row).all(|(_, words)| words.are_in_text(text));
+        assert_eq!([has_all, search.holds_for_json(&json!(text))], [is_found; 2], "{text}: {words}");
+    }
 }
 
 #[test]

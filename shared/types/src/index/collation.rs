@@ -47,7 +47,7 @@ impl Collation {
         collated.unwrap_or(unchanged)
     }
 
-    /// The same comparison on the collated values. `None` for `prefix` and `has`, which look at the text as it is written.
+    /// The same comparison on the collated values. `None` for `prefix` and searches, which look at the text as it is written.
     pub fn condition(self, Condition { field, operator, value }: &Condition) -> Option<Condition> {
         let collated =
             || Condition { field: self.name(field), operator: *operator, value: self.apply(value.as_bytes()) };

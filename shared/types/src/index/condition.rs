@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use super::folding::Folding;
 use super::row::{ABOVE, Parts, UNREADABLE};
 use super::words::Words;
 use super::{Definition, TEXT_BYTES_MAX, Value};
@@ -40,6 +41,8 @@ pub enum Operator {
     In,
     /// The text contains each word of the operand, ignoring case and the Unicode form. Since version 19.
     Has,
+    /// Like `Has`, but it also ignores accents and apostrophes. Since version 23.
+    Search,
 }
 
 /// The conditions of a query, prepared for one index.
@@ -68,13 +71,15 @@ struct Test {
 }
 
 impl Operator {
-    pub const ALL: [Self; 9] =
-        [Self::Eq, Self::Ne, Self::Lt, Self::Le, Self::Gt, Self::Ge, Self::Prefix, Self::In, Self::Has];
+    pub const ALL: [Self; 10] =
+        [Self::Eq, Self::Ne, Self::Lt, Self::Le, Self::Gt, Self::Ge, Self::Prefix, Self::In, Self::Has, Self::Search];
 
     /// The inverse of [`Self::as_str`]. The error is a sentence for the caller.
     pub fn parse(name: &str) -> Result<Self, String> {
         let known = Self::ALL.into_iter().find(|operator| operator.as_str() == name);
-        known.ok_or_else(|| format!("the operator {name:?} is unknown; use eq, ne, lt, le, gt, ge, prefix, in or has"))
+        known.ok_or_else(|| {
+            format!("the operator {name:?} is unknown; use eq, ne, lt, le, gt, ge, prefix, in, has or search")
+        })
     }
 
     /// The name in `where`.
@@ -89,12 +94,26 @@ impl Operator {
             Self::Prefix => "prefix",
             Self::In => "in",
             Self::Has => "has",
+            Self::Search => "search",
         }
     }
 
     /// True if both the field and the operand must be text.
     pub fn needs_text(self) -> bool {
-        matches!(self, Self::Prefix | Self::Has)
+        self == Self::Prefix || self.finds_words()
+    }
+
+    /// True for `has` and `search`, which confine no range of keys, and may need the part of a text that an index has cut off.
+    pub fn finds_words(self) -> bool {
+        self.folding().is_some()
+    }
+
+    fn folding(self) -> Option<Folding> {
+        match self {
+            Self::Has => Some(Folding::Case),
+            Self::Search => Some(Folding::Spelling),
+            _ => None,
+        }
     }
 }
 
@@ -116,12 +135,12 @@ impl Condition {
         Ok(())
     }
 
-    /// True if a field with this value meets the condition. Any text that was cut meets `has`, because its rest is not known.
+    /// True if a field with this value meets the condition. Any text that was cut meets a search, because its rest is not known.
     pub fn holds(&self, value: &Value) -> bool {
         self.test(0).holds(value.as_bytes())
     }
 
-    /// Like [`Self::holds`], but `has` searches all of a long text.
+    /// Like [`Self::holds`], but a search covers all of a long text.
     pub fn holds_for_json(&self, json: &serde_json::Value) -> bool {
         match (self.test(0).words, json.as_str()) {
             (Some(words), Some(text)) => words.are_in_text(text),
@@ -146,9 +165,9 @@ impl Condition {
             Operator::Gt => (above(value), vec![last]),
             Operator::Ge => (value.to_vec(), vec![last]),
             Operator::Prefix => self.value.as_prefix().map(|start| (start.to_vec(), above(start))).unwrap_or_default(),
-            Operator::Has => (vec![first], vec![last]),
+            Operator::Has | Operator::Search => (vec![first], vec![last]),
         };
-        let words = (self.operator == Operator::Has).then(|| Words::new(&self.value.whole_text().unwrap_or_default()));
+        let words = self.operator.folding().map(|it| Words::new(&self.value.whole_text().unwrap_or_default(), it));
         Test { field, from, to, is_negated: self.operator == Operator::Ne, words }
     }
 }

@@ -144,6 +144,11 @@ impl TypedField {
         matches!(self.collation(), Some(Collation::Decimal { .. }))
     }
 
+    /// True if its texts are times, which may be compared with the beginning of one.
+    pub(super) fn has_times(&self) -> bool {
+        matches!(self.text, Some(TextType::Time | TextType::Timestamp))
+    }
+
     /// True if the condition asks for a plain text that the field never holds.
     fn is_unlisted(&self, operator: Operator, text: &str) -> bool {
         matches!(operator, Operator::Eq | Operator::Ne | Operator::In)
@@ -179,7 +184,7 @@ impl TypedField {
 
     fn text_operand(&self, operator: Operator, text: &str) -> Result<Value, Refusal> {
         let is_bound = matches!(operator, Operator::Lt | Operator::Le | Operator::Gt | Operator::Ge);
-        if self.types.time || matches!(self.text, Some(TextType::Time | TextType::Timestamp)) {
+        if self.types.time || self.has_times() {
             let restored = with_plus(text);
             return match (Time::parse(&restored), self.text) {
                 (Some(_), Some(TextType::Time)) => Ok(Value::text(&restored)),

@@ -14,7 +14,7 @@
 use serde_json::{Value as Json, json};
 
 use super::row::{self, Parts, Row};
-use super::{Clause, Collation, Condition, Definition, FieldError, Filter, Operator, TypedField, Value, time};
+use super::{Bounds, Clause, Collation, Condition, Definition, FieldError, Filter, Operator, TypedField, Value, time};
 use crate::decimal;
 use crate::ids::Version;
 
@@ -124,7 +124,9 @@ impl Layout {
             let field = self.find(&clause.field)?;
             let is_list = |it: &Condition| it.operator == Operator::In && it.field == field.name();
             match clause.operator {
-                Operator::Has => return Err("a decision cannot search with has; use eq or prefix".to_owned()),
+                operator if operator.finds_words() => {
+                    return Err(format!("a decision cannot search with {}; use eq or prefix", operator.as_str()));
+                }
                 Operator::In if conditions.iter().any(is_list) => {
                     return Err(format!("the field {:?} has two in conditions; put the values into one", clause.field));
                 }
@@ -141,6 +143,11 @@ impl Layout {
             }
         }
         Filter::new(&self.stored, &self.conditions(&conditions))
+    }
+
+    /// Has `bounds` judge the conditions of a decision's query.
+    pub fn check_bounds(&self, clauses: &[Clause], bounds: &mut Bounds) -> Result<(), String> {
+        clauses.iter().try_for_each(|clause| bounds.check_clause(self.find(&clause.field)?, clause))
     }
 
     /// The position of a row: a JSON array of the values of `on`, and the id. It has no encoded values except for long texts, so
@@ -380,6 +387,7 @@ mod tests {
             (json!({ "room": 7 }), "wrong type"),
             (json!({ "room": { "is": "a" } }), "is unknown"),
             (json!({ "room": { "has": "a" } }), "cannot search"),
+            (json!({ "room": { "search": "a" } }), "cannot search"),
             (json!({ "room": { "in": "a" } }), "takes an array"),
         ] {
             let error = filter(&layout, &fields).unwrap_err();

@@ -1,10 +1,12 @@
 //! Secondary indexes, as kinds, shards and gateways all see them: their definitions, the values of their fields, the layout of
 //! their rows, and the conditions that select rows. Pure.
 
+mod bounds;
 mod clause;
 mod collation;
 mod condition;
 mod field;
+mod folding;
 mod layout;
 pub mod row;
 #[cfg(test)]
@@ -19,6 +21,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
+pub use bounds::Bounds;
 pub use clause::Clause;
 pub use collation::Collation;
 pub use condition::{CONDITIONS_MAX, Condition, Filter, IN_VALUES_MAX, Operator};

@@ -8,6 +8,7 @@ use super::Value;
 const DAY_MINUTES: i32 = 24 * 60;
 /// The length of `2026-01-31`.
 const DATE_BYTES: usize = 10;
+const MONTH_BYTES: usize = 7;
 const YEAR_BYTES: usize = 4;
 
 /// A time as in RFC 3339. Its seconds may be missing, as JavaScript and zod allow. Its offset may follow a blank, and lack the colon
@@ -95,6 +96,17 @@ pub(super) fn day_of_midnight(text: &str) -> Option<&str> {
 /// True if the text begins like a time: with a date, or with a year and a part of the rest.
 pub(super) fn looks_like_one(text: &str) -> bool {
     text.get(..DATE_BYTES).and_then(parse_date).is_some() || (text.len() >= YEAR_BYTES && is_beginning(text))
+}
+
+/// For a bare day, month or year, returns that word and the next such period. The last one of the year 9999 has none.
+pub(super) fn period(text: &str) -> Option<(&'static str, Option<String>)> {
+    let (name, last) = match text.len() {
+        DATE_BYTES => ("day", parse_date(text)?),
+        MONTH_BYTES => ("month", parse_date(&format!("{text}-01"))?.last_of_month()),
+        YEAR_BYTES => ("year", parse_date(&format!("{text}-12-31"))?),
+        _ => return None,
+    };
+    Some((name, last.tomorrow().ok().map(|next| next.to_string()[..text.len()].to_owned())))
 }
 
 /// Texts in UTC that enclose all times, and all other texts, whose own spelling has this prefix. `None` unless it names a year.

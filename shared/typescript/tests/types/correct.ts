@@ -65,7 +65,7 @@ export const known = [result.rejected === "empty-cart", result.rejected === "id-
 export const unlisted = (await berth.seat("a").hold({ guest: "" })).rejected === "anything";
 
 const issues = await berth.query("org.issue", {
-  where: [["@parent", "eq", "acme"], ["title", "has", "login"], ["labels[]", "eq", "bug"]],
+  where: [["@parent", "eq", "acme"], ["title", "has", "login"], ["title", "search", "cafe"], ["labels[]", "eq", "bug"]],
   include: ["assignee"],
 });
 export const names: string[] | undefined = issues.included?.map(({ state }) => state.name);

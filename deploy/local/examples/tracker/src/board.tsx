@@ -88,7 +88,7 @@ export function Board({ org, name, open }: { org: string; name: string; open: st
 function useCards(org: string, { words, label }: { words: string; label: string }) {
   const { berth } = useSession();
   const where: Condition[] = [["@tenant", "eq", org]];
-  if (words) where.push(["title", "has", words]);
+  if (words) where.push(["title", "search", words]);
   if (label) where.push(["labels[]", "eq", label]);
   const query = { where, order: "rank", limit: 100, states: true } as const;
   const pages = usePages(berth, "org.issue", query, { optimistic: withMove });

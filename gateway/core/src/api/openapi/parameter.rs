@@ -25,7 +25,7 @@ const ID_PATTERN: &str = r"^(?!\.{1,2}$)[^\u0000-\u001f\u007f-\u009f]+$";
 /// Prefix of an id.
 pub(super) const PREFIX_PATTERN: &str = r"^[^\u0000-\u001f\u007f-\u009f]*$";
 /// The beginning of a condition.
-const CONDITION_PATTERN: &str = "^[^:]+:(eq|ne|lt|le|gt|ge|prefix|in|has):";
+const CONDITION_PATTERN: &str = "^[^:]+:(eq|ne|lt|le|gt|ge|prefix|in|has|search):";
 /// `*` or a list of entity tags (RFC 9110, 13.1).
 const TAGS_PATTERN: &str = r#"^(\*|(W/)?"[!#-~]*"( *, *(W/)?"[!#-~]*")*)$"#;
 
@@ -58,13 +58,14 @@ shared! {
     consistency => "consistency", in_query("consistency", consistency_description(), consistency_levels());
     conditions => "where", in_query("where",
         "Conditions of the form `FIELD:OPERATOR:VALUE`, all of which must hold. A field is a dotted path in the state, `@updated`, \
-        `@tenant` or `@parent`. `has` finds a text that contains each given word, ignoring case. A value is read as JSON if the field may have that type, and otherwise as text. `in` takes a JSON array of 1 to 16 \
+        `@tenant` or `@parent`. `has` finds a text that contains each given word, ignoring case, and `search` also ignores accents and \
+        apostrophes. A value is read as JSON if the field may have that type, and otherwise as text. `in` takes a JSON array of 1 to 16 \
         values. A field such as `tags[]` stands for the elements of an array, and needs `eq` unless totals are grouped by it.",
         ArrayBuilder::new().items(text().pattern(Some(CONDITION_PATTERN))).max_items(Some(CONDITIONS_MAX)).build());
     until => "until", in_query("until",
         "Waits for a state that meets all of these conditions, which are written like those of `where` and need no index. `in` takes a \
         JSON array. Shortly before the deadline, the response is 202. Brief states may be missed, so wait for lasting ones.",
-        ArrayBuilder::new().items(text().pattern(Some("^[^:]+:(eq|ne|lt|le|gt|ge|prefix|in|has):"))).max_items(Some(CONDITIONS_MAX)).build());
+        ArrayBuilder::new().items(text().pattern(Some(CONDITION_PATTERN))).max_items(Some(CONDITIONS_MAX)).build());
     erase => "erase", in_query("erase",
         "Also removes the history, so that only the deletion event remains. Needs the role `erase`.",
         ObjectBuilder::new().schema_type(Type::Boolean).default(Some(json!(false))).build());

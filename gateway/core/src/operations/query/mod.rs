@@ -153,6 +153,7 @@ impl Request for QueryRequest {
                     _ => Cursor::new(rows.index, key).encode(self),
                 }),
                 unreadable: sources.unreadable,
+                warnings: reading.warnings.clone(),
             };
             Ok((found, sources))
         })
@@ -190,7 +191,7 @@ impl Request for TotalsRequest {
             }
             let names = [&*self.group, &*self.sum, &*self.min, &*self.max];
             let groups = groups.iter().map(|group| Group::of(group, reading.layout, question.totals, names)).collect();
-            Ok((Totals { groups, unreadable: sources.unreadable }, sources))
+            Ok((Totals { groups, unreadable: sources.unreadable, warnings: reading.warnings.clone() }, sources))
         })
     }
 }
@@ -346,14 +347,18 @@ impl<N: Nodes> Queries<N> {
         caller: Caller<'_>,
         deadline: BootInstant,
     ) -> Problem {
-        let is_new = index.position(wire::PARENT).is_some() || conditions.iter().any(|it| it.operator == Operator::Has);
+        let is_new = index.position(wire::PARENT).is_some() || conditions.iter().any(|it| it.operator.finds_words());
         let rows = Rows {
             acting,
             kind: question.kind,
             index: &index,
             conditions: &conditions,
             includes: None,
-            version: if is_new { ClusterVersion::FAMILIES } else { ClusterVersion::END_USERS },
+            version: match is_new {
+                _ if conditions.iter().any(|it| it.operator == Operator::Search) => ClusterVersion::SEARCH,
+                true => ClusterVersion::FAMILIES,
+                false => ClusterVersion::END_USERS,
+            },
             consistency: &|part| staleness::of_part(self.forward.nodes(), part, question.consistency, caller.session),
             traceparent: caller.traceparent,
             deadline,

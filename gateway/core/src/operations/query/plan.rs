@@ -7,7 +7,7 @@ use berth_shared::key;
 use berth_shared::problem::Code;
 use berth_shared::protocol::message::Consistency;
 use berth_shared::protocol::query::{
-    self as wire, Definition, FIELDS_MAX, INDEXES_MAX, Includes, Operator, PARENT, TENANT, check_field,
+    self as wire, Bounds, Definition, FIELDS_MAX, INDEXES_MAX, Includes, Operator, PARENT, TENANT, check_field,
 };
 
 use super::arrays;
@@ -55,6 +55,8 @@ pub(super) struct Plan<'a> {
     /// Depends on the caller's roles, and so is added later.
     pub(super) includes: Option<Includes>,
     pub(super) catalog: &'a Catalog,
+    /// For the answer.
+    pub(super) warnings: Vec<String>,
 }
 
 /// The index that would serve a request best.
@@ -138,13 +140,16 @@ impl<'a> Question<'a> {
         &self,
         catalog: &Catalog,
         scope: &Scope,
+        bounds: &mut Bounds,
     ) -> Result<(Vec<wire::Condition>, Option<&'static str>), Problem> {
         let find = |field: &str| catalog.field(field).map_err(|error| Problem::invalid(error.to_string()));
         let mut conditions = Vec::with_capacity(self.conditions.len());
         for condition in self.conditions {
             let field = find(&condition.field)?;
             for Condition { operator, value, .. } in condition.alternatives()? {
-                conditions.push(field.parse_condition(operator, &value).map_err(Problem::invalid)?);
+                let typed = field.parse_condition(operator, &value).map_err(Problem::invalid)?;
+                bounds.check(&field, &typed).map_err(Problem::invalid)?;
+                conditions.push(typed);
             }
         }
         for field in self.fields().skip(self.conditions.len()) {
@@ -176,7 +181,7 @@ impl<'a> Question<'a> {
 
     /// The index to declare for this request.
     pub(super) fn advice(&self, catalog: &Catalog, scope: &Scope) -> Result<Advice, Problem> {
-        let (conditions, first) = self.typed_conditions(catalog, scope)?;
+        let (conditions, first) = self.typed_conditions(catalog, scope, &mut catalog.bounds())?;
         let needs = self.needs(catalog, &conditions, first)?;
         let index = needs.ideal(self.references)?;
         let no_index = no_index(self.kind, &index, first, catalog);
@@ -184,7 +189,8 @@ impl<'a> Question<'a> {
     }
 
     pub(super) fn plan<'b>(&self, catalog: &'b Catalog, scope: &Scope) -> Result<Plan<'b>, Problem> {
-        let (conditions, first) = self.typed_conditions(catalog, scope)?;
+        let mut bounds = catalog.bounds();
+        let (conditions, first) = self.typed_conditions(catalog, scope, &mut bounds)?;
         let needs = self.needs(catalog, &conditions, first)?;
         let mut fitting: Vec<_> = catalog.indexes.iter().filter(|(index, _)| needs.are_met_by(index)).collect();
         // The index of another array has any number of rows for an entity.
@@ -203,7 +209,8 @@ impl<'a> Question<'a> {
         }
         // The sort is stable and the catalog is sorted, so all gateways choose alike.
         fitting.sort_by_key(|(index, is_ready)| (!is_ready, Reverse(needs.narrowing(index)), index.fields().count()));
-        Ok(Plan { conditions, indexes: fitting.into_iter().map(|(index, _)| index).collect(), includes: None, catalog })
+        let indexes = fitting.into_iter().map(|(index, _)| index).collect();
+        Ok(Plan { conditions, indexes, includes: None, catalog, warnings: bounds.into_warnings() })
     }
 
     /// The fields of the conditions, followed by all others.
@@ -218,7 +225,12 @@ impl Plan<'_> {
     pub(super) fn version(&self, index: &Definition) -> ClusterVersion {
         let uses = |operator| self.conditions.iter().any(|condition| condition.operator == operator);
         let has_array = |fields: &[String]| fields.iter().any(|field| self.catalog.is_array(field));
-        if self.includes.is_some() || uses(Operator::Has) || index.position(PARENT).is_some() || has_array(&index.with)
+        if uses(Operator::Search) {
+            ClusterVersion::SEARCH
+        } else if self.includes.is_some()
+            || uses(Operator::Has)
+            || index.position(PARENT).is_some()
+            || has_array(&index.with)
         {
             ClusterVersion::FAMILIES
         } else if uses(Operator::In) || has_array(&index.on) {
@@ -236,7 +248,7 @@ impl Needs<'_> {
 
     /// Returns whether a condition other than `eq` confines the field to ranges.
     fn is_ranged(&self, field: &str) -> bool {
-        let is_range = |operator| !matches!(operator, Operator::Eq | Operator::Ne | Operator::Has);
+        let is_range = |operator: Operator| !matches!(operator, Operator::Eq | Operator::Ne) && !operator.finds_words();
         self.conditions.iter().any(|condition| condition.field == field && is_range(condition.operator))
     }
 

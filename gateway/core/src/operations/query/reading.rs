@@ -20,6 +20,8 @@ pub(super) struct Reading<'a> {
     pub(super) version: ClusterVersion,
     /// True if the same index can be read in another way, should this one fail.
     pub(super) has_fallback: bool,
+    /// Those of the plan.
+    pub(super) warnings: Vec<String>,
 }
 
 impl<'a> Reading<'a> {
@@ -32,8 +34,12 @@ impl<'a> Reading<'a> {
                 conditions: layout.conditions(&plan.conditions),
                 after: key(&question.cursor)?,
                 through: key(&question.through)?,
-                version: if layout.is_collated() { ClusterVersion::COLLATIONS } else { plan.version(index) },
+                version: match layout.is_collated() {
+                    true => plan.version(index).max(ClusterVersion::COLLATIONS),
+                    false => plan.version(index),
+                },
                 has_fallback: false,
+                warnings: plan.warnings.clone(),
             })
         };
         let mut all: Vec<_> = plan.catalog.layouts(index).iter().filter_map(reading).collect();

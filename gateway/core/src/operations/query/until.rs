@@ -28,14 +28,21 @@ impl Until<Condition> {
     }
 
     /// Reads the values by the types of their fields. Refuses fields and values that no state has, because the caller would
-    /// otherwise wait in vain.
-    pub(crate) fn typed(&self, catalog: &Catalog) -> Result<Until, Problem> {
-        let typed = |condition: &Condition| {
+    /// otherwise wait in vain. Also returns the warnings for the answer.
+    pub(crate) fn typed(&self, catalog: &Catalog) -> Result<(Until, Vec<String>), Problem> {
+        let mut bounds = catalog.bounds();
+        let mut typed = |condition: &Condition| {
             let field = catalog.field(&condition.field).map_err(|error| Problem::invalid(format!("until: {error}")))?;
             let typed = field.parse_condition(condition.operator, &condition.value).map_err(Problem::invalid)?;
+            bounds.check(&field, &typed).map_err(Problem::invalid)?;
             Ok((field, typed))
         };
-        self.0.iter().map(|alternatives| alternatives.iter().map(typed).collect()).collect::<Result<_, _>>().map(Until)
+        let all = self.0.iter().map(|alternatives| alternatives.iter().map(&mut typed).collect());
+        Ok((Until(all.collect::<Result<_, Problem>>()?), bounds.into_warnings()))
+    }
+
+    pub(crate) fn uses(&self, operator: wire::Operator) -> bool {
+        self.0.iter().flatten().any(|condition| condition.operator == operator)
     }
 }
 
@@ -64,7 +71,7 @@ mod tests {
         }});
         let catalog = Catalog::of(&[wire::Catalog { schema: schema.to_string(), indexes: Vec::new() }]);
         let texts: Vec<String> = texts.iter().map(|text| (*text).to_owned()).collect();
-        let typed = Until::parse(&texts).and_then(|until| until.typed(&catalog));
+        let typed = Until::parse(&texts).and_then(|until| until.typed(&catalog)).map(|(until, _)| until);
         typed.map_err(|problem| problem.into_content().detail.into_owned())
     }
 
@@ -81,6 +88,7 @@ mod tests {
             (&["status:prefix:do", "total.cents:lt:9"], false),
             (&["total.cents:in:[1,10.0]", "total.cents:le:10", "total.cents:ge:10"], true),
             (&["note:eq:null"], true),
+            (&["status:search:DÖNE"], true),
             (&["due:eq:2030-01-01T09:00:00.000Z", "due:lt:2030-01-01T10", "due:prefix:2030-01-01T11"], true),
             (&["due:ge:2030-01-01T10:00:00Z"], false),
             (&["lines[].price:eq:9.50", "lines.price:lt:10", "lines.price:in:[1,9.5]"], true),

@@ -113,7 +113,9 @@ impl Plan {
         let lists = lists.filter(|list| index.fields().any(|field| query::declared_field(field) == *list));
         let lists: Vec<_> = lists.map(str::to_owned).collect();
         let uses = |operator| conditions.iter().any(|condition| condition.operator == operator);
-        let version = if index.is_collated() {
+        let version = if uses(Operator::Search) {
+            ClusterVersion::SEARCH
+        } else if index.is_collated() {
             ClusterVersion::COLLATIONS
         } else if uses(Operator::Has) || !lists.is_empty() || index.position(PARENT).is_some() {
             ClusterVersion::FAMILIES
@@ -213,7 +215,7 @@ impl Plan {
 impl Scan {
     fn new(declared: &Declared, selection: &Selection) -> Result<Self, Error> {
         let stored = declared.layout.stored();
-        let searches = selection.conditions.iter().any(|condition| condition.operator == Operator::Has);
+        let searches = selection.conditions.iter().any(|condition| condition.operator.finds_words());
         Ok(Self {
             hash: declared.hash,
             filter: Filter::new(stored, &selection.conditions).map_err(Error::Invalid)?,

@@ -45,7 +45,7 @@ use self::kind::Kinds;
 use self::shared::Table;
 use self::subscription::Subscription;
 use super::plan::Question;
-use super::{Answer, Caller, Condition, FoundPage, Operator, Queries, QueryRequest, Request, Totals, TotalsRequest};
+use super::{Answer, Caller, Condition, FoundPage, Queries, QueryRequest, Request, Totals, TotalsRequest};
 use crate::nodes::Nodes;
 use crate::operations::limits::CallerLimits;
 use crate::operations::problem::Problem;
@@ -256,7 +256,7 @@ impl Shareable for TotalsRequest {
 
     /// A search for words also reads the states whose texts are too long for their rows.
     fn needs_only_values(&self) -> bool {
-        self.conditions.iter().all(|condition| condition.operator != Operator::Has)
+        self.conditions.iter().all(|condition| !condition.operator.finds_words())
     }
 
     fn kind(&self) -> &str {
