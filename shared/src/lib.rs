@@ -1,6 +1,6 @@
 //! Everything that gateways and nodes share: entity keys and their hash, the shard map, the peer protocol, problem codes,
-//! session tokens, configuration, telemetry, and the seams for time, randomness, tasks and sockets. It depends on no HTTP
-//! framework, storage engine or consensus library.
+//! session tokens, configuration, telemetry, and the seams for time, randomness, tasks and sockets. It depends on no storage
+//! engine or consensus library, and only `net::admin_port` uses an HTTP framework.
 
 pub mod auth;
 pub mod backoff;

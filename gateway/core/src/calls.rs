@@ -1,17 +1,15 @@
 //! Asks the owners of all shards about their calls to endpoints, for the admin port and the console.
 
-use std::collections::BTreeSet;
-
 use berth_shared::cluster_version::ClusterVersion;
 use berth_shared::protocol::message::{Request, Response};
 use berth_shared::protocol::peer;
 use berth_shared::round_trip::TimeLimit;
 use berth_shared::seam::Seams;
 use berth_shared::views::agenda_view;
-use berth_shared::views::calls_view::{Ask, CallsView, QUOTE};
-use futures_util::future::join_all;
+use berth_shared::views::calls_view::{Ask, CallsView, EndpointView};
 
-use crate::nodes::{Connections, Nodes};
+use crate::asking::ask_owners;
+use crate::nodes::Connections;
 
 /// Time limit for the nodes' numbers.
 const SURVEY_TIME: TimeLimit = TimeLimit::from_secs(2).plus_trips(3);
@@ -21,10 +19,8 @@ const CHANGE_TIME: TimeLimit = TimeLimit::from_secs(8).plus_trips(4);
 /// The providers' responses may quote the data of entities, so only an administrator gets them.
 pub(crate) async fn survey(nodes: &Connections, seams: &Seams, is_admin: bool) -> CallsView {
     let mut view = ask(nodes, seams, Ask::Survey).await;
-    for failure in view.endpoints.iter_mut().filter_map(|endpoint| endpoint.last_failure.as_mut()) {
-        if !is_admin && let Some(start) = failure.cause.find(QUOTE) {
-            failure.cause.truncate(start);
-        }
+    if !is_admin {
+        view.endpoints.iter_mut().for_each(EndpointView::hide_quote);
     }
     view
 }
@@ -36,12 +32,9 @@ pub(crate) async fn ask(nodes: &Connections, seams: &Seams, ask: Ask) -> CallsVi
 
 async fn ask_once(nodes: &Connections, seams: &Seams, ask: Ask) -> CallsView {
     let deadline = seams.clock.now() + seams.time(if ask == Ask::Survey { SURVEY_TIME } else { CHANGE_TIME });
-    let Ok(payload) = peer::encode(&Request::Agenda(agenda_view::Ask::Calls(ask))) else { return CallsView::default() };
-    let owners: BTreeSet<String> = nodes.table().owners().map(|owner| owner.address.clone()).collect();
-    let able = owners.iter().filter(|address| nodes.version(address) >= Some(ClusterVersion::CALLS));
     let frames =
-        join_all(able.map(|address| nodes.call(address, payload.clone(), deadline, std::future::pending()))).await;
-    CallsView::of(frames.iter().flatten().filter_map(|frame| match peer::decode(frame) {
+        ask_owners(nodes, &Request::Agenda(agenda_view::Ask::Calls(ask)), ClusterVersion::CALLS, deadline).await;
+    CallsView::of(frames.iter().filter_map(|frame| match peer::decode(frame) {
         Ok(Response::Agenda(agenda_view::Answer::Calls(report))) => Some(report),
         _ => None,
     }))

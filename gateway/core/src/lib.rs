@@ -13,6 +13,7 @@ mod admin;
 mod admission;
 mod api;
 mod app;
+mod asking;
 mod calls;
 mod config;
 mod console;
@@ -35,6 +36,7 @@ mod served_by;
 mod traffic;
 mod undeletion;
 
+pub use admin::admin_paths;
 pub use admin::clock::{ClockRefusal, MovableClock};
 pub use app::{Handle, start, start_with};
 pub use config::Config;

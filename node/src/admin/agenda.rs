@@ -1,18 +1,20 @@
 //! Admin calls for messages between entities: pending, parked and postponed ones.
 
-use axum::Extension;
+use std::sync::Arc;
+
 use axum::extract::rejection::PathRejection;
 use axum::extract::{Path, State};
-use axum::http::{StatusCode, Uri};
+use axum::http::request::Parts;
+use axum::http::{Method, StatusCode};
 use axum::response::{IntoResponse, Response};
 use berth_shared::key::EntityKey;
+use berth_shared::net::admin_port::{self, json};
 use berth_shared::problem::Code;
 use berth_shared::views::agenda_view::{Answer, Ask, EntityAgenda, NOT_HANDLED, PARKED_SENT_MAX, Settled};
 use berth_shared::views::calls_view::{self, CallsReport, CallsView, EndpointView};
 use futures_util::future::BoxFuture;
 
-use super::guard::IsAdmin;
-use super::{Admin, json};
+use super::{Admin, Problem};
 use crate::store;
 
 pub use berth_shared::views::agenda_view::{AgendaView, CauseView, ParkedView, WaitingView};
@@ -84,81 +86,70 @@ pub(crate) async fn answer(agendas: impl Agendas, ask: Ask) -> Answer {
     }
 }
 
-pub(super) async fn survey(State(admin): State<Admin>, Extension(IsAdmin(is_admin)): Extension<IsAdmin>) -> Response {
+/// Only administrators see parked messages, and texts that may quote data.
+pub(super) async fn survey(State(admin): State<Arc<Admin>>, parts: Parts) -> Response {
     let mut endpoints = admin.agendas.calls(calls_view::Ask::Survey).await.endpoints;
     let mut messages = admin.agendas.survey().await;
-    if !is_admin {
-        super::calls::hide_quotes(&mut endpoints);
+    if !admin_port::is_admin(&parts) {
+        endpoints.iter_mut().for_each(EndpointView::hide_quote);
         messages.parked.clear();
     }
-    json(Survey { messages, endpoints })
+    json(&Survey { messages, endpoints })
 }
 
-pub(super) async fn retry(State(admin): State<Admin>, Path(id): Path<String>, uri: Uri) -> Response {
-    settle(&admin, id, false, &uri).await
-}
-
-pub(super) async fn discard(State(admin): State<Admin>, Path(id): Path<String>, uri: Uri) -> Response {
-    settle(&admin, id, true, &uri).await
+/// A `POST` runs the message again, and a `DELETE` drops it.
+pub(super) async fn settle(
+    State(admin): State<Arc<Admin>>,
+    Path(id): Path<String>,
+    method: Method,
+) -> admin_port::Answer<Admin> {
+    let unknown = "the shards that this node owns have no parked message with this id; GET /v1/agenda lists the ids, and \
+                   DELETE /v1/agenda/parked/{cause} drops all messages of a cause";
+    let problem = match admin.agendas.settle(id, method == Method::DELETE).await {
+        Ok(Some(true)) => return Ok(StatusCode::NO_CONTENT.into_response()),
+        Ok(Some(false)) => Problem::conflict("not-handled", NOT_HANDLED),
+        Ok(None) => Problem::new(Code::NotFound, unknown),
+        Err(error) => Problem::service_unavailable(format!("the node cannot read its store: {error}")),
+    };
+    Err(problem.into())
 }
 
 /// The cause in a path, or why it cannot be decoded.
 type Cause = Result<Path<String>, PathRejection>;
 
-pub(super) async fn drop_parked(State(admin): State<Admin>, cause: Cause, uri: Uri) -> Response {
-    drop_cause(&admin, Held::Parked, cause, &uri).await
+pub(super) async fn drop_parked(State(admin): State<Arc<Admin>>, cause: Cause) -> admin_port::Answer<Admin> {
+    drop_cause(&admin, Held::Parked, cause).await
 }
 
-pub(super) async fn drop_postponed(State(admin): State<Admin>, cause: Cause, uri: Uri) -> Response {
-    drop_cause(&admin, Held::Postponed, cause, &uri).await
+pub(super) async fn drop_postponed(State(admin): State<Arc<Admin>>, cause: Cause) -> admin_port::Answer<Admin> {
+    drop_cause(&admin, Held::Postponed, cause).await
 }
 
-async fn drop_cause(admin: &Admin, held: Held, cause: Cause, uri: &Uri) -> Response {
-    let Ok(Path(cause)) = cause else {
-        let head = (StatusCode::BAD_REQUEST, Code::InvalidRequest.as_str(), "Invalid request");
-        return admin.problem(head, "the cause is not valid UTF-8; copy it from GET /v1/agenda", uri);
-    };
+async fn drop_cause(admin: &Admin, held: Held, cause: Cause) -> admin_port::Answer<Admin> {
+    let invalid = "the cause is not valid UTF-8; copy it from GET /v1/agenda";
+    let Path(cause) = cause.map_err(|_| Problem::new(Code::InvalidRequest, invalid))?;
     let word = match held {
         Held::Parked => "parked",
         Held::Postponed => "postponed",
     };
+
     match admin.agendas.drop_cause(held, cause.clone()).await {
         Some(DroppedCause { dropped, is_any_left: false }) => {
-            json(serde_json::json!({ "cause": cause, "dropped": dropped }))
+            Ok(json(&serde_json::json!({ "cause": cause, "dropped": dropped })))
         }
         Some(DroppedCause { dropped, is_any_left: true }) => {
             let detail = format!(
                 "{dropped} messages were dropped, but some may remain, because more have arrived or a shard was unavailable; \
                  repeat the call on each node that lists the cause"
             );
-            admin.problem((StatusCode::CONFLICT, "not-handled", "Conflict"), &detail, uri)
+            Err(Problem::conflict("not-handled", detail).into())
         }
         None => {
             let detail = format!(
                 "the shards that this node owns have no {word} message with the cause {cause:?}; GET /v1/agenda lists their \
                  causes under {word}Causes"
             );
-            admin.problem((StatusCode::NOT_FOUND, Code::NotFound.as_str(), "Not found"), &detail, uri)
-        }
-    }
-}
-
-async fn settle(admin: &Admin, id: String, is_dropped: bool, uri: &Uri) -> Response {
-    match admin.agendas.settle(id, is_dropped).await {
-        Ok(Some(true)) => StatusCode::NO_CONTENT.into_response(),
-        Ok(Some(false)) => {
-            let head = (StatusCode::CONFLICT, "not-handled", "Conflict");
-            admin.problem(head, NOT_HANDLED, uri)
-        }
-        Err(error) => {
-            let head = (StatusCode::SERVICE_UNAVAILABLE, Code::Unavailable.as_str(), "Service unavailable");
-            admin.problem(head, &format!("the node cannot read its store: {error}"), uri)
-        }
-        Ok(None) => {
-            let head = (StatusCode::NOT_FOUND, Code::NotFound.as_str(), "Not found");
-            let detail = "the shards that this node owns have no parked message with this id; GET /v1/agenda lists the ids, and \
-                          DELETE /v1/agenda/parked/{cause} drops all messages of a cause";
-            admin.problem(head, detail, uri)
+            Err(Problem::new(Code::NotFound, detail).into())
         }
     }
 }

@@ -1,12 +1,11 @@
 //! The admin port: liveness, readiness, metrics and cluster views; for operators also draining, splits, and the recovery of
-//! shards that lost their quorum. The only place in the node with HTTP statuses.
+//! shards that lost their quorum. The only place in the node with HTTP statuses. The guard and the routes that gateways
+//! serve too are in [`admin_port`].
 
 pub mod agenda;
 pub(crate) mod agendas;
-mod calls;
 mod entity_agenda;
-mod guard;
-mod penalties;
+mod problem;
 pub mod recovery;
 pub(crate) mod splits;
 
@@ -14,16 +13,13 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::Router;
-use axum::body::Bytes;
-use axum::extract::rejection::{BytesRejection, PathRejection};
-use axum::extract::{DefaultBodyLimit, Path, State};
-use axum::http::{Method, StatusCode, Uri, header};
-use axum::middleware;
+use axum::extract::State;
+use axum::http::request::Parts;
+use axum::http::{Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{delete, get, post};
 use berth_shared::auth::Guard;
-use berth_shared::key::EntityKey;
+use berth_shared::net::admin_port::{self, AdminPort, Answer, Route, json};
 use berth_shared::net::http_port;
 use berth_shared::net::tls::PortTls;
 use berth_shared::problem::Code;
@@ -31,15 +27,16 @@ use berth_shared::round_trip::TimeLimit;
 use berth_shared::seam::Seams;
 use berth_shared::seam::network::Listener;
 use berth_shared::telemetry::Gauge;
-use berth_shared::views::cluster_view::Gathered;
+use berth_shared::views::calls_view::{self, CallsView, EndpointView};
+use berth_shared::views::cluster_view::{ClusterView, Gathered};
 use berth_shared::views::finding::Finding;
+use berth_shared::views::penalty_view;
 use berth_shared::views::split_view::{Refusal, SplitRequest, SplitView};
 use futures_util::future::BoxFuture;
-use serde::Serialize;
-use serde_json::json;
 use tokio_util::sync::CancellationToken;
 use tower::ServiceExt;
 
+use self::problem::Problem;
 use crate::checks::Checks;
 use crate::metrics::Metrics;
 
@@ -68,7 +65,6 @@ pub type Shards = Arc<dyn Fn() -> Option<u16> + Send + Sync>;
 pub const GATHER_MAX: TimeLimit = TimeLimit::from_secs(1).plus_trips(2);
 
 /// The handlers' access to the node.
-#[derive(Clone)]
 pub struct Admin {
     pub ready: Readiness,
     pub metrics: Metrics,
@@ -97,8 +93,6 @@ impl fmt::Debug for Admin {
 const CONNECTIONS_MAX: usize = 256;
 /// Time limit for request headers, idle connections, and clients that stop reading a response.
 const IDLE_MAX: Duration = Duration::from_secs(60);
-/// Limit on request bodies, far above the longest confirmation.
-const BODY_BYTES_MAX: usize = 64 * 1024;
 /// Time for running requests to finish once shutdown has begun.
 const DRAIN_MAX: Duration = Duration::from_secs(5);
 
@@ -118,7 +112,7 @@ pub fn start(
         drain_timeout: DRAIN_MAX,
         tls,
     };
-    let router = router(admin);
+    let router = admin_port::router(admin);
     let answer = move |request: http::Request<hyper::body::Incoming>| {
         let router = router.clone();
         async move { router.oneshot(request).await.unwrap_or_else(|never| match never {}) }
@@ -133,206 +127,140 @@ pub fn start(
     Ok(())
 }
 
-fn router(admin: Admin) -> Router {
-    Router::new()
-        .route("/livez", get(livez))
-        .route("/readyz", get(readyz))
-        .route("/metrics", get(page))
-        .route("/drain", post(drain))
-        .route("/v1/cluster/drain", post(drain))
-        .route("/v1/cluster/split", post(split))
-        .route("/v1/recovery", get(recovery::survey))
-        .route("/v1/recovery/{shard}", post(recovery::recover))
-        .route("/v1/agenda", get(agenda::survey))
-        .route("/v1/agenda/{id}", post(agenda::retry).delete(agenda::discard))
-        .route("/v1/agenda/parked/{cause}", delete(agenda::drop_parked))
-        .route("/v1/agenda/postponed/{cause}", delete(agenda::drop_postponed))
-        .route("/v1/calls", get(calls::survey))
-        .route("/v1/calls/release", post(calls::release))
-        .route("/v1/calls/endpoints/{name}", delete(calls::end))
-        .route("/v1/penalties", get(penalties::list))
-        .route("/v1/penalties/{id}", delete(penalties::lift))
-        .route("/v1/cluster", get(cluster))
-        .route("/v1/cluster/shards", get(shards))
-        .route("/v1/cluster/hashes", get(hashes))
-        .route("/v1/cluster/comparison", get(comparison).post(comparison))
-        .route("/v1/cluster/explain/{kind}/{*id}", get(explain))
-        .fallback(unknown_path)
-        .method_not_allowed_fallback(wrong_method)
-        .layer(middleware::from_fn_with_state(admin.clone(), guard::guard))
-        .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
-        .with_state(admin)
-}
+impl AdminPort for Admin {
+    type Problem = Problem;
 
-async fn livez(State(admin): State<Admin>, uri: Uri) -> Response {
-    if !(admin.penalties)().is_some_and(|penalties| penalties.keeper.has_hang()) {
-        return "ok\n".into_response();
+    const ALIVE: &str = "ok\n";
+    const UNKNOWN_PATH: &str = "nothing is served at this path";
+    /// Far above the longest confirmation.
+    const BODY_BYTES_MAX: usize = 64 * 1024;
+
+    fn own_routes() -> Vec<Route<Self>> {
+        vec![
+            ("/drain", post(drain)),
+            ("/v1/cluster/drain", post(drain)),
+            ("/v1/cluster/comparison", get(comparison).post(comparison)),
+            ("/v1/recovery", get(recovery::survey)),
+            ("/v1/recovery/{shard}", post(recovery::recover)),
+            ("/v1/agenda", get(agenda::survey)),
+            ("/v1/agenda/{id}", post(agenda::settle).delete(agenda::settle)),
+            ("/v1/agenda/parked/{cause}", delete(agenda::drop_parked)),
+            ("/v1/agenda/postponed/{cause}", delete(agenda::drop_postponed)),
+        ]
     }
-    let refusal = (StatusCode::SERVICE_UNAVAILABLE, Code::Unavailable.as_str(), "Unavailable");
-    admin.problem(
-        refusal,
-        "a command does not return, so this process needs a restart; its log names the command",
-        &uri,
-    )
-}
 
-async fn readyz(State(admin): State<Admin>, uri: Uri) -> Response {
-    let Err(why) = (admin.ready)() else { return "ready\n".into_response() };
-    let refusal = (StatusCode::SERVICE_UNAVAILABLE, Code::Unavailable.as_str(), "Unavailable");
-    admin.problem(refusal, why, &uri)
+    fn problem(code: Code, detail: String) -> Problem {
+        Problem::new(code, detail)
+    }
+
+    fn respond(&self, problem: Problem, path: &str) -> Response {
+        problem.into_response(path, self.seams.random.next_u128())
+    }
+
+    fn wrong_method(&self, parts: &Parts) -> Response {
+        let (allowed, why) = match parts.uri.path() {
+            "/drain" | "/v1/cluster/drain" => ("POST", "a node is drained with POST"),
+            "/v1/cluster/comparison" => ("GET, HEAD, POST", "a comparison is started with POST, and shown with GET"),
+            path if path.starts_with("/v1/agenda/parked/") || path.starts_with("/v1/agenda/postponed/") => {
+                ("DELETE", "the messages of a cause are dropped with DELETE")
+            }
+            path if path.starts_with("/v1/agenda/") => {
+                ("POST, DELETE", "a message is tried again with POST, and dropped with DELETE")
+            }
+            path if path.starts_with("/v1/recovery/") => ("POST", "a shard is recovered with POST"),
+            path => admin_port::allowed_methods(path),
+        };
+
+        let problem = Problem::of(StatusCode::METHOD_NOT_ALLOWED, "method-not-allowed", "Method not allowed", why);
+        ([(header::ALLOW, allowed)], self.respond(problem, parts.uri.path())).into_response()
+    }
+
+    fn guard(&self) -> &Guard {
+        &self.guard
+    }
+
+    fn is_metrics_open(&self) -> bool {
+        self.metrics_open
+    }
+
+    /// This port serves no page, so one that counts as its origin has pointed its own name here.
+    fn refuse_host(&self, parts: &Parts) -> Option<Problem> {
+        let is_refused = !parts.method.is_safe() && http_port::host::is_of_remote_page(parts);
+        is_refused.then(|| Problem::new(Code::Forbidden, admin_port::NO_PAGES))
+    }
+
+    fn has_hang(&self) -> bool {
+        (self.penalties)().is_some_and(|penalties| penalties.keeper.has_hang())
+    }
+
+    fn check_ready(&self, _query: Option<&str>) -> Result<(), Problem> {
+        (self.ready)().map_err(|why| Problem::new(Code::Unavailable, why))
+    }
+
+    fn shards(&self) -> Result<u16, Problem> {
+        let why = "this node does not know the cluster's number of shards yet";
+        (self.shards)().ok_or_else(|| Problem::new(Code::Unavailable, why))
+    }
+
+    fn shards_to_list(&self) -> Result<u16, Problem> {
+        Ok((self.shards)().unwrap_or(0))
+    }
+
+    async fn metrics(&self) -> Result<String, Problem> {
+        let page = self.metrics.page.render().inspect_err(|error| tracing::error!(%error, "cannot render metrics"));
+        page.map_err(|_| Problem::new(Code::Internal, "metrics cannot be shown"))
+    }
+
+    async fn gather(&self) -> Gathered {
+        (self.gather)().await
+    }
+
+    fn diagnose(&self, mut gathered: Gathered) -> ClusterView {
+        // A member says so itself, among the findings that it is asked for.
+        if gathered.reports.is_empty() {
+            gathered.findings.extend(Finding::of_keys(&self.guard, false));
+        }
+        gathered.diagnosed((self.shards)().unwrap_or(0))
+    }
+
+    async fn split(&self, ask: SplitRequest, _parts: &Parts) -> Result<SplitView, Problem> {
+        (self.split)(ask).await.map_err(admin_port::refuse_split::<Self>)
+    }
+
+    async fn calls(&self, ask: calls_view::Ask, parts: &Parts) -> Result<CallsView, Problem> {
+        let mut view = self.agendas.calls_in_cluster(ask.clone()).await;
+        if !admin_port::is_admin(parts) {
+            view.endpoints.iter_mut().for_each(EndpointView::hide_quote);
+        }
+
+        match ask {
+            calls_view::Ask::Release if !view.is_complete => Err(Problem::service_unavailable(
+                "some shards may still hold their calls, because their owner has not answered; repeat the request. If \
+                 another cluster has replaced this one, follow `berth status` instead",
+            )),
+            calls_view::Ask::End { .. } if !view.is_complete => Err(Problem::service_unavailable(format!(
+                "at least {} calls were ended, but a shard's owner has not finished; repeat the request",
+                view.ended
+            ))),
+            _ => Ok(view),
+        }
+    }
+
+    async fn penalties(&self, ask: penalty_view::Ask, _parts: &Parts) -> Result<penalty_view::Report, Problem> {
+        let penalties = (self.penalties)().ok_or_else(Problem::no_cluster)?;
+        Ok(penalties.in_cluster(ask).await)
+    }
 }
 
 /// Responds at once. The drain is complete when the process exits.
-async fn drain(State(admin): State<Admin>) -> Response {
+async fn drain(State(admin): State<Arc<Admin>>) -> Response {
     let replicas = (admin.drain)();
-    (StatusCode::ACCEPTED, self::json(json!({ "state": "leaving", "replicas": replicas }))).into_response()
-}
-
-async fn split(State(admin): State<Admin>, uri: Uri, body: Result<Bytes, BytesRejection>) -> Response {
-    let body = body.map_err(|rejection| Refusal::Invalid(rejection.body_text()));
-    let result = match body.and_then(|body| SplitRequest::parse(&body)) {
-        Ok(request) => (admin.split)(request).await,
-        Err(refusal) => Err(refusal),
-    };
-    match result {
-        Ok(view) => json(view),
-        Err(Refusal::Invalid(why)) => {
-            admin.problem((StatusCode::BAD_REQUEST, Code::InvalidRequest.as_str(), "Invalid request"), &why, &uri)
-        }
-        Err(Refusal::TooOld(why) | Refusal::Unavailable(why)) => {
-            admin.problem((StatusCode::SERVICE_UNAVAILABLE, Code::Unavailable.as_str(), "Unavailable"), &why, &uri)
-        }
-    }
-}
-
-async fn page(State(admin): State<Admin>, uri: Uri) -> Response {
-    match admin.metrics.page.render() {
-        Ok(page) => ([(header::CONTENT_TYPE, berth_shared::telemetry::Metrics::CONTENT_TYPE)], page).into_response(),
-        Err(error) => {
-            tracing::error!(%error, "cannot render metrics");
-            let refusal = (StatusCode::INTERNAL_SERVER_ERROR, Code::Internal.as_str(), "Internal error");
-            admin.problem(refusal, "metrics cannot be shown", &uri)
-        }
-    }
-}
-
-async fn cluster(State(admin): State<Admin>) -> Response {
-    let mut gathered = (admin.gather)().await;
-    // A member says so itself, among the findings that it is asked for.
-    if gathered.reports.is_empty() {
-        gathered.findings.extend(Finding::of_keys(&admin.guard, false));
-    }
-    json(gathered.diagnosed((admin.shards)().unwrap_or(0)))
-}
-
-async fn shards(State(admin): State<Admin>) -> Response {
-    json((admin.gather)().await.shards((admin.shards)().unwrap_or(0)))
-}
-
-async fn hashes(State(admin): State<Admin>) -> Response {
-    json((admin.gather)().await.hashes((admin.shards)().unwrap_or(0)))
+    (StatusCode::ACCEPTED, json(&serde_json::json!({ "state": "leaving", "replicas": replicas }))).into_response()
 }
 
 /// A `POST` first begins the passes.
-async fn comparison(State(admin): State<Admin>, method: Method, uri: Uri) -> Response {
-    let view = match (admin.checks)() {
-        Some(checks) => checks.survey(method == Method::POST).await,
-        None => Err("the node has not found its cluster yet"),
-    };
-    match view {
-        Ok(view) if method == Method::POST => (StatusCode::ACCEPTED, json(view)).into_response(),
-        Ok(view) => json(view),
-        Err(why) => {
-            admin.problem((StatusCode::SERVICE_UNAVAILABLE, Code::Unavailable.as_str(), "Unavailable"), why, &uri)
-        }
-    }
-}
-
-/// Path parameters of `/v1/cluster/explain/{kind}/{id}`, or why they cannot be decoded.
-type EntityPath = Result<Path<(String, String)>, PathRejection>;
-
-async fn explain(State(admin): State<Admin>, path: EntityPath, uri: Uri) -> Response {
-    let key = match &path {
-        Ok(Path((kind, id))) => EntityKey::new(kind, id).map_err(|error| error.to_string()),
-        Err(_) => Err("the percent-decoded kind or id is not valid UTF-8".to_owned()),
-    };
-    match (key, (admin.shards)()) {
-        (Ok(key), Some(shards)) => json((admin.gather)().await.explain(&key, shards)),
-        (Ok(_), None) => {
-            let refusal = (StatusCode::SERVICE_UNAVAILABLE, Code::Unavailable.as_str(), "Unavailable");
-            admin.problem(refusal, "this node does not know the cluster's number of shards yet", &uri)
-        }
-        (Err(why), _) => {
-            let refusal = (StatusCode::BAD_REQUEST, Code::InvalidRequest.as_str(), "Invalid request");
-            admin.problem(refusal, &why, &uri)
-        }
-    }
-}
-
-async fn unknown_path(State(admin): State<Admin>, uri: Uri) -> Response {
-    let refusal = (StatusCode::NOT_FOUND, Code::NotFound.as_str(), "Not found");
-    admin.problem(refusal, "nothing is served at this path", &uri)
-}
-
-async fn wrong_method(State(admin): State<Admin>, uri: Uri) -> Response {
-    let refusal = (StatusCode::METHOD_NOT_ALLOWED, "method-not-allowed", "Method not allowed");
-    let (why, allowed) = match uri.path() {
-        "/drain" | "/v1/cluster/drain" => ("a node is drained with POST", "POST"),
-        "/v1/cluster/split" => ("shards are split with POST", "POST"),
-        "/v1/cluster/comparison" => ("a comparison is started with POST, and shown with GET", "GET, HEAD, POST"),
-        "/v1/calls/release" => ("calls are released with POST", "POST"),
-        path if path.starts_with("/v1/calls/endpoints/") => ("calls are ended with DELETE", "DELETE"),
-        path if path.starts_with("/v1/agenda/parked/") || path.starts_with("/v1/agenda/postponed/") => {
-            ("the messages of a cause are dropped with DELETE", "DELETE")
-        }
-        path if path.starts_with("/v1/agenda/") => {
-            ("a message is tried again with POST, and dropped with DELETE", "POST, DELETE")
-        }
-        path if path.starts_with("/v1/penalties/") => ("a penalty is lifted with DELETE", "DELETE"),
-        path if path.starts_with("/v1/recovery/") => ("a shard is recovered with POST", "POST"),
-        _ => ("this path supports only GET and HEAD", "GET, HEAD"),
-    };
-    let mut response = admin.problem(refusal, why, &uri);
-    response.headers_mut().insert(header::ALLOW, header::HeaderValue::from_static(allowed));
-    response
-}
-
-fn json(value: impl Serialize) -> Response {
-    // Text, numbers and lists always serialize.
-    let body = serde_json::to_vec(&value).unwrap_or_default();
-    ([(header::CONTENT_TYPE, header::HeaderValue::from_static("application/json"))], body).into_response()
-}
-
-impl Admin {
-    /// Builds a problem document (RFC 9457).
-    fn problem(&self, head: (StatusCode, &str, &str), detail: &str, uri: &Uri) -> Response {
-        self.problem_with(head, detail, uri, None)
-    }
-
-    /// Builds a problem document with an additional member.
-    fn problem_with(
-        &self,
-        (status, code, title): (StatusCode, &str, &str),
-        detail: &str,
-        uri: &Uri,
-        more: Option<(&str, &str)>,
-    ) -> Response {
-        let mut problem = json!({
-            "type": format!("urn:berth:problem:{code}"),
-            "title": title,
-            "status": status.as_u16(),
-            "detail": detail,
-            "instance": uri.path(),
-            "code": code,
-            "traceId": format!("{:032x}", self.seams.random.next_u128()),
-        });
-        if let Some((name, text)) = more {
-            problem[name] = text.into();
-        }
-        let mut response = json(problem);
-        *response.status_mut() = status;
-        let content_type = header::HeaderValue::from_static("application/problem+json");
-        response.headers_mut().insert(header::CONTENT_TYPE, content_type);
-        response
-    }
+async fn comparison(State(admin): State<Arc<Admin>>, method: Method) -> Answer<Admin> {
+    let (checks, begins) = ((admin.checks)().ok_or_else(Problem::no_cluster)?, method == Method::POST);
+    let view = checks.survey(begins).await.map_err(|why| Problem::new(Code::Unavailable, why))?;
+    Ok((if begins { StatusCode::ACCEPTED } else { StatusCode::OK }, json(&view)).into_response())
 }

@@ -1,18 +1,18 @@
 //! Admin calls for shards that have lost their quorum: listing them, and recovering one.
 
 use std::fmt;
+use std::sync::Arc;
 
 use axum::body::Bytes;
 use axum::extract::rejection::BytesRejection;
 use axum::extract::{Path, State};
-use axum::http::{StatusCode, Uri};
-use axum::response::{IntoResponse, Response};
 use berth_shared::ids::ShardId;
+use berth_shared::net::admin_port::{Answer, json};
 use berth_shared::problem::Code;
 use berth_shared::views::recovery_view::{Confirmation, RecoveredView, RecoveryView};
 use futures_util::future::BoxFuture;
 
-use super::{Admin, json};
+use super::{Admin, Problem};
 use crate::recovery::request::SYSTEM;
 pub use crate::recovery::request::{Refusal, path_name};
 use crate::shard::SYSTEM_SHARD;
@@ -32,51 +32,35 @@ fn named(text: &str) -> Option<ShardId> {
     text.parse().ok().map(ShardId).filter(|shard| *shard != SYSTEM_SHARD)
 }
 
-pub(super) async fn survey(State(admin): State<Admin>, uri: Uri) -> Response {
-    match admin.recovery.survey().await {
-        Some(view) => json(view),
-        None => {
-            let refusal = (StatusCode::SERVICE_UNAVAILABLE, Code::Unavailable.as_str(), "Unavailable");
-            admin.problem(refusal, "the node has not found its cluster yet", &uri)
-        }
-    }
+pub(super) async fn survey(State(admin): State<Arc<Admin>>) -> Answer<Admin> {
+    Ok(json(&admin.recovery.survey().await.ok_or_else(Problem::no_cluster)?))
 }
 
 pub(super) async fn recover(
-    State(admin): State<Admin>,
+    State(admin): State<Arc<Admin>>,
     Path(shard): Path<String>,
-    uri: Uri,
     body: Result<Bytes, BytesRejection>,
-) -> Response {
-    let Some(shard) = named(&shard) else { return refused(&admin, &Refusal::NotHosted, &uri) };
+) -> Answer<Admin> {
+    let shard = named(&shard).ok_or_else(|| refused(Refusal::NotHosted))?;
+    let why = r#"the body must be {"confirm": "…"}, with the words that GET /v1/recovery gives for the shard"#;
     let confirmation = body.ok().and_then(|body| serde_json::from_slice::<Confirmation>(&body).ok());
-    let Some(Confirmation { confirm }) = confirmation else {
-        let refusal = (StatusCode::BAD_REQUEST, Code::InvalidRequest.as_str(), "Invalid request");
-        let why = r#"the body must be {"confirm": "…"}, with the words that GET /v1/recovery gives for the shard"#;
-        return admin.problem(refusal, why, &uri);
-    };
+    let Confirmation { confirm } = confirmation.ok_or_else(|| Problem::new(Code::InvalidRequest, why))?;
+
     // A task of its own, so that a recovery completes even if the client disconnects.
     let recovering = admin.seams.spawner.spawn(admin.recovery.recover(shard, confirm));
-    match recovering.await.unwrap_or_else(|error| Err(Refusal::Failed(error.to_string()))) {
-        Ok(recovered) => json(recovered).into_response(),
-        Err(refusal) => refused(&admin, &refusal, &uri),
-    }
+    let recovered = recovering.await.unwrap_or_else(|error| Err(Refusal::Failed(error.to_string())));
+    Ok(json(&recovered.map_err(refused)?))
 }
 
-fn refused(admin: &Admin, refusal: &Refusal, uri: &Uri) -> Response {
-    let conflict = |code| (StatusCode::CONFLICT, code, "Conflict");
-    let head = match refusal {
-        Refusal::NotHosted => (StatusCode::NOT_FOUND, Code::NotFound.as_str(), "Not found"),
-        Refusal::Obstacle(_) => conflict("not-recoverable"),
-        Refusal::Confirm(_) => conflict("not-confirmed"),
-        Refusal::Busy => conflict("in-progress"),
-        Refusal::Failed(_) => (StatusCode::INTERNAL_SERVER_ERROR, Code::Internal.as_str(), "Internal error"),
-    };
-    let more = match refusal {
-        Refusal::Confirm(words) => Some(("confirm", words.as_str())),
-        _ => None,
-    };
-    admin.problem_with(head, &refusal.to_string(), uri, more)
+fn refused(refusal: Refusal) -> Problem {
+    let detail = refusal.to_string();
+    match refusal {
+        Refusal::NotHosted => Problem::new(Code::NotFound, detail),
+        Refusal::Obstacle(_) => Problem::conflict("not-recoverable", detail),
+        Refusal::Confirm(words) => Problem::unconfirmed(detail, words),
+        Refusal::Busy => Problem::conflict("in-progress", detail),
+        Refusal::Failed(_) => Problem::new(Code::Internal, detail),
+    }
 }
 
 impl fmt::Display for Refusal {

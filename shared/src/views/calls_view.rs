@@ -121,6 +121,13 @@ pub fn cover_all_keys(parts: Vec<Part>) -> bool {
 }
 
 impl EndpointView {
+    /// Removes the provider's response from the last failure. It may quote data, so only administrators get it.
+    pub fn hide_quote(&mut self) {
+        if let Some(failure) = &mut self.last_failure {
+            failure.cause.truncate(failure.cause.find(QUOTE).unwrap_or(failure.cause.len()));
+        }
+    }
+
     fn add(&mut self, other: Self) {
         self.origins.extend(other.origins);
         self.origins.sort();

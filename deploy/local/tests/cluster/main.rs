@@ -1,6 +1,7 @@
 //! End-to-end tests of the program `berth`, over real sockets and on a real disk: the commands of its greeting, the contract,
 //! restarts, kill -9, and refused starts. Ports are free ones, so that clusters can run side by side.
 
+mod admin_guard;
 mod archives;
 mod bounds;
 mod calls;

@@ -7,10 +7,10 @@ use axum::extract::State;
 use axum::http::request::Parts;
 use axum::response::Response;
 use berth_shared::auth::{Principal, Role, Target};
+use berth_shared::net::admin_port::{Answer, json};
 use berth_shared::views::activity_page::Busiest;
 
-use super::deployment::is_trusted;
-use super::{Admin, json};
+use super::Admin;
 use crate::console::activity;
 use crate::operations::guard;
 use crate::operations::problem::Problem;
@@ -22,29 +22,22 @@ pub(super) async fn list(
     State(admin): State<Arc<Admin>>,
     Extension(caller): Extension<Principal>,
     parts: Parts,
-) -> Response {
+) -> Answer<Admin> {
     if guard::authorize(&admin.guard, &caller, Role::Admin, Target::Everything, &guard::about(&parts)).is_err() {
         let why =
             "decisions may quote the data of entities, so they need a credential of [admin_auth] with the role admin";
-        return admin.problem(Problem::out_of_scope(why.to_owned()), &parts.uri);
+        return Err(Problem::out_of_scope(why.to_owned()).into());
     }
-    if !is_trusted(&admin, &caller, &parts) {
-        return admin.problem(Problem::out_of_scope(NO_CREDENTIAL.to_owned()), &parts.uri);
+    if !admin.is_trusted(&parts) {
+        return Err(Problem::out_of_scope(NO_CREDENTIAL.to_owned()).into());
     }
 
-    match activity::survey(&admin.connections, &admin.seams, parts.uri.query()).await {
-        Ok(page) => json(&page),
-        Err(problem) => admin.problem(problem, &parts.uri),
-    }
+    Ok(json(&activity::survey(&admin.connections, &admin.seams, parts.uri.query()).await?))
 }
 
 /// Others than administrators get an empty list. A refusal would fill the audit log, because `berth status` always asks.
-pub(super) async fn busiest(
-    State(admin): State<Arc<Admin>>,
-    Extension(caller): Extension<Principal>,
-    parts: Parts,
-) -> Response {
-    if !is_trusted(&admin, &caller, &parts) {
+pub(super) async fn busiest(State(admin): State<Arc<Admin>>, parts: Parts) -> Response {
+    if !admin.is_trusted(&parts) {
         return json(&Busiest::default());
     }
     json(&Busiest { roots: activity::busiest(&admin.connections, &admin.seams).await })

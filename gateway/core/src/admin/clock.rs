@@ -8,14 +8,14 @@ use std::time::Duration;
 use axum::body::Bytes;
 use axum::extract::State;
 use axum::extract::rejection::BytesRejection;
-use axum::http::{Method, Uri};
-use axum::response::Response;
+use axum::http::Method;
+use berth_shared::net::admin_port::{Answer, json, unknown_path};
 use berth_shared::problem::Code;
 use futures_util::future::BoxFuture;
 use serde::Deserialize;
 use serde_json::json;
 
-use super::{Admin, json, unknown_path};
+use super::Admin;
 use crate::operations::problem::Problem;
 
 pub(super) const PATH: &str = "/v1/clock";
@@ -47,22 +47,18 @@ struct Step {
 pub(super) async fn advance(
     State(admin): State<Arc<Admin>>,
     method: Method,
-    uri: Uri,
     body: Result<Bytes, BytesRejection>,
-) -> Response {
-    let Some(clock) = admin.clock.get() else { return unknown_path(State(admin), uri).await };
+) -> Answer<Admin> {
+    let clock = admin.clock.get().ok_or_else(unknown_path::<Admin>)?;
     if method != Method::POST {
-        return admin.problem(Problem::method_not_allowed("POST", "the clock is moved with POST"), &uri);
+        return Err(Problem::method_not_allowed("POST", "the clock is moved with POST").into());
     }
-    let by = match parse(body) {
-        Ok(by) => by,
-        Err(problem) => return admin.problem(problem, &uri),
-    };
-    match clock.advance(by).await {
-        Ok(now_micros) => json(&json!({ "nowMillis": now_micros / 1000 })),
-        Err(ClockRefusal::TooFar(why)) => admin.problem(Problem::invalid(why), &uri),
+
+    match clock.advance(parse(body)?).await {
+        Ok(now_micros) => Ok(json(&json!({ "nowMillis": now_micros / 1000 }))),
+        Err(ClockRefusal::TooFar(why)) => Err(Problem::invalid(why).into()),
         // Not `unavailable`, which invites a retry that would move the clock again.
-        Err(ClockRefusal::NotFollowed(why)) => admin.problem(Problem::new(Code::Internal, why), &uri),
+        Err(ClockRefusal::NotFollowed(why)) => Err(Problem::new(Code::Internal, why).into()),
     }
 }
 

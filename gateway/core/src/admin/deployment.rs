@@ -10,7 +10,8 @@ use axum::extract::{Path, State};
 use axum::http::request::Parts;
 use axum::http::{StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
-use berth_shared::auth::{AUDIT, Principal, Role, Target};
+use berth_shared::auth::{AUDIT, Principal};
+use berth_shared::net::admin_port::{Answer, json};
 use berth_shared::problem::Code;
 use berth_shared::telemetry::Traceparent;
 use berth_shared::views::deployment_view::{self, Mistake, Refusal};
@@ -18,8 +19,7 @@ use berth_shared::views::release_view::Proposal;
 use berth_shared::views::trial_view::Progress;
 use serde_json::{Map, Value, json};
 
-use super::{Admin, json};
-use crate::console::has_loopback_host;
+use super::Admin;
 use crate::deployments::{self, Halt};
 use crate::operations::problem::Problem;
 
@@ -31,13 +31,9 @@ const NO_CREDENTIAL: &str = "without a credential, a gateway takes deployments o
     only under the name localhost or a loopback address. Configure [admin_auth] with a key that has the role admin; nothing was \
     deployed";
 
-pub(super) async fn show(
-    State(admin): State<Arc<Admin>>,
-    Extension(caller): Extension<Principal>,
-    parts: Parts,
-) -> Response {
+pub(super) async fn show(State(admin): State<Arc<Admin>>, parts: Parts) -> Response {
     let view = admin.deployments.view().await;
-    json(&if is_trusted(&admin, &caller, &parts) { view } else { view.without_errors() })
+    json(&if admin.is_trusted(&parts) { view } else { view.without_errors() })
 }
 
 pub(super) async fn deploy(
@@ -45,16 +41,14 @@ pub(super) async fn deploy(
     Extension(caller): Extension<Principal>,
     parts: Parts,
     body: Result<Bytes, BytesRejection>,
-) -> Response {
-    if !is_trusted(&admin, &caller, &parts) {
-        return admin.problem(Problem::out_of_scope(NO_CREDENTIAL.to_owned()), &parts.uri);
+) -> Answer<Admin> {
+    if !admin.is_trusted(&parts) {
+        return Err(Problem::out_of_scope(NO_CREDENTIAL.to_owned()).into());
     }
-    let (proposal, progress) = match parse(body, &parts.uri) {
-        Ok(parsed) => parsed,
-        Err(problem) => return admin.problem(problem, &parts.uri),
-    };
+
+    let (proposal, progress) = parse(body, &parts.uri)?;
     let is_dry_run = proposal.dry_run;
-    match admin.deployments.deploy_in_rounds(proposal, &caller.name, progress).await {
+    Ok(match admin.deployments.deploy_in_rounds(proposal, &caller.name, progress).await {
         Ok(view) if is_dry_run => json(&view),
         Ok(view) => {
             let number = view.deployment.as_ref().map(|deployment| deployment.number);
@@ -63,38 +57,23 @@ pub(super) async fn deploy(
         }
         Err(Halt::Trying(progress)) => (StatusCode::ACCEPTED, json(&json!({ "trial": progress }))).into_response(),
         Err(Halt::Refused(Refusal::Mistake(mistake))) => refuse(&admin, &mistake, &parts.uri),
-        Err(Halt::Refused(refusal)) => admin.problem(refusal.into(), &parts.uri),
-    }
+        Err(Halt::Refused(refusal)) => return Err(Problem::from(refusal).into()),
+    })
 }
 
-pub(super) async fn list(State(admin): State<Arc<Admin>>, uri: Uri) -> Response {
-    let history = admin.deployments.history().await;
-    history.map_or_else(|refusal| admin.problem(refusal.into(), &uri), |history| json(&history))
+pub(super) async fn list(State(admin): State<Arc<Admin>>) -> Answer<Admin> {
+    Ok(json(&admin.deployments.history().await.map_err(Problem::from)?))
 }
 
 /// The answer is a body for `PUT /v1/deployment`.
-pub(super) async fn files(
-    State(admin): State<Arc<Admin>>,
-    Extension(caller): Extension<Principal>,
-    Path(number): Path<String>,
-    parts: Parts,
-) -> Response {
-    let modules = async {
-        if !is_trusted(&admin, &caller, &parts) {
-            let why = "only a caller who may deploy gets the files; that needs the role admin".to_owned();
-            return Err(Problem::out_of_scope(why));
-        }
-        admin.deployments.modules(deployments::number(&number)?).await
-    };
-    match modules.await {
-        Ok(modules) => json(&json!({ "modules": modules })),
-        Err(problem) => admin.problem(problem, &parts.uri),
+pub(super) async fn files(State(admin): State<Arc<Admin>>, Path(number): Path<String>, parts: Parts) -> Answer<Admin> {
+    if !admin.is_trusted(&parts) {
+        let why = "only a caller who may deploy gets the files; that needs the role admin".to_owned();
+        return Err(Problem::out_of_scope(why).into());
     }
-}
 
-pub(super) fn is_trusted(admin: &Admin, caller: &Principal, parts: &Parts) -> bool {
-    let is_local = || !admin.is_exposed && has_loopback_host(parts);
-    caller.grants.allow(Role::Admin, Target::Everything) && (!caller.name.is_empty() || is_local())
+    let modules = admin.deployments.modules(deployments::number(&number)?).await?;
+    Ok(json(&json!({ "modules": modules })))
 }
 
 /// Also returns a progress if the trial is to cover all entities. A parameter asks for that, because gateways of earlier

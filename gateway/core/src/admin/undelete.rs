@@ -2,15 +2,16 @@
 
 use std::sync::Arc;
 
+use axum::Extension;
 use axum::body::Bytes;
 use axum::extract::State;
 use axum::extract::rejection::BytesRejection;
 use axum::http::request::Parts;
-use axum::response::Response;
-use berth_shared::views::undeletion_view::{Ask, UndeletionView};
+use berth_shared::auth::Principal;
+use berth_shared::net::admin_port::{Answer, json};
+use berth_shared::views::undeletion_view::Ask;
 
-use super::{Admin, json, may_change};
-use crate::operations::guard;
+use super::Admin;
 use crate::operations::problem::Problem;
 use crate::undeletion;
 
@@ -19,24 +20,14 @@ pub(super) const BODY_BYTES_MAX: usize = 8 * 1024;
 
 pub(super) async fn answer(
     State(admin): State<Arc<Admin>>,
+    Extension(operator): Extension<Principal>,
     parts: Parts,
     body: Result<Bytes, BytesRejection>,
-) -> Response {
-    match undelete(&admin, &parts, body).await {
-        Ok(view) => json(&view),
-        Err(problem) => admin.problem(problem, &parts.uri),
-    }
-}
-
-async fn undelete(
-    admin: &Admin,
-    parts: &Parts,
-    body: Result<Bytes, BytesRejection>,
-) -> Result<UndeletionView, Problem> {
-    if !may_change(admin, parts) {
+) -> Answer<Admin> {
+    if !admin.may_change(&parts) {
         let why = "without admin_auth, a gateway undeletes only for callers on its own machine. Configure credentials; \
                    nothing was done";
-        return Err(Problem::out_of_scope(why.to_owned()));
+        return Err(Problem::out_of_scope(why.to_owned()).into());
     }
 
     let body = body.map_err(|rejection| Problem::invalid(rejection.body_text()))?;
@@ -44,6 +35,5 @@ async fn undelete(
         Problem::invalid(format!(r#"the body must be like {{"entity":"org/acme","confirm":true}}: {error}"#))
     })?;
 
-    let operator = guard::authenticate(&admin.guard, parts).await?;
-    Box::pin(undeletion::ask(&admin.connections, &admin.seams, ask, &operator.name)).await
+    Ok(json(&Box::pin(undeletion::ask(&admin.connections, &admin.seams, ask, &operator.name)).await?))
 }

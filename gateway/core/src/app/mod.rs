@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use berth_shared::auth::{self, Guard};
 use berth_shared::ids::ClusterId;
-use berth_shared::net::http_port;
 use berth_shared::net::http_port::host::Hosts;
 use berth_shared::net::http_port::origin::Origins;
 use berth_shared::net::tls::{Certificates, PortTls};
+use berth_shared::net::{admin_port, http_port};
 use berth_shared::process::config::is_loopback;
 use berth_shared::process::watched;
 use berth_shared::protocol::peer::{self, security};
@@ -21,7 +21,7 @@ use berth_shared::seam::network::Listener;
 use berth_shared::telemetry::{self, Tracing};
 use futures_util::future::{BoxFuture, Either};
 
-use crate::admin::{self, Admin, clock};
+use crate::admin::{Admin, clock};
 use crate::admission::{self, Admission};
 use crate::api::Api;
 use crate::api::openapi::OpenApi;
@@ -133,7 +133,7 @@ async fn begin(
         (console.local_nodes.clone(), (console.local_nodes.clone(), Arc::downgrade(&connections)));
     let mcp = mcp_url(&config, &*public, tls.is_some());
     let protocols = Protocols::new(&config, api, mcp.as_deref(), &readiness)?;
-    let (clock, router) = (admin_state.clock.clone(), admin::router(admin_state));
+    let (clock, router) = (admin_state.clock.clone(), admin_port::router(admin_state));
     let answer_admin = move |request| answer_admin(console.clone(), router.clone(), request);
 
     let listen_error = |address: String| move |source| Error::Listen { address, source };

@@ -202,7 +202,7 @@ impl Right {
 
 impl From<Denial> for Problem {
     fn from(denial: Denial) -> Self {
-        Self::forbidden(berth_shared::auth::Forbidden { refusal: denial.refusal, why: denial.detail })
+        Self::from(berth_shared::auth::Forbidden { refusal: denial.refusal, why: denial.detail })
     }
 }
 

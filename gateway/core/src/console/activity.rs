@@ -13,8 +13,8 @@ use berth_shared::views::activity_page::{Decision, Page};
 use berth_shared::views::activity_view::{Activity, Ask, BusyRoot, Calls, Filter, Outcome, REPORTS_MAX};
 use futures_util::future::join_all;
 
-use super::asking::{self, NO_ANSWER, SURVEY_TIME};
 use crate::api::query_string;
+use crate::asking::{self, NO_ANSWER, SURVEY_TIME};
 use crate::nodes::Connections;
 use crate::operations::problem::Problem;
 

@@ -10,7 +10,7 @@ use berth_shared::views::capacity_view::CapacityReport;
 use futures_util::future::join_all;
 use serde::Serialize;
 
-use super::asking::{self, NO_ANSWER, SURVEY_TIME};
+use crate::asking::{self, NO_ANSWER, SURVEY_TIME};
 use crate::nodes::Connections;
 
 /// The answer of `GET /console/api/capacity`.

@@ -18,8 +18,8 @@ use futures_util::stream::FuturesUnordered;
 use http::{Response, StatusCode};
 use serde::Serialize;
 
-use super::asking::{self, NO_ANSWER, SURVEY_TIME, TOO_OLD, owners};
 use crate::api::Body;
+use crate::asking::{self, NO_ANSWER, SURVEY_TIME, TOO_OLD, owners};
 use crate::nodes::Connections;
 use crate::operations::problem::Problem;
 

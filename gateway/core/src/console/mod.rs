@@ -6,7 +6,6 @@
 
 mod access;
 pub(crate) mod activity;
-mod asking;
 mod capacity;
 mod files;
 mod messages;
@@ -17,7 +16,8 @@ mod view_as;
 
 use std::sync::Arc;
 
-use berth_shared::auth::{AUDIT, About, Principal, Role, Target};
+use berth_shared::auth::{AUDIT, About, Role, Target};
+use berth_shared::net::admin_port::audit;
 use berth_shared::net::http_port::origin::Origins;
 use berth_shared::problem::Code;
 use berth_shared::telemetry::Traceparent;
@@ -327,11 +327,6 @@ fn check_read(parts: &Parts) -> Result<(), Problem> {
         Method::GET | Method::HEAD => Ok(()),
         _ => Err(Problem::method_not_allowed("GET, HEAD", "this path supports only GET and HEAD")),
     }
-}
-
-fn audit(operator: &Principal, parts: &Parts) {
-    let About { method, path, from } = guard::about(parts);
-    tracing::info!(target: AUDIT, principal = &*operator.name, method, path, from, "administrative request");
 }
 
 fn unknown_path() -> Problem {

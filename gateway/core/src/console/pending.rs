@@ -11,7 +11,7 @@ use berth_shared::views::calls_view::cover_all_keys;
 use futures_util::future::join_all;
 use serde::Serialize;
 
-use super::asking::{self, NO_ANSWER, SURVEY_TIME};
+use crate::asking::{self, NO_ANSWER, SURVEY_TIME};
 use crate::nodes::Connections;
 
 /// Limit on the messages and calls of the view.

@@ -2,13 +2,15 @@
 
 use berth_shared::auth::{AUDIT, About, Guard, Principal, Role, Target};
 use berth_shared::key::EntityKey;
-use berth_shared::net::http_port::{self, Connection};
+use berth_shared::net::http_port;
 use http::Version;
 use http::header::{AUTHORIZATION, HOST, HeaderValue};
 use http::request::Parts;
 use http::uri::Authority;
 
 use super::problem::Problem;
+
+pub(crate) use berth_shared::net::admin_port::about;
 
 /// Authenticates the caller by the credential of the request.
 pub(crate) async fn authenticate(guard: &Guard, parts: &Parts) -> Result<Principal, Problem> {
@@ -24,7 +26,7 @@ pub(crate) fn authorize(
     target: Target<'_>,
     about: &About<'_>,
 ) -> Result<(), Problem> {
-    guard.authorize(principal, role, target, about).map_err(Problem::forbidden)
+    guard.authorize(principal, role, target, about).map_err(Problem::from)
 }
 
 /// Like [`authorize`], but the role `use` may stand in for `read` or `write`. Nodes then apply the kind's rules.
@@ -57,12 +59,6 @@ pub(crate) fn authorize_force(
     authorized.map_err(|problem| problem.with_hint("only an admin may force a deletion"))?;
     tracing::info!(target: AUDIT, principal = &*principal.name, entity = key.as_str(), from = about.from, "forced deletion requested");
     Ok(())
-}
-
-/// Details of a request for the log of refusals.
-pub(crate) fn about(parts: &Parts) -> About<'_> {
-    let from = parts.extensions.get::<Connection>().map_or("", Connection::from);
-    About { method: parts.method.as_str(), path: parts.uri.path(), from }
 }
 
 /// Refuses request smuggling.

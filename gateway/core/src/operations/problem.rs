@@ -92,6 +92,15 @@ pub(crate) enum ProblemCode {
 /// Default delay before a retry.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
+/// The problem for a caller that lacks a role.
+impl From<auth::Forbidden> for Problem {
+    fn from(forbidden: auth::Forbidden) -> Self {
+        let mut problem = Self::of_guard(forbidden.refusal);
+        problem.0.detail = forbidden.why.into();
+        problem
+    }
+}
+
 impl Problem {
     pub fn new(code: Code, detail: impl Into<Cow<'static, str>>) -> Self {
         match code {
@@ -189,13 +198,6 @@ impl Problem {
         };
         let mut problem = Self::of(code, refusal.to_string());
         problem.0.retry_in = refusal.retry_after();
-        problem
-    }
-
-    /// The problem for an authenticated caller that lacks a role.
-    pub(crate) fn forbidden(forbidden: auth::Forbidden) -> Self {
-        let mut problem = Self::of_guard(forbidden.refusal);
-        problem.0.detail = forbidden.why.into();
         problem
     }
 

@@ -1,4 +1,4 @@
-//! Sends the console's requests to nodes, and explains a missing answer to people.
+//! Sends the requests of the console and the admin port to nodes, and explains a missing answer to people.
 
 use std::collections::BTreeSet;
 
@@ -8,22 +8,23 @@ use berth_shared::protocol::peer;
 use berth_shared::round_trip::TimeLimit;
 use berth_shared::seam::BootInstant;
 use bytes::Bytes;
+use futures_util::future::join_all;
 
 use crate::nodes::{Connections, Nodes};
 
 /// Time limit for the nodes' lists and numbers.
-pub(super) const SURVEY_TIME: TimeLimit = TimeLimit::from_secs(2).plus_trips(3);
+pub(crate) const SURVEY_TIME: TimeLimit = TimeLimit::from_secs(2).plus_trips(3);
 
-pub(super) const NO_ANSWER: &str = "the node did not answer in time";
-pub(super) const TOO_OLD: &str = "the node runs an older release, which cannot report this; update it";
+pub(crate) const NO_ANSWER: &str = "the node did not answer in time";
+pub(crate) const TOO_OLD: &str = "the node runs an older release, which cannot report this; update it";
 
 /// The addresses of the nodes that own shards.
-pub(super) fn owners(nodes: &Connections) -> BTreeSet<String> {
+pub(crate) fn owners(nodes: &Connections) -> BTreeSet<String> {
     nodes.table().owners().map(|owner| owner.address.clone()).collect()
 }
 
 /// Returns the node's encoded answer to a request that nodes know `since` this version.
-pub(super) async fn ask(
+pub(crate) async fn ask(
     nodes: &Connections,
     address: &str,
     request: &Request<'_>,
@@ -35,4 +36,16 @@ pub(super) async fn ask(
     }
     let payload = peer::encode(request).map_err(|_| NO_ANSWER)?;
     nodes.call(address, payload, deadline, std::future::pending()).await.map_err(|_| NO_ANSWER)
+}
+
+/// Like [`ask`], for all owners of shards. Leaves out those without an answer.
+pub(crate) async fn ask_owners(
+    nodes: &Connections,
+    request: &Request<'_>,
+    since: ClusterVersion,
+    deadline: BootInstant,
+) -> Vec<Bytes> {
+    let owners = owners(nodes);
+    let asked: Vec<_> = owners.iter().map(|address| ask(nodes, address, request, since, deadline)).collect();
+    join_all(asked).await.into_iter().flatten().collect()
 }
