@@ -276,32 +276,31 @@ pub(crate) async fn ask_within<'a, T>(
     hint: &'static str,
     asking: impl AsyncFnOnce(&mut Asking<'a>) -> Result<T, Error>,
 ) -> Result<T, Error> {
-    let token = access.token(seams).await?;
-    let trust = match address.is_encrypted {
-        true => Trust::file_or_system(access.ca_file.as_deref(), &Environment::of_process(), seams).await,
-        false => Trust::system(&Environment::default(), &[], seams),
-    };
-    let trust = trust.map_err(|error| Error::Silent { address: address.clone(), cause: error.to_string(), hint })?;
-    let client = Client::new(trust, Proxies::default(), seams);
-    let mut port = Asking { client, address, token, hint, is_changing: false };
+    let mut port = Asking::open(seams, address, access, hint).await?;
     let asked = seams.spawner.timeout(limit, asking(&mut port)).await;
-    match asked.unwrap_or_else(|| Err(Error::Late { address: address.clone(), limit })) {
-        Err(error @ (Error::Late { .. } | Error::Interrupted { .. } | Error::Garbled { .. })) if port.is_changing => {
-            Err(Error::InDoubt(Box::new(error)))
-        }
-        result => result,
-    }
+    asked.unwrap_or_else(|| Err(Error::Late { address: address.clone(), limit })).map_err(|error| port.explain(error))
 }
 
-impl Asking<'_> {
+impl<'a> Asking<'a> {
+    async fn open(seams: &Seams, address: &'a Address, access: &Access, hint: &'static str) -> Result<Self, Error> {
+        let token = access.token(seams).await?;
+        let trust = match address.is_encrypted {
+            true => Trust::file_or_system(access.ca_file.as_deref(), &Environment::of_process(), seams).await,
+            false => Trust::system(&Environment::default(), &[], seams),
+        };
+        let trust =
+            trust.map_err(|error| Error::Silent { address: address.clone(), cause: error.to_string(), hint })?;
+        Ok(Self { client: Client::new(trust, Proxies::default(), seams), address, token, hint, is_changing: false })
+    }
+
     pub(crate) async fn get<T: DeserializeOwned>(&mut self, path: &str) -> Result<T, Error> {
         self.is_changing = false;
-        self.send(Method::GET, path, Bytes::new()).await
+        self.decode(path, &self.send(Method::GET, path, Bytes::new()).await?)
     }
 
     pub(crate) async fn post<T: DeserializeOwned>(&mut self, path: &str, body: Vec<u8>) -> Result<T, Error> {
         self.is_changing = true;
-        self.send(Method::POST, path, body.into()).await
+        self.decode(path, &self.send(Method::POST, path, body.into()).await?)
     }
 
     /// A POST that only shows what would happen, unless it is confirmed.
@@ -312,24 +311,39 @@ impl Asking<'_> {
         is_confirmed: bool,
     ) -> Result<T, Error> {
         self.is_changing = is_confirmed;
-        self.send(Method::POST, path, body.into()).await
+        self.decode(path, &self.send(Method::POST, path, body.into()).await?)
     }
 
     pub(crate) async fn put<T: DeserializeOwned>(&mut self, path: &str, body: Vec<u8>) -> Result<T, Error> {
         self.is_changing = true;
-        self.send(Method::PUT, path, body.into()).await
+        self.decode(path, &self.send(Method::PUT, path, body.into()).await?)
     }
 
     pub(crate) async fn delete<T: DeserializeOwned>(&mut self, path: &str) -> Result<T, Error> {
         self.is_changing = true;
-        self.send(Method::DELETE, path, Bytes::new()).await
+        self.decode(path, &self.send(Method::DELETE, path, Bytes::new()).await?)
     }
 
-    async fn send<T: DeserializeOwned>(&self, method: Method, path: &str, body: Bytes) -> Result<T, Error> {
+    /// Says so if a change may have taken effect despite the error.
+    fn explain(&self, error: Error) -> Error {
+        let is_open = matches!(error, Error::Late { .. } | Error::Interrupted { .. } | Error::Garbled { .. });
+        if is_open && self.is_changing { Error::InDoubt(Box::new(error)) } else { error }
+    }
+
+    fn decode<T: DeserializeOwned>(&self, path: &str, body: &[u8]) -> Result<T, Error> {
+        serde_json::from_slice(body).map_err(|error| self.garbled(path, error.to_string()))
+    }
+
+    fn garbled(&self, path: &str, cause: String) -> Error {
+        Error::Garbled { address: self.address.clone(), path: path.to_owned(), cause }
+    }
+
+    /// Returns bytes, so that it is not compiled again for each type of answer.
+    async fn send(&self, method: Method, path: &str, body: Bytes) -> Result<Bytes, Error> {
         let (address, hint) = (self.address, self.hint);
         let without_query = || path.split('?').next().unwrap_or_default().to_owned();
         let interrupted = |cause: String| Error::Interrupted { address: address.clone(), path: without_query(), cause };
-        let garbled = |cause: String| Error::Garbled { address: address.clone(), path: path.to_owned(), cause };
+        let garbled = |cause| self.garbled(path, cause);
         let mut request = Request::builder().method(&method).uri(format!("{address}{path}"));
         if let Some(token) = &self.token {
             request = request.header(header::AUTHORIZATION, format!("Bearer {token}"));
@@ -350,7 +364,7 @@ impl Asking<'_> {
         let status = answer.status();
         let body = answer.into_body().ok_or_else(|| garbled("it is too long".to_owned()))?;
         if matches!(status, StatusCode::OK | StatusCode::ACCEPTED) {
-            return serde_json::from_slice(&body).map_err(|error| garbled(error.to_string()));
+            return Ok(body);
         }
 
         let refused = || Error::Refused { address: address.clone(), path: path.to_owned(), status };
