@@ -140,24 +140,7 @@ impl CallResult {
 impl Route {
     /// Name of a request's span.
     pub(crate) fn span(self) -> &'static str {
-        match self {
-            Self::Command => "POST /v1/entities/{kind}/{id}/{command}",
-            Self::Create => "POST /v1/entities/{kind}",
-            Self::Delete => "DELETE /v1/entities/{kind}/{id}",
-            Self::State => "GET /v1/entities/{kind}/{id}",
-            Self::Events => "GET /v1/entities/{kind}/{id}/events",
-            Self::Listing | Self::Query => "GET /v1/entities/{kind}",
-            Self::Totals => "GET /v1/totals/{kind}",
-            Self::Feed => "GET /v1/feed",
-            Self::Watch => "POST /v1/watch",
-            Self::Socket => "GET /v1/socket",
-            Self::Batch => "POST /v1/batch/{sort}",
-            Self::Kinds => "GET /v1/kinds",
-            Self::Replicas => "HTTP /v1/replicas",
-            Self::Description => "GET /openapi.json",
-            Self::Mcp => "POST /mcp",
-            Self::Other => "other",
-        }
+        self.label_and_span().1
     }
 
     /// Path template with placeholders for ids, if there is one.
@@ -166,24 +149,28 @@ impl Route {
     }
 
     fn label(self) -> &'static str {
+        self.label_and_span().0
+    }
+
+    fn label_and_span(self) -> (&'static str, &'static str) {
         match self {
-            Self::Command => "command",
-            Self::Create => "create",
-            Self::Delete => "delete",
-            Self::State => "state",
-            Self::Events => "events",
-            Self::Listing => "listing",
-            Self::Query => "query",
-            Self::Totals => "totals",
-            Self::Feed => "feed",
-            Self::Watch => "watch",
-            Self::Socket => "socket",
-            Self::Batch => "batch",
-            Self::Kinds => "kinds",
-            Self::Replicas => "replicas",
-            Self::Description => "description",
-            Self::Mcp => "mcp",
-            Self::Other => "other",
+            Self::Command => ("command", "POST /v1/entities/{kind}/{id}/{command}"),
+            Self::Create => ("create", "POST /v1/entities/{kind}"),
+            Self::Delete => ("delete", "DELETE /v1/entities/{kind}/{id}"),
+            Self::State => ("state", "GET /v1/entities/{kind}/{id}"),
+            Self::Events => ("events", "GET /v1/entities/{kind}/{id}/events"),
+            Self::Listing => ("listing", "GET /v1/entities/{kind}"),
+            Self::Query => ("query", "GET /v1/entities/{kind}"),
+            Self::Totals => ("totals", "GET /v1/totals/{kind}"),
+            Self::Feed => ("feed", "GET /v1/feed"),
+            Self::Watch => ("watch", "POST /v1/watch"),
+            Self::Socket => ("socket", "GET /v1/socket"),
+            Self::Batch => ("batch", "POST /v1/batch/{sort}"),
+            Self::Kinds => ("kinds", "GET /v1/kinds"),
+            Self::Replicas => ("replicas", "HTTP /v1/replicas"),
+            Self::Description => ("description", "GET /openapi.json"),
+            Self::Mcp => ("mcp", "POST /mcp"),
+            Self::Other => ("other", "other"),
         }
     }
 }

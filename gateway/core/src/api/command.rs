@@ -6,7 +6,6 @@ use berth_shared::auth::{Principal, Role, Target};
 use berth_shared::key::EntityKey;
 use berth_shared::problem::Code;
 use berth_shared::protocol::tags::Tag;
-use bytes::Bytes;
 use http::header::{HeaderValue, LOCATION};
 use http::request::Parts;
 use http::{Response, StatusCode};
@@ -19,7 +18,7 @@ use crate::admission::Access;
 use crate::extension::{EarlierKey, Targets};
 use crate::forward::{Action, Command};
 use crate::nodes::Nodes;
-use crate::operations::body::BODY_BYTES_MAX;
+use crate::operations::body::{BODY_BYTES_MAX, RequestBody};
 use crate::operations::creation::Creation;
 use crate::operations::header::{IDEMPOTENCY_KEY, IDEMPOTENCY_REPLAYED};
 use crate::operations::problem::{Problem, ProblemCode};
@@ -45,17 +44,14 @@ impl<'a> Addressed<'a> {
 }
 
 impl<N: Nodes> Api<N> {
-    pub(super) async fn create<B>(
+    pub(super) async fn create(
         &self,
         kind: &str,
         parts: &Parts,
-        body: &mut B,
+        body: &mut impl RequestBody,
         principal: &Principal,
         traceparent: &str,
-    ) -> Result<Response<Body>, Problem>
-    where
-        B: hyper::body::Body<Data = Bytes> + Unpin,
-    {
+    ) -> Result<Response<Body>, Problem> {
         let (name, prefix, until) = query_string::creation(parts.uri.query())?;
         let mut creation = Creation::choose_id(
             &self.operations.forward,
@@ -97,17 +93,14 @@ impl<N: Nodes> Api<N> {
         self.command(addressed, parts, body, principal, traceparent).await
     }
 
-    pub(super) async fn command<B>(
+    pub(super) async fn command(
         &self,
         addressed: Addressed<'_>,
         parts: &Parts,
-        body: &mut B,
+        body: &mut impl RequestBody,
         principal: &Principal,
         traceparent: &str,
-    ) -> Result<Response<Body>, Problem>
-    where
-        B: hyper::body::Body<Data = Bytes> + Unpin,
-    {
+    ) -> Result<Response<Body>, Problem> {
         let Addressed { key, action, is_sequenced, is_forced, ref until, creation } = addressed;
         let (operations, began) = (&self.operations, self.operations.seams.clock.now());
 

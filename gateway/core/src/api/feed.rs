@@ -16,7 +16,7 @@ use super::prefer::Preferences;
 use super::query_string::{self, WAIT_SECONDS_MAX};
 use super::{Api, Body, accept, header, live, uncached};
 use crate::nodes::Nodes;
-use crate::operations::body::BODY_BYTES_MAX;
+use crate::operations::body::{BODY_BYTES_MAX, RequestBody};
 use crate::operations::feed::parameters::invalid_partition;
 use crate::operations::feed::{FeedEvent, Page, Parameters};
 use crate::operations::guard::about;
@@ -53,16 +53,13 @@ pub(super) struct Request {
 }
 
 impl<N: Nodes> Api<N> {
-    pub(super) async fn feed<B>(
+    pub(super) async fn feed(
         &self,
         parts: &Parts,
-        body: &mut B,
+        body: &mut impl RequestBody,
         principal: &Principal,
         traceparent: &str,
-    ) -> Result<Response<Body>, Problem>
-    where
-        B: hyper::body::Body<Data = Bytes> + Unpin,
-    {
+    ) -> Result<Response<Body>, Problem> {
         let request = if parts.method == Method::POST {
             if parts.uri.query().is_some_and(|query| !query.is_empty()) {
                 return Err(Problem::invalid("POST /v1/feed takes its parameters in the body, and none in the URL"));

@@ -43,7 +43,6 @@ use berth_shared::net::http_port::origin::Origins;
 use berth_shared::protocol::tags::{Digest, History, Tag};
 use berth_shared::seam::BootInstant;
 use berth_shared::telemetry::{CommandSpan, RequestSpan, Role, TraceContext};
-use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use http::header::{self as names, HeaderValue};
 use http::request::Parts;
@@ -65,7 +64,7 @@ use crate::extension::Layers;
 use crate::forward::{Action, Page};
 use crate::metrics::Route;
 use crate::nodes::{Histories, Nodes};
-use crate::operations::body;
+use crate::operations::body::{self, RequestBody};
 use crate::operations::credential::unless_lapsed;
 use crate::operations::explaining::ABANDONED;
 use crate::operations::guard::{check_framing, check_host};
@@ -102,10 +101,7 @@ pub(crate) enum Identity {
 struct OfSocket;
 
 impl<N: Nodes> Api<N> {
-    pub(crate) async fn answer<B>(&self, request: Request<B>) -> Response<Body>
-    where
-        B: hyper::body::Body<Data = Bytes> + Unpin,
-    {
+    pub(crate) async fn answer(&self, request: Request<impl RequestBody>) -> Response<Body> {
         let Operations { seams, tracing, metrics, .. } = &*self.operations;
         let started = seams.clock.now();
         let (parts, mut body) = request.into_parts();
@@ -262,17 +258,14 @@ impl<N: Nodes> Api<N> {
         (caller, quota)
     }
 
-    async fn serve<B>(
+    async fn serve(
         &self,
         resource: Resource<'_>,
         parts: &Parts,
-        body: &mut B,
+        body: &mut impl RequestBody,
         principal: &Principal,
         traceparent: &str,
-    ) -> Result<Response<Body>, Problem>
-    where
-        B: hyper::body::Body<Data = Bytes> + Unpin,
-    {
+    ) -> Result<Response<Body>, Problem> {
         let method = &parts.method;
         if method == Method::OPTIONS {
             return Ok(options(&resource));
@@ -319,9 +312,6 @@ impl<N: Nodes> Api<N> {
                 self.command(Addressed::parse(&key, action, parts.uri.query())?, parts, body, principal, traceparent)
                     .await
             }
-            Resource::Entity(key) if reads(method) && past::is_asked_for(parts.uri.query()) => {
-                Box::pin(self.past(&key, parts, principal, traceparent)).await
-            }
             Resource::Entity(key) if reads(method) => self.state(&key, parts, principal, traceparent).await,
             resource => Err(not_allowed(&resource)),
         }
@@ -359,7 +349,15 @@ impl<N: Nodes> Api<N> {
         principal: &Principal,
         traceparent: &str,
     ) -> Result<Response<Body>, Problem> {
-        let (consistency, until) = query_string::awaited_state(parts.uri.query())?;
+        let query = parts.uri.query();
+        let (moment, consistency, until) = if past::is_asked_for(query) {
+            let (moment, consistency) = past::parse(query, self.operations.seams.clock.wall_micros())?;
+            (Some(moment), consistency, Vec::new())
+        } else {
+            let (consistency, until) = query_string::awaited_state(query)?;
+            (None, consistency, until)
+        };
+
         accept::check_json(&parts.headers)?;
         let preferences = Preferences::of_request(parts);
         let (if_match, if_none_match) = condition::of_read(&parts.headers, self.names(key))?;
@@ -367,7 +365,7 @@ impl<N: Nodes> Api<N> {
         let request = StateRequest {
             principal,
             key,
-            moment: None,
+            moment,
             consistency,
             if_match,
             if_none_match,
@@ -375,6 +373,7 @@ impl<N: Nodes> Api<N> {
             time: preferences.deadline(),
             traceparent,
         };
+
         if !until.is_empty() {
             return Box::pin(self.state_until(request, &until)).await;
         }

@@ -1,51 +1,14 @@
-//! An entity's state at an earlier version or time: `GET /v1/entities/{kind}/{id}?version=` or `?at=`.
+//! The parameters for an entity's state at an earlier version or time: `GET /v1/entities/{kind}/{id}?version=` or `?at=`.
 
-use berth_shared::auth::Principal;
-use berth_shared::key::EntityKey;
 use berth_shared::protocol::message::{Consistency, Moment};
-use http::Response;
-use http::request::Parts;
 
-use super::prefer::Preferences;
-use super::{Api, Body, accept, answer, condition, header, query_string, uncached};
-use crate::nodes::Nodes;
-use crate::operations::StateRequest;
+use super::query_string;
 use crate::operations::parse::{parse_consistency, parse_time};
 use crate::operations::problem::Problem;
 
 /// Returns whether the query of a read asks for a past state.
 pub(super) fn is_asked_for(query: Option<&str>) -> bool {
     query_string::has_any(query, &["version", "at"])
-}
-
-impl<N: Nodes> Api<N> {
-    pub(super) async fn past(
-        &self,
-        key: &EntityKey,
-        parts: &Parts,
-        principal: &Principal,
-        traceparent: &str,
-    ) -> Result<Response<Body>, Problem> {
-        let (moment, consistency) = parse(parts.uri.query(), self.operations.seams.clock.wall_micros())?;
-        accept::check_json(&parts.headers)?;
-        let preferences = Preferences::of_request(parts);
-        let (if_match, if_none_match) = condition::of_read(&parts.headers, self.names(key))?;
-        let session = header::session(&parts.headers)?;
-        let _permits = self.operations.entrance.admit_read(key)?;
-        let request = StateRequest {
-            principal,
-            key,
-            moment: Some(moment),
-            consistency,
-            if_match,
-            if_none_match,
-            session: &session,
-            time: preferences.deadline(),
-            traceparent,
-        };
-        let state = self.operations.reads.read(request).await?;
-        Ok(uncached(answer::state(key, self.tag_of_state(key, &state), state)))
-    }
 }
 
 /// Parses the parameters of such a read: `version` or `at`, and `consistency`.

@@ -18,7 +18,7 @@ use super::prefer::Preferences;
 use super::{Api, Body, accept, header, listing, query_string, reads, uncached};
 use crate::admission::{Class, Sort};
 use crate::nodes::Nodes;
-use crate::operations::body;
+use crate::operations::body::{self, RequestBody};
 use crate::operations::parse::entity_key;
 use crate::operations::problem::{Problem, ProblemCode};
 use crate::operations::query::ListRequest;
@@ -51,17 +51,14 @@ struct Merge<'a> {
 }
 
 impl<N: Nodes> Api<N> {
-    pub(super) async fn replicas<B>(
+    pub(super) async fn replicas(
         &self,
         resource: &Replicas<'_>,
         parts: &Parts,
-        body: &mut B,
+        body: &mut impl RequestBody,
         principal: &Principal,
         traceparent: &str,
-    ) -> Result<Response<Body>, Problem>
-    where
-        B: hyper::body::Body<Data = Bytes> + Unpin,
-    {
+    ) -> Result<Response<Body>, Problem> {
         accept::check_json(&parts.headers)?;
         let time = Preferences::of(&parts.headers).deadline();
         let peer = Peer { principal, deadline: self.operations.seams.clock.now() + time, traceparent };

@@ -35,6 +35,7 @@ use berth_shared::protocol::session::{Requirement, Token};
 use berth_shared::protocol::shard_map::ShardOwner;
 use berth_shared::seam::{BootInstant, Seams};
 use berth_shared::telemetry::{self, Tracing};
+use bytes::Bytes;
 use http::HeaderMap;
 use http_body_util::{BodyExt, Full, StreamBody};
 use parking_lot::Mutex;

@@ -159,8 +159,8 @@ impl<N: Nodes> Forward<N> {
             }
         }
 
-        // The time is over. The last refusal explains that best, but it would promise that nothing was applied (rule
-        // G2).
+        // No attempt is left. The owner's last refusal names the cause, but it also promises that nothing was applied.
+        // So it is delivered only if no attempt may still run (rule G2).
         unavailable.filter(|_| !history.is_unsettled()).ok_or(history.expired())
     }
 

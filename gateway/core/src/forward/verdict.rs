@@ -183,26 +183,15 @@ impl AttemptHistory {
             | Code::TooBroad
             | Code::NoFeed
             | Code::Forbidden
-            | Code::Internal
-                if self.unsettled && !decided =>
-            {
-                Verdict::GiveUp(Code::UnknownOutcome)
+            | Code::Internal => {
+                if self.unsettled && !decided {
+                    Verdict::GiveUp(Code::UnknownOutcome)
+                } else {
+                    Verdict::Deliver
+                }
             }
             // Either no attempt is unsettled, or this was decided after the key check: the last three always are.
-            Code::InvalidRequest
-            | Code::KeyExpired
-            | Code::UnknownKind
-            | Code::UnknownCommand
-            | Code::NotFound
-            | Code::Deleted
-            | Code::TooLarge
-            | Code::HistoryChanged
-            | Code::NoIndex
-            | Code::TooBroad
-            | Code::NoFeed
-            | Code::Forbidden
-            | Code::Internal
-            | Code::Overloaded
+            Code::Overloaded
             | Code::InProgress
             | Code::Repeated
             | Code::VersionMismatch

@@ -1,7 +1,5 @@
 //! The methods that are served, by their paths. Pure.
 
-use tonic_health::pb::health_server;
-
 use super::protobuf::{
     entities_server, feed_server, histories_server, queries_server, references_server, workflows_server,
 };
@@ -69,32 +67,12 @@ const REFLECTIONS: [&str; 2] = ["grpc.reflection.v1.ServerReflection", "grpc.ref
 
 impl Method {
     pub(super) fn of(path: &str) -> Self {
-        let Some((service, method)) = path.strip_prefix('/').and_then(|path| path.split_once('/')) else {
-            return Self::Other;
-        };
-        match (service, method) {
-            (entities_server::SERVICE_NAME, "Execute") => Self::Execute,
-            (entities_server::SERVICE_NAME, "Delete") => Self::Delete,
-            (entities_server::SERVICE_NAME, "Get") => Self::Get,
-            (entities_server::SERVICE_NAME, "Watch") => Self::Watch,
-            (histories_server::SERVICE_NAME, "Erase") => Self::Erase,
-            (histories_server::SERVICE_NAME, "Watch") => Self::WatchHistory,
-            (feed_server::SERVICE_NAME, "Read") => Self::ReadFeed,
-            (queries_server::SERVICE_NAME, "List") => Self::List,
-            (queries_server::SERVICE_NAME, "Query") => Self::Query,
-            (queries_server::SERVICE_NAME, "Totals") => Self::Totals,
-            (queries_server::SERVICE_NAME, "WatchQuery") => Self::WatchQuery,
-            (queries_server::SERVICE_NAME, "WatchTotals") => Self::WatchTotals,
-            (references_server::SERVICE_NAME, "Query") => Self::QueryReferences,
-            (references_server::SERVICE_NAME, "Watch") => Self::WatchReferences,
-            (workflows_server::SERVICE_NAME, "Create") => Self::Create,
-            (workflows_server::SERVICE_NAME, "ExecuteUntil") => Self::ExecuteUntil,
-            (workflows_server::SERVICE_NAME, "GetUntil") => Self::GetUntil,
-            (health_server::SERVICE_NAME, "Check") => Self::HealthCheck,
-            (health_server::SERVICE_NAME, "Watch") => Self::HealthWatch,
-            (service, "ServerReflectionInfo") if REFLECTIONS.contains(&service) => Self::Reflect,
-            _ => Self::Other,
+        let name = path.strip_prefix('/').unwrap_or_default();
+        // Both versions of the reflection count as one method, whose span is the path of neither.
+        if name.strip_suffix("/ServerReflectionInfo").is_some_and(|service| REFLECTIONS.contains(&service)) {
+            return Self::Reflect;
         }
+        METHODS.into_iter().find(|method| *method != Self::Reflect && method.span() == name).unwrap_or(Self::Other)
     }
 
     /// Returns whether this is a method of a service in `gateway/proto`.
@@ -112,7 +90,7 @@ impl Method {
         matches!(self, Self::Get | Self::List | Self::Query | Self::QueryReferences | Self::Totals)
     }
 
-    /// Name of the span of a call, and label in metrics.
+    /// Name of the span of a call, and label in metrics. It is the path of the method, without the first slash.
     pub(super) fn span(self) -> &'static str {
         match self {
             Self::Execute => "berth.v1.Entities/Execute",

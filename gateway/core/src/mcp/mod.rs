@@ -60,7 +60,7 @@ use crate::admission::{Excess, Turn};
 use crate::api::{Body, json_response};
 use crate::metrics::Route;
 use crate::nodes::Connections;
-use crate::operations::body::{self, BODY_BYTES_MAX};
+use crate::operations::body::{self, BODY_BYTES_MAX, RequestBody};
 use crate::operations::guard::{self, about, check_framing, check_host};
 use crate::operations::header::{check_size, trace_context, tracestate};
 use crate::operations::problem::Problem;
@@ -115,10 +115,7 @@ impl Mcp {
         }
     }
 
-    pub(crate) async fn answer<B>(self: Arc<Self>, request: Request<B>) -> Response<Body>
-    where
-        B: hyper::body::Body<Data = Bytes> + Unpin,
-    {
+    pub(crate) async fn answer(self: Arc<Self>, request: Request<impl RequestBody>) -> Response<Body> {
         let Operations { seams, metrics, rates, .. } = &*self.operations;
         let started = seams.clock.now();
         let (parts, mut body) = request.into_parts();

@@ -13,11 +13,13 @@ const DISCARDED_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// Deepest nesting of arrays and objects in a body.
 const DEPTH_MAX: u32 = 64;
 
+/// The body of a request, whether it comes from a connection, a socket, a batch or a program's handler.
+pub(crate) trait RequestBody: hyper::body::Body<Data = Bytes> + Unpin {}
+
+impl<B: hyper::body::Body<Data = Bytes> + Unpin> RequestBody for B {}
+
 /// Reads the whole body, of at most `most` bytes, and stops at the first byte too many. A body in one piece is not copied.
-pub(crate) async fn collect<B>(body: &mut B, most: usize) -> Result<Bytes, Problem>
-where
-    B: hyper::body::Body<Data = Bytes> + Unpin,
-{
+pub(crate) async fn collect(body: &mut impl RequestBody, most: usize) -> Result<Bytes, Problem> {
     if body.size_hint().lower() > most as u64 {
         return Err(too_large());
     }
@@ -48,10 +50,7 @@ where
 
 /// Reads and discards the rest of a refused request, up to a limit. Closing a connection with unread bytes resets it, and the
 /// client would see that instead of the response.
-pub(crate) async fn discard<B>(body: &mut B)
-where
-    B: hyper::body::Body<Data = Bytes> + Unpin,
-{
+pub(crate) async fn discard(body: &mut impl RequestBody) {
     let mut discarded = 0;
     while discarded < DISCARDED_BYTES_MAX
         && !body.is_end_stream()

@@ -56,6 +56,7 @@ use berth_shared::telemetry::Tracing;
 use bytes::Bytes;
 
 use self::admitting::Entrance;
+use self::body::RequestBody;
 use self::execute::Commands;
 use self::feed::ChangeFeed;
 use self::kinds::KnownKinds;
@@ -165,10 +166,12 @@ impl<N: Nodes> Operations<N> {
 
     /// Reads a body of at most `bytes_max` bytes, within `time` and within the time limit for all bodies. Admit the
     /// request first, so that bodies in memory are bounded too.
-    pub(crate) async fn receive<B>(&self, body: &mut B, bytes_max: usize, time: Duration) -> Result<Bytes, Problem>
-    where
-        B: hyper::body::Body<Data = Bytes> + Unpin,
-    {
+    pub(crate) async fn receive(
+        &self,
+        body: &mut impl RequestBody,
+        bytes_max: usize,
+        time: Duration,
+    ) -> Result<Bytes, Problem> {
         let received = self.seams.spawner.timeout(self.body_timeout.min(time), body::collect(body, bytes_max)).await;
         received.ok_or_else(Problem::request_timeout)?
     }

@@ -36,7 +36,7 @@ use super::socket::Ticket;
 use super::{Api, Body, Identity, accept, header, query_string};
 use crate::admission::{self, Class, Slot, as_admitted};
 use crate::nodes::Nodes;
-use crate::operations::body;
+use crate::operations::body::{self, RequestBody};
 use crate::operations::header::{BERTH_SESSION, IDEMPOTENCY_KEY, TRACEPARENT, TRACESTATE};
 use crate::operations::problem::{Problem, ProblemCode};
 
@@ -75,17 +75,14 @@ pub(crate) fn is_asked(path: &str) -> bool {
 }
 
 impl<N: Nodes> Api<N> {
-    pub(super) async fn batch<B>(
+    pub(super) async fn batch(
         &self,
         sort: Sort,
         parts: &Parts,
-        body: &mut B,
+        body: &mut impl RequestBody,
         principal: &Principal,
         traceparent: &str,
-    ) -> Result<Response<Body>, Problem>
-    where
-        B: hyper::body::Body<Data = Bytes> + Unpin,
-    {
+    ) -> Result<Response<Body>, Problem> {
         let (operations, preferences) = (&self.operations, Preferences::of(&parts.headers));
         let (began, time) = (operations.seams.clock.now(), preferences.deadline());
         check_head(sort, parts)?;

@@ -34,7 +34,6 @@ use berth_shared::net::http_port;
 use berth_shared::net::http_port::origin::Origins;
 use berth_shared::problem::Code;
 use berth_shared::seam::network::Stream;
-use bytes::Bytes;
 use futures_util::FutureExt;
 use http::header::{HeaderValue, SEC_WEBSOCKET_PROTOCOL};
 use http::request::Parts;
@@ -46,6 +45,7 @@ pub(super) use self::ticket::Ticket;
 use self::caller::Opening;
 use super::{Api, Body, query_string};
 use crate::nodes::Nodes;
+use crate::operations::body::RequestBody;
 use crate::operations::guard;
 use crate::operations::problem::Problem;
 
@@ -54,10 +54,7 @@ const PROTOCOL: &str = "berth.1";
 
 impl<N: Nodes> Api<N> {
     /// Like [`Self::answer`], for a request that may become a socket. That outlives its request, and so needs a share of `self`.
-    pub(crate) async fn answer_upgrade<B>(self: &Arc<Self>, mut request: Request<B>) -> Response<Body>
-    where
-        B: hyper::body::Body<Data = Bytes> + Unpin,
-    {
+    pub(crate) async fn answer_upgrade(self: &Arc<Self>, mut request: Request<impl RequestBody>) -> Response<Body> {
         request.extensions_mut().insert(self.clone());
         self.answer(request).await
     }

@@ -25,7 +25,7 @@ use self::queries::{NAME_BYTES_MAX, QUERIES_MAX};
 use super::answer::{put_history, put_json, put_number, put_text};
 use super::{Api, Body, header, live, problem, query_string};
 use crate::nodes::Nodes;
-use crate::operations::body::{self, BODY_BYTES_MAX};
+use crate::operations::body::{self, BODY_BYTES_MAX, RequestBody};
 use crate::operations::guard;
 use crate::operations::parse::{check_kind, entity_key};
 use crate::operations::problem::Problem;
@@ -106,16 +106,13 @@ impl Request {
 
 impl<N: Nodes> Api<N> {
     /// Responds at once, and streams the states as they are read. So a shard without an owner delays only its own entities.
-    pub(super) async fn watch<B>(
+    pub(super) async fn watch(
         &self,
         parts: &Parts,
-        body: &mut B,
+        body: &mut impl RequestBody,
         principal: &Principal,
         traceparent: &str,
-    ) -> Result<Response<Body>, Problem>
-    where
-        B: hyper::body::Body<Data = Bytes> + Unpin,
-    {
+    ) -> Result<Response<Body>, Problem> {
         let operations = &self.operations;
         query_string::none(parts.uri.query())?;
         header::check_content(&parts.headers)?;
