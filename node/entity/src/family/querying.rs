@@ -3,6 +3,9 @@
 //! The stored rows lag behind. So those of changed entities are replaced: first by what the source has ahead of its store, and then
 //! by this command's own runs. Descendants of deleted entities are left out, because they stay until a sweep reaches them. The limit
 //! applies last. A test runner stores nothing, and gives all its entities as changed ones.
+//!
+//! A query never leaves out an expired entity by the clock, because the next owner's clock may be behind. It stops instead, and runs
+//! again once the source has deleted that entity.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,11 +20,13 @@ use super::merge::Merge;
 use super::plan::Plan;
 use super::{Bug, Changed, Halt, Life, Member, Query, ROWS_RETURNED_MAX, ROWS_SCANNED_MAX, Row, Scan, Seen, Stopped};
 use crate::EntityKey;
-use crate::erased::{Error, Kind, check_size};
+use crate::erased::{Error, Kind, State, check_size};
 use crate::indexes::Indexes;
 
 /// Limit on the states that are loaded before their size is checked.
 const STATES_AT_ONCE: usize = 32;
+/// Limit on the further matches that a query looks at once it has found an expired entity.
+const LOOKAHEAD_ROWS_MAX: usize = 256;
 
 /// What the queries of one command have used up, and what they have learned from the source.
 #[derive(Default)]
@@ -92,12 +97,48 @@ impl Driver<'_> {
         let wanted = query.limit.unwrap_or(usize::MAX).min(ROWS_RETURNED_MAX + 1 - self.queries.returned);
         let hits = self.search(&view, plan.ranges.clone(), query.is_descending, wanted)?;
         self.queries.returned += hits.len();
-        self.check_limit("the rows returned to a command", self.queries.returned, ROWS_RETURNED_MAX)?;
+
         let mut rows = Vec::with_capacity(hits.len());
         for some in hits.chunks(STATES_AT_ONCE) {
-            rows.extend(self.with_states(&plan, &**kind, some)?);
+            let states = self.states_of(&**kind, some)?;
+            if self.has_expired(some, &states)? {
+                // The query stops anyway, so a failure to look further does not matter.
+                let _ = self.look_for_expired(&view, &**kind, query.is_descending, rows.len() + some.len());
+                return Err(Stopped.into());
+            }
+            rows.extend(self.rows_of(&plan, &**kind, some, states)?);
         }
+        // Checked last, because expired entities do not count.
+        self.check_limit("the rows returned to a command", self.queries.returned, ROWS_RETURNED_MAX)?;
         Ok(rows)
+    }
+
+    /// Shows the source all these entities, and returns true if any of them has expired.
+    fn has_expired(&mut self, hits: &[Hit], states: &[State]) -> Result<bool, Stopped> {
+        let mut has_expired = false;
+        for (hit, state) in hits.iter().zip(states) {
+            has_expired |= self.source.has_expired(&hit.key, hit.version, state)?;
+        }
+        Ok(has_expired)
+    }
+
+    /// Shows the source the matches behind the first `known` ones, for as long as there are expired entities among them. Otherwise
+    /// a query with a small limit would begin again for each of many entities that have expired together.
+    fn look_for_expired(
+        &mut self,
+        view: &View<'_>,
+        kind: &dyn Kind,
+        is_descending: bool,
+        known: usize,
+    ) -> Result<(), End> {
+        let hits = self.search(view, view.plan.ranges.clone(), is_descending, known + LOOKAHEAD_ROWS_MAX)?;
+        for some in hits.get(known..).unwrap_or_default().chunks(STATES_AT_ONCE) {
+            let states = self.states_of(kind, some)?;
+            if !self.has_expired(some, &states)? {
+                break;
+            }
+        }
+        Ok(())
     }
 
     /// The entities whose stored rows do not count. Of two with the same key, the later one holds.
@@ -190,15 +231,24 @@ impl Driver<'_> {
         !key.ancestors().all(exists) && !self.has_bug(Bug::QueryShowsOrphans)
     }
 
-    fn with_states(&mut self, plan: &Plan<'_>, kind: &dyn Kind, hits: &[Hit]) -> Result<Vec<Row<Seen>>, End> {
+    fn states_of(&mut self, kind: &dyn Kind, hits: &[Hit]) -> Result<Vec<State>, End> {
         let stored = hits.iter().filter(|hit| hit.changed.is_none());
         let stored: Vec<_> = stored.map(|hit| (hit.key.clone(), hit.version)).collect();
         let mut states = if stored.is_empty() { Vec::new() } else { self.source.states(kind, &stored)? }.into_iter();
+        let state_of = |hit: &Hit| hit.changed.as_ref().map(|it| it.member.state.clone()).or_else(|| states.next());
+        hits.iter().map(state_of).collect::<Option<_>>().ok_or_else(|| damaged(kind.name()))
+    }
+
+    fn rows_of(
+        &mut self,
+        plan: &Plan<'_>,
+        kind: &dyn Kind,
+        hits: &[Hit],
+        states: Vec<State>,
+    ) -> Result<Vec<Row<Seen>>, End> {
         let mut rows = Vec::with_capacity(hits.len());
-        for Hit { key, row_key, changed, .. } in hits {
-            let state = changed.as_ref().map(|it| it.member.state.clone()).or_else(|| states.next());
-            let (state, position) =
-                state.zip(plan.index.layout.position(row_key)).ok_or_else(|| damaged(kind.name()))?;
+        for (Hit { key, row_key, .. }, state) in hits.iter().zip(states) {
+            let position = plan.index.layout.position(row_key).ok_or_else(|| damaged(kind.name()))?;
             let state = self.seen(kind, key, state)?;
             self.queries.bytes += state.json.len();
             self.check_bytes()?;

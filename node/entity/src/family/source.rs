@@ -28,6 +28,12 @@ pub trait Source {
     /// Returns the state of each entity whose stored row has this version.
     fn states(&mut self, kind: &dyn Kind, rows: &[(EntityKey, Version)]) -> Result<Vec<State>, Stopped>;
 
+    /// True if an entity that a query has found, or one of its ancestors, has expired and is not deleted yet. The query then ends
+    /// with [`Halt::Stopped`](super::Halt::Stopped), so that the source can delete them first.
+    fn has_expired(&mut self, _key: &EntityKey, _version: Version, _state: &State) -> Result<bool, Stopped> {
+        Ok(false)
+    }
+
     /// Is told of every call of a decision, before that is answered.
     fn note_call(&mut self) -> Result<(), Stopped> {
         Ok(())
