@@ -316,12 +316,14 @@ pub trait Entity: Send + Sync + 'static {
         None
     }
 
-    /// The time at which an entity in this state is deleted. From then on, reads and commands find it deleted, and its timer
-    /// no longer rings. Queries and listings show it until the deletion is written.
+    /// The time at which an entity in this state is deleted. From then on, reads, commands and the queries of decisions find it
+    /// deleted, and its timer no longer rings. Clients' queries and listings show it until the deletion is written.
     ///
-    /// No [`deletable`](Self::deletable) is asked, so return `None` while the entity must stay. A command fails if it leads
-    /// to a time before March 1973, which has the wrong unit. Raise [`STATE_VERSION`](Self::STATE_VERSION) when you add or
-    /// change this function.
+    /// While the entity or a descendant waits for the result of a call, [`deletable`](Self::deletable) can hold the expiry back,
+    /// and the entity lives on as usual. Otherwise that is not asked, so return `None` while the entity must stay.
+    ///
+    /// A command fails if it leads to a time before March 1973, which has the wrong unit. Raise
+    /// [`STATE_VERSION`](Self::STATE_VERSION) when you add or change this function.
     fn expires_at(state: &Self::State) -> Option<Timestamp> {
         let _ = state;
         None
@@ -331,7 +333,7 @@ pub trait Entity: Send + Sync + 'static {
     /// reach nobody, or a new entity with the same id.
     ///
     /// It is asked when a client deletes or erases the entity. While a call is pending, it is also asked before an ancestor is
-    /// removed, and before a command erases the entity.
+    /// removed, before a command erases the entity, and before the entity or an ancestor expires.
     fn deletable(state: &Self::State) -> bool {
         let _ = state;
         true

@@ -38,6 +38,13 @@ pub fn retirement() -> Rejected {
     Rejected { reason: RETIRED, detail: RETIRED_DETAIL.to_owned() }
 }
 
+/// The rejection for an end user whom the rules allowed a command until its entity expired, if its kind does not retire ids. A
+/// server's command would create the entity again, which this user may not.
+pub fn too_late() -> Rejected {
+    let detail = "the entity has expired, and no access rule allows this caller to use its id again";
+    Rejected { reason: RETIRED, detail: detail.to_owned() }
+}
+
 /// Like [`retired`], for a kind without parent or children.
 pub fn retired_alone(kind: &dyn Kind, life: Life) -> Option<Rejected> {
     let is_retired = life == Life::Deleted && kind.access().is_some_and(|access| access.retires_ids());

@@ -50,6 +50,11 @@ impl Runner {
         effects.calls.extend(calls);
     }
 
+    /// Nobody learns when a call without an answering command ends, so it may take all its time.
+    pub(super) fn has_calls_at(&self, now: Timestamp) -> bool {
+        self.calls.iter().any(|(deadline, call)| call.answer.is_some() || *deadline >= now)
+    }
+
     /// The earliest deadline, and the place of its call.
     pub(super) fn next_deadline(&self) -> Option<(Timestamp, usize)> {
         self.calls.iter().map(|(deadline, _)| *deadline).zip(0..).min()
@@ -74,8 +79,7 @@ impl Runner {
         effects: &mut Effects,
     ) -> Result<(), Error> {
         let json = self.kind.script().and_then(|_| Call::answer_json(&call.fields_json(), &order.write_result(result)));
-        // The entity may have expired while it waited.
-        let Some((command, fields)) = call.answer.filter(|_| self.exists) else { return Ok(()) };
+        let Some((command, fields)) = call.answer else { return Ok(()) };
         let message = Message::new(self.key.kind(), self.key.id(), command, result.added_to(&fields));
         let message = Message { body_json: Written::new(json.as_deref()), ..message };
         if !self.run_result(&message, effects)? {
@@ -101,8 +105,12 @@ impl Runner {
     /// Returns false if the result must wait for a relative.
     fn run_result(&mut self, message: &Message, effects: &mut Effects) -> Result<bool, Error> {
         (self.runs_result, self.is_obstructed) = (true, false);
-        let received = self.receive(&self.key.clone(), message, effects);
+        // An expiry that no guard holds back drops the result.
+        let received = match self.expire_overdue(effects) {
+            Ok(_) if self.exists => self.receive(&self.key.clone(), message, effects).map(drop),
+            expired => expired.map(drop),
+        };
         self.runs_result = false;
-        received.map(|_| !self.is_obstructed)
+        received.map(|()| !self.is_obstructed)
     }
 }

@@ -17,7 +17,7 @@ use crate::family::{self, Deciding, Group, Halt, LastState, Life, Member, NO_PAR
 use crate::{Context, EntityKey, Message, Outcome};
 
 /// The change of one entity, before it is committed.
-struct Change {
+pub(super) struct Change {
     key: EntityKey,
     accepted: Accepted,
     json: Bytes,
@@ -158,22 +158,6 @@ impl Runner {
         Ok(())
     }
 
-    /// Deletes the entities of the family whose expiry has come. Returns true if there were any.
-    pub(super) fn expire_overdue(&mut self, effects: &mut Effects) -> Result<bool, Error> {
-        let mut has_deleted = false;
-        while let Some(key) = self.first_overdue() {
-            let change = self.runner_of(&key).removal(EventBody::tombstone())?;
-            self.commit_all(vec![change], effects)?;
-            has_deleted = true;
-        }
-        Ok(has_deleted)
-    }
-
-    fn first_overdue(&self) -> Option<EntityKey> {
-        let overdue = self.relatives.values().chain([self]).filter(|it| it.expiry.is_some_and(|at| at <= self.now));
-        overdue.filter(|it| it.key.root() == self.key.root()).min_by_key(|it| it.expiry).map(|it| it.key.clone())
-    }
-
     /// Asks the guards of the entities with pending calls that these changes would erase, or remove with an ancestor.
     fn ask_waiting(&self, changes: &[Change]) -> Result<Option<Rejected>, Error> {
         let change_of =
@@ -184,7 +168,7 @@ impl Runner {
         }
         for runner in self.relatives.values().chain([self]) {
             let change = change_of(&runner.key).filter(|accepted| !accepted.events.is_empty());
-            let has_calls = runner.calls.iter().any(|(deadline, call)| call.answer.is_some() || *deadline >= self.now);
+            let has_calls = runner.has_calls_at(self.now);
             let waits = has_calls || !runner.parked_results.is_empty() || change.is_some_and(|it| !it.calls.is_empty());
             let follows = waits && runner.key.ancestors().any(|ancestor| change_of(&ancestor).is_some_and(deletes));
             let state = match change {
@@ -273,7 +257,7 @@ impl Runner {
         family::decide_observed(deciding, &mut |step| runs.note(step), &mut &*self)
     }
 
-    fn is_orphan(&self) -> bool {
+    pub(super) fn is_orphan(&self) -> bool {
         self.key.ancestors().any(|key| self.relatives.get(&key).is_none_or(|ancestor| !ancestor.exists))
     }
 
@@ -312,13 +296,13 @@ impl Runner {
         Ok(Change { key: self.key.clone(), accepted, json, messages, claims })
     }
 
-    fn removal(&self, tombstone: EventBody) -> Result<Change, Error> {
+    pub(super) fn removal(&self, tombstone: EventBody) -> Result<Change, Error> {
         let (state, events) = (self.kind.initial(), [tombstone].into());
         let json = self.kind.state_json(&state)?;
         self.change(Accepted { events, reply: "null".into(), state, messages: Vec::new(), calls: Vec::new() }, json)
     }
 
-    fn commit_all(&mut self, changes: Vec<Change>, effects: &mut Effects) -> Result<(), Error> {
+    pub(super) fn commit_all(&mut self, changes: Vec<Change>, effects: &mut Effects) -> Result<(), Error> {
         let mut removed = Vec::new();
         for change in changes {
             let tombstone = change.accepted.events.last().filter(|last| is_tombstone(&last.event_type));

@@ -23,6 +23,7 @@
 mod assertions;
 mod calls;
 mod deciding;
+mod expiry;
 mod explore;
 mod key_order;
 mod lifecycle;

@@ -48,6 +48,8 @@ pub(super) struct Runner {
     pub(super) exists: bool,
     /// The state before the last deletion.
     pub(super) last_state: Option<State>,
+    /// True while the entity is deleted by its own expiry, or by that of an ancestor.
+    pub(super) has_expired: bool,
     pub(super) erased_at: Option<Timestamp>,
     /// Set while the entity is deleted, if its kind forgets.
     forgotten_at: Option<Timestamp>,
@@ -152,6 +154,7 @@ impl Runner {
             state,
             exists: false,
             last_state: None,
+            has_expired: false,
             erased_at: None,
             forgotten_at: None,
             waits_for_relative: false,
@@ -318,6 +321,7 @@ impl Runner {
             return;
         }
         (self.version, self.forgotten_at, self.erased_at, self.last_state) = (0, None, None, None);
+        self.has_expired = false;
         self.history.clear();
         self.own.clear();
         self.unanswered.clear();
@@ -356,19 +360,32 @@ impl Runner {
     }
 
     /// Runs the timer's command. Only an event sets the timer again, unless it waits for a relative in a world.
+    ///
+    /// The caller has deleted the expired entities, so an expiry that has passed is held back. A world looks at it again later,
+    /// and a scenario does at each step.
     pub(super) fn ring(&mut self, effects: &mut Effects) -> Result<(), Error> {
+        let (now, due) = (self.now, if self.exists { self.kind.due(&self.state)? } else { None });
+        let is_held = self.expiry.is_some_and(|at| at <= now);
+        let interval = (now.as_micros() / WAITING_TIMER_MICROS + 1) * WAITING_TIMER_MICROS;
+        let later = Timestamp::from_micros(interval + self.key.own_hash() % WAITING_TIMER_MICROS);
+
         (self.timer, self.waits_for_relative) = (None, false);
-        if self.exists
-            && let Some((_, command)) = self.kind.due(&self.state)?
-        {
-            self.execute(&command, "", false, effects)?;
+        match due {
+            Some((at, command)) if at <= now => {
+                self.execute(&command, "", false, effects)?;
+                self.timer = self.timer.map(|at| at.max(now + TIMER_INTERVAL_MIN));
+            }
+            early => self.timer = early.map(|(at, _)| at),
         }
-        self.timer = self.timer.map(|at| at.max(self.now + TIMER_INTERVAL_MIN));
         if self.waits_for_relative && self.is_in_world {
-            let interval = (self.now.as_micros() / WAITING_TIMER_MICROS + 1) * WAITING_TIMER_MICROS;
-            self.timer = Some(Timestamp::from_micros(interval + self.key.own_hash() % WAITING_TIMER_MICROS));
+            self.timer = Some(later);
         }
-        self.timer = self.timer.into_iter().chain(self.expiry).min();
+
+        let expiry = match self.expiry {
+            Some(at) if is_held && at <= now => self.is_in_world.then_some(later),
+            expiry => expiry,
+        };
+        self.timer = self.timer.into_iter().chain(expiry).min();
         Ok(())
     }
 
@@ -387,6 +404,7 @@ impl Runner {
             return Err(Error::RoundTrip { written, again });
         }
         self.version += events.len() as Version;
+        self.has_expired = false;
         if events.last().is_some_and(EventBody::is_erasure) {
             self.history.clear();
             self.erased_at = Some(self.now);

@@ -10,7 +10,7 @@ use super::runner::{Effects, Error, Runner};
 use super::sets::sorted;
 use super::{Scenario, or_panic};
 use crate::access::{Access, Audience, FORBIDDEN_DETAIL, Shown, Standing};
-use crate::{Entity, EntityKey};
+use crate::{Entity, EntityKey, family};
 
 /// The code of the problem that a client gets.
 const FORBIDDEN: &str = "forbidden";
@@ -45,7 +45,7 @@ impl Caller {
         Ok(())
     }
 
-    fn user(&self) -> User<'_> {
+    pub(super) fn user(&self) -> User<'_> {
         User { principal: &self.principal, claims: &self.claims }
     }
 }
@@ -160,11 +160,22 @@ impl Runner {
     /// Checks that `caller` may run `command`, or delete the entity if that is `None`. Otherwise notes the refusal.
     pub(super) fn admit(&self, caller: &Caller, command: Option<&str>, effects: &mut Effects) -> Result<bool, Error> {
         let Some(audience) = self.audience_for(caller, command) else { return Ok(true) };
-        let is_allowed = self.is_among(caller, &audience)?;
-        if !is_allowed {
-            effects.reject(FORBIDDEN, FORBIDDEN_DETAIL.to_owned());
+        if self.is_among(caller, &audience)? {
+            return Ok(true);
         }
-        Ok(is_allowed)
+        if !self.was_among(caller, &audience)? {
+            effects.reject(FORBIDDEN, FORBIDDEN_DETAIL.to_owned());
+            return Ok(false);
+        }
+
+        // A user who is too late gets the outcome of a server's request, unless that would create the entity again.
+        let is_refused = self.is_orphan() || family::retired(&self.registry, &*self.kind, self.life()).is_some();
+        if command.is_some() && !is_refused {
+            let rejected = family::too_late();
+            effects.reject(rejected.reason, rejected.detail);
+            return Ok(false);
+        }
+        Ok(true)
     }
 
     /// An event as a reader sees it. Once the entity is deleted, only rules without fields show more than its tombstone.

@@ -100,7 +100,7 @@ impl Runner {
 
     /// Runs the timer's command, and fails if the timer would go on ringing for ever.
     pub(super) fn ring_watched(&mut self, effects: &mut Effects) -> Result<(), Error> {
-        let due = self.kind.due(&self.state)?.map(|(at, _)| at);
+        let due = self.kind.due(&self.state)?.map(|(at, _)| at).filter(|at| *at <= self.now);
         self.ring(effects)?;
         if self.timer != self.expiry && due.is_some_and(|at| self.stays_due(at)) {
             let detail = format!(

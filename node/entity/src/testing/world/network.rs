@@ -214,6 +214,8 @@ impl Network {
         let runner = self.runner(key)?;
         let place = runner.call_place(answer, skipped)?;
         let (deadline, call) = runner.calls.remove(place);
+        // The entity still waits when `decide` looks for expiries.
+        runner.runs_result = call.answer.is_some();
         if !matches!(result, CallResult::Response { .. }) {
             self.now = self.now.max(deadline);
         }
