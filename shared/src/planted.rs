@@ -223,10 +223,12 @@ pub enum Bug {
     ReadIgnoresExpiry,
     /// A read calls an entity deleted by its node's clock, without a tombstone in the log.
     ReadExpiresByOwnClock,
+    /// An expiry asks no guard, although its entity waits for a call.
+    ExpiryIgnoresCalls,
 }
 
 impl Bug {
-    pub const ALL: [Self; 105] = [
+    pub const ALL: [Self; 106] = [
         Self::SkipFsync,
         Self::AcknowledgeBeforeCommit,
         Self::DropBaseVersionCheck,
@@ -332,6 +334,7 @@ impl Bug {
         Self::TryRunForgetsReads,
         Self::ReadIgnoresExpiry,
         Self::ReadExpiresByOwnClock,
+        Self::ExpiryIgnoresCalls,
     ];
 
     /// Name on a command line.
@@ -443,6 +446,7 @@ impl Bug {
             Self::TryRunForgetsReads => "try-run-forgets-reads",
             Self::ReadIgnoresExpiry => "read-ignores-expiry",
             Self::ReadExpiresByOwnClock => "read-expires-by-own-clock",
+            Self::ExpiryIgnoresCalls => "expiry-ignores-calls",
         }
     }
 }

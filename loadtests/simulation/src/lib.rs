@@ -37,7 +37,8 @@
 //! name has two holders, every claim is answered, none leaks, and every job starts once.
 //!
 //! **Expiry.** In the plan `permits_expire`, clocks step while [`permit`]s expire. None is deleted early, no command sees one after its
-//! time, and only a command brings back one that a read has found expired.
+//! time, and only a command brings back one that a read has found expired. In `permits_wait_for_calls`, no expiry drops the
+//! result of a call that a guard protects.
 //!
 //! **Forgetting.** In the plan `sessions_are_forgotten`, the ids of [`session`]s are deleted, forgotten and used again. No live one is
 //! forgotten, no version repeats, each mirror is right or gets 410, and no restore brings back what was erased.

@@ -106,7 +106,7 @@ impl Charge {
         self.order.fate == Fate::Open && self.order.number.is_multiple_of(2)
     }
 
-    fn call(&self) -> Call {
+    pub(crate) fn call(&self) -> Call {
         let call = Call::post(ENDPOINT, "/charges", json!(self))
             .within(Duration::from_millis(self.order.within_millis))
             .answer("charged", json!({ "charge": self }));

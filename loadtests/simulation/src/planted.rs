@@ -193,6 +193,7 @@ fn of_bug(bug: Bug) -> Case {
         Bug::RelativeIgnoresFloor => (plan!(forgetting::children_are_forgotten), crate::session::NEW_VERSIONS),
         Bug::ReadIgnoresExpiry => (plan!(expiry::permits_expire), crate::permit::ON_TIME),
         Bug::ReadExpiresByOwnClock => (plan!(expiry::permits_expire), crate::permit::STAYS_EXPIRED),
+        Bug::ExpiryIgnoresCalls => (plan!(expiry::permits_wait_for_calls), crate::permit::KEEPS_RESULTS),
         Bug::StartAgain => (plan!(lifecycle::outcomes_of_claims_are_late), STARTS_ONCE),
         Bug::CallBeforeCommit => (plan!(calls::owner_of_calls_is_cut_off), COMMITTED),
         Bug::ForgetAttempt => (plan!(calls::owner_is_cut_off_during_attempts), UNSENT),

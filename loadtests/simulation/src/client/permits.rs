@@ -4,33 +4,44 @@ use berth_node::entity::Timestamp;
 use serde_json::{Value, json};
 
 use super::Client;
+use crate::firm;
 use crate::history::Violation;
-use crate::permit::{ON_TIME, STAYS_EXPIRED};
+use crate::payer::{Fate, Order};
+use crate::permit::{KEEPS_RESULTS, ON_TIME, STAYS_EXPIRED};
 
 /// Numbers of these clients begin here, above those of all others.
 const FIRST_NUMBER: usize = 800;
 const RETRY_MILLIS: u64 = 100;
 /// Limit on the attempts at one command, and on the looks at a history.
 const ATTEMPTS_MAX: u32 = 200;
+/// The numbers of a holder's orders. They lie among those of firms, which the checks of payers leave out.
+const ORDERS_MAX: u64 = 1000;
 
 pub(crate) struct Holder {
     client: Client,
     path: String,
     /// True if a read has found the permit deleted since the last command.
     has_seen_expiry: bool,
+    /// Set if its permits make calls: the number of its last order.
+    last_order: Option<u64>,
 }
 
 impl Holder {
     pub(crate) fn new(client: &Client, number: usize) -> Self {
         let path = format!("/v1/entities/permit/holder-{number}");
-        Self { client: client.another(FIRST_NUMBER + number), path, has_seen_expiry: false }
+        Self { client: client.another(FIRST_NUMBER + number), path, has_seen_expiry: false, last_order: None }
+    }
+
+    /// A holder half of whose permits make a call, and would expire before its result.
+    pub(crate) fn paying(client: &Client, number: usize) -> Self {
+        Self { last_order: Some(firm::FIRST_NUMBER + ORDERS_MAX * number as u64), ..Self::new(client, number) }
     }
 
     /// Repeats the command until it has an outcome.
-    pub(crate) async fn issue(&mut self, millis: u64) -> Result<(), Violation> {
+    pub(crate) async fn issue(&mut self, millis: u64, order: Option<Order>) -> Result<(), Violation> {
         self.client.writes += 1;
         let (path, key) = (format!("{}/issue", self.path), format!("write-{}", self.client.writes));
-        let body = json!({ "millis": millis }).to_string();
+        let body = json!({ "millis": millis, "order": order }).to_string();
 
         for _ in 0..ATTEMPTS_MAX {
             let answer = self.client.send("POST", &path, &[("idempotency-key", &key)], &body).await;
@@ -61,15 +72,17 @@ impl Holder {
         }
     }
 
-    /// Reads and renews the permit until `last` milliseconds. Then its timer alone must delete it.
-    pub(crate) async fn work_until(mut self, last: u64) -> Result<(), Violation> {
+    /// Reads and renews the permit until `last` milliseconds. Then its timer alone must delete it. Returns the number of results
+    /// that have held an expiry back.
+    pub(crate) async fn work_until(mut self, last: u64) -> Result<usize, Violation> {
         while !self.client.has_passed(last) {
             for _ in 0..self.client.draw(8) {
                 self.client.sleep(self.client.draw(200)).await;
                 self.read().await?;
             }
-            let millis = 1 + self.client.draw(500);
-            self.issue(millis).await?;
+            let order = self.draw_order();
+            let millis = 1 + self.client.draw(if order.is_some() { 20 } else { 500 });
+            self.issue(millis, order).await?;
         }
 
         let path = format!("{}/events?limit=1000", self.path);
@@ -84,17 +97,36 @@ impl Holder {
         Err(self.broke(ON_TIME, "is never deleted"))
     }
 
-    /// The event after a permit is a tombstone exactly if its time has reached the permit's.
-    fn check_history(&self, events: &[Value]) -> Result<(), Violation> {
+    fn draw_order(&mut self) -> Option<Order> {
+        let number = self.last_order.as_mut().filter(|_| self.client.draw(2) == 0)?;
+        *number += 1;
+        Some(Order { number: *number, within_millis: 100 + self.client.draw(1000), fate: Fate::Open })
+    }
+
+    /// An event is a tombstone exactly if its time has reached the permit's, and no call is pending. Returns the number of results
+    /// that have come after the permit's time.
+    fn check_history(&self, events: &[Value]) -> Result<usize, Violation> {
         let time_of = |value: &Value| value.as_str()?.parse::<Timestamp>().ok();
-        for (event, next) in events.iter().zip(&events[1..]) {
-            let has_expired =
-                time_of(&event["data"]["until"]).is_some_and(|until| Some(until) <= time_of(&next["time"]));
-            if has_expired != is_tombstone(next) {
-                return Err(self.broke(ON_TIME, &format!("has {next} after {event}")));
+        let (mut until, mut pending_calls, mut late_results) = (None, 0, 0);
+
+        for event in events {
+            let is_overdue = until.is_some() && until <= time_of(&event["time"]);
+            if is_tombstone(event) && pending_calls > 0 {
+                return Err(self.broke(KEEPS_RESULTS, &format!("has {event} while it waits for a call")));
+            }
+            if is_tombstone(event) != (is_overdue && pending_calls == 0) {
+                return Err(self.broke(ON_TIME, &format!("has {event}, and was issued until {until:?}")));
+            }
+
+            if event["type"] == "charged" {
+                pending_calls = u64::saturating_sub(pending_calls, 1);
+                late_results += usize::from(is_overdue);
+            } else {
+                until = time_of(&event["data"]["until"]);
+                pending_calls += event["data"]["calls"].as_u64().unwrap_or(0);
             }
         }
-        Ok(())
+        Ok(late_results)
     }
 
     fn broke(&self, promise: &'static str, what: &str) -> Violation {

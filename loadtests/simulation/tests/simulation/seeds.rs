@@ -107,6 +107,11 @@ fn expired_entities_stay_deleted() {
 }
 
 #[test]
+fn expiries_wait_for_guarded_calls() {
+    assert_covers("permits_wait_for_calls", &["seeds with a failover"]);
+}
+
+#[test]
 fn queries_in_decisions_outlast_faults() {
     let covered = ["committed queries with rows", "tried commands that were rejected", "seeds with a failover"];
     assert_covers("wards_meet_faults", &covered);
