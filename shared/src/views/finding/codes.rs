@@ -185,6 +185,8 @@ codes! {
     AgendaOff: "agenda-off", Warning, "crashing-message.md#nodes-still-crash-in-turn";
     /// Calls wait for an endpoint that fails or is not configured.
     CallsFail: "calls-fail", Warning, "endpoints.md";
+    /// Within the last hour, the result of a call was dropped before its entity got it.
+    ResultsDropped: "results-dropped", Warning, "endpoints.md#results-are-dropped";
     /// An admin port has no keys to check some credentials with.
     AdminKeysMissing: "admin-keys-missing", Warning, "token-keys.md";
     /// New keys cannot be loaded, so the previous ones apply.
