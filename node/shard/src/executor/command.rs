@@ -3,10 +3,13 @@
 use std::fmt;
 use std::sync::Arc;
 
+use bytes::Bytes;
+
 use berth_node_entity::access::Audience;
 use berth_node_entity::erased::{self, Kind};
 use berth_node_entity::family;
-use berth_node_storage::record::{Fingerprint, Outcome, Received, RequestKey, Scope, Status};
+use berth_node_entity::script::ScriptKind;
+use berth_node_storage::record::{Fingerprint, KeyOrigin, Outcome, Received, RequestKey, Scope, Status};
 use berth_shared::caller::{Claims, Roles};
 use berth_shared::ids::{RequestId, Version};
 use berth_shared::key::EntityKey;
@@ -19,14 +22,13 @@ use berth_shared::replicated;
 use berth_shared::seam::BootInstant;
 use berth_shared::telemetry::Traceparent;
 use berth_shared::views::activity_view::Failure;
-use bytes::Bytes;
 
-use crate::executor::agenda::internal_command::InternalCommand;
-use crate::executor::facts::Facts;
-use crate::executor::family::revival::Revival;
-use crate::executor::scripts::computing::Prepared;
-use crate::executor::scripts::migrating::Replayed;
-use crate::executor::shedding::Ticket;
+use super::ahead::{Prepared, Replayed, Revival};
+use super::facts::Facts;
+use super::internal_command::InternalCommand;
+use super::migration_step::Step;
+use super::shedding::Ticket;
+use super::verdict::{Verdict, View};
 use crate::reports::{EXPIRY, OpenReport};
 use crate::state::agenda::{Envelope, Sweep};
 use crate::state::kinds::penalties::Ruling;
@@ -91,6 +93,45 @@ pub struct Sequence {
 }
 
 impl Command {
+    /// A command that no client has sent. `id` is its request id, and the scope of its key.
+    pub(super) fn without_client(
+        key: EntityKey,
+        kind: Arc<dyn Kind>,
+        action: Action,
+        id: u128,
+        deadline: BootInstant,
+        answer: Answer,
+    ) -> Self {
+        Self {
+            key,
+            kind,
+            action,
+            precondition: Precondition::None,
+            principal: String::new(),
+            client: None,
+            request: internal_key(id),
+            other_scope: None,
+            other_fingerprint: None,
+            request_id: RequestId(id),
+            attempt: 1,
+            wants_state: false,
+            deadline,
+            answer,
+            internal: None,
+            sequence: None,
+            ahead: Ahead::default(),
+        }
+    }
+
+    /// Migrates an entity of a script kind if it is outdated. The answer is `Executed` if it is not so afterwards, and a refusal with
+    /// [`Code::Internal`] if the kind's `migrate` fails. After any other, it may be sent again.
+    pub fn migration(key: EntityKey, kind: Arc<dyn Kind>, deadline: BootInstant, answer: Answer) -> Self {
+        // Two migrations of an entity to one version are the same request.
+        let seed = u64::from(kind.state_version());
+        let id = xxhash_rust::xxh3::xxh3_128_with_seed(key.as_str().as_bytes(), seed);
+        Self::without_client(key, kind, Action::Migrate(None), id, deadline, answer)
+    }
+
     /// The scopes under which the command's key may be known.
     pub fn scopes(&self) -> impl Iterator<Item = Scope> + use<> {
         [Some(self.request.scope), self.other_scope].into_iter().flatten()
@@ -163,6 +204,24 @@ impl Command {
         matches!(self.action, Action::Migrate(_))
     }
 
+    /// True if the entity's state is of an earlier version, and the command cannot do without a current one.
+    pub(super) fn needs_migration(&self, view: &View) -> bool {
+        let needs_state = match self.action {
+            Action::Erase | Action::PassTime(_) => false,
+            Action::Delete => !self.is_forced() && !self.facts().is_unmigrated(&self.key),
+            _ => true,
+        };
+        let is_outdated = |script: &ScriptKind| Step::of(script, &view.state) != Step::Keep;
+        needs_state && view.exists() && self.kind.script().is_some_and(is_outdated)
+    }
+
+    /// The state for the command's answer. Without an event, that of a script may still lack defaults.
+    pub(super) fn served_json(&self, verdict: &Verdict) -> Option<Bytes> {
+        let json = verdict.json.clone()?;
+        let may_lack_defaults = verdict.events.is_empty() && self.wants_state && self.kind.script().is_some();
+        if may_lack_defaults { self.kind.served_json(&verdict.state).ok() } else { Some(json) }
+    }
+
     /// Gives a timer the command for which it is due. That of a kind in Rust has no name.
     pub(super) fn set_due(&mut self, due: erased::Command) {
         if let Some(report) = self.answer.report().filter(|_| !due.name().is_empty()) {
@@ -182,6 +241,16 @@ impl Command {
     pub(super) fn is_timer(&self) -> bool {
         matches!(self.internal.as_deref(), Some(InternalCommand::Timer { .. }))
     }
+}
+
+/// The key of a request that no client has sent.
+pub(super) fn internal_key(id: u128) -> RequestKey {
+    RequestKey { scope: Scope(id.to_le_bytes()), fingerprint: Fingerprint([0; 16]), origin: KeyOrigin::Internal }
+}
+
+/// A refusal by the node, before any decision.
+pub(super) fn refusal(code: Code, detail: &str) -> Refusal<'_> {
+    Refusal { code, detail, reason: None, current_version: None, replayed: false, seen: None, violations: Vec::new() }
 }
 
 /// The operation that a command requests.
@@ -345,6 +414,11 @@ impl Answer {
         (self.send)(response, self.state_version);
     }
 
+    /// Tells the gateway to ask the shard's owner. This attempt has applied nothing.
+    pub(super) fn refuse_as_not_owner(self) {
+        self.send(Response::WrongOwner { owner: None });
+    }
+
     /// Refuses a command before any decision: it was not applied.
     pub fn refuse(self, code: Code, detail: &str) {
         self.refuse_at(code, detail, None, None);
@@ -352,15 +426,7 @@ impl Answer {
 
     /// With `seen`, the refusal counts as the entity's own, so a gateway delivers it instead of trying again.
     pub(super) fn refuse_at(self, code: Code, detail: &str, reason: Option<&str>, seen: Option<ReadPosition>) {
-        self.send(Response::Refused(Refusal {
-            code,
-            detail,
-            reason,
-            current_version: None,
-            replayed: false,
-            seen,
-            violations: Vec::new(),
-        }));
+        self.send(Response::Refused(Refusal { reason, seen, ..refusal(code, detail) }));
     }
 
     /// Sends the decided outcome. `version` is the entity's version after the decision.
@@ -383,17 +449,13 @@ impl Answer {
             Status::TooLarge => Code::TooLarge,
             Status::NotFound => Code::NotFound,
         };
+
         let reason =
             std::str::from_utf8(&outcome.reason).ok().filter(|reason| !reason.is_empty() && code != Code::Forbidden);
-        self.send(Response::Refused(Refusal {
-            code,
-            detail: std::str::from_utf8(&outcome.reply).unwrap_or_default(),
-            reason,
-            current_version: (outcome.status == Status::VersionMismatch).then_some(version),
-            replayed,
-            seen: Some(seen),
-            violations: Vec::new(),
-        }));
+        let detail = std::str::from_utf8(&outcome.reply).unwrap_or_default();
+        let current_version = (outcome.status == Status::VersionMismatch).then_some(version);
+        let refusal = Refusal { reason, current_version, replayed, seen: Some(seen), ..refusal(code, detail) };
+        self.send(Response::Refused(refusal));
     }
 }
 

@@ -10,6 +10,9 @@ use crate::executor::pacing::Saturation;
 use crate::executor::scripts::sharing::WorkerShares;
 use crate::state::time::{SharedTrust, Trust};
 
+/// Limit on records per batch; more wait for the next one.
+pub(super) const BATCH_RECORDS_MAX: usize = 256;
+
 #[derive(Clone, Debug)]
 pub struct Config {
     /// Limit on commands that wait for a shard; more are refused as overloaded.

@@ -1,150 +1,25 @@
 //! Decides a command against a view of its entity: precondition, the kind's decision, limits. Pure.
 
 use bytes::Bytes;
-use smallvec::{SmallVec, smallvec};
+use smallvec::smallvec;
 
-use berth_node_entity::access::{FORBIDDEN_DETAIL, Standing};
+use berth_node_entity::access::Standing;
 use berth_node_entity::ambient::Ambient;
 use berth_node_entity::erased::{self, Accepted, Rejected, State};
-use berth_node_entity::family::{self, Life};
-use berth_node_entity::uniqueness::WantedChanges;
-use berth_node_entity::{Call, Context, Message, Timestamp};
-use berth_node_storage::record::{EventBody, Outcome, Status, is_tombstone};
-use berth_shared::ids::Version;
+use berth_node_entity::{Context, Timestamp, family};
+use berth_node_storage::record::{EventBody, Outcome, Status};
 use berth_shared::key::EntityKey;
-use berth_shared::protocol::access::{FORBIDDEN, User};
+use berth_shared::planted::{self, Bug};
+use berth_shared::protocol::access::User;
 use berth_shared::protocol::message::Precondition;
-use berth_shared::replicated::Origin;
+use berth_shared::replicated::{self, MERGED, Origin, Step};
 
-use crate::executor::command::{Action, Client, Command};
-use crate::executor::family::kin::Relative;
-use crate::executor::replicated;
+use super::command::{Action, Client, Command};
+use super::verdict::{Verdict, View};
 use crate::state::agenda::Envelope;
 
 /// Limit on the state of an entity, as JSON.
 pub const STATE_BYTES_MAX: usize = erased::STATE_BYTES_MAX;
-
-/// An entity as a decision sees it: as applied, or speculatively with the changes in flight.
-#[derive(Clone, Debug)]
-pub struct View {
-    pub version: Version,
-    pub deleted: bool,
-    /// Where that makes no difference to its kind, an erased entity may count as deleted.
-    pub life: Life,
-    pub state: State,
-    pub json: Option<Bytes>,
-    /// False if the history cannot be folded. `state` is then the initial one, and only an erasure may be decided.
-    pub is_readable: bool,
-}
-
-impl View {
-    /// True if the entity has a state of its own.
-    pub(super) fn exists(&self) -> bool {
-        self.version > 0 && !self.deleted && self.is_readable
-    }
-
-    /// The entity after a verdict with events. `if_erased` is its life if they erase it.
-    pub(super) fn after(version: Version, verdict: &Verdict, if_erased: Life) -> Self {
-        let life = match verdict.deleted {
-            true if verdict.erases() => if_erased,
-            true => Life::Deleted,
-            false => Life::Exists,
-        };
-        let (state, json) = (verdict.state.clone(), verdict.json.clone());
-        Self { version, deleted: verdict.deleted, life, state, json, is_readable: true }
-    }
-}
-
-/// A decision that is not durable yet.
-#[derive(Debug)]
-pub struct Verdict {
-    pub outcome: Outcome,
-    pub events: SmallVec<[EventBody; 1]>,
-    /// The state after the events; the unchanged state without events.
-    pub state: State,
-    /// True if the entity is deleted afterwards.
-    pub deleted: bool,
-    /// The JSON of `state`. `None` for a refusal, and where no answer has the state of a replicated kind.
-    pub json: Option<Bytes>,
-    pub messages: Vec<Message>,
-    pub calls: Vec<Call>,
-    pub(super) wanted: WantedChanges,
-    /// The other entities of the family on which the decision rests, or which it changes.
-    pub(super) relatives: Vec<Relative>,
-    /// The entity whose `decide` has rejected the command, if one has.
-    pub(super) refuser: Option<EntityKey>,
-    /// The cause, if a removal is refused because a script's guard has failed.
-    pub(super) guard_failure: Option<Box<erased::Error>>,
-    /// True if the command is refused because its own entity would become too large.
-    pub(super) overfills_entity: bool,
-}
-
-impl Verdict {
-    pub(super) fn without_events(view: &View, outcome: Outcome) -> Self {
-        let (state, deleted) = (view.state.clone(), view.deleted);
-        let (events, messages, calls, wanted, relatives) = Default::default();
-        Self {
-            outcome,
-            events,
-            state,
-            deleted,
-            json: None,
-            messages,
-            calls,
-            wanted,
-            relatives,
-            refuser: None,
-            guard_failure: None,
-            overfills_entity: false,
-        }
-    }
-
-    /// `json` is the state after the decision.
-    pub(super) fn accepted(view: &View, accepted: Accepted, json: Bytes, is_replicated: bool) -> Self {
-        let Accepted { events, reply, state, calls, messages } = accepted;
-        let outcome = Outcome { status: Status::Accepted, reply, reason: Bytes::new() };
-        let deleted = events.last().map_or(view.deleted, |last| !is_replicated && is_tombstone(&last.event_type));
-        let (wanted, relatives) = Default::default();
-        Self {
-            outcome,
-            events,
-            state,
-            deleted,
-            json: Some(json),
-            calls,
-            messages,
-            wanted,
-            relatives,
-            refuser: None,
-            guard_failure: None,
-            overfills_entity: false,
-        }
-    }
-
-    /// The state for the answer to `command`. Without an event, that of a script may still lack defaults.
-    pub(super) fn served_json(&self, command: &Command) -> Option<Bytes> {
-        let json = self.json.clone()?;
-        let may_lack_defaults = self.events.is_empty() && command.wants_state && command.kind.script().is_some();
-        if may_lack_defaults { command.kind.served_json(&self.state).ok() } else { Some(json) }
-    }
-
-    pub(super) fn erases(&self) -> bool {
-        self.events.last().is_some_and(EventBody::is_erasure)
-    }
-
-    pub(super) fn rejected(view: &View, Rejected { reason, detail }: Rejected) -> Self {
-        Self::refused(view, Status::Rejected, detail, reason)
-    }
-
-    pub(super) fn forbidden(view: &View) -> Self {
-        Self::refused(view, Status::Rejected, FORBIDDEN_DETAIL, FORBIDDEN)
-    }
-
-    /// Refusals do not return the state, so its JSON is not built.
-    pub(super) fn refused(view: &View, status: Status, detail: impl Into<Bytes>, reason: &'static str) -> Self {
-        Self::without_events(view, Outcome { status, reply: detail.into(), reason: reason.into() })
-    }
-}
 
 /// Decides `command`. `origin` stamps the values of a replicated kind. An error is a failure of the kind's code, not an outcome:
 /// nothing is written.
@@ -177,7 +52,7 @@ pub(super) fn decide_admitted(
         }
         Action::Delete if !view.deleted => delete(view, command, EventBody::tombstone()),
         Action::Erase => delete(view, command, EventBody::erasure()),
-        Action::Merge(theirs) => replicated::merge(view, command, theirs),
+        Action::Merge(theirs) => merge(view, command, theirs),
         Action::Migrate(replayed) if command.needs_migration(view) => {
             return migrate(view, command, replayed.as_ref().map(|replayed| &replayed.state));
         }
@@ -317,12 +192,38 @@ pub(super) fn migrate(view: &View, command: &Command, replayed: Option<&State>) 
 /// Decides a tombstone. Later events start from the initial state, or from the next generation of a replicated one.
 pub(super) fn delete(view: &View, command: &Command, event: EventBody) -> Result<Verdict, erased::Error> {
     if let Some(state) = view.state.replicated() {
-        return Ok(replicated::verdict_of(if event.is_erasure() { state.erase()? } else { state.delete()? }));
+        return Ok(replicated_verdict(if event.is_erasure() { state.erase()? } else { state.delete()? }));
     }
     let state = command.kind.initial();
     let json = Some(command.kind.state_json(&state)?);
     let events = smallvec![event];
     Ok(Verdict { events, state, deleted: true, json, ..Verdict::without_events(view, Outcome::done()) })
+}
+
+/// Merges another region's state. The reply is `{"changed":true,"diverged":false}`.
+fn merge(view: &View, command: &Command, theirs: &replicated::State) -> Result<Verdict, erased::Error> {
+    let ours = view.state.replicated().ok_or(erased::Error::Foreign(command.kind.name()))?;
+    let mut step =
+        if planted::is(Bug::MergeIgnoresVectors) { ours.merge_ignoring_vectors(theirs) } else { ours.merge(theirs) }?;
+    if planted::is(Bug::MergeAlwaysWrites) && step.is_none() && !ours.is_empty() {
+        step = Some(Step {
+            events: vec![EventBody { event_type: MERGED.into(), data: "{}".into() }],
+            state: ours.clone(),
+        });
+    }
+
+    let reply = format!(r#"{{"changed":{},"diverged":{}}}"#, step.is_some(), ours.has_diverged_from(theirs));
+    let outcome = Outcome { reply: Bytes::from(reply), ..Outcome::done() };
+    Ok(match step {
+        Some(step) => Verdict { outcome, ..replicated_verdict(step) },
+        None => Verdict::without_events(view, outcome),
+    })
+}
+
+/// The verdict of a merge, a deletion or an erasure. It has no view, because making one would run the kind's code.
+fn replicated_verdict(Step { events, state }: Step) -> Verdict {
+    let (deleted, state) = (state.is_empty(), State::of_replicated(state));
+    Verdict { events: events.into(), ..Verdict::new(Outcome::done(), state, deleted) }
 }
 
 fn unchanged(view: &View, command: &Command) -> Result<Verdict, erased::Error> {

@@ -8,20 +8,20 @@ use std::sync::Arc;
 
 use tokio::sync::{mpsc, oneshot};
 
-use berth_node_entity::Timestamp;
 use berth_node_entity::erased::{self, Kind};
-use berth_node_storage::record::{EventBody, Outcome, Scope};
-use berth_shared::ids::RequestId;
+use berth_node_storage::record::{EventBody, Outcome};
 use berth_shared::key::EntityKey;
 use berth_shared::protocol::message::Response;
 use berth_shared::round_trip::TimeLimit;
 use berth_shared::running;
 
 use super::command::{Action, Answer, Command};
-use super::decide::{self, Verdict, View};
-use super::family::kin::{Kin, Seen, Stop};
+use super::decide;
+use super::family::kin::Kin;
+use super::migration_step::Step;
 use super::queued::Queued;
-use super::scripts::migration_step::Step;
+use super::undecided::Stop;
+use super::verdict::{Expiries, Seen, Verdict, View};
 use crate::Shard;
 use crate::reads::expiry::Expirer;
 use crate::reports::{EXPIRY, OpenReport};
@@ -31,13 +31,6 @@ pub(super) const NOT_DELETED: &str =
 
 /// Time limit for the decision of a deletion.
 const TIMEOUT: TimeLimit = TimeLimit::from_secs(5).plus_trips(2);
-
-/// The times at which an entity expires before and after a decision.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Expiries {
-    pub(super) before: Option<Timestamp>,
-    pub(super) after: Option<Timestamp>,
-}
 
 impl Expiries {
     /// Blocks for a script.
@@ -125,11 +118,8 @@ pub(super) fn deletion(shard: &Arc<Shard>, key: &EntityKey, answer: Answer) -> O
     let (kind, seams) = (shard.registry().get(key.kind())?.clone(), shard.seams());
     let answer = answer.reported(OpenReport::of_maintenance(shard, key, &*kind, EXPIRY));
 
-    let mut command = Command::migration(key.clone(), kind, seams.clock.now() + seams.time(TIMEOUT), answer);
-    let id = seams.random.next_u128();
-    (command.request_id, command.request.scope) = (RequestId(id), Scope(id.to_le_bytes()));
-    command.action = Action::Expire;
-    Some(command)
+    let (deadline, id) = (seams.clock.now() + seams.time(TIMEOUT), seams.random.next_u128());
+    Some(Command::without_client(key.clone(), kind, Action::Expire, id, deadline, answer))
 }
 
 impl Expirer for mpsc::WeakSender<Queued> {

@@ -9,81 +9,78 @@ use berth_shared::ids::Version;
 use berth_shared::key::EntityKey;
 use berth_shared::protocol::message::Precondition;
 
-use super::Executor;
-use super::batching::Undecided;
+use super::basis::Basis;
 use super::command::{Action, Command};
-use super::decide::{self, Verdict, View};
+use super::decide;
+use super::failures::kind_failed;
+use super::pipeline::Pipeline;
+use super::undecided::Undecided;
+use super::verdict::{Verdict, View};
+use crate::Shard;
 use crate::state::agenda::{Floor, forgotten};
 
-impl Executor {
-    /// The entities must be of one kind, and each comes with its own tombstone. The record ends its batch, and nothing is decided until
-    /// it is applied. So no decision rests on an entity that is gone, or on a floor that has risen.
-    pub(super) fn decide_forgetting(&mut self, tombstones: &[(EntityKey, Floor)]) -> Undecided {
-        let Some((first, _)) = tombstones.first() else { return Undecided::Rows(Vec::new()) };
-        let before = self.shard.floor(first.kind()).unwrap_or_default();
-        let floor = tombstones.iter().map(|(_, own)| *own).fold(before, Floor::covering);
+/// The entities must be of one kind, and each comes with its own tombstone. The record ends its batch, and nothing is decided until
+/// it is applied. So no decision rests on an entity that is gone, or on a floor that has risen.
+pub(super) fn decide_forgetting(
+    shard: &Shard,
+    pipeline: &mut Pipeline,
+    tombstones: &[(EntityKey, Floor)],
+) -> Undecided {
+    let Some((first, _)) = tombstones.first() else { return Undecided::Rows(Vec::new()) };
+    let before = shard.floor(first.kind()).unwrap_or_default();
+    let floor = tombstones.iter().map(|(_, own)| *own).fold(before, Floor::covering);
 
-        self.pipeline.begin_settling();
-        let rows = tombstones.iter().map(|(key, own)| forgotten(key, own.version));
-        Undecided::Rows(rows.chain([floor.row(first.kind())]).collect())
+    pipeline.begin_settling();
+    let rows = tombstones.iter().map(|(key, own)| forgotten(key, own.version));
+    Undecided::Rows(rows.chain([floor.row(first.kind())]).collect())
+}
+
+/// The summary that must precede the events of a verdict, if those follow the version `before`.
+pub(super) fn opening(
+    basis: &Basis,
+    view: &View,
+    command: &Command,
+    verdict: &Verdict,
+    before: Version,
+) -> Result<Option<EventBody>, Undecided> {
+    if before == view.version || verdict.erases() {
+        return Ok(None);
+    }
+    let data = command.kind.state_json(&command.kind.initial()).map_err(|error| kind_failed(basis, command, error))?;
+    Ok(Some(EventBody { event_type: SUMMARY.into(), data }))
+}
+
+/// Lets the erasure of an unused id write its tombstone, if the id may be forgotten. The archive and mirrors may still have its data.
+/// It also does so if messages wait for the id, because only a tombstone drops those.
+pub(super) fn erase_forgotten(
+    basis: &Basis,
+    view: &View,
+    command: &Command,
+    verdict: &mut Verdict,
+) -> Result<(), Undecided> {
+    if verdict.outcome.status != Status::NotFound
+        || view.version > 0
+        || !matches!(command.action, Action::Erase)
+        || command.precondition != Precondition::None
+    {
+        return Ok(());
     }
 
-    /// The version that the events of a verdict follow.
-    pub(super) fn version_before(&self, view: &View, key: &EntityKey, verdict: &Verdict) -> Version {
-        if view.version > 0 || verdict.events.is_empty() {
-            return view.version;
-        }
-        // A history may begin with an erasure. Any other event needs a summary before it.
-        self.shard.floor(key.kind()).map_or(0, |floor| floor.version + Version::from(!verdict.erases()))
+    let may_be_forgotten = command.kind.forget_after().is_some() || basis.shard.floor(command.key.kind()).is_some();
+    if may_be_forgotten || (!command.kind.is_replicated() && has_waiting_messages(basis, &command.key)) {
+        let erasure = decide::delete(view, command, EventBody::erasure());
+        *verdict = erasure.map_err(|error| kind_failed(basis, command, error))?;
+    } else {
+        // Its first command may have failed.
+        basis.shard.forget_reports(&command.key);
     }
+    Ok(())
+}
 
-    /// The summary that must precede the events of a verdict, if those follow the version `before`.
-    pub(super) fn opening(
-        &mut self,
-        (view, command, verdict): (&View, &Command, &Verdict),
-        before: Version,
-    ) -> Result<Option<EventBody>, Undecided> {
-        if before == view.version || verdict.erases() {
-            return Ok(None);
-        }
-        let data =
-            command.kind.state_json(&command.kind.initial()).map_err(|error| self.stopped(command, error.into()))?;
-        Ok(Some(EventBody { event_type: SUMMARY.into(), data }))
-    }
-
-    /// Lets the erasure of an unused id write its tombstone, if the id may be forgotten. The archive and mirrors may still have its data.
-    /// It also does so if messages wait for the id, because only a tombstone drops those.
-    pub(super) fn erase_forgotten(
-        &mut self,
-        view: &View,
-        command: &Command,
-        verdict: &mut Verdict,
-    ) -> Result<(), Undecided> {
-        if verdict.outcome.status != Status::NotFound
-            || view.version > 0
-            || !matches!(command.action, Action::Erase)
-            || command.precondition != Precondition::None
-        {
-            return Ok(());
-        }
-
-        let may_be_forgotten = command.kind.forget_after().is_some() || self.shard.floor(command.key.kind()).is_some();
-        if may_be_forgotten || (!command.kind.is_replicated() && self.has_waiting_messages(&command.key)) {
-            let erasure = decide::delete(view, command, EventBody::erasure());
-            *verdict = erasure.map_err(|error| self.stopped(command, error.into()))?;
-        } else {
-            // Its first command may have failed.
-            self.shard.forget_reports(&command.key);
-        }
-        Ok(())
-    }
-
-    /// True if a message for this entity is parked, postponed, or in its backlog.
-    fn has_waiting_messages(&self, key: &EntityKey) -> bool {
-        let prefix = [RowSort::Parked.prefix(), key.as_str().as_bytes(), &[0]].concat();
-        let has_parked = self.speculation.first_parked(&self.shard.machine().agenda, &prefix).is_some();
-        let has_postponed = self.shard.machine().agenda.postponed_tally().is_some_and(|tally| tally.has_receiver(key));
-        self.config.version.allows(ClusterVersion::BACKLOGS)
-            && (has_parked || has_postponed || self.has_backlog(key.as_str()))
-    }
+/// True if a message for this entity is parked, postponed, or in its backlog.
+fn has_waiting_messages(basis: &Basis, key: &EntityKey) -> bool {
+    let prefix = [RowSort::Parked.prefix(), key.as_str().as_bytes(), &[0]].concat();
+    let has_parked = basis.speculation.first_parked(&basis.shard.machine().agenda, &prefix).is_some();
+    let has_postponed = basis.shard.machine().agenda.postponed_tally().is_some_and(|tally| tally.has_receiver(key));
+    basis.version.allows(ClusterVersion::BACKLOGS) && (has_parked || has_postponed || basis.has_backlog(key.as_str()))
 }

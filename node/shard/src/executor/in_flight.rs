@@ -10,9 +10,9 @@ use berth_node_storage::record::Outcome;
 use berth_shared::ids::Version;
 use berth_shared::protocol::message::ReadPosition;
 
-use crate::executor::command::Command;
-use crate::executor::queued::Queued;
-use crate::executor::speculation::BatchNumber;
+use super::command::Command;
+use super::queued::Queued;
+use super::speculation::BatchNumber;
 use crate::group::Proposed;
 use crate::reports::OpenReport;
 use crate::state::machine::{Applied, Verdict};

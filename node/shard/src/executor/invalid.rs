@@ -7,8 +7,8 @@ use berth_shared::ids::Term;
 use berth_shared::problem::Code;
 use berth_shared::protocol::message::{Refusal, Response, Violation};
 
-use super::family::kin::Stop;
-use crate::executor::command::{Action, Command};
+use super::command::{Action, Command, refusal};
+use super::undecided::Stop;
 use crate::group::Group;
 
 impl Command {
@@ -30,21 +30,15 @@ impl Command {
             (Action::Unknown(detail), _) => (Code::UnknownCommand, detail, &[][..]),
             _ => return Some(self),
         };
+
         // A former owner may not know of the earlier attempt.
         if !group.holds_lease(term) {
-            self.answer.send(Response::WrongOwner { owner: None });
+            self.answer.refuse_as_not_owner();
             return None;
         }
+
         let places = violations.iter().map(|found| Violation { pointer: &found.pointer, detail: &found.detail });
-        self.answer.send(Response::Refused(Refusal {
-            code,
-            detail,
-            reason: None,
-            current_version: None,
-            replayed: false,
-            seen: None,
-            violations: places.collect(),
-        }));
+        self.answer.send(Response::Refused(Refusal { violations: places.collect(), ..refusal(code, detail) }));
         None
     }
 }

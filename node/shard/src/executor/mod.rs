@@ -1,23 +1,24 @@
 //! The executor of a shard: one task that decides its commands in order, ahead of what is durable, and proposes the decisions
 //! in batches. It answers a command only after the machine has applied everything that the answer rests on.
 //!
-//! A plain [`command`] passes through these stages:
+//! The loop is in this file, and `round.rs` calls the stages in order. A plain [`command`] passes through these:
 //!
 //! 1. Unless [`shedding`] refuses it, it waits in the [`queue`], which determines the order of decisions. On a saturated
 //!    node, [`pacing`] lets it wait for a fuller batch.
 //! 2. [`loading`] reads its entity and its idempotency key from the store, unless they are in memory.
-//! 3. [`admission`] answers it if it is a retry, and refuses it if it has expired. [`invalid`] refuses a wrong body.
-//! 4. Unless it is [`penalized`], [`decide`] runs the kind's code on the newest state, which [`speculation`] has while changes
-//!    are in flight. An entity whose [`expiry`] has come is deleted first.
+//! 3. [`retries`] answers it if it repeats a request, and refuses it if it has expired. [`invalid`] refuses a wrong body.
+//! 4. [`deciding`] has the pure [`decide`] check its conditions and run the kind's code, unless it is [`penalized`]. An entity
+//!    whose [`expiry`] has come is deleted first. The result is a [`verdict`], or the command stays [`undecided`].
 //! 5. [`batching`] adds its record to the batch, with a time from [`timing`].
 //! 6. [`proposing`] gives the batch to the Raft group, and the [`pipeline`] keeps track of it.
-//! 7. [`in_flight`] answers the command once the batch is applied.
-//! 8. [`settling`] releases what has waited for the batch, or queues its commands again if it has failed.
+//! 7. [`in_flight`] answers the command once the batch is applied. [`answering`] does so for a decision without a record.
+//! 8. In [`settling`], the loop releases what has waited for the batch, or queues its commands again if it has failed.
 //!
-//! All stages add to the command's [report](crate::reports), with the help of [`reporting`].
+//! No stage imports the loop. All read the same [`basis`]: the applied state, and the [`speculation`] with the changes in
+//! flight. They add to the command's [report](crate::reports), with the help of [`reporting`].
 //!
-//! The folders have what only some commands need: relatives in [`family`], kinds in TypeScript in [`scripts`],
-//! messages, timers and calls in [`agenda`], and numbered commands in [`sequences`].
+//! The folders have what only some commands need: relatives in [`family`], kinds in TypeScript in [`scripts`], and messages,
+//! timers and calls in [`agenda`]. Numbered commands also wait in [`sequences`].
 //!
 //! The executor enforces these rules:
 //!
@@ -28,83 +29,84 @@
 //! - S3: it decides nothing between the proposal of a split and its application, and afterwards refuses the entities
 //!   that have left.
 
-mod admission;
 pub mod agenda;
+mod ahead;
+mod answering;
+mod basis;
 mod batching;
 pub mod command;
 mod config;
 pub mod decide;
+mod deciding;
 mod expiry;
 mod facts;
+mod failures;
+mod families;
 pub mod family;
 mod forgetting;
 pub mod in_flight;
+pub mod internal_command;
 mod invalid;
 mod loading;
+pub mod migration_step;
 pub mod pacing;
 pub mod pause;
 mod penalized;
 mod pipeline;
 mod proposing;
+mod queried;
 mod queue;
 pub mod queued;
 mod replicated;
 mod reporting;
+mod retries;
+mod round;
 pub mod scripts;
 mod sequences;
 mod settling;
 pub mod shedding;
 pub mod speculation;
+mod stops;
 mod timing;
+mod undecided;
+pub mod verdict;
 
 use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::{Semaphore, mpsc, watch};
+use tokio::sync::{mpsc, watch};
 
-use berth_node_storage::record::Record;
-use berth_node_storage::store;
 use berth_shared::ids::Term;
-use berth_shared::problem::Code;
-use berth_shared::protocol::message::Response;
-use berth_shared::replicated::Origin;
-use berth_shared::seam::{BootInstant, Seams, direct};
+use berth_shared::seam::Seams;
 
+use self::agenda::attempts::Attempts;
+use self::agenda::internal::AgendaDecider;
+use self::answering::Answering;
+use self::basis::Basis;
+use self::command::Command;
+use self::config::BATCH_RECORDS_MAX;
+use self::deciding::Decider;
+use self::family::busy::Counting;
+use self::family::last_states::LastStates;
+use self::loading::Loader;
+use self::pause::{Pause, Pausing};
+use self::pipeline::Pipeline;
+use self::proposing::Proposer;
+use self::queue::CommandQueue;
+use self::queued::Queued;
+use self::retries::Retries;
+use self::scripts::migrating::Replays;
+use self::scripts::replay_turns::ReplayTurns;
+use self::scripts::scheduler::ScriptScheduler;
+use self::sequences::Senders;
 use crate::Shard;
-use crate::executor::command::Command;
-use crate::executor::in_flight::Recorded;
-use crate::executor::pause::{Pause, Pausing};
-use crate::executor::queued::Queued;
-use crate::executor::speculation::{BatchNumber, Speculation};
 use crate::group::Group;
 use crate::metrics::Batches;
-use crate::state::machine::After;
-use crate::state::time::ShardTime;
-use agenda::attempts::Attempts;
-use family::busy::Counting;
-use family::families::Families;
-use family::last_states::LastStates;
-use loading::{Loaded, Missing};
-use pipeline::Pipeline;
-use queue::CommandQueue;
-use scripts::migrating::Replays;
-use scripts::scheduler::ScriptScheduler;
-use sequences::senders::Senders;
 
 pub use config::Config;
 
-/// Limit on records per batch; more wait for the next one.
-const BATCH_RECORDS_MAX: usize = 256;
-/// A batch is closed once its records exceed this.
-const BATCH_BYTES_MAX: usize = 512 * 1024;
-/// A batch is closed once the memory of its states, which are kept until it is applied, exceeds this.
-const BATCH_STATE_BYTES_MAX: usize = 8 * 1024 * 1024;
-/// Limit on the entities that are loaded one by one while a batch is filled. It lets the first command have all its relatives.
-const MISSING_MAX: usize = 2 * berth_node_entity::family::ENTITIES_MAX;
-/// Time without commands after which an owner looks for expired keys.
-const IDLE_INTERVAL: Duration = Duration::from_secs(60);
 /// Interval at which an owner checks its lease and refuses expired commands, while it must not decide or a slow script holds up others.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -158,60 +160,40 @@ pub struct Handle {
     pub pause: Pause,
 }
 
+/// The loop. It owns the stages, and is the only one that knows them all.
 pub struct Executor {
     config: Config,
-    shard: Arc<Shard>,
     group: Arc<dyn Group>,
     batches: Batches,
-    seams: Seams,
+
     leading: watch::Receiver<Option<Term>>,
+    /// The latest value of `leading` that the executor has acted on.
+    term: Option<Term>,
     mailbox: mpsc::Receiver<Command>,
     internal: mpsc::Receiver<Queued>,
     pausing: Pausing,
     /// The term in which a split is proposed and not applied yet.
     split_proposed: watch::Receiver<Option<Term>>,
-    term: Option<Term>,
-    /// The shard's origin in this term, once a replicated kind has needed it.
-    origin: Option<Origin>,
+
+    basis: Basis,
+
+    // The stages of a plain command, in their order.
     /// The commands to decide before the mailboxes are read again.
     queue: CommandQueue,
-    pipeline: Pipeline,
-    /// The time of the newest proposal.
-    proposed_at: BootInstant,
-    speculation: Speculation,
+    loader: Loader,
     senders: Senders,
+    retries: Retries,
+    decider: Decider,
+    proposer: Proposer,
+    pipeline: Pipeline,
+    answering: Answering,
+
+    // The stages that only some commands need.
+    agenda: AgendaDecider,
+    scheduler: ScriptScheduler,
     replays: Replays,
     last_states: LastStates,
-    scheduler: ScriptScheduler,
-    families: Families,
     counting: Counting,
-    /// The data that the first command of the queue has just missed.
-    missing: Option<Missing>,
-    time: ShardTime,
-    /// Kinds that messages or timers were for, that this program lacks, and that the log has named.
-    unknown_kinds: BTreeSet<String>,
-    /// Limits the reads for the links of timers' spans.
-    linking: Arc<Semaphore>,
-}
-
-/// The batch that is being filled.
-#[derive(Default)]
-struct Draft {
-    records: Vec<Record>,
-    after: Vec<Option<After>>,
-    decided: Vec<Recorded>,
-    bytes: usize,
-    state_bytes: usize,
-    /// The earliest arrival among the clients' commands that this round has decided.
-    first_arrival: Option<BootInstant>,
-}
-
-impl Draft {
-    fn is_full(&self) -> bool {
-        self.records.len() >= BATCH_RECORDS_MAX
-            || self.bytes > BATCH_BYTES_MAX
-            || self.state_bytes > BATCH_STATE_BYTES_MAX
-    }
 }
 
 impl Executor {
@@ -220,59 +202,69 @@ impl Executor {
         let (internal_sender, internal) = mpsc::channel(config.mailbox_max);
         let (pause, pausing) = pause::channel();
         *shard.reads.expirer.lock() = Some(Arc::new(internal_sender.downgrade()));
+
         // Like slow scripts, divided turns leave one worker to a lone command of another shard.
         let workers = shard.state.program.host().map_or(1, |host| host.options().slow_workers());
         let scheduler = ScriptScheduler::new(config.mailbox_max, workers, config.worker_shares.clone());
+        let (spawner, clock) = (seams.spawner, &seams.clock);
+        let replay_turns = Arc::new(ReplayTurns::default());
+
         let executor = Self {
-            config,
             split_proposed: shard.state.holding.watch_proposed(),
-            shard,
             leading: group.leading(),
-            group,
-            batches,
-            seams: seams.clone(),
+            term: None,
             mailbox,
             internal,
             pausing,
-            term: None,
-            origin: None,
             queue: CommandQueue::new(),
-            pipeline: Pipeline::new(),
-            proposed_at: seams.clock.now(),
-            speculation: Speculation::default(),
+            loader: Loader::new(shard.clone(), config.cluster),
             senders: Senders::default(),
-            replays: Replays::new(internal_sender.downgrade()),
-            last_states: LastStates::default(),
+            retries: Retries::new(group.clone(), config.window_keys_max),
+            decider: Decider::new(batches.clone(), config.chains.clone()),
+            proposer: Proposer::new(group.clone(), batches.clone(), clock.now()),
+            pipeline: Pipeline::new(),
+            answering: Answering::new(shard.clone(), group.clone()),
+            agenda: AgendaDecider::new(batches.clone(), config.chains.clone()),
             scheduler,
-            families: Families::default(),
-            counting: Counting::new(seams.clock.now()),
-            missing: None,
-            time: ShardTime::new(seams.clock.now(), 0),
-            unknown_kinds: BTreeSet::new(),
-            linking: Arc::new(Semaphore::new(reporting::LINKING_MAX)),
+            replays: Replays::new(internal_sender.downgrade(), replay_turns.clone()),
+            last_states: LastStates::new(shard.clone(), seams.clone(), replay_turns),
+            counting: Counting::new(clock.now()),
+            basis: Basis::new(shard, seams, config.version.clone()),
+            config,
+            group,
+            batches,
         };
-        seams.spawner.spawn_direct(executor.run());
+        spawner.spawn_direct(executor.run());
         Handle { mailbox: mailbox_sender, internal: internal_sender, pause }
     }
 
     async fn run(mut self) {
-        let (mut received, spawner) = (Vec::with_capacity(BATCH_RECORDS_MAX), self.seams.spawner);
+        let (mut received, spawner) = (Vec::with_capacity(BATCH_RECORDS_MAX), self.basis.seams.spawner);
         self.leadership_changed();
+
         loop {
-            self.queue.return_from_turns(self.scheduler.take_overdue(&*self.seams.clock));
-            let has_settled = self.speculation.in_flight_len() == 0 && !self.pipeline.holds_outcomes();
+            self.queue.return_from_turns(self.scheduler.take_overdue(&*self.basis.seams.clock));
+
+            // A node that does not lead may always run a round, because that only refuses its commands.
+            let has_settled = self.basis.speculation.in_flight_len() == 0 && self.answering.is_empty();
             // In this order, because a split is proposed during a pause, and may outlast it.
             let is_paused =
                 self.pausing.is_paused(has_settled) || *self.split_proposed.borrow_and_update() == self.term;
             let may_decide = self.term.is_none()
                 || (!is_paused
+                    && !self.answering.is_full()
                     && self.pipeline.accepts_decisions()
                     && !self.scheduler.turns().holds_too_much()
-                    && self.speculation.in_flight_len() < self.config.batches_in_flight_max);
-            let is_paced = self.paces();
+                    && self.basis.speculation.in_flight_len() < self.config.batches_in_flight_max);
+
+            let pacing = self.config.pacing.as_ref().filter(|_| self.term.is_some());
+            let is_paced = pacing.is_some_and(|saturation| {
+                saturation.paces(&self.basis, &self.queue, self.scheduler.turns(), self.proposer.proposed_at())
+            });
             let decides_again = may_decide && !is_paced && !self.queue.is_empty();
             let must_sweep = !may_decide || is_paced || self.scheduler.turns().waits_for_slow_job();
-            let idle_interval = self.idle_interval();
+            let idle_interval = timing::idle_interval(&self.basis.shard);
+
             // Biased, so that commands to be decided again never delay the news on which their decision must rest.
             tokio::select! {
                 biased;
@@ -287,8 +279,8 @@ impl Executor {
                 () = self.pausing.changed() => {}
                 _ = self.split_proposed.changed(), if !may_decide => {}
                 () = std::future::ready(()), if decides_again => {
-                    self.decide_next().await;
-                    self.start_jobs();
+                    self.run_round().await;
+                    scripts::start_jobs(&mut self.basis, &mut self.scheduler);
                 }
                 count = self.mailbox.recv_many(&mut received, BATCH_RECORDS_MAX), if may_decide => {
                     if count == 0 { return }
@@ -307,6 +299,11 @@ impl Executor {
         }
     }
 
+    /// The present term, if no other node can lead.
+    fn leased_term(&self) -> Option<Term> {
+        self.term.filter(|term| self.group.holds_lease(*term))
+    }
+
     fn take_internal(&mut self) {
         let waiting = std::iter::from_fn(|| self.internal.try_recv().ok());
         self.queue.arrive(waiting.take(BATCH_RECORDS_MAX / 2));
@@ -317,7 +314,8 @@ impl Executor {
     /// expired ones, so that they do not keep others out of the queue.
     fn sweep_queue(&mut self) {
         self.take_internal();
-        let leads = self.term.is_some_and(|term| self.group.holds_lease(term));
+        let leads = self.leased_term().is_some();
+
         // However often this runs, it takes no more than one mailbox into the queue.
         while (!leads || self.queue.len() < self.config.mailbox_max)
             && let Ok(command) = self.mailbox.try_recv()
@@ -327,128 +325,24 @@ impl Executor {
         if !leads {
             return self.refuse_undecided();
         }
-        let now = self.seams.clock.now();
+
+        let now = self.basis.seams.clock.now();
         for command in self.queue.take_expired(|command| command.is_expired(now)) {
             command.into_answer().expire();
         }
     }
 
     fn refuse_undecided(&mut self) {
-        self.scheduler.take_all().into_iter().chain(self.queue.take_all()).for_each(refuse_as_not_owner);
+        let undecided = self.scheduler.take_all().into_iter().chain(self.queue.take_all());
+        undecided.for_each(|queued| queued.into_answer().refuse_as_not_owner());
     }
-
-    async fn decide_next(&mut self) {
-        let Some(term) = self.term.filter(|term| self.group.holds_lease(*term)) else {
-            return self.refuse_undecided();
-        };
-        self.renew_kinds(BATCH_RECORDS_MAX);
-        if self.families.follow(self.shard.registry()) {
-            self.speculation.queried.clear();
-        }
-        self.last_states.expire(|| self.seams.clock.now());
-        let count = self.queue.len().min(BATCH_RECORDS_MAX);
-        let began = self.seams.clock.now();
-        let mut loaded = match self.load(count).await {
-            Ok(loaded) => loaded,
-            Err(error) => return self.refuse_unread(count, &error),
-        };
-        self.note_loading(count, began);
-        direct::before_long_work().await;
-        if *self.leading.borrow() != Some(term) {
-            // Leadership changed while entities were read.
-            return self.leadership_changed();
-        }
-        if !self.read_clock() {
-            let detail = "the node waits for another node to confirm its clock";
-            return self.queue.take(count).for_each(|command| command.into_answer().refuse(Code::Unavailable, detail));
-        }
-        if self.pipeline.is_in_doubt() {
-            let time_micros = self.next_time();
-            self.pipeline.begin_settling();
-            return self.propose_time(term, time_micros).await;
-        }
-        let batch = self.pipeline.next_batch();
-        let draft = self.fill((term, batch), count, &mut loaded).await;
-        if let Some(arrived) = draft.first_arrival {
-            self.batches.queue_seconds.record_duration(self.seams.clock.now().since(arrived));
-        }
-        if !draft.records.is_empty() {
-            self.propose(term, batch, draft).await;
-        } else if self.speculation.in_flight_len() == 0 && self.senders.has_waiting() {
-            // They wait for a batch that was not applied in full, which only a later batch can settle.
-            let time_micros = self.next_time();
-            self.propose_time(term, time_micros).await;
-        } else if self.is_record_overdue() {
-            // Commands that write nothing keep the shard from being idle.
-            self.let_time_pass().await;
-        }
-    }
-
-    /// Decides up to `count` commands. No decision waits: one that misses an entity is dropped, and made again once that is loaded.
-    async fn fill(&mut self, (term, batch): (Term, BatchNumber), mut count: usize, loaded: &mut Loaded) -> Draft {
-        let (mut draft, mut loads, all) = (Draft::default(), 0, count);
-        while count > 0
-            && !self.pipeline.is_settling()
-            && !draft.is_full()
-            && !self.scheduler.turns().holds_too_much()
-            && let Some(queued) = self.queue.take_next()
-        {
-            count -= 1;
-            if queued.has_left(&self.shard) {
-                refuse_as_not_owner(queued);
-                continue;
-            }
-            match self.keep_in_order(queued, loaded) {
-                Some(queued) if self.joins_backlog(&queued, loaded) => {
-                    self.join_backlog(batch, queued, loaded, &mut draft);
-                }
-                Some(Queued::Entity(command)) => self.decide_one((term, batch), command, loaded, &mut draft),
-                Some(Queued::Agenda(command)) => self.decide_agenda(batch, command, loaded, &mut draft),
-                None => {}
-            }
-            let Some(missing) = self.missing.take() else { continue };
-            loads += 1;
-            // The first command gets all its relatives, however large they are.
-            if loads > MISSING_MAX || (loaded.is_full() && count + 1 < all) {
-                break;
-            }
-            let (shard, began) = (self.shard.clone(), self.seams.clock.now());
-            match missing {
-                Missing::Entity(key) => match loaded.add_missing(&shard, key).await {
-                    Ok(()) => {
-                        self.note_loading(1, began);
-                        count += 1;
-                    }
-                    Err(error) => self.refuse_unread(1, &error),
-                },
-                Missing::LastState(key, tombstone) => {
-                    let fate = Box::pin(self.load_last_state(key, tombstone, loaded)).await;
-                    self.note_loading(1, began);
-                    if let Some(queued) = self.queue.take_next() {
-                        self.conclude(batch, queued, fate, &mut draft);
-                    }
-                }
-            }
-            direct::before_long_work().await;
-        }
-        draft
-    }
-
-    /// Refuses the next `count` commands.
-    fn refuse_unread(&mut self, count: usize, error: &store::Error) {
-        tracing::error!(shard = %self.shard.id(), %error, "cannot read the store");
-        for command in self.queue.take(count) {
-            command.into_answer().refuse(Code::Unavailable, "the node cannot read its store");
-        }
-    }
-}
-
-fn refuse_as_not_owner(command: Queued) {
-    command.into_answer().send(Response::WrongOwner { owner: None });
 }
 
 impl fmt::Debug for Executor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Executor").field("shard", &self.shard.id()).field("term", &self.term).finish_non_exhaustive()
+        f.debug_struct("Executor")
+            .field("shard", &self.basis.shard.id())
+            .field("term", &self.term)
+            .finish_non_exhaustive()
     }
 }

@@ -8,10 +8,12 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use berth_shared::seam::Seams;
+use berth_shared::seam::{BootInstant, Seams};
 
-use super::Executor;
+use super::basis::Basis;
+use super::queue::CommandQueue;
 use super::queued::Queued;
+use super::scripts::turns::Turns;
 
 /// This many commands are worth a batch beside those in flight.
 const BATCH_COMMANDS_ENOUGH: usize = 64;
@@ -39,6 +41,29 @@ struct Probes {
 }
 
 impl Saturation {
+    /// True if the queued commands should wait for more, or for the end of the batches in flight. `proposed_at` is the time of
+    /// the newest proposal.
+    pub(super) fn paces(
+        self: &Arc<Self>,
+        basis: &Basis,
+        queue: &CommandQueue,
+        turns: &Turns,
+        proposed_at: BootInstant,
+    ) -> bool {
+        let in_flight = basis.speculation.in_flight_len();
+        let is_loaded = in_flight > 1 || (in_flight == 1 && !queue.is_empty());
+
+        // The workers of scripts would idle while the executor waits.
+        let mut queued = queue.upcoming(BATCH_COMMANDS_ENOUGH).filter_map(Queued::command);
+        let mut has_scripts = || turns.len() > 0 || queued.any(|command| command.kind.script().is_some());
+
+        is_loaded
+            && self.check(&basis.seams)
+            && (1..BATCH_COMMANDS_ENOUGH).contains(&queue.len())
+            && !has_scripts()
+            && basis.seams.clock.now().since(proposed_at) < WAIT_MAX
+    }
+
     /// Notes the result of a probe that has taken this long.
     pub fn record(&self, took: Duration, is_busy: bool) {
         let mut probes = self.0.lock();
@@ -69,27 +94,5 @@ impl Saturation {
         let took = seams.clock.now().since(began);
         self.record(took, took >= PROBE_TIME + LATE_MIN || seams.spawner.runnable_tasks() > 0);
         self.0.lock().is_running = false;
-    }
-}
-
-impl Executor {
-    /// True if the queued commands should wait for more, or for the end of the batches in flight.
-    pub(super) fn paces(&self) -> bool {
-        let in_flight = self.speculation.in_flight_len();
-        let is_loaded = in_flight > 1 || (in_flight == 1 && !self.queue.is_empty());
-        let Some(saturation) = self.config.pacing.as_ref().filter(|_| is_loaded && self.term.is_some()) else {
-            return false;
-        };
-
-        saturation.check(&self.seams)
-            && (1..BATCH_COMMANDS_ENOUGH).contains(&self.queue.len())
-            && !self.has_scripts_to_run()
-            && self.seams.clock.now().since(self.proposed_at) < WAIT_MAX
-    }
-
-    /// Their workers would idle while the executor waits.
-    fn has_scripts_to_run(&self) -> bool {
-        let mut queued = self.queue.upcoming(BATCH_COMMANDS_ENOUGH).filter_map(Queued::command);
-        self.scheduler.turns().len() > 0 || queued.any(|command| command.kind.script().is_some())
     }
 }

@@ -3,8 +3,8 @@
 
 use berth_shared::views::penalty_view::Scope;
 
-use super::batching::Undecided;
 use super::command::{Action, Command};
+use super::undecided::Undecided;
 use crate::Shard;
 use crate::state::kinds::penalties::{self, Ruling};
 

@@ -1,5 +1,5 @@
-//! The batches between their proposal and their result, and the answers that wait for them. It knows neither the Raft
-//! group nor the entities; [`super::speculation`] has what the batches change.
+//! The batches between their proposal and their result. It knows neither the Raft group nor the entities;
+//! [`super::speculation`] has what the batches change.
 
 use std::collections::VecDeque;
 
@@ -7,20 +7,14 @@ use tokio::sync::mpsc;
 
 use berth_shared::planted::{self, Bug};
 
-use super::command::Command;
-use super::in_flight::{Abandon, Decided, Fate, Finished, InFlight, Recorded};
+use super::in_flight::{Abandon, Fate, Finished, InFlight, Recorded};
 use super::speculation::BatchNumber;
 use crate::state::residency::Reservation;
-
-/// Limit on outcomes that wait for batches in flight. At the limit no more commands are decided.
-const WAITING_MAX: usize = 4096;
 
 pub(super) struct Pipeline {
     last_batch: BatchNumber,
     /// The unsent answers of each batch in flight of this term, and the memory of its states if they are large.
     in_flight: VecDeque<(BatchNumber, Abandon, Option<Reservation>)>,
-    /// Outcomes without events, each with the batch in flight on which it rests, in the order of decisions.
-    waiting: VecDeque<(BatchNumber, Decided)>,
     /// Set while decisions wait for all batches in flight: after a deployment, or a batch that was not applied in full.
     is_settling: bool,
     /// The last batch of this term whose result is unknown. Nothing is decided until a later one is in the log.
@@ -37,7 +31,6 @@ impl Pipeline {
         Self {
             last_batch: BatchNumber::default(),
             in_flight: VecDeque::new(),
-            waiting: VecDeque::new(),
             is_settling: false,
             unknown: None,
             finished,
@@ -55,7 +48,7 @@ impl Pipeline {
 
     pub(super) fn accepts_decisions(&self) -> bool {
         let mut reservations = self.in_flight.iter().filter_map(|(_, _, reservation)| reservation.as_ref());
-        !self.is_settling && self.waiting.len() < WAITING_MAX && !reservations.any(Reservation::is_overdrawn)
+        !self.is_settling && !reservations.any(Reservation::is_overdrawn)
     }
 
     /// Notes a batch that is being proposed. The returned value takes its result.
@@ -119,24 +112,5 @@ impl Pipeline {
     pub(super) fn begin_term(&mut self) {
         self.is_settling = false;
         self.unknown = None;
-    }
-
-    /// Holds back an outcome without events until the batch on which it rests is applied (rule W4).
-    pub(super) fn hold_outcome(&mut self, rests_on: BatchNumber, decided: Decided) {
-        self.waiting.push_back((rests_on, decided));
-    }
-
-    pub(super) fn holds_outcomes(&self) -> bool {
-        !self.waiting.is_empty()
-    }
-
-    /// Takes the oldest outcome, unless it rests on a later batch than `applied`.
-    pub(super) fn release_outcome(&mut self, applied: BatchNumber) -> Option<Decided> {
-        self.waiting.pop_front_if(|(rests_on, _)| *rests_on <= applied).map(|(_, decided)| decided)
-    }
-
-    /// Discards all held outcomes, and returns their commands.
-    pub(super) fn void_outcomes(&mut self) -> impl Iterator<Item = Command> {
-        self.waiting.drain(..).map(|(_, decided)| decided.command)
     }
 }

@@ -6,16 +6,19 @@
 use std::collections::VecDeque;
 
 use super::queued::Queued;
+use super::undecided::Missing;
 
 /// The executor bounds the queue by the commands in flight, those that have joined them or waited for them, and one
 /// mailbox.
 pub(super) struct CommandQueue<T = Queued> {
     commands: VecDeque<T>,
+    /// The data that the first command has just missed.
+    missing: Option<Missing>,
 }
 
 impl<T> CommandQueue<T> {
     pub(super) fn new() -> Self {
-        Self { commands: VecDeque::new() }
+        Self { commands: VecDeque::new(), missing: None }
     }
 
     pub(super) fn len(&self) -> usize {
@@ -44,6 +47,16 @@ impl<T> CommandQueue<T> {
     /// Returns the command that was just taken to the front, because its decision was interrupted.
     pub(super) fn resume(&mut self, command: impl Into<T>) {
         self.commands.push_front(command.into());
+    }
+
+    /// Like [`Self::resume`], for a command that cannot be decided until `missing` is loaded.
+    pub(super) fn resume_missing(&mut self, command: impl Into<T>, missing: Missing) {
+        self.resume(command);
+        self.missing = Some(missing);
+    }
+
+    pub(super) fn take_missing(&mut self) -> Option<Missing> {
+        self.missing.take()
     }
 
     /// Returns commands that have waited for their scripts to the front, in the given order.

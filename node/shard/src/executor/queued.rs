@@ -3,9 +3,9 @@
 use berth_node_storage::record::{Received, RequestKey};
 use berth_shared::seam::BootInstant;
 
+use super::command::{Answer, Command};
+use super::internal_command::InternalCommand;
 use crate::Shard;
-use crate::executor::agenda::internal_command::InternalCommand;
-use crate::executor::command::{Answer, Command};
 use crate::state::agenda::Envelope;
 
 /// Both sorts share one queue, because the messages of a delivery must stay in order whether they are run or stored.

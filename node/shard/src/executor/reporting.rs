@@ -4,6 +4,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::sync::Semaphore;
+
 use berth_node_storage::record::{AgendaChange, metadata};
 use berth_shared::cluster_version::ClusterVersion;
 use berth_shared::ids::Version;
@@ -12,12 +14,13 @@ use berth_shared::seam::BootInstant;
 use berth_shared::telemetry::{Role, TimedSpan, TraceContext, Traceparent};
 use berth_shared::views::activity_view::{Cause, Outcome};
 
-use super::Executor;
-use super::agenda::internal_command::InternalCommand;
-use super::batching::Undecided;
+use super::basis::Basis;
 use super::command::{Action, Answer, Command};
 use super::in_flight::Recorded;
+use super::internal_command::InternalCommand;
+use super::queue::CommandQueue;
 use super::queued::Queued;
+use super::undecided::Undecided;
 use crate::Shard;
 use crate::kinds::penalties::{DELETION, ERASURE, TIMER, UPKEEP};
 use crate::reports::{OpenReport, Origin, Subject, UNKNOWN, is_id_exported};
@@ -121,62 +124,60 @@ impl Queued {
     }
 }
 
-impl Executor {
-    /// Notes that the next `count` commands have waited for the store since `began`.
-    pub(super) fn note_loading(&self, count: usize, began: BootInstant) {
-        let time = self.seams.clock.now().since(began);
-        if time >= LOADING_MIN {
-            let reports = self.queue.upcoming(count).filter_map(|queued| queued.answer().report());
-            reports.for_each(|report| report.add_loading(time));
+/// Notes that the next `count` commands have waited for the store since `began`.
+pub(super) fn note_loading(shard: &Shard, queue: &CommandQueue, count: usize, began: BootInstant) {
+    let time = shard.seams.clock.now().since(began);
+    if time >= LOADING_MIN {
+        let reports = queue.upcoming(count).filter_map(|queued| queued.answer().report());
+        reports.for_each(|report| report.add_loading(time));
+    }
+}
+
+/// Notes that a batch is proposed. Its work belongs to no single request, so it gets a trace of its own, if any of
+/// its commands is traced. The span ends when it is dropped.
+pub(super) fn note_proposal(shard: &Shard, decided: &[Recorded], now: BootInstant) -> Option<TimedSpan> {
+    let reports = || decided.iter().filter_map(Recorded::report);
+    reports().for_each(|report| report.begin_commit(now));
+
+    let tracer = shard.reports().options.tracer.as_ref()?;
+    reports().find_map(OpenReport::span)?;
+    let batch = tracer.start("batch", Role::Internal, None, shard.seams.clock.wall_micros());
+    let own = batch.traceparent().filter(|own| own.is_sampled())?;
+    batch.set_number("berth.shard", shard.id().0.into());
+    batch.set_number("berth.records", decided.len() as u64);
+    for span in reports().filter_map(OpenReport::span) {
+        span.link(own);
+        span.traceparent().into_iter().for_each(|cause| batch.link(cause));
+    }
+    Some(batch)
+}
+
+/// Links a traced timer to the span that wrote its entity's last event. Only the report waits for that read.
+pub(super) fn link_timer(basis: &Basis, linking: &Arc<Semaphore>, command: &Command, version: Version) {
+    let report = command.answer.report().filter(|report| command.is_timer() && report.span().is_some());
+    let Some(report) = report.cloned() else { return };
+    let Ok(permit) = linking.clone().try_acquire_owned() else { return };
+
+    let (shard, key) = (basis.shard.clone(), command.key.clone());
+    basis.seams.spawner.spawn(async move {
+        // Events that are still in flight cannot be read, and have not set this timer.
+        let version = shard.machine().entities.head(&key).map_or(version, |head| head.version.min(version));
+        let page = shard.events_within(&key, version.saturating_sub(1), 1, 0).await.ok().flatten();
+        let event = page.as_ref().and_then(|page| page.events.first());
+        let cause = event.and_then(|event| Traceparent::parse(&metadata::decode(&event.metadata).traceparent));
+        if let Some((span, cause)) = report.span().zip(cause) {
+            span.link(cause);
         }
+        drop(permit);
+    });
+}
+
+/// The trace context that the messages and calls of a command keep.
+pub(super) fn trace_to_store<'a>(basis: &Basis, answer: &'a Answer) -> Option<TraceContext<'a>> {
+    if basis.version.allows(ClusterVersion::STORED_TRACE_STATE) {
+        return answer.report()?.trace();
     }
-
-    /// Notes that a batch is proposed. Its work belongs to no single request, so it gets a trace of its own, if any of
-    /// its commands is traced. The span ends when it is dropped.
-    pub(super) fn note_proposal(&self, decided: &[Recorded], now: BootInstant) -> Option<TimedSpan> {
-        let reports = || decided.iter().filter_map(Recorded::report);
-        reports().for_each(|report| report.begin_commit(now));
-
-        let tracer = self.shard.reports().options.tracer.as_ref()?;
-        reports().find_map(OpenReport::span)?;
-        let batch = tracer.start("batch", Role::Internal, None, self.seams.clock.wall_micros());
-        let own = batch.traceparent().filter(|own| own.is_sampled())?;
-        batch.set_number("berth.shard", self.shard.id().0.into());
-        batch.set_number("berth.records", decided.len() as u64);
-        for span in reports().filter_map(OpenReport::span) {
-            span.link(own);
-            span.traceparent().into_iter().for_each(|cause| batch.link(cause));
-        }
-        Some(batch)
-    }
-
-    /// Links a traced timer to the span that wrote its entity's last event. Only the report waits for that read.
-    pub(super) fn link_timer(&self, command: &Command, version: Version) {
-        let report = command.answer.report().filter(|report| command.is_timer() && report.span().is_some());
-        let Some(report) = report.cloned() else { return };
-        let Ok(permit) = self.linking.clone().try_acquire_owned() else { return };
-
-        let (shard, key) = (self.shard.clone(), command.key.clone());
-        self.seams.spawner.spawn(async move {
-            // Events that are still in flight cannot be read, and have not set this timer.
-            let version = shard.machine().entities.head(&key).map_or(version, |head| head.version.min(version));
-            let page = shard.events_within(&key, version.saturating_sub(1), 1, 0).await.ok().flatten();
-            let event = page.as_ref().and_then(|page| page.events.first());
-            let cause = event.and_then(|event| Traceparent::parse(&metadata::decode(&event.metadata).traceparent));
-            if let Some((span, cause)) = report.span().zip(cause) {
-                span.link(cause);
-            }
-            drop(permit);
-        });
-    }
-
-    /// The trace context that the messages and calls of a command keep.
-    pub(super) fn trace_to_store<'a>(&self, answer: &'a Answer) -> Option<TraceContext<'a>> {
-        if self.config.version.allows(ClusterVersion::STORED_TRACE_STATE) {
-            return answer.report()?.trace();
-        }
-        answer.sampled_trace().map(|parent| TraceContext { parent, state: "" })
-    }
+    answer.sampled_trace().map(|parent| TraceContext { parent, state: "" })
 }
 
 fn name_of(action: &Action) -> Option<&'static str> {

@@ -15,10 +15,13 @@ use berth_shared::key::EntityKey;
 use berth_shared::part::PartId;
 use berth_shared::planted::{self, Bug};
 
-use crate::executor::command::Command;
-use crate::executor::decide::View;
-use crate::executor::family::queried::Queried;
+use super::command::Command;
+use super::queried::Queried;
+use super::verdict::View;
 use crate::state::agenda::{self, Agenda};
+
+/// Limit on attempts that wait for one running request.
+pub(super) const JOINED_MAX: usize = 64;
 
 /// Number of a batch, counted from 1 over the life of the executor.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]

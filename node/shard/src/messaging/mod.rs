@@ -8,6 +8,7 @@ pub mod receiving;
 pub mod relay;
 mod scheduler;
 
-pub use crate::executor::agenda::{attempts, chains, internal_command as internal, mailbox};
+pub use crate::executor::agenda::{attempts, chains, mailbox};
+pub use crate::executor::internal_command as internal;
 pub use crate::state::agenda::{self, pending};
 pub use crate::state::sent_rows;

@@ -8,231 +8,214 @@ use berth_node_entity::family::Life;
 use berth_node_entity::{Call, call};
 use berth_node_storage::record::{AgendaChange, Status};
 use berth_shared::cluster_version::ClusterVersion;
-use berth_shared::ids::Term;
 use berth_shared::key::EntityKey;
 use berth_shared::planted::{self, Bug};
 use berth_shared::problem::Code;
-use berth_shared::seam::Seams;
 
-use crate::Shard;
-use crate::executor::agenda::internal_command::InternalCommand;
-use crate::executor::batching::Undecided;
+use crate::executor::basis::Basis;
 use crate::executor::command::{Action, Command};
-use crate::executor::decide::{Verdict, View};
-use crate::executor::speculation::Speculation;
-use crate::executor::{Config, Executor};
+use crate::executor::internal_command::InternalCommand;
+use crate::executor::undecided::Undecided;
+use crate::executor::verdict::{Verdict, View};
 use crate::metrics::Batches;
 use crate::reports::failure_with;
 use crate::state::agenda::{self, CallKey, Envelope, Removal, calls_of};
 
-/// The rules, with the parts of the executor that they read. They change none of its state.
-pub(in crate::executor) struct CallRules<'a> {
-    config: &'a Config,
-    shard: &'a Shard,
-    speculation: &'a Speculation,
-    batches: &'a Batches,
-    seams: &'a Seams,
-    term: Option<Term>,
+/// Refuses a decision with an invalid call, and one by which an entity deletes itself although a result is to come. A caller that
+/// learns the outcome gets a rejection; otherwise a message is parked and a timer is put off.
+pub(in crate::executor) fn check_calls(
+    basis: &Basis,
+    view: &View,
+    command: &Command,
+    verdict: &mut Verdict,
+) -> Result<(), Undecided> {
+    let deletes_itself = verdict.deleted && !verdict.events.is_empty() && command.is_run();
+    if verdict.calls.is_empty() && !deletes_itself {
+        return Ok(());
+    }
+    if verdict.events.is_empty() {
+        // It deletes an entity that does not exist, which writes nothing.
+        verdict.calls.clear();
+    }
+
+    if !verdict.calls.iter().all(|call| basis.version.allows(version_of(call))) {
+        let detail = "the command makes a call, which is possible once all nodes and gateways are updated";
+        return Err(Undecided::Failed(Code::Unavailable, detail));
+    }
+
+    let (reason, detail) = match call::refuse_invalid(&verdict.calls) {
+        Some(rejected) => (rejected.reason, rejected.detail),
+        None if deletes_itself && awaits_call(basis, command, verdict) => {
+            ("not-deletable", call::PENDING_AT_DELETION.to_owned())
+        }
+        None => return Ok(()),
+    };
+
+    if command.is_heard() {
+        *verdict = Verdict::refused(view, Status::Rejected, detail, reason);
+        return Ok(());
+    }
+    command.answer.note_failure(failure_with(format!("its calls do not allow it: {reason}"), detail));
+    Err(Undecided::Failed(Code::Internal, "its calls do not allow it"))
 }
 
-impl<'a> CallRules<'a> {
-    pub(in crate::executor) fn of(executor: &'a Executor) -> Self {
-        let Executor { config, shard, speculation, batches, seams, term, .. } = executor;
-        Self { config, shard, speculation, batches, seams, term: *term }
-    }
+/// Parks the result of a call that anything but its own entity has refused, because nobody could fetch it again.
+pub(in crate::executor) fn check_refused_result(
+    batches: &Batches,
+    command: &Command,
+    verdict: &Verdict,
+) -> Result<(), Undecided> {
+    let key = command.internal.as_ref().and_then(|internal| internal.settles());
+    let Some(result) = command.envelope().filter(|_| key.is_some_and(|key| agenda::is_of_call(key))) else {
+        return Ok(());
+    };
 
-    /// Refuses a decision with an invalid call, and one by which an entity deletes itself although a result is to come. A caller that
-    /// learns the outcome gets a rejection; otherwise a message is parked and a timer is put off.
-    pub(in crate::executor) fn check_calls(
-        &self,
-        view: &View,
-        command: &Command,
-        verdict: &mut Verdict,
-    ) -> Result<(), Undecided> {
-        let deletes_itself = verdict.deleted && !verdict.events.is_empty() && command.is_run();
-        if verdict.calls.is_empty() && !deletes_itself {
+    let cause = match verdict.outcome.status {
+        // `check_limit` deals with limits.
+        Status::Accepted | Status::TooLarge => return Ok(()),
+        Status::Rejected if verdict.refuser.as_ref() == Some(&command.key) => return Ok(()),
+        Status::Rejected if planted::is(Bug::RelativeDropsResult) => return Ok(()),
+        // The entity or an ancestor is gone.
+        Status::NotFound | Status::VersionMismatch => {
+            report_orphaned(batches, result);
             return Ok(());
         }
-        if verdict.events.is_empty() {
-            // It deletes an entity that does not exist, which writes nothing.
-            verdict.calls.clear();
-        }
-        if !verdict.calls.iter().all(|call| self.config.version.allows(version_of(call))) {
-            let detail = "the command makes a call, which is possible once all nodes and gateways are updated";
-            return Err(Undecided::Failed(Code::Unavailable, detail));
-        }
-        let (reason, detail) = match call::refuse_invalid(&verdict.calls) {
-            Some(rejected) => (rejected.reason, rejected.detail),
-            None if deletes_itself && self.awaits_call(command, verdict) => {
-                ("not-deletable", call::PENDING_AT_DELETION.to_owned())
-            }
-            None => return Ok(()),
-        };
-        if command.is_heard() {
-            *verdict = Verdict::refused(view, Status::Rejected, detail, reason);
-            return Ok(());
-        }
-        command.answer.note_failure(failure_with(format!("its calls do not allow it: {reason}"), detail));
-        Err(Undecided::Failed(Code::Internal, "its calls do not allow it"))
+        // Only the code, because the text may quote hidden fields.
+        Status::Rejected => &verdict.outcome.reason,
+    };
+
+    let (cause, by) = (&*String::from_utf8_lossy(cause), verdict.refuser.as_ref().map(EntityKey::as_str));
+    tracing::warn!(id = result.id(), cause, by, "the result of a call is parked, because of a relative");
+    Err(Undecided::Failed(Code::Unavailable, "a relative refuses it"))
+}
+
+/// Parks the result of a call whose entity has a deleted ancestor, until the sweep reaches that entity. Its tombstone then says
+/// that it [drops a result](drops_result).
+pub(in crate::executor) fn check_unswept_result(
+    basis: &Basis,
+    view: &View,
+    command: &Command,
+    verdict: &Verdict,
+) -> Result<(), Undecided> {
+    let key = command.internal.as_ref().and_then(|internal| internal.settles());
+    let is_unswept = verdict.outcome.status == Status::NotFound
+        && view.exists()
+        && key.is_some_and(|key| agenda::is_of_call(key))
+        && verdict.relatives.iter().all(|it| matches!(it.seen.view.life, Life::Exists | Life::Deleted))
+        && basis.version.allows(ClusterVersion::UNDELETION);
+    if is_unswept { Err(Undecided::Delayed("an ancestor is deleted")) } else { Ok(()) }
+}
+
+/// True if the command deletes an entity that has a pending call or a parked result, and its tombstone may say so.
+pub(in crate::executor) fn drops_result(basis: &Basis, command: &Command) -> bool {
+    if !matches!(command.action, Action::Delete) || !basis.version.allows(ClusterVersion::UNDELETION) {
+        return false;
     }
 
-    /// Parks the result of a call that anything but its own entity has refused, because nobody could fetch it again.
-    pub(in crate::executor) fn check_refused_result(
-        &self,
-        command: &Command,
-        verdict: &Verdict,
-    ) -> Result<(), Undecided> {
-        let key = command.internal.as_ref().and_then(|internal| internal.settles());
-        let Some(result) = command.envelope().filter(|_| key.is_some_and(|key| agenda::is_of_call(key))) else {
-            return Ok(());
-        };
-        let cause = match verdict.outcome.status {
-            // `check_limit` deals with limits.
-            Status::Accepted | Status::TooLarge => return Ok(()),
-            Status::Rejected if verdict.refuser.as_ref() == Some(&command.key) => return Ok(()),
-            Status::Rejected if planted::is(Bug::RelativeDropsResult) => return Ok(()),
-            // The entity or an ancestor is gone.
-            Status::NotFound | Status::VersionMismatch => {
-                self.report_orphaned(result);
-                return Ok(());
-            }
-            // Only the code, because the text may quote hidden fields.
-            Status::Rejected => &verdict.outcome.reason,
-        };
-        let (cause, by) = (&*String::from_utf8_lossy(cause), verdict.refuser.as_ref().map(EntityKey::as_str));
-        tracing::warn!(id = result.id(), cause, by, "the result of a call is parked, because of a relative");
-        Err(Undecided::Failed(Code::Unavailable, "a relative refuses it"))
+    let keys = call_keys(basis, &command.key, usize::MAX);
+    // An earlier entity with this id may have left some.
+    let is_awaited = |key: &Bytes| {
+        let number = agenda::number_of(key).filter(|_| agenda::is_of_call(key));
+        number.is_some_and(|number| Removal::since(number.time_micros(), keys.iter()).is_none())
+    };
+    let (prefix, machine) = (agenda::parked_between(command.key.as_str(), command.key.as_str()), basis.shard.machine());
+    let parked = machine.agenda.parked_under(&prefix).filter(|key| basis.speculation.has_row(key) != Some(false));
+    keys.iter().chain(parked).chain(basis.speculation.rows_under(&prefix)).any(is_awaited)
+}
+
+/// The marks that are committed together with these calls, whose rows are `rows`. Other calls get theirs from the relay, which
+/// may be too late before a hand-off or a failover. Under a hold there are none: the lost history may have sent the same call.
+pub(in crate::executor) fn first_marks(basis: &Basis, calls: &[Call], rows: &[AgendaChange]) -> Vec<AgendaChange> {
+    let is_paused = basis.shard.attempts().is_paused(basis.seams.clock.now());
+    let machine = basis.shard.machine();
+    if machine.agenda.calls.is_held() || !basis.version.allows(ClusterVersion::CALL_MARKS) {
+        return Vec::new();
+    }
+    let marked = calls.iter().zip(rows).filter(|(call, _)| call.is_at_most_once || is_paused);
+    marked.filter_map(|(_, row)| agenda::mark(&row.key, Some(machine.head().incarnation))).collect()
+}
+
+/// Refuses a mark from an earlier term, because another owner may have sent the call since.
+pub(in crate::executor) fn decide_mark(basis: &Basis, key: &Bytes, is_marked: bool, is_same_term: bool) -> Undecided {
+    let machine = basis.shard.machine();
+    let exists = basis.speculation.has_row(key).unwrap_or_else(|| machine.agenda.calls.contains(key));
+    match agenda::mark(key, is_marked.then_some(machine.head().incarnation)) {
+        Some(mark) if exists && is_same_term => Undecided::Rows(vec![mark]),
+        _ => Undecided::Refused(Code::NotFound, "the call has ended, or had another owner"),
+    }
+}
+
+/// The rows that tell an entity's calls about its deletion or erasure, if it has any.
+pub(in crate::executor) fn removal_rows(
+    basis: &Basis,
+    entity: &EntityKey,
+    verdict: &Verdict,
+    time_micros: u64,
+) -> Vec<AgendaChange> {
+    if !verdict.deleted {
+        return Vec::new();
+    }
+    let has_calls = !verdict.calls.is_empty()
+        || call_keys(basis, entity, 1).iter().any(|key| CallKey::read(key).is_some())
+        || basis.shard.machine().agenda.has_parked_result(entity)
+        || basis
+            .speculation
+            .rows_under(&agenda::parked_between(entity.as_str(), entity.as_str()))
+            .any(|key| agenda::is_of_call(key));
+    if !has_calls {
+        return Vec::new();
     }
 
-    /// Parks the result of a call whose entity has a deleted ancestor, until the sweep reaches that entity. Its tombstone then says
-    /// that it [drops a result](Self::drops_result).
-    pub(in crate::executor) fn check_unswept_result(
-        &self,
-        view: &View,
-        command: &Command,
-        verdict: &Verdict,
-    ) -> Result<(), Undecided> {
-        let key = command.internal.as_ref().and_then(|internal| internal.settles());
-        let is_unswept = verdict.outcome.status == Status::NotFound
-            && view.exists()
-            && key.is_some_and(|key| agenda::is_of_call(key))
-            && verdict.relatives.iter().all(|it| matches!(it.seen.view.life, Life::Exists | Life::Deleted))
-            && self.config.version.allows(ClusterVersion::UNDELETION);
-        if is_unswept { Err(Undecided::Delayed("an ancestor is deleted")) } else { Ok(()) }
-    }
+    // The decision's own calls have its time. Leaving that out spares them also on an owner that knows no purges.
+    let until_micros = time_micros.saturating_sub((!planted::is(Bug::ErasureCancelsOwnCalls)).into());
+    let cancelling = verdict.erases().then(|| Removal::Erased.row(entity, until_micros));
+    cancelling.into_iter().chain([Removal::Deleted.row(entity, time_micros)]).collect()
+}
 
-    /// True if the command deletes an entity that has a pending call or a parked result, and its tombstone may say so.
-    pub(in crate::executor) fn drops_result(&self, command: &Command) -> bool {
-        if !matches!(command.action, Action::Delete) || !self.config.version.allows(ClusterVersion::UNDELETION) {
-            return false;
-        }
+/// Drops the result of a call whose entity was deleted, so that it never reaches a successor under that id.
+pub(in crate::executor) fn check_result(basis: &Basis, internal: &InternalCommand) -> Result<(), Undecided> {
+    if removal_before(basis, internal).is_some() { Err(Undecided::Discarded) } else { Ok(()) }
+}
 
-        let keys = self.call_keys(&command.key, usize::MAX);
-        // An earlier entity with this id may have left some.
-        let is_awaited = |key: &Bytes| {
-            let number = agenda::number_of(key).filter(|_| agenda::is_of_call(key));
-            number.is_some_and(|number| Removal::since(number.time_micros(), keys.iter()).is_none())
-        };
-        let (prefix, machine) =
-            (agenda::parked_between(command.key.as_str(), command.key.as_str()), self.shard.machine());
-        let parked = machine.agenda.parked_under(&prefix).filter(|key| self.speculation.has_row(key) != Some(false));
-        keys.iter().chain(parked).chain(self.speculation.rows_under(&prefix)).any(is_awaited)
+/// Reports a discarded command if it is such a result. [`check_result`] cannot, because it may run twice for one command.
+pub(in crate::executor) fn report_discarded(basis: &Basis, batches: &Batches, internal: &InternalCommand) {
+    if let Some(result) = internal.envelope()
+        && removal_before(basis, internal) == Some(Removal::Deleted)
+    {
+        report_orphaned(batches, result);
     }
+}
 
-    /// The marks that are committed together with these calls, whose rows are `rows`. Other calls get theirs from the relay, which
-    /// may be too late before a hand-off or a failover. Under a hold there are none: the lost history may have sent the same call.
-    pub(in crate::executor) fn first_marks(&self, calls: &[Call], rows: &[AgendaChange]) -> Vec<AgendaChange> {
-        let is_paused = self.shard.attempts().is_paused(self.seams.clock.now());
-        let machine = self.shard.machine();
-        if machine.agenda.calls.is_held() || !self.config.version.allows(ClusterVersion::CALL_MARKS) {
-            return Vec::new();
-        }
-        let marked = calls.iter().zip(rows).filter(|(call, _)| call.is_at_most_once || is_paused);
-        marked.filter_map(|(_, row)| agenda::mark(&row.key, Some(machine.head().incarnation))).collect()
-    }
+/// If the command is the result of a call, what has happened to its entity since that call.
+fn removal_before(basis: &Basis, internal: &InternalCommand) -> Option<Removal> {
+    let InternalCommand::Retry { envelope, key } = internal else { return None };
+    let entity = agenda::is_of_call(key).then(|| envelope.receiver()).flatten()?;
+    Removal::since(internal.number().time_micros(), call_keys(basis, &entity, 0).iter())
+}
 
-    /// Refuses a mark from an earlier term, because another owner may have sent the call since.
-    pub(in crate::executor) fn decide_mark(&self, key: &Bytes, is_marked: bool, term: Term) -> Undecided {
-        let machine = self.shard.machine();
-        let exists = self.speculation.has_row(key).unwrap_or_else(|| machine.agenda.calls.contains(key));
-        match agenda::mark(key, is_marked.then_some(machine.head().incarnation)) {
-            Some(mark) if exists && self.term == Some(term) => Undecided::Rows(vec![mark]),
-            _ => Undecided::Refused(Code::NotFound, "the call has ended, or had another owner"),
-        }
-    }
+fn report_orphaned(batches: &Batches, result: &Envelope) {
+    batches.orphaned_results.increment();
+    tracing::warn!(id = result.id(), "the result of a call is dropped, because its entity was deleted");
+}
 
-    /// The rows that tell an entity's calls about its deletion or erasure, if it has any.
-    pub(in crate::executor) fn removal_rows(
-        &self,
-        entity: &EntityKey,
-        verdict: &Verdict,
-        time_micros: u64,
-    ) -> Vec<AgendaChange> {
-        if !verdict.deleted {
-            return Vec::new();
-        }
-        let has_calls = !verdict.calls.is_empty()
-            || self.call_keys(entity, 1).iter().any(|key| CallKey::read(key).is_some())
-            || self.shard.machine().agenda.has_parked_result(entity)
-            || self
-                .speculation
-                .rows_under(&agenda::parked_between(entity.as_str(), entity.as_str()))
-                .any(|key| agenda::is_of_call(key));
-        if !has_calls {
-            return Vec::new();
-        }
-        // The decision's own calls have its time. Leaving that out spares them also on an owner that knows no purges.
-        let until_micros = time_micros.saturating_sub((!planted::is(Bug::ErasureCancelsOwnCalls)).into());
-        let cancelling = verdict.erases().then(|| Removal::Erased.row(entity, until_micros));
-        cancelling.into_iter().chain([Removal::Deleted.row(entity, time_micros)]).collect()
-    }
+/// True if this decision waits for a call, or leaves one pending besides that which is being answered. An erasure cancels those,
+/// once the [guard](crate::executor::family::guards) has agreed.
+fn awaits_call(basis: &Basis, command: &Command, verdict: &Verdict) -> bool {
+    let (keys, answered) =
+        (call_keys(basis, &command.key, usize::MAX), command.internal.as_ref().and_then(|of| of.settles()));
+    let others = keys.iter().filter(|key| Some(*key) != answered).filter_map(|key| CallKey::read(key));
+    verdict.calls.iter().any(|call| call.answer.is_some())
+        || (!verdict.erases() && others.into_iter().any(|call| Removal::since(call.made_micros, keys.iter()).is_none()))
+}
 
-    /// Drops the result of a call whose entity was deleted, so that it never reaches a successor under that id.
-    pub(in crate::executor) fn check_result(&self, internal: &InternalCommand) -> Result<(), Undecided> {
-        if self.removal_before(internal).is_some() { Err(Undecided::Discarded) } else { Ok(()) }
-    }
-
-    /// Reports a discarded command if it is such a result. [`Self::check_result`] cannot, because it may run twice for one command.
-    pub(in crate::executor) fn report_discarded(&self, internal: &InternalCommand) {
-        if let Some(result) = internal.envelope()
-            && self.removal_before(internal) == Some(Removal::Deleted)
-        {
-            self.report_orphaned(result);
-        }
-    }
-
-    /// If the command is the result of a call, what has happened to its entity since that call.
-    fn removal_before(&self, internal: &InternalCommand) -> Option<Removal> {
-        let InternalCommand::Retry { envelope, key } = internal else { return None };
-        let entity = agenda::is_of_call(key).then(|| envelope.receiver()).flatten()?;
-        Removal::since(internal.number().time_micros(), self.call_keys(&entity, 0).iter())
-    }
-
-    fn report_orphaned(&self, result: &Envelope) {
-        self.batches.orphaned_results.increment();
-        tracing::warn!(id = result.id(), "the result of a call is dropped, because its entity was deleted");
-    }
-
-    /// True if this decision waits for a call, or leaves one pending besides that which is being answered. An erasure cancels those,
-    /// once the [guard](crate::executor::family::guards) has agreed.
-    fn awaits_call(&self, command: &Command, verdict: &Verdict) -> bool {
-        let (keys, answered) =
-            (self.call_keys(&command.key, usize::MAX), command.internal.as_ref().and_then(|of| of.settles()));
-        let others = keys.iter().filter(|key| Some(*key) != answered).filter_map(|key| CallKey::read(key));
-        verdict.calls.iter().any(|call| call.answer.is_some())
-            || (!verdict.erases()
-                && others.into_iter().any(|call| Removal::since(call.made_micros, keys.iter()).is_none()))
-    }
-
-    /// The keys of an entity in the lane of calls, once everything in flight is applied: all removals, and of its applied calls the
-    /// first `calls_max`.
-    pub(in crate::executor) fn call_keys(&self, entity: &EntityKey, calls_max: usize) -> BTreeSet<Bytes> {
-        let (prefix, machine) = (calls_of(entity), self.shard.machine());
-        let kept = || machine.agenda.calls.under(&prefix).filter(|key| self.speculation.has_row(key) != Some(false));
-        let is_removal = |key: &&Bytes| Removal::read(key).is_some();
-        let applied = kept().take_while(is_removal).chain(kept().skip_while(is_removal).take(calls_max));
-        applied.chain(self.speculation.rows_under(&prefix)).cloned().collect()
-    }
+/// The keys of an entity in the lane of calls, once everything in flight is applied: all removals, and of its applied calls the
+/// first `calls_max`.
+pub(in crate::executor) fn call_keys(basis: &Basis, entity: &EntityKey, calls_max: usize) -> BTreeSet<Bytes> {
+    let (prefix, machine) = (calls_of(entity), basis.shard.machine());
+    let kept = || machine.agenda.calls.under(&prefix).filter(|key| basis.speculation.has_row(key) != Some(false));
+    let is_removal = |key: &&Bytes| Removal::read(key).is_some();
+    let applied = kept().take_while(is_removal).chain(kept().skip_while(is_removal).take(calls_max));
+    applied.chain(basis.speculation.rows_under(&prefix)).cloned().collect()
 }
 
 /// The cluster version that a call needs.

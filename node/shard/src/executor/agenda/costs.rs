@@ -12,8 +12,8 @@ use berth_shared::round_trip::TimeLimit;
 use berth_shared::seam::{BootInstant, Seams};
 
 use crate::Shard;
-use crate::executor::batching::Undecided;
 use crate::executor::command::Command;
+use crate::executor::undecided::Undecided;
 
 /// The work of one turn. A turn ends with a commit, so it is longer where that takes long.
 pub(crate) const TURN: TimeLimit = TimeLimit::from_millis(20).plus_trips(1);
@@ -94,25 +94,19 @@ impl Meter {
     }
 
     /// Ends a measurement. One that has ended before the kind's code has run to its end says nothing about the cost.
-    pub(in crate::executor) fn charge(
-        self,
-        command: &Command,
-        undecided: Option<&Undecided>,
-        shard: &Shard,
-        seams: &Seams,
-    ) {
+    pub(in crate::executor) fn charge(self, command: &Command, undecided: Option<&Undecided>, shard: &Shard) {
         let has_run =
             matches!(undecided, None | Some(Undecided::Rows(_) | Undecided::HeldBack(_) | Undecided::Failed(..)));
         if !has_run {
             return;
         }
-        let spent = self.prepared + seams.clock.now().since(self.began) + take_pretended();
+        let spent = self.prepared + shard.seams.clock.now().since(self.began) + take_pretended();
 
         let mut costs = shard.executor.costs.lock();
         costs.charge(&command.key, command.is_timer(), spent);
         if command.received().is_some() {
             // Limited, because the thread may have lost its processor during a quick decision.
-            costs.held_up += spent.saturating_sub(STORING).min(seams.time(TURN) / 2);
+            costs.held_up += spent.saturating_sub(STORING).min(shard.seams.time(TURN) / 2);
         }
     }
 }

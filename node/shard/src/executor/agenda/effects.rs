@@ -3,6 +3,9 @@
 
 use std::borrow::Cow;
 
+use bytes::Bytes;
+use serde_json::value::RawValue;
+
 use berth_node_entity::family::WAITING_TIMER_MICROS;
 use berth_node_entity::kinds::Topic;
 use berth_node_entity::{Entity, Message, Timestamp, erased};
@@ -13,18 +16,22 @@ use berth_shared::key::EntityKey;
 use berth_shared::planted::{self, Bug};
 use berth_shared::problem::Code;
 use berth_shared::running;
-use bytes::Bytes;
-use serde_json::value::RawValue;
 
-use crate::executor::agenda::calls::CallRules;
-use crate::executor::agenda::internal_command::InternalCommand;
-use crate::executor::batching::Undecided;
+use crate::Shard;
+use crate::executor::agenda::calls;
+use crate::executor::agenda::chains::Chains;
+use crate::executor::agenda::internal::may_hold_messages;
+use crate::executor::agenda::lifecycle::claim_mark;
+use crate::executor::basis::Basis;
 use crate::executor::command::{Action, Command};
-use crate::executor::decide::{Verdict, View};
-use crate::executor::expiry::Expiries;
+use crate::executor::internal_command::InternalCommand;
+use crate::executor::loading::Loaded;
 use crate::executor::queued::Queued;
-use crate::executor::scripts::computing::{Timers, timers_of};
-use crate::executor::{Executor, Loaded};
+use crate::executor::reporting::trace_to_store;
+use crate::executor::scripts::computing::timers_of;
+use crate::executor::undecided::Undecided;
+use crate::executor::verdict::{Expiries, Timers, Verdict, View};
+use crate::metrics::Batches;
 use crate::reports::{failure_of, failure_with};
 use crate::state::agenda::{self, Sending, Source, Sweep, TimerMark};
 
@@ -35,306 +42,58 @@ const AT_ONCE_MICROS_MAX: u64 = 1000;
 /// Interval at which a timer is tried while there is no room for its messages.
 const NO_ROOM_MICROS: u64 = 5 * 1_000_000;
 
-impl Executor {
-    /// Back-pressure holds up new work: clients and timers. Messages always go on, or two full shards would wait for each other.
-    pub(in crate::executor) fn check_room(&self, command: &Command, rows: &[AgendaChange]) -> Result<(), Undecided> {
-        // The answers to an undeletion's claims are parked until it ends, so it must not wait for room either.
-        // Nor must the deletion of an expired entity for which a read or a command waits.
-        let is_awaited = matches!(command.action, Action::Expire) && !command.is_timer();
-        if command.envelope().is_some() || command.revival().is_some() || is_awaited {
-            return Ok(());
-        }
-        self.lack_of_room(rows).map_or(Ok(()), |detail| Err(Undecided::HeldBack(detail)))
-    }
+/// One entity's part in a decision, as far as its effects depend on that.
+pub(in crate::executor) struct Effects<'a> {
+    pub(in crate::executor) view: &'a View,
+    pub(in crate::executor) command: &'a Command,
+    /// Set if a job has made the decision.
+    pub(in crate::executor) timers: Option<Timers>,
+    pub(in crate::executor) time_micros: u64,
+    /// The command itself, or the one that has run it.
+    pub(in crate::executor) cause: &'a Command,
+}
 
-    /// While the disks are too full for commands, a timer runs only if it deletes. Any other keeps its row.
-    pub(in crate::executor) fn check_disks(&self, command: &Command, deletes: bool) -> Result<(), Undecided> {
-        if command.is_timer() && !deletes && self.shard.lacks_room() {
-            return Err(Undecided::Refused(
-                Code::Overloaded,
-                "the disks are nearly full, so only timers that delete run",
-            ));
-        }
-        Ok(())
-    }
-
-    /// The rows that put off a timer that is held back. `None` for any other command.
-    pub(super) fn hold_timer(&self, queued: &Queued) -> Option<Vec<AgendaChange>> {
-        let (timer, now_micros) =
-            (queued.command().filter(|command| command.is_timer())?, self.seams.clock.wall_micros());
-        let later = agenda::put_off(now_micros, NO_ROOM_MICROS, &timer.key);
-        self.shard.setbacks().held_timer.note(&timer.key, now_micros, agenda::read_due(&later.key)?);
-        Some(timer.settled_with(Some(later)))
-    }
-
-    /// The reason why these rows must wait, if there is one.
-    fn lack_of_room(&self, rows: &[AgendaChange]) -> Option<String> {
-        let agenda = &self.shard.machine().agenda;
-        if let Some(kind) = agenda.late_kind_fed_by(rows, || self.seams.clock.wall_micros()) {
-            return Some(format!(
-                "the command causes messages to the kind {kind}, which is too far behind; try again later"
-            ));
-        }
-        if let Some(kind) = agenda.kind_without_room(rows) {
-            return Some(format!(
-                "the command sends messages to the kind {kind}, and too many are pending, parked or postponed; try again \
-                 later, or ask an operator to check /v1/agenda and shard.agenda_max"
-            ));
-        }
-
-        let detail = "the command calls an endpoint that has too many pending calls; try again later, or ask an operator to \
-                      check /v1/calls";
-        agenda.calls.lacks_room_for(rows).then(|| detail.to_owned())
-    }
-
-    /// The source for the messages that this one causes. A message that was parked or postponed passes on none, because
-    /// holding back its producer now would not relieve anybody.
-    fn source_after(&self, cause: &Command) -> Option<Source> {
-        let (handled, row) = (cause.envelope()?, cause.internal.as_ref()?.settles());
-        let has_waited = handled.was_postponed() || row.is_some_and(|key| agenda::is_parked(key));
-        let is_passed_on = !has_waited && self.config.version.allows(ClusterVersion::BACKLOGS);
-        is_passed_on.then(|| Source::of(handled))
-    }
-
-    /// Refuses a decision that sends a message whose body its receiver would refuse. A caller that learns the outcome gets a
-    /// rejection. For any other it would go unnoticed, so a message is parked and a timer is put off.
-    pub(in crate::executor) fn check_messages(
+impl Effects<'_> {
+    /// The changes of the agenda that belong to this verdict.
+    pub(in crate::executor) fn of(
         &self,
-        view: &View,
-        command: &Command,
-        verdict: Verdict,
-    ) -> Result<Verdict, Undecided> {
-        let bytes = verdict.messages.iter().map(|message| message.body_json().len()).sum();
-        let rejected = self.seams.spawner.in_place(bytes, || self.shard.registry().refuse_invalid(&verdict.messages));
-        let Some(rejected) = rejected else { return Ok(verdict) };
-        if command.is_heard() {
-            return Ok(Verdict::refused(view, Status::Rejected, rejected.detail, rejected.reason));
-        }
-        command.answer.note_failure(failure_with("it sends a message with an invalid body", rejected.detail));
-        Err(Undecided::Failed(Code::Internal, "it sends an invalid message"))
-    }
-
-    /// Reports a rejected message of which neither its sender nor its receiver's code learns. Parking it would hold up later ones,
-    /// and it could reach the next life of its id.
-    pub(in crate::executor) fn report_unheard(&self, command: &Command, verdict: &Verdict) {
-        let Some(envelope) = command.envelope().filter(|_| !command.is_heard()) else { return };
-        let is_unheard = match verdict.outcome.status {
-            Status::Rejected => verdict.refuser.as_ref() != Some(&command.key),
-            Status::NotFound => !envelope.if_exists,
-            _ => false,
-        };
-        if is_unheard {
-            self.batches.unheard_rejections.increment();
-            let (reason, by) =
-                (&*String::from_utf8_lossy(&verdict.outcome.reason), verdict.refuser.as_ref().map(EntityKey::as_str));
-            tracing::warn!(
-                id = envelope.id(),
-                to = envelope.to,
-                reason,
-                by,
-                "a message is rejected, and its sender has asked for no answer"
-            );
-        }
-    }
-
-    /// Lists the kind's shape and lets its timers be set anew, if that was last done for another release than the one that decides
-    /// now. A job does the same, but this owner may be gone before that job has written anything.
-    fn announce_release(&self, kind: &dyn erased::Kind, rows: &mut Vec<AgendaChange>) {
-        // A script's timers are set anew after each deployment.
-        if kind.is_replicated() || kind.script().is_some() {
-            return;
-        }
-        let machine = self.shard.machine();
-        if machine.shapes.is_announced(&machine.agenda, kind)
-            || !self.config.version.allows(ClusterVersion::TIMER_MARKS)
-        {
-            return;
-        }
-
-        rows.extend(machine.shapes.list_row(&machine.agenda, kind, self.seams.clock.wall_micros()));
-        let revision = machine.shapes.timer_revision(kind);
-        if machine.agenda.timer_mark(kind.name()).state_version != revision {
-            rows.push(TimerMark::first(revision).row(kind.name()));
-        }
-    }
-
-    /// Gives a timer the command for which its entity is due now, or corrects its row.
-    pub(in crate::executor) fn wake(
-        &self,
-        view: &View,
-        command: &mut Command,
-        time_micros: u64,
-    ) -> Result<(), Undecided> {
-        let due = if view.deleted { Ok(None) } else { running::within(&command.key, || command.kind.due(&view.state)) };
-        let due = due.map_err(|error| {
-            command.answer.note_failure(failure_of(&error));
-            Undecided::Failed(Code::Internal, "it cannot say when it is due")
-        })?;
-        let expiry = view.exists().then(|| command.kind.expires_at(&view.state).ok()).flatten().flatten();
-        self.ring(due, expiry, command, time_micros)
-    }
-
-    /// The second half of [`Self::wake`], which runs none of the kind's code.
-    pub(in crate::executor) fn ring(
-        &self,
-        due: Option<(Timestamp, erased::Command)>,
-        expiry: Option<Timestamp>,
-        command: &mut Command,
-        time_micros: u64,
-    ) -> Result<(), Undecided> {
-        // Both clocks must agree: a message may have put the shard's time ahead, and the wall clock may have jumped.
-        let wall_micros = self.seams.clock.wall_micros();
-        let due = due.map(|(at, run)| (if planted::is(Bug::RingAtOnce) { 0 } else { at.as_micros() }, run));
-        let next_micros = match due {
-            Some((at, _)) if at > wall_micros => Some(at),
-            Some((at, _)) if at > time_micros => Some(wall_micros + CALLS_MICROS_MIN),
-            Some((_, run)) => {
-                command.set_due(run);
-                return Ok(());
-            }
-            None => None,
-        };
-
-        let mut rows = command.settled_with(next_micros.map(|at| timer(at, &command.key)));
-        rows.extend(self.kept_expiry(expiry, &command.key));
-        Err(Undecided::Rows(rows))
-    }
-
-    /// The row of an expiry that has not come. A timer without events writes it again, because it may be the one that has rung.
-    fn kept_expiry(&self, expiry: Option<Timestamp>, key: &EntityKey) -> Option<AgendaChange> {
-        let (at, wall_micros) = (expiry?.as_micros(), self.seams.clock.wall_micros());
-        Some(timer(if at > wall_micros { at } else { wall_micros + CALLS_MICROS_MIN }, key))
-    }
-
-    /// Adds the rows for the timer and the expiry of an entity that has changed.
-    fn move_timers(&self, timers: Timers, command: &Command, has_rung: bool, now: u64, rows: &mut Vec<AgendaChange>) {
-        if let Some(at) = timers.after.map(Timestamp::as_micros).filter(|at| has_rung && *at <= now) {
-            let mut earliest = self.shard.executor.overdue_micros.lock();
-            *earliest = Some(earliest.map_or(at, |earliest| earliest.min(at)));
-        }
-
-        let is_mistaken = timers.after.is_some_and(|at| at.as_micros() > AT_ONCE_MICROS_MAX && !at.is_plausible());
-        if is_mistaken && self.shard.executor.early_timers.lock().insert(command.kind.name()) {
-            tracing::warn!(
-                kind = command.kind.name(),
-                "a timer rings at once, because its time looks like seconds or like a duration; due counts from 1970, in \
-                 milliseconds in TypeScript, and in microseconds in Rust"
-            );
-        }
-
-        // Both removals precede both writes, because a timer and an expiry at the same time share their row.
-        let (key, expiry) = (&command.key, timers.expiry);
-        let outdated = expiry.before.filter(|before| expiry.after != Some(*before));
-        rows.extend(outdated.map(|at| AgendaChange { key: agenda::timer(at.as_micros(), key), row: None }));
-        move_timer(timers, key, has_rung, now, rows);
-        rows.extend(expiry.after.map(|at| timer(at.as_micros(), key)));
-    }
-
-    /// Lets a timer ring again that may have been held up by a relative. Its own entity may never have another event.
-    pub(in crate::executor) fn ring_again(&self, command: &Command) -> Undecided {
-        let later = agenda::put_off(self.seams.clock.wall_micros(), WAITING_TIMER_MICROS, &command.key);
-        Undecided::Rows(command.settled_with(Some(later)))
-    }
-
-    /// Applies the [loop protection](crate::executor::agenda::chains) to a decision that sends this many messages.
-    pub(in crate::executor) fn check_chain(&self, command: &Command, messages: usize) -> Result<(), Undecided> {
-        let Some(envelope) = command.envelope() else { return Ok(()) };
-        if self.config.chains.admit(envelope, messages as u32) {
-            return Ok(());
-        }
-        // Logged with the retries, which are few: a loop may park a million at once.
-        if matches!(command.internal.as_deref(), Some(InternalCommand::Retry { key, .. }) if agenda::is_parked(key)) {
-            let (id, cause) = (envelope.id(), envelope.cause());
-            tracing::warn!(
-                id,
-                to = envelope.to,
-                cause,
-                "a message stays parked: its chain has reached a limit, as in a loop"
-            );
-        } else {
-            self.batches.stopped_messages.increment();
-        }
-        Err(Undecided::Failed(Code::Internal, "it causes too many messages"))
-    }
-
-    /// True if the command's tombstone must be followed by those of descendants. A sweep covers all depths, so it begins no other.
-    pub(in crate::executor) fn begins_sweep(&self, command: &Command) -> bool {
-        self.families.registry.descendant_kinds(&command.key).next().is_some()
-            && command.sweep().is_none()
-            && self.allows_families()
-    }
-
-    /// The messages of a decision. A topic asks for no answers as long as a node of release 0.5.0 could park them.
-    fn messages_of<'a>(
-        &self,
-        view: &View,
-        command: &Command,
-        verdict: &'a Verdict,
-        computed: Option<Timers>,
-    ) -> Cow<'a, [Message]> {
-        let (kind, mut messages) = (&command.kind, Cow::Borrowed(verdict.messages.as_slice()));
-        // A user's kind of that name has a shape or a script.
-        if !self.config.version.allows(ClusterVersion::TOPIC_ANSWERS)
-            && kind.name() == Topic::KIND
-            && kind.shape().is_none()
-            && kind.script().is_none()
-        {
-            for message in messages.to_mut() {
-                message.answer.take_if(|answer| answer.as_str() == "delivered");
-            }
-        }
-
-        // The messages of an entity to itself must not undo its expiry.
-        let key = &command.key;
-        let is_own = |message: &Message| message.kind == key.kind() && message.id == key.id();
-        let expiries = || computed.map(|it| it.expiry).or_else(|| Expiries::of(key, &**kind, view, verdict).ok());
-        if messages.iter().any(is_own) && expiries().is_some_and(|it| it.after.is_some()) {
-            for message in messages.to_mut() {
-                message.if_exists |= is_own(message);
-            }
-        }
-        messages
-    }
-
-    /// The changes of the agenda that belong to a decision. `computed` is set if a job has made it. `cause` is the command itself, or
-    /// the one that has run it.
-    pub(in crate::executor) fn effects_of(
-        &self,
-        (view, command, verdict): (&View, &Command, &Verdict),
-        computed: Option<Timers>,
-        time_micros: u64,
-        cause: &Command,
+        verdict: &Verdict,
+        basis: &Basis,
         loaded: &Loaded,
     ) -> Result<Option<Box<Agenda>>, Undecided> {
-        let version = self.version_before(view, &command.key, verdict) + verdict.events.len() as Version;
+        let Self { view, command, timers: computed, time_micros, cause } = *self;
+        let version = basis.version_before(view, &command.key, verdict) + verdict.events.len() as Version;
         let envelope = command.envelope();
-        let incarnation = self.shard.machine().head().incarnation;
+        let incarnation = basis.shard.machine().head().incarnation;
         let sending = Sending {
             from: &command.key,
             version,
             incarnation,
             time_micros,
             handled: cause.envelope(),
-            source: self.source_after(cause),
-            part: self.shard.part(),
-            trace: self.trace_to_store(&cause.answer),
+            source: source_after(basis, cause),
+            part: basis.shard.part(),
+            trace: trace_to_store(basis, &cause.answer),
         };
+
+        // The command's own row goes, and its answer, messages and calls are added.
         let mut rows = command.settled_with(None);
         if envelope.is_some_and(|envelope| envelope.answer.is_some()) {
             let has_detail =
-                verdict.outcome.status != Status::Accepted && self.config.version.allows(ClusterVersion::LIFECYCLE);
+                verdict.outcome.status != Status::Accepted && basis.version.allows(ClusterVersion::LIFECYCLE);
             let detail = has_detail.then(|| String::from_utf8_lossy(&verdict.outcome.reply).into_owned());
             rows.extend(sending.answer(outcome_of(&verdict.outcome), detail));
         }
-        rows.extend(sending.rows(&self.messages_of(view, command, verdict, computed)));
+        rows.extend(sending.rows(&messages_of(basis, view, command, verdict, computed)));
         if !verdict.calls.is_empty() {
-            let keys_yield = self.config.version.allows(ClusterVersion::CALL_DETAILS);
+            let keys_yield = basis.version.allows(ClusterVersion::CALL_DETAILS);
             let (present, erases) =
-                (self.present(time_micros), verdict.erases() && !planted::is(Bug::ErasureCancelsOwnCalls));
+                (basis.present(time_micros), verdict.erases() && !planted::is(Bug::ErasureCancelsOwnCalls));
             let calls = sending.call_rows(&verdict.calls, verdict.messages.len(), present, keys_yield, erases);
-            rows.extend(CallRules::of(self).first_marks(&verdict.calls, &calls));
+            rows.extend(calls::first_marks(basis, &verdict.calls, &calls));
             rows.extend(calls);
         }
+
         let timers = || {
             computed.map_or_else(|| timers_of(&command.key, &*command.kind, view, verdict), Ok).map_err(|error| {
                 command.answer.note_failure(failure_of(&error));
@@ -342,27 +101,295 @@ impl Executor {
             })
         };
         if !verdict.events.is_empty() {
-            rows.extend(self.claim_mark(command.kind.name()));
-            rows.extend(CallRules::of(self).removal_rows(&command.key, verdict, time_micros));
-            self.move_timers(timers()?, command, cause.is_timer(), self.present(time_micros), &mut rows);
-            self.announce_release(&*command.kind, &mut rows);
+            rows.extend(claim_mark(&basis.shard, command.kind.name()));
+            rows.extend(calls::removal_rows(basis, &command.key, verdict, time_micros));
+            move_timers(&basis.shard, timers()?, command, cause.is_timer(), basis.present(time_micros), &mut rows);
+            announce_release(basis, &*command.kind, &mut rows);
         } else if command.is_timer() {
-            rows.extend(self.kept_expiry(timers()?.expiry.before, &command.key));
+            rows.extend(kept_expiry(&basis.shard, timers()?.expiry.before, &command.key));
         }
+
         rows.extend(command.sequence_row(&verdict.outcome, version));
         if verdict.deleted && !verdict.events.is_empty() {
             let erases = verdict.erases();
             // Nobody could know that a decision would erase, so the due lane was not read for it.
-            if erases && (command.is_run() || self.may_hold_messages(loaded)) {
+            if erases && (command.is_run() || may_hold_messages(basis, loaded)) {
                 rows.push(agenda::erasure(time_micros, &command.key));
             }
             rows.extend(
-                self.begins_sweep(command).then(|| Sweep { ancestor: command.key.clone(), version, erases }.row()),
+                basis.begins_sweep(command).then(|| Sweep { ancestor: command.key.clone(), version, erases }.row()),
             );
         }
+
         let received = command.received();
         Ok((received.is_some() || !rows.is_empty()).then(|| Box::new(Agenda { received, rows })))
     }
+}
+
+/// Back-pressure holds up new work: clients and timers. Messages always go on, or two full shards would wait for each other.
+pub(in crate::executor) fn check_room(
+    shard: &Shard,
+    command: &Command,
+    rows: &[AgendaChange],
+) -> Result<(), Undecided> {
+    // The answers to an undeletion's claims are parked until it ends, so it must not wait for room either.
+    // Nor must the deletion of an expired entity for which a read or a command waits.
+    let is_awaited = matches!(command.action, Action::Expire) && !command.is_timer();
+    if command.envelope().is_some() || command.revival().is_some() || is_awaited {
+        return Ok(());
+    }
+    lack_of_room(shard, rows).map_or(Ok(()), |detail| Err(Undecided::HeldBack(detail)))
+}
+
+/// While the disks are too full for commands, a timer runs only if it deletes. Any other keeps its row.
+pub(in crate::executor) fn check_disks(shard: &Shard, command: &Command, deletes: bool) -> Result<(), Undecided> {
+    if command.is_timer() && !deletes && shard.lacks_room() {
+        return Err(Undecided::Refused(Code::Overloaded, "the disks are nearly full, so only timers that delete run"));
+    }
+    Ok(())
+}
+
+/// The rows that put off a timer that is held back. `None` for any other command.
+pub(in crate::executor) fn hold_timer(shard: &Shard, queued: &Queued) -> Option<Vec<AgendaChange>> {
+    let (timer, now_micros) = (queued.command().filter(|command| command.is_timer())?, shard.seams.clock.wall_micros());
+    let later = agenda::put_off(now_micros, NO_ROOM_MICROS, &timer.key);
+    shard.setbacks().held_timer.note(&timer.key, now_micros, agenda::read_due(&later.key)?);
+    Some(timer.settled_with(Some(later)))
+}
+
+/// The reason why these rows must wait, if there is one.
+fn lack_of_room(shard: &Shard, rows: &[AgendaChange]) -> Option<String> {
+    let agenda = &shard.machine().agenda;
+    if let Some(kind) = agenda.late_kind_fed_by(rows, || shard.seams.clock.wall_micros()) {
+        return Some(format!(
+            "the command causes messages to the kind {kind}, which is too far behind; try again later"
+        ));
+    }
+    if let Some(kind) = agenda.kind_without_room(rows) {
+        return Some(format!(
+            "the command sends messages to the kind {kind}, and too many are pending, parked or postponed; try again \
+             later, or ask an operator to check /v1/agenda and shard.agenda_max"
+        ));
+    }
+
+    let detail = "the command calls an endpoint that has too many pending calls; try again later, or ask an operator to \
+                  check /v1/calls";
+    agenda.calls.lacks_room_for(rows).then(|| detail.to_owned())
+}
+
+/// The source for the messages that this one causes. A message that was parked or postponed passes on none, because
+/// holding back its producer now would not relieve anybody.
+fn source_after(basis: &Basis, cause: &Command) -> Option<Source> {
+    let (handled, row) = (cause.envelope()?, cause.internal.as_ref()?.settles());
+    let has_waited = handled.was_postponed() || row.is_some_and(|key| agenda::is_parked(key));
+    let is_passed_on = !has_waited && basis.version.allows(ClusterVersion::BACKLOGS);
+    is_passed_on.then(|| Source::of(handled))
+}
+
+/// Refuses a decision that sends a message whose body its receiver would refuse. A caller that learns the outcome gets a
+/// rejection. For any other it would go unnoticed, so a message is parked and a timer is put off.
+pub(in crate::executor) fn check_messages(
+    basis: &Basis,
+    view: &View,
+    command: &Command,
+    verdict: &mut Verdict,
+) -> Result<(), Undecided> {
+    let bytes = verdict.messages.iter().map(|message| message.body_json().len()).sum();
+    let rejected = basis.seams.spawner.in_place(bytes, || basis.shard.registry().refuse_invalid(&verdict.messages));
+    let Some(rejected) = rejected else { return Ok(()) };
+
+    if command.is_heard() {
+        *verdict = Verdict::refused(view, Status::Rejected, rejected.detail, rejected.reason);
+        return Ok(());
+    }
+    command.answer.note_failure(failure_with("it sends a message with an invalid body", rejected.detail));
+    Err(Undecided::Failed(Code::Internal, "it sends an invalid message"))
+}
+
+/// Reports a rejected message of which neither its sender nor its receiver's code learns. Parking it would hold up later ones,
+/// and it could reach the next life of its id.
+pub(in crate::executor) fn report_unheard(batches: &Batches, command: &Command, verdict: &Verdict) {
+    let Some(envelope) = command.envelope().filter(|_| !command.is_heard()) else { return };
+    let is_unheard = match verdict.outcome.status {
+        Status::Rejected => verdict.refuser.as_ref() != Some(&command.key),
+        Status::NotFound => !envelope.if_exists,
+        _ => false,
+    };
+    if is_unheard {
+        batches.unheard_rejections.increment();
+        let (reason, by) =
+            (&*String::from_utf8_lossy(&verdict.outcome.reason), verdict.refuser.as_ref().map(EntityKey::as_str));
+        tracing::warn!(
+            id = envelope.id(),
+            to = envelope.to,
+            reason,
+            by,
+            "a message is rejected, and its sender has asked for no answer"
+        );
+    }
+}
+
+/// Lists the kind's shape and lets its timers be set anew, if that was last done for another release than the one that decides
+/// now. A job does the same, but this owner may be gone before that job has written anything.
+fn announce_release(basis: &Basis, kind: &dyn erased::Kind, rows: &mut Vec<AgendaChange>) {
+    // A script's timers are set anew after each deployment.
+    if kind.is_replicated() || kind.script().is_some() {
+        return;
+    }
+    let machine = basis.shard.machine();
+    if machine.shapes.is_announced(&machine.agenda, kind) || !basis.version.allows(ClusterVersion::TIMER_MARKS) {
+        return;
+    }
+
+    rows.extend(machine.shapes.list_row(&machine.agenda, kind, basis.seams.clock.wall_micros()));
+    let revision = machine.shapes.timer_revision(kind);
+    if machine.agenda.timer_mark(kind.name()).state_version != revision {
+        rows.push(TimerMark::first(revision).row(kind.name()));
+    }
+}
+
+/// Gives a timer the command for which its entity is due now, or corrects its row.
+pub(in crate::executor) fn wake(
+    shard: &Shard,
+    view: &View,
+    command: &mut Command,
+    time_micros: u64,
+) -> Result<(), Undecided> {
+    let due = if view.deleted { Ok(None) } else { running::within(&command.key, || command.kind.due(&view.state)) };
+    let due = due.map_err(|error| {
+        command.answer.note_failure(failure_of(&error));
+        Undecided::Failed(Code::Internal, "it cannot say when it is due")
+    })?;
+    let expiry = view.exists().then(|| command.kind.expires_at(&view.state).ok()).flatten().flatten();
+    ring(shard, due, expiry, command, time_micros)
+}
+
+/// The second half of [`wake`], which runs none of the kind's code.
+pub(in crate::executor) fn ring(
+    shard: &Shard,
+    due: Option<(Timestamp, erased::Command)>,
+    expiry: Option<Timestamp>,
+    command: &mut Command,
+    time_micros: u64,
+) -> Result<(), Undecided> {
+    // Both clocks must agree: a message may have put the shard's time ahead, and the wall clock may have jumped.
+    let wall_micros = shard.seams.clock.wall_micros();
+    let due = due.map(|(at, run)| (if planted::is(Bug::RingAtOnce) { 0 } else { at.as_micros() }, run));
+    let next_micros = match due {
+        Some((at, _)) if at > wall_micros => Some(at),
+        Some((at, _)) if at > time_micros => Some(wall_micros + CALLS_MICROS_MIN),
+        Some((_, run)) => {
+            command.set_due(run);
+            return Ok(());
+        }
+        None => None,
+    };
+
+    let mut rows = command.settled_with(next_micros.map(|at| timer(at, &command.key)));
+    rows.extend(kept_expiry(shard, expiry, &command.key));
+    Err(Undecided::Rows(rows))
+}
+
+/// The row of an expiry that has not come. A timer without events writes it again, because it may be the one that has rung.
+fn kept_expiry(shard: &Shard, expiry: Option<Timestamp>, key: &EntityKey) -> Option<AgendaChange> {
+    let (at, wall_micros) = (expiry?.as_micros(), shard.seams.clock.wall_micros());
+    Some(timer(if at > wall_micros { at } else { wall_micros + CALLS_MICROS_MIN }, key))
+}
+
+/// Adds the rows for the timer and the expiry of an entity that has changed.
+fn move_timers(
+    shard: &Shard,
+    timers: Timers,
+    command: &Command,
+    has_rung: bool,
+    now: u64,
+    rows: &mut Vec<AgendaChange>,
+) {
+    if let Some(at) = timers.after.map(Timestamp::as_micros).filter(|at| has_rung && *at <= now) {
+        let mut earliest = shard.executor.overdue_micros.lock();
+        *earliest = Some(earliest.map_or(at, |earliest| earliest.min(at)));
+    }
+
+    let is_mistaken = timers.after.is_some_and(|at| at.as_micros() > AT_ONCE_MICROS_MAX && !at.is_plausible());
+    if is_mistaken && shard.executor.early_timers.lock().insert(command.kind.name()) {
+        tracing::warn!(
+            kind = command.kind.name(),
+            "a timer rings at once, because its time looks like seconds or like a duration; due counts from 1970, in \
+             milliseconds in TypeScript, and in microseconds in Rust"
+        );
+    }
+
+    // Both removals precede both writes, because a timer and an expiry at the same time share their row.
+    let (key, expiry) = (&command.key, timers.expiry);
+    let outdated = expiry.before.filter(|before| expiry.after != Some(*before));
+    rows.extend(outdated.map(|at| AgendaChange { key: agenda::timer(at.as_micros(), key), row: None }));
+    move_timer(timers, key, has_rung, now, rows);
+    rows.extend(expiry.after.map(|at| timer(at.as_micros(), key)));
+}
+
+/// Lets a timer ring again that may have been held up by a relative. Its own entity may never have another event.
+pub(in crate::executor) fn ring_again(shard: &Shard, command: &Command) -> Undecided {
+    let later = agenda::put_off(shard.seams.clock.wall_micros(), WAITING_TIMER_MICROS, &command.key);
+    Undecided::Rows(command.settled_with(Some(later)))
+}
+
+/// Applies the [loop protection](crate::executor::agenda::chains) to a decision that sends this many messages.
+pub(in crate::executor) fn check_chain(
+    chains: &Chains,
+    batches: &Batches,
+    command: &Command,
+    messages: usize,
+) -> Result<(), Undecided> {
+    let Some(envelope) = command.envelope() else { return Ok(()) };
+    if chains.admit(envelope, messages as u32) {
+        return Ok(());
+    }
+
+    // Logged with the retries, which are few: a loop may park a million at once.
+    if matches!(command.internal.as_deref(), Some(InternalCommand::Retry { key, .. }) if agenda::is_parked(key)) {
+        let (id, cause) = (envelope.id(), envelope.cause());
+        tracing::warn!(
+            id,
+            to = envelope.to,
+            cause,
+            "a message stays parked: its chain has reached a limit, as in a loop"
+        );
+    } else {
+        batches.stopped_messages.increment();
+    }
+    Err(Undecided::Failed(Code::Internal, "it causes too many messages"))
+}
+
+/// The messages of a decision. A topic asks for no answers as long as a node of release 0.5.0 could park them.
+fn messages_of<'a>(
+    basis: &Basis,
+    view: &View,
+    command: &Command,
+    verdict: &'a Verdict,
+    computed: Option<Timers>,
+) -> Cow<'a, [Message]> {
+    let (kind, mut messages) = (&command.kind, Cow::Borrowed(verdict.messages.as_slice()));
+    // A user's kind of that name has a shape or a script.
+    if !basis.version.allows(ClusterVersion::TOPIC_ANSWERS)
+        && kind.name() == Topic::KIND
+        && kind.shape().is_none()
+        && kind.script().is_none()
+    {
+        for message in messages.to_mut() {
+            message.answer.take_if(|answer| answer.as_str() == "delivered");
+        }
+    }
+
+    // The messages of an entity to itself must not undo its expiry.
+    let key = &command.key;
+    let is_own = |message: &Message| message.kind == key.kind() && message.id == key.id();
+    let expiries = || computed.map(|it| it.expiry).or_else(|| Expiries::of(key, &**kind, view, verdict).ok());
+    if messages.iter().any(is_own) && expiries().is_some_and(|it| it.after.is_some()) {
+        for message in messages.to_mut() {
+            message.if_exists |= is_own(message);
+        }
+    }
+    messages
 }
 
 fn move_timer(timers: Timers, key: &EntityKey, has_rung: bool, time_micros: u64, rows: &mut Vec<AgendaChange>) {

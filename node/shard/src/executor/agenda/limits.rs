@@ -6,62 +6,68 @@ use berth_node_entity::script::Failure;
 use berth_node_storage::record::Status;
 use berth_shared::problem::Code;
 
-use crate::executor::Executor;
-use crate::executor::batching::Undecided;
+use crate::Shard;
+use crate::executor::basis::Basis;
 use crate::executor::command::Command;
-use crate::executor::decide::Verdict;
+use crate::executor::failures::script_failed;
+use crate::executor::undecided::Undecided;
+use crate::executor::verdict::Verdict;
+use crate::metrics::Batches;
 use crate::state::agenda::{self, Envelope};
 
-impl Executor {
-    /// Fails if the verdict is a refusal for a limit, and the command must be parked or put off instead.
-    pub(in crate::executor) fn check_limit(&self, command: &Command, verdict: &Verdict) -> Result<(), Undecided> {
-        let Some(internal) = command.internal.as_ref().filter(|_| verdict.outcome.status == Status::TooLarge) else {
-            return Ok(());
-        };
-        let (entity, cause) = (command.key.as_str(), &*String::from_utf8_lossy(&verdict.outcome.reply));
-        let (id, row) = (command.envelope().map(Envelope::id), internal.settles().map(|key| &key[..]));
+/// Fails if the verdict is a refusal for a limit, and the command must be parked or put off instead.
+pub(in crate::executor) fn check_limit(
+    basis: &Basis,
+    batches: &Batches,
+    command: &Command,
+    verdict: &Verdict,
+) -> Result<(), Undecided> {
+    let Some(internal) = command.internal.as_ref().filter(|_| verdict.outcome.status == Status::TooLarge) else {
+        return Ok(());
+    };
+    let (entity, cause) = (command.key.as_str(), &*String::from_utf8_lossy(&verdict.outcome.reply));
+    let (id, row) = (command.envelope().map(Envelope::id), internal.settles().map(|key| &key[..]));
 
-        if command.is_heard() {
-            self.batches.stopped_messages.increment();
-            tracing::warn!(id, entity, cause, "a message is refused, because of a limit");
-            return Ok(());
-        }
-
-        if command.kind.script().is_some() {
-            // This only lists it among the errors of scripts.
-            let failure = Box::new(Failure::invalid(cause.to_owned()));
-            self.failed(command, erased::Error::Script { kind: command.kind.name(), failure });
-        }
-
-        if command.envelope().is_some_and(|envelope| self.must_drop(envelope, row, verdict)) {
-            self.batches.stopped_messages.increment();
-            self.shard.setbacks().dropped_messages.note(command.key.kind(), self.seams.clock.now());
-            tracing::warn!(id, entity, cause, "a message is dropped, because of a limit");
-            return Ok(());
-        }
-
-        if id.is_some() && !row.is_some_and(agenda::is_parked) {
-            self.batches.stopped_messages.increment();
-        }
-        tracing::warn!(id, entity, cause, "a message is parked or a timer is put off, because of a limit");
-        Err(Undecided::Failed(Code::Internal, "it exceeds a limit"))
+    if command.is_heard() {
+        batches.stopped_messages.increment();
+        tracing::warn!(id, entity, cause, "a message is refused, because of a limit");
+        return Ok(());
     }
 
-    /// True if keeping the message would stop other work. `row` is its key in the agenda, unless it arrives just now.
-    fn must_drop(&self, envelope: &Envelope, row: Option<&[u8]>, verdict: &Verdict) -> bool {
-        // Nobody could fetch the result of a call again, and nothing waits behind it.
-        if row.is_some_and(agenda::is_of_call) {
-            return false;
-        }
-        // A later message may be the one that makes room in the entity.
-        if verdict.overfills_entity {
-            return true;
-        }
-
-        // A full agenda would refuse commands in the whole cluster. A message that is parked already takes more room
-        // only through those that queue up behind it.
-        let (machine, between) = (self.shard.machine(), agenda::parked_between(&envelope.to, &envelope.from));
-        let holds_up_others = machine.agenda.parked_under(&between).nth(1).is_some();
-        machine.agenda.is_half_full && (holds_up_others || !row.is_some_and(agenda::is_parked))
+    if command.kind.script().is_some() {
+        // This only lists it among the errors of scripts.
+        let failure = Box::new(Failure::invalid(cause.to_owned()));
+        script_failed(basis, command, erased::Error::Script { kind: command.kind.name(), failure });
     }
+
+    if command.envelope().is_some_and(|envelope| must_drop(&basis.shard, envelope, row, verdict)) {
+        batches.stopped_messages.increment();
+        basis.shard.setbacks().dropped_messages.note(command.key.kind(), basis.seams.clock.now());
+        tracing::warn!(id, entity, cause, "a message is dropped, because of a limit");
+        return Ok(());
+    }
+
+    if id.is_some() && !row.is_some_and(agenda::is_parked) {
+        batches.stopped_messages.increment();
+    }
+    tracing::warn!(id, entity, cause, "a message is parked or a timer is put off, because of a limit");
+    Err(Undecided::Failed(Code::Internal, "it exceeds a limit"))
+}
+
+/// True if keeping the message would stop other work. `row` is its key in the agenda, unless it arrives just now.
+fn must_drop(shard: &Shard, envelope: &Envelope, row: Option<&[u8]>, verdict: &Verdict) -> bool {
+    // Nobody could fetch the result of a call again, and nothing waits behind it.
+    if row.is_some_and(agenda::is_of_call) {
+        return false;
+    }
+    // A later message may be the one that makes room in the entity.
+    if verdict.overfills_entity {
+        return true;
+    }
+
+    // A full agenda would refuse commands in the whole cluster. A message that is parked already takes more room
+    // only through those that queue up behind it.
+    let (machine, between) = (shard.machine(), agenda::parked_between(&envelope.to, &envelope.from));
+    let holds_up_others = machine.agenda.parked_under(&between).nth(1).is_some();
+    machine.agenda.is_half_full && (holds_up_others || !row.is_some_and(agenda::is_parked))
 }

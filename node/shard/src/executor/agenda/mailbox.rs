@@ -2,12 +2,15 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
+use tokio::sync::{mpsc, oneshot};
+
 use berth_node_entity::erased::{CommandError, Kind};
 use berth_node_entity::uniqueness::Notice;
 use berth_node_entity::{Start, call};
-use berth_node_storage::record::{AgendaChange, Fingerprint, KeyOrigin, Received, RequestKey, Scope};
+use berth_node_storage::record::{AgendaChange, Received};
 use berth_shared::cluster_version::Committed;
-use berth_shared::ids::{RequestId, Term};
+use berth_shared::ids::Term;
 use berth_shared::key::EntityKey;
 use berth_shared::planted::{self, Bug};
 use berth_shared::problem::Code;
@@ -16,13 +19,12 @@ use berth_shared::round_trip::TimeLimit;
 use berth_shared::seam::Seams;
 use berth_shared::views::deployment_view::DeploymentId;
 use berth_shared::views::undeletion_view::Reason;
-use bytes::Bytes;
-use tokio::sync::{mpsc, oneshot};
 
 use crate::Shard;
-use crate::executor::agenda::internal_command::InternalCommand;
-use crate::executor::command::{Action, Ahead, Answer, Command};
-use crate::executor::family::revival::{Obstacle, Revival};
+use crate::executor::ahead::Revival;
+use crate::executor::command::{Action, Answer, Command, internal_key};
+use crate::executor::family::revival::Obstacle;
+use crate::executor::internal_command::InternalCommand;
 use crate::executor::queued::{AgendaCommand, Queued};
 use crate::reports::{MIGRATION, OpenReport, UNDELETION, failure_of_body};
 use crate::state::agenda::{self, Envelope, Floor, Sweep};
@@ -104,8 +106,12 @@ impl InternalMailbox {
 
     /// Writes or removes the mark of the call with this key. Returns true once that is applied.
     pub(crate) async fn mark_call(&self, key: &Bytes, is_marked: bool, term: Term) -> bool {
-        let command = InternalCommand::MarkCall { key: key.clone(), is_marked, term };
-        let Some(done) = self.submit_when_free(None, command).await else { return false };
+        self.apply(None, InternalCommand::MarkCall { key: key.clone(), is_marked, term }).await
+    }
+
+    /// Waits for room in the queue, and returns true once the command is decided and applied.
+    async fn apply(&self, handler: Option<Handler>, internal: InternalCommand) -> bool {
+        let Some(done) = self.submit_when_free(handler, internal).await else { return false };
         done.await == Ok(true)
     }
 
@@ -132,10 +138,7 @@ impl InternalMailbox {
     pub(crate) async fn sweep(&self, key: EntityKey, sweep: &Sweep) -> bool {
         let Some(kind) = self.kind(&key) else { return false };
         let handler = Handler { key, kind, action: if sweep.erases { Action::Erase } else { Action::Delete } };
-        let Some(done) = self.submit_when_free(Some(handler), InternalCommand::Sweep(sweep.clone())).await else {
-            return false;
-        };
-        done.await == Ok(true)
+        self.apply(Some(handler), InternalCommand::Sweep(sweep.clone())).await
     }
 
     /// Brings back a deleted entity. It also succeeds if the entity is back already, or must not return any more.
@@ -159,9 +162,8 @@ impl InternalMailbox {
 
         let (id, deadline) = (self.seams.random.next_u128(), self.seams.clock.now() + self.seams.time(TIMEOUT));
         let answer = answer.reported(OpenReport::of_maintenance(&self.shard, &key, &*revival.kind, UNDELETION));
-        let mut command = Command::migration(key, revival.kind.clone(), deadline, answer);
-        (command.request_id, command.request.scope) = (RequestId(id), Scope(id.to_le_bytes()));
-        command.action = Action::Undelete(Arc::new(revival));
+        let (kind, action) = (revival.kind.clone(), Action::Undelete(Arc::new(revival)));
+        let command = Command::without_client(key, kind, action, id, deadline, answer);
 
         self.sender.send(command.into()).await.map_err(|_| Obstacle::Passing)?;
         done.await.unwrap_or(Err(Obstacle::Passing))
@@ -171,14 +173,12 @@ impl InternalMailbox {
     pub(crate) async fn claim(&self, key: &EntityKey) -> bool {
         let Some(kind) = self.kind(key) else { return false };
         let handler = Handler { key: key.clone(), kind, action: Action::CheckValue };
-        let Some(done) = self.submit_when_free(Some(handler), InternalCommand::Claim).await else { return false };
-        done.await == Ok(true)
+        self.apply(Some(handler), InternalCommand::Claim).await
     }
 
     /// Forgets those of these entities that are still at their tombstones. Returns true once that is applied.
     pub(crate) async fn forget(&self, tombstones: Vec<(EntityKey, Floor)>) -> bool {
-        let Some(done) = self.submit_when_free(None, InternalCommand::Forget(tombstones)).await else { return false };
-        done.await == Ok(true)
+        self.apply(None, InternalCommand::Forget(tombstones)).await
     }
 
     /// Changes the agenda only, at a time after this one.
@@ -188,10 +188,7 @@ impl InternalMailbox {
 
     /// Writes an encoded deployment, unless the shard has one above `replaces_max`. Returns true if it was applied.
     pub async fn deploy(&self, row: Bytes, replaces_max: DeploymentId) -> bool {
-        let Some(done) = self.submit_when_free(None, InternalCommand::Deploy { row, replaces_max }).await else {
-            return false;
-        };
-        done.await == Ok(true)
+        self.apply(None, InternalCommand::Deploy { row, replaces_max }).await
     }
 
     /// Brings an entity to the state version of its kind. Returns false if the kind's `migrate` fails, and `None` if the entity is
@@ -258,36 +255,19 @@ impl InternalMailbox {
     }
 
     fn prepare(&self, handler: Option<Handler>, internal: InternalCommand) -> (Queued, Done) {
-        let request_id = self.seams.random.next_u128();
-        let request = RequestKey {
-            scope: Scope(request_id.to_le_bytes()),
-            fingerprint: Fingerprint([0; 16]),
-            origin: KeyOrigin::Internal,
-        };
+        let id = self.seams.random.next_u128();
         let (envelope, deadline) = (internal.envelope(), self.seams.clock.now() + self.seams.time(TIMEOUT));
         let (answer, done) = Self::answer();
         let Some(Handler { key, kind, action }) = handler else {
-            return (Queued::Agenda(AgendaCommand { internal, request, deadline, answer }).reported(&self.shard), done);
+            let command = AgendaCommand { internal, request: internal_key(id), deadline, answer };
+            return (Queued::Agenda(command).reported(&self.shard), done);
         };
         let if_exists = envelope.is_some_and(|envelope| envelope.if_exists);
         let command = Command {
-            key,
-            kind,
-            action,
             precondition: if if_exists { Precondition::Exists } else { Precondition::None },
             principal: envelope.map(|envelope| format!("entity:{}", envelope.from)).unwrap_or_default(),
-            request,
-            client: None,
-            ahead: Ahead::default(),
-            other_scope: None,
-            other_fingerprint: None,
-            sequence: None,
-            request_id: RequestId(request_id),
-            attempt: 1,
-            wants_state: false,
-            deadline,
-            answer,
             internal: Some(Box::new(internal)),
+            ..Command::without_client(key, kind, action, id, deadline, answer)
         };
         (Queued::Entity(command).reported(&self.shard), done)
     }

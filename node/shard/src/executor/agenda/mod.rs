@@ -1,6 +1,6 @@
 //! Messages, timers and calls, which are rows of the shard's agenda.
 //!
-//! - They arrive through the [`mailbox`], each as an [`internal_command`]. [`internal`] checks their order, and parks
+//! - They arrive through the [`mailbox`], each as an [internal command](super::internal_command). [`internal`] checks their order, and parks
 //!   or puts off those that fail, or that exceed [`limits`]. Operators learn of such [`setbacks`].
 //! - Messages whose [`costs`] would hold up others wait for a turn; see [`backlogging`].
 //! - They leave as the [`effects`] of a decision. [`lifecycle`] adds reactions and claims of unique values, [`calls`]
@@ -11,13 +11,12 @@
 
 pub mod attempts;
 pub(crate) mod awaited_claims;
-mod backlogging;
+pub(super) mod backlogging;
 pub(super) mod calls;
 pub mod chains;
 pub mod costs;
 pub(super) mod effects;
 pub(crate) mod internal;
-pub mod internal_command;
 pub(super) mod lifecycle;
 pub(super) mod limits;
 pub mod mailbox;

@@ -4,12 +4,10 @@ use std::time::Duration;
 
 use hashbrown::HashMap;
 
-use berth_shared::entity_permits::root_of;
 use berth_shared::key::EntityKey;
 use berth_shared::seam::BootInstant;
 
 use crate::Shard;
-use crate::executor::Executor;
 
 /// The time over which commands are counted. A result is shown for three times as long.
 const PERIOD: Duration = Duration::from_secs(10);
@@ -40,6 +38,21 @@ impl Counting {
         Self { began, all: 0, waited: 0, by_root: HashMap::new() }
     }
 
+    /// Counts a decision, and reports the result of a period that has ended. `queued` other commands are waiting.
+    pub(in crate::executor) fn count(&mut self, shard: &Shard, root: Option<EntityKey>, queued: usize) {
+        let now = shard.seams.clock.now();
+        let elapsed = now.since(self.began);
+        if elapsed >= PERIOD {
+            let result = std::mem::replace(self, Self::new(now)).result();
+            // After a longer time, the shard has been idle.
+            let recent = result.filter(|_| elapsed < 2 * PERIOD);
+            *shard.executor.busiest.lock() =
+                recent.map(|(root, percent)| Busiest { root, percent, until: now + 3 * PERIOD });
+        }
+
+        self.add(root, queued);
+    }
+
     fn add(&mut self, root: Option<EntityKey>, queued: usize) {
         self.all += 1;
         self.waited += u64::from(queued >= QUEUE_MIN);
@@ -53,25 +66,6 @@ impl Counting {
         let all = Some(self.all).filter(|all| *all >= COMMANDS_MIN && 2 * self.waited > *all)?;
         let (root, count) = self.by_root.into_iter().find(|(_, count)| 2 * count > all)?;
         Some((root, (100 * count / all) as u8))
-    }
-}
-
-impl Executor {
-    pub(in crate::executor) fn count_for_family(&mut self, key: &EntityKey) {
-        if self.families.is_empty() {
-            return;
-        }
-        let now = self.seams.clock.now();
-        let elapsed = now.since(self.counting.began);
-        if elapsed >= PERIOD {
-            let result = std::mem::replace(&mut self.counting, Counting::new(now)).result();
-            // After a longer time, the shard has been idle.
-            let recent = result.filter(|_| elapsed < 2 * PERIOD);
-            *self.shard.executor.busiest.lock() =
-                recent.map(|(root, percent)| Busiest { root, percent, until: now + 3 * PERIOD });
-        }
-        let queued = self.mailbox.len() + self.queue.len() + self.scheduler.turns().len();
-        self.counting.add(self.families.has(key).then(|| root_of(key)), queued);
     }
 }
 

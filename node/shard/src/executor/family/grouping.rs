@@ -2,24 +2,24 @@
 //! would: reactions, claims, messages, calls and its timer. One that was only read gets a record without events, so that the group
 //! is dropped if that entity is at another version (rule W1).
 
+use bytes::Bytes;
+
 use berth_node_entity::erased;
-use berth_node_storage::record::{Agenda, EventBody, Fingerprint, KeyOrigin, Outcome, Record, RequestKey, Status};
-use berth_shared::ids::Version;
+use berth_node_storage::record::{Agenda, EventBody, Fingerprint, KeyOrigin, Outcome, RequestKey, Status};
 use berth_shared::key::{EntityKey, segments_of};
 use berth_shared::planted::{self, Bug};
 use berth_shared::problem::Code;
-use berth_shared::protocol::message::Precondition;
-use bytes::Bytes;
 
-use super::kin::{Relative, Seen};
-use crate::executor::agenda::calls::CallRules;
-use crate::executor::batching::{Undecided, metadata_of};
-use crate::executor::command::{Action, Ahead, Command};
-use crate::executor::decide::{Verdict, View};
-use crate::executor::in_flight::Recorded;
-use crate::executor::scripts::computing::Timers;
-use crate::executor::speculation::BatchNumber;
-use crate::executor::{Draft, Executor, Loaded};
+use crate::executor::agenda::calls;
+use crate::executor::agenda::effects::{self, Effects};
+use crate::executor::agenda::lifecycle::add_reactions;
+use crate::executor::basis::Basis;
+use crate::executor::command::{Action, Command};
+use crate::executor::failures::kind_failed;
+use crate::executor::forgetting::opening;
+use crate::executor::loading::Loaded;
+use crate::executor::undecided::Undecided;
+use crate::executor::verdict::{PlannedRecord, Relative, Seen, Timers, Verdict, View};
 use crate::reports::failure_with;
 
 /// Limit on the records of one command, encoded. A frame between nodes has 4 MiB, and the batch may be nearly full already.
@@ -34,34 +34,105 @@ const METADATA_BYTES: usize = 768;
 pub(in crate::executor) struct RecordGroup {
     parts: Vec<Part>,
     /// The number of parts that come before the command's own record.
-    pub(in crate::executor) before_own: usize,
+    before_own: usize,
 }
 
 struct Part {
     /// A stand-in for the relative's commands.
     command: Command,
     view: View,
-    verdict: Verdict,
     timers: Option<Timers>,
-    time_micros: u64,
-    agenda: Option<Box<Agenda>>,
-    /// The version that the verdict's events follow.
-    base_version: Version,
-    /// Set if the relative begins above a floor: the event that leads to `base_version`.
-    opening: Option<EventBody>,
+    record: PlannedRecord,
 }
 
 impl RecordGroup {
+    /// Checks the changes of the relatives like those of any command. If one is refused, so is `own`, and nothing changes.
+    pub(in crate::executor) fn of(
+        basis: &Basis,
+        view: &View,
+        command: &Command,
+        own: &mut Verdict,
+        relatives: Vec<Relative>,
+    ) -> Result<Self, Undecided> {
+        let mut parts = Vec::with_capacity(relatives.len());
+        for Relative { seen, change, timers } in relatives {
+            let follower = follower(command, &seen);
+            let verdict = match change.filter(|_| own.outcome.status == Status::Accepted) {
+                Some(change) => check_change(basis, &seen.view, &follower, change, command)?,
+                None => Verdict::without_events(&seen.view, Outcome::done()),
+            };
+            if verdict.outcome.status != Status::Accepted {
+                *own = Verdict::without_events(view, verdict.outcome.clone());
+            }
+            let record =
+                PlannedRecord { verdict, base_version: seen.view.version, opening: None, time_micros: 0, agenda: None };
+            parts.push(Part { command: follower, view: seen.view, timers, record });
+        }
+
+        if own.outcome.status != Status::Accepted {
+            parts
+                .iter_mut()
+                .for_each(|part| part.record.verdict = Verdict::without_events(&part.view, Outcome::done()));
+        }
+
+        parts.sort_by_key(|part| rank(&part.command.key, &part.record.verdict));
+        if planted::is(Bug::OmitReadRecord) {
+            parts.retain(|part| part.record.changes());
+        }
+        if planted::is(Bug::HalfAGroup) && parts.first().is_some_and(|part| part.record.changes()) {
+            parts.remove(0);
+        }
+
+        let own_rank = rank(&command.key, own);
+        let before_own = parts.partition_point(|part| rank(&part.command.key, &part.record.verdict) < own_rank);
+        Ok(Self { parts, before_own })
+    }
+
+    /// Gives each part its time, from `first_micros` on, its versions and its changes of the agenda. Returns the time of
+    /// the command's own record.
+    pub(in crate::executor) fn schedule(
+        &mut self,
+        basis: &mut Basis,
+        command: &Command,
+        first_micros: u64,
+        loaded: &Loaded,
+    ) -> Result<u64, Undecided> {
+        let mut times = vec![first_micros];
+        times.extend(self.parts.iter().map(|_| basis.next_time()));
+        let own_micros = times.remove(self.before_own);
+
+        for (Part { command: follower, view, timers, record }, time_micros) in self.parts.iter_mut().zip(times) {
+            record.time_micros = time_micros;
+            if record.changes() {
+                let effects = Effects { view, command: follower, timers: *timers, time_micros, cause: command };
+                record.agenda = effects.of(&record.verdict, basis, loaded)?;
+                if !planted::is(Bug::RelativeIgnoresFloor) {
+                    record.base_version = basis.version_before(view, &follower.key, &record.verdict);
+                    record.opening = opening(basis, view, follower, &record.verdict, record.base_version)?;
+                }
+            }
+            if let Some(agenda) = &record.agenda {
+                effects::check_room(&basis.shard, command, &agenda.rows)?;
+            }
+        }
+        Ok(own_micros)
+    }
+
+    /// The records, each with a stand-in for the commands of its entity.
+    pub(in crate::executor) fn into_records(self) -> impl Iterator<Item = (Command, PlannedRecord)> {
+        self.parts.into_iter().map(|part| (part.command, part.record))
+    }
+
     pub(in crate::executor) fn has_changes(&self) -> bool {
-        self.parts.iter().any(Part::changes)
+        self.parts.iter().any(|part| part.record.changes())
     }
 
     pub(in crate::executor) fn deletes(&self) -> bool {
-        self.parts.iter().any(|part| part.changes() && part.verdict.deleted)
+        self.parts.iter().any(|part| part.record.changes() && part.record.verdict.deleted)
     }
 
     pub(in crate::executor) fn first_changed(&self) -> Option<&EntityKey> {
-        self.parts.iter().find(|part| part.changes()).map(|part| &part.command.key)
+        self.parts.iter().find(|part| part.record.changes()).map(|part| &part.command.key)
     }
 
     pub(in crate::executor) fn keys(&self) -> impl Iterator<Item = &EntityKey> {
@@ -70,14 +141,14 @@ impl RecordGroup {
 
     /// The number of messages and calls.
     pub(in crate::executor) fn sent(&self) -> usize {
-        self.parts.iter().map(|part| part.verdict.messages.len() + part.verdict.calls.len()).sum()
+        self.parts.iter().map(|part| part.record.verdict.messages.len() + part.record.verdict.calls.len()).sum()
     }
 
     /// Leaves only read records.
     fn drop_changes(&mut self) {
-        for part in &mut self.parts {
-            (part.verdict, part.agenda) = (Verdict::without_events(&part.view, Outcome::done()), None);
-            (part.base_version, part.opening) = (part.view.version, None);
+        for Part { view, record, .. } in &mut self.parts {
+            (record.verdict, record.agenda) = (Verdict::without_events(view, Outcome::done()), None);
+            (record.base_version, record.opening) = (view.version, None);
         }
     }
 
@@ -85,16 +156,20 @@ impl RecordGroup {
     /// decision do not ensure that, because they leave out reactions, ids and envelopes.
     pub(in crate::executor) fn refuse_if_too_large(
         &mut self,
-        (view, command, own): (&View, &Command, &mut Verdict),
+        view: &View,
+        command: &Command,
+        own: &mut Verdict,
         agenda: Option<&Agenda>,
     ) -> bool {
         let bytes = |key, verdict, agenda| encoded_bytes(key, verdict, agenda) + command.principal.len();
-        let parts = self.parts.iter().map(|part| bytes(&part.command.key, &part.verdict, part.agenda.as_deref()));
-        let openings = self.parts.iter().filter_map(|part| part.opening.as_ref()).map(event_bytes);
+        let parts =
+            self.parts.iter().map(|part| bytes(&part.command.key, &part.record.verdict, part.record.agenda.as_deref()));
+        let openings = self.parts.iter().filter_map(|part| part.record.opening.as_ref()).map(event_bytes);
         let size = parts.chain(openings).sum::<usize>() + bytes(&command.key, own, agenda);
         if size <= ENCODED_BYTES_MAX {
             return false;
         }
+
         let (kind, what) = (command.kind.name(), "the events, messages and reactions of a command");
         let detail = erased::Error::TooLarge { kind, what, size, size_max: ENCODED_BYTES_MAX }.to_string();
         *own = Verdict::refused(view, Status::TooLarge, detail, "");
@@ -108,142 +183,24 @@ impl RecordGroup {
     }
 }
 
-impl Part {
-    fn changes(&self) -> bool {
-        !self.verdict.events.is_empty()
-    }
-}
+fn check_change(
+    basis: &Basis,
+    view: &View,
+    follower: &Command,
+    mut change: Verdict,
+    command: &Command,
+) -> Result<Verdict, Undecided> {
+    add_reactions(basis, view, follower, &mut change).map_err(|error| kind_failed(basis, follower, error))?;
+    effects::check_messages(basis, view, follower, &mut change)?;
+    calls::check_calls(basis, view, follower, &mut change)?;
 
-impl Executor {
-    /// Checks the changes of the relatives like those of any command. If one is refused, so is `own`, and nothing changes.
-    pub(in crate::executor) fn group_of(
-        &mut self,
-        (view, command, own): (&View, &Command, &mut Verdict),
-        relatives: Vec<Relative>,
-    ) -> Result<RecordGroup, Undecided> {
-        let mut parts = Vec::with_capacity(relatives.len());
-        for Relative { seen, change, timers } in relatives {
-            let follower = follower(command, &seen);
-            let verdict = match change.filter(|_| own.outcome.status == Status::Accepted) {
-                Some(change) => self.check_change(&seen.view, &follower, change, command)?,
-                None => Verdict::without_events(&seen.view, Outcome::done()),
-            };
-            if verdict.outcome.status != Status::Accepted {
-                *own = Verdict::without_events(view, verdict.outcome.clone());
-            }
-            parts.push(Part {
-                command: follower,
-                base_version: seen.view.version,
-                view: seen.view,
-                verdict,
-                timers,
-                time_micros: 0,
-                agenda: None,
-                opening: None,
-            });
-        }
-        if own.outcome.status != Status::Accepted {
-            parts.iter_mut().for_each(|part| part.verdict = Verdict::without_events(&part.view, Outcome::done()));
-        }
-        parts.sort_by_key(|part| rank(&part.command.key, &part.verdict));
-        if planted::is(Bug::OmitReadRecord) {
-            parts.retain(Part::changes);
-        }
-        if planted::is(Bug::HalfAGroup) && parts.first().is_some_and(Part::changes) {
-            parts.remove(0);
-        }
-        let own_rank = rank(&command.key, own);
-        let before_own = parts.partition_point(|part| rank(&part.command.key, &part.verdict) < own_rank);
-        Ok(RecordGroup { parts, before_own })
+    if change.outcome.status != Status::Accepted && !command.is_heard() {
+        let error = &*String::from_utf8_lossy(&change.outcome.reply);
+        let summary = format!("the messages or calls of a relative of kind {} do not allow it", follower.key.kind());
+        command.answer.note_failure(failure_with(summary, error));
+        return Err(Undecided::Failed(Code::Internal, "the messages or calls of a relative do not allow it"));
     }
-
-    fn check_change(
-        &mut self,
-        view: &View,
-        follower: &Command,
-        mut change: Verdict,
-        command: &Command,
-    ) -> Result<Verdict, Undecided> {
-        self.add_reactions(view, follower, &mut change).map_err(|error| self.stopped(follower, error.into()))?;
-        let mut change = self.check_messages(view, follower, change)?;
-        CallRules::of(self).check_calls(view, follower, &mut change)?;
-        if change.outcome.status != Status::Accepted && !command.is_heard() {
-            let error = &*String::from_utf8_lossy(&change.outcome.reply);
-            let summary =
-                format!("the messages or calls of a relative of kind {} do not allow it", follower.key.kind());
-            command.answer.note_failure(failure_with(summary, error));
-            return Err(Undecided::Failed(Code::Internal, "the messages or calls of a relative do not allow it"));
-        }
-        Ok(change)
-    }
-
-    /// Gives each part its time, from `first_micros` on, its versions and its changes of the agenda. Returns the time of
-    /// the command's own record.
-    pub(in crate::executor) fn schedule(
-        &mut self,
-        group: &mut RecordGroup,
-        command: &Command,
-        first_micros: u64,
-        loaded: &Loaded,
-    ) -> Result<u64, Undecided> {
-        let mut times = vec![first_micros];
-        times.extend(group.parts.iter().map(|_| self.next_time()));
-        let own_micros = times.remove(group.before_own);
-        for (part, time_micros) in group.parts.iter_mut().zip(times) {
-            part.time_micros = time_micros;
-            if part.changes() {
-                let decided = (&part.view, &part.command, &part.verdict);
-                part.agenda = self.effects_of(decided, part.timers, time_micros, command, loaded)?;
-                if !planted::is(Bug::RelativeIgnoresFloor) {
-                    part.base_version = self.version_before(&part.view, &part.command.key, &part.verdict);
-                    part.opening = self.opening(decided, part.base_version)?;
-                }
-            }
-            if let Some(agenda) = &part.agenda {
-                self.check_room(command, &agenda.rows)?;
-            }
-        }
-        Ok(own_micros)
-    }
-
-    /// Adds the records of `group` to the batch. Their events have the metadata of `command`.
-    pub(in crate::executor) fn record_group(
-        &mut self,
-        batch: BatchNumber,
-        command: &Command,
-        group: RecordGroup,
-        draft: &mut Draft,
-    ) {
-        let metadata = if group.has_changes() { metadata_of(command) } else { Bytes::new() };
-        for Part { command: follower, verdict, time_micros, agenda, base_version, opening, .. } in group.parts {
-            let changed = !verdict.events.is_empty();
-            if changed {
-                let version = base_version + verdict.events.len() as Version;
-                let next = self.view_after(&follower, version, &verdict);
-                self.speculation.change_relative(batch, command, follower.key.clone(), next);
-            }
-            let metadata = if changed { metadata.clone() } else { Bytes::new() };
-            let mut events = self.note_effects(batch, &follower, verdict, agenda.as_deref(), draft);
-            let base_version = base_version - Version::from(opening.is_some());
-            if let Some(opening) = opening {
-                draft.bytes += opening.data.len();
-                events.insert(0, opening);
-            }
-            draft.bytes += metadata.len();
-            draft.records.push(Record {
-                key: follower.key,
-                request: follower.request,
-                base_version,
-                time_micros,
-                outcome: Outcome::done(),
-                events,
-                metadata,
-                agenda,
-                is_joined: false,
-            });
-            draft.decided.push(Recorded::Relative);
-        }
-    }
+    Ok(change)
 }
 
 /// An upper bound on the size of an entity's record, without the principal.
@@ -270,21 +227,13 @@ fn rank(key: &EntityKey, verdict: &Verdict) -> (u8, isize) {
 }
 
 fn follower(command: &Command, Seen { key, kind, .. }: &Seen) -> Command {
+    let (id, answer) = (command.request_id.0, command.answer.stand_in());
     Command {
-        key: key.clone(),
-        kind: kind.clone(),
-        action: Action::Follow,
-        precondition: Precondition::None,
         // Only the audit log reads it.
         principal: if kind.erasing().is_empty() { String::new() } else { command.principal.clone() },
-        client: None,
         request: RequestKey { fingerprint: Fingerprint([0; 16]), origin: KeyOrigin::Internal, ..command.request },
-        other_scope: None,
-        other_fingerprint: None,
-        answer: command.answer.stand_in(),
-        internal: None,
-        sequence: None,
-        ahead: Ahead::default(),
-        ..*command
+        attempt: command.attempt,
+        wants_state: command.wants_state,
+        ..Command::without_client(key.clone(), kind.clone(), Action::Follow, id, command.deadline, answer)
     }
 }

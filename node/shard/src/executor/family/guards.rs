@@ -11,14 +11,14 @@ use berth_shared::key::EntityKey;
 use berth_shared::planted::{self, Bug};
 use berth_shared::running;
 
-use super::kin::{Kin, Stop};
-use crate::executor::Executor;
-use crate::executor::agenda::calls::CallRules;
-use crate::executor::batching::Undecided;
+use crate::executor::agenda::calls;
+use crate::executor::basis::Basis;
 use crate::executor::command::{Action, Command};
-use crate::executor::decide::{Verdict, View};
 use crate::executor::facts::Fact;
-use crate::executor::scripts::migration_step::Step;
+use crate::executor::family::kin::Kin;
+use crate::executor::migration_step::Step;
+use crate::executor::undecided::{Stop, Undecided};
+use crate::executor::verdict::{Verdict, View};
 use crate::state::agenda::{self, Removal};
 
 /// The refusal of a guard.
@@ -58,7 +58,7 @@ pub(in crate::executor) fn ask_own(view: &View, command: &Command) -> Result<Opt
 
 impl Kin<'_> {
     /// Asks the guards of the entities with pending calls that the verdict would remove, as far as the command's facts name them.
-    /// [`Executor::check_waiting`] makes sure that they name all.
+    /// [`check_waiting`] makes sure that they name all.
     pub(in crate::executor) fn ask_waiting(
         &mut self,
         view: &View,
@@ -89,60 +89,56 @@ impl Kin<'_> {
     }
 }
 
-impl Executor {
-    /// Has a removal decided again if it has not asked an entity that waits for a call. The call may be newer than the command's job.
-    pub(in crate::executor) fn check_waiting(
-        &self,
-        view: &View,
-        command: &Command,
-        verdict: &Verdict,
-    ) -> Result<(), Undecided> {
-        let mut waiting = Vec::new();
-        for removal in changes(view, command, verdict).filter(|change| change.removes() && !command.is_forced()) {
-            if command.is_run() && removal.verdict.erases() && may_object(removal.kind) {
-                waiting.extend(self.waiting_under(&agenda::calls_of(removal.key), command));
-            }
-            for kind in self.families.registry.descendant_kinds(removal.key).filter(|kind| may_object(&***kind)) {
-                let below = format!("{}/{}/", kind.name(), removal.key.id());
-                for sort in [RowSort::Call, RowSort::Parked] {
-                    waiting.extend(self.waiting_under(&[sort.prefix(), below.as_bytes()].concat(), command));
-                }
-                let calling =
-                    changes(view, command, verdict).filter(|it| !it.verdict.deleted && !it.verdict.calls.is_empty());
-                waiting.extend(calling.map(|change| change.key.clone()).filter(|key| key.as_str().starts_with(&below)));
-            }
+/// Has a removal decided again if it has not asked an entity that waits for a call. The call may be newer than the command's job.
+pub(in crate::executor) fn check_waiting(
+    basis: &Basis,
+    view: &View,
+    command: &Command,
+    verdict: &Verdict,
+) -> Result<(), Undecided> {
+    let mut waiting = Vec::new();
+    for removal in changes(view, command, verdict).filter(|change| change.removes() && !command.is_forced()) {
+        if command.is_run() && removal.verdict.erases() && may_object(removal.kind) {
+            waiting.extend(waiting_under(basis, &agenda::calls_of(removal.key), command));
         }
-        if waiting.iter().all(|key| command.facts().waiting().contains(key)) {
-            return Ok(());
+        for kind in basis.families.registry.descendant_kinds(removal.key).filter(|kind| may_object(&***kind)) {
+            let below = format!("{}/{}/", kind.name(), removal.key.id());
+            for sort in [RowSort::Call, RowSort::Parked] {
+                waiting.extend(waiting_under(basis, &[sort.prefix(), below.as_bytes()].concat(), command));
+            }
+            let calling =
+                changes(view, command, verdict).filter(|it| !it.verdict.deleted && !it.verdict.calls.is_empty());
+            waiting.extend(calling.map(|change| change.key.clone()).filter(|key| key.as_str().starts_with(&below)));
         }
-        waiting.sort_unstable();
-        waiting.dedup();
-        Err(Undecided::Lacks(Fact::Waiting(waiting)))
     }
 
-    /// The entities with a call or a parked result under this prefix, besides the one that `command` answers. It returns no more than
-    /// it takes to exceed a group. A result in flight still counts, so that the removal rests on its entity.
-    fn waiting_under(&self, prefix: &[u8], command: &Command) -> Vec<EntityKey> {
-        let answered = command.internal.as_ref().and_then(|internal| internal.settles());
-        let mut last_calls = BTreeMap::new();
-        {
-            let applied = &self.shard.machine().agenda;
-            let keys = applied
-                .calls
-                .under(prefix)
-                .chain(applied.parked_under(prefix))
-                .chain(self.speculation.rows_under(prefix));
-            let calls = keys.filter(|key| agenda::is_of_call(key) && Some(*key) != answered);
-            for (entity, number) in calls.filter_map(|key| agenda::entity_of(key).zip(agenda::number_of(key))) {
-                let made_micros = last_calls.entry(entity).or_insert(0);
-                *made_micros = number.time_micros().max(*made_micros);
-            }
-        }
-        let is_alive = |(entity, made): &(EntityKey, u64)| {
-            Removal::since(*made, CallRules::of(self).call_keys(entity, 0).iter()).is_none()
-        };
-        last_calls.into_iter().filter(is_alive).map(|(entity, _)| entity).take(ENTITIES_MAX + 1).collect()
+    if waiting.iter().all(|key| command.facts().waiting().contains(key)) {
+        return Ok(());
     }
+    waiting.sort_unstable();
+    waiting.dedup();
+    Err(Undecided::Lacks(Fact::Waiting(waiting)))
+}
+
+/// The entities with a call or a parked result under this prefix, besides the one that `command` answers. It returns no more than
+/// it takes to exceed a group. A result in flight still counts, so that the removal rests on its entity.
+fn waiting_under(basis: &Basis, prefix: &[u8], command: &Command) -> Vec<EntityKey> {
+    let answered = command.internal.as_ref().and_then(|internal| internal.settles());
+    let mut last_calls = BTreeMap::new();
+    {
+        let applied = &basis.shard.machine().agenda;
+        let keys =
+            applied.calls.under(prefix).chain(applied.parked_under(prefix)).chain(basis.speculation.rows_under(prefix));
+        let calls = keys.filter(|key| agenda::is_of_call(key) && Some(*key) != answered);
+        for (entity, number) in calls.filter_map(|key| agenda::entity_of(key).zip(agenda::number_of(key))) {
+            let made_micros = last_calls.entry(entity).or_insert(0);
+            *made_micros = number.time_micros().max(*made_micros);
+        }
+    }
+
+    let is_alive =
+        |(entity, made): &(EntityKey, u64)| Removal::since(*made, calls::call_keys(basis, entity, 0).iter()).is_none();
+    last_calls.into_iter().filter(is_alive).map(|(entity, _)| entity).take(ENTITIES_MAX + 1).collect()
 }
 
 /// Every kind in Rust has the function, if only as a default.

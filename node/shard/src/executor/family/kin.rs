@@ -2,27 +2,25 @@
 //! entity that it looks at, because the decision holds only while they stay as they were. Pure, except that scripts and
 //! queries block.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 
 use berth_node_entity::Registry;
 use berth_node_entity::erased::{self, Kind, State};
 use berth_node_entity::family::{self, Deciding, Halt, Life, Member, NO_PARENT_DETAIL, OnLastState, Question, RunStep};
 use berth_node_storage::record::{Outcome, Status};
-use berth_shared::ids::Version;
 use berth_shared::key::{EntityKey, NO_PARENT};
 use berth_shared::kind_log;
 use berth_shared::planted::{self, Bug};
 use berth_shared::protocol::message::Precondition;
 
-use super::guards;
-use super::scanning::Scanner;
-use super::supplying::{Effort, Supplier};
 use crate::executor::command::{Action, Command};
-use crate::executor::decide::{self, Verdict, View};
-use crate::executor::scripts::computing::Timers;
-use crate::executor::scripts::migration_step::Step;
+use crate::executor::decide;
+use crate::executor::family::guards;
+use crate::executor::family::scanning::Scanner;
+use crate::executor::family::supplying::{Effort, Supplier};
+use crate::executor::migration_step::Step;
+use crate::executor::undecided::Stop;
+use crate::executor::verdict::{Relative, Seen, Verdict, View};
 use crate::state::agenda::Sweep;
 
 /// A decision that misses a relative after this many moves to a job, which does not start over for each.
@@ -48,58 +46,6 @@ pub(in crate::executor) struct Kin<'a> {
     /// The states that queries may have shown, with their kinds. Only the command of an end user keeps them.
     pub(in crate::executor) found: Vec<(&'static str, State)>,
     pub(in crate::executor) effort: Effort,
-}
-
-#[derive(Clone, Debug)]
-pub(in crate::executor) struct Seen {
-    pub(in crate::executor) key: EntityKey,
-    pub(in crate::executor) kind: Arc<dyn Kind>,
-    pub(in crate::executor) view: View,
-}
-
-#[derive(Debug)]
-pub(in crate::executor) struct Relative {
-    pub(in crate::executor) seen: Seen,
-    /// Set if the command changes it. It has events.
-    pub(in crate::executor) change: Option<Verdict>,
-    /// Set if a job has computed them.
-    pub(in crate::executor) timers: Option<Timers>,
-}
-
-/// The reason why a command has no verdict.
-#[derive(Debug)]
-pub(in crate::executor) enum Stop {
-    /// This relative must be loaded first.
-    Missing(EntityKey),
-    /// The state of this deleted entity before the tombstone with this version must be loaded first.
-    MissingLastState(EntityKey, Version),
-    /// The decision queries, or is too much work for the executor's task.
-    NeedsJob,
-    /// An index of this kind lacks rows of the family.
-    Building(&'static str),
-    /// An index has this relative as unreadable, perhaps only until it is migrated.
-    Unindexed(EntityKey),
-    /// A query can run once the descendants of a deleted entity have left its range.
-    Crowded,
-    /// The history of a relative cannot be folded.
-    Unreadable,
-    /// The history of this relative must first be replayed with new code.
-    Outdated(EntityKey),
-    /// Likewise, for a removal. If the replay fails, the guard of this entity says no, and its expiry is ignored.
-    GuardOutdated(EntityKey),
-    /// These entities must be deleted first, because they have expired at these versions.
-    Expired(Vec<(EntityKey, Version)>),
-    /// A guard objects to a removal, and the command's sender would not learn that.
-    Guarded,
-    /// More entities wait for calls than one group can ask.
-    TooManyWaiting,
-    /// The `migrate` of a relative has failed.
-    Unmigrated(erased::Error),
-    /// The command is a timer that changes nothing, perhaps because of a relative.
-    Waits,
-    /// The command can run once the sweep of an erased entity has ended.
-    Sweeping,
-    Failed(erased::Error),
 }
 
 impl<'a> Kin<'a> {
@@ -372,11 +318,5 @@ impl Stop {
             // A family with a script is decided in jobs.
             Halt::Blocks => Self::Failed(erased::Error::Foreign(command.kind.name())),
         }
-    }
-}
-
-impl From<erased::Error> for Stop {
-    fn from(error: erased::Error) -> Self {
-        Self::Failed(error)
     }
 }

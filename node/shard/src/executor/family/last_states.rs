@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
+use berth_node_entity::Registry;
 use berth_node_entity::erased::{self, Kind};
 use berth_node_entity::family::{ENTITIES_MAX, LastState};
 use berth_node_entity::script::ScriptKind;
@@ -16,12 +17,12 @@ use berth_shared::protocol::message::Moment;
 use berth_shared::seam::{BootInstant, Seams};
 
 use crate::Shard;
-use crate::executor::batching::Undecided;
 use crate::executor::facts::Fact;
+use crate::executor::loading::Loaded;
+use crate::executor::migration_step::Step;
 use crate::executor::scripts::migrating::replay;
-use crate::executor::scripts::migration_step::Step;
 use crate::executor::scripts::replay_turns::ReplayTurns;
-use crate::executor::{Executor, Loaded};
+use crate::executor::undecided::Undecided;
 use crate::state::history::Past;
 
 /// Limit on the loads of a shard that run or are kept.
@@ -37,8 +38,13 @@ const LOADING: &str = "the last state of a deleted entity is being read, and not
 const UNMIGRATED: &str = "the command may erase a deleted entity, whose last state cannot be migrated, and nothing was written; \
                           repair the migrate of its kind, or send DELETE with erase=true, which erases it for good";
 
-#[derive(Default)]
-pub(in crate::executor) struct LastStates(BTreeMap<EntityKey, Load>);
+pub(in crate::executor) struct LastStates {
+    shard: Arc<Shard>,
+    seams: Seams,
+    /// Shared with the replays of migrations.
+    turns: Arc<ReplayTurns>,
+    loads: BTreeMap<EntityKey, Load>,
+}
 
 struct Load {
     /// The version of the tombstone, and the code of a script kind.
@@ -57,43 +63,31 @@ enum Found {
 }
 
 impl LastStates {
-    pub(in crate::executor) fn forget(&mut self, key: &EntityKey) {
-        self.0.remove(key);
+    pub(in crate::executor) fn new(shard: Arc<Shard>, seams: Seams, turns: Arc<ReplayTurns>) -> Self {
+        Self { shard, seams, turns, loads: BTreeMap::new() }
     }
 
-    pub(in crate::executor) fn expire(&mut self, now: impl Fn() -> BootInstant) {
-        self.0.retain(|_, load| load.result.borrow().as_ref().is_none_or(|(_, ended)| now() < *ended + KEPT_TIME));
-    }
-
-    /// Returns false if all loads still run, or wait for their commands.
-    fn make_room(&mut self) -> bool {
-        if self.0.len() < LOADS_MAX {
-            return true;
-        }
-        let oldest = self.0.iter().filter_map(|(key, load)| Some((load.used?, key.clone()))).min();
-        oldest.is_some_and(|(_, key)| self.0.remove(&key).is_some())
-    }
-}
-
-impl Executor {
     /// Returns the fate of a command that has missed this last state.
-    pub(in crate::executor) async fn load_last_state(
+    pub(in crate::executor) async fn fetch(
         &mut self,
+        registry: &Registry,
         key: EntityKey,
         tombstone: Version,
         loaded: &mut Loaded,
     ) -> Undecided {
-        let Some(kind) = self.families.registry.get(key.kind()).cloned() else {
+        let Some(kind) = registry.get(key.kind()).cloned() else {
             return Undecided::Lacks(Fact::LastState(key, tombstone, LastState::Lost));
         };
+
         let (now, basis) = (self.seams.clock.now(), (tombstone, kind.script().map(ScriptKind::code_id)));
-        if self.last_states.0.get(&key).is_none_or(|load| load.basis != basis) && self.last_states.make_room() {
+        if self.loads.get(&key).is_none_or(|load| load.basis != basis) && self.make_room() {
             let mut result = self.spawn_load(key.clone(), kind, tombstone);
-            self.last_states.0.insert(key.clone(), Load { basis, result: result.clone(), used: None });
+            self.loads.insert(key.clone(), Load { basis, result: result.clone(), used: None });
             let (spawner, until) = (self.seams.spawner, *loaded.waits_until.get_or_insert(now + WAIT_MAX));
             spawner.timeout(until.since(now), result.changed()).await;
         }
-        let found = self.last_states.0.get_mut(&key).filter(|load| load.basis == basis).and_then(|load| {
+
+        let found = self.loads.get_mut(&key).filter(|load| load.basis == basis).and_then(|load| {
             let (found, _) = load.result.borrow().clone()?;
             load.used = Some(now);
             Some(found)
@@ -101,10 +95,19 @@ impl Executor {
         match found {
             Some(Found::State(last)) => return Undecided::Lacks(Fact::LastState(key, tombstone, last)),
             Some(Found::Unmigrated) => return Undecided::Unmigrated(UNMIGRATED),
-            Some(Found::NotNow) => self.last_states.forget(&key),
+            Some(Found::NotNow) => self.forget(&key),
             None => {}
         }
         Undecided::Delayed(LOADING)
+    }
+
+    pub(in crate::executor) fn forget(&mut self, key: &EntityKey) {
+        self.loads.remove(key);
+    }
+
+    pub(in crate::executor) fn expire(&mut self) {
+        let now = || self.seams.clock.now();
+        self.loads.retain(|_, load| load.result.borrow().as_ref().is_none_or(|(_, ended)| now() < *ended + KEPT_TIME));
     }
 
     fn spawn_load(
@@ -114,7 +117,7 @@ impl Executor {
         tombstone: Version,
     ) -> watch::Receiver<Option<(Found, BootInstant)>> {
         let (sender, result) = watch::channel(None);
-        let (shard, seams, turns) = (self.shard.clone(), self.seams.clone(), self.replays.turns.clone());
+        let (shard, seams, turns) = (self.shard.clone(), self.seams.clone(), self.turns.clone());
         self.seams.spawner.spawn(async move {
             let name = kind.name();
             let found = match load(&shard, &seams, &turns, key, kind, tombstone.saturating_sub(1)).await {
@@ -132,6 +135,15 @@ impl Executor {
             sender.send_replace(Some((found, seams.clock.now())));
         });
         result
+    }
+
+    /// Returns false if all loads still run, or wait for their commands.
+    fn make_room(&mut self) -> bool {
+        if self.loads.len() < LOADS_MAX {
+            return true;
+        }
+        let oldest = self.loads.iter().filter_map(|(key, load)| Some((load.used?, key.clone()))).min();
+        oldest.is_some_and(|(_, key)| self.loads.remove(&key).is_some())
     }
 }
 

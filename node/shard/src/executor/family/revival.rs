@@ -3,44 +3,30 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 use smallvec::smallvec;
 
-use berth_node_entity::erased::{self, Kind, STATE_BYTES_MAX, State};
+use berth_node_entity::Message;
+use berth_node_entity::erased::{self, STATE_BYTES_MAX};
 use berth_node_entity::family::{LastState, Life};
 use berth_node_entity::reclaiming::reclaim;
-use berth_node_entity::{Message, Timestamp};
 use berth_node_storage::record::{EventBody, Outcome, SUMMARY, Status};
 use berth_shared::ids::Version;
 use berth_shared::key::EntityKey;
 use berth_shared::protocol::access::FORBIDDEN;
 use berth_shared::views::undeletion_view::Reason;
 
-use super::kin::{Kin, Stop};
-use super::last_states;
 use crate::Shard;
-use crate::executor::batching::Undecided;
+use crate::executor::ahead::Revival;
 use crate::executor::command::{Action, Command};
-use crate::executor::decide::{Verdict, View};
+use crate::executor::family::kin::Kin;
+use crate::executor::family::last_states;
 use crate::executor::scripts::replay_turns::ReplayTurns;
+use crate::executor::undecided::{Stop, Undecided};
+use crate::executor::verdict::{Verdict, View};
 use crate::state::agenda::{Envelope, Undeletion};
 use crate::state::summary::Undeleted;
 
 const UNDELETING: &str = "the entity or a relative is being undeleted, and nothing was written; try again";
-
-/// The return of one entity: of the one that an operator has named, or of a descendant.
-#[derive(Debug)]
-pub struct Revival {
-    undeletion: Undeletion,
-    /// The version of the entity's own tombstone.
-    tombstone: Version,
-    /// The code for which the state was migrated.
-    pub(in crate::executor) kind: Arc<dyn Kind>,
-    state: State,
-    json: Bytes,
-    pub(crate) expiry: Option<Timestamp>,
-    pub(in crate::executor) metadata: Bytes,
-}
 
 /// Why there is no revival.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,6 +1,6 @@
 //! Reads the store for the queries of one command in a job. All reads block.
 //!
-//! Batches are applied meanwhile. That does no harm, because the [overlay](super::queried) has every entity that they change.
+//! Batches are applied meanwhile. That does no harm, because the [overlay](crate::executor::queried) has every entity that they change.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -13,9 +13,9 @@ use berth_shared::ids::Version;
 use berth_shared::key::EntityKey;
 use berth_shared::planted::{self, Bug};
 
-use super::kin::Stop;
-use super::queried::Overlay;
 use crate::Shard;
+use crate::executor::queried::Overlay;
+use crate::executor::undecided::Stop;
 use crate::state::derived::View;
 
 pub(in crate::executor) struct Scanner<'a> {

@@ -10,9 +10,10 @@ use berth_shared::ids::Version;
 use berth_shared::key::EntityKey;
 use berth_shared::planted::{self, Bug};
 
-use super::kin::{Kin, Stop};
-use super::scanning::Scanner;
 use crate::executor::command::Command;
+use crate::executor::family::kin::Kin;
+use crate::executor::family::scanning::Scanner;
+use crate::executor::undecided::Stop;
 
 /// A decision is heavy beyond any of these.
 const LIGHT_RELATIVES_MAX: usize = 32;

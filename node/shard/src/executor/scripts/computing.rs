@@ -13,19 +13,22 @@ use berth_node_entity::erased::{self, Kind};
 use berth_node_entity::family::Life;
 use berth_node_entity::script::{BATCH_TIME_MAX, Host, Pace, Ran, Request, ScriptCommand, ScriptKind};
 use berth_node_storage::record::Outcome;
-use berth_shared::ids::{RequestId, Version};
+use berth_shared::ids::Version;
 use berth_shared::key::EntityKey;
 use berth_shared::kind_log::{self, Collector, Line, Occasion};
 use berth_shared::running;
 use berth_shared::seam::Clock;
 use berth_shared::telemetry::Loss;
 
+use crate::executor::ahead::{Computed, Place, Prepared, Scripted};
 use crate::executor::command::{Action, Command};
-use crate::executor::decide::{Verdict, View, migrate, with_context};
-use crate::executor::expiry::{self, Expiries};
-use crate::executor::family::families::Relatives;
-use crate::executor::family::kin::{Kin, Relative, Seen, Stop};
-use crate::executor::family::queried::{Overlay, Place};
+use crate::executor::decide::{migrate, with_context};
+use crate::executor::expiry;
+use crate::executor::family::kin::Kin;
+use crate::executor::family::relatives::Relatives;
+use crate::executor::queried::Overlay;
+use crate::executor::undecided::Stop;
+use crate::executor::verdict::{Expiries, Relative, Timers, Verdict, View};
 use crate::state::kinds::penalties::Penalties;
 use crate::state::time::present;
 
@@ -57,48 +60,6 @@ pub(in crate::executor) struct Job {
     time_micros: u64,
     clock: Arc<dyn Clock>,
     results: Vec<Prepared>,
-}
-
-/// The results of the scripts of one command.
-pub(in crate::executor) struct Prepared {
-    pub(in crate::executor) request_id: RequestId,
-    /// The kind and the entity on which they rest.
-    basis: (Arc<dyn Kind>, View),
-    /// The relatives on which they rest.
-    pub(in crate::executor) seen: Vec<Seen>,
-    /// Set if the entity must be migrated before the command.
-    pub(in crate::executor) migration: Option<Computed>,
-    /// `None` if the migration has failed.
-    pub(in crate::executor) own: Option<Computed>,
-    pub(in crate::executor) is_heavy: bool,
-    /// Its part of [`Job::work`].
-    pub(in crate::executor) work: Duration,
-}
-
-pub(in crate::executor) struct Computed {
-    /// The time that the script has seen. Its record gets a later one.
-    pub(in crate::executor) time_micros: u64,
-    pub(in crate::executor) result: Result<Scripted, Stop>,
-    /// Set if the family may query.
-    pub(in crate::executor) place: Option<Place>,
-    pub(in crate::executor) has_queried: bool,
-}
-
-/// All that the executor needs from a kind for one decision.
-pub(in crate::executor) struct Scripted {
-    pub(in crate::executor) verdict: Verdict,
-    /// For a timer: when its entity is due, and with which command. `None` if the verdict deletes it for its expiry.
-    pub(in crate::executor) due: Option<(Timestamp, erased::Command)>,
-    pub(in crate::executor) timers: Timers,
-}
-
-/// The times of an entity's timer before and after a decision with events.
-#[derive(Clone, Copy, Debug, Default)]
-pub(in crate::executor) struct Timers {
-    pub(in crate::executor) before: Option<Timestamp>,
-    pub(in crate::executor) after: Option<Timestamp>,
-    /// Also set for a decision without events.
-    pub(in crate::executor) expiry: Expiries,
 }
 
 /// The lines and the time of one batch for the engine, which are divided among the reports of its commands.
@@ -302,16 +263,6 @@ impl Prepared {
             }
             computed.place = Some(overlay.advance(has_changes));
         }
-    }
-}
-
-impl View {
-    /// The version alone does not tell, because decisions may have been voided.
-    pub(in crate::executor) fn is_same(&self, other: &Self, kind: &dyn Kind) -> bool {
-        let json = |view: &Self| view.json.clone().or_else(|| kind.state_json(&view.state).ok());
-        let content = |view: &Self| (kind.version_of(&view.state), json(view));
-        (self.version, self.life, self.is_readable) == (other.version, other.life, other.is_readable)
-            && (!other.exists() || content(self) == content(other))
     }
 }
 

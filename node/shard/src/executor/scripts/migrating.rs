@@ -11,24 +11,25 @@ use berth_node_entity::Registry;
 use berth_node_entity::access::Audience;
 use berth_node_entity::erased::{self, Kind, State};
 use berth_node_entity::script::{Attempt, Host, Migrate, Pace, ScriptKind};
-use berth_node_storage::record::{EventBody, Fingerprint, KeyOrigin, RequestKey, Scope};
-use berth_shared::ids::{RequestId, Term, Version};
+use berth_node_storage::record::EventBody;
+use berth_shared::ids::Version;
 use berth_shared::key::EntityKey;
 use berth_shared::problem::Code;
-use berth_shared::protocol::message::Precondition;
 use berth_shared::seam::{BootInstant, Clock, Seams};
 
-use super::computing::Computed;
-use super::migration_step::{SLICE_BYTES, SLICE_EVENTS, Step, replayable};
-use super::replay_turns::ReplayTurns;
 use crate::Shard;
-use crate::executor::batching::{KIND_FAILED, Undecided};
-use crate::executor::command::{Action, Ahead, Answer, Command};
-use crate::executor::decide::View;
+use crate::executor::agenda::internal::check_internal;
+use crate::executor::ahead::Replayed;
+use crate::executor::basis::Basis;
+use crate::executor::command::{Action, Answer, Command};
 use crate::executor::facts::Fact;
+use crate::executor::failures::script_failed;
+use crate::executor::loading::Loaded;
+use crate::executor::migration_step::{SLICE_BYTES, SLICE_EVENTS, replayable};
 use crate::executor::queued::Queued;
-use crate::executor::speculation::BatchNumber;
-use crate::executor::{Draft, Executor, Loaded};
+use crate::executor::scripts::replay_turns::ReplayTurns;
+use crate::executor::undecided::{KIND_FAILED, Undecided};
+use crate::executor::verdict::View;
 use crate::reports::{MIGRATION, OpenReport};
 
 /// Limit on the entities of a shard whose replay waits, runs or has just failed.
@@ -39,21 +40,11 @@ const DECISION_TIME: Duration = Duration::from_secs(10);
 const FAILURE_TIME: Duration = Duration::from_secs(10);
 pub(in crate::executor) const REPLAYING: &str = "the entity's history is being folded with new code; try again";
 
-/// The state that a replay has computed.
-#[derive(Debug)]
-pub struct Replayed {
-    version: Version,
-    code: u128,
-    pub(in crate::executor) state: State,
-    /// The executor starts no other replay of the entity while this exists.
-    _claim: Arc<()>,
-}
-
 /// The replays of one shard.
 pub(in crate::executor) struct Replays {
     /// The executor's own queue.
     queue: mpsc::WeakSender<Queued>,
-    pub(in crate::executor) turns: Arc<ReplayTurns>,
+    turns: Arc<ReplayTurns>,
     claims: BTreeMap<EntityKey, Weak<()>>,
     failures: Arc<parking_lot::Mutex<BTreeMap<EntityKey, Failed>>>,
 }
@@ -66,8 +57,8 @@ struct Failed {
 }
 
 impl Replays {
-    pub(in crate::executor) fn new(queue: mpsc::WeakSender<Queued>) -> Self {
-        Self { queue, turns: Arc::default(), claims: BTreeMap::new(), failures: Arc::default() }
+    pub(in crate::executor) fn new(queue: mpsc::WeakSender<Queued>, turns: Arc<ReplayTurns>) -> Self {
+        Self { queue, turns, claims: BTreeMap::new(), failures: Arc::default() }
     }
 
     /// True if the entity's replay has just failed with the present code.
@@ -77,9 +68,60 @@ impl Replays {
         failures.get(key).is_some_and(|failed| Some(failed.code) == code && clock.now() < failed.until)
     }
 
+    /// Starts the replay that a command needs. A migration waits for it. Any other command is returned with its fate.
+    pub(in crate::executor) fn start(
+        &mut self,
+        command: Command,
+        version: Version,
+        basis: &Basis,
+        loaded: &Loaded,
+    ) -> Option<(Command, Undecided)> {
+        let fate = match check_internal(basis, &command, loaded).and_then(|()| self.claim(basis, &command)) {
+            Ok(claim) if command.is_migration() => {
+                self.spawn(basis, command, version, claim);
+                return None;
+            }
+            Ok(claim) => {
+                let (key, kind) = (command.key.clone(), command.kind.clone());
+                self.spawn(
+                    basis,
+                    Command::separate_migration(&basis.shard, key, kind, command.deadline),
+                    version,
+                    claim,
+                );
+                Undecided::Delayed(REPLAYING)
+            }
+            Err(undecided) => command.without_migration(undecided),
+        };
+        Some((command, fate))
+    }
+
+    fn claim(&mut self, basis: &Basis, command: &Command) -> Result<Arc<()>, Undecided> {
+        let (now, code) = (basis.seams.clock.now(), command.kind.script().map(ScriptKind::code_id));
+        let failure = {
+            let mut failures = self.failures.lock();
+            failures.retain(|_, failed| now < failed.until);
+            failures.get_mut(&command.key).filter(|failed| Some(failed.code) == code).map(|failed| failed.error.take())
+        };
+        match failure {
+            Some(Some(error)) => return Err(script_failed(basis, &command.own_migration(), error)),
+            Some(None) => return Err(Undecided::Failed(Code::Internal, KIND_FAILED)),
+            None => {}
+        }
+
+        let claims = &mut self.claims;
+        claims.retain(|_, claim| claim.strong_count() > 0);
+        if claims.len() >= REPLAYS_MAX || claims.contains_key(&command.key) {
+            return Err(Undecided::Delayed(REPLAYING));
+        }
+        let claim = Arc::new(());
+        claims.insert(command.key.clone(), Arc::downgrade(&claim));
+        Ok(claim)
+    }
+
     /// Folds the entity's history, and queues `migration` again with the result.
-    fn spawn(&self, shard: &Arc<Shard>, seams: &Seams, mut migration: Command, version: Version, claim: Arc<()>) {
-        let (shard, spawner, seams) = (shard.clone(), seams.spawner, seams.clone());
+    fn spawn(&self, basis: &Basis, mut migration: Command, version: Version, claim: Arc<()>) {
+        let (shard, spawner, seams) = (basis.shard.clone(), basis.seams.spawner, basis.seams.clone());
         let (queue, turns, failures) = (self.queue.clone(), self.turns.clone(), self.failures.clone());
         let code = migration.kind.script().map_or(0, ScriptKind::code_id);
         spawner.spawn(async move {
@@ -109,50 +151,8 @@ impl Replays {
 }
 
 impl Command {
-    /// Migrates an entity of a script kind if it is outdated. The answer is `Executed` if it is not so afterwards, and a refusal with
-    /// [`Code::Internal`] if the kind's `migrate` fails. After any other, it may be sent again.
-    pub fn migration(key: EntityKey, kind: Arc<dyn Kind>, deadline: BootInstant, answer: Answer) -> Self {
-        // Two migrations of an entity to one version are the same request.
-        let seed = u64::from(kind.state_version());
-        let id = xxhash_rust::xxh3::xxh3_128_with_seed(key.as_str().as_bytes(), seed);
-        Self {
-            key,
-            kind,
-            action: Action::Migrate(None),
-            precondition: Precondition::None,
-            principal: String::new(),
-            client: None,
-            request: RequestKey {
-                scope: Scope(id.to_le_bytes()),
-                fingerprint: Fingerprint([0; 16]),
-                origin: KeyOrigin::Internal,
-            },
-            ahead: Ahead::default(),
-            other_scope: None,
-            other_fingerprint: None,
-            request_id: RequestId(id),
-            attempt: 1,
-            wants_state: false,
-            deadline,
-            answer,
-            internal: None,
-            sequence: None,
-        }
-    }
-
-    /// True if the entity's state is of an earlier version, and the command cannot do without a current one.
-    pub(in crate::executor) fn needs_migration(&self, view: &View) -> bool {
-        let needs_state = match self.action {
-            Action::Erase | Action::PassTime(_) => false,
-            Action::Delete => !self.is_forced() && !self.facts().is_unmigrated(&self.key),
-            _ => true,
-        };
-        let is_outdated = |script: &ScriptKind| Step::of(script, &view.state) != Step::Keep;
-        needs_state && view.exists() && self.kind.script().is_some_and(is_outdated)
-    }
-
     /// The fate of the command if its migration has this one. A deletion goes on, unless a rule needs the state.
-    fn without_migration(&self, fate: Undecided) -> Undecided {
+    pub(in crate::executor) fn without_migration(&self, fate: Undecided) -> Undecided {
         let audience = self.client.as_ref().and_then(|client| client.audience.as_ref());
         let can_go_on = matches!(self.action, Action::Delete) && !audience.is_some_and(Audience::names_own_field);
         match fate {
@@ -170,7 +170,7 @@ impl Command {
         self.needs_migration(view) && !matches!(&self.action, Action::Migrate(Some(replayed)) if is_fresh(replayed))
     }
 
-    fn own_migration(&self) -> Self {
+    pub(in crate::executor) fn own_migration(&self) -> Self {
         Self::migration(self.key.clone(), self.kind.clone(), self.deadline, self.answer.stand_in())
     }
 
@@ -186,80 +186,11 @@ impl Command {
     }
 }
 
-impl Executor {
-    /// Records the migration that was computed for `command`. If it fails, so does the command.
-    pub(in crate::executor) fn migrate_before(
-        &mut self,
-        (term, batch): (Term, BatchNumber),
-        command: &Command,
-        computed: Computed,
-        loaded: &Loaded,
-        draft: &mut Draft,
-    ) -> Result<(), Undecided> {
-        self.check_internal(command, loaded)?;
-        let mut migration = command.own_migration();
-        let decision =
-            self.decision(&mut migration, Some(computed), loaded).map_err(|fate| command.without_migration(fate))?;
-        self.record(term, batch, migration, decision, draft);
-        Ok(())
-    }
-
-    /// Starts the replay that a command needs. A migration waits for it, and any other command is refused meanwhile. Returns a
-    /// command that needs none.
-    pub(in crate::executor) fn replay_before(
-        &mut self,
-        batch: BatchNumber,
-        command: Command,
-        loaded: &Loaded,
-        draft: &mut Draft,
-    ) -> Option<Command> {
-        if command.kind.script().is_none_or(|script| script.definition().migrate != Migrate::Replay) {
-            return Some(command);
-        }
-        let view = self.view(&command, loaded).and_then(Result::ok);
-        let Some(view) = view.filter(|view| command.needs_replay(view)) else { return Some(command) };
-        let undecided = match self.check_internal(&command, loaded).and_then(|()| self.claim_replay(&command)) {
-            Ok(claim) if matches!(command.action, Action::Migrate(_)) => {
-                self.replays.spawn(&self.shard, &self.seams, command, view.version, claim);
-                return None;
-            }
-            Ok(claim) => {
-                let migration = Command::separate_migration(
-                    &self.shard,
-                    command.key.clone(),
-                    command.kind.clone(),
-                    command.deadline,
-                );
-                self.replays.spawn(&self.shard, &self.seams, migration, view.version, claim);
-                Undecided::Delayed(REPLAYING)
-            }
-            Err(undecided) => command.without_migration(undecided),
-        };
-        self.conclude(batch, command.into(), undecided, draft);
-        None
-    }
-
-    fn claim_replay(&mut self, command: &Command) -> Result<Arc<()>, Undecided> {
-        let (now, code) = (self.seams.clock.now(), command.kind.script().map(ScriptKind::code_id));
-        let failure = {
-            let mut failures = self.replays.failures.lock();
-            failures.retain(|_, failed| now < failed.until);
-            failures.get_mut(&command.key).filter(|failed| Some(failed.code) == code).map(|failed| failed.error.take())
-        };
-        match failure {
-            Some(Some(error)) => return Err(self.failed(&command.own_migration(), error)),
-            Some(None) => return Err(Undecided::Failed(Code::Internal, KIND_FAILED)),
-            None => {}
-        }
-        let claims = &mut self.replays.claims;
-        claims.retain(|_, claim| claim.strong_count() > 0);
-        if claims.len() >= REPLAYS_MAX || claims.contains_key(&command.key) {
-            return Err(Undecided::Delayed(REPLAYING));
-        }
-        let claim = Arc::new(());
-        claims.insert(command.key.clone(), Arc::downgrade(&claim));
-        Ok(claim)
-    }
+/// The version up to which the command's entity must be replayed first; `None` if it needs no replay.
+pub(in crate::executor) fn version_to_replay(basis: &Basis, command: &Command, loaded: &Loaded) -> Option<Version> {
+    command.kind.script().filter(|script| script.definition().migrate == Migrate::Replay)?;
+    let view = basis.view(command, loaded)?.ok()?;
+    command.needs_replay(&view).then_some(view.version)
 }
 
 /// The state after all events up to `version`, by the kind's `evolve`. `None` if they cannot be read now.

@@ -6,233 +6,187 @@
 pub(super) mod computing;
 mod division;
 pub mod migrating;
-pub mod migration_step;
 pub(super) mod replay_turns;
 pub(super) mod scheduler;
 pub mod sharing;
 pub(super) mod turns;
 
+pub use super::migration_step;
+
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_node_entity::erased::{self, Kind};
-use berth_node_entity::script::{Attempt, Cause, Failure, Pace, ScriptCommand, ScriptKind};
+use berth_node_entity::erased::Kind;
+use berth_node_entity::script::{Attempt, Pace, ScriptCommand, ScriptKind};
 use berth_shared::key::EntityKey;
 use berth_shared::problem::Code;
 use berth_shared::protocol::idempotency_key::TARGETS_KIND;
 use berth_shared::seam::{Clock, Spawner};
 
-use self::computing::{Computed, Job, Scripted, Timers};
-use self::turns::Script;
-use super::agenda::internal::OUT_OF_ORDER;
-use super::batching::{KIND_FAILED, Undecided};
-use super::facts::Fact;
-use super::family::families::Relatives;
-use super::family::kin::Seen;
-use super::loading::Missing;
-use super::{Executor, Loaded};
+use crate::executor::agenda::backlogging::joins_backlog;
+use crate::executor::agenda::internal::check_internal;
+use crate::executor::basis::Basis;
 use crate::executor::command::{Action, Ahead, Client, Command};
-use crate::executor::decide::{Verdict, View};
+use crate::executor::facts::Fact;
+use crate::executor::family::relatives::Relatives;
+use crate::executor::loading::Loaded;
+use crate::executor::queue::CommandQueue;
 use crate::executor::queued::Queued;
-use crate::reports::{failure_of_script, failure_with};
+use crate::executor::scripts::computing::Job;
+use crate::executor::scripts::scheduler::ScriptScheduler;
+use crate::executor::scripts::turns::{Script, Turns};
+use crate::executor::undecided::{Missing, OUT_OF_ORDER, Undecided};
+use crate::executor::verdict::Seen;
 
-const NEEDS_NEWER_RULES: &str = "the entity's code uses query, tryRun, parent or root of its context, but was deployed under the \
-                                 rules of release 0.3.0, and nothing was written; finish the upgrade, and then deploy again";
-
-impl Executor {
-    /// Gives the next `count` commands the kinds of the shard's deployment, if they were decoded with another one. Those that no
-    /// longer fit are refused, and their next attempt gets the reason.
-    pub(super) fn renew_kinds(&mut self, count: usize) {
-        if self.shard.deployment_id().number == 0 && !self.shard.lags_deployment() {
-            return;
-        }
-
-        let (registry, spawner) = (self.shard.registry(), self.seams.spawner);
-        let renew = |queued: &mut Queued| match queued {
-            Queued::Entity(command) => {
-                command.key.kind() == TARGETS_KIND
-                    || registry.get(command.key.kind()).is_some_and(|kind| command.renew(kind, spawner))
-            }
-            Queued::Agenda(_) => true,
-        };
-
-        for queued in self.queue.take_failing(count, renew) {
-            queued.into_answer().refuse(Code::Unavailable, "the kind's code is being replaced; try again");
-        }
+/// Gives the next `count` commands the kinds of the shard's deployment, if they were decoded with another one. Those that no
+/// longer fit are refused, and their next attempt gets the reason.
+pub(super) fn renew_kinds(basis: &Basis, queue: &mut CommandQueue, count: usize) {
+    if basis.shard.deployment_id().number == 0 && !basis.shard.lags_deployment() {
+        return;
     }
 
-    /// Returns an admitted command that can be decided now, because it has the results of its scripts or needs none. Any other
-    /// waits for its turn.
-    pub(super) fn take_turn(&mut self, mut command: Command, loaded: &Loaded) -> Option<Command> {
-        if !self.families.needs_job(&command) {
-            if !self.scheduler.turns().has(&command.key) {
-                return Some(command);
-            }
+    let (registry, spawner) = (basis.shard.registry(), basis.seams.spawner);
+    let renew = |queued: &mut Queued| match queued {
+        Queued::Entity(command) => {
+            command.key.kind() == TARGETS_KIND
+                || registry.get(command.key.kind()).is_some_and(|kind| command.renew(kind, spawner))
+        }
+        Queued::Agenda(_) => true,
+    };
+
+    for queued in queue.take_failing(count, renew) {
+        queued.into_answer().refuse(Code::Unavailable, "the kind's code is being replaced; try again");
+    }
+}
+
+/// Returns an admitted command that can be decided now, because it has the results of its scripts or needs none. Any other
+/// waits for its turn.
+pub(super) fn take_turn(
+    basis: &mut Basis,
+    scheduler: &mut ScriptScheduler,
+    queue: &mut CommandQueue,
+    mut command: Command,
+    loaded: &Loaded,
+) -> Option<Command> {
+    if !basis.families.needs_job(&command) {
+        if !scheduler.turns().has(&command.key) {
+            return Some(command);
+        }
+        command.ahead.facts.add(Fact::NeedsJob);
+    }
+    if let Some(prepared) = &command.ahead.prepared {
+        basis.families.note_effort(&command.key, prepared.is_heavy);
+    }
+
+    // The results can be checked only while all entities on which they rest are in memory.
+    let (script, is_first) = (script_for(basis, &command, loaded), !scheduler.turns().has(&command.key));
+    let missing = match &script {
+        None => basis.view(&command, loaded).is_none().then(|| command.key.clone()),
+        Some(_) => check_relatives(basis, &mut command, loaded),
+    };
+    if let Some(key) = missing {
+        queue.resume_missing(command, Missing::Entity(key));
+        return None;
+    }
+
+    // They count if no command of the family is ahead of this one, and the entity is still as the job has seen it.
+    let prepared = command.ahead.prepared.take();
+    let Some(script) = script.filter(|_| !is_first || check_internal(basis, &command, loaded).is_ok()) else {
+        return Some(command);
+    };
+    command.ahead.prepared = prepared.filter(|prepared| is_first && prepared.rests_on(&command.kind, &script.view));
+    if command.ahead.prepared.is_some() {
+        return Some(command);
+    }
+
+    scheduler.admit(command, script, basis.seams.clock.now());
+    None
+}
+
+/// Drops the command's results if a relative on which they rest has changed. Returns one that must be loaded to tell.
+fn check_relatives(basis: &Basis, command: &mut Command, loaded: &Loaded) -> Option<EntityKey> {
+    let place = command.ahead.prepared.as_ref()?.place_of_query();
+    if place.is_some_and(|place| !basis.speculation.queried.is_current(&command.key, place)) {
+        command.ahead.prepared = None;
+    }
+
+    for Seen { key, kind, view } in &command.ahead.prepared.as_ref()?.seen {
+        let Some(now) = basis.view_of_relative(key, &**kind, loaded) else { return Some(key.clone()) };
+        let is_same_kind = basis.families.registry.get(key.kind()).is_some_and(|now| Arc::ptr_eq(now, kind));
+        if !is_same_kind || !view.is_same(&now, &**kind) {
+            command.ahead.prepared = None;
+            break;
+        }
+    }
+    None
+}
+
+/// Keeps a message behind those of its part that wait for scripts (rule M1). Returns any other command.
+pub(super) fn keep_in_order(
+    basis: &Basis,
+    scheduler: &mut ScriptScheduler,
+    queue: &CommandQueue,
+    mut queued: Queued,
+    loaded: &Loaded,
+) -> Option<Queued> {
+    let Some(received) = queued.received() else { return Some(queued) };
+    let Some(last) = scheduler.turns().last_message(received.from) else { return Some(queued) };
+    if received.previous != last {
+        queued.into_answer().refuse(Code::InProgress, OUT_OF_ORDER);
+        return None;
+    }
+
+    if let Queued::Entity(command) = &mut queued {
+        command.ahead.prepared = None;
+        // Otherwise each message of the part that queries would need a job of its own.
+        if basis.families.may_query(&command.key) && !basis.families.needs_job(command) {
             command.ahead.facts.add(Fact::NeedsJob);
         }
-        if let Some(prepared) = &command.ahead.prepared {
-            self.families.note_effort(&command.key, prepared.is_heavy);
-        }
-        let (script, is_first) = (self.script_for(&command, loaded), !self.scheduler.turns().has(&command.key));
-        let missing = match &script {
-            None => self.view(&command, loaded).is_none().then(|| command.key.clone()),
-            Some(_) => self.check_relatives(&mut command, loaded),
-        };
-        if let Some(key) = missing {
-            self.load_first(command.into(), Missing::Entity(key));
-            return None;
-        }
-        let prepared = command.ahead.prepared.take();
-        let Some(script) = script.filter(|_| !is_first || self.check_internal(&command, loaded).is_ok()) else {
-            return Some(command);
-        };
-        command.ahead.prepared = prepared.filter(|prepared| is_first && prepared.rests_on(&command.kind, &script.view));
-        if command.ahead.prepared.is_some() {
-            return Some(command);
-        }
-        self.scheduler.admit(command, script, self.seams.clock.now());
-        None
     }
 
-    /// Drops the command's results if a relative on which they rest has changed. Returns one that must be loaded to tell.
-    fn check_relatives(&self, command: &mut Command, loaded: &Loaded) -> Option<EntityKey> {
-        let place = command.ahead.prepared.as_ref()?.place_of_query();
-        if place.is_some_and(|place| !self.speculation.queried.is_current(&command.key, place)) {
-            command.ahead.prepared = None;
-        }
-        for Seen { key, kind, view } in &command.ahead.prepared.as_ref()?.seen {
-            let Some(now) = self.view_of_relative(key, &**kind, loaded) else { return Some(key.clone()) };
-            let is_same_kind = self.families.registry.get(key.kind()).is_some_and(|now| Arc::ptr_eq(now, kind));
-            if !is_same_kind || !view.is_same(&now, &**kind) {
-                command.ahead.prepared = None;
-                break;
-            }
-        }
-        None
-    }
+    let command = queued.command().filter(|_| !joins_backlog(basis, queue, scheduler.turns(), &queued, loaded));
+    let script = command.and_then(|command| script_for(basis, command, loaded));
+    scheduler.hold(queued, script);
+    None
+}
 
-    /// Keeps a message behind those of its part that wait for scripts (rule M1). Returns any other command.
-    pub(super) fn keep_in_order(&mut self, mut queued: Queued, loaded: &Loaded) -> Option<Queued> {
-        let Some(received) = queued.received() else { return Some(queued) };
-        let Some(last) = self.scheduler.turns().last_message(received.from) else { return Some(queued) };
-        if received.previous != last {
-            queued.into_answer().refuse(Code::InProgress, OUT_OF_ORDER);
-            return None;
-        }
-        if let Queued::Entity(command) = &mut queued {
-            command.ahead.prepared = None;
-            // Otherwise each message of the part that queries would need a job of its own.
-            if self.families.may_query(&command.key) && !self.families.needs_job(command) {
-                command.ahead.facts.add(Fact::NeedsJob);
-            }
-        }
-        let command = queued.command().filter(|_| !self.joins_backlog(&queued, loaded));
-        let script = command.and_then(|command| self.script_for(command, loaded));
-        self.scheduler.hold(queued, script);
-        None
-    }
+/// Starts the jobs that commands are waiting for.
+pub(super) fn start_jobs(basis: &mut Basis, scheduler: &mut ScriptScheduler) {
+    for pace in [Pace::Quick, Pace::Slow] {
+        while let Some(turn) = scheduler.next_turn(pace) {
+            let time_micros = basis.next_time();
+            let mut relatives = Relatives::new(&turn.keys(), &basis.shard, &basis.families, &mut basis.speculation);
 
-    /// Starts the jobs that commands are waiting for.
-    pub(super) fn start_jobs(&mut self) {
-        for pace in [Pace::Quick, Pace::Slow] {
-            while let Some(turn) = self.scheduler.next_turn(pace) {
-                let time_micros = self.next_time();
-                let mut relatives = Relatives::new(&turn.keys(), &self.shard, &self.families, &mut self.speculation);
-
-                self.scheduler.run(turn, |commands| {
-                    let relatives = relatives.split_off(&commands);
-                    let job = Job::new(commands, relatives, pace, time_micros, self.seams.clock.clone());
-                    let penalties = self.shard.penalties().clone();
-                    self.seams.spawner.blocking(move || job.run(&penalties))
-                });
-            }
+            scheduler.run(turn, |commands| {
+                let relatives = relatives.split_off(&commands);
+                let job = Job::new(commands, relatives, pace, time_micros, basis.seams.clock.clone());
+                let penalties = basis.shard.penalties().clone();
+                basis.seams.spawner.blocking(move || job.run(&penalties))
+            });
         }
     }
+}
 
-    /// `None` unless the command needs a job.
-    fn script_for(&self, command: &Command, loaded: &Loaded) -> Option<Script> {
-        let is_decided_here =
-            matches!(command.action, Action::Invalid { .. } | Action::Unknown(_) | Action::PassTime(_));
-        if is_decided_here || !self.families.needs_job(command) || self.shard.has_lost(&command.key) {
-            return None;
-        }
-        command.check_penalty(&self.shard).ok()?;
-        let view = self.view(command, loaded)?.ok()?;
-        // The command itself may be light, so it does not count towards the work for which others are refused.
-        let if_heavy = self.families.is_heavy(&command.key).then_some(Duration::ZERO);
-        let Some(script) = command.kind.script() else { return Some(Script { view, estimate: if_heavy }) };
-        let estimate = script.host().and_then(|host| host.slow_estimate(command.attempt_of(script))).or(if_heavy);
-        (command.check_script(script, &*self.seams.clock).is_ok() && !command.needs_replay(&view))
-            .then_some(Script { view, estimate })
+/// `None` unless the command needs a job.
+fn script_for(basis: &Basis, command: &Command, loaded: &Loaded) -> Option<Script> {
+    let is_decided_here = matches!(command.action, Action::Invalid { .. } | Action::Unknown(_) | Action::PassTime(_));
+    if is_decided_here || !basis.families.needs_job(command) || basis.shard.has_lost(&command.key) {
+        return None;
     }
+    command.check_penalty(&basis.shard).ok()?;
+    let view = basis.view(command, loaded)?.ok()?;
 
-    /// True if the command's script is slow, or would wait for a slow one of its family.
-    pub(super) fn would_be_slow(&self, command: &Command, loaded: &Loaded) -> bool {
-        self.script_for(command, loaded)
-            .is_some_and(|script| self.scheduler.turns().work_before(&command.key, &script).is_some())
-    }
+    // The command itself may be light, so it does not count towards the work for which others are refused.
+    let if_heavy = basis.families.is_heavy(&command.key).then_some(Duration::ZERO);
+    let Some(script) = command.kind.script() else { return Some(Script { view, estimate: if_heavy }) };
+    let estimate = script.host().and_then(|host| host.slow_estimate(command.attempt_of(script))).or(if_heavy);
+    (command.check_script(script, &*basis.seams.clock).is_ok() && !command.needs_replay(&view))
+        .then_some(Script { view, estimate })
+}
 
-    /// The verdict that a job has computed, with the messages that follow from it.
-    pub(super) fn script_verdict(
-        &mut self,
-        view: &View,
-        command: &mut Command,
-        computed: Option<Computed>,
-        time_micros: u64,
-    ) -> Result<(Verdict, Timers), Undecided> {
-        command.check_time(computed.as_ref().map_or(time_micros, |computed| computed.time_micros))?;
-        if let Some(verdict) =
-            self.verdict_without_kind(view, command).map_err(|error| self.stopped(command, error.into()))?
-        {
-            return Ok((verdict, Timers::default()));
-        }
-        let Some(Computed { time_micros, result, .. }) = computed else {
-            command.kind.script().map_or(Ok(()), |script| command.check_script(script, &*self.seams.clock))?;
-            // Its penalty has ended just now.
-            return Err(Undecided::Later);
-        };
-        let Scripted { mut verdict, due, timers } = result.map_err(|stop| self.stopped(command, stop))?;
-        if let Some(failure) = verdict.guard_failure.take() {
-            // Only for the report. The caller gets the guard's refusal.
-            self.failed(command, *failure);
-        }
-        if command.is_timer() && due.is_none() && !verdict.events.is_empty() {
-            command.set_expiring();
-        } else if command.is_timer() {
-            self.ring(due, timers.expiry.before, command, time_micros)?;
-        }
-        self.add_reactions(view, command, &mut verdict).map_err(|error| self.stopped(command, error.into()))?;
-        Ok((verdict, timers))
-    }
-
-    /// Reports the failure of a script. Its message may quote hidden fields, so only administrators get it.
-    pub(super) fn failed(&self, command: &Command, error: erased::Error) -> Undecided {
-        let (failure, culprit) = match error {
-            erased::Error::Script { failure, kind } => (*failure, self.families.registry.get(kind)),
-            error => (Failure::invalid(error.to_string()), None),
-        };
-        let script = command.kind.script().or_else(|| culprit?.script());
-        let Some((script, host)) = script.zip(script.and_then(ScriptKind::host)) else {
-            return Undecided::Failed(
-                Code::Unavailable,
-                "the entity's owner runs no scripts; set scripts.enabled on all nodes",
-            );
-        };
-        if failure.cause == Cause::Busy {
-            // The script has not run, so the message has no data.
-            command.answer.note_failure(failure_with(&failure.message, &failure.message));
-            return Undecided::Refused(
-                Code::Unavailable,
-                "the entity's owner cannot start a worker for scripts; try again",
-            );
-        }
-        let (attempt, time_micros) = (command.attempt_of(script), self.seams.clock.wall_micros());
-        let failure = failure.at(script.place_of(attempt.action));
-        command.answer.note_failure(failure_of_script(&failure));
-        let detail = if failure.needs_newer_rules() { NEEDS_NEWER_RULES } else { KIND_FAILED };
-        host.note(attempt, failure, time_micros);
-        Undecided::Failed(Code::Internal, detail)
-    }
+/// True if the command's script is slow, or would wait for a slow one of its family.
+pub(super) fn would_be_slow(basis: &Basis, turns: &Turns, command: &Command, loaded: &Loaded) -> bool {
+    script_for(basis, command, loaded).is_some_and(|script| turns.work_before(&command.key, &script).is_some())
 }
 
 impl Command {
@@ -270,7 +224,7 @@ impl Command {
     }
 
     /// Refuses a command whose script must not run now. An erasure and a forced deletion always may.
-    fn check_script(&self, script: &ScriptKind, clock: &dyn Clock) -> Result<(), Undecided> {
+    pub(super) fn check_script(&self, script: &ScriptKind, clock: &dyn Clock) -> Result<(), Undecided> {
         // The deployment that brings the kind back sets its timers anew.
         if script.definition().is_removed && script.definition().renews_timers && self.is_timer() {
             return Err(Undecided::Rows(self.settled_with(None)));

@@ -19,11 +19,11 @@ use berth_shared::key::EntityKey;
 use berth_shared::problem::Code;
 use berth_shared::seam::{BootInstant, Clock, simulation};
 
-use super::computing::Prepared;
-use super::sharing::{Share, WorkerShares};
-use super::turns::{JobCommands, Script, TurnId, Turns};
+use crate::executor::ahead::Prepared;
 use crate::executor::command::Command;
 use crate::executor::queued::Queued;
+use crate::executor::scripts::sharing::{Share, WorkerShares};
+use crate::executor::scripts::turns::{JobCommands, Script, TurnId, Turns};
 
 /// A shorter job is not worth waking another thread and another worker.
 const JOB_WORK_MIN: Duration = Duration::from_millis(1);

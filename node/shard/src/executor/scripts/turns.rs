@@ -24,12 +24,12 @@ use berth_shared::entity_permits::root_of;
 use berth_shared::key::EntityKey;
 use berth_shared::part::PartId;
 
-use super::computing::Prepared;
-use super::division::divide;
-use crate::executor::BATCH_RECORDS_MAX;
+use crate::executor::ahead::Prepared;
 use crate::executor::command::Command;
-use crate::executor::decide::View;
+use crate::executor::config::BATCH_RECORDS_MAX;
 use crate::executor::queued::Queued;
+use crate::executor::scripts::division::divide;
+use crate::executor::verdict::View;
 
 /// No more commands are decided while the large states that waiting commands keep in memory exceed this.
 const STATE_BYTES_MAX: usize = 32 * 1024 * 1024;

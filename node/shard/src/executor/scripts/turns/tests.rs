@@ -7,8 +7,8 @@ use berth_shared::ids::RequestId;
 use berth_shared::seam::BootInstant;
 
 use super::*;
-use crate::executor::agenda::internal_command::InternalCommand;
 use crate::executor::command::{Action, Answer};
+use crate::executor::internal_command::InternalCommand;
 use crate::state::agenda::Envelope;
 
 pub(in crate::executor::scripts) const SLOW: Option<Duration> = Some(Duration::from_millis(100));

@@ -13,7 +13,7 @@ use crate::state::agenda::{self, Envelope, Floor, Sweep};
 /// `key` is that of the agenda's row which the command settles.
 #[derive(Clone, Debug)]
 pub enum InternalCommand {
-    /// Runs a message that arrives from another shard. `held_up` is the shard's sum of such [costs](super::costs) at its arrival.
+    /// Runs a message that arrives from another shard. `held_up` is the shard's sum of such [costs](super::agenda::costs) at its arrival.
     Receive { envelope: Envelope, received: Received, held_up: Duration },
     /// Stores a message that arrives before its time.
     Postpone { envelope: Envelope, received: Received, at_micros: u64 },

@@ -19,11 +19,12 @@ use berth_shared::entity_permits::root_of;
 use berth_shared::key::EntityKey;
 use berth_shared::planted::{self, Bug};
 
-use crate::executor::decide::View;
+use super::ahead::Place;
+use super::verdict::View;
 
 /// By their roots. Bounded by the commands in jobs and in flight.
 #[derive(Debug, Default)]
-pub(in crate::executor) struct Queried(HashMap<EntityKey, Family>);
+pub(super) struct Queried(HashMap<EntityKey, Family>);
 
 #[derive(Debug)]
 struct Family {
@@ -37,31 +38,23 @@ struct Family {
 }
 
 /// The entities of one family that are ahead of the store, as a job sees them.
-pub(in crate::executor) struct Overlay {
+pub(super) struct Overlay {
     entities: BTreeMap<EntityKey, Arc<Changed>>,
     next: Place,
 }
 
-/// The place of a decision among those of its job and family.
-#[derive(Clone, Debug)]
-pub(in crate::executor) struct Place {
-    job: Arc<()>,
-    /// The number of decisions before it that change an entity.
-    changes: usize,
-}
-
 impl Queried {
-    pub(in crate::executor) fn is_empty(&self) -> bool {
+    pub(super) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
     /// Voids the queries of all jobs that have begun.
-    pub(in crate::executor) fn clear(&mut self) {
+    pub(super) fn clear(&mut self) {
         self.0.clear();
     }
 
     /// Begins a job for a family with these entities in flight. It voids the queries of the family's earlier jobs.
-    pub(in crate::executor) fn begin_job(&mut self, root: EntityKey, ahead: &[(&EntityKey, &View)]) -> Overlay {
+    pub(super) fn begin_job(&mut self, root: EntityKey, ahead: &[(&EntityKey, &View)]) -> Overlay {
         let (known, job) = (self.0.remove(&root), Arc::new(()));
         let changed = |key: &EntityKey, view: &View| {
             let cached = known.as_ref().and_then(|family| family.in_flight.get(key));
@@ -76,17 +69,17 @@ impl Queried {
     }
 
     /// True if a query at this place has seen the entity's family as it is now.
-    pub(in crate::executor) fn is_current(&self, key: &EntityKey, place: &Place) -> bool {
+    pub(super) fn is_current(&self, key: &EntityKey, place: &Place) -> bool {
         self.0.get(&root_of(key)).is_some_and(|family| family.is_at(place)) || planted::is(Bug::KeepStaleJob)
     }
 
     /// The witnesses for the next query in the entity's family. Those that are no longer in flight do not count.
-    pub(in crate::executor) fn witnesses(&self, key: &EntityKey) -> &[EntityKey] {
+    pub(super) fn witnesses(&self, key: &EntityKey) -> &[EntityKey] {
         self.0.get(&root_of(key)).map_or(&[], |family| &family.witnesses)
     }
 
     /// Notes a decision that changes this entity, and perhaps relatives. `place` is set if a job has made it.
-    pub(in crate::executor) fn note_change(&mut self, key: &EntityKey, place: Option<&Place>, has_queried: bool) {
+    pub(super) fn note_change(&mut self, key: &EntityKey, place: Option<&Place>, has_queried: bool) {
         let Some(family) = self.0.get_mut(&root_of(key)) else { return };
         if place.is_some_and(|place| family.is_at(place)) {
             family.changes += 1;
@@ -102,7 +95,7 @@ impl Queried {
     }
 
     /// Forgets the families for which nothing is under way any more.
-    pub(in crate::executor) fn prune(&mut self, is_in_flight: impl Fn(&EntityKey) -> bool) {
+    pub(super) fn prune(&mut self, is_in_flight: impl Fn(&EntityKey) -> bool) {
         self.0.retain(|_, family| {
             family.witnesses.retain(&is_in_flight);
             family.job.strong_count() > 0 || !family.witnesses.is_empty()
@@ -117,23 +110,23 @@ impl Family {
 }
 
 impl Overlay {
-    pub(in crate::executor) fn get(&self, key: &EntityKey) -> Option<&Changed> {
+    pub(super) fn get(&self, key: &EntityKey) -> Option<&Changed> {
         self.entities.get(key).map(|changed| &**changed)
     }
 
-    pub(in crate::executor) fn of_kind(&self, kind: &str) -> Vec<Arc<Changed>> {
+    pub(super) fn of_kind(&self, kind: &str) -> Vec<Arc<Changed>> {
         self.entities.values().filter(|changed| changed.key.kind() == kind).cloned().collect()
     }
 
     /// Returns the place of the job's next decision, and moves past it if it has changes.
-    pub(in crate::executor) fn advance(&mut self, has_changes: bool) -> Place {
+    pub(super) fn advance(&mut self, has_changes: bool) -> Place {
         let place = self.next.clone();
         self.next.changes += usize::from(has_changes);
         place
     }
 
     /// Lets later queries of the job see the entity like this.
-    pub(in crate::executor) fn change(&mut self, key: &EntityKey, view: &View) {
+    pub(super) fn change(&mut self, key: &EntityKey, view: &View) {
         self.entities.insert(key.clone(), changed_of(key, view));
     }
 }

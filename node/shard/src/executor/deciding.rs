@@ -1,0 +1,247 @@
+//! Decides one command: it gets the entity's verdict, checks that, and plans the records. It changes neither an entity nor the
+//! batch, so a decision can be dropped and made again. For that, the command's action must stay usable.
+
+use std::sync::Arc;
+
+use tokio::sync::Semaphore;
+
+use berth_node_entity::erased;
+use berth_node_storage::record::KeyOrigin;
+use berth_shared::problem::Code;
+use berth_shared::protocol::access::WOULD_CREATE;
+use berth_shared::replicated;
+
+use super::agenda::calls;
+use super::agenda::chains::Chains;
+use super::agenda::effects::{self, Effects};
+use super::agenda::internal::check_internal;
+use super::agenda::lifecycle::{add_reactions, check_lifecycle_version, report_start, verdict_without_kind};
+use super::agenda::limits::check_limit;
+use super::ahead::{Computed, Place, Scripted};
+use super::basis::Basis;
+use super::command::{Action, Command};
+use super::decide::decide;
+use super::expiry;
+use super::failures::script_failed;
+use super::family::grouping::RecordGroup;
+use super::family::guards::check_waiting;
+use super::family::relatives::{add_witnesses, check_family_version, decide_with_kin};
+use super::forgetting::{erase_forgotten, opening};
+use super::loading::Loaded;
+use super::queue::CommandQueue;
+use super::replicated::origin_for;
+use super::reporting::{LINKING_MAX, link_timer};
+use super::scripts::migrating::Replays;
+use super::stops::fate_of;
+use super::undecided::{Missing, Stop, Undecided};
+use super::verdict::{PlannedRecord, Timers, Verdict, View};
+use crate::metrics::Batches;
+
+pub(super) struct Decider {
+    batches: Batches,
+    chains: Arc<Chains>,
+    /// Limits the reads for the links of timers' spans.
+    linking: Arc<Semaphore>,
+}
+
+/// The decision of an entity, with all that its records need.
+pub(super) struct Decision {
+    pub(super) own: PlannedRecord,
+    pub(super) group: RecordGroup,
+    /// Set if a job has decided, and the family may query.
+    pub(super) place: Option<Place>,
+    pub(super) has_queried: bool,
+    /// Set for a migration: the value of `@updated` that the entity keeps.
+    pub(super) kept_micros: Option<u64>,
+}
+
+impl Decider {
+    pub(super) fn new(batches: Batches, chains: Arc<Chains>) -> Self {
+        Self { batches, chains, linking: Arc::new(Semaphore::new(LINKING_MAX)) }
+    }
+
+    /// `computed` has the results of the command's scripts. If a relative must be migrated first, that is added to `queue`.
+    pub(super) fn decide(
+        &self,
+        command: &mut Command,
+        mut computed: Option<Computed>,
+        basis: &mut Basis,
+        loaded: &Loaded,
+        replays: &Replays,
+        queue: &mut CommandQueue,
+    ) -> Result<Decision, Undecided> {
+        check_internal(basis, command, loaded)?;
+        if let Action::Invalid { detail, .. } = &command.action {
+            return Err(Undecided::Invalid(detail.clone()));
+        }
+        if computed.is_none() {
+            command.check_penalty(&basis.shard)?;
+        }
+
+        // The kind's code may run from here on, so the watchdog must be able to name the command.
+        let _note = basis.shard.penalties().note(&command.key, command.name());
+        let _deciding = command.answer.report().map(|report| report.deciding(computed.is_none()));
+        let origin = origin_for(basis, command, loaded)?;
+        let view =
+            basis.view(command, loaded).ok_or_else(|| Undecided::Missing(Missing::Entity(command.key.clone())))?;
+        // The background pass would repeat a migration for ever after any other code.
+        let code = if command.is_migration() { Code::Internal } else { Code::Unavailable };
+        let view = view.map_err(|detail| Undecided::Failed(code, detail))?;
+        link_timer(basis, &self.linking, command, view.version);
+
+        let kept_micros = basis.kept_time(&view, command, loaded);
+        let mut time_micros = basis.next_time();
+        let (place, has_queried) = computed.as_mut().map_or((None, false), |it| (it.place.take(), it.has_queried));
+        let (mut verdict, timers) =
+            if basis.families.needs_job(command) && !matches!(command.action, Action::PassTime(_)) {
+                let scripted = script_verdict(basis, &view, command, computed, time_micros);
+                let (verdict, timers) = scripted.map_err(|stop| fate_of(stop, command, basis, replays, queue))?;
+                (verdict, Some(timers))
+            } else {
+                let verdict = direct_verdict(basis, &view, command, time_micros, origin, loaded);
+                (verdict.map_err(|stop| fate_of(stop, command, basis, replays, queue))?, None)
+            };
+
+        // Each of these checks may hold up the command, or turn its verdict into a refusal.
+        erase_forgotten(basis, &view, command, &mut verdict)?;
+        command.check_undeletion(&view, &verdict, &basis.shard)?;
+        calls::check_unswept_result(basis, &view, command, &verdict)?;
+        check_family_version(basis, command, &verdict)?;
+        check_waiting(basis, &view, command, &verdict)?;
+        let mut relatives = std::mem::take(&mut verdict.relatives);
+        if has_queried {
+            add_witnesses(basis, command, &mut relatives)?;
+        }
+        effects::check_messages(basis, &view, command, &mut verdict)?;
+        calls::check_refused_result(&self.batches, command, &verdict)?;
+        calls::check_calls(basis, &view, command, &mut verdict)?;
+        let creates = view.version == 0 && !verdict.events.is_empty();
+        if creates && command.client.as_ref().is_some_and(|client| client.no_creation) {
+            return Err(Undecided::Refused(Code::NotFound, WOULD_CREATE));
+        }
+        check_lifecycle_version(basis, command, &verdict)?;
+
+        let mut group = RecordGroup::default();
+        if !relatives.is_empty() {
+            group = RecordGroup::of(basis, &view, command, &mut verdict, relatives)?;
+            time_micros = group.schedule(basis, command, time_micros, loaded)?;
+        }
+
+        // The size is known only with the effects. A refusal for it has other effects, such as the answer to a message.
+        let effects = Effects { view: &view, command, timers, time_micros, cause: command };
+        let mut agenda = effects.of(&verdict, basis, loaded)?;
+        let may_be_large = agenda.is_some() || group.has_changes();
+        if may_be_large && group.refuse_if_too_large(&view, command, &mut verdict, agenda.as_deref()) {
+            agenda = effects.of(&verdict, basis, loaded)?;
+        }
+
+        // These limits concern the whole decision.
+        effects::check_disks(&basis.shard, command, verdict.deleted || group.deletes())?;
+        let sent = verdict.messages.len() + verdict.calls.len() + group.sent();
+        effects::check_chain(&self.chains, &self.batches, command, sent)?;
+        if let Some(agenda) = &agenda {
+            effects::check_room(&basis.shard, command, &agenda.rows)?;
+        }
+        check_limit(basis, &self.batches, command, &verdict)?;
+        effects::report_unheard(&self.batches, command, &verdict);
+        report_start(&view, command, &verdict);
+
+        let base_version = basis.version_before(&view, &command.key, &verdict);
+        let opening = opening(basis, &view, command, &verdict, base_version)?;
+        let own = PlannedRecord { verdict, base_version, opening, time_micros, agenda };
+        Ok(Decision { own, group, place, has_queried, kept_micros })
+    }
+}
+
+impl Decision {
+    /// True if the decision changes something, or if a later attempt must find its outcome by the idempotency key.
+    pub(super) fn needs_record(&self, command: &Command) -> bool {
+        self.own.changes()
+            || !matches!(command.request.origin, KeyOrigin::Gateway { .. } | KeyOrigin::Internal)
+            || matches!(command.action, Action::PassTime(_))
+            || (command.attempt > 1 && !matches!(command.action, Action::Merge(_)))
+            || self.own.agenda.is_some()
+            || self.group.has_changes()
+    }
+}
+
+/// The verdict of a kind whose code runs on the executor's task.
+fn direct_verdict(
+    basis: &mut Basis,
+    view: &View,
+    command: &mut Command,
+    time_micros: u64,
+    origin: Option<replicated::Origin>,
+    loaded: &Loaded,
+) -> Result<Verdict, Stop> {
+    command.check_time(time_micros)?;
+
+    // An entity whose expiry has come is deleted before anything else may see it.
+    if let Some(mut verdict) = expiry::verdict(view, command, basis.present(time_micros))? {
+        command.set_expiring();
+        add_reactions(basis, view, command, &mut verdict)?;
+        return Ok(verdict);
+    }
+
+    if command.is_timer() {
+        effects::wake(&basis.shard, view, command, time_micros)?;
+    }
+    if matches!(command.action, Action::PassTime(passed) if time_micros <= passed) {
+        let detail = "the time is not yet in the past by the clock of the entity's shard; try again later";
+        return Err(Undecided::Refused(Code::InvalidRequest, detail).into());
+    }
+
+    if let Some(verdict) = verdict_without_kind(&basis.shard, &mut basis.speculation.wanted_since, view, command)? {
+        return Ok(verdict);
+    }
+
+    // Replicated kinds have neither guards nor erasing commands.
+    let may_remove =
+        origin.is_none() && (matches!(command.action, Action::Delete | Action::Erase) || command.is_erasing());
+    let mut verdict = match basis.families.has(&command.key) || may_remove || command.revival().is_some() {
+        true => decide_with_kin(basis, view, command, time_micros, loaded)?,
+        false => match decide(view, command, time_micros, origin) {
+            // The family's rules say what is wrong with that.
+            Err(erased::Error::Asks(_)) if origin.is_none() => {
+                decide_with_kin(basis, view, command, time_micros, loaded)?
+            }
+            decided => decided?,
+        },
+    };
+
+    add_reactions(basis, view, command, &mut verdict)?;
+    Ok(verdict)
+}
+
+/// The verdict that a job has computed, with the messages that follow from it.
+fn script_verdict(
+    basis: &mut Basis,
+    view: &View,
+    command: &mut Command,
+    computed: Option<Computed>,
+    time_micros: u64,
+) -> Result<(Verdict, Timers), Stop> {
+    command.check_time(computed.as_ref().map_or(time_micros, |computed| computed.time_micros))?;
+    if let Some(verdict) = verdict_without_kind(&basis.shard, &mut basis.speculation.wanted_since, view, command)? {
+        return Ok((verdict, Timers::default()));
+    }
+
+    let Some(Computed { time_micros, result, .. }) = computed else {
+        command.kind.script().map_or(Ok(()), |script| command.check_script(script, &*basis.seams.clock))?;
+        // Its penalty has ended just now.
+        return Err(Undecided::Later.into());
+    };
+    let Scripted { mut verdict, due, timers } = result?;
+    if let Some(failure) = verdict.guard_failure.take() {
+        // Only for the report. The caller gets the guard's refusal.
+        script_failed(basis, command, *failure);
+    }
+
+    if command.is_timer() && due.is_none() && !verdict.events.is_empty() {
+        command.set_expiring();
+    } else if command.is_timer() {
+        effects::ring(&basis.shard, due, timers.expiry.before, command, time_micros)?;
+    }
+    add_reactions(basis, view, command, &mut verdict)?;
+    Ok((verdict, timers))
+}
