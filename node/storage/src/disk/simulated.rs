@@ -66,6 +66,7 @@ struct Shared {
 
 #[derive(Debug, Default)]
 struct State {
+    bytes_read: u64,
     files: BTreeMap<String, File>,
     small_files: BTreeMap<String, Vec<u8>>,
     bad_small_files: BTreeMap<String, BadSectors>,
@@ -185,6 +186,11 @@ impl SimulatedDisk {
     /// Changes of files and syncs so far.
     pub fn operations(&self) -> u64 {
         self.shared.state.lock().operations
+    }
+
+    /// The bytes that were read from databases.
+    pub fn bytes_read(&self) -> u64 {
+        self.shared.state.lock().bytes_read
     }
 
     pub fn set_faults(&self, faults: Faults) {
@@ -464,6 +470,7 @@ impl StorageBackend for OpenFile {
         let mut state = self.disk.shared.state.lock();
         state.check_power()?;
         fail_if(state.faults.read, "read")?;
+        state.bytes_read += out.len() as u64;
         let span = span(offset, out.len())?;
         let file = self.file(&mut state)?;
         file.bad.check_read(span.clone())?;

@@ -1,7 +1,7 @@
 //! The store's file: its tables, reading rows from a transaction, and writing a layer in one. Blocking; callers decide when.
 
 use std::collections::BTreeMap;
-use std::ops::{ControlFlow, Deref, RangeBounds};
+use std::ops::{Bound, ControlFlow, Deref, RangeBounds};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -514,6 +514,36 @@ pub(super) fn insert(
     written.rows += 1;
     written.bytes += (key.len() + row.len()) as u64;
     Ok(())
+}
+
+/// Writes rows in the order of their keys; an empty row is removed. If the table has no row between them, a cursor builds their
+/// pages in one pass. That takes no search per row, and fills each page.
+pub(super) fn write_run(
+    table: &mut redb::Table<'_, Bytes, Bytes>,
+    written: &mut Written,
+    rows: &[(&[u8], &[u8])],
+) -> Result<(), Error> {
+    // Fewer rows are not worth a cursor, which rebuilds the pages at both ends.
+    const CURSOR_ROWS_MIN: usize = 16;
+
+    let (Some(&(first, _)), Some(&(last, _))) = (rows.first(), rows.last()) else { return Ok(()) };
+    let is_run = rows.len() >= CURSOR_ROWS_MIN && rows.is_sorted_by(|one, next| one.0 < next.0);
+    if !is_run || table.range::<&[u8]>(first..=last)?.next().is_some() {
+        return rows.iter().try_for_each(|&(key, row)| match row {
+            [] => remove(table, written, key),
+            row => insert(table, written, key, row),
+        });
+    }
+
+    let name = table.name().to_owned();
+    let mut cursor = table.lower_bound_mut(Bound::Included(first))?;
+    for &(key, row) in rows.iter().filter(|(_, row)| !row.is_empty()) {
+        cursor.insert_before(key, row).map_err(redb::Error::from)?;
+        touched::note(&name, key, Some(row.len()));
+        written.rows += 1;
+        written.bytes += (key.len() + row.len()) as u64;
+    }
+    Ok(cursor.close()?)
 }
 
 pub(super) fn remove(

@@ -28,13 +28,9 @@ pub(super) fn stage(database: &Database, rows: &[FileRow]) -> Result<Written, Er
     let mut written = Written::default();
     for kind in Table::of_generations() {
         let mut table = transaction.open_table(kind.definition()).map_err(redb::Error::from)?;
-        for FileRow { key, row, .. } in rows.iter().filter(|row| row.kind == kind) {
-            if row.is_empty() {
-                file::remove(&mut table, &mut written, key)?;
-            } else {
-                file::insert(&mut table, &mut written, key, row)?;
-            }
-        }
+        let of_table = rows.iter().filter(|row| row.kind == kind);
+        let run: Vec<(&[u8], &[u8])> = of_table.map(|row| (row.key.as_slice(), row.row.as_slice())).collect();
+        file::write_run(&mut table, &mut written, &run)?;
     }
     transaction.commit().map_err(redb::Error::from)?;
     Ok(written)

@@ -258,6 +258,15 @@ struct Entity {
     last_event: Version,
 }
 
+/// The rows that a snapshot's last entity still lacks.
+#[derive(Debug)]
+pub(in crate::store) struct Lacking<'a> {
+    /// The entity's key, without the generation.
+    pub(in crate::store) key: &'a [u8],
+    pub(in crate::store) lacks_snapshot: bool,
+    pub(in crate::store) next_event: Version,
+}
+
 impl Content {
     pub(in crate::store) fn new(shard: ShardId) -> Self {
         Self { shard, head: None, entity: None, outcome: None, plain: None }
@@ -355,6 +364,13 @@ impl Content {
 
     fn entity_of(&mut self, key: &[u8]) -> Option<&mut Entity> {
         self.entity.as_mut().filter(|entity| entity.key == key && self.outcome.is_none() && self.plain.is_none())
+    }
+
+    /// `None` if the last entity so far has all its rows.
+    pub(in crate::store) fn lacking(&self) -> Option<Lacking<'_>> {
+        let entity = self.entity.as_ref().filter(|entity| entity.last_event < entity.version)?;
+        let (lacks_snapshot, next_event) = (entity.snapshot_version != 0, entity.last_event + 1);
+        Some(Lacking { key: &entity.key, lacks_snapshot, next_event })
     }
 
     /// Checks that the last entity has its snapshot and all its events, and that there is a head.

@@ -1,5 +1,8 @@
 //! Reads a whole shard in one transaction, to send it to another node. The head in that transaction describes the snapshot.
 //! Blocking work goes through the task seam. Layers play no part.
+//!
+//! The halves of a split share a prefix, under which their entities alternate. A half's snapshot passes over the small rows of its
+//! siblings, but looks up the states and events of its own entities, so that it does not read their pages.
 
 use std::fmt;
 use std::sync::Arc;
@@ -7,10 +10,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use redb::{AccessGuard, Range, ReadOnlyTable};
 
-use berth_shared::ids::ShardId;
+use berth_shared::ids::{ShardId, Version};
 use berth_shared::seam::Spawner;
 
-use super::chunk::{CHUNK_BYTES_MAX, ChunkBuilder, Content};
+use super::chunk::{CHUNK_BYTES_MAX, ChunkBuilder, Content, Lacking};
 use crate::store::background::removal::Mark;
 use crate::store::derived::{self, IndexOwners};
 use crate::store::file::{self, Reading};
@@ -125,8 +128,10 @@ struct Source {
     chunk_bytes_max: usize,
     head: ShardHead,
     head_row: Vec<u8>,
-    /// The tables that are sent.
+    /// The tables that are read from end to end.
     tables: Vec<(Table, Opened)>,
+    states: Opened,
+    events: Opened,
     removals: Opened,
     transaction: Reading,
 }
@@ -141,14 +146,15 @@ impl Source {
         let tables = Table::of_generations().filter(|table| match table {
             Table::Derived | Table::Earlier => has_derived,
             Table::Removal | Table::Deleted => false,
+            Table::Snapshot | Table::Events => head.shared.is_none(),
             _ => true,
         });
         // Deleted heads are sent like the others. They come first here, because a head precedes its entity's other rows.
         let tables = std::iter::once((Table::Entity, Table::Deleted)).chain(tables.map(|table| (table, table)));
         let tables = tables.map(|(sent, stored)| open(stored).map(|opened| (sent, opened)));
-        let removals = open(Table::Removal)?;
+        let (states, events, removals) = (open(Table::Snapshot)?, open(Table::Events)?, open(Table::Removal)?);
         let (tables, chunk_bytes_max) = (tables.collect::<Result<_, _>>()?, CHUNK_BYTES_MAX);
-        Ok(Self { shard, number, chunk_bytes_max, head, head_row, tables, removals, transaction })
+        Ok(Self { shard, number, chunk_bytes_max, head, head_row, tables, states, events, removals, transaction })
     }
 
     fn chunk(&self, mut cursor: Cursor) -> Result<(Bytes, Cursor), Error> {
@@ -161,27 +167,56 @@ impl Source {
         }
         let mut rows = Rows::after(self, cursor.last.as_ref())?;
         let (mut owners, mut foreign_bytes) = (IndexOwners::new(self.place().entities()), 0);
-        while let Some((kind, key, row)) = rows.first()?
+        while self.complete_entity(&mut chunk, &mut cursor.content)?
+            && let Some((kind, key, row)) = rows.first()?
             && foreign_bytes < FOREIGN_BYTES_MAX
         {
             let blanked = if kind == Table::Key { Mark::of_key(&self.removals, key)?.blanked(key, row)? } else { None };
             let row = blanked.as_deref().unwrap_or(row);
             if !self.holds(&mut owners, kind, &key[GENERATION_BYTES..])? || self.is_removed(kind, key)? {
                 foreign_bytes += key.len() + row.len();
-            } else if chunk.add(kind, key, row).map_err(|error| Error::damaged(kind.name(), key, error))? {
-                cursor.content.next(kind, key, row)?;
-            } else {
+            } else if !add(&mut chunk, &mut cursor.content, (kind, key, row))? {
                 break;
             }
             let (_, key) = cursor.last.insert((kind, key.to_vec()));
             rows.advance(kind, key)?;
         }
-        cursor.is_ended = rows.first()?.is_none();
+        let is_within_entity = self.head.shared.is_some() && cursor.content.lacking().is_some();
+        cursor.is_ended = !is_within_entity && rows.first()?.is_none();
         if cursor.is_ended {
             cursor.content.check_whole()?;
         }
         cursor.number += 1;
         Ok((chunk.finish(cursor.is_ended), cursor))
+    }
+
+    /// Under a shared prefix, adds the state and the events that follow the last head. Returns false if the chunk is full.
+    fn complete_entity(&self, chunk: &mut ChunkBuilder, content: &mut Content) -> Result<bool, Error> {
+        let lacking = content.lacking().filter(|_| self.head.shared.is_some());
+        let Some(Lacking { key, lacks_snapshot, next_event }) = lacking else { return Ok(true) };
+        let key = self.place().entities().key(key);
+
+        if lacks_snapshot
+            && let Some(row) = self.states.get(key.as_slice())?
+            && !add(chunk, content, (Table::Snapshot, &key, row.value()))?
+        {
+            return Ok(false);
+        }
+
+        let begins = Mark::read(&self.removals, &key)?.events_before;
+        let [first, last] = [next_event.max(begins), Version::MAX].map(|version| layout::events_key(&key, version));
+        for row in self.events.range::<&[u8]>(first.as_slice()..=last.as_slice())? {
+            let (key, row) = row?;
+            if !add(chunk, content, (Table::Events, key.value(), row.value()))? {
+                return Ok(false);
+            }
+            // One more step would read the next page, which has a sibling's rows.
+            if content.lacking().is_none() {
+                break;
+            }
+        }
+        content.check_whole()?;
+        Ok(true)
     }
 
     fn place(&self) -> Place {
@@ -208,6 +243,15 @@ impl Source {
             None => Ok(!place::is_outside(part, kind, key)),
         }
     }
+}
+
+/// Adds a row, and checks that it can follow those before. Returns false if it must go into the next chunk.
+fn add(chunk: &mut ChunkBuilder, content: &mut Content, (table, key, row): FirstRow<'_>) -> Result<bool, Error> {
+    let is_added = chunk.add(table, key, row).map_err(|error| Error::damaged(table.name(), key, error))?;
+    if is_added {
+        content.next(table, key, row)?;
+    }
+    Ok(is_added)
 }
 
 /// Rows of a generation in the order of sending: head, snapshot and events of each entity, then the other tables by number. The

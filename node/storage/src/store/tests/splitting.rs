@@ -214,10 +214,25 @@ async fn listings_and_snapshots_pass_foreign_rows_in_bounded_steps() {
     assert_eq!((first.entities.len(), first.rows, first.more_after.is_some()), (0, 4, true));
 
     let chunks = chunks_of(&store, UPPER, 1 << 20).await;
-    assert!(chunks[0].len() < 1000, "the first chunk ends among the rows of the lower half");
+    assert_eq!(chunks.len(), 10, "each chunk has one entity, and none is spent on the rows of the lower half");
     let other = open(&SimulatedDisk::new()).await;
     install(&other, UPPER, chunks).await.unwrap();
     assert_eq!((rows_in_file(&other, Table::Entity), rows_in_file(&other, Table::Events)), (10, 10));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_snapshot_of_a_half_does_not_read_its_sibling() {
+    let disk = SimulatedDisk::new();
+    let store = open_with(&disk, Config { cache_bytes: 1 << 20, ..idle_config() }).await;
+    let entities = (0..1000).map(|number| added(&number.to_string(), 1, 1, 7500));
+    store.write(changes(1, entities.collect())).await.unwrap();
+    split(&store, 2).await.publish();
+    pass(Duration::from_secs(1)).await;
+
+    let before = disk.bytes_read();
+    let sent: usize = chunks_of(&store, UPPER, 1 << 20).await.iter().map(Bytes::len).sum();
+    let read = (disk.bytes_read() - before) as usize;
+    assert!(sent > 3_000_000 && (sent / 2..sent * 5 / 4).contains(&read), "{read} bytes were read to send {sent}");
 }
 
 #[tokio::test(start_paused = true)]
