@@ -309,7 +309,7 @@ nodes:
     minReadySeconds: 5
     # With "OnDelete", a node gets new values only when you delete its pod. That repairs a node that cannot start, without stopping another.
     updateStrategy: RollingUpdate
-  # A limit for the emptyDir, such as 20Gi. A pod that exceeds it is evicted, so leave room.
+  # A limit for the emptyDir, such as 20Gi. Nodes treat it as the size of their disk, because a pod that exceeds it is evicted.
   ephemeralSize: ""
   # Caches and queues of a node take up to 656 MiB by default. Add 2.5 bytes for each idempotency key of the last 24 hours, 300 MiB
   # for the program, and up to 64 MiB for the changes that a busy node holds.

@@ -23,6 +23,10 @@ pub enum Bug {
     ForgetKeysInSnapshots,
     /// A log is purged up to the applied index, not up to the store's checkpoint.
     PurgePastCheckpoint,
+    /// An owner keeps no log for a voter that is away, although the journal has room.
+    PurgeLogOfAbsentVoter,
+    /// An owner keeps its log for a voter that is away, however full the journal gets.
+    KeepLogForAbsentVoter,
     /// A node with an empty disk reuses the id of its predecessor at the same address.
     ReuseNodeId,
     /// A new replica on a node reuses the id of the one that was deleted there.
@@ -228,13 +232,15 @@ pub enum Bug {
 }
 
 impl Bug {
-    pub const ALL: [Self; 106] = [
+    pub const ALL: [Self; 108] = [
         Self::SkipFsync,
         Self::AcknowledgeBeforeCommit,
         Self::DropBaseVersionCheck,
         Self::ReadWithoutLease,
         Self::ForgetKeysInSnapshots,
         Self::PurgePastCheckpoint,
+        Self::PurgeLogOfAbsentVoter,
+        Self::KeepLogForAbsentVoter,
         Self::ReuseNodeId,
         Self::ReuseReplicaId,
         Self::SkipCatchUp,
@@ -347,6 +353,8 @@ impl Bug {
             Self::ReadWithoutLease => "read-without-lease",
             Self::ForgetKeysInSnapshots => "forget-keys-in-snapshots",
             Self::PurgePastCheckpoint => "purge-past-checkpoint",
+            Self::PurgeLogOfAbsentVoter => "purge-log-of-absent-voter",
+            Self::KeepLogForAbsentVoter => "keep-log-for-absent-voter",
             Self::ReuseNodeId => "reuse-node-id",
             Self::ReuseReplicaId => "reuse-replica-id",
             Self::SkipCatchUp => "skip-catch-up",

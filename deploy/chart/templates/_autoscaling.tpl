@@ -30,7 +30,7 @@ because Helm 4 fails when it changes a field that the autoscaler has set.
 {{- mulf (float64 (trimSuffix "m" $text)) (ternary 1 1000 (hasSuffix "m" $text)) | addf 0.5 | floor | int64 -}}
 {{- end -}}
 
-{{/* The bytes of data at which Kubernetes evicts a node, if there is such a limit. Nodes see only the machine's disk. */}}
+{{/* The bytes of data at which Kubernetes evicts a node, if there is such a limit. */}}
 {{- define "berth.evictionBytes" -}}
 {{- $nodes := .Values.nodes -}}
 {{- $least := 0 -}}

@@ -1,5 +1,5 @@
 {{/*
-Images before 0.7.0 refuse the variables BERTH_MACHINE, BERTH_IDLE_TIMEOUT and BERTH_CONNECT_LEAVE_DELAY, so the chart must tell
+Images before 0.7.0 refuse the variables BERTH_MACHINE, BERTH_STORE__DISK_LIMIT, BERTH_IDLE_TIMEOUT and BERTH_CONNECT_LEAVE_DELAY, so the chart must tell
 which release an image has.
 */}}
 

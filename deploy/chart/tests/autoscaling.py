@@ -36,6 +36,18 @@ def data_stays_below_the_size_that_evicts(helm: str) -> None:
     assert targets(spec)["berth_node_data_bytes"] == "7000000000"
 
 
+def nodes_know_the_size_that_evicts(helm: str) -> None:
+    def limit(values: str) -> str | None:
+        return Rendered(helm, "", "--set", values).variables("nodes").get("BERTH_STORE__DISK_LIMIT")
+
+    assert limit("nodes.ephemeralSize=2Gi") == "2147483648B"
+    assert limit("nodes.ephemeralSize=20G,nodes.resources.limits.ephemeral-storage=10G") == "10000000000B"
+    assert limit("nodes.ephemeralSize=20G,nodes.settings.store.disk_limit=15GB") == "15GB"
+    assert limit("nodes.replicas=3") is None
+    assert limit(f"nodes.ephemeralSize=20G,{VOLUMES}") is None
+    assert limit("nodes.ephemeralSize=20G,image.tag=0.6.0") is None, "an earlier release would refuse the variable"
+
+
 def wrong_limits_are_refused(helm: str) -> None:
     outcomes = {
         f"{LEAST}=2,{MOST}=8": "set at least 3",
@@ -91,6 +103,7 @@ def alerts_and_notes_follow_the_limits(helm: str) -> None:
 CHECKS = [
     nodes_are_removed_only_where_that_is_safe,
     data_stays_below_the_size_that_evicts,
+    nodes_know_the_size_that_evicts,
     wrong_limits_are_refused,
     upgrades_keep_the_pods,
     all_kept_volumes_get_a_pod,

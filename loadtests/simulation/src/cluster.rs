@@ -105,6 +105,7 @@ pub struct Settings {
     pub checkpoint_interval: Duration,
     pub vacuum_interval: Option<Duration>,
     pub reserve_bytes: u64,
+    pub disk_limit: Option<u64>,
     /// Set if the node has the kinds of [`ticket`].
     pub pace: Option<Pace>,
     /// True if it has the kinds of [`lifecycle`].
@@ -158,6 +159,7 @@ fn node_config(number: usize, settings: Settings) -> berth_node::config::Config 
     config.store.forced_hold_interval = [None, Some(1), Some(12)][number % 3].map(|n| settings.checkpoint_interval * n);
     config.store.forced_vacuum_interval = settings.vacuum_interval;
     config.store.reserve = ByteSize(settings.reserve_bytes);
+    config.store.disk_limit = settings.disk_limit.map(ByteSize);
     if let Some(pace) = settings.pace {
         config.store.forced_backfill_entities = Some(pace.backfill_entities);
         config.store.forced_backfill_pause = Some(pace.backfill_pause);

@@ -62,6 +62,8 @@ const QUIET: Duration = Duration::from_secs(3);
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// Makes the random numbers for splits independent of those for the rest of a plan.
 const SPLITS_STREAM: u64 = 0x5711_75ed_0000_0000;
+/// The same for slow copies.
+const COPIES_STREAM: u64 = 0xc091_e5ed_0000_0000;
 /// The same for regions.
 const REGIONS_STREAM: u64 = 0x7e61_0a5e_0000_0000;
 
@@ -115,6 +117,8 @@ pub struct Plan {
     pub vacuum_interval: Option<Duration>,
     /// Free space that nodes keep on their disks.
     pub reserve_bytes: u64,
+    /// The most that a node's files may take, although its disk would hold more.
+    pub disk_limit: Option<u64>,
     /// A loss and recovery of all shards before the clients begin.
     pub loss: Option<Loss>,
     /// A doubling before that loss.
@@ -232,6 +236,9 @@ impl Plan {
             9 => small_disks::draw(&mut draw, &mut plan),
             _ => {}
         }
+        if matches!(seed % 10, 1 | 6) {
+            slow_copies(seed, &mut plan);
+        }
         // Restarts would disturb plans in which nothing else may break, or that lead up to one situation.
         let may_restart = !matches!(seed % 10, 4 | 8 | 9) && plan.founders == NODES;
         derived::draw(&mut draw, &mut plan, may_restart);
@@ -291,6 +298,7 @@ impl Plan {
             checkpoint_interval: CHECKPOINT_INTERVAL,
             vacuum_interval: None,
             reserve_bytes: RESERVE_BYTES,
+            disk_limit: None,
             loss: None,
             early_split: None,
             configure: None,
@@ -370,6 +378,13 @@ impl Machine {
             disk_pause_max: Duration::from_millis(draw.below(4)),
         }
     }
+}
+
+/// One node reads and writes the chunks of snapshots slowly, in some seeds so slowly that senders probe.
+fn slow_copies(seed: u64, plan: &mut Plan) {
+    let mut draw = Draw(SeededRandom::new(seed ^ COPIES_STREAM));
+    let host = node_name(draw.below(plan.founders as u64) as usize);
+    plan.schedule(Duration::ZERO, Action::SlowCopies { host, chunk_time: draw.millis(500..5000) });
 }
 
 fn vary_requests(draw: &mut Draw, style: &mut Style) {

@@ -2,6 +2,7 @@
 //! environment, has a directed plan and a promise that it must break there. Without the defect, the same run must be clean.
 
 mod calls;
+mod copies;
 mod damage;
 mod deployments;
 mod expiry;
@@ -39,7 +40,7 @@ use crate::client::MESSAGES_PASS;
 use crate::history::Violation;
 use crate::plan::{Flaw, Plan, raising};
 use crate::simulate_plan;
-use crate::watch::DURABLE;
+use crate::watch::{DURABLE, LOGS_ARE_PURGED, NO_NEEDLESS_COPY};
 
 /// Seeds for a directed plan. Most cases need only the first; the others are for when a change of the programs shifts that run.
 const SEEDS: Range<u64> = 1..17;
@@ -108,7 +109,7 @@ pub fn directed_plans() -> BTreeMap<&'static str, Directed> {
         plan!(gray::older_disk_beside_a_lagging_voter),
     ];
     let plans = plans.chain(of_gray_failures);
-    let plans = plans.chain([plan!(raising::replicas_rise)]);
+    let plans = plans.chain([plan!(raising::replicas_rise), plan!(copies::slow_copy), plan!(copies::limited_disks)]);
     let of_families = [
         plan!(families::families_fail_over_and_split),
         plan!(families::families_are_restored),
@@ -136,6 +137,8 @@ fn of_bug(bug: Bug) -> Case {
         Bug::ReadWithoutLease => (plan!(deposed_owner), "linearizable"),
         Bug::VoteAfterRestart => (plan!(restarted_voter), "single writer"),
         Bug::ForgetKeysInSnapshots | Bug::ForgetAgendaInSnapshots => (plan!(snapshot), "replicas agree"),
+        Bug::PurgeLogOfAbsentVoter => (plan!(copies::returning_node), NO_NEEDLESS_COPY),
+        Bug::KeepLogForAbsentVoter => (plan!(copies::returning_node), LOGS_ARE_PURGED),
         Bug::PurgePastCheckpoint | Bug::PurgeBeforeCheckpoint => (plan!(interrupted_compactions), DURABLE),
         Bug::VoteOnOlderDisk => (plan!(gray::older_disk_beside_a_lagging_voter), "replicas agree"),
         Bug::IgnoreJournalEnd => (plan!(damage::lost_end_beside_a_lagging_voter), "replicas agree"),

@@ -265,7 +265,7 @@ impl<'a> Run<'a> {
         let world = Arc::new(World::new(&names, plan.seed, trace).with(plan.bug));
         let entered = simulation::enter(Rc::new(crate::world::Entrance(world.clone())));
         let sim = network(plan);
-        let watches = world.hosts()[..nodes].iter().map(|host| Watch::new(host.clone(), plan.reserve_bytes)).collect();
+        let watches = world.hosts()[..nodes].iter().map(|host| Watch::new(host.clone(), plan)).collect();
         let is_on = plan.derived.as_ref().is_some_and(|derived| derived.is_on_at_first);
         let mut run = Self {
             plan,

@@ -12,10 +12,13 @@ use parking_lot::Mutex;
 use crate::audit::Audit;
 use crate::history::Violation;
 use crate::majority::Births;
-use crate::plan::{Stop, Strike};
+use crate::plan::{Plan, Stop, Strike};
 use crate::world::Host;
 
 pub const DURABLE: &str = "durable at every write";
+pub const NO_NEEDLESS_COPY: &str = "no needless copy";
+pub const LOGS_ARE_PURGED: &str = "logs are purged";
+const LIMIT: &str = "within the disk's limit";
 const RESERVE: &str = "a vacuum leaves the reserve";
 /// Prefix of the files that a vacuum writes.
 const VACUUM_PREFIX: &str = "next.";
@@ -35,6 +38,8 @@ pub struct Watch {
     host: Arc<Host>,
     /// The node's setting `store.reserve`.
     reserve_bytes: u64,
+    /// Its setting `store.disk_limit`.
+    limit_bytes: Option<u64>,
     state: Mutex<State>,
 }
 
@@ -60,8 +65,13 @@ struct State {
 }
 
 impl Watch {
-    pub fn new(host: Arc<Host>, reserve_bytes: u64) -> Arc<Self> {
-        Arc::new(Self { host, reserve_bytes, state: Mutex::default() })
+    pub fn new(host: Arc<Host>, plan: &Plan) -> Arc<Self> {
+        Arc::new(Self {
+            host,
+            reserve_bytes: plan.reserve_bytes,
+            limit_bytes: plan.disk_limit,
+            state: Mutex::default(),
+        })
     }
 
     /// Watches the disk of the node's next process. `how` is the way in which the last one ended.
@@ -200,6 +210,11 @@ impl Watcher for Watch {
     }
 
     fn after(&self, disk: &SimulatedDisk, file: &str, operation: Operation<'_>) {
-        self.audit(&mut self.state.lock(), file, |audit| audit.after(disk, file, operation));
+        let mut state = self.state.lock();
+        self.audit(&mut state, file, |audit| audit.after(disk, file, operation));
+        if self.limit_bytes.is_some_and(|limit| disk.used_bytes() > limit) {
+            let what = format!("a write to {file} brings the files to {} bytes", disk.used_bytes());
+            state.violation.get_or_insert_with(|| self.violation(LIMIT, &what));
+        }
     }
 }

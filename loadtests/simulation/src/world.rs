@@ -66,6 +66,10 @@ pub struct Host {
     pub delays: Mutex<Vec<(String, Duration)>>,
     /// The hosts to which it can open no further connections.
     pub refusing: Mutex<BTreeSet<String>>,
+    /// The time that it needs to read or write a chunk of a snapshot.
+    pub chunk_time: Mutex<Duration>,
+    /// The snapshots that its processes have begun to receive.
+    pub copies_begun: AtomicU64,
     random: SeededRandom,
     clock: Mutex<Rate>,
     /// Latest time that was read, for destructors that run outside of a host.
@@ -206,6 +210,7 @@ impl simulation::World for Entrance {
         let host = self.0.running()?;
         host.phases.lock().entry(phase).or_default().0 += 1;
         host.has_repaired.fetch_or(phase == Phase::Repair, Ordering::Relaxed);
+        host.copies_begun.fetch_add(u64::from(phase == Phase::Installation), Ordering::Relaxed);
         Some(Box::new(InPhase(host, phase)))
     }
 
@@ -222,6 +227,10 @@ impl simulation::World for Entrance {
         self.0.running()?.note(format_args!("{mishap:?}"), &[]);
         self.0.happened.lock().push(name);
         Some(mishap)
+    }
+
+    fn chunk_time(&self) -> Duration {
+        self.0.running().map_or(Duration::ZERO, |host| *host.chunk_time.lock())
     }
 
     fn sheds(&self) -> bool {
@@ -260,6 +269,8 @@ impl Host {
             blocked: Mutex::default(),
             delays: Mutex::default(),
             refusing: Mutex::default(),
+            chunk_time: Mutex::default(),
+            copies_begun: AtomicU64::new(0),
             random: SeededRandom::new(seed),
             clock: Mutex::new(rate),
             newest_nanos: AtomicU64::new(0),

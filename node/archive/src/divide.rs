@@ -235,6 +235,7 @@ async fn write(
     head.shard_time_micros = filling.time_micros;
     let entities = std::mem::take(&mut filling.entities);
     let (agenda, rows) = (std::mem::take(&mut filling.agenda), std::mem::take(&mut filling.key_rows));
+    target.store.check_room_for_copy(0).await?;
     target
         .store
         .write(Changes { shard, head, entities, outcomes, expired: RowBounds::default(), agenda, rows })

@@ -169,7 +169,8 @@ async fn attempt(
             delete(restored.iter().map(|restored| restored.shard).chain(installed).collect(), target).await?;
             return Ok(None);
         }
-        let (mut shards, unwanted) = replay::run(source, growing.into_iter().flatten().collect()).await?;
+        let (mut shards, unwanted) =
+            replay::run(source, growing.into_iter().flatten().collect(), &target.store).await?;
         delete(unwanted, target).await?;
         for shard in &mut shards {
             tombstones::add_missing(shard, source, target).await?;

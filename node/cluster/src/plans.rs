@@ -165,6 +165,7 @@ mod tests {
                 is_stopping: false,
                 is_building: false,
                 is_overloaded: false,
+                rewrite_ticket: 0,
                 cannot_run_kinds: false,
                 disk_health: crate::membership::DiskHealth::Fine,
                 deployment: None,

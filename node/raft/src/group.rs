@@ -70,6 +70,7 @@ pub(super) struct Start<'a> {
     pub(super) seams: Seams,
     pub(super) snapshot_turns: Arc<Semaphore>,
     pub(super) intake: Arc<Intake>,
+    pub(super) replace_after: Duration,
     pub(super) candidacy: Arc<Candidacy>,
     /// Voters of a new group. An existing one has its members in its log.
     pub(super) voters: &'a [(NodeId, String)],
@@ -91,6 +92,9 @@ pub(super) struct RaftGroup<R: Runtime> {
     pub(super) leadership: Arc<Leadership<R>>,
     /// Log entries that members still need.
     needed: Needed,
+    /// Time for which entries are kept for a voter that is away.
+    replace_after: Duration,
+    intake: Arc<Intake>,
     heard: Arc<Heard>,
     last_copy: Arc<LastCopy>,
     /// True if this replica is a voter in the applied membership.
@@ -180,7 +184,13 @@ impl<R: Runtime> RaftGroup<R> {
             return Ok(());
         }
         let Some(upto) = room() else { return Ok(()) };
-        // The library purges neither past the snapshot nor what it is sending to a member.
+        if self.needed.is_sending_before(upto.min(applied.index)) {
+            tracing::warn!(
+                shard = %self.shard,
+                "more was written during a snapshot than the journal can keep, so another one must follow: raise journal.live_size"
+            );
+        }
+        // The library purges neither past the snapshot nor the entries that it is sending to a member.
         self.raft.trigger().purge_log(upto.min(applied.index)).await
     }
 
@@ -194,16 +204,26 @@ impl<R: Runtime> RaftGroup<R> {
         self.journal.log_state(self.shard).last_purged.map_or(0, |purged| purged.index)
     }
 
-    /// Last entry that no member needs. If the journal is nearly full, members do not count: they can get a snapshot.
+    /// Last entry that no member needs. As the journal fills up, it gives up first the voters that are away, then the archive, and
+    /// then the members that are catching up. They all can get a snapshot.
     fn needless(&self) -> LogIndex {
+        let (observed, now) = (self.observed(), self.seams.clock.now());
+        let is_planted = planted::is(Bug::KeepLogForAbsentVoter);
+        // The journal's files never shrink, so they grow for an absent voter only where the disk has much room.
+        let has_room = !self.journal.is_half_full() && self.intake.has_room_for(self.journal.live_bytes());
+        let keeps_for_returns = (has_room || is_planted) && !planted::is(Bug::PurgeLogOfAbsentVoter);
+        let for_returns = observed.as_ref().filter(|_| keeps_for_returns).map_or(LogIndex::MAX, |observed| {
+            self.needed.needless_for_returns(observed, self.purged(), self.replace_after, now)
+        });
         if self.journal.is_nearly_full() {
-            return LogIndex::MAX;
+            return for_returns;
         }
+
         let purged = Some(self.purged()).filter(|purged| *purged > 0);
-        let followers = self.observed().map(|observed| observed.followers).unwrap_or_default();
+        let followers = observed.map(|observed| observed.followers).unwrap_or_default();
         let connected = followers.iter().filter(|(node, _)| self.peers.is_connected(**node));
-        let (members, has_room) = (connected.map(|(_, follower)| follower), !self.journal.is_half_full());
-        self.needed.needless(members, purged, has_room, self.seams.clock.now())
+        let (members, has_room) = (connected.map(|(_, follower)| follower), !self.journal.is_mostly_full());
+        self.needed.needless(members, purged, has_room, now).min(for_returns)
     }
 
     /// True if this node is connected to a majority of each voter set. Hearing the leader proves no quorum, because one that

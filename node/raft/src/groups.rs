@@ -46,6 +46,7 @@ struct Shared {
     seams: Seams,
     snapshot_turns: Arc<Semaphore>,
     intake: Arc<Intake>,
+    replace_after: Duration,
     /// Bounded by the shards of the cluster.
     hosted: RwLock<BTreeMap<ShardId, RunningGroup>>,
     /// Shards whose members have written to a replica that is not here.
@@ -61,8 +62,9 @@ struct RunningGroup {
 }
 
 impl Groups {
-    /// Starts the task that drives the groups; it ends with the last clone.
-    pub fn new(node: NodeId, peers: Peers, seams: &Seams) -> Self {
+    /// Starts the task that drives the groups; it ends with the last clone. Leaders keep their logs for a voter that has been
+    /// away for less than `replace_after`.
+    pub fn new(node: NodeId, peers: Peers, replace_after: Duration, seams: &Seams) -> Self {
         let snapshot_turns = Arc::new(Semaphore::new(snapshot::SENDS_MAX));
         let shared = Arc::new(Shared {
             node,
@@ -70,6 +72,7 @@ impl Groups {
             seams: seams.clone(),
             snapshot_turns,
             intake: Arc::default(),
+            replace_after,
             hosted: RwLock::default(),
             missed: Mutex::default(),
             halves: Arc::default(),
@@ -163,6 +166,7 @@ impl Groups {
             seams,
             snapshot_turns,
             intake: self.shared.intake.clone(),
+            replace_after: self.shared.replace_after,
             candidacy,
             voters: &[],
             first_owner: false,

@@ -76,6 +76,11 @@ impl Intake {
         self.0.lock().allowance = Some(allowance);
     }
 
+    /// True if the disk has room for this many more bytes of entries.
+    pub(super) fn has_room_for(&self, bytes: u64) -> bool {
+        self.0.lock().allowance.is_none_or(|left| left.bytes >= bytes)
+    }
+
     /// Names the shards that cannot commit without this node.
     pub fn set_urgent(&self, shards: BTreeSet<ShardId>) {
         self.0.lock().urgent = shards;

@@ -78,6 +78,8 @@ pub(super) enum Answer {
         appended: Appended,
         promise_millis: u16,
     },
+    /// Answers an empty part while an earlier one is being written. Earlier releases send none then, so they never get this.
+    WritingSnapshot,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -84,7 +84,7 @@ impl Replica {
         journal.set_checkpoints(store.checkpoints());
         let registry = Arc::new(Registry::built_in());
         let shard = Shard::open(SHARD, 1, registry, store.clone(), Residency::new(1 << 20), seams.clone()).unwrap();
-        let groups = Groups::new(US, Peers::new(seams.clone(), identity(US)), seams);
+        let groups = Groups::new(US, Peers::new(seams.clone(), identity(US)), Duration::ZERO, seams);
         let (shutdown, config) = (CancellationToken::new(), peer::server::Config::default());
         let (listener, service) = (seams.network.listen(address).await.unwrap(), Arc::new(Service(groups.clone())));
         let served = peer::serve(seams.clone(), config, listener, identity(US), service, shutdown.clone());

@@ -297,7 +297,12 @@ fn standing(node: &Node, identity: Identity, links: Links) -> Arc<Standing> {
     let (config, notices) = (&node.config, Arc::<Notices>::default());
     Arc::new(Standing {
         disk_is_low: Arc::new(AtomicBool::new(node.disk_is_low())),
-        groups: Groups::new(links.node, links.peers.clone(), &node.seams.for_consensus()),
+        groups: Groups::new(
+            links.node,
+            links.peers.clone(),
+            config.cluster.replace_after.0,
+            &node.seams.for_consensus(),
+        ),
         owners: Owners::new(
             links.node,
             config.address().to_owned(),

@@ -71,6 +71,7 @@ fn store_config(config: &Config) -> store::Config {
     let mut usual = store::Config::default();
     if let Some(interval) = store.forced_vacuum_interval {
         (usual.vacuum_interval, usual.vacuum_bytes_min, usual.vacuum_factor) = (interval, 0, 0);
+        usual.dropped_rows_wait = Duration::ZERO;
     }
     store::Config {
         cache_bytes: store.cache_size.as_usize(),

@@ -36,7 +36,7 @@ use crate::cluster::identity::{self, Identity};
 use crate::cluster::membership;
 use crate::cluster::plan::Plan;
 use crate::config::{ClusterConfig, Config};
-use crate::disk::Disk;
+use crate::disk::{Disk, LimitedDisk};
 use crate::entity::Registry;
 use crate::health::{clocks, notices};
 use crate::journal;
@@ -94,6 +94,10 @@ pub fn start(
     if cfg!(panic = "abort") {
         crate::penalties::aborting::announce();
     }
+    let disk = match config.store.disk_limit {
+        Some(limit) => Arc::new(LimitedDisk::new(disk, limit.0)),
+        None => disk,
+    };
     Box::pin(begin(config, registry, disk, membership, seams, tracing))
 }
 

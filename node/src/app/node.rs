@@ -131,6 +131,7 @@ impl Node {
             // Until the replicas are open and tell otherwise.
             is_building: !self.program.own().definitions.is_empty(),
             is_overloaded: false,
+            rewrite_ticket: 0,
             cannot_run_kinds: false,
             disk_health: membership::DiskHealth::Fine,
             deployment: None,

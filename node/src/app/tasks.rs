@@ -37,7 +37,7 @@ use crate::lifecycle::{drain, giving_way, readiness, regions};
 use crate::maintenance::backfill::Backfill;
 use crate::maintenance::forgetting::Forgetting;
 use crate::maintenance::{
-    compaction, consumers, incarnations, recounting, renewal, retention, superseded, system_shard, version,
+    compaction, consumers, incarnations, recounting, renewal, retention, rewrites, superseded, system_shard, version,
 };
 use crate::penalties::watchdog;
 use crate::repair::mending::Mending;
@@ -49,6 +49,7 @@ use crate::service::{self, Service};
 pub(super) fn as_member(node: &Node, context: &NodeContext) {
     announce(node, context);
     measure_links(node, context);
+    take_turns_at_rewrites(node, context);
     let files = pressure::Files {
         disk: Arc::downgrade(&node.disk),
         store: context.store.clone(),
@@ -72,6 +73,14 @@ pub(super) fn as_member(node: &Node, context: &NodeContext) {
         },
         node.seams.clone(),
     ));
+}
+
+/// A simulation forces rewrites every few seconds, which leaves no time for turns.
+fn take_turns_at_rewrites(node: &Node, context: &NodeContext) {
+    if node.config.store.forced_vacuum_interval.is_none() {
+        let (ticket, members) = (context.readings.rewrite_ticket.clone(), context.links.gossip.members());
+        context.store.take_turns(rewrites::turns(context.links.node, ticket, members, node.seams.clone()));
+    }
 }
 
 /// Starts the tasks that watch the disk and the open files. Returns the one that must be awaited once the files are `closed`.

@@ -14,7 +14,7 @@ pub struct JournalConfig {
     pub tail_size: ByteSize,
     /// Limit on bytes queued for the disk. Writers wait for room.
     pub queue_size: ByteSize,
-    /// Live bytes at which commands are refused. Compaction begins at half of them, or at 64 MiB if that is less.
+    /// Live bytes at which commands are refused. Compaction begins at a quarter of them, or at 64 MiB if that is less.
     pub live_size: ByteSize,
 }
 
@@ -47,6 +47,8 @@ pub struct StoreConfig {
     pub queue_size: ByteSize,
     /// Free space on the disk below which commands are refused.
     pub reserve: ByteSize,
+    /// The most that the node's files may take together. Default: whatever the disk has free.
+    pub disk_limit: Option<ByteSize>,
     /// Maximum age of applied changes before they are written to the file. Default: a second, or a minute on a busy node.
     pub flush_interval: Option<HumanDuration>,
     /// Maximum age of changes before a checkpoint makes them durable. Default: five seconds, or a minute on a busy node.
@@ -82,6 +84,7 @@ impl Default for StoreConfig {
             cache_size: ByteSize(32 << 20),
             queue_size: ByteSize(32 << 20),
             reserve: ByteSize(512 << 20),
+            disk_limit: None,
             flush_interval: None,
             checkpoint_interval: None,
             accept_loss: false,
@@ -101,6 +104,10 @@ impl Validate for StoreConfig {
         within("cache_size", self.cache_size, ByteSize(1 << 20)..=ByteSize(1 << 40))?;
         within("queue_size", self.queue_size, ByteSize(1 << 20)..=ByteSize(1 << 36))?;
         within("reserve", self.reserve, ByteSize(0)..=ByteSize(1 << 40))?;
+        if let Some(limit) = self.disk_limit {
+            // The journal alone takes 32 MiB once it has begun its second file.
+            within("disk_limit", limit, ByteSize(64 << 20)..=ByteSize(1 << 50))?;
+        }
         let milliseconds = |n| HumanDuration(Duration::from_millis(n));
         if let Some(interval) = self.flush_interval {
             within("flush_interval", interval, milliseconds(1)..=milliseconds(10_000))?;

@@ -24,7 +24,7 @@ use crate::health::load::processor_time;
 use crate::health::stored_size::StoredSize;
 use crate::health::{lateness, messages, overload};
 use crate::links::Links;
-use crate::maintenance::backfill;
+use crate::maintenance::{backfill, rewrites};
 use crate::metrics::Metrics;
 use crate::shard::group::Status;
 use crate::shard::messaging::agenda::BackPressure;
@@ -47,6 +47,7 @@ pub(crate) struct Readings {
     /// True if one of the node's shards has recently shed commands.
     pub(crate) is_overloaded: Arc<AtomicBool>,
     pub(crate) stored_size: StoredSize,
+    pub(crate) rewrite_ticket: rewrites::Ticket,
     pub(crate) archive: Arc<Mutex<ArchiveGossip>>,
     /// The highest deployment that the node knows.
     pub(crate) deployment: Option<watch::Receiver<DeploymentId>>,
@@ -147,6 +148,7 @@ pub(crate) fn facts(
         is_stopping: standing.stops.load(Ordering::Relaxed) && state != NodeState::Leaving,
         is_building: backfill::building(&standing.links.shard_table) > 0,
         is_overloaded: readings.is_overloaded.load(Ordering::Relaxed),
+        rewrite_ticket: readings.rewrite_ticket.load(Ordering::Relaxed),
         cannot_run_kinds: standing.ability.obstacle().is_some(),
         disk_health: *standing.faults.health.lock(),
         deployment: readings.deployment.as_ref().map(|newest| *newest.borrow()).filter(|id| id.number > 0),

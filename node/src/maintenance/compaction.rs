@@ -44,9 +44,9 @@ impl Ages {
     }
 }
 
-/// Live bytes at which a journal with this limit is compacted.
+/// Live bytes at which a journal with this limit is compacted. Up to half of the limit, voters that are away hold that back.
 pub(crate) fn begins_at(live_bytes_max: u64) -> u64 {
-    (live_bytes_max / 2).min(LIVE_BYTES_USUAL)
+    (live_bytes_max / 4).min(LIVE_BYTES_USUAL)
 }
 
 /// Runs until `shutdown`. When the journal's live bytes reach `compact_at`, compacts the largest shards that together hold half

@@ -39,6 +39,11 @@ pub trait World: fmt::Debug {
         None
     }
 
+    /// The time that the running process needs to read or write one chunk of a snapshot.
+    fn chunk_time(&self) -> Duration {
+        Duration::ZERO
+    }
+
     /// Draws whether the running process sheds a command here, as if it were overloaded.
     fn sheds(&self) -> bool {
         false

@@ -58,6 +58,16 @@ pub enum Action {
         host: String,
         owns: bool,
     },
+    /// The run fails unless the node has begun to receive exactly this many snapshots so far.
+    ExpectCopies {
+        host: String,
+        count: u64,
+    },
+    /// Reading or writing a chunk of a snapshot takes this long, until everything is mended.
+    SlowCopies {
+        host: String,
+        chunk_time: Duration,
+    },
     /// Blocking work takes up to twice this long.
     SlowDisk {
         host: String,
@@ -264,6 +274,8 @@ impl Action {
             | Self::Start { host }
             | Self::StopAccepting { host }
             | Self::ExpectOwner { host, .. }
+            | Self::ExpectCopies { host, .. }
+            | Self::SlowCopies { host, .. }
             | Self::SlowDisk { host, .. }
             | Self::DiskFails { host, .. }
             | Self::Join { host }
@@ -315,6 +327,7 @@ impl Action {
             Self::DiskFails { how: DiskFault::Full, .. } => "disks full",
             Self::DiskFails { how: DiskFault::SyncFails, .. } => "syncs that fail",
             Self::SlowDisk { .. } => "slow disks",
+            Self::SlowCopies { .. } => "slow copies",
             Self::Cut(Cut { how: How::Both, .. }) => "links cut",
             Self::Cut(Cut { how: How::OneWay, .. }) => "links cut one way",
             Self::Cut(Cut { how: How::Held, .. }) => "links held",
@@ -339,6 +352,7 @@ impl Action {
             Self::Start { .. }
             | Self::On { .. }
             | Self::ExpectOwner { .. }
+            | Self::ExpectCopies { .. }
             | Self::LimitDisks { .. }
             | Self::Damage(_)
             | Self::CopyDisk { .. }

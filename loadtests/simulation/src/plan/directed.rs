@@ -54,6 +54,7 @@ impl Plan {
             checkpoint_interval: super::CHECKPOINT_INTERVAL,
             vacuum_interval: None,
             reserve_bytes: super::RESERVE_BYTES,
+            disk_limit: None,
             loss: None,
             early_split: None,
             configure: None,

@@ -353,6 +353,6 @@ fn messages(seed: u64, heal_at: u64) -> Plan {
 }
 
 /// Clients that fill a journal in about a second.
-fn documents(style: Style) -> Style {
+pub(super) fn documents(style: Style) -> Style {
     Style { pause: millis(10), reads_percent: 0, writes_documents: true, prefers_documents: true, ..style }
 }

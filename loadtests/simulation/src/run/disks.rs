@@ -1,5 +1,7 @@
 //! Gives nodes their disks, limits their size, and collects what the watchers of the disks have seen.
 
+use std::sync::atomic::Ordering;
+
 use berth_node::disk::{Disk, Faults, SimulatedDisk};
 use berth_shared::seam::simulation::Phase;
 
@@ -7,7 +9,7 @@ use super::Run;
 use crate::cluster;
 use crate::history::Violation;
 use crate::plan::{Action, Flaw, Scheduled, Stop};
-use crate::watch::DURABLE;
+use crate::watch::{DURABLE, LOGS_ARE_PURGED, NO_NEEDLESS_COPY};
 
 impl Run<'_> {
     /// Sets the disk of a node's next process. `how` is the way in which the last one ended.
@@ -58,6 +60,14 @@ impl Run<'_> {
         for (number, disk) in disks.iter().enumerate() {
             disk.set_capacity(Some(capacity));
             self.capacities.insert(number, capacity);
+        }
+    }
+
+    pub(super) fn expect_copies(&mut self, host: &str, expected: u64) {
+        let begun = self.world.host(host).copies_begun.load(Ordering::Relaxed);
+        if begun != expected {
+            let what = format!("{host} has begun {begun} snapshots at {:.3?}, and not {expected}", self.sim.elapsed());
+            self.note_broken(Violation::new(if begun > expected { NO_NEEDLESS_COPY } else { LOGS_ARE_PURGED }, what));
         }
     }
 

@@ -40,6 +40,8 @@ impl Run<'_> {
             Action::Delay { from, to, by } => self.world.host(to).delays.lock().push((from.clone(), *by)),
             Action::StopAccepting { host } => self.stop_accepting(host),
             Action::ExpectOwner { host, owns } => self.expect_owner(host, *owns),
+            Action::ExpectCopies { host, count } => self.expect_copies(host, *count),
+            Action::SlowCopies { host, chunk_time } => *self.world.host(host).chunk_time.lock() = *chunk_time,
             Action::SlowDisk { host, pause_max } => self.world.host(host).set_disk_pause_max(*pause_max),
             Action::Join { host } => self.join(host),
             Action::Leave { host } => self.leave(host)?,
@@ -92,6 +94,7 @@ impl Run<'_> {
             host.blocked.lock().clear();
             host.delays.lock().clear();
             host.refusing.lock().clear();
+            *host.chunk_time.lock() = std::time::Duration::ZERO;
         }
         self.sim.set_fail_rate(0.0);
         *self.world.mishaps.lock() = Mishaps::default();

@@ -116,6 +116,7 @@ impl Run<'_> {
             checkpoint_interval,
             vacuum_interval,
             reserve_bytes,
+            disk_limit: self.plan.disk_limit,
             has_lifecycle: self.plan.lifecycle_pause.is_some(),
             has_calls: self.plan.call_pause.is_some(),
             has_families: self.plan.family_pause.is_some(),

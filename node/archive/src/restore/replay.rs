@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use futures_util::StreamExt;
 
 use berth_node_storage::journal::Entry;
+use berth_node_storage::store::Store;
 use berth_shared::ids::ShardId;
 use berth_shared::process::cause::in_one_line;
 
@@ -33,17 +34,21 @@ struct Replay {
 }
 
 /// Applies the entries after the bases, which must not overlap. Returns the wanted shards, and the others that were needed.
-pub(super) async fn run(source: &Source, begun: Vec<Growing>) -> Result<(Vec<Restored>, Vec<ShardId>), Failed> {
+pub(super) async fn run(
+    source: &Source,
+    begun: Vec<Growing>,
+    store: &Store,
+) -> Result<(Vec<Restored>, Vec<ShardId>), Failed> {
     let mut replay = Replay::new(begun, source.until_micros);
     let (all, selected) = (replay.logs(source), replay.selection(source));
     let first: Vec<_> = all.iter().copied().filter(|(log, _)| selected.has(*log)).collect();
     let has_skipped = first.len() < all.len();
-    let mut damage = replay.read(source, first).await?;
+    let mut damage = replay.read(source, first, store).await?;
     if has_skipped && (damage.is_some() || !replay.growing.values().all(|shard| shard.lacks_nothing(source))) {
         tracing::info!(objects = all.len(), "the log objects of the shards' owners do not suffice, so all are read");
         replay.growing.values_mut().for_each(Growing::reopen);
         replay = Replay::new(replay.growing.into_values().collect(), source.until_micros);
-        damage = replay.read(source, all).await?;
+        damage = replay.read(source, all, store).await?;
     }
     let (mut restored, mut unwanted) = (Vec::new(), Vec::new());
     for (id, shard) in replay.growing {
@@ -80,7 +85,7 @@ impl Replay {
     }
 
     /// Returns what is known about log objects that cannot be read.
-    async fn read(&mut self, source: &Source, logs: Vec<(Log, u64)>) -> Result<Option<Damage>, Failed> {
+    async fn read(&mut self, source: &Source, logs: Vec<(Log, u64)>, store: &Store) -> Result<Option<Damage>, Failed> {
         let mut read = read_logs(&source.folder.location, logs);
         let mut damage: Option<Damage> = None;
         while !self.growing.values().all(|shard| shard.has_reached(source.until_micros, None))
@@ -91,6 +96,7 @@ impl Replay {
                     for (mut stretch, mut entries) in stretches {
                         let id = ShardId(stretch.shard);
                         if self.growing.contains_key(&id) || self.awaited.contains_key(&id) {
+                            store.check_room_for_copy(stretch.bytes as u64).await?;
                             source.redactor().entries(&mut stretch, &mut entries);
                             self.take(stretch, entries).await?;
                         }

@@ -97,6 +97,8 @@ pub struct GossipState {
     pub is_building: bool,
     /// True if one of its shards has recently shed commands. Releases before 0.5.0 neither say nor read it.
     pub is_overloaded: bool,
+    /// Its place in the queue for rewriting stores; 0 if it is not in it. Releases before 0.7.0 neither say nor read it.
+    pub rewrite_ticket: u64,
     /// True if the node cannot run the deployed kinds, so others should own its shards.
     pub cannot_run_kinds: bool,
     pub disk_health: DiskHealth,

@@ -58,7 +58,7 @@ impl<R: Runtime> RaftGroup<R> {
         let is_blank = journal.log_state(id).last.is_none() && shard.machine().head().applied.is_none();
         let Library { raft, blank, sole_voter, voter, revoked, acknowledged, needed, bound_source, ended } =
             Library::<R>::start(&start, replica).await.map_err(failed)?;
-        let Start { shard, founder, peers, seams, intake, candidacy, .. } = start;
+        let Start { shard, founder, peers, seams, intake, candidacy, replace_after, .. } = start;
         let promised_until = candidacy.promised_until().max(started_at + ELECTION_TIMEOUT.at(round_trip));
         let (votes_from, beginning) =
             first_election(started_at, promised_until, round_trip, is_new, is_new_half, first_owner);
@@ -85,7 +85,7 @@ impl<R: Runtime> RaftGroup<R> {
             writes: Writes::default(),
             last_copy: last_copy.clone(),
             snapshots,
-            intake,
+            intake: intake.clone(),
             peers: peers.clone(),
             seams: seams.clone(),
         };
@@ -101,6 +101,8 @@ impl<R: Runtime> RaftGroup<R> {
             peers,
             leadership,
             needed,
+            replace_after,
+            intake,
             heard,
             last_copy,
             voter,

@@ -12,7 +12,8 @@ use openraft::RaftLogReader;
 use openraft::raft::{AppendEntriesRequest, AppendError, SnapshotResponse};
 use openraft::type_config::alias::VoteOf;
 
-use super::{Failure, Sent, Snapshot, SnapshotHandle, Streamed, failed, stream};
+use super::sender::{self, Streamed};
+use super::{Failure, Sent, Snapshot, SnapshotHandle, failed};
 use crate::message::Vote;
 use crate::network::Route;
 use crate::{APPEND_ENTRIES_MAX, RaftLogId, Runtime, Types};
@@ -51,7 +52,7 @@ impl<R: Runtime> Delivery<R> {
             *self = match self {
                 Self::Idle => {
                     let (route, shard) = (route.clone(), shard.clone());
-                    Self::Streaming(Box::pin(async move { stream(&route, ours, &shard).await }))
+                    Self::Streaming(Box::pin(async move { sender::send(&route, ours, &shard).await }))
                 }
                 Self::Streaming(stream) => match stream.await? {
                     streamed if is_resumed && streamed.vote == ours => Self::Appending(streamed),

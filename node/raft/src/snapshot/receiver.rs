@@ -15,7 +15,7 @@ use berth_shared::protocol::peer::Reply;
 use berth_shared::seam::Seams;
 use berth_shared::seam::simulation::{self, Phase};
 
-use super::{DISTANT_WINDOW, Snapshot, SnapshotHandle, meta};
+use super::{DISTANT_WINDOW, Snapshot, SnapshotHandle, meta, simulate_slow_disk};
 use crate::inbox::{answer, ours};
 use crate::intake::{Intake, Turn};
 use crate::last_copy::LastCopy;
@@ -46,12 +46,15 @@ struct Target<R: Runtime> {
 struct Current {
     stream: u64,
     parts: mpsc::Sender<ReceivedChunk>,
+    /// Each part has a clone until it is answered.
+    unanswered: Arc<()>,
 }
 
 struct ReceivedChunk {
     vote: Vote,
     chunk: Bytes,
     reply: Reply,
+    unanswered: Arc<()>,
 }
 
 impl<R: Runtime> Receiver<R> {
@@ -66,7 +69,8 @@ impl<R: Runtime> Receiver<R> {
     }
 
     /// Queues a part, which is answered when it is written. The first part of another stream ends the current one, because a
-    /// leader starts a new stream only after it has given up the one before.
+    /// leader starts a new stream only after it has given up the one before. An empty part behind another one is the sender's probe,
+    /// and is answered at once.
     pub(crate) fn take(&self, from: Option<NodeId>, part: &SnapshotPart<'_>, message: &Bytes, reply: Reply) {
         let SnapshotPart { stream, vote, chunk } = part;
         let ours = Vote::from_raft::<R>(&self.target.raft.server_metrics().borrow_watched().vote);
@@ -74,19 +78,21 @@ impl<R: Runtime> Receiver<R> {
             // From a deposed leader. It must not replace what the present one sends.
             return answer(reply, &Answer::Installed(ours));
         }
-        let part = ReceivedChunk { vote: *vote, chunk: message.slice_ref(chunk), reply };
+
         let mut current = self.current.lock();
-        let parts = match &*current {
-            Some(current) if current.stream == *stream => current.parts.clone(),
-            _ => {
-                let (parts, inbox) = mpsc::channel(WAITING_MAX);
-                *current = Some(Current { stream: *stream, parts: parts.clone() });
-                self.target.seams.spawner.spawn(self.target.clone().receive(from, inbox));
-                parts
-            }
-        };
+        current.take_if(|current| current.stream != *stream);
+        let current = current.get_or_insert_with(|| {
+            let (parts, inbox) = mpsc::channel(WAITING_MAX);
+            self.target.seams.spawner.spawn(self.target.clone().receive(from, inbox));
+            Current { stream: *stream, parts, unanswered: Arc::default() }
+        });
+        if chunk.is_empty() && Arc::strong_count(&current.unanswered) > 1 {
+            return answer(reply, &Answer::WritingSnapshot);
+        }
+
         // A part that finds no room is not answered, and its sender starts over.
-        drop(parts.try_send(part));
+        let (chunk, unanswered) = (message.slice_ref(chunk), current.unanswered.clone());
+        drop(current.parts.try_send(ReceivedChunk { vote: *vote, chunk, reply, unanswered }));
     }
 }
 
@@ -102,13 +108,13 @@ impl<R: Runtime> Target<R> {
         let _phase = simulation::during(Phase::Installation);
         let mut next = Some(Some(first));
         loop {
-            let ReceivedChunk { vote, chunk, reply } = match next {
+            let ReceivedChunk { vote, chunk, reply, unanswered } = match next {
                 Some(Some(part)) => part,
                 Some(None) => return tracing::info!(shard = %id, "snapshot abandoned for a newer one"),
                 None => return tracing::info!(shard = %id, "snapshot abandoned: the sender went silent"),
             };
             if !chunk.is_empty()
-                && let Err(error) = staging.add(chunk).await
+                && let Err(error) = self.write(&mut staging, chunk).await
             {
                 tracing::warn!(shard = %id, %error, "part of a snapshot refused");
                 if matches!(error, store::Error::NoRoom) {
@@ -122,8 +128,14 @@ impl<R: Runtime> Target<R> {
                 return answer(reply, &self.install(vote, staging).await.unwrap_or_else(Answer::Failed));
             }
             answer(reply, &Answer::SnapshotPart);
+            drop(unanswered);
             next = self.seams.spawner.timeout(STALL_MAX, parts.recv()).await;
         }
+    }
+
+    async fn write(&self, staging: &mut Staging, chunk: Bytes) -> Result<(), store::Error> {
+        simulate_slow_disk(&self.seams).await;
+        staging.add(chunk).await
     }
 
     async fn admit(&self, from: Option<NodeId>) -> Result<(Staging, Turn), String> {

@@ -1,9 +1,10 @@
 //! The disk seam: the only access to files. A disk is one flat directory with databases, which redb accesses through a
 //! [`Backend`], plain files, and small files that are replaced atomically. [`DirectoryDisk`] is a real directory;
-//! [`SimulatedDisk`] is its twin in memory, which can lose power, flip bits, fail, and never finish an fsync. Calls block:
-//! run them through the task seam.
+//! [`SimulatedDisk`] is its twin in memory, which can lose power, flip bits, fail, and never finish an fsync.
+//! [`LimitedDisk`] makes either one look smaller. Calls block: run them through the task seam.
 
 mod directory;
+mod limited;
 mod open_file;
 mod plain;
 mod progress;
@@ -21,6 +22,7 @@ use redb::{BackendError, StorageBackend};
 use berth_shared::planted::{self, Bug};
 
 pub use directory::DirectoryDisk;
+pub use limited::LimitedDisk;
 pub use plain::PlainFile;
 #[cfg(any(test, feature = "testing"))]
 pub use simulated::{Damage, Faults, Operation, SimulatedDisk, SyncGate, Watcher};

@@ -434,6 +434,11 @@ impl Journal {
         self.live_bytes() >= self.shared.config.size_bytes_max / 2
     }
 
+    /// True if the live rows have reached five eighths of the size limit.
+    pub fn is_mostly_full(&self) -> bool {
+        self.live_bytes() >= self.shared.config.size_bytes_max / 8 * 5
+    }
+
     /// True if the live rows have reached three quarters of the size limit.
     pub fn is_nearly_full(&self) -> bool {
         self.live_bytes() >= self.shared.config.size_bytes_max / 4 * 3

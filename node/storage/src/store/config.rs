@@ -15,6 +15,9 @@ use super::Store;
 /// Resolves when the journal has flushed everything it was given before the call. An error means that it never will.
 pub type JournalFlushed = Arc<dyn Fn() -> BoxFuture<'static, io::Result<()>> + Send + Sync>;
 
+/// Waits until the store may be rewritten. The turn lasts until the result is dropped.
+pub type RewriteTurns = Arc<dyn Fn() -> BoxFuture<'static, Box<dyn Send>> + Send + Sync>;
+
 pub type FatalHandler = Arc<dyn Fn(&str) + Send + Sync>;
 
 #[derive(Clone)]
@@ -45,6 +48,8 @@ pub struct Config {
     pub vacuum_factor: u64,
     /// Tracks erased data, and copies the file to be rid of it. At most one store on a disk may do so.
     pub tracks_erasures: bool,
+    /// Time for which rows that were given away cause no such copy.
+    pub dropped_rows_wait: Duration,
     /// Space on the disk that a copy of the file leaves free; see [`crate::disk::Space::reserve`].
     pub reserve_bytes: u64,
     /// Called with the reason when the store can no longer be written, or a page is damaged. The default ends the process.
@@ -66,6 +71,11 @@ impl Store {
     /// Lets the store use the formats that `version` allows. Without it, it writes only those that every release reads.
     pub fn follow(&self, version: Committed) {
         self.shared.queue.lock().follow(version);
+    }
+
+    /// Has the store wait for a turn before it copies its file. Only the first call has an effect.
+    pub fn take_turns(&self, turns: RewriteTurns) {
+        self.shared.rewrite_turns.get_or_init(|| turns);
     }
 
     /// The cluster version that the store follows.
@@ -90,6 +100,7 @@ impl Default for Config {
             vacuum_bytes_min: 256 << 20,
             vacuum_factor: 3,
             tracks_erasures: false,
+            dropped_rows_wait: Duration::from_hours(4),
             reserve_bytes: 512 << 20,
             fatal: Arc::new(crate::fatal::abort),
         }

@@ -29,8 +29,10 @@ pub enum Error {
     /// A snapshot, or its last chunk, is not valid. Nothing of the chunk was taken.
     #[error("a snapshot is not sound: {0}")]
     Snapshot(#[from] SnapshotError),
-    /// A chunk of a snapshot was not taken.
-    #[error("the data does not fit on the disk above store.reserve; enlarge the disk")]
+    /// A part of a snapshot or a restore was not taken.
+    #[error(
+        "the data does not fit on the disk above store.reserve; enlarge the disk, or raise store.disk_limit if it is set"
+    )]
     NoRoom,
     #[error(
         "its file belongs to cluster {found}, and this node to cluster {ours}. Put the right store.redb back, or move this one \

@@ -211,7 +211,7 @@ pub use background::erasures::{ErasureStatus, FILE as ERASURES_FILE};
 pub use background::measure::{Measured, Measuring};
 pub use background::room::Purpose;
 pub use background::scrub::ScrubPosition;
-pub use config::{Config, FatalHandler, Holding, JournalFlushed};
+pub use config::{Config, FatalHandler, Holding, JournalFlushed, RewriteTurns};
 pub use error::Error;
 pub use layer::SequenceError;
 pub use layout::{EntityHead, RowError};

@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::OnceLock;
 
 use parking_lot::{Mutex, RwLock};
 use redb::Database;
@@ -19,7 +20,7 @@ use super::place::Place;
 use super::queue::Queue;
 use super::stack::Stacks;
 use super::statistics::Counters;
-use super::{Config, Error, JournalFlushed, Lane, generation, origin, split};
+use super::{Config, Error, JournalFlushed, Lane, RewriteTurns, generation, origin, split};
 use crate::disk::{Disk, FileSize};
 
 pub(super) struct Shared {
@@ -54,6 +55,7 @@ pub(super) struct Shared {
     pub(super) queued: Notify,
     pub(super) counters: Counters,
     pub(super) journal_flushed: JournalFlushed,
+    pub(super) rewrite_turns: OnceLock<RewriteTurns>,
     pub(super) config: Config,
     pub(super) seams: Seams,
 }
@@ -105,6 +107,7 @@ impl Shared {
             queued: Notify::new(),
             counters: Counters::default(),
             journal_flushed,
+            rewrite_turns: OnceLock::new(),
             config,
             seams,
         };

@@ -200,7 +200,7 @@ impl Cluster {
             versions: peer::Versions::default(),
         };
         let peers = Peers::refusing_older(seams.clone(), identity.clone(), self.committed.clone());
-        let groups = Groups::new(id, peers.clone(), &seams);
+        let groups = Groups::new(id, peers.clone(), Duration::ZERO, &seams);
         let shutdown = CancellationToken::new();
         let listener = seams.network.listen(address).await.unwrap();
         let service = Arc::new(Service(groups.clone()));

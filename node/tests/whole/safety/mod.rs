@@ -13,6 +13,7 @@ mod giving_way;
 mod machines;
 mod older_copies;
 mod raising;
+mod rewrites;
 mod room;
 mod snapshots;
 mod stops;

@@ -52,6 +52,7 @@ pub(super) fn facts(number: u64, state: NodeState) -> GossipState {
         is_stopping: false,
         is_building: false,
         is_overloaded: false,
+        rewrite_ticket: 0,
         cannot_run_kinds: false,
         disk_health: crate::membership::DiskHealth::Fine,
         deployment: None,

@@ -147,6 +147,7 @@ impl World {
                 is_stopping: false,
                 is_building: false,
                 is_overloaded: false,
+                rewrite_ticket: 0,
                 cannot_run_kinds: false,
                 disk_health: crate::membership::DiskHealth::Fine,
                 deployment: None,

@@ -4,6 +4,9 @@
 //! Data that the node drops counts as erased too: a snapshot does not tell which erasures it includes, and a replica that has moved away
 //! never hears of later ones. So do [kept files](crate::kept), which may be older than any erasure that the node remembers.
 //!
+//! Rows that were given away have a backlog of their own in the store, which waits for
+//! [`Config::dropped_rows_wait`](crate::store::Config). So a node has its room and its disk's time for the moves that follow.
+//!
 //! The times are saved in a small [JSON file](crate::checked_json), before the checkpoint that makes an erasure durable. After a crash
 //! before that, the journal repeats the erasure. Only the oldest time is kept, so further erasures write nothing. Without a valid file,
 //! any of the others may have erased data.
@@ -42,6 +45,8 @@ pub struct ErasureStatus {
 #[derive(Clone, Copy, Debug, Default)]
 pub(in crate::store) struct Erasures {
     pub(in crate::store) store: Backlog,
+    /// Rows that have left the store without being erased here.
+    pub(in crate::store) dropped: Backlog,
     journal: Backlog,
     /// For damaged and foreign files together.
     kept_micros: Option<u64>,
@@ -74,6 +79,9 @@ pub(in crate::store) struct Record {
     /// The time of writing, or more if the clock has gone back.
     #[serde(default)]
     stamp: u64,
+    /// True if `store_micros` is only about dropped rows. Earlier releases ignore this, and clean the store at once.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    store_may_wait: bool,
 }
 
 impl Store {
@@ -118,8 +126,11 @@ impl Shared {
 
     /// Notes that so many bytes of rows were removed because no replica here holds them any more.
     pub(in crate::store) fn note_dropped_rows(&self, bytes: usize) {
-        if bytes > 0 {
-            self.note_in_all_files();
+        if bytes > 0 && self.config.tracks_erasures {
+            let now = self.seams.clock.wall_micros();
+            let mut erasures = self.erasures.lock();
+            erasures.dropped.later_micros.get_or_insert(now);
+            erasures.journal.later_micros.get_or_insert(now);
         }
     }
 
@@ -131,7 +142,7 @@ impl Shared {
         }
     }
 
-    fn note_in_all_files(&self) {
+    pub(in crate::store) fn note_in_all_files(&self) {
         if self.config.tracks_erasures {
             let now = self.seams.clock.wall_micros();
             let mut erasures = self.erasures.lock();
@@ -150,10 +161,12 @@ impl Shared {
         if saved.take_if(|saved| saved.stamp < stamp_min).is_some() {
             tracing::warn!("{FILE} is older than the store, so all files are cleaned of erased data");
         }
-        let Record { store_micros, journal_micros, kept_micros, is_complete, stamp } = saved.unwrap_or_default();
+        let Record { store_micros, journal_micros, kept_micros, is_complete, stamp, store_may_wait } =
+            saved.unwrap_or_default();
         let since = |later_micros| Backlog { later_micros, ..Backlog::default() };
         *self.erasures.lock() = Erasures {
-            store: since(store_micros),
+            store: since(store_micros.filter(|_| !store_may_wait)),
+            dropped: since(store_micros.filter(|_| store_may_wait)),
             journal: since(journal_micros),
             kept_micros,
             stamp: stamp.max(stamp_min),
@@ -176,13 +189,14 @@ impl Shared {
         // A node that has just started may not know the cluster version yet.
         let is_complete =
             saved.is_some_and(|saved| saved.is_complete) || self.queue.lock().allows(ClusterVersion::COMPARISONS);
-        let Erasures { store, journal, kept_micros, stamp, .. } = *self.erasures.lock();
+        let Erasures { store, dropped, journal, kept_micros, stamp, .. } = *self.erasures.lock();
         let mut record = Record {
-            store_micros: store.oldest_micros(),
+            store_micros: store.oldest_micros().into_iter().chain(dropped.oldest_micros()).min(),
             journal_micros: journal.oldest_micros(),
             kept_micros,
             is_complete,
             stamp,
+            store_may_wait: dropped.is_pending() && !store.is_pending(),
         };
         if *saved == Some(record) {
             return Ok(());
@@ -193,7 +207,7 @@ impl Shared {
         *saved = written.is_ok().then_some(record);
         // Not before the write, or a crash could leave the store ahead of a file that nobody has replaced.
         self.erasures.lock().stamp = record.stamp;
-        if written.is_err() && (store.is_pending() || journal.is_pending()) {
+        if written.is_err() && (record.store_micros.is_some() || journal.is_pending()) {
             // After a crash, an outdated file would hide erasures. A missing one has all files cleaned.
             disk.remove(FILE).map_err(failed)?;
         }
@@ -203,7 +217,27 @@ impl Shared {
 
 impl Erasures {
     fn oldest_micros(&self) -> Option<u64> {
-        [self.store.oldest_micros(), self.journal.oldest_micros(), self.kept_micros].into_iter().flatten().min()
+        [self.store, self.dropped, self.journal].iter().filter_map(Backlog::oldest_micros).chain(self.kept_micros).min()
+    }
+
+    /// True while the store has dropped rows that are younger than `wait`, and nothing else that is to be cleaned.
+    pub(in crate::store) fn waits(&self, now_micros: u64, wait: Duration) -> bool {
+        let is_young = |oldest: u64| Duration::from_micros(now_micros.abs_diff(oldest)) < wait;
+        !self.store.is_pending() && self.dropped.oldest_micros().is_some_and(is_young)
+    }
+
+    pub(in crate::store) fn are_in_store(&self) -> bool {
+        self.store.is_pending() || self.dropped.is_pending()
+    }
+
+    pub(in crate::store) fn begin_store_round(&mut self) {
+        self.store.begin_round();
+        self.dropped.begin_round();
+    }
+
+    pub(in crate::store) fn finish_store_round(&mut self) {
+        self.store.finish_round();
+        self.dropped.finish_round();
     }
 }
 
@@ -257,7 +291,7 @@ mod tests {
     #[test]
     fn a_record_has_these_bytes() {
         let record =
-            Record { store_micros: None, journal_micros: Some(7), kept_micros: Some(5), is_complete: true, stamp: 9 };
+            Record { journal_micros: Some(7), kept_micros: Some(5), is_complete: true, stamp: 9, ..Record::default() };
         assert_eq!(checked_json::encode(&record).unwrap(), SAMPLE.as_bytes());
         assert_eq!(checked_json::decode::<Record>(SAMPLE.as_bytes()).unwrap(), record);
     }

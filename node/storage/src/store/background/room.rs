@@ -44,7 +44,11 @@ impl Shared {
     pub(in crate::store) fn check_room_for(&self, purpose: Purpose) -> Result<(), Error> {
         let (space, reserve) = (self.space(), self.config.reserve_bytes);
         let has_room = match purpose {
-            Purpose::Growth => space.with_reusable(self.reusable_bytes()).free >= space.reserve(reserve),
+            Purpose::Growth => {
+                // Earlier steps may be in memory only, and can be larger than a small disk's reserve.
+                let pending_bytes = self.queue.lock().pending_bytes(&self.config);
+                space.with_reusable(self.reusable_bytes()).free.saturating_sub(pending_bytes) >= space.reserve(reserve)
+            }
             Purpose::Removal => space.allows_removals(reserve),
         };
         if has_room {

@@ -4,7 +4,9 @@
 //!   ever was.
 //! - The file may have [erased data](super::erasures), in free pages or as a key in an inner page.
 //!
-//! A copy begins only if it fits above the disk's reserve. After each failure the pause before the next attempt doubles.
+//! Giving rows away is no reason at first: the copy waits until they are some hours old, or something is erased.
+//!
+//! A copy begins only if it fits above the disk's reserve, and in the node's [turn](crate::store::Store::take_turns). After each failure the pause before the next attempt doubles.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -24,7 +26,8 @@ use crate::store::{Config, Error, Shared, generation};
 const BACKOFF_DOUBLINGS_MAX: u32 = 8;
 /// After a count of pages that leads to no copy, the next count waits this many times its duration. After a copy, erasures wait likewise.
 const PAUSE_FACTOR: u32 = 100;
-/// An erasure that just misses a copy waits for that one, the pause and the next one, which must take less than a day together.
+/// An erasure that just misses a copy waits for that one, the pause and the next one, which must take less than a day together
+/// with the wait for its turn.
 const PAUSE_MAX: Duration = Duration::from_hours(6);
 /// Bounds of the time that a slice leaves to other work, which is as long as the slice took.
 const SLICE_PAUSE_MIN: Duration = Duration::from_millis(1);
@@ -43,6 +46,15 @@ struct Copied {
     growth: i64,
     /// Erasures cause no copy before this time.
     rests_until: BootInstant,
+}
+
+/// A copy that is due, and fits.
+#[derive(Clone, Copy, Debug)]
+struct Due {
+    /// The size of the new file at most, if nothing changes meanwhile.
+    content_bytes: u64,
+    /// True if erased data is the reason.
+    erases: bool,
 }
 
 /// Name of the new file until it takes the place of `name`.
@@ -88,28 +100,52 @@ async fn attempt(
     last: Option<Copied>,
     next_count: &mut BootInstant,
 ) -> Result<Option<Copied>, Error> {
-    let Config { vacuum_bytes_min, vacuum_factor, .. } = shared.config;
-    let (clock, growth) = (&shared.seams.clock, || shared.counters.growth.load(Ordering::Relaxed));
-    let has_erasures = shared.erasures.lock().store.is_pending();
-    let is_rested = last.is_none_or(|last| last.rests_until <= clock.now());
-    let erases = has_erasures && is_rested && remove_erased_rows(shared).await?;
-    let bytes = shared.file_size.lock().bytes();
-    let has_changed = |last: Copied| bytes >= last.file_bytes * vacuum_factor.min(2) || growth() < last.growth;
-    let may_shrink = bytes >= vacuum_bytes_min && last.is_none_or(has_changed);
-    if !is_due(shared, bytes, may_shrink, erases, next_count).await? {
+    let Some(due) = due(shared, last, next_count).await? else { return Ok(None) };
+    let _turn = match shared.rewrite_turns.get() {
+        Some(wait_for_turn) => Some(wait_for_turn().await),
+        None => None,
+    };
+
+    // The turn may have taken hours, in which more was erased and written. A copy that is made anyway serves the erasures too.
+    // Otherwise frequent ones would put them off for ever.
+    let has_erasures = shared.erasures.lock().are_in_store();
+    let erases = has_erasures && remove_erased_rows(shared).await?;
+    if (due.erases && !erases) || lacking_for(shared, due.content_bytes).await? > 0 {
         return Ok(None);
     }
-    // A copy that is made anyway serves the erasures too. Otherwise frequent ones would put them off for ever.
-    let erases = erases || (has_erasures && !is_rested && remove_erased_rows(shared).await?);
+
+    let bytes = shared.file_size.lock().bytes();
     tracing::info!(bytes, erases, "the store's content is copied to a new file");
     let duration = copy(shared).await?;
     blocking(shared, tidy).await;
     if erases {
-        shared.erasures.lock().store.finish_round();
+        shared.erasures.lock().finish_store_round();
         blocking(shared, Shared::save_erasures).await?;
     }
-    let (file_bytes, rests_until) = (shared.file_size.lock().bytes(), clock.now() + pause_after(duration));
-    Ok(Some(Copied { file_bytes, growth: growth(), rests_until }))
+
+    let (file_bytes, growth) = (shared.file_size.lock().bytes(), shared.counters.growth.load(Ordering::Relaxed));
+    Ok(Some(Copied { file_bytes, growth, rests_until: shared.seams.clock.now() + pause_after(duration) }))
+}
+
+async fn due(shared: &Arc<Shared>, last: Option<Copied>, next_count: &mut BootInstant) -> Result<Option<Due>, Error> {
+    let Config { vacuum_bytes_min, vacuum_factor, dropped_rows_wait, .. } = shared.config;
+    let (clock, erasures) = (&shared.seams.clock, *shared.erasures.lock());
+    if erasures.waits(clock.wall_micros(), dropped_rows_wait) {
+        return Ok(None);
+    }
+
+    let is_rested = last.is_none_or(|last| last.rests_until <= clock.now());
+    let erases = erasures.are_in_store() && is_rested && remove_erased_rows(shared).await?;
+    let (bytes, growth) = (shared.file_size.lock().bytes(), shared.counters.growth.load(Ordering::Relaxed));
+    let has_changed = |last: Copied| bytes >= last.file_bytes * vacuum_factor.min(2) || growth < last.growth;
+    let may_shrink = bytes >= vacuum_bytes_min && last.is_none_or(has_changed);
+    let content_bytes = content_if_due(shared, bytes, may_shrink, erases, next_count).await?;
+    Ok(content_bytes.map(|content_bytes| Due { content_bytes, erases }))
+}
+
+/// The free space that the disk lacks for a copy of so many bytes. Its pages are full at first, but changes split some of them.
+async fn lacking_for(shared: &Arc<Shared>, content_bytes: u64) -> Result<u64, Error> {
+    blocking(shared, move |shared| shared.lacking_bytes(content_bytes + content_bytes / 8)).await
 }
 
 fn pause_after(duration: Duration) -> Duration {
@@ -118,7 +154,7 @@ fn pause_after(duration: Duration) -> Duration {
 
 /// Begins a round for the erasures so far, and waits until no table has their rows. Returns false if that takes long.
 async fn remove_erased_rows(shared: &Arc<Shared>) -> Result<bool, Error> {
-    shared.erasures.lock().store.begin_round();
+    shared.erasures.lock().begin_store_round();
     // Erasures are never held, so a checkpoint brings them into the file.
     checkpoint(shared).await?;
     let deadline = shared.seams.clock.now() + shared.config.vacuum_interval;
@@ -132,24 +168,22 @@ async fn remove_erased_rows(shared: &Arc<Shared>) -> Result<bool, Error> {
     Ok(false)
 }
 
-/// True if a file of so many bytes is to be copied, and the disk has room. It counts the pages only if the answer depends on that, and
-/// not before `next_count`.
-async fn is_due(
+/// Bounds the size of the copy, if a file of so many bytes is to be copied and the disk has room. It counts the pages only if the answer
+/// depends on that, and not before `next_count`.
+async fn content_if_due(
     shared: &Arc<Shared>,
     bytes: u64,
     may_shrink: bool,
     erases: bool,
     next_count: &mut BootInstant,
-) -> Result<bool, Error> {
-    // The copy's pages are full at first, but changes split some of them.
-    let lacking_for = |content: u64| blocking(shared, move |shared| shared.lacking_bytes(content + content / 8));
-    if (!may_shrink && !erases) || (erases && lacking_for(bytes).await? == 0) {
+) -> Result<Option<u64>, Error> {
+    if (!may_shrink && !erases) || (erases && lacking_for(shared, bytes).await? == 0) {
         report_lack(shared, 0, false, erases);
-        return Ok(erases);
+        return Ok(erases.then_some(bytes));
     }
     let is_due_with = async |content: u64| {
         let is_mostly_free = may_shrink && bytes >= content * shared.config.vacuum_factor;
-        let lacking = if is_mostly_free || erases { lacking_for(content).await? } else { 0 };
+        let lacking = if is_mostly_free || erases { lacking_for(shared, content).await? } else { 0 };
         report_lack(shared, lacking, is_mostly_free, erases);
         Ok::<_, Error>((is_mostly_free || erases) && lacking == 0)
     };
@@ -157,18 +191,19 @@ async fn is_due(
     if let Some(estimate) = usage.map(|usage| usage.page_bytes_now(shared))
         && !is_due_with(estimate).await?
     {
-        return Ok(false);
+        return Ok(None);
     }
     let began = shared.seams.clock.now();
     if began < *next_count {
-        return Ok(false);
+        return Ok(None);
     }
-    let is_due = is_due_with(blocking(shared, Usage::count).await?.page_bytes).await?;
+    let content_bytes = blocking(shared, Usage::count).await?.page_bytes;
+    let is_due = is_due_with(content_bytes).await?;
     if !is_due {
         let ended = shared.seams.clock.now();
         *next_count = ended + pause_after(ended.since(began));
     }
-    Ok(is_due)
+    Ok(is_due.then_some(content_bytes))
 }
 
 /// Publishes the bytes that the disk lacks for a copy, under each reason for one.
@@ -184,7 +219,7 @@ fn report_lack(shared: &Shared, lacking: u64, is_mostly_free: bool, erases: bool
             is_mostly_free,
             erases,
             "the store's file keeps its free pages and any erased data in them, because a copy of its content does not fit above \
-             store.reserve: make room on the disk, or start the node once with a lower store.reserve"
+             store.reserve: make room on the disk, raise store.disk_limit if it is set, or start the node once with a lower store.reserve"
         );
     }
 }

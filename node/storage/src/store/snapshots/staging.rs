@@ -67,15 +67,16 @@ impl Store {
         SnapshotRoom { spare_bytes, file_bytes: self.shared.file_size.lock().bytes() }
     }
 
-    async fn check_room_for_chunk(&self, bytes: u64) -> Result<(), Error> {
-        let room = self.room_for_snapshots().await;
-        if room.spare_bytes >= bytes {
+    /// Fails unless so many bytes of a snapshot or a restore fit above the disk's reserve.
+    pub async fn check_room_for_copy(&self, bytes: u64) -> Result<(), Error> {
+        let (room, bytes) = (self.room_for_snapshots().await, DISK_BYTES_PER_BYTE * bytes);
+        if room.spare_bytes > bytes {
             return Ok(());
         }
         // That estimate is cautious about pages that are not synced or not counted.
         self.checkpoint().await?;
         self.count_pages(room.file_bytes / COUNTS_PER_FILE).await?;
-        if self.room_for_snapshots().await.spare_bytes >= bytes { Ok(()) } else { Err(Error::NoRoom) }
+        if self.room_for_snapshots().await.spare_bytes > bytes { Ok(()) } else { Err(Error::NoRoom) }
     }
 
     /// Begins to receive a snapshot of `shard`. Waits until the rows of abandoned ones are deleted, so that the file holds no
@@ -134,7 +135,7 @@ impl Staging {
     /// Verifies and writes the next chunk, without an fsync, if the disk has room. A refused chunk has no effect, and a cancelled call can be
     /// repeated.
     pub async fn add(&mut self, chunk: Bytes) -> Result<(), Error> {
-        self.store.check_room_for_chunk(DISK_BYTES_PER_BYTE * chunk.len() as u64).await?;
+        self.store.check_room_for_copy(chunk.len() as u64).await?;
         let (received, reservation) = (self.received.clone(), self.reservation.clone());
         let keeps_derived = self.keeps_derived;
         // The closure holds the reservation: if this future is dropped, no rows may be written after they were cleared.
@@ -202,7 +203,14 @@ impl Installed {
     ///
     /// Does not wait, so that a caller that keeps state of the shard in memory can switch both under one lock.
     pub fn publish(self) -> ShardHead {
-        let head = self.shared.queue.lock().publish(self.reservation.shard).unwrap_or_default();
+        let shard = self.reservation.shard;
+        // The snapshot may include erasures of what it replaces, and does not tell how old they are.
+        let replaces = self.shared.queue.lock().head(shard).is_some_and(|head| head.applied.is_some());
+        if replaces {
+            self.shared.note_in_all_files();
+        }
+
+        let head = self.shared.queue.lock().publish(shard).unwrap_or_default();
         self.shared.work.notify_one();
         head
     }

@@ -176,12 +176,32 @@ async fn an_erasure_within_a_snapshot_reaches_the_files() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_moved_replica_leaves_no_bytes() {
-    let node = Node::filled(&Seams::simulated(1)).await;
+async fn a_moved_replica_leaves_no_bytes_after_some_hours() {
+    let seams = Seams::simulated(1);
+    let node = Node::filled(&seams).await;
     node.journal.delete(SHARD).await.unwrap();
     node.store.delete(SHARD).await.unwrap();
+    minutes(120).await;
+    assert_eq!((node.store.statistics().vacuums, node.disk.files_with(ANN)), (0, vec!["store.redb".to_owned()]));
+
+    let node = Node::open(node.disk.power_cut(1), &seams).await;
+    minutes(110).await;
+    assert_eq!(node.store.statistics().vacuums, 0, "a restart neither ends the wait nor begins it anew");
+    minutes(15).await;
+    node.assert_clean();
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_erasure_does_not_wait_for_a_moved_replica() {
+    let node = Node::filled(&Seams::simulated(1)).await;
+    node.store.write(Changes { shard: ShardId(4), ..person(1, "eve") }).await.unwrap();
+    node.store.delete(ShardId(4)).await.unwrap();
+    minutes(5).await;
+    node.apply(erasure(3, "ann"), b"").await;
+    node.purge(3).await;
     minutes(2).await;
     node.assert_clean();
+    assert_eq!((node.disk.files_with(b"eve-private").len(), node.store.statistics().vacuums), (0, 1));
 }
 
 #[tokio::test(start_paused = true)]
