@@ -14,7 +14,9 @@ use crate::shard::table::{Replica, ShardTable};
 
 /// A failed timer is tried again within two minutes, so its finding lasts until it succeeds.
 const FAILED_TIMER_SHOWN: Duration = Duration::from_secs(150);
-const DROPPED_MESSAGE_SHOWN: Duration = Duration::from_secs(3600);
+const DROPPED_SHOWN: Duration = Duration::from_secs(3600);
+/// Limit on the entities that the finding about dropped results names.
+const CALLERS_SHOWN_MAX: usize = 10;
 
 /// Sums over the shards that this node owns.
 #[derive(Clone, Copy, Debug, Default)]
@@ -108,7 +110,7 @@ pub(crate) fn findings(table: &ShardTable, config: &ShardConfig, now_micros: u64
     findings
 }
 
-/// The findings about timers that have lately failed on this node, and about messages that it has dropped.
+/// The findings about timers that have lately failed on this node, and about messages and results that it has dropped.
 pub(crate) fn setbacks(table: &ShardTable, now: BootInstant) -> Vec<Finding> {
     let recent_kinds = |latest: Vec<Option<(BootInstant, String)>>, shown: Duration| {
         let recent = latest.into_iter().flatten().filter(|(time, _)| now < *time + shown);
@@ -123,9 +125,21 @@ pub(crate) fn setbacks(table: &ShardTable, now: BootInstant) -> Vec<Finding> {
     let failed = recent_kinds(timers, FAILED_TIMER_SHOWN).map(|kinds| {
         Code::TimersFail.finding(format!("timers of {kinds} fail, and are retried each minute: its log has the cause"))
     });
-    let dropped = recent_kinds(messages, DROPPED_MESSAGE_SHOWN).map(|kinds| {
+    let dropped = recent_kinds(messages, DROPPED_SHOWN).map(|kinds| {
         let text = format!("it has dropped messages to {kinds} that exceeded a limit: its log names them");
         Code::MessagesDropped.finding(text)
     });
-    failed.into_iter().chain(dropped).collect()
+    failed.into_iter().chain(dropped).chain(dropped_results(&replicas, now)).collect()
+}
+
+/// Names the entities whose results were dropped, the latest first.
+fn dropped_results(replicas: &[Arc<Replica>], now: BootInstant) -> Option<Finding> {
+    let all = replicas.iter().flat_map(|hosted| hosted.shard.setbacks().dropped_results.get());
+    let mut recent: Vec<_> = all.filter(|(time, _)| now < *time + DROPPED_SHOWN).collect();
+    recent.sort_by(|one, other| other.cmp(one));
+
+    let shown: Vec<_> = recent.iter().take(CALLERS_SHOWN_MAX).map(|(_, entity)| entity.as_str()).collect();
+    let more = if recent.len() > shown.len() { " and others" } else { "" };
+    let text = format!("it has dropped the results of calls of {}{more}: its log names each call", shown.join(", "));
+    (!shown.is_empty()).then(|| Code::ResultsDropped.finding(text))
 }

@@ -4,7 +4,7 @@
 //! [`TimerMark`](agenda::TimerMark). A script's entities get theirs after every deployment.
 //! A timer that is too early corrects itself. One that is missing or too late does not.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 
 use berth_node_entity::Timestamp;
@@ -32,6 +32,8 @@ pub(super) struct Timers<'a> {
     shard: &'a CopiedShard,
     checks: &'a Checks,
     marks: Agenda,
+    /// The entities with a pending call or a parked result, and their ancestors. A guard may hold their expiry back.
+    waiting: BTreeSet<EntityKey>,
     /// The time of the shard's last record. No later timer has run.
     pub(super) now_micros: u64,
     /// Timers that are to be looked up at their exact time, where nearly all are.
@@ -57,8 +59,18 @@ impl<'a> Timers<'a> {
             marks.apply(&AgendaChange { key: key.clone(), row: Some(row.clone()) });
             Ok(())
         })?;
+
+        let mut waiting = BTreeSet::new();
+        for sort in [RowSort::Call, RowSort::Parked] {
+            shard.each_row(sort, |key, _| {
+                let caller = agenda::entity_of(key).filter(|_| agenda::is_of_call(key));
+                waiting.extend(caller.iter().flat_map(EntityKey::lineage));
+                Ok(())
+            })?;
+        }
+
         let now_micros = shard.store.shard_head(shard.id).map_or(0, |head| head.shard_time_micros);
-        Ok(Self { shard, checks, marks, now_micros, unchecked: Vec::new(), suspects: BTreeMap::new() })
+        Ok(Self { shard, checks, marks, waiting, now_micros, unchecked: Vec::new(), suspects: BTreeMap::new() })
     }
 
     /// True if nodes would set the timer of this entity anew.
@@ -118,7 +130,9 @@ impl<'a> Timers<'a> {
             return;
         };
 
-        let is_long_overdue = before.is_none() && micros.saturating_add(LATENESS_MICROS_MAX) <= self.now_micros;
+        let is_long_overdue = before.is_none()
+            && !self.waiting.contains(key)
+            && micros.saturating_add(LATENESS_MICROS_MAX) <= self.now_micros;
         let add = |finding: Finding| self.checks.findings.add(key, finding.with_values(times(expiry, before)));
         if harm.expires_at_once || is_long_overdue {
             add(self.checks.review(key, Check::Timer, "the entity expires at once", Change::EXPIRY));

@@ -5,8 +5,9 @@ use std::sync::Arc;
 
 use tokio::sync::Semaphore;
 
-use berth_node_entity::erased;
+use berth_node_entity::erased::{self, Kind};
 use berth_node_storage::record::KeyOrigin;
+use berth_shared::key::EntityKey;
 use berth_shared::problem::Code;
 use berth_shared::protocol::access::WOULD_CREATE;
 use berth_shared::replicated;
@@ -21,10 +22,10 @@ use super::ahead::{Computed, Place, Scripted};
 use super::basis::Basis;
 use super::command::{Action, Command};
 use super::decide::decide;
-use super::expiry;
 use super::failures::script_failed;
 use super::family::grouping::RecordGroup;
 use super::family::guards::check_waiting;
+use super::family::kin::Kin;
 use super::family::relatives::{add_witnesses, check_family_version, decide_with_kin};
 use super::forgetting::{erase_forgotten, opening};
 use super::loading::Loaded;
@@ -113,7 +114,7 @@ impl Decider {
             add_witnesses(basis, command, &mut relatives)?;
         }
         effects::check_messages(basis, &view, command, &mut verdict)?;
-        calls::check_refused_result(&self.batches, command, &verdict)?;
+        calls::check_refused_result(basis, &self.batches, command, &verdict)?;
         calls::check_calls(basis, &view, command, &mut verdict)?;
         let creates = view.version == 0 && !verdict.events.is_empty();
         if creates && command.client.as_ref().is_some_and(|client| client.no_creation) {
@@ -177,7 +178,9 @@ fn direct_verdict(
     command.check_time(time_micros)?;
 
     // An entity whose expiry has come is deleted before anything else may see it.
-    if let Some(mut verdict) = expiry::verdict(view, command, basis.present(time_micros))? {
+    let source = |key: &EntityKey, kind: &dyn Kind| basis.view_of_relative(key, kind, loaded);
+    let mut kin = Kin::new(&basis.families.registry, &source, false, basis.present(time_micros));
+    if let Some(mut verdict) = kin.expiry_verdict(view, command)? {
         command.set_expiring();
         add_reactions(basis, view, command, &mut verdict)?;
         return Ok(verdict);
@@ -195,10 +198,11 @@ fn direct_verdict(
         return Ok(verdict);
     }
 
-    // Replicated kinds have neither guards nor erasing commands.
-    let may_remove =
-        origin.is_none() && (matches!(command.action, Action::Delete | Action::Erase) || command.is_erasing());
-    let mut verdict = match basis.families.has(&command.key) || may_remove || command.revival().is_some() {
+    // Replicated kinds have no guards, erasing commands or expiry.
+    let may_remove = matches!(command.action, Action::Delete | Action::Erase) || command.is_erasing();
+    let may_be_late = view.deleted && command.needs_rule();
+    let needs_kin = (origin.is_none() && (may_remove || may_be_late)) || command.revival().is_some();
+    let mut verdict = match basis.families.has(&command.key) || needs_kin {
         true => decide_with_kin(basis, view, command, time_micros, loaded)?,
         false => match decide(view, command, time_micros, origin) {
             // The family's rules say what is wrong with that.
@@ -222,6 +226,10 @@ fn script_verdict(
     time_micros: u64,
 ) -> Result<(Verdict, Timers), Stop> {
     command.check_time(computed.as_ref().map_or(time_micros, |computed| computed.time_micros))?;
+    // An expired entity must not even tell whether it has a unique value.
+    if let Some(Computed { result: Err(Stop::Expired(expired)), .. }) = &computed {
+        return Err(Stop::Expired(expired.clone()));
+    }
     if let Some(verdict) = verdict_without_kind(&basis.shard, &mut basis.speculation.wanted_since, view, command)? {
         return Ok((verdict, Timers::default()));
     }

@@ -3,30 +3,38 @@
 //! An entity's expiry has a timer row of its own, beside that of `due`. If a command meets the entity before that timer, its
 //! decision is dropped, and made again behind an [`Action::Expire`]. A [read](crate::reads::expiry) waits for such a deletion too.
 //! So nobody sees an entity expired before the log says so, and no clock can bring it back.
+//!
+//! While the entity or a descendant waits for a call, [`guards`] can hold the expiry back. Nothing is stored about that: each
+//! command that meets the entity asks them, and its timer does so at intervals.
 
 use std::sync::Arc;
 
 use tokio::sync::{mpsc, oneshot};
 
 use berth_node_entity::erased::{self, Kind};
+use berth_node_entity::family::NOT_DELETABLE;
 use berth_node_storage::record::{EventBody, Outcome};
+use berth_shared::ids::Version;
 use berth_shared::key::EntityKey;
 use berth_shared::protocol::message::Response;
 use berth_shared::round_trip::TimeLimit;
 use berth_shared::running;
 
+use super::basis::Basis;
 use super::command::{Action, Answer, Command};
 use super::decide;
+use super::facts::Fact;
+use super::family::guards;
 use super::family::kin::Kin;
 use super::migration_step::Step;
 use super::queued::Queued;
-use super::undecided::Stop;
-use super::verdict::{Expiries, Seen, Verdict, View};
+use super::undecided::{Stop, Undecided};
+use super::verdict::{Expiries, Relative, Seen, Verdict, View};
 use crate::Shard;
-use crate::reads::expiry::Expirer;
+use crate::reads::expiry::{Expirer, Expiring};
 use crate::reports::{EXPIRY, OpenReport};
 
-pub(super) const NOT_DELETED: &str =
+const NOT_DELETED: &str =
     "the entity or a relative has expired, but could not be deleted yet, and nothing was written; try again";
 
 /// Time limit for the decision of a deletion.
@@ -47,41 +55,66 @@ impl Expiries {
     }
 }
 
-/// Returns the verdict of an [`Action::Expire`], and of a timer whose entity has expired. It stops any other command of an expired
-/// entity. Blocks for a script.
-pub(super) fn verdict(view: &View, command: &Command, present_micros: u64) -> Result<Option<Verdict>, Stop> {
-    let (key, kind) = (&command.key, &*command.kind);
-    if !command.is_timer() && !matches!(command.action, Action::Expire) {
-        if heeds_expiry(command) && has_expired((key, kind, view), command, present_micros)? {
-            return Err(Stop::Expired(vec![(key.clone(), view.version)]));
-        }
-        return Ok(None);
-    }
-
-    // A failure puts the timer off, so that operators learn of it.
-    let expiry = if view.exists() { running::within(key, || kind.expires_at(&view.state))? } else { None };
-    if expiry.is_some_and(|at| at.as_micros() <= present_micros) {
-        return Ok(Some(decide::delete(view, command, EventBody::tombstone())?));
-    }
-    Ok((!command.is_timer()).then(|| Verdict::without_events(view, Outcome::done())))
-}
-
 impl Kin<'_> {
+    /// Returns the verdict of an [`Action::Expire`], and of a timer whose entity has expired. It stops any other command of an
+    /// expired entity. Blocks for a script.
+    pub(super) fn expiry_verdict(&mut self, view: &View, command: &Command) -> Result<Option<Verdict>, Stop> {
+        let (key, kind) = (&command.key, &*command.kind);
+        if !command.is_timer() && !matches!(command.action, Action::Expire) {
+            if heeds_expiry(command) && self.has_expired((key, kind, view), command)? {
+                return Err(Stop::Expired(vec![(key.clone(), view.version)]));
+            }
+            return Ok(None);
+        }
+
+        // A failure puts the timer off, so that operators learn of it.
+        let expiry = if view.exists() { running::within(key, || kind.expires_at(&view.state))? } else { None };
+        if expiry.is_none_or(|at| at.as_micros() > self.present_micros) {
+            return Ok((!command.is_timer()).then(|| Verdict::without_events(view, Outcome::done())));
+        }
+
+        let mut asking = self.afresh();
+        if let Some(objection) = asking.ask_before_expiry((key, kind, view), command)? {
+            // The timer goes on as for any living entity.
+            return Ok((!command.is_timer()).then(|| objection.into_verdict(view)));
+        }
+
+        // The deletion rests on the descendants that have agreed to it.
+        self.seen = asking.seen;
+        let relatives = self.seen.iter().map(|seen| Relative { seen: seen.clone(), change: None, timers: None });
+        Ok(Some(Verdict { relatives: relatives.collect(), ..decide::delete(view, command, EventBody::tombstone())? }))
+    }
+
     /// Passes on the result of a decision, unless that has looked at relatives which have expired.
-    pub(super) fn unless_expired(
-        &self,
-        decided: Result<Verdict, Stop>,
-        command: &Command,
-        present_micros: u64,
-    ) -> Result<Verdict, Stop> {
+    pub(super) fn unless_expired(&self, decided: Result<Verdict, Stop>, command: &Command) -> Result<Verdict, Stop> {
         let mut expired = Vec::new();
         for Seen { key, kind, view } in self.seen.iter().filter(|_| heeds_expiry(command)) {
-            if has_expired((key, &**kind, view), command, present_micros)? {
+            if self.has_expired((key, &**kind, view), command)? {
                 expired.push((key.clone(), view.version));
             }
         }
         if expired.is_empty() { decided } else { Err(Stop::Expired(expired)) }
     }
+
+    /// True if the entity's expiry has come, and no guard is known to hold it back.
+    pub(super) fn has_expired(&self, entity: (&EntityKey, &dyn Kind, &View), command: &Command) -> Result<bool, Stop> {
+        Ok(is_overdue(entity, command, self.present_micros)?
+            && self.afresh().ask_before_expiry(entity, command)?.is_none())
+    }
+}
+
+/// The fate of a command that has met these expired entities. They are deleted first, once it has asked all their guards.
+pub(super) fn fate_after(expired: Vec<(EntityKey, Version)>, command: &Command, basis: &Basis) -> Undecided {
+    match guards::check_callers(basis, expired.iter().map(|(key, _)| key), command) {
+        Err(lacking) => lacking,
+        Ok(()) if expired.iter().any(|it| command.facts().has_met_expired(it)) => Undecided::Delayed(NOT_DELETED),
+        Ok(()) => Undecided::Lacks(Fact::Expired(expired)),
+    }
+}
+
+/// A kind in Rust does not declare whether it has an expiry.
+pub(super) fn may_expire(kind: &dyn Kind) -> bool {
+    kind.script().is_none_or(|script| script.definition().has_expiry())
 }
 
 /// A forced removal must not depend on the kind's code.
@@ -89,12 +122,14 @@ fn heeds_expiry(command: &Command) -> bool {
     match command.action {
         Action::Run(_) => true,
         Action::Delete | Action::Erase => !command.is_forced(),
+        // Another entity wants a unique value of this one.
+        Action::CheckValue => command.envelope().is_some(),
         _ => false,
     }
 }
 
 /// An entity whose expiry is unknown must not pass as alive. It can only be removed, by a caller who needs no rule for that.
-fn has_expired(
+fn is_overdue(
     (key, kind, view): (&EntityKey, &dyn Kind, &View),
     command: &Command,
     present_micros: u64,
@@ -102,7 +137,7 @@ fn has_expired(
     let may_stay_unknown = !command.is_run() && !command.needs_rule();
     match kind.script() {
         _ if !view.exists() || (may_stay_unknown && command.facts().is_unmigrated(key)) => Ok(false),
-        Some(script) if !script.definition().has_expiry() => Ok(false),
+        _ if !may_expire(kind) => Ok(false),
         Some(script) if Step::of(script, &view.state) == Step::Replay => {
             Err(if may_stay_unknown { Stop::GuardOutdated(key.clone()) } else { Stop::Outdated(key.clone()) })
         }
@@ -123,11 +158,16 @@ pub(super) fn deletion(shard: &Arc<Shard>, key: &EntityKey, answer: Answer) -> O
 }
 
 impl Expirer for mpsc::WeakSender<Queued> {
-    fn expire(&self, shard: &Arc<Shard>, key: &EntityKey) -> Option<oneshot::Receiver<bool>> {
+    fn expire(&self, shard: &Arc<Shard>, key: &EntityKey) -> Option<oneshot::Receiver<Expiring>> {
         let (sender, done) = oneshot::channel();
         let answer = Answer::new(move |response| {
+            let expiring = match response {
+                Response::Executed(_) => Expiring::Done,
+                Response::Refused(refusal) if refusal.reason == Some(NOT_DELETABLE) => Expiring::HeldBack,
+                _ => Expiring::Failed,
+            };
             // The reader may have stopped waiting.
-            let _ = sender.send(matches!(response, Response::Executed(_)));
+            let _ = sender.send(expiring);
         });
         self.upgrade()?.try_send(deletion(shard, key, answer)?.into()).ok().map(|()| done)
     }

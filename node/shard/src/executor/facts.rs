@@ -17,6 +17,17 @@ pub(super) enum Fact {
     NeedsJob,
     /// These entities have expired at these versions, and their deletions go before the command.
     Expired(Vec<(EntityKey, Version)>),
+    /// These entities wait for calls, and the command has met their expiry or that of an ancestor. It adds to earlier ones.
+    Callers(Vec<EntityKey>),
+    /// The tombstone with this version.
+    Tombstone(EntityKey, Version, Tombstone),
+}
+
+/// The default is that of an ordinary deletion.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Tombstone {
+    pub(super) is_expiry: bool,
+    pub(super) time_micros: u64,
 }
 
 /// The facts of one command, in proportion to its entities. A later one replaces an earlier one.
@@ -40,6 +51,19 @@ impl Facts {
         let found =
             self.0.iter().rev().find_map(|fact| if let Fact::Waiting(keys) = fact { Some(&keys[..]) } else { None });
         found.unwrap_or_default()
+    }
+
+    /// The known callers among this entity and its descendants.
+    pub(super) fn callers_from<'a>(&'a self, entity: &'a EntityKey) -> impl Iterator<Item = &'a EntityKey> {
+        let all = self.0.iter().filter_map(|fact| if let Fact::Callers(keys) = fact { Some(keys) } else { None });
+        all.flatten().filter(move |caller| caller.lineage().any(|member| member == *entity))
+    }
+
+    pub(super) fn tombstone(&self, entity: &EntityKey, version: Version) -> Option<Tombstone> {
+        self.0.iter().find_map(|fact| match fact {
+            Fact::Tombstone(key, known, tombstone) if key == entity && *known == version => Some(*tombstone),
+            _ => None,
+        })
     }
 
     pub(super) fn has_met_expired(&self, entity: &(EntityKey, Version)) -> bool {

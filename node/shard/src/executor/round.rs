@@ -21,6 +21,7 @@ use super::command::{Answer, Command};
 use super::config::BATCH_RECORDS_MAX;
 use super::deciding::Decision;
 use super::facts::Fact;
+use super::family::latecomers::read_tombstone;
 use super::family::relatives::{NOT_YET, unindexed_detail};
 use super::loading::Loaded;
 use super::queued::{AgendaCommand, Queued};
@@ -149,17 +150,26 @@ impl Executor {
                     }
                     Err(error) => self.refuse_unread(1, &error),
                 },
-                Missing::LastState(key, tombstone) => {
+                Missing::LastState { key, tombstone, is_for_rules } => {
                     let registry = &self.basis.families.registry;
-                    let fetch = self.last_states.fetch(registry, key, tombstone, &mut round.loaded);
+                    let fetch = self.last_states.fetch(registry, key, tombstone, is_for_rules, &mut round.loaded);
                     let fate = Box::pin(fetch).await;
-                    note_loading(shard, &self.queue, 1, began);
-                    if let Some(queued) = self.queue.take_next() {
-                        self.conclude(queued, fate, round);
-                    }
+                    self.conclude_next(fate, began, round);
+                }
+                Missing::Tombstone(key, version) => {
+                    let fate = Box::pin(read_tombstone(shard, key, version)).await;
+                    self.conclude_next(fate, began, round);
                 }
             }
             direct::before_long_work().await;
+        }
+    }
+
+    /// Concludes the next command, which has waited for the store since `began`.
+    fn conclude_next(&mut self, fate: Undecided, began: BootInstant, round: &mut Round) {
+        note_loading(&self.basis.shard, &self.queue, 1, began);
+        if let Some(queued) = self.queue.take_next() {
+            self.conclude(queued, fate, round);
         }
     }
 

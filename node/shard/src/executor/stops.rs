@@ -7,7 +7,7 @@ use berth_shared::problem::Code;
 use super::agenda::effects;
 use super::basis::Basis;
 use super::command::Command;
-use super::expiry::NOT_DELETED;
+use super::expiry;
 use super::facts::Fact;
 use super::failures::{kind_failed, script_failed};
 use super::queue::CommandQueue;
@@ -47,7 +47,13 @@ pub(super) fn fate_of(
     match stop {
         Stop::Fate(fate) => fate,
         Stop::Missing(key) => Undecided::Missing(Missing::Entity(key)),
-        Stop::MissingLastState(key, tombstone) => Undecided::Missing(Missing::LastState(key, tombstone)),
+        Stop::MissingLastState(key, tombstone) => {
+            // Only the check of a latecomer reads the tombstone first.
+            let is_for_rules = command.facts().tombstone(&key, tombstone).is_some();
+            Undecided::Missing(Missing::LastState { key, tombstone, is_for_rules })
+        }
+        Stop::MissingTombstone(key, _) if basis.speculation.view(&key).is_some() => Undecided::Unsettled,
+        Stop::MissingTombstone(key, version) => Undecided::Missing(Missing::Tombstone(key, version)),
         Stop::NeedsJob => Undecided::Lacks(Fact::NeedsJob),
         Stop::Building(kind) => want_rows(&basis.shard, FamilyRows { root: root_of(&command.key), kind }),
         Stop::Unindexed(key) => {
@@ -56,10 +62,7 @@ pub(super) fn fate_of(
             let has_failed = basis.shard.state.wanted_families.lock().has_failed(&family, basis.seams.clock.now());
             if has_failed { Undecided::Unindexed(key) } else { want_rows(&basis.shard, family) }
         }
-        Stop::Expired(expired) if expired.iter().any(|it| command.facts().has_met_expired(it)) => {
-            Undecided::Delayed(NOT_DELETED)
-        }
-        Stop::Expired(expired) => Undecided::Lacks(Fact::Expired(expired)),
+        Stop::Expired(expired) => expiry::fate_after(expired, command, basis),
         Stop::Crowded => Undecided::Delayed(CROWDED),
         Stop::Unreadable => Undecided::Failed(Code::Unavailable, UNREADABLE),
         Stop::GuardOutdated(key) if has_failed_replay(&key) => Undecided::Lacks(Fact::Unmigrated(key)),

@@ -51,7 +51,13 @@ pub(super) enum Undecided {
 pub(super) enum Missing {
     Entity(EntityKey),
     /// The state of a deleted entity before the tombstone with this version.
-    LastState(EntityKey, Version),
+    LastState {
+        key: EntityKey,
+        tombstone: Version,
+        is_for_rules: bool,
+    },
+    /// The applied tombstone with this version.
+    Tombstone(EntityKey, Version),
 }
 
 /// The reason why a command has no verdict.
@@ -61,6 +67,8 @@ pub(super) enum Stop {
     Missing(EntityKey),
     /// The state of this deleted entity before the tombstone with this version must be loaded first.
     MissingLastState(EntityKey, Version),
+    /// The tombstone with this version must be read first.
+    MissingTombstone(EntityKey, Version),
     /// The decision queries, or is too much work for the executor's task.
     NeedsJob,
     /// An index of this kind lacks rows of the family.

@@ -1,5 +1,6 @@
 //! Keeps reads from returning an entity whose expiry has come. A read never calls it deleted by its own clock, because the next
-//! owner's clock may be behind. It has the owner delete the entity, and reads again.
+//! owner's clock may be behind. It has the owner delete the entity, and reads again. If a guard holds the expiry back, it returns the
+//! entity as usual.
 
 use std::fmt;
 use std::sync::Arc;
@@ -25,8 +26,18 @@ const DELETIONS_MAX: usize = 3;
 
 /// The way of a read to its shard's executor.
 pub(crate) trait Expirer: fmt::Debug + Send + Sync {
-    /// Has the entity deleted if it has expired. The receiver gets true once that is decided and applied.
-    fn expire(&self, shard: &Arc<Shard>, key: &EntityKey) -> Option<oneshot::Receiver<bool>>;
+    /// Has the entity deleted if it has expired.
+    fn expire(&self, shard: &Arc<Shard>, key: &EntityKey) -> Option<oneshot::Receiver<Expiring>>;
+}
+
+/// The executor's answer to an [`Expirer`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Expiring {
+    /// The deletion is applied, or the entity has not expired.
+    Done,
+    /// A guard keeps the entity, because it or a descendant waits for a call.
+    HeldBack,
+    Failed,
 }
 
 impl Shard {
@@ -60,10 +71,11 @@ impl Reader {
             let may_delete = self.owned_in().is_some() && !self.shard.is_full();
             let expirer = self.shard.reads.expirer.lock().clone().filter(|_| may_delete);
             let Some(done) = expirer.and_then(|expirer| expirer.expire(&self.shard, key)) else { break };
-            if done.await != Ok(true) {
-                break;
+            match done.await {
+                Ok(Expiring::Done) => resident = self.stored_resident(key).await?,
+                Ok(Expiring::HeldBack) => return self.stored_resident(key).await,
+                Ok(Expiring::Failed) | Err(_) => break,
             }
-            resident = self.stored_resident(key).await?;
         }
         Err(self.unsettled_expiry())
     }

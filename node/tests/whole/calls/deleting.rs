@@ -34,6 +34,37 @@ async fn erasure_cancels_calls() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn dropped_results_name_their_entities() {
+    let shop = Shop::start(1, |_| {}).await;
+    shop.call("answered", json!({})).await;
+    shop.pass(1).await;
+    shop.is_broken.store(true, Ordering::Relaxed);
+    for id in ["parked-deleted", "parked-erased", "parked-discarded"] {
+        shop.call(id, json!({})).await;
+    }
+    for id in ["pending-deleted", "pending-erased"] {
+        shop.call(id, json!({ "path": "/slow/5" })).await;
+    }
+    shop.pass(1).await;
+
+    for id in ["answered", "parked-deleted", "parked-erased?erase=true", "pending-deleted", "pending-erased?erase=true"]
+    {
+        shop.delete(id).await;
+    }
+    shop.pass(20).await;
+    assert_eq!(shop.admin("DELETE", "/v1/agenda/parked/order:ended").await.json()["dropped"], 1);
+    shop.pass(10).await;
+
+    let cluster = shop.admin("GET", "/v1/cluster").await.json();
+    let finding = cluster["findings"].as_array().unwrap().iter().find(|finding| finding["code"] == "results-dropped");
+    let text = finding.unwrap()["text"].as_str().unwrap();
+    for id in ["parked-deleted", "parked-erased", "parked-discarded", "pending-deleted", "pending-erased"] {
+        assert!(text.contains(&format!("order/{id}")), "{text}");
+    }
+    assert!(!text.contains("order/answered"), "{text}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn self_deletion_waits_for_calls() {
     let shop = Shop::start(1, |_| {}).await;
     shop.call("a", json!({ "path": "/slow/5" })).await;

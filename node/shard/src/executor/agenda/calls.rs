@@ -21,6 +21,8 @@ use crate::metrics::Batches;
 use crate::reports::failure_with;
 use crate::state::agenda::{self, CallKey, Envelope, Removal, calls_of};
 
+const DELETED: &str = "its entity was deleted";
+
 /// Refuses a decision with an invalid call, and one by which an entity deletes itself although a result is to come. A caller that
 /// learns the outcome gets a rejection; otherwise a message is parked and a timer is put off.
 pub(in crate::executor) fn check_calls(
@@ -61,6 +63,7 @@ pub(in crate::executor) fn check_calls(
 
 /// Parks the result of a call that anything but its own entity has refused, because nobody could fetch it again.
 pub(in crate::executor) fn check_refused_result(
+    basis: &Basis,
     batches: &Batches,
     command: &Command,
     verdict: &Verdict,
@@ -77,7 +80,8 @@ pub(in crate::executor) fn check_refused_result(
         Status::Rejected if planted::is(Bug::RelativeDropsResult) => return Ok(()),
         // The entity or an ancestor is gone.
         Status::NotFound | Status::VersionMismatch => {
-            report_orphaned(batches, result);
+            batches.orphaned_results.increment();
+            report_dropped(basis, result, DELETED);
             return Ok(());
         }
         // Only the code, because the text may quote hidden fields.
@@ -177,25 +181,38 @@ pub(in crate::executor) fn check_result(basis: &Basis, internal: &InternalComman
     if removal_before(basis, internal).is_some() { Err(Undecided::Discarded) } else { Ok(()) }
 }
 
-/// Reports a discarded command if it is such a result. [`check_result`] cannot, because it may run twice for one command.
+/// Reports a discarded command if it is a call with an answering command, or the result of one. [`check_result`] cannot, because it
+/// may run twice for one command.
 pub(in crate::executor) fn report_discarded(basis: &Basis, batches: &Batches, internal: &InternalCommand) {
-    if let Some(result) = internal.envelope()
-        && removal_before(basis, internal) == Some(Removal::Deleted)
-    {
-        report_orphaned(batches, result);
+    let is_of_call = internal.settles().is_some_and(|key| agenda::is_of_call(key));
+    let Some(call) = internal.envelope().filter(|call| is_of_call && !call.command.is_empty()) else { return };
+
+    let removal = removal_since(basis, call, internal);
+    if removal == Some(Removal::Deleted) && matches!(internal, InternalCommand::Retry { .. }) {
+        batches.orphaned_results.increment();
     }
+    let cause = match removal {
+        Some(Removal::Deleted) => DELETED,
+        Some(Removal::Erased) => "its entity was erased",
+        None => "it was discarded, by an operator or with an ancestor",
+    };
+    report_dropped(basis, call, cause);
 }
 
 /// If the command is the result of a call, what has happened to its entity since that call.
 fn removal_before(basis: &Basis, internal: &InternalCommand) -> Option<Removal> {
     let InternalCommand::Retry { envelope, key } = internal else { return None };
-    let entity = agenda::is_of_call(key).then(|| envelope.receiver()).flatten()?;
-    Removal::since(internal.number().time_micros(), call_keys(basis, &entity, 0).iter())
+    agenda::is_of_call(key).then(|| removal_since(basis, envelope, internal))?
 }
 
-fn report_orphaned(batches: &Batches, result: &Envelope) {
-    batches.orphaned_results.increment();
-    tracing::warn!(id = result.id(), "the result of a call is dropped, because its entity was deleted");
+fn removal_since(basis: &Basis, call: &Envelope, internal: &InternalCommand) -> Option<Removal> {
+    Removal::since(internal.number().time_micros(), call_keys(basis, &call.receiver()?, 0).iter())
+}
+
+/// Every result that its entity never gets passes through here.
+fn report_dropped(basis: &Basis, call: &Envelope, cause: &str) {
+    basis.shard.setbacks().dropped_results.note(&call.to, basis.shard.seams.clock.now());
+    tracing::warn!(id = call.id(), "the result of a call is dropped, because {cause}");
 }
 
 /// True if this decision waits for a call, or leaves one pending besides that which is being answered. An erasure cancels those,

@@ -106,7 +106,7 @@ impl Effects<'_> {
             move_timers(&basis.shard, timers()?, command, cause.is_timer(), basis.present(time_micros), &mut rows);
             announce_release(basis, &*command.kind, &mut rows);
         } else if command.is_timer() {
-            rows.extend(kept_expiry(&basis.shard, timers()?.expiry.before, &command.key));
+            rows.extend(kept_expiry(&basis.shard, timers()?.expiry.before, command));
         }
 
         rows.extend(command.sequence_row(&verdict.outcome, version));
@@ -286,14 +286,25 @@ pub(in crate::executor) fn ring(
     };
 
     let mut rows = command.settled_with(next_micros.map(|at| timer(at, &command.key)));
-    rows.extend(kept_expiry(shard, expiry, &command.key));
+    rows.extend(kept_expiry(shard, expiry, command));
     Err(Undecided::Rows(rows))
 }
 
-/// The row of an expiry that has not come. A timer without events writes it again, because it may be the one that has rung.
-fn kept_expiry(shard: &Shard, expiry: Option<Timestamp>, key: &EntityKey) -> Option<AgendaChange> {
-    let (at, wall_micros) = (expiry?.as_micros(), shard.seams.clock.wall_micros());
-    Some(timer(if at > wall_micros { at } else { wall_micros + CALLS_MICROS_MIN }, key))
+/// The row of an expiry that has not come, or is held back. A timer without events writes it again, because it may be the one that
+/// has rung.
+fn kept_expiry(shard: &Shard, expiry: Option<Timestamp>, command: &Command) -> Option<AgendaChange> {
+    let (at, wall_micros, key) = (expiry?.as_micros(), shard.seams.clock.wall_micros(), &command.key);
+    Some(match at {
+        _ if at > wall_micros => timer(at, key),
+        // The calls may end without an event of this entity.
+        _ if may_be_held(command) => agenda::put_off(wall_micros, WAITING_TIMER_MICROS, key),
+        _ => timer(wall_micros + CALLS_MICROS_MIN, key),
+    })
+}
+
+/// True if the command has found its entity's expiry overdue while a call is pending.
+fn may_be_held(command: &Command) -> bool {
+    command.facts().callers_from(&command.key).next().is_some()
 }
 
 /// Adds the rows for the timer and the expiry of an entity that has changed.
@@ -324,7 +335,9 @@ fn move_timers(
     let outdated = expiry.before.filter(|before| expiry.after != Some(*before));
     rows.extend(outdated.map(|at| AgendaChange { key: agenda::timer(at.as_micros(), key), row: None }));
     move_timer(timers, key, has_rung, now, rows);
-    rows.extend(expiry.after.map(|at| timer(at.as_micros(), key)));
+    // The row of an expiry that is held back runs the timer too, so it must not speed up a loop.
+    let earliest = if has_rung && may_be_held(command) { now + CALLS_MICROS_MIN } else { 0 };
+    rows.extend(expiry.after.map(|at| timer(at.as_micros().max(earliest), key)));
 }
 
 /// Lets a timer ring again that may have been held up by a relative. Its own entity may never have another event.

@@ -1,5 +1,7 @@
-//! Remembers that timers have failed or are held back, or that messages were dropped on this replica, because the agenda
+//! Remembers that timers have failed or are held back, or that messages or results were dropped on this replica, because the agenda
 //! keeps no trace of that. The node makes findings of it. Nothing here is stored.
+
+use std::collections::VecDeque;
 
 use parking_lot::Mutex;
 
@@ -8,12 +10,32 @@ use berth_shared::seam::BootInstant;
 
 /// A timer that is not held back again within this time after its next try has run.
 const TRY_MICROS_MAX: u64 = 2_000_000;
+/// Limit on the entities with dropped results that one replica remembers.
+const CALLERS_MAX: usize = 16;
 
 #[derive(Debug, Default)]
 pub struct Setbacks {
     pub failed_timers: Latest,
     pub dropped_messages: Latest,
+    pub dropped_results: Callers,
     pub held_timer: HeldTimer,
+}
+
+/// The last entities whose calls have lost their results, each with the time, the latest first.
+#[derive(Debug, Default)]
+pub struct Callers(Mutex<VecDeque<(BootInstant, String)>>);
+
+impl Callers {
+    pub fn get(&self) -> Vec<(BootInstant, String)> {
+        self.0.lock().iter().cloned().collect()
+    }
+
+    pub(super) fn note(&self, entity: &str, now: BootInstant) {
+        let mut callers = self.0.lock();
+        callers.retain(|(_, known)| known != entity);
+        callers.push_front((now, entity.to_owned()));
+        callers.truncate(CALLERS_MAX);
+    }
 }
 
 /// The first of the timers that back-pressure keeps putting off: since when, its entity, and the time of its next try.

@@ -1,13 +1,15 @@
 //! Asks the guards of a removal, which are the kinds' functions `deletable`. A client's deletion or erasure asks that of its entity.
 //! Any removal asks those of the entities whose pending calls it would cut off. Other descendants are not asked, because their number
-//! has no bound.
+//! has no bound. An expiry asks guards only while its entity or a descendant waits for a call.
 
 use std::collections::BTreeMap;
+
+use bytes::Bytes;
 
 use berth_node_entity::erased::{self, Kind, Rejected, State};
 use berth_node_entity::family::{self, ENTITIES_MAX, Life, NOT_DELETABLE};
 use berth_node_storage::record::RowSort;
-use berth_shared::key::EntityKey;
+use berth_shared::key::{EntityKey, is_ancestor_kind};
 use berth_shared::planted::{self, Bug};
 use berth_shared::running;
 
@@ -18,7 +20,7 @@ use crate::executor::facts::Fact;
 use crate::executor::family::kin::Kin;
 use crate::executor::migration_step::Step;
 use crate::executor::undecided::{Stop, Undecided};
-use crate::executor::verdict::{Verdict, View};
+use crate::executor::verdict::{Seen, Verdict, View};
 use crate::state::agenda::{self, Removal};
 
 /// The refusal of a guard.
@@ -87,6 +89,79 @@ impl Kin<'_> {
         }
         Ok(None)
     }
+
+    /// Asks the guards that can hold back the expiry of this entity: those of the callers at or below it, and its own if there is
+    /// such a caller. It knows only the callers in the command's facts, which [`check_callers`] completes.
+    pub(in crate::executor) fn ask_before_expiry(
+        &mut self,
+        entity @ (key, ..): (&EntityKey, &dyn Kind, &View),
+        command: &Command,
+    ) -> Result<Option<Objection>, Stop> {
+        let callers: Vec<_> = command.facts().callers_from(key).collect();
+        if callers.is_empty() {
+            return Ok(None);
+        }
+
+        let has_guard = |caller: &&EntityKey| self.registry.get(caller.kind()).is_some_and(|kind| may_object(&**kind));
+        let guarded: Vec<_> = callers.iter().copied().filter(|caller| *caller != key).filter(has_guard).collect();
+        if 1 + guarded.len() > ENTITIES_MAX {
+            let detail = "too many descendants wait for the results of calls to ask them all".to_owned();
+            return Ok(Some(Objection { rejected: Rejected { reason: NOT_DELETABLE, detail }, failure: None }));
+        }
+        for caller in guarded {
+            let Seen { kind, view, .. } = self.see(caller)?;
+            if let Some(objection) = ask((caller, &**kind, view), command, family::refuse_while_waiting)? {
+                return Ok(Some(objection));
+            }
+        }
+
+        let Some(objection) = ask(entity, command, family::refuse_deletion)? else { return Ok(None) };
+        for caller in callers {
+            if self.afresh().is_alive_below(caller, key, command)? {
+                return Ok(Some(objection));
+            }
+        }
+        Ok(None)
+    }
+
+    /// False if `caller` or an entity between it and `top` is gone or has expired, so that its result is dropped anyway.
+    fn is_alive_below(&mut self, caller: &EntityKey, top: &EntityKey, command: &Command) -> Result<bool, Stop> {
+        for member in caller.lineage().filter(|member| is_ancestor_kind(top.kind(), member.kind())) {
+            let Seen { kind, view, .. } = self.see(&member)?.clone();
+            if view.life != Life::Exists || self.has_expired((&member, &*kind, &view), command)? {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+}
+
+/// Has a command decided again if it does not know all callers that may hold back the expiry of these entities. A call that the
+/// command itself answers counts too.
+pub(in crate::executor) fn check_callers<'a>(
+    basis: &Basis,
+    expired: impl Iterator<Item = &'a EntityKey>,
+    command: &Command,
+) -> Result<(), Undecided> {
+    let (registry, mut unknown) = (&basis.families.registry, Vec::new());
+    for key in expired.filter(|_| !planted::is(Bug::ExpiryIgnoresCalls)) {
+        let (has_guard, mut prefixes) = (registry.get(key.kind()).is_some_and(|kind| may_object(&**kind)), Vec::new());
+        if has_guard {
+            prefixes.extend([agenda::calls_of(key), agenda::parked_between(key.as_str(), key.as_str())]);
+        }
+        for kind in registry.descendant_kinds(key).filter(|kind| has_guard || may_object(&***kind)) {
+            let below = format!("{}/{}/", kind.name(), key.id());
+            prefixes.extend([RowSort::Call, RowSort::Parked].map(|sort| [sort.prefix(), below.as_bytes()].concat()));
+        }
+
+        let known: Vec<_> = command.facts().callers_from(key).collect();
+        let callers = prefixes.iter().flat_map(|prefix| waiting_under(basis, prefix, None));
+        unknown.extend(callers.filter(|caller| !known.contains(&caller)));
+    }
+
+    unknown.sort_unstable();
+    unknown.dedup();
+    if unknown.is_empty() { Ok(()) } else { Err(Undecided::Lacks(Fact::Callers(unknown))) }
 }
 
 /// Has a removal decided again if it has not asked an entity that waits for a call. The call may be newer than the command's job.
@@ -96,15 +171,19 @@ pub(in crate::executor) fn check_waiting(
     command: &Command,
     verdict: &Verdict,
 ) -> Result<(), Undecided> {
-    let mut waiting = Vec::new();
+    if matches!(command.action, Action::Expire) && !verdict.events.is_empty() {
+        return check_callers(basis, [&command.key].into_iter(), command);
+    }
+
+    let (mut waiting, answered) = (Vec::new(), command.internal.as_ref().and_then(|internal| internal.settles()));
     for removal in changes(view, command, verdict).filter(|change| change.removes() && !command.is_forced()) {
         if command.is_run() && removal.verdict.erases() && may_object(removal.kind) {
-            waiting.extend(waiting_under(basis, &agenda::calls_of(removal.key), command));
+            waiting.extend(waiting_under(basis, &agenda::calls_of(removal.key), answered));
         }
         for kind in basis.families.registry.descendant_kinds(removal.key).filter(|kind| may_object(&***kind)) {
             let below = format!("{}/{}/", kind.name(), removal.key.id());
             for sort in [RowSort::Call, RowSort::Parked] {
-                waiting.extend(waiting_under(basis, &[sort.prefix(), below.as_bytes()].concat(), command));
+                waiting.extend(waiting_under(basis, &[sort.prefix(), below.as_bytes()].concat(), answered));
             }
             let calling =
                 changes(view, command, verdict).filter(|it| !it.verdict.deleted && !it.verdict.calls.is_empty());
@@ -120,10 +199,9 @@ pub(in crate::executor) fn check_waiting(
     Err(Undecided::Lacks(Fact::Waiting(waiting)))
 }
 
-/// The entities with a call or a parked result under this prefix, besides the one that `command` answers. It returns no more than
+/// The entities with a call or a parked result under this prefix, besides the `answered` one. It returns no more than
 /// it takes to exceed a group. A result in flight still counts, so that the removal rests on its entity.
-fn waiting_under(basis: &Basis, prefix: &[u8], command: &Command) -> Vec<EntityKey> {
-    let answered = command.internal.as_ref().and_then(|internal| internal.settles());
+fn waiting_under(basis: &Basis, prefix: &[u8], answered: Option<&Bytes>) -> Vec<EntityKey> {
     let mut last_calls = BTreeMap::new();
     {
         let applied = &basis.shard.machine().agenda;

@@ -34,11 +34,13 @@ type Descendants<'a> = &'a dyn Fn(&EntityKey) -> Option<bool>;
 
 /// The relatives of one command's entity.
 pub(in crate::executor) struct Kin<'a> {
-    registry: &'a Registry,
-    source: Source<'a>,
+    pub(super) registry: &'a Registry,
+    pub(super) source: Source<'a>,
     has_descendants: Descendants<'a>,
     /// False on the executor's task.
     may_block: bool,
+    /// The time with which expiries are compared.
+    pub(in crate::executor) present_micros: u64,
     /// At most [`family::ENTITIES_MAX`].
     pub(in crate::executor) seen: Vec<Seen>,
     /// Set in a job, if the family may query.
@@ -49,9 +51,29 @@ pub(in crate::executor) struct Kin<'a> {
 }
 
 impl<'a> Kin<'a> {
-    pub(in crate::executor) fn new(registry: &'a Registry, source: Source<'a>, may_block: bool) -> Self {
+    pub(in crate::executor) fn new(
+        registry: &'a Registry,
+        source: Source<'a>,
+        may_block: bool,
+        present_micros: u64,
+    ) -> Self {
         let (seen, scanner, found, effort) = Default::default();
-        Self { registry, source, has_descendants: &|_| Some(false), may_block, seen, scanner, found, effort }
+        Self {
+            registry,
+            source,
+            has_descendants: &|_| Some(false),
+            may_block,
+            present_micros,
+            seen,
+            scanner,
+            found,
+            effort,
+        }
+    }
+
+    /// For a look at the same family on which the command's decision does not rest.
+    pub(in crate::executor) fn afresh(&self) -> Self {
+        Self::new(self.registry, self.source, self.may_block, self.present_micros)
     }
 
     /// Only a job needs this, because only script kinds stay in a family once they are removed.
@@ -165,14 +187,16 @@ impl<'a> Kin<'a> {
             return self.refusal(&swept, command)?.map(Some).ok_or(Stop::Sweeping);
         }
         // Before all that depends on the entity, so that a stranger learns nothing about it.
-        if !decide::is_allowed(view, command, |ancestor| self.state_for_rules(ancestor))? {
+        let is_allowed = decide::is_allowed(view, command, |ancestor| self.state_for_rules(ancestor))?;
+        if !is_allowed && !self.was_allowed_until_expiry(view, command)? {
             return Ok(Some(Verdict::forbidden(view)));
         }
         if is_orphan {
             return Ok(Some(Verdict::refused(view, Status::NotFound, NO_PARENT_DETAIL, NO_PARENT)));
         }
         let is_retired = view.life == Life::Deleted && command.is_run() && self.retires_id(command)?;
-        Ok(decide::refusal_by_version(view, command, || is_retired.then(family::retirement)))
+        let too_late = || (!is_allowed).then(family::too_late);
+        Ok(decide::refusal_by_version(view, command, || is_retired.then(family::retirement).or_else(too_late)))
     }
 
     /// True if the command's entity cannot begin again after a deletion. A removed kind gets no new entities, so the store has all.
@@ -235,9 +259,9 @@ impl<'a> Kin<'a> {
             kind_log::take_lines();
         }
         let mut observer = |step: RunStep<'_>| command.answer.report().into_iter().for_each(|it| it.note_run(step));
-        let mut supplier = Supplier { kin: self, command, stop: None };
+        let mut supplier = Supplier::new(self, command);
         let decided = family::decide_observed(deciding, &mut observer, &mut supplier);
-        let stop = supplier.stop;
+        let stop = supplier.into_stop();
         let (decided, refuser) = match decided {
             Ok(group) => {
                 if planted::is(Bug::TryRunForgetsReads) {
@@ -254,7 +278,7 @@ impl<'a> Kin<'a> {
     }
 
     /// Rules name the fields of the present state version, so an older state is converted for them.
-    fn state_for_rules(&mut self, ancestor: &EntityKey) -> Result<Option<Bytes>, Stop> {
+    pub(super) fn state_for_rules(&mut self, ancestor: &EntityKey) -> Result<Option<Bytes>, Stop> {
         let Seen { kind, view, .. } = self.look(ancestor)?;
         if !view.exists() {
             return Ok(None);

@@ -1,4 +1,4 @@
-//! Loads the state that a deleted entity had before its tombstone, on which an erasing command is decided. That may take a fold of
+//! Loads the state that a deleted entity had before its tombstone, for an erasing command or for access rules. That may take a fold of
 //! its whole history, so a task of its own does it. The executor waits only briefly, and a later attempt finds the result.
 
 use std::collections::BTreeMap;
@@ -73,6 +73,7 @@ impl LastStates {
         registry: &Registry,
         key: EntityKey,
         tombstone: Version,
+        is_for_rules: bool,
         loaded: &mut Loaded,
     ) -> Undecided {
         let Some(kind) = registry.get(key.kind()).cloned() else {
@@ -94,6 +95,10 @@ impl LastStates {
         });
         match found {
             Some(Found::State(last)) => return Undecided::Lacks(Fact::LastState(key, tombstone, last)),
+            // The caller may be a stranger, who must not learn of a failed migration.
+            Some(Found::Unmigrated) if is_for_rules => {
+                return Undecided::Lacks(Fact::LastState(key, tombstone, LastState::Lost));
+            }
             Some(Found::Unmigrated) => return Undecided::Unmigrated(UNMIGRATED),
             Some(Found::NotNow) => self.forget(&key),
             None => {}

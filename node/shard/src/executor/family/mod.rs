@@ -8,13 +8,15 @@
 //!    store, and [`super::queried`] adds the changes that are not applied yet.
 //! 4. [`grouping`] turns the relatives into records, which are applied together or not at all.
 //!
-//! A removal also asks its [`guards`], and may need [`last_states`]. [`busy`] reports to operators.
+//! A removal also asks its [`guards`], and may need [`last_states`]. So may [`latecomers`], whose entity has expired.
+//! [`busy`] reports to operators.
 
 pub mod busy;
 pub(super) mod grouping;
 pub(super) mod guards;
 pub(super) mod kin;
 pub(super) mod last_states;
+pub(super) mod latecomers;
 pub(super) mod relatives;
 pub mod revival;
 pub(super) mod scanning;

@@ -150,9 +150,9 @@ pub(in crate::executor) fn decide_with_kin(
     loaded: &Loaded,
 ) -> Result<Verdict, Stop> {
     let source = |key: &EntityKey, kind: &dyn Kind| basis.view_of_relative(key, kind, loaded);
-    let mut kin = Kin::new(&basis.families.registry, &source, false);
+    let mut kin = Kin::new(&basis.families.registry, &source, false, basis.present(time_micros));
     let decided = kin.decide(view, command, time_micros, None);
-    kin.unless_expired(decided, command, basis.present(time_micros))
+    kin.unless_expired(decided, command)
 }
 
 /// Refuses a decision that a node of an earlier release could not apply or deliver.

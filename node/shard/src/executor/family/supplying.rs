@@ -1,19 +1,22 @@
 //! Supplies the family's driver with the relatives and rows that one decision asks for, and measures that work. Long work must not
 //! hold up other tenants, so it moves from the executor's task to a job, and from the quick job to the slow one.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use berth_node_entity::erased::{Kind, State};
-use berth_node_entity::family::{self, Changed, Member, Scan, Stopped};
+use berth_node_entity::family::{self, Changed, Life, Member, Scan, Stopped};
 use berth_node_entity::indexes::Row;
 use berth_shared::ids::Version;
 use berth_shared::key::EntityKey;
 use berth_shared::planted::{self, Bug};
 
 use crate::executor::command::Command;
+use crate::executor::expiry::may_expire;
 use crate::executor::family::kin::Kin;
 use crate::executor::family::scanning::Scanner;
 use crate::executor::undecided::Stop;
+use crate::executor::verdict::View;
 
 /// A decision is heavy beyond any of these.
 const LIGHT_RELATIVES_MAX: usize = 32;
@@ -32,10 +35,14 @@ pub(in crate::executor) struct Effort {
 }
 
 pub(in crate::executor) struct Supplier<'a, 'k> {
-    pub(in crate::executor) kin: &'a mut Kin<'k>,
-    pub(in crate::executor) command: &'a Command,
+    kin: &'a mut Kin<'k>,
+    command: &'a Command,
     /// The reason why the driver was stopped.
-    pub(in crate::executor) stop: Option<Stop>,
+    stop: Option<Stop>,
+    /// The expired entities that a query has met.
+    expired: Vec<(EntityKey, Version)>,
+    /// Whether each ancestor of the queries' rows has expired.
+    ancestors: BTreeMap<EntityKey, bool>,
 }
 
 impl Effort {
@@ -52,7 +59,45 @@ impl Effort {
     }
 }
 
-impl Supplier<'_, '_> {
+impl<'a, 'k> Supplier<'a, 'k> {
+    pub(super) fn new(kin: &'a mut Kin<'k>, command: &'a Command) -> Self {
+        Self { kin, command, stop: None, expired: Vec::new(), ancestors: BTreeMap::new() }
+    }
+
+    /// The reason why the driver was stopped.
+    pub(super) fn into_stop(self) -> Option<Stop> {
+        if self.expired.is_empty() { self.stop } else { Some(Stop::Expired(self.expired)) }
+    }
+
+    /// True if this entity of a query, or one of its ancestors, has expired.
+    fn is_expired_row(&mut self, key: &EntityKey, view: View) -> Result<bool, Stop> {
+        let mut has_expired = self.note_if_expired(key, Some(view))?;
+        for ancestor in key.ancestors() {
+            let known = self.ancestors.get(&ancestor).copied();
+            let is_expired = known.map_or_else(|| self.note_if_expired(&ancestor, None), Ok)?;
+            self.ancestors.insert(ancestor, is_expired);
+            has_expired |= is_expired;
+        }
+        Ok(has_expired)
+    }
+
+    /// Returns true if the entity has expired. Without a `view`, it is loaded.
+    fn note_if_expired(&mut self, key: &EntityKey, view: Option<View>) -> Result<bool, Stop> {
+        let Some(kind) = self.kin.registry.get(key.kind()).filter(|kind| may_expire(&***kind)) else {
+            return Ok(false);
+        };
+        // The entities that the command has run or read are checked in their states before it.
+        if *key == self.command.key || self.kin.seen.iter().any(|seen| seen.key == *key) {
+            return Ok(false);
+        }
+
+        self.kin.effort.states += usize::from(view.is_none());
+        let view = view.or_else(|| (self.kin.source)(key, &**kind)).ok_or_else(|| Stop::Missing(key.clone()))?;
+        let has_expired = self.kin.has_expired((key, &**kind, &view), self.command)?;
+        self.expired.extend(has_expired.then(|| (key.clone(), view.version)));
+        Ok(has_expired)
+    }
+
     fn scan<T>(&mut self, read: impl FnOnce(&mut Scanner<'_>) -> Result<T, Stop>) -> Result<T, Stopped> {
         self.kin.effort.has_queried = true;
         let result = self.kin.scanner.as_mut().map_or(Err(Stop::NeedsJob), read);
@@ -104,6 +149,12 @@ impl family::Source for Supplier<'_, '_> {
             self.scan(|scanner| rows.iter().map(|(key, version)| scanner.state(key, *version)).collect())?;
         self.note_found(kind, states.iter());
         Ok(states)
+    }
+
+    fn has_expired(&mut self, key: &EntityKey, version: Version, state: &State) -> Result<bool, Stopped> {
+        let view =
+            View { version, deleted: false, life: Life::Exists, state: state.clone(), json: None, is_readable: true };
+        self.is_expired_row(key, view).map_err(|stop| self.stop_for(stop))
     }
 
     fn has_bug(&self, bug: family::Bug) -> bool {

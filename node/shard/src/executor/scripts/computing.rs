@@ -23,7 +23,6 @@ use berth_shared::telemetry::Loss;
 use crate::executor::ahead::{Computed, Place, Prepared, Scripted};
 use crate::executor::command::{Action, Command};
 use crate::executor::decide::{migrate, with_context};
-use crate::executor::expiry;
 use crate::executor::family::kin::Kin;
 use crate::executor::family::relatives::Relatives;
 use crate::executor::queried::Overlay;
@@ -156,12 +155,17 @@ impl Job {
         let (Action::Run(own), Some(script)) = (&command.action, command.kind.script()) else { return None };
         let source = |key: &EntityKey, kind: &dyn Kind| self.relative(key, kind);
         let has_descendants = |key: &EntityKey| self.relatives.has_descendants(key);
-        let mut kin = Kin::new(&self.relatives.registry, &source, true).with_descendants(&has_descendants);
+        let mut kin =
+            Kin::new(&self.relatives.registry, &source, true, self.present_micros()).with_descendants(&has_descendants);
         if command.needs_migration(view) || !matches!(kin.refusal(view, command), Ok(None)) {
             return None;
         }
         let own = ScriptCommand::of(own)?;
         with_context(view, command, self.time_micros, |context| script.request(&view.state, own, context)).ok()
+    }
+
+    fn present_micros(&self) -> u64 {
+        present(self.time_micros, self.clock.wall_micros())
     }
 
     fn relative(&self, key: &EntityKey, kind: &dyn Kind) -> Option<View> {
@@ -201,11 +205,12 @@ impl Job {
         });
         let source = |key: &EntityKey, kind: &dyn Kind| self.relative(key, kind);
         let has_descendants = |key: &EntityKey| self.relatives.has_descendants(key);
-        let mut kin = Kin::new(&self.relatives.registry, &source, true).with_descendants(&has_descendants);
+        let mut kin =
+            Kin::new(&self.relatives.registry, &source, true, self.present_micros()).with_descendants(&has_descendants);
         kin.scanner = self.relatives.scanner(&command.key);
         let began = self.clock.now();
-        let times = (self.time_micros, present(self.time_micros, self.clock.wall_micros()));
-        let (mut prepared, spent) = Host::measure(self.pace, || prepare(&mut view, &mut command, decided, kin, times));
+        let (mut prepared, spent) =
+            Host::measure(self.pace, || prepare(&mut view, &mut command, decided, kin, self.time_micros));
         drop(deciding);
         let took = self.clock.now().since(began);
         let has_queried = prepared.own.as_ref().is_some_and(|own| own.has_queried);
@@ -277,7 +282,7 @@ fn prepare(
     command: &mut Command,
     decided: Option<(Request, Ran)>,
     mut kin: Kin<'_>,
-    (time_micros, present_micros): (u64, u64),
+    time_micros: u64,
 ) -> Prepared {
     let (key, kind) = (command.key.clone(), command.kind.clone());
     let basis = (kind.clone(), view.clone());
@@ -298,13 +303,13 @@ fn prepare(
         }
     }
     let own = compute(&key, &*kind, view, time_micros, |view| {
-        if let Some(verdict) = expiry::verdict(view, command, present_micros)? {
+        if let Some(verdict) = kin.expiry_verdict(view, command)? {
             return Ok((verdict, None));
         }
         if !matches!(command.action, Action::Wake) {
             let first = decided.zip(kind.script()).map(|((request, ran), script)| script.verdict(request, ran));
             let verdict = kin.decide(view, command, time_micros, first);
-            return Ok((kin.unless_expired(verdict, command, present_micros)?, None));
+            return Ok((kin.unless_expired(verdict, command)?, None));
         }
         let due = if view.exists() { running::within(&command.key, || kind.due(&view.state))? } else { None };
         let Some((_, run)) = due.as_ref().filter(|(at, _)| at.as_micros() <= time_micros) else {
@@ -312,7 +317,7 @@ fn prepare(
         };
         command.set_due(run.clone());
         let verdict = kin.decide(view, command, time_micros, None);
-        Ok((kin.unless_expired(verdict, command, present_micros)?, due))
+        Ok((kin.unless_expired(verdict, command)?, due))
     });
     prepared.own = Some(Computed { has_queried: kin.effort.has_queried, ..own });
     (prepared.seen, prepared.is_heavy) = (kin.seen, kin.effort.is_heavy());

@@ -2,6 +2,7 @@
 //! every step: outcomes, versions, states, timers, calls and messages.
 
 mod driver;
+mod expiries;
 mod probe;
 
 use berth_node_entity::kinds::{Reminder, Transfer};
