@@ -314,14 +314,14 @@ mod tests {
         let key = EntityKey::new("cart", "a\"b\\ü").unwrap();
         let bare = |version| EntityTag { tag: Tag::bare(version), digest: None };
         let response =
-            entity(&key, bare(3), Some(b"null"), Some(b"{\"x\":[1]}"), Some(HeaderValue::from_static("token")));
+            entity(&key, bare(3), Some(b"null"), Some(b"{\"x\":[1]}"), Some(HeaderValue::from_static("token")), &[]);
         assert_eq!(response.headers()["etag"], "\"3\"");
         assert_eq!(response.headers()["berth-session"], "token");
         assert_eq!(
             body(response),
             json!({"kind": "cart", "id": "a\"b\\ü", "version": 3, "reply": null, "state": {"x": [1]}})
         );
-        let minimal = entity(&key, bare(u64::MAX), Some(b"7"), None, None);
+        let minimal = entity(&key, bare(u64::MAX), Some(b"7"), None, None, &[]);
         assert_eq!(body(minimal), json!({"kind": "cart", "id": "a\"b\\ü", "version": u64::MAX, "reply": 7}));
     }
 
