@@ -17,8 +17,8 @@ use berth_shared::seam::Spawner;
 
 use super::checksum;
 
-/// Time limit of one request. An object has some megabytes at most.
-const REQUEST_MAX: Duration = Duration::from_secs(120);
+/// Time limit for the head of a response, and for each further piece of it. An upload has some megabytes at most.
+const SILENCE_MAX: Duration = Duration::from_secs(120);
 /// Size limit of a response.
 const RESPONSE_BYTES_MAX: usize = 512 << 20;
 
@@ -33,7 +33,7 @@ pub(super) struct Transport {
 
 #[derive(Debug, thiserror::Error)]
 enum Failure {
-    #[error("no answer within {} s", REQUEST_MAX.as_secs())]
+    #[error("no answer within {} s", SILENCE_MAX.as_secs())]
     Late,
     #[error(
         "{0}; the machine's identity was asked for, because no environment variable has credentials for the storage"
@@ -74,7 +74,7 @@ impl HttpService for Transport {
         let request = Request::from_parts(head, body.collect().await?.to_bytes());
         let request =
             self.add_checksum(request).await.map_err(|error| HttpError::new(HttpErrorKind::Unknown, error))?;
-        let answer = self.spawner.timeout(REQUEST_MAX, self.client.send(request, RESPONSE_BYTES_MAX)).await;
+        let answer = self.client.send_until_silent(request, RESPONSE_BYTES_MAX, SILENCE_MAX, self.spawner).await;
         let answer = answer.ok_or_else(|| HttpError::new(HttpErrorKind::Timeout, Failure::Late))?;
         let answer = answer.map_err(|error| failure(&uri, error))?;
         Ok(answer.map(|body| HttpResponseBody::new(Full::new(body).map_err(|never| match never {}))))

@@ -100,15 +100,47 @@ impl Client {
         request: Request<Bytes>,
         bytes_max: usize,
     ) -> Result<Response<Option<Bytes>>, Error> {
-        let response = match self.begin(request.clone()).await {
+        collect(self.begin_twice(request).await?, bytes_max).await
+    }
+
+    /// Like [`Self::send`], but a response may take any time while its body keeps arriving. `None` if its head or the next piece of
+    /// its body takes longer than `silence_max`.
+    pub async fn send_until_silent(
+        &self,
+        request: Request<Bytes>,
+        bytes_max: usize,
+        silence_max: Duration,
+        spawner: Spawner,
+    ) -> Option<Result<Response<Bytes>, Error>> {
+        let (head, mut body) = match spawner.timeout(silence_max, self.begin_twice(request)).await? {
+            Ok(response) => response.into_parts(),
+            Err(error) => return Some(Err(error)),
+        };
+
+        let (mut pieces, mut bytes) = (Vec::new(), 0);
+        while let Some(frame) = spawner.timeout(silence_max, body.frame()).await? {
+            let piece = match frame {
+                Ok(frame) => frame.into_data().unwrap_or_default(),
+                Err(error) => return Some(Err(Error::Interrupted(in_one_line(&error)))),
+            };
+            bytes += piece.len();
+            if bytes > bytes_max {
+                return Some(Err(Error::Long(bytes_max)));
+            }
+            pieces.push(piece);
+        }
+        Some(Ok(Response::from_parts(head, pieces.concat().into())))
+    }
+
+    async fn begin_twice(&self, request: Request<Bytes>) -> Result<Response<Incoming>, Error> {
+        match self.begin(request.clone()).await {
             // The first request may have arrived, so the second one's failure must not say that nothing was sent.
             Err(Error::Interrupted(first)) => self.begin(request).await.map_err(|second| match second {
                 Error::Interrupted(_) => second,
                 _ => Error::Interrupted(format!("{first}; then {second}")),
             }),
             response => response,
-        };
-        collect(response?, bytes_max).await
+        }
     }
 
     /// Like [`Self::send_bounded`], but never repeats a request of which anything was sent.
