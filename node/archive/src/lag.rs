@@ -102,8 +102,13 @@ impl Lag {
 
     /// False if something besides the owned shards keeps `latest` from restoring the cluster.
     fn is_whole(&self) -> bool {
-        let lacks_shards = self.is_incomplete.load(Ordering::Relaxed) || self.is_apart.load(Ordering::Relaxed);
+        let lacks_shards = self.lacks_bases() || self.is_apart.load(Ordering::Relaxed);
         !lacks_shards && self.obstacle().is_none()
+    }
+
+    /// True if some shard had no base when this node last looked.
+    pub(super) fn lacks_bases(&self) -> bool {
+        self.is_incomplete.load(Ordering::Relaxed)
     }
 
     /// For each shard, the last time up to which another owner has said that it is archived.

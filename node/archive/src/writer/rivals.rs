@@ -12,7 +12,7 @@ use crate::timelines::ranking::{Ranking, Verdict};
 use crate::timelines::survey::{self, Survey};
 use crate::{Error, search};
 
-/// Interval between listings of the clusters. Those that are known are checked for signs of life at every sixth.
+/// Interval between listings of the clusters, while none is in the way. Those that are known are checked for signs of life at every sixth.
 const INTERVAL: Duration = Duration::from_secs(600);
 const LISTINGS_PER_CHECK: u32 = 6;
 
@@ -23,18 +23,32 @@ impl Writer {
     pub(super) async fn watch_rivals(&self) {
         let Parts { lag, seams, .. } = &self.parts;
         let (mut harmless, mut listings) = (Heartbeats::new(), 0);
+        let (mut pause, mut rested) = (Duration::ZERO, Duration::ZERO);
         loop {
             seams.spawner.sleep(MAINTENANCE_PAUSE).await;
+            rested += MAINTENANCE_PAUSE;
             if !self.parts.leads() {
                 lag.set_obstacle(None);
+                pause = Duration::ZERO;
                 continue;
             }
+            if rested < pause {
+                continue;
+            }
+
+            let lacked_bases = lag.lacks_bases();
             if let Err(error) = Box::pin(self.look_for_rivals(&mut harmless, listings % LISTINGS_PER_CHECK == 0)).await
             {
                 tracing::debug!("other clusters in the archive cannot be read: {}", in_one_line(&error));
             }
-            listings += 1;
-            seams.spawner.sleep(INTERVAL.saturating_sub(MAINTENANCE_PAUSE)).await;
+            (listings, rested) = (listings + 1, Duration::ZERO);
+
+            // A restored cluster takes the place of its original only once it has archived every shard, which may take long.
+            pause = match lag.obstacle() {
+                Some(_) if lacked_bases => MAINTENANCE_PAUSE,
+                Some(_) => (2 * pause).clamp(MAINTENANCE_PAUSE, INTERVAL),
+                None => INTERVAL,
+            };
         }
     }
 
