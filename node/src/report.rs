@@ -14,6 +14,7 @@ use berth_shared::views::report::{
 use crate::cluster::plan::Plan;
 use crate::cluster::reconcile::{Current, Last, Moves};
 use crate::cluster::regions::KnownRegions;
+use crate::health::progress::Board;
 use crate::shard::table::{Replica, ShardTable};
 
 /// Limit on the earlier hashes in one report, over all replicas, so that it fits into a frame with any number of shards. Each
@@ -41,6 +42,8 @@ pub struct Reporter {
     moves: Arc<Moves>,
     regions: KnownRegions,
     machines: Box<dyn Fn() -> MachineReport + Send + Sync>,
+    /// The node's long work.
+    pub(crate) progress: Arc<Board>,
 }
 
 impl Reporter {
@@ -51,7 +54,7 @@ impl Reporter {
         moves: Arc<Moves>,
     ) -> Self {
         let (regions, machines) = (KnownRegions::default(), Box::new(MachineReport::default));
-        Self { about: Box::new(about), shard_table, moves, regions, machines }
+        Self { about: Box::new(about), shard_table, moves, regions, machines, progress: Arc::default() }
     }
 
     pub fn with_regions(self, regions: KnownRegions) -> Self {

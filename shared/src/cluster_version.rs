@@ -230,6 +230,8 @@ impl ClusterVersion {
     pub const SEARCH: Self = Self(23);
     /// A deployment may be that of a strict project.
     pub const STRICT_PROJECTS: Self = Self(23);
+    /// Nodes answer requests about their long work. Nothing is stored, so each node that supports it is asked.
+    pub const PROGRESS: Self = Self(23);
     /// The newest version that this program supports.
     pub const NEWEST: Self = Self(23);
 

@@ -10,6 +10,7 @@ pub mod location;
 pub mod net;
 pub mod planted;
 pub mod process;
+pub mod progress;
 pub mod protocol;
 pub mod refused_families;
 pub mod regions;

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use berth_node::archive::{
-    Incomplete, KeyFiles, LaterErasures, Location, NotLatest, Request, Restored, Source, check_choice, check_whole,
-    restore_aside,
+    Incomplete, KeyFiles, LaterErasures, Latest, Location, NotLatest, Request, Restored, Source, check_choice,
+    check_whole, restore_aside, snapshot_bytes,
 };
 use berth_node::config::{ArchiveConfig, Restore};
 use berth_node::disk::DirectoryDisk;
@@ -21,6 +21,7 @@ use berth_node::entity::{Entity, EntityKey, Registry, Timestamp};
 use berth_node::store::{Store, StoredEvent};
 use berth_shared::ids::{ClusterId, ShardId};
 use berth_shared::process::temporary;
+use berth_shared::progress::{Bar, Meter, Unit, Work};
 use berth_shared::seam::Seams;
 use berth_shared::telemetry::Tracing;
 use clap::Args;
@@ -38,8 +39,8 @@ use crate::staging::Staging;
 /// Events read at once.
 const PAGE_EVENTS: usize = 1000;
 const PAGE_BYTES: usize = 1 << 20;
-/// `choose` waits this long for a cluster that must take new snapshots first, and looks at this interval.
-const CHOICE_WAIT_MAX: Duration = Duration::from_secs(60);
+/// `choose` waits for a cluster that must take new snapshots first, until these have not grown for this long.
+const CHOICE_SILENCE_MAX: Duration = Duration::from_secs(60);
 const CHOICE_LOOK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// An archive, as it was at some time.
@@ -134,17 +135,27 @@ pub(crate) async fn choose(arguments: &ChooseArguments, seams: &Seams) -> anyhow
         "{chosen} is chosen. Its cluster takes new snapshots once it has noticed; watch `berth status`."
     ))?;
 
-    let deadline = seams.clock.now() + CHOICE_WAIT_MAX;
-    let latest = loop {
-        match Box::pin(check_choice(&location)).await {
-            Err(NotLatest::Pending) if seams.clock.now() < deadline => seams.spawner.sleep(CHOICE_LOOK_INTERVAL).await,
-            checked => {
-                break checked
-                    .context("the choice is noted, but a restore of `latest` would not bring back that history")?;
-            }
-        }
-    };
+    let latest = await_snapshots(&location, seams).await;
+    let latest = latest.context("the choice is noted, but a restore of `latest` would not bring back that history")?;
     output::line(&format!("`latest` now restores {latest}.")).map(drop)
+}
+
+/// Checks a choice, and waits while its cluster is writing the snapshots that it needs.
+async fn await_snapshots(location: &Location, seams: &Seams) -> Result<Latest, NotLatest> {
+    let (mut bar, mut written, mut advanced) = (Bar::new(seams), 0, seams.clock.now());
+    loop {
+        match Box::pin(check_choice(location)).await {
+            Err(NotLatest::Pending) if seams.clock.now().since(advanced) < CHOICE_SILENCE_MAX => {}
+            checked => return checked,
+        }
+
+        let bytes = Box::pin(snapshot_bytes(location)).await?;
+        if std::mem::replace(&mut written, bytes) != bytes {
+            advanced = seams.clock.now();
+        }
+        bar.count(Work::Choice.count(Unit::Bytes, written, None));
+        seams.spawner.sleep(CHOICE_LOOK_INTERVAL).await;
+    }
 }
 
 pub(crate) fn entity(text: &str) -> Result<EntityKey, String> {
@@ -169,8 +180,8 @@ pub(crate) async fn restore(
         copy: *copy,
         ..ArchiveConfig::default()
     };
-    let archived =
-        source(archive, *accept_loss, seams).await?.map(|source| (source.cluster(), passed_over(archive, &source)));
+    let found = Bar::during(seams, &unmeasured_restore(), Box::pin(source(archive, *accept_loss, seams))).await?;
+    let archived = found.map(|source| (source.cluster(), passed_over(archive, &source)));
     let (archived, others) = archived.with_context(|| format!("there is no archive at {}", archive.from))?;
     let mut settings = Settings::default();
     settings.node.archive = config;
@@ -264,20 +275,29 @@ pub(crate) async fn verify(
     print: impl FnOnce(&str) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
     let VerifyArguments { archive, entity } = arguments;
-    let source = source(archive, false, seams).await?;
-    let source = source.with_context(|| format!("there is no archive at {}", archive.from))?;
+    let meter = unmeasured_restore();
+    let source = Bar::during(seams, &meter, Box::pin(source(archive, false, seams))).await?;
+    let mut source = source.with_context(|| format!("there is no archive at {}", archive.from))?;
+    source.meter = meter.clone();
     let shards: Vec<ShardId> = match entity {
         Some(key) => vec![source.shard_of(key)],
         None => (0..source.shards()).map(ShardId).collect(),
     };
     let folder = temporary::create(|parent| tempfile::tempdir_in(parent))?;
     let (disk, kinds) = (DirectoryDisk::open(folder.path())?, Arc::new(with_internal_kinds(kinds)?));
-    let (store, restored) = restore_aside(&source, &shards, &disk, "archive.redb", kinds.clone(), seams).await?;
-    let replay = match entity {
-        Some(key) => print_events(&store, shards[0], key).map(|()| Replay::default())?,
+    let work = async {
+        let (store, restored) = restore_aside(&source, &shards, &disk, "archive.redb", kinds.clone(), seams).await?;
+        let (of, shards, meter) = (store.clone(), shards.clone(), meter.clone());
+        let replay = match entity {
+            Some(_) => Replay::default(),
+            None => seams.spawner.blocking(move || Replay::run(&of, &shards, kinds, &meter)).await?,
+        };
+        anyhow::Ok((store, restored, replay))
+    };
+    let (store, restored, replay) = Bar::during(seams, &meter, Box::pin(work)).await?;
+    match entity {
+        Some(key) => print_events(&store, shards[0], key)?,
         None => {
-            let shards: Vec<ShardId> = restored.iter().map(|restored| restored.shard).collect();
-            let replay = Replay::run(&store, &shards, kinds)?;
             let others = passed_over(archive, &source);
             let last_start = source.last_start().map(|text| text + "\n").unwrap_or_default();
             print(&format!(
@@ -286,9 +306,8 @@ pub(crate) async fn verify(
                 replay.lines(),
                 listed(&restored)
             ))?;
-            replay
         }
-    };
+    }
     store.close().await?;
     check_whole(&restored)?;
     let (unreadable, damaged) = (replay.unreadable(Reader::Program), replay.unreadable(Reader::Deltas));
@@ -315,6 +334,13 @@ fn with_internal_kinds(mut kinds: Registry) -> anyhow::Result<Registry> {
         kinds = kinds.add(Replication)?;
     }
     Ok(kinds)
+}
+
+/// The progress of a restore while the archive is being listed.
+fn unmeasured_restore() -> Meter {
+    let meter = Meter::default();
+    meter.set(Work::Restore.count(Unit::Bytes, 0, None));
+    meter
 }
 
 async fn source(archive: &Archive, accept_loss: bool, seams: &Seams) -> anyhow::Result<Option<Source>> {

@@ -16,6 +16,7 @@ use berth_shared::net::tls::PortConfig;
 use berth_shared::process::cause::in_one_line;
 use berth_shared::process::embedding::Host;
 use berth_shared::process::open_files;
+use berth_shared::progress::Bar;
 use berth_shared::seam::Seams;
 use berth_shared::telemetry::{Metrics, Tracing};
 use berth_shared::views::report::ReplicaReport;
@@ -26,11 +27,12 @@ use crate::arguments::Arguments;
 use crate::listen::{self, Listen};
 use crate::nodes::{Nodes, Number};
 use crate::settings::Settings;
+use crate::starting;
 
-/// Limit, once the nodes have started, until every shard has an owner and replicas that follow it. It usually takes a second.
-const READY_MAX: Duration = Duration::from_mins(1);
-/// The same if all data comes from an archive, whatever its size.
-const RESTORED_MAX: Duration = Duration::from_hours(24);
+/// Limit on the time without progress, until every shard has an owner and replicas that follow it. A start usually takes a second.
+const READY_SILENCE_MAX: Duration = Duration::from_mins(1);
+/// The same if the data comes from an archive, whose storage may be slow, and whose listings are not counted.
+const RESTORE_SILENCE_MAX: Duration = Duration::from_hours(1);
 /// Time after which a cluster with damaged files starts without being ready.
 const REPAIRED_MAX: Duration = Duration::from_secs(15);
 /// Interval at which nodes are polled for readiness.
@@ -315,13 +317,15 @@ async fn start_gateway(
             seams.spawner.sleep(READY_PAUSE).await;
         }
     };
-    let ready_max = if options.settings.node.archive.restore.is_some() { RESTORED_MAX } else { READY_MAX };
-    let ready = seams.spawner.timeout(ready_max, all_ready);
+    let silence_max =
+        if options.settings.node.archive.restore.is_some() { RESTORE_SILENCE_MAX } else { READY_SILENCE_MAX };
+    let bar = matches!(options.settings.node.host, Host::Berth).then(|| Bar::new(seams));
     // Its error is told when all nodes are shut down.
     let ended = select_all(nodes.handles().map(|node| Box::pin(node.ended())));
     let outcome = async {
         tokio::select! {
-            ready = ready => Some(ready.is_some()),
+            () = all_ready => Some(true),
+            () = starting::until_stuck(nodes, silence_max, bar, seams) => Some(false),
             () = report_lasting_faults(options, nodes, seams) => Some(true),
             _ = ended => None,
         }
@@ -333,7 +337,11 @@ async fn start_gateway(
             match waited {
                 Some(None) => bail!("the cluster did not start"),
                 Some(Some(_)) => {
-                    bail!("the cluster is not ready after {} s: {}", ready_max.as_secs(), unsettled(nodes))
+                    bail!(
+                        "the cluster is not ready after {} s without progress: {}",
+                        silence_max.as_secs(),
+                        unsettled(nodes)
+                    )
                 }
                 None => Ok(None),
             }

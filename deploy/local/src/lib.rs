@@ -31,6 +31,7 @@ mod settings;
 mod site;
 mod split;
 mod staging;
+mod starting;
 mod status;
 mod stop;
 mod types;

@@ -13,6 +13,7 @@ use berth_node::shard::kinds::Program;
 use berth_node::shard::state::summary;
 use berth_node::store::{self, ShardView, Span, Store};
 use berth_shared::ids::ShardId;
+use berth_shared::progress::{Meter, Unit, Work};
 
 /// The result of the replay, by kind.
 #[derive(Debug, Default)]
@@ -39,7 +40,15 @@ struct Tally {
 
 impl Replay {
     /// Blocks.
-    pub(crate) fn run(store: &Store, shards: &[ShardId], own: Arc<Registry>) -> Result<Self, store::Error> {
+    pub(crate) fn run(
+        store: &Store,
+        shards: &[ShardId],
+        own: Arc<Registry>,
+        meter: &Meter,
+    ) -> Result<Self, store::Error> {
+        meter.set(Work::Replay.count(Unit::Entities, 0, None));
+        meter.expect(shards.iter().map(|shard| pages::count(store, *shard, |_| true)).sum::<Result<u64, _>>()?);
+
         let program = Program::without_derived(own);
         for shard in shards {
             store
@@ -57,6 +66,7 @@ impl Replay {
                     let view = store.shard_view(*shard)?;
                     for key in keys? {
                         tally.entities += 1;
+                        meter.advance(1);
                         if let Some(kind) = kind
                             && let Some(cause) = obstacle(&view, &**kind, &key)?
                         {

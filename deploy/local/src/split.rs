@@ -4,6 +4,7 @@
 use std::process::ExitCode;
 use std::time::Duration;
 
+use berth_shared::progress::{Bar, Unit, Work};
 use berth_shared::seam::Seams;
 use berth_shared::views::cluster_view::ClusterView;
 use berth_shared::views::split_view::{Outcome, SplitRequest, SplitView, SplitsView};
@@ -69,18 +70,20 @@ async fn request(seams: &Seams, arguments: &Arguments) -> anyhow::Result<SplitVi
 
 /// Prints each change of the progress, until `to` shards exist.
 async fn wait(seams: &Seams, arguments: &Arguments, to: u16) -> anyhow::Result<()> {
-    let (mut shown, mut seen) = (String::new(), seams.clock.now());
+    let (mut shown, mut seen, mut bar) = (String::new(), seams.clock.now(), Bar::new(seams));
     loop {
         let look = async |asking: &mut Asking<'_>| asking.get::<ClusterView>("/v1/cluster").await;
         match ask(seams, &arguments.address, &arguments.access, HINT, look).await.map(|view| view.splits) {
             Ok(Some(splits)) if splits.planned >= to => {
                 let progress = progress(&splits);
                 if progress != shown {
+                    bar.clear();
                     output::write(&progress)?;
                 }
                 if splits.shards == splits.planned {
                     return Ok(());
                 }
+                bar.count(Work::Split.count(Unit::Shards, splits.shards.into(), Some(splits.planned.into())));
                 (shown, seen) = (progress, seams.clock.now());
             }
             _ if seams.clock.now().since(seen) < UNSEEN_MAX => {}

@@ -6,6 +6,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
+use berth_shared::progress::{Bar, Unit, Work};
 use berth_shared::seam::Seams;
 use berth_shared::views::undeletion_view::{Ask, Loss, PATH, Reason, Stage, UndeletionView};
 use clap::Args;
@@ -22,8 +23,8 @@ const UNCONFIRMED: u8 = 3;
 /// Exit code: the entity is back, but some descendants that went with it are not.
 const INCOMPLETE: u8 = 4;
 
-/// Time limit of the whole command. The cluster goes on without it.
-const TIME_MAX: Duration = Duration::from_secs(3600);
+/// Time limit of one request. The command waits for as long as the cluster answers that the descendants are returning.
+const ANSWER_MAX: Duration = Duration::from_secs(60);
 /// Pause between two questions about the progress.
 const PAUSE: Duration = Duration::from_millis(250);
 /// Time for which the report waits for the answers to claims of unique values.
@@ -59,21 +60,23 @@ pub(crate) struct Arguments {
 
 pub(crate) async fn run(Arguments { entity, confirm, json, address, access }: &Arguments) -> anyhow::Result<ExitCode> {
     let (seams, mut has_begun) = (Seams::system(), false);
-    let asked = ask_within(TIME_MAX, &seams, address, access, HINT, async |port| {
-        let mut ask = Ask { entity: entity.clone(), ..Ask::default() };
-        let mut view = post(port, &seams, &ask).await?;
+    let port = Port { address, access, seams: &seams };
+    let asked = async {
+        let (mut ask, mut bar) = (Ask { entity: entity.clone(), ..Ask::default() }, Bar::new(&seams));
+        let mut view = port.post(&ask).await?;
         ask.version = Some(view.version);
 
         if *confirm {
-            view = post(port, &seams, &Ask { confirm: true, ..ask.clone() }).await?;
+            view = port.post(&Ask { confirm: true, ..ask.clone() }).await?;
             has_begun = true;
             while view.stage == Stage::Undeleting {
+                bar.wait(Work::Undeletion);
                 seams.spawner.sleep(PAUSE).await;
-                view = post(port, &seams, &ask).await?;
+                view = port.post(&ask).await?;
             }
         }
-        with_descendants(port, &seams, ask, view).await
-    });
+        with_descendants(&port, &mut bar, ask, view).await
+    };
     let answer = Box::pin(asked).await;
     let view = match answer {
         Err(error) if has_begun => {
@@ -103,15 +106,16 @@ pub(crate) async fn run(Arguments { entity, confirm, json, address, access }: &A
 
 /// Adds all pages of descendants to a view.
 async fn with_descendants(
-    port: &mut Asking<'_>,
-    seams: &Seams,
+    port: &Port<'_>,
+    bar: &mut Bar,
     mut ask: Ask,
     mut view: UndeletionView,
 ) -> Result<UndeletionView, Error> {
+    let seams = port.seams;
     let until = seams.clock.now() + CLAIMS_TIME_MAX;
     ask.after = Some(String::new());
     while ask.after.is_some() {
-        let UndeletionView { descendants: page, affected, .. } = post(port, seams, &ask).await?;
+        let UndeletionView { descendants: page, affected, .. } = port.post(&ask).await?;
         if seams.clock.now() < until && affected.iter().any(|it| it.loss == Loss::UnansweredClaim) {
             seams.spawner.sleep(PAUSE).await;
             continue;
@@ -123,20 +127,31 @@ async fn with_descendants(
         }
         view.descendants.staying.extend(page.staying);
         ask.after = page.next;
+        let listed = view.descendants.returning.values().sum::<u64>() + view.descendants.staying.len() as u64;
+        bar.count(Work::Listing.count(Unit::Entities, listed, None));
     }
     Ok(view)
 }
 
-/// Repeats a request while the entity's shard has no owner.
-async fn post(port: &mut Asking<'_>, seams: &Seams, ask: &Ask) -> Result<UndeletionView, Error> {
-    // Texts and numbers always encode.
-    let (body, mut attempts) = (serde_json::to_vec(ask).unwrap_or_default(), 1);
-    loop {
-        match port.propose(PATH, body.clone(), ask.confirm).await {
-            Err(Error::Unavailable(_)) if attempts < ATTEMPTS_MAX => attempts += 1,
-            result => return result,
+struct Port<'a> {
+    address: &'a Address,
+    access: &'a Access,
+    seams: &'a Seams,
+}
+
+impl Port<'_> {
+    /// Repeats a request while the entity's shard has no owner.
+    async fn post(&self, ask: &Ask) -> Result<UndeletionView, Error> {
+        // Texts and numbers always encode.
+        let (body, mut attempts) = (serde_json::to_vec(ask).unwrap_or_default(), 1);
+        loop {
+            let post = async |port: &mut Asking<'_>| port.propose(PATH, body.clone(), ask.confirm).await;
+            match ask_within(ANSWER_MAX, self.seams, self.address, self.access, HINT, post).await {
+                Err(Error::Unavailable(_)) if attempts < ATTEMPTS_MAX => attempts += 1,
+                result => return result,
+            }
+            self.seams.spawner.sleep(PAUSE).await;
         }
-        seams.spawner.sleep(PAUSE).await;
     }
 }
 

@@ -1,4 +1,4 @@
-//! The gateway's diagnosis of the cluster, for `/v1/cluster`, the console and the metric of findings. It collects the evidence and
+//! The gateway's diagnosis of the cluster, for `/v1/cluster`, the console and the metrics of findings and progress. It collects the evidence and
 //! adds the gateway's findings about itself. The judging is done in [`berth_shared::views::finding`].
 
 use std::collections::BTreeMap;
@@ -9,6 +9,7 @@ use std::time::Duration;
 use berth_shared::auth::Guard;
 use berth_shared::net::http_port;
 use berth_shared::net::tls::Certificates;
+use berth_shared::progress::{Progress, Work};
 use berth_shared::round_trip::TimeLimit;
 use berth_shared::seam::{BootInstant, Seams};
 use berth_shared::views::cluster_view::{ClusterView, Gathered};
@@ -35,6 +36,8 @@ pub(crate) struct Diagnosis {
     is_port_full: OnceLock<Arc<AtomicBool>>,
     /// The findings that the metric shows.
     exported: Arc<Mutex<Vec<Finding>>>,
+    /// The long work that the metrics show.
+    progress: Arc<Mutex<Vec<Progress>>>,
     /// When they were made. It is locked while the next ones are collected.
     exported_at: tokio::sync::Mutex<Option<BootInstant>>,
 }
@@ -59,6 +62,7 @@ impl Diagnosis {
             }),
         );
         Self {
+            progress: observe_progress(&metrics),
             connections,
             guards,
             certificates,
@@ -103,7 +107,9 @@ impl Diagnosis {
     }
 
     async fn look(&self) -> Vec<Finding> {
-        self.view(&mut self.connections.gather_connected().await).findings.unwrap_or_default()
+        let view = self.view(&mut self.connections.gather_connected().await);
+        *self.progress.lock() = view.progress;
+        view.findings.unwrap_or_default()
     }
 
     fn own(&self) -> Vec<Finding> {
@@ -129,6 +135,41 @@ impl Diagnosis {
         findings.extend(self.metrics.admission.finding(self.seams.clock.now()));
         findings
     }
+}
+
+/// Returns the list that the metrics show.
+fn observe_progress(metrics: &Metrics) -> Arc<Mutex<Vec<Progress>>> {
+    let all = Arc::<Mutex<Vec<Progress>>>::default();
+    let observe = |name, help, figure: fn(&Progress) -> Option<u64>| {
+        let all = all.clone();
+        metrics.registry().observed_gauges(
+            name,
+            help,
+            Box::new(move |report| {
+                // Each sort of work has a series, so that a cluster at rest shows zeros.
+                for work in Work::OF_NODES {
+                    report(&[("work", work.as_str()), ("node", ""), ("shard", ""), ("target", ""), ("unit", "")], 0.0);
+                }
+                for progress in all.lock().iter() {
+                    let Some(value) = figure(progress) else { continue };
+                    let Progress { work, node, target, unit, .. } = progress;
+                    let shard = progress.shard.map(|shard| shard.to_string()).unwrap_or_default();
+                    let [node, target] = [node, target].map(|name| name.as_deref().unwrap_or_default());
+                    let labels =
+                        [("work", &**work), ("node", node), ("shard", &shard), ("target", target), ("unit", unit)];
+                    report(&labels, value as f64);
+                }
+            }),
+        );
+    };
+
+    observe("berth_gateway_work_done", "How far long work on a node has come.", |progress| Some(progress.done));
+    observe("berth_gateway_work_left", "The rest of that work, if it is known.", Progress::left);
+    let help = "Estimated time until it ends, once there is a rate.";
+    observe("berth_gateway_work_left_seconds", help, |progress| progress.seconds_left);
+    let help = "Time without progress; 0 below 15 seconds.";
+    observe("berth_gateway_work_stalled_seconds", help, |progress| Some(progress.stalled_seconds.unwrap_or(0)));
+    all
 }
 
 /// Counts findings by code, severity and node. Each known code has a series, so that a sound cluster shows zeros.

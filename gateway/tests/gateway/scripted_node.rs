@@ -453,6 +453,7 @@ fn answer(incoming: Incoming) {
         | Request::Agenda(_)
         | Request::Regions
         | Request::Machines
+        | Request::Progress
         | Request::Deployment(_)
         | Request::Penalties(_)
         | Request::Capacity

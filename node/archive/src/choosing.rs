@@ -5,6 +5,7 @@ use std::fmt;
 use berth_node_entity::Timestamp;
 
 use super::check::{self, State};
+use super::names;
 use super::search::{self, Candidate};
 use super::timelines::Note;
 use super::timelines::ranking::Timeline;
@@ -83,6 +84,14 @@ pub async fn check_choice(named: &Location) -> Result<Latest, NotLatest> {
         }
         planned => planned,
     }
+}
+
+/// The size of the snapshots that the history at `named` has written itself. It grows while a choice is [pending](NotLatest::Pending)
+/// and the cluster works on it.
+pub async fn snapshot_bytes(named: &Location) -> Result<u64, NotLatest> {
+    let survey = Box::pin(Survey::around(named, None)).await?;
+    let parts = survey.own_objects(named_history(&survey, named)?).list_with_sizes(names::BASES).await?;
+    Ok(parts.iter().map(|(_, bytes)| bytes).sum())
 }
 
 async fn plan_latest(survey: &Survey, chosen: &Timeline, url: &str) -> Result<Latest, NotLatest> {

@@ -21,6 +21,7 @@ use berth_node_storage::store::{
 };
 use berth_shared::ids::{LogId, ShardId, Version};
 use berth_shared::part;
+use berth_shared::progress::{Meter, Unit, Work};
 
 use super::restore::{Failed, Restored, Target};
 
@@ -46,6 +47,7 @@ struct Division<'a> {
     from: &'a Store,
     count: u16,
     target: &'a Target,
+    meter: &'a Meter,
     /// Each lifetime that keys of clients have had.
     key_micros: &'a BTreeSet<u64>,
     /// The latest time of all restored shards, at which the new ones begin.
@@ -59,6 +61,7 @@ pub async fn divide(
     count: u16,
     ours: &[ShardId],
     target: &Target,
+    meter: &Meter,
 ) -> Result<Vec<Restored>, Failed> {
     let mut filling: BTreeMap<ShardId, Filling> = ours.iter().map(|shard| (*shard, Filling::default())).collect();
     let mut key_micros: BTreeSet<u64> = shards.iter().flat_map(|restored| &restored.key_micros).copied().collect();
@@ -66,9 +69,10 @@ pub async fn divide(
         key_micros.insert(CLIENT_KEY_MICROS);
     }
     let time_micros = shards.iter().map(|restored| restored.time_micros).max().unwrap_or(0);
-    let division = Division { from, count, target, key_micros: &key_micros, time_micros };
-    for restored in shards {
-        division.distribute(restored, &mut filling).await?;
+    let division = Division { from, count, target, meter, key_micros: &key_micros, time_micros };
+    meter.set(Work::RestoreDivision.count(Unit::Bytes, 0, None));
+    for (place, restored) in shards.iter().enumerate() {
+        division.distribute(restored, (shards.len() - place) as u64, &mut filling).await?;
     }
     let received = agenda_rows::received(from, shards)?;
     for restored in shards {
@@ -116,8 +120,15 @@ pub async fn divide(
 
 impl Division<'_> {
     /// Distributes the entities, sequence numbers and idempotency keys of one restored shard. Each key keeps the rest of its lifetime.
-    async fn distribute(&self, restored: &Restored, filling: &mut BTreeMap<ShardId, Filling>) -> Result<(), Failed> {
-        let &Self { from, count, target, key_micros, time_micros } = self;
+    /// `shards_left` includes this one.
+    async fn distribute(
+        &self,
+        restored: &Restored,
+        shards_left: u64,
+        filling: &mut BTreeMap<ShardId, Filling>,
+    ) -> Result<(), Failed> {
+        let &Self { from, count, target, meter, key_micros, time_micros } = self;
+        let before = meter.get().map_or(0, |count| count.done);
         let extensions = extensions_of(from, restored.shard)?;
         let key_time_micros = segments::gaps(&|scan| from.rows(restored.shard, scan))?.key_time(restored.time_micros);
         let mut parts = Parts::new(restored.shard);
@@ -127,6 +138,12 @@ impl Division<'_> {
         let since_micros = restored.time_micros.saturating_sub(longest_micros).saturating_sub(extensions.of(0).0);
         let (mut places, needs_places) = (Places::new(), has_outcomes_in_memory(from, restored.shard)?);
         while let Some(chunk) = snapshot.next_chunk().await? {
+            let (done, total) = snapshot.progress();
+            meter.set(Work::RestoreDivision.count(
+                Unit::Bytes,
+                before + done,
+                total.map(|total| before + total * shards_left),
+            ));
             for part in parts.take(&chunk).map_err(berth_node_storage::store::Error::from)? {
                 match part {
                     SnapshotItem::Entity(change) => {

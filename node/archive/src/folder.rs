@@ -28,6 +28,8 @@ pub(super) struct Folder {
     /// `None` if nothing readable tells the number of shards.
     pub(super) cluster: Option<Cluster>,
     pub(super) bases: Bases,
+    /// The size of each part of a base, by its name.
+    part_bytes: BTreeMap<String, u64>,
     /// With their sizes, oldest first.
     pub(super) logs: Vec<(Log, u64)>,
     pub(super) positions: Positions,
@@ -58,7 +60,8 @@ impl Folder {
         };
         // Before the logs, which are archived first: otherwise some seem to be missing.
         let positions = Positions::read(&location).await?;
-        let parts = location.list(names::BASES).await?;
+        let part_bytes = BTreeMap::from_iter(location.list_with_sizes(names::BASES).await?);
+        let parts: Vec<String> = part_bytes.keys().cloned().collect();
         let logs = location.list_with_sizes(names::LOG).await?;
         let logs: Vec<_> = logs.iter().filter_map(|(name, bytes)| Some((Log::parse(name)?, *bytes))).collect();
         let taken = parts.iter().filter_map(|name| Base::parse(name)).map(|(base, ..)| base.taken_micros);
@@ -75,7 +78,12 @@ impl Folder {
         let life = signs.map(|(first, last)| Life::new(first, last_write.clamp(first, last), last, cluster.as_ref()));
         // The release that brought manifests was also the first to note the data of other clusters.
         let life = if positions.manifests.is_empty() { life } else { life.map(Life::no_trial) };
-        Ok(Self { location, cluster, bases, logs, positions, life, fault })
+        Ok(Self { location, cluster, bases, part_bytes, logs, positions, life, fault })
+    }
+
+    /// The stored size of a base's part.
+    pub(super) fn bytes_of(&self, part: &str) -> u64 {
+        self.part_bytes.get(part).copied().unwrap_or(0)
     }
 
     /// The highest count that any object names, in a cluster that was founded with this many shards.

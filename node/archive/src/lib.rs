@@ -93,7 +93,7 @@ use std::time::Duration;
 pub use activity::Activity;
 pub use ancestors::Ancestors;
 pub use cause::Cause;
-pub use choosing::{Latest, NotLatest, check_choice, choose};
+pub use choosing::{Latest, NotLatest, check_choice, choose, snapshot_bytes};
 pub use divide::divide;
 pub use keys::KeyFiles;
 pub use lag::Lag;

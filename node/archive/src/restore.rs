@@ -30,6 +30,7 @@ use berth_shared::ids::{LogId, ShardId};
 use berth_shared::key::EntityKey;
 use berth_shared::part::Part;
 use berth_shared::process::cause::in_one_line;
+use berth_shared::progress::{Unit, Work};
 use berth_shared::seam::Seams;
 
 use super::Error;
@@ -38,6 +39,7 @@ use super::objects::Chunks;
 use super::source::Source;
 use growing::Growing;
 pub use later_erasures::LaterErasures;
+use selection::Wanted;
 
 /// Bases installed at the same time.
 const BASES_AT_ONCE: usize = 4;
@@ -159,6 +161,8 @@ async fn attempt(
     }
     // These come first, because their ancestors in the earlier cluster may need the ids of others.
     let mut restored = if lacking.is_empty() { Vec::new() } else { substitute(source, lacking, target).await? };
+    let bytes = passes.values().map(|pass| bytes_to_read(source, pass)).sum();
+    source.meter.set(Work::Restore.count(Unit::Bytes, 0, Some(bytes)));
     for pass in passes.into_values() {
         let beginnings: Vec<_> = pass.into_values().map(|chosen| begin(source, chosen, unreadable, target)).collect();
         let begun: Vec<_> = stream::iter(beginnings).buffer_unordered(BASES_AT_ONCE).try_collect().await?;
@@ -179,6 +183,16 @@ async fn attempt(
         restored.extend(shards);
     }
     Ok(Some(restored))
+}
+
+/// The stored size of the bases of one pass, and of the log objects after them.
+fn bytes_to_read(source: &Source, pass: &BTreeMap<Base, Chosen<'_>>) -> u64 {
+    let (mut bytes, mut wanted) = (0, Vec::new());
+    for (&Base { incarnation, taken_micros, .. }, ((_, objects), parts)) in pass {
+        bytes += objects.iter().map(|name| source.folder.bytes_of(name)).sum::<u64>();
+        wanted.extend(parts.iter().map(|part| Wanted { part: *part, incarnation, taken_micros }));
+    }
+    bytes + replay::bytes_to_read(source, &wanted)
 }
 
 async fn delete(shards: Vec<ShardId>, target: &Target) -> Result<(), Failed> {
@@ -293,9 +307,11 @@ async fn install(source: &Source, base: &Base, parts: &[String], target: &Target
     let redactor = source.redactor();
     for part in parts {
         let (chunks, mut body): (Chunks, _) = source.folder.location.get(part).await?;
-        for bytes in chunks {
+        let (stored_bytes, count) = (source.folder.bytes_of(part), chunks.len() as u64);
+        for (number, bytes) in (0..).zip(chunks) {
             let chunk = redactor.chunk(base, &body.split_to(bytes.min(body.len())));
             staging.add(chunk.map_err(store::Error::from)?).await?;
+            source.meter.advance(stored_bytes * (number + 1) / count - stored_bytes * number / count);
         }
     }
     Ok(staging.commit().await?.publish())

@@ -7,6 +7,7 @@
 use std::time::Duration;
 
 use berth_shared::ids::ClusterId;
+use berth_shared::progress::{Count, Meter, Unit, Work};
 use berth_shared::seam::{BootInstant, Seams};
 
 use super::choice::Life;
@@ -36,6 +37,7 @@ pub async fn await_objections(
     archive: &Location,
     new: ClusterId,
     watch_max: Duration,
+    meter: &Meter,
     seams: &Seams,
 ) -> Result<(), Error> {
     let (survey, mut wait) = (Survey::around(archive, Some(new)).await?, Duration::ZERO);
@@ -57,9 +59,18 @@ pub async fn await_objections(
             "waiting {} s to see whether the last start was that of a clone",
             wait.as_secs()
         );
-        seams.spawner.sleep(wait).await;
+        let (began, mut now) = (seams.clock.now(), seams.clock.now());
+        while now.since(began) < wait {
+            meter.set(waited(began, now, began + wait));
+            seams.spawner.sleep(LOOK_INTERVAL.min((began + wait).since(now))).await;
+            now = seams.clock.now();
+        }
     }
     Ok(())
+}
+
+fn waited(began: BootInstant, now: BootInstant, end: BootInstant) -> Count {
+    Work::RestoreWait.count(Unit::Seconds, now.since(began).as_secs(), Some(end.since(began).as_secs()))
 }
 
 /// Returns the id of a cluster that still writes to `archive`, or `None` once all are overdue. `new` is the cluster that restores
@@ -84,8 +95,9 @@ pub async fn running_cluster(
     }
 
     let end = watched.iter().map(|cluster| cluster.overdue_at).max();
-    if let Some(end) = end.filter(|end| *end > seams.clock.now()) {
-        let seconds = end.since(seams.clock.now()).as_secs();
+    let began = seams.clock.now();
+    if let Some(end) = end.filter(|end| *end > began) {
+        let seconds = end.since(began).as_secs();
         tracing::info!(url = archive.url(), "waiting up to {seconds} s to see whether the archived cluster still runs");
     }
 
@@ -105,6 +117,7 @@ pub async fn running_cluster(
             opened.retain(|leader| leader.is_ranked && survey.ranking.get(&leader.cluster, leader.id).is_none());
             return Ok(opened.first().map(|leader| leader.cluster.clone()));
         }
+        source.meter.set(waited(began, now, end.unwrap_or(now)));
         seams.spawner.sleep(LOOK_INTERVAL).await;
     }
 }

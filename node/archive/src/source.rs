@@ -6,6 +6,7 @@ use berth_node_shard::reads::histories::RestorePoint;
 use berth_shared::ids::{ClusterId, LogIndex, ShardId};
 use berth_shared::key::EntityKey;
 use berth_shared::part::Part;
+use berth_shared::progress::Meter;
 use berth_shared::protocol::feed::Origin;
 use futures_util::future::BoxFuture;
 
@@ -54,6 +55,8 @@ pub struct Source {
     pub(super) parent: Option<Box<Source>>,
     passed_over: Vec<String>,
     may_be_clone: bool,
+    /// Receives the progress of a restore from this source, and of the wait before it.
+    pub meter: Meter,
 }
 
 /// Reason why nothing can be restored, although there is something.
@@ -314,6 +317,7 @@ impl Source {
             accept_loss,
             parent: None,
             passed_over: Vec::new(),
+            meter: Meter::default(),
         })
     }
 

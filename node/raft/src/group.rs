@@ -31,6 +31,7 @@ use berth_node_transport::peers::Peers;
 use berth_node_transport::wire::EventCheck;
 use berth_shared::ids::{LogId, LogIndex, NodeId, ReplicaId, ShardId, Term};
 use berth_shared::planted::{self, Bug};
+use berth_shared::progress::Meters;
 use berth_shared::round_trip::TimeLimit;
 use berth_shared::seam::simulation::{self, Phase};
 use berth_shared::seam::{BootInstant, Seams};
@@ -69,6 +70,7 @@ pub(super) struct Start<'a> {
     pub(super) peers: Peers,
     pub(super) seams: Seams,
     pub(super) snapshot_turns: Arc<Semaphore>,
+    pub(super) snapshots_sent: Meters,
     pub(super) intake: Arc<Intake>,
     pub(super) replace_after: Duration,
     pub(super) candidacy: Arc<Candidacy>,

@@ -18,6 +18,7 @@ use berth_node_transport::peers::Peers;
 use berth_node_transport::wire::EventCheck;
 use berth_shared::ids::{NodeId, ReplicaId, ShardId};
 use berth_shared::planted::{self, Bug};
+use berth_shared::progress::{Count, Meters};
 use berth_shared::protocol::peer::{self, Reply};
 use berth_shared::regions::Regions;
 use berth_shared::seam::simulation::{self, SplitStep};
@@ -45,6 +46,7 @@ struct Shared {
     peers: Peers,
     seams: Seams,
     snapshot_turns: Arc<Semaphore>,
+    snapshots_sent: Meters,
     intake: Arc<Intake>,
     replace_after: Duration,
     /// Bounded by the shards of the cluster.
@@ -71,6 +73,7 @@ impl Groups {
             peers,
             seams: seams.clone(),
             snapshot_turns,
+            snapshots_sent: Meters::default(),
             intake: Arc::default(),
             replace_after,
             hosted: RwLock::default(),
@@ -125,6 +128,11 @@ impl Groups {
         voters.iter().copied().find(|voter| rank(shard, *voter, voters.iter().copied(), position) == 0)
     }
 
+    /// The progress of the snapshots that this node is sending.
+    pub fn snapshots_sent(&self) -> Vec<Count> {
+        self.shared.snapshots_sent.counts()
+    }
+
     /// Decides which messages the groups may send and accept.
     pub fn gate(&self) -> Arc<Gate> {
         self.shared.candidacy.gate.clone()
@@ -165,6 +173,7 @@ impl Groups {
             peers,
             seams,
             snapshot_turns,
+            snapshots_sent: self.shared.snapshots_sent.clone(),
             intake: self.shared.intake.clone(),
             replace_after: self.shared.replace_after,
             candidacy,

@@ -25,6 +25,7 @@ use berth_node_transport::peers::Peers;
 use berth_node_transport::wire;
 use berth_shared::ids::{NodeId, ReplicaId, ShardId, Term};
 use berth_shared::planted::{self, Bug};
+use berth_shared::progress::Meters;
 use berth_shared::protocol::peer::{self, CallError, Class};
 use berth_shared::round_trip::{ELECTION_TIMEOUT, TimeLimit};
 use berth_shared::seam::{BootInstant, Seams};
@@ -66,6 +67,7 @@ pub(super) struct Network<R: Runtime> {
     pub(super) seams: Seams,
     /// Shared by all groups of the node.
     pub(super) snapshot_turns: Arc<Semaphore>,
+    pub(super) snapshots_sent: Meters,
     pub(super) acknowledged: Arc<Acknowledged>,
     pub(super) voter_logs: Arc<VoterLogs>,
     pub(super) needed: Needed,

@@ -22,6 +22,13 @@ pub fn entities(store: &Store, shard: ShardId, span: Span) -> impl Iterator<Item
     })
 }
 
+/// The number of a shard's entities of the wanted kinds, deleted ones included. Blocks.
+pub fn count(store: &Store, shard: ShardId, is_wanted: impl Fn(&str) -> bool) -> Result<u64, Error> {
+    let kinds = store.shard_view(shard)?.kinds()?.into_iter().filter(|kind| is_wanted(kind));
+    let pages = kinds.flat_map(|kind| entities(store, shard, Span { kind, prefix: String::new() }));
+    pages.map(|keys| Ok(keys?.len() as u64)).sum()
+}
+
 /// The stored history of an entity. Blocks, and ends after an error.
 pub fn events(view: &ShardView, key: &EntityKey) -> impl Iterator<Item = Result<EventsPage, Error>> {
     let mut next = Some(0);

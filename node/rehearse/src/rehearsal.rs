@@ -93,7 +93,7 @@ impl Workspace {
         let copy = match arguments.data.is_empty() {
             true => {
                 let cluster = arguments.target.map(|target| target.cluster);
-                match Copy::of_archive(&archive, cluster, self.folder.path(), seams).await {
+                match Copy::of_archive(&archive, cluster, self.folder.path(), &self.progress.restore, seams).await {
                     Err(Error::NoArchive(url)) if arguments.allow_empty => {
                         let text = format!("Passed: there is no archive at {url} yet, so nothing was checked.\n");
                         return Ok(Outcome { verdict: Verdict::Passed, text });
@@ -123,7 +123,9 @@ impl Workspace {
         let now_micros = archive.at.map_or_else(|| seams.clock.wall_micros(), Timestamp::as_micros);
         let checks = Checks::new(arguments, &release.kinds, combined, self.previous.clone(), (findings, now_micros));
         let checks = Arc::new(checks);
-        self.progress.begin_checks(copy.shards.len());
+        let (shards, counting) = (copy.shards.clone(), checks.clone());
+        let count = move || shards.iter().map(|shard| counting.entities(shard)).sum::<Result<u64, Error>>();
+        self.progress.begin_checks(seams.spawner.blocking(count).await?);
 
         let shards = stream::iter(copy.shards.clone()).map(|shard| {
             let (checks, progress) = (checks.clone(), self.progress.clone());

@@ -1,6 +1,7 @@
 //! Opens the replicas on a node's disk, and starts the groups that a founder of the cluster begins with.
 
 use berth_shared::ids::ShardId;
+use berth_shared::progress::{Meter, Unit, Work};
 use berth_shared::views::report::Member;
 use futures_util::future::try_join_all;
 
@@ -21,7 +22,7 @@ const FIRST_PLAN_PAUSE: std::time::Duration = std::time::Duration::from_millis(5
 /// Opens every replica on the disk.
 pub(super) async fn take_up(node: &Node, context: &NodeContext) -> Result<(), Error> {
     if context.standing.identity.is_restoring && !context.standing.identity.founded {
-        restore(node, context).forget_restored().await?;
+        restore(node, context, Meter::default()).forget_restored().await?;
     }
     let shards = replica_files::replicas(&context.journal, &context.store);
     context.standing.new_halves.note_stored(&shards);
@@ -34,6 +35,10 @@ pub(super) async fn take_up(node: &Node, context: &NodeContext) -> Result<(), Er
 /// only once, because a group started again would be a different group.
 pub(super) async fn found(node: &Node, context: &NodeContext, archives: &Archives) -> Result<(), Error> {
     let founder = context.standing.identity.record().filter(|_| !context.standing.identity.founded);
+    let meter = context.reporter.progress.restores.begin();
+    if founder.is_some() && archives.restored.is_some() {
+        meter.set(Work::Restore.count(Unit::Bytes, 0, None));
+    }
     if let Some(record) = founder {
         // The founding member with the lowest id stands for election first.
         let is_first = record.members.first().is_some_and(|member| member.node == context.links.node);
@@ -48,7 +53,7 @@ pub(super) async fn found(node: &Node, context: &NodeContext, archives: &Archive
     }
     if founder.is_some() {
         let Some(system) = context.links.shard_table.system() else { return Ok(()) };
-        let restore = restore(node, context);
+        let restore = restore(node, context, meter);
         let Some(first) = first_plan(node, &system.shard).await else {
             // The groups have long gone on without this node, so it gets its replicas like any new member.
             tracing::info!("the cluster has begun without this founder, which now joins it");
@@ -97,7 +102,7 @@ async fn begin_groups(context: &NodeContext, first: &Plan) -> Result<(), Error> 
     Ok(())
 }
 
-fn restore<'a>(node: &'a Node, context: &'a NodeContext) -> Restore<'a> {
+fn restore<'a>(node: &'a Node, context: &'a NodeContext, meter: Meter) -> Restore<'a> {
     Restore {
         config: &node.config,
         cluster: context.cluster,
@@ -114,6 +119,7 @@ fn restore<'a>(node: &'a Node, context: &'a NodeContext) -> Restore<'a> {
         residency: &context.residency,
         replicas: &context.replicas,
         later_erasures: &node.later_erasures,
+        meter,
         seams: &node.seams,
     }
 }

@@ -16,6 +16,7 @@ mod stages;
 mod tasks;
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use futures_util::future::BoxFuture;
 use tokio::sync::watch;
@@ -25,6 +26,7 @@ use berth_shared::auth::Guard;
 use berth_shared::ids::{NodeId, ShardId};
 use berth_shared::net::tls::{Certificates, Expiry, PortTls};
 use berth_shared::part::Part;
+use berth_shared::progress::Progress;
 use berth_shared::seam::Seams;
 use berth_shared::seam::network::Listener;
 use berth_shared::telemetry::Tracing;
@@ -69,6 +71,7 @@ pub struct Handle {
     /// True if the data directory was already in use before this start.
     had_data: bool,
     has_endpoints: bool,
+    is_opening: Arc<AtomicBool>,
     later_erasures: Arc<parking_lot::Mutex<LaterErasures>>,
     drain: CancellationToken,
     /// Cancelled by a drain, and before a restart.
@@ -146,13 +149,14 @@ async fn begin(
         copy_wait: CopyWait::default(),
         if_copy: membership::IfCopy::new(shutdown.clone()),
         metrics: metrics.clone(),
+        is_opening: Arc::default(),
         later_erasures: Arc::default(),
         stage: stage_sender,
         drain: drain.clone(),
         shutdown: shutdown.clone(),
         closing: CancellationToken::new(),
     };
-    let later_erasures = running.later_erasures.clone();
+    let (is_opening, later_erasures) = (running.is_opening.clone(), running.later_erasures.clone());
     let (shown, current) = watch::channel(None);
     let (current, leaving) = (Current(current), drain.child_token());
     let access = admin_port::access(&running, &current, &seams);
@@ -172,6 +176,7 @@ async fn begin(
         program,
         had_data,
         has_endpoints,
+        is_opening,
         later_erasures,
         drain,
         leaving,
@@ -204,6 +209,18 @@ impl Handle {
     #[doc(hidden)]
     pub fn later_erasures(&self) -> LaterErasures {
         self.later_erasures.lock().clone()
+    }
+
+    /// True while the node opens its journal and store. That takes as long as they are large, and cannot be counted.
+    #[doc(hidden)]
+    pub fn is_opening(&self) -> bool {
+        self.is_opening.load(Ordering::Relaxed)
+    }
+
+    /// The node's long work.
+    #[doc(hidden)]
+    pub fn progress(&self) -> Vec<Progress> {
+        self.current.get().map(|context| context.reporter.progress.all()).unwrap_or_default()
     }
 
     /// True if a replica of this node belongs to a copy that was not released.

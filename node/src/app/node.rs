@@ -1,6 +1,7 @@
 //! What a node has in every stage, and how it presents itself to others before it has any replica.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use berth_shared::auth::Guard;
 use berth_shared::ids::ClusterId;
@@ -50,6 +51,8 @@ pub(crate) struct Node {
     pub(crate) copy_wait: CopyWait,
     pub(crate) if_copy: IfCopy,
     pub(crate) metrics: Metrics,
+    /// Set while journal and store are being opened.
+    pub(crate) is_opening: Arc<AtomicBool>,
     /// Set by a restore.
     pub(crate) later_erasures: Arc<parking_lot::Mutex<LaterErasures>>,
     /// Dropped when the node has ended, for whatever reason.

@@ -8,6 +8,7 @@
 use std::collections::BTreeSet;
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use berth_shared::ids::{ClusterId, ShardId};
@@ -85,7 +86,9 @@ pub(crate) async fn open(
     listener: &mut dyn Listener,
     answerer: &Answerer,
 ) -> Result<Opened, Error> {
-    let mut files = pin!(files::open(node, cluster).fuse());
+    node.is_opening.store(true, Ordering::Relaxed);
+    let files = files::open(node, cluster).inspect(|_| node.is_opening.store(false, Ordering::Relaxed));
+    let mut files = pin!(files.fuse());
     let soon = node.seams.spawner.timeout(TIMEOUT, &mut files).await;
     if soon.is_none() {
         tracing::info!("opening the store takes a while");

@@ -28,8 +28,8 @@ use crate::health::capacity::Capacity;
 use crate::health::poll::Poll;
 use crate::health::shortage::Shortage;
 use crate::health::{
-    clocks, conflicts, disk_space, free_pages, observe, omitted_rows, open_files, pressure, round_trips, shard_sizes,
-    stored_size,
+    clocks, conflicts, disk_space, free_pages, observe, omitted_rows, open_files, pressure, progress, round_trips,
+    shard_sizes, stored_size,
 };
 use crate::lifecycle::announce::{self, Announcer};
 use crate::lifecycle::comparing::Comparison;
@@ -50,6 +50,7 @@ pub(super) fn as_member(node: &Node, context: &NodeContext) {
     announce(node, context);
     measure_links(node, context);
     take_turns_at_rewrites(node, context);
+    track_progress(node, context);
     let files = pressure::Files {
         disk: Arc::downgrade(&node.disk),
         store: context.store.clone(),
@@ -203,6 +204,18 @@ fn watch_health(node: &Node, context: &NodeContext) {
     let (found, gatherer) = (context.standing.conflicts.clone(), context.splits.gatherer.clone());
     let faults = context.standing.faults.clone();
     node.while_running(conflicts::watch(context.links.clone(), found, faults, gatherer, seams.clone()));
+}
+
+fn track_progress(node: &Node, context: &NodeContext) {
+    let sources = progress::Sources {
+        board: context.reporter.progress.clone(),
+        standing: context.standing.clone(),
+        moves: context.moves.clone(),
+        store: context.store.clone(),
+        definitions: node.program.own().definitions.clone(),
+        seams: node.seams.clone(),
+    };
+    node.while_running(sources.track());
 }
 
 /// Starts to measure the round trips to other nodes. It needs no plan, which slow links may prevent.

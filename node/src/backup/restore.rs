@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use berth_shared::cluster_version::ClusterVersion;
 use berth_shared::ids::{ClusterId, NodeId, ReplicaId, ShardId};
+use berth_shared::progress::{Meter, Unit, Work};
 use berth_shared::seam::Seams;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -61,6 +62,8 @@ pub(crate) struct Restore<'a> {
     pub(crate) replicas: &'a Arc<Replicas>,
     /// Receives the report.
     pub(crate) later_erasures: &'a Mutex<LaterErasures>,
+    /// Receives the progress.
+    pub(crate) meter: Meter,
     pub(crate) seams: &'a Seams,
 }
 
@@ -81,15 +84,18 @@ impl Restore<'_> {
         let request = request(config, Some(self.cluster));
         let until_micros = request.until_micros;
         let watch_max = config.forced_watch_max.unwrap_or(archive::WATCH_MAX);
-        Box::pin(archive::await_objections(archive, self.cluster, watch_max, self.seams)).await?;
+        Box::pin(archive::await_objections(archive, self.cluster, watch_max, &self.meter, self.seams)).await?;
+        self.end_wait();
         let mut source = find(archive, config, request.not).await?;
         // Other nodes may have restored their part already.
         if source.is_none() && self.identity.is_restoring {
             return Err(Error::Interrupted);
         }
         let mut found = Beginning::of(source.as_ref(), until_micros);
-        if let Some(source) = &source {
+        if let Some(source) = &mut source {
+            source.meter = self.meter.clone();
             found.is_copy = Box::pin(copies::is_copy(archives, source, self.cluster, config, self.seams)).await?;
+            self.end_wait();
             Box::pin(copies::check_first_restore(archives, source, self.cluster, config)).await?;
         }
         let agreed = self.agree_with_founders(&found, archive.url()).await?;
@@ -111,16 +117,22 @@ impl Restore<'_> {
             }
             source.iter_mut().for_each(|source| source.until_micros = agreed.until);
         }
-        let Some(source) = source else {
+        let Some(mut source) = source else {
             tracing::info!(url = archive.url(), "the archive is empty, and so is the new cluster");
             return Ok(None);
         };
+        source.meter = self.meter.clone();
         if let Some(last_start) = source.last_start() {
             tracing::warn!("{last_start}");
         }
         let ancestors =
             Box::pin(copies::note_ancestors(archives, &source, self.cluster, agreed.is_copy, until_micros)).await?;
         Ok(Some(Original { source, goes_on: agreed.is_copy, ancestors }))
+    }
+
+    /// A wait never counts as stalled, but what follows it may.
+    fn end_wait(&self) {
+        self.meter.set(Work::Restore.count(Unit::Bytes, 0, None));
     }
 
     async fn agree_with_founders(&self, found: &Beginning, url: &str) -> Result<Beginning, Error> {
@@ -310,7 +322,7 @@ impl Restore<'_> {
         let (registry, seams) = (self.registry.clone(), self.seams);
         let (whole, restored) = archive::restore_aside(source, &archived, &**self.disk, WHOLE, registry, seams).await?;
         let restored = self.accepted(restored)?;
-        let divided = archive::divide(&whole, &restored, count, ours, target).await?;
+        let divided = archive::divide(&whole, &restored, count, ours, target, &self.meter).await?;
         let past = Past::of(source, &whole, &archived, seams).await?;
         whole.close().await?;
         self.remove_whole().await?;

@@ -7,6 +7,7 @@ use futures_util::future::join_all;
 
 use berth_shared::cluster_version::ClusterVersion;
 use berth_shared::ids::NodeId;
+use berth_shared::progress::Progress;
 use berth_shared::protocol::peer::{self, Class};
 use berth_shared::seam::Seams;
 use berth_shared::views::cluster_view::Gathered;
@@ -50,8 +51,20 @@ impl Gatherer {
             Some((member.address.clone(), report))
         });
         let splits = members.iter().filter(|member| member.node != own).map(|member| self.ask_splits(time, member));
-        let (mut gathered, said, versions, splits) =
-            tokio::join!(self.gather_from(time, |_| true), join_all(said), join_all(versions), join_all(splits));
+        let progress = members.iter().map(|member| async move {
+            let progress = match member.node == own {
+                true => self.reporter.progress.all(),
+                false => self.ask_progress(time, member.node).await.unwrap_or_default(),
+            };
+            progress.into_iter().map(|progress| progress.at(&member.address)).collect::<Vec<_>>()
+        });
+        let (mut gathered, said, versions, splits, progress) = tokio::join!(
+            self.gather_from(time, |_| true),
+            join_all(said),
+            join_all(versions),
+            join_all(splits),
+            join_all(progress)
+        );
         let chosen = witnesses::choose(&gathered.reports).into_iter().filter(|node| *node != own);
         let asked = chosen.map(|node| async move {
             tokio::join!(self.ask(time, node, false), self.ask_regions(time, node), self.ask_machines(time, node))
@@ -61,7 +74,15 @@ impl Gatherer {
         let regions = regions.into_iter().flatten().chain([self.reporter.regions()]).collect();
         let machines = machines.into_iter().flatten().chain([self.reporter.machines()]).collect();
         let (versions, splits) = (versions.into_iter().flatten().collect(), splits.into_iter().flatten().collect());
-        Gathered { findings: said.concat(), versions, splits, regions, machines, ..gathered }
+        Gathered {
+            findings: said.concat(),
+            versions,
+            splits,
+            regions,
+            machines,
+            progress: progress.concat(),
+            ..gathered
+        }
     }
 
     /// Collects brief reports of the nodes selected by `is_asked`, and this node's whole one.
@@ -114,6 +135,13 @@ impl Gatherer {
     async fn ask_machines(&self, time: Duration, node: NodeId) -> Option<MachineReport> {
         self.peers.version(node).filter(|version| *version >= ClusterVersion::MACHINES)?;
         let payload = peer::encode(&NodeRequest::Machines).ok()?;
+        let answer = self.peers.call(node, Class::Control, payload, self.seams.clock.now() + time).await.ok()?;
+        peer::decode(&answer).ok()
+    }
+
+    async fn ask_progress(&self, time: Duration, node: NodeId) -> Option<Vec<Progress>> {
+        self.peers.version(node).filter(|version| *version >= ClusterVersion::PROGRESS)?;
+        let payload = peer::encode(&NodeRequest::Progress).ok()?;
         let answer = self.peers.call(node, Class::Control, payload, self.seams.clock.now() + time).await.ok()?;
         peer::decode(&answer).ok()
     }

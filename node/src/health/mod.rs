@@ -23,6 +23,7 @@ pub(crate) mod open_files;
 pub(crate) mod overload;
 pub(crate) mod poll;
 pub(crate) mod pressure;
+pub(crate) mod progress;
 mod raising;
 pub(crate) mod refolds;
 pub(crate) mod results;

@@ -63,6 +63,7 @@ impl Service {
                 self.relay.forward_delivery(node, term, delivery, deadline, reply);
             }
             Ok(NodeRequest::Regions) => send(reply, &self.reporter.regions()),
+            Ok(NodeRequest::Progress) => send(reply, &self.reporter.progress.all()),
             Ok(NodeRequest::Machines) => send(reply, &self.reporter.machines()),
             Ok(NodeRequest::Clock) => send(reply, &self.seams.clock.wall_micros()),
             Ok(NodeRequest::Clocks) => send(reply, &self.clock.answer()),

@@ -339,6 +339,7 @@ impl Service {
             Request::BriefReport => send(reply, &Response::Report(Box::new(self.reporter.report().brief()))),
             Request::Regions => send(reply, &Response::Regions(self.reporter.regions())),
             Request::Machines => send(reply, &Response::Machines(self.reporter.machines())),
+            Request::Progress => send(reply, &Response::Progress(self.reporter.progress.all())),
             Request::Notices => send(reply, &Response::Notices(self.notices())),
             Request::Findings => send(reply, &Response::Findings((self.findings)())),
             Request::Version => send(reply, &Response::Version(self.versions.report())),

@@ -181,3 +181,23 @@ async fn snapshots_have_derived_rows_only_for_nodes_that_know_them() {
         }
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_build_shows_its_progress() {
+    let (disk, seams) = (SimulatedDisk::new(), Seams::simulated(1));
+    filled(plain(ADDRESS), &disk, &seams).await.shutdown().await.unwrap();
+    let (node, mut seen) = (begin(slow(ADDRESS), &disk, &seams).await.unwrap(), Vec::new());
+    while !node.is_ready() {
+        seen.extend(node.progress().into_iter().filter(|progress| progress.work == "index"));
+        seams.spawner.sleep(Duration::from_millis(500)).await;
+    }
+
+    // The feed and the index each visit all entities.
+    assert!(seen.iter().all(|progress| progress.total == Some(2 * COUNTERS) && !progress.is_stalled()), "{seen:?}");
+    assert!(seen.is_sorted_by_key(|progress| progress.done) && seen[0].seconds_left.is_none(), "{seen:?}");
+    let (middle, seconds) = (&seen[seen.len() / 2], seen.len() as u64 / 4);
+    assert!((seconds / 2..=2 * seconds).contains(&middle.seconds_left.unwrap()), "{seconds} s were left: {middle:?}");
+
+    until(&seams, || node.progress().is_empty()).await;
+    node.shutdown().await.unwrap();
+}

@@ -105,6 +105,8 @@ pub enum NodeRequest<'a> {
     Results(berth_shared::protocol::results::Results),
     /// Answered with [`berth_shared::views::machine_view::MachineReport`]. Since version 23.
     Machines,
+    /// Answered with a list of [`berth_shared::progress::Progress`]. Since version 23.
+    Progress,
 }
 
 /// The newest events of a replica.

@@ -187,6 +187,8 @@ pub enum Request<'a> {
     Results(Results),
     /// Answered with [`Response::Machines`]. Since version 23.
     Machines,
+    /// Answered with [`Response::Progress`]. Since version 23.
+    Progress,
 }
 
 impl Request<'_> {
@@ -408,6 +410,8 @@ pub enum Response<'a> {
     Machines(MachineReport),
     /// Takes the place of [`Self::Activity`] since version 23.
     ActivityWithCalls(activity_view::Activity, activity_view::Calls),
+    /// Since version 23.
+    Progress(Vec<crate::progress::Progress>),
 }
 
 /// Response to [`List`].

@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use crate::cluster_version::{VersionReport, VersionView};
 use crate::ids::{ClusterId, LogIndex, NodeId, ShardId, Term};
 use crate::key::EntityKey;
+use crate::progress::{self, Progress};
 use crate::views::balance_view::BalanceView;
 use crate::views::finding::{Code, Evidence, Finding, diagnose};
 use crate::views::machine_view::{self, Intent, MachineReport};
@@ -42,6 +43,8 @@ pub struct Gathered {
     pub machines: Vec<MachineReport>,
     /// What [`Self::planner`] knows about load. An older program says nothing.
     pub balance: Option<BalanceView>,
+    /// The long work of the nodes, each with its peer address. Older programs say nothing.
+    pub progress: Vec<Progress>,
 }
 
 /// `/v1/cluster`
@@ -64,6 +67,9 @@ pub struct ClusterView {
     /// The load of the nodes and the shards that have shifted because of it, if the planner has answered.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub balance: Option<BalanceView>,
+    /// The long work of the nodes.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub progress: Vec<Progress>,
     /// Sorted by id; members without a known id come last.
     pub members: Vec<MemberView>,
     /// The group that holds the plan, once some node has a replica of it.
@@ -77,6 +83,11 @@ pub struct ClusterView {
 }
 
 impl ClusterView {
+    /// True while any node restores its part of an archive.
+    pub fn is_restoring(&self) -> bool {
+        self.progress.iter().any(Progress::is_restore)
+    }
+
     /// True if the group has no owner, and too few of its voters answer to elect one.
     pub fn has_lost_quorum(&self, group: &GroupView) -> bool {
         let answering = self.members.iter().filter(|member| member.answers_for(group)).count();
@@ -284,6 +295,7 @@ impl Gathered {
             version: VersionView::of(&self.versions),
             splits: SplitsView::of(&self.splits),
             balance: self.balance.clone(),
+            progress: progress::follow_copies(&self.progress, &self.reports),
             regions,
             members: members.into_values().chain(unnamed).collect(),
             system: replicas.get(&SYSTEM).map(|replicas| group(replicas, self.planned().get(&SYSTEM).copied())),
@@ -506,7 +518,7 @@ fn last_move(replicas: &Replicas<'_>) -> Option<LastMoveView> {
 }
 
 #[cfg(test)]
-pub(super) mod tests {
+pub(crate) mod tests {
     use proptest::prelude::*;
     use serde_json::{Value, json};
 
@@ -633,6 +645,7 @@ pub(super) mod tests {
             regions: Vec::new(),
             machines: vec![],
             balance: None,
+            progress: vec![],
             reports: vec![report(2, vec![replica(u16::MAX, true, 4, 9)]), report(1, vec![])],
             silent: vec!["n3:1".to_owned(), "seed:1".to_owned()],
             findings: vec![],

@@ -5,7 +5,9 @@ use std::time::Duration;
 use anyhow::{Context, anyhow, bail};
 use berth_gateway::{LOCAL_NODES_PATH, LocalNode, LocalNodeList, LocalState};
 use berth_shared::key::EntityKey;
+use berth_shared::progress::{Bar, Work};
 use berth_shared::seam::Seams;
+use berth_shared::views::cluster_view::ClusterView;
 use clap::{ArgGroup, Args, Subcommand};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
@@ -18,8 +20,10 @@ use crate::{archive, known_kinds, output};
 const HINT: &str = "Start a cluster with `berth`, or give the address of its console with --url URL";
 /// Time limit for a change, which may have to wait for others.
 const CHANGE_MAX: Duration = Duration::from_mins(1);
-/// Time limit for the moves of shards that follow a change.
-const MOVES_MAX: Duration = Duration::from_mins(10);
+/// Limit on the time without progress of the moves that follow a change.
+const MOVES_SILENCE_MAX: Duration = Duration::from_mins(10);
+/// Interval between looks at that progress.
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 /// Time limit for a shard that is between two owners.
 const OWNERLESS_MAX: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -141,34 +145,56 @@ impl Port<'_> {
             let owner = replicas.iter().zip(addresses).find(|(replica, _)| Some(*replica) == owner.as_ref());
             anyhow::Ok(owner.and_then(|(_, address)| address?.parse::<Number>().ok()))
         };
-        self.poll(OWNERLESS_MAX, look)
-            .await?
-            .ok_or_else(|| anyhow!("the shard of {key} has no owner; see `berth status`"))
+        let owner = self.seams.spawner.timeout(OWNERLESS_MAX, self.poll(look)).await;
+        owner.ok_or_else(|| anyhow!("the shard of {key} has no owner; see `berth status`"))?
     }
 
     /// Waits until the node that has `changed` is ready or has left, and returns a line that says so.
     async fn outcome(&self, changed: &LocalNode) -> anyhow::Result<String> {
-        let look = async || judge(changed, &self.list().await?);
-        let (name, minutes) = (&changed.name, MOVES_MAX.as_secs() / 60);
-        let late = || anyhow!("the shards of {name} are still moving after {minutes} minutes; see `berth status`");
-        self.poll(MOVES_MAX, look).await?.ok_or_else(late)
+        let judged = self.poll(async || judge(changed, &self.list().await?));
+        let (name, minutes) = (&changed.name, MOVES_SILENCE_MAX.as_secs() / 60);
+        tokio::select! {
+            biased;
+            judged = judged => judged,
+            () = self.until_stalled(changed) => bail!("{name} has made no progress for {minutes} minutes; see `berth status`"),
+        }
     }
 
-    /// Repeats `look` until it has a result. `None` after `limit`.
-    async fn poll<T>(
-        &self,
-        limit: Duration,
-        look: impl AsyncFn() -> anyhow::Result<Option<T>>,
-    ) -> anyhow::Result<Option<T>> {
-        let found = async {
-            loop {
-                if let Some(found) = look().await? {
-                    return Ok(found);
-                }
-                self.seams.spawner.sleep(POLL_INTERVAL).await;
+    /// Shows the work of a node, and returns once it has made no progress for a long time.
+    async fn until_stalled(&self, node: &LocalNode) {
+        let (mut bar, mut advanced) = (Bar::new(&self.seams), self.seams.clock.now());
+        while self.seams.clock.now().since(advanced) < MOVES_SILENCE_MAX {
+            self.seams.spawner.sleep(PROGRESS_INTERVAL).await;
+            let Ok(view) = self.get::<ClusterView>("/v1/cluster").await else { continue };
+
+            // A node that catches up gets copies too, although it has all its replicas.
+            let id = view.members.iter().find(|member| member.address == node.address).and_then(|member| member.id);
+            let id = id.map(|id| id.to_string());
+            let mut work = view.progress;
+            work.retain(|progress| match progress.is(Work::Copy) {
+                true => progress.target == id,
+                false => progress.node.as_ref() == Some(&node.address) && !progress.is(Work::Rewrite),
+            });
+
+            if work.iter().any(|progress| !progress.is_stalled()) {
+                advanced = self.seams.clock.now();
             }
-        };
-        self.seams.spawner.timeout(limit, found).await.transpose()
+            match work.first() {
+                Some(progress) => bar.show(progress),
+                None if node.state == LocalState::Draining => bar.wait(Work::Drain),
+                None => bar.wait(Work::Receive),
+            }
+        }
+    }
+
+    /// Repeats `look` until it has a result.
+    async fn poll<T>(&self, look: impl AsyncFn() -> anyhow::Result<Option<T>>) -> anyhow::Result<T> {
+        loop {
+            if let Some(found) = look().await? {
+                return Ok(found);
+            }
+            self.seams.spawner.sleep(POLL_INTERVAL).await;
+        }
     }
 }
 

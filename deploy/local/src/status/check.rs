@@ -7,7 +7,7 @@ pub(super) const UNSERVED: u8 = 3;
 /// Exit code when all shards are served, but there is a disk fault or another critical finding.
 pub(super) const FAULTY: u8 = 4;
 
-const WITHOUT_OWNER: [Code; 3] = [Code::NoCluster, Code::QuorumLost, Code::NoOwner];
+const WITHOUT_OWNER: [Code; 4] = [Code::NoCluster, Code::QuorumLost, Code::NoOwner, Code::Restoring];
 /// These are only warnings, but no script should go on to stop the next node.
 const DISK_FAULTS: [Code; 5] =
     [Code::DiskHangs, Code::FilesPutBack, Code::Repairing, Code::WornOut, Code::ReplicasDiffer];
@@ -37,6 +37,7 @@ mod tests {
             |codes: &[Code]| exit_code(&codes.iter().map(|code| code.finding("disk fault: x")).collect::<Vec<_>>());
         assert_eq!(of(&[Code::NodeSilent, Code::DiskRepaired, Code::CallsHeld]), 0);
         assert_eq!([of(&[Code::ReplicasDiffer]), of(&[Code::KeysMissing])], [FAULTY; 2]);
+        assert_eq!(of(&[Code::Restoring]), UNSERVED, "scripts wait for the end of a restore");
         assert_eq!(of(&[Code::NoSoundCopy, Code::NoOwner]), UNSERVED);
     }
 }

@@ -3,10 +3,10 @@
 use std::cmp::Reverse;
 
 use berth_shared::ids::NodeId;
+use berth_shared::progress::text::brief;
 use berth_shared::views::balance_view::ShiftView;
 
 use super::Seen;
-use super::show::brief;
 
 /// Maximum number of shifts listed; the earlier ones are counted.
 const SHIFTS_MAX: usize = 10;

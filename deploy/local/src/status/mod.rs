@@ -43,7 +43,7 @@ const HOME: &str = "\x1b[H";
 const CLEAR_LINE: &str = "\x1b[K\n";
 const CLEAR_BELOW: &str = "\x1b[J";
 
-/// Shows members, shards per node, moves and splits in progress, what the cluster is waiting for, and its findings.
+/// Shows members, shards per node, moves and splits, the progress of long work, what the cluster is waiting for, and its findings.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Arguments {
     /// The admin port of any gateway or node of the cluster.
@@ -54,7 +54,7 @@ pub(crate) struct Arguments {
     /// Refresh every second, until Ctrl-C.
     #[arg(long)]
     watch: bool,
-    /// For scripts: exit with 3 if a shard has no owner, with 4 for a disk fault or another critical fault, with 1 if the cluster
+    /// For scripts: exit with 3 if a shard has no owner or is still being restored, with 4 for a disk fault or another critical fault, with 1 if the cluster
     /// cannot be asked, and otherwise with 0. With BERTHCLI_ONLY_OWNERS=true, it never exits with 4.
     #[arg(long, conflicts_with = "watch")]
     check: bool,

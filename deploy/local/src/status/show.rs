@@ -1,10 +1,11 @@
 //! Renders the state of a cluster as text. Pure.
 
 use std::fmt::Write as _;
-use std::time::Duration;
 
 use berth_shared::cluster_version::VersionView;
 use berth_shared::ids::NodeId;
+use berth_shared::progress::Progress;
+use berth_shared::progress::text::{self, brief, bytes};
 use berth_shared::views::cluster_view::{GroupView, MemberView, MoveView};
 use berth_shared::views::finding::{Code, Finding, Severity};
 use berth_shared::views::region_view::RegionsView;
@@ -14,11 +15,8 @@ use berth_shared::views::split_view::SplitsView;
 use super::waiting::{counted, waiting};
 use super::{Seen, is_placed};
 
-const BAR_CELLS: usize = 20;
-/// Maximum number of moves listed; the rest are counted.
+/// Maximum number of moves listed, and of lines of progress; the rest are counted.
 const MOVES_MAX: usize = 20;
-/// Steps during which the target still replicates the log, so that there is progress to show.
-const MEASURED: [&str; 4] = ["add-learner", "catch-up", "promote", "hand-off"];
 
 /// Characters and colours that the output may use.
 #[derive(Clone, Copy, Debug)]
@@ -50,13 +48,8 @@ impl Style {
         if self.has_colours { format!("\x1b[{code}m{text}\x1b[0m") } else { text.to_owned() }
     }
 
-    /// A bar filled to `part` of `whole`. It rounds down, so that it is full only when nothing is missing.
     fn bar(self, part: u64, whole: u64) -> String {
-        let cells = BAR_CELLS as u64;
-        let full =
-            if part >= whole { cells } else { (u128::from(part) * u128::from(cells) / u128::from(whole)) as u64 };
-        let (is, is_not) = if self.is_terminal { ("█", "░") } else { ("#", ".") };
-        format!("[{}{}]", is.repeat(full as usize), is_not.repeat((cells - full) as usize))
+        text::bar(part, whole, self.is_terminal)
     }
 }
 
@@ -68,6 +61,7 @@ pub(super) fn show(seen: &Seen, style: Style) -> String {
     splits(&mut out, seen, style);
     balance(&mut out, seen, style);
     moves(&mut out, seen, style);
+    progress(&mut out, seen, style);
     seen.deployment.iter().flat_map(super::deployment::summary).for_each(|text| line(&mut out, &text));
     super::busiest::lines(&seen.busiest).iter().for_each(|text| line(&mut out, text));
     let mut waited_for = waiting(seen);
@@ -246,16 +240,6 @@ fn state(member: &MemberView) -> (&'static str, Option<Colour>) {
     }
 }
 
-fn bytes(count: u64) -> String {
-    let units = ["B", "KiB", "MiB", "GiB", "TiB"];
-    let step = (0..units.len() - 1).take_while(|step| count >> (10 * (step + 1)) > 0).count();
-    let tenths = u128::from(count) * 10 / (1 << (10 * step));
-    match step {
-        0 => format!("{count} B"),
-        _ => format!("{}.{} {}", tenths / 10, tenths % 10, units[step]),
-    }
-}
-
 // ---- Regions
 
 fn regions(out: &mut String, seen: &Seen, style: Style) {
@@ -320,16 +304,9 @@ fn moves(out: &mut String, seen: &Seen, style: Style) {
     }
     line(out, &style.paint(Colour::Bold, "Moves"));
     for (name, moving) in moves.iter().take(MOVES_MAX) {
-        let bar = if MEASURED.contains(&moving.step.as_str()) {
-            let (matched, last) = (moving.matched_index, moving.last_index);
-            let percent = if matched >= last { 100 } else { u128::from(matched) * 100 / u128::from(last) };
-            format!("{} {percent:>3} %", style.bar(matched, last))
-        } else {
-            " ".repeat(BAR_CELLS + 8)
-        };
         let since =
             seen.since(moving.since.as_deref()).map_or_else(String::new, |since| format!("for {}", brief(since)));
-        line(out, &format!("  {name:<12}  {:<14}  {}  {bar}  {since}", moving.step, moving.target));
+        line(out, &format!("  {name:<12}  {:<14}  {}  {since}", moving.step, moving.target));
     }
     if let Some(rest) = moves.len().checked_sub(MOVES_MAX).filter(|rest| *rest > 0) {
         line(out, &format!("  and {rest} more"));
@@ -341,12 +318,31 @@ fn moving((name, group): (String, &GroupView)) -> Option<(String, &MoveView)> {
     Some((name, group.moving.as_ref()?))
 }
 
-/// A duration as a whole number of one unit.
-pub(super) fn brief(duration: Duration) -> String {
-    match duration.as_secs() {
-        0 => format!("{} ms", duration.as_millis()),
-        seconds @ 1..120 => format!("{seconds} s"),
-        seconds @ 120..7200 => format!("{} min", seconds / 60),
-        seconds => format!("{} h", seconds / 3600),
+fn progress(out: &mut String, seen: &Seen, style: Style) {
+    let all = &seen.cluster.progress;
+    if all.is_empty() {
+        return;
     }
+
+    line(out, &style.paint(Colour::Bold, "Progress"));
+    let address = |id: &String| {
+        let member = seen.cluster.members.iter().find(|member| member.id.is_some_and(|node| node.to_string() == *id));
+        member.map_or_else(|| id.clone(), |member| member.address.clone())
+    };
+    let subject = |progress: &Progress| {
+        let target = progress.target.as_ref().map(|id| format!(" to {}", address(id))).unwrap_or_default();
+        format!("{}: {}{target}", progress.node.as_deref().unwrap_or("-"), progress.title)
+    };
+    let subjects: Vec<String> = all.iter().take(MOVES_MAX).map(subject).collect();
+    let width = subjects.iter().map(|subject| subject.chars().count()).max().unwrap_or(0);
+    for (progress, subject) in all.iter().zip(subjects) {
+        let bar = progress.bar(style.is_terminal).map(|bar| bar + "  ").unwrap_or_default();
+        let figures = progress.to_string();
+        let figures = if progress.is_stalled() { style.paint(Colour::Yellow, &figures) } else { figures };
+        line(out, &format!("  {subject:<width$}  {bar}{figures}"));
+    }
+    if all.len() > MOVES_MAX {
+        line(out, &format!("  and {} more", all.len() - MOVES_MAX));
+    }
+    line(out, "");
 }

@@ -1,6 +1,7 @@
 //! Output of `status` for clusters in various states.
 
-use berth_shared::ids::{ClusterId, NodeId};
+use berth_shared::ids::{ClusterId, NodeId, ShardId};
+use berth_shared::progress::{Count, Progress, Unit, Work};
 use berth_shared::views::cluster_view::{MemberView, MoveView, PlannedView, ShardView};
 use berth_shared::views::report::{Load, NodeState};
 use berth_shared::views::split_view::{SplitsView, WaitingView};
@@ -46,6 +47,7 @@ fn settled() -> Seen {
     let shards = (0..).zip(&replicas).map(|(shard, replicas)| ShardView { shard, group: group(replicas) }).collect();
     let cluster = ClusterView {
         balance: None,
+        progress: vec![],
         splits: None,
         regions: None,
         version: None,
@@ -83,6 +85,15 @@ fn changing() -> Seen {
     seen.shards.shards[0].group.moving = Some(moving("catch-up", 4, 60));
     seen.shards.shards[1].group.learners = vec![NodeId(4)];
     seen.cluster.system.as_mut().unwrap().moving = Some(moving("remove-voter", 1, 0));
+    let copy = Count::of_copy(ShardId(0), NodeId(4), Unit::Bytes, (2 << 20, Some(3 << 20))).progress();
+    seen.cluster.progress = vec![
+        Progress {
+            stalled_seconds: Some(20),
+            ..Work::Drain.count(Unit::Replicas, 0, Some(3)).progress().at("n1:7400")
+        },
+        Progress { seconds_left: Some(4), ..copy.at("n1:7400") },
+        Work::Index.count(Unit::Entities, 64, None).progress().at("n2:7400"),
+    ];
     seen
 }
 
@@ -244,8 +255,13 @@ node              address  state    zone  program            cpu   memory  reque
 As planned  [....................]  0 of 3 shards
 
 Moves
-  shard 0       catch-up        0000000000000004  [#############.......]  66 %  for 7 s
-  system shard  remove-voter    0000000000000001                                for 7 s
+  shard 0       catch-up        0000000000000004  for 7 s
+  system shard  remove-voter    0000000000000001  for 7 s
+
+Progress
+  n1:7400: Draining                      [....................]  0 of 3 replicas (0 %), no progress for 20 s
+  n1:7400: Copying shard 0 to n4:7400    [#############.......]  2.0 MiB of 3.0 MiB (66 %), about 4 s left
+  n2:7400: Building indexes or the feed  64 entities so far
 
 Waiting for
   - node 0000000000000001 to leave: 4 replicas to move away from it
@@ -253,6 +269,19 @@ Waiting for
   - 3 shards to be placed as planned; 2 moves in progress
 ";
     assert_eq!(show(&changing(), PLAIN), expected);
+}
+
+#[test]
+fn a_restore_is_no_election() {
+    let mut seen = settled();
+    seen.shards.shards.iter_mut().for_each(|shard| shard.group = GroupView::default());
+    seen.cluster.progress = vec![Work::RestoreWait.count(Unit::Seconds, 15, Some(58)).progress().at("n1:7400")];
+    let text = show(&seen, PLAIN);
+    assert!(
+        text.contains("Waiting for\n  - the restore from the archive") && text.contains("info restoring"),
+        "{text}"
+    );
+    assert!(!text.contains("elected") && !text.contains("no-owner") && !seen.is_served(), "{text}");
 }
 
 #[test]
@@ -373,6 +402,7 @@ fn before_there_is_a_cluster_it_is_said_so() {
     let nothing = Seen {
         cluster: ClusterView {
             balance: None,
+            progress: vec![],
             regions: None,
             splits: None,
             cluster: None,
@@ -405,7 +435,7 @@ fn many_moves_are_cut_short_and_odd_numbers_do_no_harm() {
         Some(MoveView { since: Some("later".to_owned()), last_index: 0, ..moving("promote", 4, 0) });
     let text = show(&seen, PLAIN);
     assert!(text.contains("shard 19 ") && !text.contains("shard 20 ") && text.contains("  and 10 more\n"), "{text}");
-    assert!(text.contains("shard 0       promote         0000000000000004  [####################] 100 %\n"), "{text}");
+    assert!(text.contains("shard 0       promote         0000000000000004\n"), "{text}");
     assert!(text.contains("  - 30 moves to finish\n"), "{text}");
 }
 

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 
 use berth_shared::ids::NodeId;
+use berth_shared::progress::text::brief;
 use berth_shared::views::cluster_view::{GroupView, MemberView};
 use berth_shared::views::finding::Code;
 use berth_shared::views::report::NodeState;
 use berth_shared::views::split_view::SplitsView;
 
-use super::show::brief;
 use super::{Seen, is_placed};
 
 /// Maximum number of names in a list; the rest are counted.
@@ -26,6 +26,14 @@ pub(super) fn waiting(seen: &Seen) -> Vec<String> {
     let lost = names(seen, |group| seen.cluster.has_lost_quorum(group));
     if !lost.is_empty() {
         found.push(format!("the lost quorum of {}: too few replicas answer, so requests fail", list(&lost)));
+    }
+    // Until a shard is restored it has no replicas, so it lacks everything else too.
+    let is_restoring = seen.findings().iter().any(|finding| finding.is(Code::Restoring));
+    if is_restoring && seen.cluster.system.as_ref().is_some_and(|system| system.owner.is_some()) {
+        found.push("the restore from the archive: a shard serves once it is restored".to_owned());
+        let silent = seen.cluster.members.iter().filter(|member| !member.answered);
+        found.extend(silent.map(|member| format!("an answer from {}", member.address)));
+        return found;
     }
     let without_owner = names(seen, |group| group.owner.is_none() && !seen.cluster.has_lost_quorum(group));
     if !without_owner.is_empty() {

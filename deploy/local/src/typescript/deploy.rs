@@ -9,6 +9,7 @@ use anyhow::{Context, anyhow, bail};
 use berth_node::entity::Registry;
 use berth_node::entity::script::Modules;
 use berth_node::rehearse::{self, Verdict};
+use berth_shared::progress::{Bar, Unit, Work};
 use berth_shared::seam::Seams;
 use berth_shared::views::cluster_view::ClusterView;
 use berth_shared::views::deployment_view::{DeploymentView, Mistake};
@@ -22,7 +23,6 @@ use super::compile::Compiler;
 use super::progress::{self, deployed, listed};
 use super::release::Release;
 use super::revivals;
-use super::trial::{Coverage, TrialBar};
 use crate::admin_port::{Access, Address, Asking, Error, ask_within};
 use crate::output;
 
@@ -31,6 +31,14 @@ const HINT: &str = "Give the admin port of a gateway with --url URL";
 const ANSWER_MAX: Duration = Duration::from_secs(20);
 /// The gateway itself waits for an owner, and then for all shards.
 const UPLOAD_MAX: Duration = Duration::from_secs(90);
+
+/// The entities on which a deployment is tried.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Coverage {
+    AllEntities,
+    /// As many as fit into five seconds. A rollback is urgent, and its trial can only warn.
+    OneRound,
+}
 
 /// Deploys kinds in TypeScript to a running cluster, and says what changes. If they have a mistake, the previous code keeps serving.
 #[derive(Clone, Debug, Args)]
@@ -225,7 +233,7 @@ impl Cluster {
             Coverage::OneRound => PATH.to_owned(),
         };
 
-        let (mut body, mut bar) = (body_of(proposal)?, TrialBar::default());
+        let (mut body, mut bar) = (body_of(proposal)?, Bar::new(&Seams::system()));
         loop {
             let bytes = serde_json::to_vec(&body)?;
             let put = async |asking: &mut Asking<'_>| asking.put::<Value>(&path, bytes).await;
@@ -239,7 +247,9 @@ impl Cluster {
                 return Ok(serde_json::from_value(answer)
                     .map_err(|error| Error::InDoubt(Box::new(garbled(error.to_string())))));
             };
-            bar.show(progress);
+            let [tried, total] = ["tried", "total"].map(|name| progress[name].as_u64().unwrap_or_default());
+            // Entities may have been created since they were counted.
+            bar.count(Work::Trial.count(Unit::Entities, tried, Some(total.max(tried)).filter(|total| *total > 0)));
             body["trial"] = progress.clone();
         }
     }

@@ -10,9 +10,9 @@ use berth_node::entity::script::Modules;
 use berth_shared::views::release_view::{Kept, KeptList, Proposal};
 use clap::Args;
 
+use super::deploy::Coverage;
 use super::deploy::{Cluster, Options};
 use super::release::Release;
-use super::trial::Coverage;
 use crate::output;
 
 const PATH: &str = "/v1/deployments";

@@ -29,7 +29,6 @@ mod source_map;
 #[cfg(feature = "typescript")]
 mod strip;
 pub(crate) mod testing;
-mod trial;
 mod vitest;
 pub(crate) mod watch;
 

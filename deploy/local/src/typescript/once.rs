@@ -12,7 +12,7 @@ use berth_shared::views::deployment_view::{Mistake, Refusal, Upload};
 use super::compile::Compiler;
 use super::folder::Sources;
 
-/// Time limit until the kinds and their indexes serve on all shards.
+/// Time limit until all shards have the kinds. Their indexes and migrations may then take as long as the data needs.
 const SERVED_MAX: Duration = Duration::from_mins(1);
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
@@ -39,11 +39,15 @@ impl Folder {
 
     /// Returns once commands and queries work. It repeats the upload until then, which makes no second deployment.
     pub(crate) async fn deploy(&self, gateway: &berth_gateway::Handle, seams: &Seams) -> anyhow::Result<()> {
-        let until = seams.clock.now() + SERVED_MAX;
+        let mut until = seams.clock.now() + SERVED_MAX;
         loop {
             let obstacle = match gateway.deploy(Upload { modules: self.modules.clone(), remove: Vec::new() }).await {
                 Ok(view) if view.complete && view.is_settled() => return Ok(()),
-                Ok(_) => "not all shards have finished".to_owned(),
+                Ok(view) if view.complete => {
+                    until = seams.clock.now() + SERVED_MAX;
+                    String::new()
+                }
+                Ok(_) => "not all shards have them".to_owned(),
                 Err(Refusal::Unavailable(why) | Refusal::Outdated(why)) => why,
                 Err(Refusal::Mistake(mistake)) => return Err(refused(&self.sources, &self.path, &mistake)),
             };

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::{bail, ensure};
 use berth_shared::ids::ShardId;
+use berth_shared::progress::{Bar, Progress, Unit, Work};
 use berth_shared::seam::Seams;
 use berth_shared::views::cluster_view::ClusterView;
 use berth_shared::views::deployment_view::{DeploymentView, KindView, MigrationView, Mistake};
@@ -33,18 +34,20 @@ pub(super) async fn wait(
     let seams = Seams::system();
     let number = |view: &DeploymentView| view.deployment.as_ref().map_or(0, |deployment| deployment.number);
     let (ours, mut migrations) = (number(&view), Migrations::default());
-    let (mut shown, mut whole) = (String::new(), seams.clock.now());
+    let (mut shown, mut whole, mut bar) = (String::new(), seams.clock.now(), Bar::new(&seams));
     loop {
         ensure!(number(&view) <= ours, "deployment {} has replaced this one meanwhile", number(&view));
         migrations.note(&view);
         let progress = progress(&view, &migrations);
         if progress != shown {
+            bar.clear();
             output::write(&progress)?;
         }
         if view.complete && number(&view) == ours && (no_wait || view.is_settled()) {
             break;
         }
         shown = progress;
+        show(cluster, &view, &migrations, &mut bar).await;
         seams.spawner.sleep(LOOK_PAUSE).await;
         let is_patient = seams.clock.now().since(whole) < MISSING_MAX;
         match cluster.get::<DeploymentView>(PATH).await {
@@ -55,15 +58,33 @@ pub(super) async fn wait(
             Err(error) => bail!("the deployment goes on, but its progress is unknown: {error}"),
         }
     }
-    let has_claimed = has_claims && !no_wait && await_claims(cluster, &seams).await?;
+    bar.clear();
+    let has_claimed = has_claims && !no_wait && await_claims(cluster, &seams, bar).await?;
     if view.is_settled() && (has_claimed || !shown.is_empty()) {
         output::line("All shards have finished.")?;
     }
     failures(&view).map_or(Ok(()), |failures| Err(anyhow::Error::msg(failures)))
 }
 
+/// Shows the building of indexes, or else the migrations, whose total no shard knows.
+async fn show(cluster: &Cluster, view: &DeploymentView, migrations: &Migrations, bar: &mut Bar) {
+    let mut built = None;
+    if view.shards.iter().any(|shard| shard.building) {
+        let work = cluster.get::<ClusterView>("/v1/cluster").await.map(|view| view.progress).unwrap_or_default();
+        // The nodes build side by side, so the one with the most work left decides.
+        built = work.into_iter().filter(|progress| progress.is(Work::Index)).max_by_key(Progress::left);
+    }
+
+    let migrated = migrations.0.values().flat_map(BTreeMap::values).map(|pass| pass.migrated).sum();
+    match built {
+        Some(built) => bar.show(&built),
+        None if migrated > 0 => bar.count(Work::Deployment.count(Unit::Entities, migrated, None)),
+        None => bar.wait(Work::Deployment),
+    }
+}
+
 /// Waits while any node is claiming stored values, and then prints the duplicates. Returns whether it had to wait.
-async fn await_claims(cluster: &Cluster, seams: &Seams) -> anyhow::Result<bool> {
+async fn await_claims(cluster: &Cluster, seams: &Seams, mut bar: Bar) -> anyhow::Result<bool> {
     let (mut has_waited, mut whole) = (false, seams.clock.now());
     loop {
         // A shard without an owner has nobody to report its claims.
@@ -76,8 +97,10 @@ async fn await_claims(cluster: &Cluster, seams: &Seams) -> anyhow::Result<bool> 
                 if !std::mem::replace(&mut has_waited, true) {
                     output::line("Claiming the stored unique values. Until that ends, other entities can take them.")?;
                 }
+                bar.wait(Work::Deployment);
             }
             Some(findings) => {
+                bar.clear();
                 for finding in findings.iter().filter(|finding| finding.is(Code::ValuesUnclaimed)) {
                     output::line(&format!("Warning: {}.", finding.text))?;
                 }

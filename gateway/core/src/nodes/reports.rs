@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use berth_shared::cluster_version::{ClusterVersion, VersionReport};
+use berth_shared::progress::Progress;
 use berth_shared::protocol::message::{Request, Response};
 use berth_shared::protocol::peer;
 use berth_shared::protocol::peer::client::NotSent;
@@ -73,7 +74,7 @@ impl Connections {
                 (self.report_of(line, is_brief), self.findings_of(line), self.version_of(line));
             let splits = self.ask_splits(line, Ask::Report, self.seams.time(GATHER_TIME));
             let locations = async { if is_brief { (None, None) } else { self.locations_of(line).await } };
-            let answers = async { tokio::join!(report, findings, version, splits, locations) };
+            let answers = async { tokio::join!(report, findings, version, splits, locations, self.progress_of(line)) };
             // A refused connection fails at once, with the reason as a finding.
             let answers = match awaits_connections || line.version().is_some() {
                 true => answers.await,
@@ -83,7 +84,7 @@ impl Connections {
         });
         let findings = self.refusal.lock().iter().map(|text| Code::PeerRefused.finding(text)).collect();
         let mut gathered = Gathered { findings, ..Gathered::default() };
-        for (address, (report, findings, version, splits, (regions, machines))) in join_all(asked).await {
+        for (address, (report, findings, version, splits, (regions, machines), progress)) in join_all(asked).await {
             let Some(report) = report else {
                 gathered.findings.extend(findings.into_iter().map(|finding| finding.at(address)));
                 gathered.silent.push(address.to_owned());
@@ -95,6 +96,7 @@ impl Connections {
                 gathered.versions.extend(version.map(|version| (report.address.clone(), version)));
                 gathered.regions.extend(regions);
                 gathered.machines.extend(machines);
+                gathered.progress.extend(progress.into_iter().flatten().map(|progress| progress.at(&report.address)));
                 if let Some(Answer::Report(splits)) = splits {
                     gathered.splits.push(splits);
                 }
@@ -207,6 +209,14 @@ impl Connections {
         let answer = line.call(request, self.seams.clock.now() + self.seams.time(GATHER_TIME)).await.ok()?;
         let Ok(Response::Machines(report)) = peer::decode(&answer) else { return None };
         Some(report)
+    }
+
+    async fn progress_of(&self, line: &Line) -> Option<Vec<Progress>> {
+        line.version().filter(|version| *version >= ClusterVersion::PROGRESS)?;
+        let request = peer::encode(&Request::Progress).ok()?;
+        let answer = line.call(request, self.seams.clock.now() + self.seams.time(GATHER_TIME)).await.ok()?;
+        let Ok(Response::Progress(progress)) = peer::decode(&answer) else { return None };
+        Some(progress)
     }
 
     async fn regions_of(&self, line: &Line) -> Option<RegionReport> {

@@ -203,6 +203,6 @@ async fn every_sort_passes_into_another_number_of_shards() {
         erased_later: Vec::new(),
     });
 
-    divide(&from, &restored, 3, &THIRDS, &target).await.unwrap();
+    divide(&from, &restored, 3, &THIRDS, &target, &berth_shared::progress::Meter::default()).await.unwrap();
     assert_places(&target.store, &THIRDS, |sample| sample.after_restore);
 }

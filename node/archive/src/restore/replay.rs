@@ -17,6 +17,7 @@ use crate::Error;
 use crate::coverage;
 use crate::names::Log;
 use crate::objects::{Stretch, read_logs};
+use crate::prune::SKEW_MICROS;
 use crate::source::Source;
 
 /// Memory for entries that came before those they follow. Clocks of nodes that have owned a shard one after another may differ.
@@ -48,6 +49,7 @@ pub(super) async fn run(
         tracing::info!(objects = all.len(), "the log objects of the shards' owners do not suffice, so all are read");
         replay.growing.values_mut().for_each(Growing::reopen);
         replay = Replay::new(replay.growing.into_values().collect(), source.until_micros);
+        source.meter.expect(wanted_bytes(source, &all));
         damage = replay.read(source, all, store).await?;
     }
     let (mut restored, mut unwanted) = (Vec::new(), Vec::new());
@@ -57,6 +59,21 @@ pub(super) async fn run(
         restored.extend(ended);
     }
     Ok((restored, unwanted))
+}
+
+/// The stored size of the log objects that [`run`] is expected to read for these parts.
+pub(super) fn bytes_to_read(source: &Source, wanted: &[Wanted]) -> u64 {
+    let Some(taken) = wanted.iter().map(|wanted| wanted.taken_micros).min() else { return 0 };
+    let selected = Selection::new(&source.folder.positions, wanted);
+    let mut logs = source.folder.logs.clone();
+    logs.retain(|(log, _)| log.may_follow(taken) && selected.has(*log));
+    wanted_bytes(source, &logs)
+}
+
+/// Reading ends soon after the wanted time.
+fn wanted_bytes(source: &Source, logs: &[(Log, u64)]) -> u64 {
+    let last_micros = source.until_micros.map_or(u64::MAX, |until| until.saturating_add(SKEW_MICROS));
+    logs.iter().filter(|(log, _)| log.micros <= last_micros).map(|(_, bytes)| bytes).sum()
 }
 
 impl Replay {
@@ -86,6 +103,7 @@ impl Replay {
 
     /// Returns what is known about log objects that cannot be read.
     async fn read(&mut self, source: &Source, logs: Vec<(Log, u64)>, store: &Store) -> Result<Option<Damage>, Failed> {
+        let mut sizes = logs.clone().into_iter();
         let mut read = read_logs(&source.folder.location, logs);
         let mut damage: Option<Damage> = None;
         while !self.growing.values().all(|shard| shard.has_reached(source.until_micros, None))
@@ -110,6 +128,7 @@ impl Replay {
                 }
                 Err(error) => return Err(error.into()),
             }
+            source.meter.advance(sizes.next().map_or(0, |(_, bytes)| bytes));
         }
         Ok(damage)
     }

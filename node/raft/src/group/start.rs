@@ -164,6 +164,7 @@ impl<R: Runtime> Library<R> {
             peers: peers.clone(),
             seams: seams.clone(),
             snapshot_turns: start.snapshot_turns.clone(),
+            snapshots_sent: start.snapshots_sent.clone(),
             acknowledged: acknowledged.clone(),
             voter_logs: Arc::new(VoterLogs::new(id, journal.clone())),
             bound_source: bound_source.clone(),

@@ -16,6 +16,7 @@ use berth_node_shard::Shard;
 use berth_node_storage::store::{self, SnapshotReader};
 use berth_shared::cluster_version::ClusterVersion;
 use berth_shared::planted::{self, Bug};
+use berth_shared::progress::{Count, Unit};
 use berth_shared::protocol::peer::Class;
 
 use super::pace::Pace;
@@ -108,7 +109,9 @@ impl<R: Runtime> Sender<'_, R> {
     /// Reads each chunk while the member writes the one before. Returns the member's vote after the installation.
     async fn send_chunks(&mut self, reader: SnapshotReader) -> Result<Vote, Failure<R>> {
         let (parts, seams) = (self.parts, &self.parts.route.network.seams);
+        let (meter, shard) = (parts.route.network.snapshots_sent.begin(), self.shard.id());
         let read = async |mut reader: SnapshotReader| {
+            meter.set(Count::of_copy(shard, parts.route.to, Unit::Bytes, reader.progress()));
             let chunk = reader.next_chunk().await?;
             if chunk.is_some() {
                 simulate_slow_disk(seams).await;

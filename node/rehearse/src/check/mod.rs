@@ -135,6 +135,14 @@ impl Checks {
         }
     }
 
+    /// The number of entities that [`Self::shard`] visits; 0 if only one is selected. Blocks.
+    pub(crate) fn entities(&self, shard: &CopiedShard) -> Result<u64, Error> {
+        if self.arguments.entity.is_some() {
+            return Ok(0);
+        }
+        Ok(crate::pages::count(&shard.store, shard.id, |kind| self.includes_kind(kind))?)
+    }
+
     pub(crate) fn shard(&self, shard: &CopiedShard, progress: &Progress) -> Result<(), Error> {
         let previous = self.previous.as_deref().map(Previous::connect).transpose()?;
         let timers = Timers::new(shard, self)?;
@@ -147,7 +155,6 @@ impl Checks {
         self.find_retired_ids(shard, progress)?;
         self.find_reopened_histories(shard, progress)?;
         walk.previous.into_iter().for_each(Connection::release);
-        progress.finish_shard();
         Ok(())
     }
 

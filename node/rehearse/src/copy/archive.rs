@@ -8,6 +8,7 @@ use berth_node_archive::{KeyFiles, Location, Request, Restored, Source, Target, 
 use berth_node_entity::Timestamp;
 use berth_node_shard::state::residency::Residency;
 use berth_shared::ids::{ClusterId, ShardId};
+use berth_shared::progress::Meter;
 use berth_shared::seam::Seams;
 
 use super::{CopiedShard, Copy};
@@ -26,6 +27,7 @@ impl Copy {
         archive: &Archive,
         cluster: Option<ClusterId>,
         folder: &Path,
+        meter: &Meter,
         seams: &Seams,
     ) -> Result<Self, Error> {
         let Archive { from, at, key_file, old_key_file, read_unencrypted } = archive;
@@ -34,7 +36,8 @@ impl Copy {
         let location = Location::existing(url, keys, seams).await?.ok_or_else(|| Error::NoArchive(url.to_owned()))?;
         let request = Request { until_micros: at.map(Timestamp::as_micros), ..Request::default() };
         let source = Source::find(&location, request).await?;
-        let source = source.ok_or_else(|| Error::NoArchive(location.url().to_owned()))?;
+        let mut source = source.ok_or_else(|| Error::NoArchive(location.url().to_owned()))?;
+        source.meter = meter.clone();
         if let Some(cluster) = cluster {
             check_current(&source, location.url(), cluster, seams.clock.wall_micros())?;
         }

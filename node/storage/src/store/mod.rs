@@ -160,6 +160,7 @@ mod deleted;
 mod derived;
 mod earlier;
 mod error;
+mod extent;
 mod file;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;

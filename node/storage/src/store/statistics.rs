@@ -3,6 +3,8 @@
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
+use berth_shared::progress::Meters;
+
 use super::Store;
 use super::file::Written;
 
@@ -42,6 +44,7 @@ pub(super) struct Counters {
     checkpoint_last_nanos: AtomicU64,
     busy_micros: AtomicU64,
     pub(super) vacuums: AtomicU64,
+    pub(super) rewrites: Meters,
     pub(super) vacuum_lacks_bytes: AtomicU64,
     /// Bytes of rows that were added to the file, less those that were removed.
     pub(super) growth: AtomicI64,

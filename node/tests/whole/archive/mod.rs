@@ -11,6 +11,7 @@ mod forks;
 mod histories;
 mod keys;
 mod lag;
+mod progress;
 mod repairing;
 mod replicas;
 mod restorable;

@@ -46,6 +46,8 @@ codes! {
     QuorumLost: "quorum-lost", Critical, "lost-quorum.md";
     /// A shard has no owner that answers.
     NoOwner: "no-owner", Critical, "unreachable.md";
+    /// A restore has made no progress for five minutes.
+    RestoreStalled: "restore-stalled", Critical, "restore.md#follow-a-restore";
     /// More than 1 % of a gateway's requests fail, or hang until their clients give up.
     RequestsFail: "requests-fail", Critical, "failed-requests.md";
     /// A command of a kind in Rust does not return, and its node cannot exit.
@@ -208,6 +210,8 @@ codes! {
     /// Shards may not survive the loss of a region.
     RegionsUnsafe: "regions-unsafe", Warning, "stretched-cluster.md";
 
+    /// Shards do not serve yet, because they are being restored from the archive.
+    Restoring: "restoring", Info, "restore.md#follow-a-restore";
     /// An address without replicas does not answer.
     AddressSilent: "address-silent", Info, "unreachable.md";
     /// A node is about to stop.

@@ -11,6 +11,8 @@ use crate::views::machine_view::Intent;
 const SYSTEM: u16 = u16::MAX;
 /// A text names this many shards, and counts the rest.
 const NAMED_MAX: usize = 6;
+/// Longer than a founder waits for another one's wait for a sign of life, or for a request to the archive.
+const RESTORE_SILENCE_SECONDS_MAX: u64 = 300;
 
 /// All that is known of a cluster at one moment.
 #[derive(Debug)]
@@ -32,6 +34,7 @@ pub fn diagnose(evidence: Evidence<'_>) -> Vec<Finding> {
         findings.push(Code::NoCluster.finding("no node of a cluster answers, so all requests fail"));
     } else {
         findings.extend(evidence.unserved());
+        findings.extend(evidence.stalled_restores());
         findings.extend(evidence.without_room());
         findings.extend(evidence.cluster.members.iter().filter_map(|member| evidence.silence(member)));
         findings.extend(evidence.incomplete());
@@ -67,13 +70,28 @@ impl<'a> Evidence<'a> {
         if self.cluster.system.is_none() {
             ownerless.push(SYSTEM);
         }
+        // The system shard is not restored, and the restore needs its owner.
+        let is_restoring = self.cluster.is_restoring();
+        let (restored, ownerless) = ownerless.into_iter().partition(|shard| is_restoring && *shard != SYSTEM);
+        let restored = about(Code::Restoring, restored, |shards| {
+            format!("the cluster is being restored from its archive, and does not serve {shards} yet")
+        });
         let lost = about(Code::QuorumLost, lost, |shards| {
             format!("no quorum for {shards}, so requests there fail. Start the missing nodes")
         });
         let ownerless = about(Code::NoOwner, ownerless, |shards| {
             format!("no owner answers for {shards}, so requests there wait, and fail at their deadlines")
         });
-        lost.into_iter().chain(ownerless)
+        lost.into_iter().chain(ownerless).chain(restored)
+    }
+
+    fn stalled_restores(&self) -> impl Iterator<Item = Finding> {
+        self.cluster.progress.iter().filter(|progress| progress.is_restore()).filter_map(|progress| {
+            let minutes = progress.stalled_seconds.filter(|seconds| *seconds >= RESTORE_SILENCE_SECONDS_MAX)? / 60;
+            let text =
+                format!("its restore has made no progress for {minutes} minutes; its log says what it waits for");
+            Some(Finding { node: progress.node.clone(), ..Code::RestoreStalled.finding(text) })
+        })
     }
 
     fn without_room(&self) -> Option<Finding> {

@@ -33,6 +33,19 @@ fn each_further_silent_node_is_worse() {
 }
 
 #[test]
+fn a_restore_is_an_alarm_only_if_it_stalls() {
+    use crate::progress::{Progress, Unit, Work};
+    let restoring = |owns_system, stalled_seconds| {
+        let progress = Progress { stalled_seconds, ..Work::Restore.count(Unit::Bytes, 1, None).progress() };
+        let reports = (1..=3).map(|node| report(node, vec![replica(u16::MAX, owns_system && node == 1, 1, 5)]));
+        codes(&Gathered { progress: vec![progress.at("n2:1")], ..gathered(reports.collect()) })
+    };
+    assert_eq!(restoring(true, Some(299)), ["restoring"]);
+    assert_eq!(restoring(true, Some(300)), ["restore-stalled", "restoring"]);
+    assert_eq!(restoring(false, None), ["no-owner", "restoring"]);
+}
+
+#[test]
 fn a_seed_without_replicas_costs_nothing() {
     let cluster = Gathered { silent: vec!["gone:1".to_owned()], ..answering(&[1, 2, 3], Some(1)) };
     assert!(matches!(&findings(&cluster)[..], [only] if only.severity == Severity::Info && only.is_at("gone:1")));

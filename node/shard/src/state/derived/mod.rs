@@ -34,6 +34,7 @@ pub(crate) mod recent;
 mod relations;
 pub(crate) mod separation;
 mod superseded;
+mod unbuilt;
 pub(crate) mod view;
 pub(crate) mod wanted;
 
@@ -43,4 +44,5 @@ pub use layout::{FeedRow, IndexKeys};
 pub(crate) use maintained::Maintained;
 pub use separation::IndexRange;
 pub use superseded::Superseded;
+pub use unbuilt::Walk;
 pub use view::{HeldView, Progress, View, Viewer};

@@ -18,9 +18,12 @@ use std::sync::atomic::Ordering;
 
 use redb::{Durability, ReadableTableMetadata, WriteTransaction};
 
+use berth_shared::progress::{Meter, Unit, Work};
+
 use super::touched::{self, Touched};
 use super::vacuum::name_of_next;
 use crate::disk::Disk;
+use crate::store::extent::Extent;
 use crate::store::file::{self, File, Reading};
 use crate::store::sums::Sums;
 use crate::store::tables::Table;
@@ -53,6 +56,8 @@ struct Copy {
     /// Bytes of the rows that were written at or after `next` since the last slice.
     owed_bytes: usize,
     unsynced_bytes: usize,
+    extent: Extent,
+    meter: Meter,
 }
 
 pub(in crate::store) fn given_up() -> Error {
@@ -80,10 +85,19 @@ impl Shared {
         let disk = self.disk()?;
         let name = name_of_next(&self.config.file_name);
         self.remove_copy()?;
+        let (extent, meter) = (Extent::of_store(&self.begin_read()?)?, self.counters.rewrites.begin());
         let (file, sums) = File::open(&*disk, &name, &self.config, self.gate.clone())?;
         let next = Some((Table::ALL[0], Vec::new()));
-        self.copy.lock().0 =
-            Some(Copy { file, sums, next, slice_bytes: SLICE_BYTES_MIN, owed_bytes: 0, unsynced_bytes: 0 });
+        self.copy.lock().0 = Some(Copy {
+            file,
+            sums,
+            next,
+            slice_bytes: SLICE_BYTES_MIN,
+            owed_bytes: 0,
+            unsynced_bytes: 0,
+            extent,
+            meter,
+        });
         Ok(())
     }
 
@@ -128,11 +142,13 @@ impl Shared {
         let is_synced = copy.unsynced_bytes + bytes >= UNSYNCED_BYTES_MAX;
         let durability = if is_synced { Durability::Immediate } else { Durability::None };
         let transaction = file::begin_write(&copy.file.database, durability)?;
-        let next = append_rows(&self.begin_read()?, &transaction, from, bytes)?;
+        let next = append_rows(&self.begin_read()?, &transaction, from, bytes, &mut copy.extent)?;
         transaction.commit().map_err(redb::Error::from)?;
         (copy.next, copy.owed_bytes) = (next, 0);
         copy.slice_bytes = SLICE_BYTES_MAX.min(2 * copy.slice_bytes);
         copy.unsynced_bytes = if is_synced { 0 } else { copy.unsynced_bytes + bytes };
+        let (done, total) = copy.extent.bytes();
+        copy.meter.set(Work::Rewrite.count(Unit::Bytes, done, total));
         Ok(copy.next.is_none())
     }
 
@@ -256,6 +272,7 @@ fn append_rows(
     transaction: &WriteTransaction,
     (first_table, first_key): &Position,
     mut bytes_left: usize,
+    extent: &mut Extent,
 ) -> Result<Option<Position>, Error> {
     for table in Table::ALL.iter().filter(|table| *table >= first_table) {
         let start = if table == first_table { first_key.as_slice() } else { &[] };
@@ -270,6 +287,7 @@ fn append_rows(
                 return Ok(Some((*table, key.value().to_vec())));
             }
             cursor.insert_before(key.value(), row.value()).map_err(redb::Error::from)?;
+            extent.count(*table, key.value().len() + row.value().len());
             bytes_left = bytes_left.saturating_sub(weigh(key.value(), row.value().len()));
         }
         cursor.close()?;

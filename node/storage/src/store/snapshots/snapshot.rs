@@ -16,6 +16,7 @@ use berth_shared::seam::Spawner;
 use super::chunk::{CHUNK_BYTES_MAX, ChunkBuilder, Content, Lacking};
 use crate::store::background::removal::Mark;
 use crate::store::derived::{self, IndexOwners};
+use crate::store::extent::Extent;
 use crate::store::file::{self, Reading};
 use crate::store::layout::{self, GENERATION_BYTES};
 use crate::store::model::ShardHead;
@@ -60,7 +61,11 @@ impl Store {
             }
             progress.await;
         };
-        let cursor = Cursor { number: 0, last: None, content: Content::new(shard), is_ended: false };
+        let looked_up = [(Table::Snapshot, &source.states), (Table::Events, &source.events)];
+        let walked = source.tables.iter().map(|(table, opened)| (*table, opened));
+        let tables = walked.chain(looked_up.into_iter().filter(|_| source.head.shared.is_some()));
+        let extent = Extent::of_share(tables, self.share_of(shard));
+        let cursor = Cursor { number: 0, last: None, content: Content::new(shard), extent, is_ended: false };
         Ok(SnapshotReader { source: Arc::new(source), cursor, spawner })
     }
 
@@ -94,6 +99,12 @@ impl SnapshotReader {
         &self.source.head
     }
 
+    /// The bytes of the rows so far, and an estimate of those in the whole snapshot.
+    pub fn progress(&self) -> (u64, Option<u64>) {
+        let (done, total) = self.cursor.extent.bytes();
+        (done, if self.cursor.is_ended { Some(done) } else { total })
+    }
+
     /// Returns the next chunk, of about 1 MiB at most; `None` after the last one. A cancelled or failed call can be repeated,
     /// and returns the same chunk.
     pub async fn next_chunk(&mut self) -> Result<Option<Bytes>, Error> {
@@ -115,6 +126,7 @@ struct Cursor {
     /// Table and key of the last row that was returned or passed over.
     last: Option<(Table, Vec<u8>)>,
     content: Content,
+    extent: Extent,
     is_ended: bool,
 }
 
@@ -167,7 +179,7 @@ impl Source {
         }
         let mut rows = Rows::after(self, cursor.last.as_ref())?;
         let (mut owners, mut foreign_bytes) = (IndexOwners::new(self.place().entities()), 0);
-        while self.complete_entity(&mut chunk, &mut cursor.content)?
+        while self.complete_entity(&mut chunk, &mut cursor)?
             && let Some((kind, key, row)) = rows.first()?
             && foreign_bytes < FOREIGN_BYTES_MAX
         {
@@ -175,7 +187,7 @@ impl Source {
             let row = blanked.as_deref().unwrap_or(row);
             if !self.holds(&mut owners, kind, &key[GENERATION_BYTES..])? || self.is_removed(kind, key)? {
                 foreign_bytes += key.len() + row.len();
-            } else if !add(&mut chunk, &mut cursor.content, (kind, key, row))? {
+            } else if !add(&mut chunk, &mut cursor, (kind, key, row))? {
                 break;
             }
             let (_, key) = cursor.last.insert((kind, key.to_vec()));
@@ -191,14 +203,14 @@ impl Source {
     }
 
     /// Under a shared prefix, adds the state and the events that follow the last head. Returns false if the chunk is full.
-    fn complete_entity(&self, chunk: &mut ChunkBuilder, content: &mut Content) -> Result<bool, Error> {
-        let lacking = content.lacking().filter(|_| self.head.shared.is_some());
+    fn complete_entity(&self, chunk: &mut ChunkBuilder, cursor: &mut Cursor) -> Result<bool, Error> {
+        let lacking = cursor.content.lacking().filter(|_| self.head.shared.is_some());
         let Some(Lacking { key, lacks_snapshot, next_event }) = lacking else { return Ok(true) };
         let key = self.place().entities().key(key);
 
         if lacks_snapshot
             && let Some(row) = self.states.get(key.as_slice())?
-            && !add(chunk, content, (Table::Snapshot, &key, row.value()))?
+            && !add(chunk, cursor, (Table::Snapshot, &key, row.value()))?
         {
             return Ok(false);
         }
@@ -207,15 +219,15 @@ impl Source {
         let [first, last] = [next_event.max(begins), Version::MAX].map(|version| layout::events_key(&key, version));
         for row in self.events.range::<&[u8]>(first.as_slice()..=last.as_slice())? {
             let (key, row) = row?;
-            if !add(chunk, content, (Table::Events, key.value(), row.value()))? {
+            if !add(chunk, cursor, (Table::Events, key.value(), row.value()))? {
                 return Ok(false);
             }
             // One more step would read the next page, which has a sibling's rows.
-            if content.lacking().is_none() {
+            if cursor.content.lacking().is_none() {
                 break;
             }
         }
-        content.check_whole()?;
+        cursor.content.check_whole()?;
         Ok(true)
     }
 
@@ -246,10 +258,11 @@ impl Source {
 }
 
 /// Adds a row, and checks that it can follow those before. Returns false if it must go into the next chunk.
-fn add(chunk: &mut ChunkBuilder, content: &mut Content, (table, key, row): FirstRow<'_>) -> Result<bool, Error> {
+fn add(chunk: &mut ChunkBuilder, cursor: &mut Cursor, (table, key, row): FirstRow<'_>) -> Result<bool, Error> {
     let is_added = chunk.add(table, key, row).map_err(|error| Error::damaged(table.name(), key, error))?;
     if is_added {
-        content.next(table, key, row)?;
+        cursor.content.next(table, key, row)?;
+        cursor.extent.count(table, key.len() + row.len());
     }
     Ok(is_added)
 }

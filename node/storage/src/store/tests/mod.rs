@@ -12,6 +12,7 @@ mod installing;
 mod listing;
 mod model;
 mod plain_model;
+mod progress;
 mod reading;
 mod removing;
 mod snapshots;
