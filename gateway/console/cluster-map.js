@@ -1,7 +1,15 @@
 // Draws where the shards are: as a picture of the nodes by region and zone, and as a table with the same facts for the
 // keyboard.
 
-import { describeFailure, describeMove, describeShift, keyOf, silentOf, timesMean } from "./cluster-model.js";
+import {
+  describeFailure,
+  describeMove,
+  describeShift,
+  isRestoring,
+  keyOf,
+  silentOf,
+  timesMean,
+} from "./cluster-model.js";
 import { h } from "./dom.js";
 import { bytes, count, plural, rate, time } from "./format.js";
 import { badge, card, empty, paged, table } from "./notices.js";
@@ -123,7 +131,7 @@ export function shardTable({ cluster, shards }, name) {
           .filter((each) => each !== shard.owner)
           .map((each, index) => [index > 0 && ", ", h(silent.has(each) ? "s.name" : "span.name", null, name(each))]),
       ),
-      h("td", null, statusOf(shard, shifts.get(shard.shard), silent, name)),
+      h("td", null, statusOf(shard, shifts.get(shard.shard), silent, name, isRestoring(cluster))),
       h("td.number", null, shard.term),
       h("td.number", null, shard.appliedIndex !== null && count(shard.appliedIndex)),
     ),
@@ -141,9 +149,10 @@ export function shardTable({ cluster, shards }, name) {
  * @param {Shift | undefined} shift
  * @param {Set<string>} silent
  * @param {Namer} name
+ * @param {boolean} restoring
  */
-function statusOf(shard, shift, silent, name) {
-  const [failure, move] = [describeFailure(shard, silent, name), describeMove(shard, silent, name)];
+function statusOf(shard, shift, silent, name, restoring) {
+  const [failure, move] = [describeFailure(shard, silent, name, restoring), describeMove(shard, silent, name)];
   if (!failure && shift) return [move ?? "Shifted", h("p.cause", null, describeShift(shift, name))];
   if (!failure) return move ?? h("span.muted", null, "In place");
   return [badge(failure.tone, failure.label), h("p.cause", null, failure.text), move && h("p.cause", null, move)];

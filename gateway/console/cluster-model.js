@@ -1,6 +1,6 @@
 // Interprets the gateway's overview of the cluster: the state of each shard, and what has changed. Pure.
 
-import { count, some } from "./format.js";
+import { bytes, count, duration, some } from "./format.js";
 
 /**
  * @typedef {object} Member
@@ -24,12 +24,25 @@ import { count, some } from "./format.js";
  * @property {number | null} term
  * @property {number | null} appliedIndex
  * @property {{ owner: string, replicas: string[] } | null} planned
- * @property {{ step: string, target: string, matchedIndex: number, lastIndex: number } | null} move
+ * @property {{ step: string, target: string } | null} move
  *
  * @typedef {{ id: string, percentOfMean: number, hot: boolean }} NodeLoad
  * @typedef {{ shard: number, from: string, to: string, copied: boolean, percentOfMean: number, since: string | null }} Shift
  *
+ * @typedef {object} Progress Long work of a node.
+ * @property {string} work
+ * @property {string} title
+ * @property {string | null} node
+ * @property {number | null} shard
+ * @property {string | null} target
+ * @property {string} unit
+ * @property {number} done
+ * @property {number | null} total
+ * @property {number | null} secondsLeft
+ * @property {number | null} stalledSeconds
+ *
  * @typedef {object} Cluster
+ * @property {Progress[]} [progress]
  * @property {string | null} cluster
  * @property {number} planEpoch
  * @property {{ committed: number, waitsFor: string[] }} [version]
@@ -96,13 +109,17 @@ export function silentOf(members) {
  * @param {Shard} shard
  * @param {Set<string>} silent
  * @param {Namer} name
+ * @param {boolean} [isRestoring]
  * @returns {{ tone: "warn" | "bad", label: string, text: string } | null}
  */
-export function describeFailure({ owner, replicas, planned, hasLostQuorum }, silent, name) {
+export function describeFailure({ owner, replicas, planned, hasLostQuorum }, silent, name, isRestoring = false) {
   const down = replicas.filter((node) => silent.has(node));
   const share = `${replicas.length - down.length} of ${replicas.length} replicas`;
   const cause = down.length ? `${some(down.map(name))} ${down.length === 1 ? "does" : "do"} not answer` : "";
   if (!owner) {
+    if (isRestoring && !hasLostQuorum) {
+      return { tone: "warn", label: "Restoring", text: "It serves once it is restored from the archive" };
+    }
     if (!replicas.length) {
       return hasLostQuorum || silent.size
         ? { tone: "bad", label: "Unreachable", text: "No node that answers has a replica" }
@@ -143,6 +160,23 @@ export function describeMove({ move, planned, owner, replicas }, silent, name) {
   const missing = planned.replicas.filter((node) => !replicas.includes(node) && !silent.has(node));
   if (missing.length) return `Waiting to move to ${some(missing.map(name))}`;
   return planned.owner === owner || silent.has(planned.owner) ? null : `Waiting to hand over to ${name(planned.owner)}`;
+}
+
+/** @param {Cluster} cluster */
+export function isRestoring({ findings }) {
+  return findings.some(({ code }) => code === "restoring");
+}
+
+/**
+ * Says what is done, and how long the rest will take or how long nothing has happened.
+ * @param {Progress} progress
+ */
+export function describeProgress({ unit, done, total, secondsLeft, stalledSeconds }) {
+  if (unit === "seconds") return `${done} s so far${secondsLeft ? `, at most ${duration(secondsLeft)} left` : ""}`;
+  const [amount, suffix] = unit === "bytes" ? [bytes, ""] : [count, ` ${unit}`];
+  const share = total === null ? `${amount(done)}${suffix} so far` : `${amount(done)} of ${amount(total)}${suffix}`;
+  if (stalledSeconds !== null) return `${share}, no progress for ${duration(stalledSeconds)}`;
+  return secondsLeft === null ? share : `${share}, about ${duration(secondsLeft)} left`;
 }
 
 /**

@@ -2,7 +2,7 @@
 
 import { call, gatewayNow } from "./api.js";
 import { nodeMap, shardTable } from "./cluster-map.js";
-import { changes, describeMove, describeShift, namer, silentOf, timesMean } from "./cluster-model.js";
+import { changes, describeMove, describeProgress, describeShift, isRestoring, namer, silentOf, timesMean } from "./cluster-model.js";
 import { announce, h, render } from "./dom.js";
 import { count, duration, plural, rate, some, time } from "./format.js";
 import { nodeControls } from "./local-nodes.js";
@@ -87,7 +87,8 @@ function page(loaded, controls) {
   const name = namer(cluster.members);
   const urgent = cluster.findings.filter(({ severity }) => severity !== "info");
   const notes = cluster.findings.filter(({ severity }) => severity === "info");
-  const health = urgent[0] ? badge(TONES[urgent[0].severity], "Needs attention") : badge("good", "Healthy");
+  const calm = isRestoring(cluster) ? badge("warn", "Restoring") : badge("good", "Healthy");
+  const health = urgent[0] ? badge(TONES[urgent[0].severity], "Needs attention") : calm;
   const facts = [
     cluster.cluster?.slice(0, 8),
     cluster.version && `cluster version ${cluster.version.committed}`,
@@ -110,6 +111,7 @@ function page(loaded, controls) {
         "div.stack",
         { class: urgent.length > 0 && "urgent" },
         urgent.length > 0 && findingsCard("Needs attention", urgent),
+        progressCard(overview, name),
         movesCard(overview, name),
         loadCard(overview, name),
         notes.length > 0 && findingsCard("Notes", notes),
@@ -197,16 +199,12 @@ function movesCard({ cluster: { members, splits }, shards }, name) {
     .toSorted((a, b) => Number(!a.move) - Number(!b.move));
   const moves = moving.slice(0, LINES_MAX).map((shard) => {
     const { move } = shard;
-    const copied =
-      move?.step === "catch-up" &&
-      h("progress", { max: move.lastIndex || 1, value: move.matchedIndex, "aria-label": "Log copied" });
     const title = h("a", { href: link(["cluster"], { shard: shard.shard }) }, `Shard ${shard.shard}`);
     return h(
       "li",
       { key: shard.shard },
       title,
       h("span", { class: !move && "muted" }, describeMove(shard, silent, name)),
-      copied,
     );
   });
   const split = splits &&
@@ -234,6 +232,30 @@ function movesCard({ cluster: { members, splits }, shards }, name) {
     moving.length > 0 && plural(moving.length, "shard"),
     h("ul.lines.moves", null, lines),
   );
+}
+
+/**
+ * Shown only while a node has long work.
+ * @param {Overview} overview
+ * @param {Namer} name
+ */
+function progressCard({ cluster: { members, progress = [] } }, name) {
+  if (!progress.length) return null;
+  const lines = progress.slice(0, LINES_MAX).map((each) => {
+    const { work, title, node, shard, target, done, total, stalledSeconds } = each;
+    const id = members.find(({ address }) => address === node)?.id;
+    const subject = target ? `${title} to ${name(target)}` : title;
+    return h(
+      "li",
+      { key: `${work} ${node} ${shard} ${target}`, class: stalledSeconds !== null && "stalled" },
+      h("strong", null, id ? name(id) : node),
+      h("span", null, subject),
+      total !== null && h("progress", { max: total || 1, value: done, "aria-label": subject }),
+      h("span.figures", null, describeProgress(each)),
+    );
+  });
+  const more = progress.length > LINES_MAX && h("li.muted", null, `And ${count(progress.length - LINES_MAX)} more.`);
+  return card("Progress", null, h("ul.lines.moves.work", null, lines, more));
 }
 
 /**

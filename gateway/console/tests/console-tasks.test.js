@@ -450,6 +450,27 @@ function withFailingNodes() {
     await sees(page, "The feed is switched off");
   });
 
+  it("long work shows its estimate or its stall", async ({ page, visit }) => {
+    const [first, second] = cluster.nodes;
+    // Real copies are over too soon, so the answer is changed on its way.
+    await page.route("**/console/api/overview", async (route) => {
+      const overview = await (await route.fetch()).json();
+      const target = overview.cluster.members.find((it) => it.address === second.address).id;
+      const work = { node: first.address, shard: null, target: null, secondsLeft: null, stalledSeconds: null };
+      const copy = { work: "copy", title: "Copying shard 1", shard: 1, target, unit: "bytes" };
+      overview.cluster.progress = [
+        { ...work, work: "drain", title: "Draining", unit: "replicas", done: 1, total: 4, stalledSeconds: 20 },
+        { ...work, ...copy, done: 2 ** 29, total: 2 ** 31, secondsLeft: 180 },
+      ];
+      await route.fulfill({ json: overview });
+    });
+    await visit(["cluster"]);
+    await sees(card(page, "Progress"), "1 of 4 replicas, no progress for 20 s");
+    await sees(card(page, "Progress"), `Copying shard 1 to ${second.address}`);
+    await sees(card(page, "Progress"), "512 MiB of 2 GiB, about 3 min left");
+    await isAccessible(page);
+  });
+
   it("nodes show their load, and shifted shards say why", async ({ page, visit }) => {
     const [first, second] = cluster.nodes;
     // A real shift takes minutes of load, so the answer is changed on its way.
