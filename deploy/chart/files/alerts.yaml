@@ -116,7 +116,9 @@ groups:
             See `kubectl get pods` and the events of the pods of nodes. A pending pod lacks room; a crashing one says why in its last log line. The cluster
             works on as long as each shard has a majority of its copies, so replace what is missing before another node goes.
       - alert: BerthCopiesMissing
-        expr: sum(berth_node_hosted_shards{namespace="default", service="berth-nodes"}) < 3 * max(berth_node_cluster_shards{namespace="default", service="berth-nodes"})
+        expr: |
+          sum(berth_node_hosted_shards{namespace="default", service="berth-nodes"}) < 3 * max(berth_node_cluster_shards{namespace="default", service="berth-nodes"})
+            unless on () berth_gateway_findings{namespace="default", service="berth-admin", code="restoring"} > 0
         for: 15m
         labels: {severity: warning}
         annotations:

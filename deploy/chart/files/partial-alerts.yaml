@@ -6,7 +6,8 @@ groups:
       - alert: BerthShardsWithoutOwner
         expr: |
           max(berth_gateway_findings{namespace="default", service="berth-admin", code=~"no-cluster|quorum-lost|no-owner"}) > 0
-            or max(berth_node_ownerless_shards{namespace="default", service="berth-nodes"}) > 0
+            or (max(berth_node_ownerless_shards{namespace="default", service="berth-nodes"}) > 0
+              unless on () berth_gateway_findings{namespace="default", service="berth-admin", code="restoring"} > 0)
         for: 1m
         labels: {severity: critical}
         annotations:

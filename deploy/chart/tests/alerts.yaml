@@ -56,6 +56,21 @@ tests:
         eval_time: 40m
         exp_samples: [{labels: "{}", value: 2}]
 
+  - name: a restore raises an alert only if it stalls
+    interval: 1m
+    input_series:
+      - {series: 'berth_node_cluster_shards{namespace="default", service="berth-nodes", pod="a"}', values: 6x40}
+      - {series: 'berth_node_owned_shards{namespace="default", service="berth-nodes", pod="a"}', values: 0x40}
+      - {series: 'berth_node_hosted_shards{namespace="default", service="berth-nodes", pod="a"}', values: 0x40}
+      - {series: 'berth_gateway_findings{namespace="default", service="berth-admin", code="restoring", severity="info"}', values: 1x40}
+      - {series: 'berth_gateway_findings{namespace="default", service="berth-admin", code="restore-stalled", severity="critical"}', values: 0x30 1x10}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname=~"BerthShardsWithoutOwner|BerthCopiesMissing|BerthCriticalFinding"})
+        eval_time: 30m
+      - expr: count(ALERTS{alertstate="firing", alertname="BerthCriticalFinding", code="restore-stalled"})
+        eval_time: 35m
+        exp_samples: [{labels: "{}", value: 1}]
+
   - name: a split is reported when it makes no progress, and when it is wanted in vain
     interval: 1m
     input_series:
