@@ -73,7 +73,8 @@ class Shell:
         printed = output.read_text(encoding="utf-8", errors="replace")
         if not status:
             raise Defect(f"{command}\n{'ended the shell' if has_ended else f'did not end within {COMMAND_SECONDS} s'}:\n{printed}")
-        return status == b"0\n", printed
+        # Whether a command reports its progress depends on the speed of the machine.
+        return status == b"0\n", "".join(line for line in printed.splitlines(True) if not line.startswith("Progress: "))
 
     def start(self, command: str) -> None:
         self.logs.append(self.new_file(""))
