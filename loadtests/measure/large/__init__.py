@@ -1,0 +1,1 @@
+"""The parts of the benchmark `measure/large_data.py`."""
