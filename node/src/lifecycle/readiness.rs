@@ -122,6 +122,9 @@ fn obstacle(standing: &Standing, plan: &Plan, is_new: bool) -> Option<String> {
     if !serves(standing) {
         return Some("a replica does not serve yet".to_owned());
     }
+    if lags_in_a_moving_shard(standing, &members) {
+        return Some("a replica that is moving away has not caught up yet".to_owned());
+    }
     if standing.ability.is_unknown() {
         return Some("no worker has loaded the deployed kinds yet".to_owned());
     }
@@ -149,8 +152,24 @@ fn lacking(standing: &Standing, plan: &Plan) -> Vec<ShardId> {
         .collect()
 }
 
+/// True if a quorum may count on a replica here that is behind, although the plan has it elsewhere. After a long absence, such a
+/// replica votes until its successor has been copied, and its shard would stall if the rollout stopped the next node. One whose owner
+/// has nothing to move has lost its vote without knowing.
+fn lags_in_a_moving_shard(standing: &Standing, members: &Members) -> bool {
+    standing.links.hosted().any(|hosted| {
+        let shard = hosted.shard.id();
+        let lags = !hosted.group.is_serving() && hosted.group.status().voters.contains(&standing.links.node);
+        lags && !is_splitting_off(standing, shard) && owners(shard, members).any(|owner| owner.facts.unsettled > 0)
+    })
+}
+
 fn has_owner(shard: ShardId, members: &Members) -> bool {
-    members.iter().filter(|member| member.suspected.is_none()).any(|member| match shard {
+    owners(shard, members).next().is_some()
+}
+
+/// The live members that say they own `shard`. Gossip can be late, so there may be several.
+fn owners(shard: ShardId, members: &Members) -> impl Iterator<Item = &Member> {
+    members.iter().filter(|member| member.suspected.is_none()).filter(move |member| match shard {
         SYSTEM_SHARD => member.facts.system.is_some(),
         shard => member.facts.led.binary_search_by_key(&shard, |(led, _)| *led).is_ok(),
     })
