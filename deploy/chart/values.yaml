@@ -259,8 +259,8 @@ app: {}
 endpoints: {}
 
 nodes:
-  # The chart refuses an upgrade to fewer nodes than each shard has replicas. With persistence, remove one node at a time. Ignored while
-  # autoscaling is enabled.
+  # The chart refuses an upgrade to fewer nodes than each shard has replicas. Remove one node at a time. Ignored while autoscaling is
+  # enabled.
   replicas: 3
   # Adds nodes when they are busy or their disks fill, and removes them when that is safe: see shared/manual/operate/scaling.md. It needs
   # Kubernetes 1.23 and a metrics server. With persistence it only adds nodes.
@@ -321,10 +321,10 @@ nodes:
       memory: 1536Mi
     limits:
       memory: 1536Mi
-  # A node that is told to stop hands its shards to others first. This is how long it may take. With persistence it keeps its replicas, and
-  # needs up to 20 s to hand over its ownerships and 10 s for a last round of the archive. It takes longer if a shard would lose its quorum
-  # because another node is away.
-  terminationGracePeriodSeconds: 600
+  # A node that is told to stop hands its shards to others first. This is how long it may take, so keep it above the time to copy a
+  # node's data. With persistence it keeps its replicas, and stops within 30 s, unless a shard would lose its quorum because another node is
+  # away.
+  terminationGracePeriodSeconds: 21600
   # How long a stopping node waits for a successor if all other nodes are stopping too, as when all pods are deleted at once. New pods must
   # start within this time, or the data is lost with the old ones. It is also how long an uninstall takes.
   successorWait: 60s

@@ -139,6 +139,7 @@ def shrink_volumes(release: Release) -> None:
     counters = Counters(release).write()
     with load(release):
         for count in (4, 3):
+            wait_for("every shard to have its replicas", lambda: "waits for nothing" in release.test()[1], 600)
             began = time.monotonic()
             release.upgrade(VOLUMES, f"nodes.replicas={count}")
             print(f"there are {count} nodes after {time.monotonic() - began:.0f} s")

@@ -33,7 +33,7 @@ groups:
           description: "{{ $labels.pod }} still holds copies that the shards need. Kubernetes kills it when its grace period ends, and shards may then lose their quorum."
           findings: drain-blocked
           runbook: >-
-            Act within nodes.terminationGracePeriodSeconds of the pod's deletion, 10 minutes by default, and do not delete the pod with --force. If the nodes
+            Act within nodes.terminationGracePeriodSeconds of the pod's deletion, 6 hours by default, and do not delete the pod with --force. If the nodes
             were scaled down, by hand or by an autoscaler, scale them back to at least cluster.replicas; if a new pod is pending, give it room. The drain then
             finishes by itself. `helm test --logs` shows what it waits for. If it is too late, see BerthShardsWithoutOwner.
       - alert: BerthClusterReplacedEmpty

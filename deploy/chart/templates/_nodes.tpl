@@ -89,14 +89,17 @@
               value: {{ $nodes.successorWait | quote }}
             {{- end }}
             {{- /* With volumes, the deadline limits the wait for running calls, so that shards are handed over before the pod is killed. */}}
-            {{- if or (not $persistent) (include "berth.endpointVariable" . | trim) }}
+            {{- $isHalved := or (not $persistent) (include "berth.endpointVariable" . | trim) }}
             {{- $given := dig "drain_deadline" "" (get $settings "cluster" | default dict) }}
             {{- range $nodes.extraEnv }}{{ if eq .name "BERTH_CLUSTER__DRAIN_DEADLINE" }}{{ $given = true }}{{ end }}{{ end }}
             {{- if not $given }}
+            {{- if $isHalved }}
             # Half of the grace period, so that a late drain raises its alert before the pod is killed.
-            - name: BERTH_CLUSTER__DRAIN_DEADLINE
-              value: {{ div $nodes.terminationGracePeriodSeconds 2 | max 1 | printf "%ds" | quote }}
+            {{- else }}
+            # A node that a quorum needs stays for the whole grace period.
             {{- end }}
+            - name: BERTH_CLUSTER__DRAIN_DEADLINE
+              value: {{ div $nodes.terminationGracePeriodSeconds (ternary 1 2 (not $isHalved)) | max 1 | min 604800 | printf "%ds" | quote }}
             {{- end }}
             {{- with include "berth.holdVariable" . }}
             {{- . | nindent 12 }}

@@ -180,12 +180,16 @@ be made anew, which its pods survive. Merely keeping the old template would give
 {{- $effect := ternary "every shard would lose its quorum when the other pods end" "the shards would have fewer copies and survive fewer failures" (le (mul 2 $wanted) $copies) -}}
 {{- fail (printf "nodes.replicas: each shard has %d copies on different nodes, so with nodes.replicas=%d %s. Keep at least %d nodes. For a smaller cluster, install a second release with a lower cluster.replicas that restores this one's archive (archive.restoreFrom). %s" $copies $wanted $effect $copies $force) -}}
 {{- end -}}
-{{- /* A node with a volume cannot tell its removal from a restart, so it does not hand over its copies. */ -}}
+{{- /*
+A node with a volume cannot tell its removal from a restart, so it does not hand over its copies. One without a volume drains, but may be
+killed before it has finished. With fewer than three copies, no number of nodes is safe from that, so the chart relies on their drains.
+*/ -}}
 {{- $least := sub $installed.nodes (div (sub $copies 1) 2) -}}
-{{- if and $installed.volumes (lt $wanted (int $least)) -}}
-{{- $step := printf "Set nodes.replicas=%d, wait until the removed pod is gone, and repeat" $least -}}
+{{- if and (or $installed.volumes (ge $copies 3)) (lt $wanted (int $least)) -}}
+{{- $cause := ternary "nodes with volumes end without handing over their copies" "Kubernetes may kill nodes before they have handed over their copies" $installed.volumes -}}
+{{- $step := printf "Set nodes.replicas=%d, wait until the removed pod is gone and `helm test --logs` shows that the cluster waits for nothing, and repeat" $least -}}
 {{- if eq (int $least) (int $installed.nodes) }}{{ $step = "For a smaller cluster, install a second release that restores this one's archive (archive.restoreFrom)" }}{{ end -}}
-{{- fail (printf "nodes.replicas: nodes with volumes end without handing over their copies, so going from %d nodes to %d at once could take the majority of a shard's copies. %s. %s" $installed.nodes $wanted $step $force) -}}
+{{- fail (printf "nodes.replicas: %s, so going from %d nodes to %d at once could take the majority of a shard's copies. %s. %s" $cause $installed.nodes $wanted $step $force) -}}
 {{- end -}}
 {{- end -}}
 {{- end -}}

@@ -14,6 +14,7 @@
 {{- include "berth.checkChanges" . }}
 {{- include "berth.checkPeers" . }}
 {{- include "berth.checkRollout" . }}
+{{- include "berth.checkRemoval" . }}
 {{- /* A number that an earlier install has set stays set, so that later changes can be compared with it. */}}
 {{- $shards := .Values.cluster.shards | default .berthInstalled.shards | int }}
 # Where nodes and gateways find the nodes. It lists pods that are not ready too, because they are ready only once there is a cluster.

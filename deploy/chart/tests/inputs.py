@@ -386,7 +386,9 @@ def a_late_drain_is_noticed_in_time(helm: str) -> None:
     name = "BERTH_CLUSTER__DRAIN_DEADLINE"
     for values, deadline in {
         "nodes: {terminationGracePeriodSeconds: 120}": "60s",
-        "{nodes: {persistence: {enabled: true}}, endpoints: {model: {url: 'https://model.test'}}}": "300s",
+        "{nodes: {persistence: {enabled: true}}, endpoints: {model: {url: 'https://model.test'}}}": "10800s",
+        "nodes: {persistence: {enabled: true}}": "21600s",
+        "nodes: {persistence: {enabled: true}, terminationGracePeriodSeconds: 1000000}": "604800s",
         "nodes: {settings: {cluster: {drain_deadline: 1h}}}": "1h",
         f"nodes: {{extraEnv: [{{name: {name}, value: 2h}}]}}": "2h",
     }.items():

@@ -8,20 +8,24 @@ from support import CHART, Object, cluster, run
 from upgrades import VOLUMES, expect, installed, one, path
 
 CHANGED = f"{VOLUMES},nodes.podAnnotations.a=b"
+NO_VOLUMES = "nodes.persistence.enabled=false"
 MANUAL = "nodes.persistence.updateStrategy=OnDelete"
 QUORUM = "would cost shards their quorum"
 
 
-def with_pods(helm: str, states: str, values: str = VOLUMES) -> dict[str, Object]:
-    """An install with a pod for each character: + is ready, - is not, ~ is ending, and a blank is missing."""
-    objects = installed(helm, f"{values},nodes.replicas={len(states)}")
-    one(objects, "StatefulSet")["status"] = {"updateRevision": "first"}
+def with_pods(helm: str, states: str, values: str = VOLUMES, nodes: int | None = None) -> dict[str, Object]:
+    """An install with a pod for each character: + is ready, - is not, ~ is ending, x was evicted, and a blank is missing."""
+    objects = installed(helm, f"{values},nodes.replicas={nodes or len(states)}")
+    workload = one(objects, "StatefulSet" if VOLUMES in values else "Deployment")
+    workload["status"] = {"updateRevision": "first"}
+    labels = {"controller-revision-hash": "first", **workload["spec"]["selector"]["matchLabels"]}
     for number, state in enumerate(states):
-        metadata: Object = {"name": f"berth-nodes-{number}", "labels": {"controller-revision-hash": "first"}}
+        metadata: Object = {"name": f"berth-nodes-{number}", "labels": labels}
         if state == "~":
             metadata["deletionTimestamp"] = "2026-01-31T12:00:00Z"
-        status = {"conditions": [{"type": "Initialized", "status": "True"}, {"type": "Ready", "status": str(state != "-")}]}
-        pod = {"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "status": status}
+        conditions = [{"type": "Initialized", "status": "True"}, {"type": "Ready", "status": str(state not in "-x")}]
+        status = {"phase": "Failed" if state == "x" else "Running", "conditions": conditions}
+        pod = {"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": workload["spec"]["template"]["spec"], "status": status}
         if state != " ":
             objects[path(pod)] = pod
     return objects
@@ -57,6 +61,30 @@ def removing_a_node_needs_the_others(helm: str) -> None:
     expect(helm, with_pods(helm, "-+++"), {VOLUMES: "removing a node now", f"{VOLUMES},force.nodes=3": None})
     expect(helm, with_pods(helm, "+++-"), {VOLUMES: None})
     expect(helm, with_pods(helm, "++++"), {VOLUMES: None, CHANGED: "Change only nodes.replicas"})
+
+
+def removing_a_node_waits_for_the_last_one(helm: str) -> None:
+    for values in (VOLUMES, NO_VOLUMES):
+        outcomes = {values: "still stopping: berth-nodes-4", f"{values},force.nodes=3": None, f"{values},nodes.replicas=4": None}
+        expect(helm, with_pods(helm, "++++~", values, nodes=4), outcomes)
+    # The pod that is not ready belongs to a rolling update, or is the one that Kubernetes removes.
+    for states, said in {"++++-": "not ready: berth-nodes-4", "-+++": None, "x++++": None}.items():
+        expect(helm, with_pods(helm, states, NO_VOLUMES, nodes=4), {NO_VOLUMES: said})
+
+
+def removing_a_node_asks_the_cluster(helm: str) -> None:
+    for values in (VOLUMES, NO_VOLUMES):
+        with cluster({**with_pods(helm, "++++", values)}) as online:
+            hook = Rendered(helm, "", *online, "--set", values).one("Pod", "-removal")
+            for other in ("force.nodes=3", "nodes.replicas=4", "nodes.replicas=5"):
+                assert "berth-removal" not in Rendered(helm, "", *online, "--set", f"{values},{other}").names(), other
+        assert hook["metadata"]["annotations"]["helm.sh/hook"] == "pre-upgrade"
+        assert hook["metadata"]["labels"]["app.kubernetes.io/component"] == "test", "the network policy admits it"
+        assert {"name": "BERTHCLI_ALL_REPLICAS", "value": "true"} in hook["spec"]["containers"][0]["env"]
+
+        # The cluster would never be whole with a node that cannot start.
+        with cluster({**with_pods(helm, "+++-", values)}) as online:
+            assert "berth-removal" not in Rendered(helm, "", *online, "--set", values).names()
 
 
 def the_notes_repair_a_first_install(helm: str) -> None:
@@ -111,6 +139,8 @@ CHECKS = [
     no_upgrade_stops_a_needed_node,
     an_absent_node_can_be_repaired,
     removing_a_node_needs_the_others,
+    removing_a_node_waits_for_the_last_one,
+    removing_a_node_asks_the_cluster,
     the_notes_repair_a_first_install,
     old_pods_keep_their_secrets,
     older_connectors_keep_their_config_map,

@@ -58,7 +58,7 @@ def too_few_nodes_are_refused(helm: str) -> None:
         "nodes.replicas=2,force.nodes=2": None,
         "nodes.replicas=3": None,
     }
-    expect(helm, installed(helm, "nodes.replicas=5"), outcomes)
+    expect(helm, installed(helm, "nodes.replicas=4"), outcomes)
     small = installed(helm, "nodes.replicas=1")
     expect(helm, small, {"nodes.replicas=1": None})
     # An autoscaler has added nodes, and the shards have got their copies.
@@ -73,6 +73,15 @@ def nodes_with_volumes_leave_one_by_one(helm: str) -> None:
     expect(helm, objects, {f"{VOLUMES},nodes.replicas=3": "from 5 nodes to 3"})
     single = f"{VOLUMES},cluster.replicas=1"
     expect(helm, installed(helm, single), {f"{single},nodes.replicas=2": "install a second release"})
+
+
+def nodes_without_volumes_leave_one_by_one(helm: str) -> None:
+    outcomes = {"nodes.replicas=3": "Set nodes.replicas=4", "nodes.replicas=4": None, "nodes.replicas=3,force.nodes=3": None}
+    expect(helm, installed(helm, "nodes.replicas=5"), outcomes)
+    five = "cluster.replicas=5,nodes.replicas"
+    expect(helm, installed(helm, f"{five}=8"), {f"{five}=5": "Set nodes.replicas=6", f"{five}=6": None})
+    single = "cluster.replicas=1,nodes.replicas"
+    expect(helm, installed(helm, f"{single}=3"), {f"{single}=1": None})
 
 
 def one_release_of_several_may_have_fewer_nodes_than_copies(helm: str) -> None:
@@ -205,6 +214,7 @@ CHECKS = [
     nodes_with_volumes_restart_undisturbed,
     too_few_nodes_are_refused,
     nodes_with_volumes_leave_one_by_one,
+    nodes_without_volumes_leave_one_by_one,
     one_release_of_several_may_have_fewer_nodes_than_copies,
     the_founding_shards_never_change,
     copies_rise_and_never_fall,

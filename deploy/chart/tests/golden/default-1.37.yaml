@@ -435,7 +435,7 @@ spec:
     type: RollingUpdate
     rollingUpdate: {maxSurge: 1, maxUnavailable: 0}
   # Above the time in which one node hands everything over.
-  progressDeadlineSeconds: 1200
+  progressDeadlineSeconds: 22200
   template:
     metadata:
       labels:
@@ -445,7 +445,7 @@ spec:
     spec:
       enableServiceLinks: false
       automountServiceAccountToken: false
-      terminationGracePeriodSeconds: 600
+      terminationGracePeriodSeconds: 21600
       securityContext:
         fsGroup: 65532
         fsGroupChangePolicy: OnRootMismatch
@@ -550,7 +550,7 @@ spec:
               value: "60s"
             # Half of the grace period, so that a late drain raises its alert before the pod is killed.
             - name: BERTH_CLUSTER__DRAIN_DEADLINE
-              value: "300s"
+              value: "10800s"
             
           ports:
             - {name: peer, containerPort: 7400}

@@ -519,21 +519,21 @@ spec:
     type: RollingUpdate
     rollingUpdate: {maxSurge: 1, maxUnavailable: 0}
   # Above the time in which one node hands everything over.
-  progressDeadlineSeconds: 1200
+  progressDeadlineSeconds: 22200
   template:
     metadata:
       labels:
         app.kubernetes.io/name: berth
         app.kubernetes.io/instance: berth
         app.kubernetes.io/component: nodes
-        berth/revision: r6bb8e30d73
+        berth/revision: rd33543457c
         example.com/cost: shop
       annotations:
         example.com/team: shop
     spec:
       enableServiceLinks: false
       automountServiceAccountToken: false
-      terminationGracePeriodSeconds: 600
+      terminationGracePeriodSeconds: 21600
       securityContext:
         fsGroup: 65532
         fsGroupChangePolicy: OnRootMismatch
@@ -550,7 +550,7 @@ spec:
               app.kubernetes.io/component: nodes
               app.kubernetes.io/instance: berth
               app.kubernetes.io/name: berth
-              berth/revision: r6bb8e30d73
+              berth/revision: rd33543457c
           maxSkew: 1
           topologyKey: topology.kubernetes.io/zone
           whenUnsatisfiable: ScheduleAnyway
@@ -559,7 +559,7 @@ spec:
               app.kubernetes.io/component: nodes
               app.kubernetes.io/instance: berth
               app.kubernetes.io/name: berth
-              berth/revision: r6bb8e30d73
+              berth/revision: rd33543457c
           maxSkew: 1
           topologyKey: kubernetes.io/hostname
           whenUnsatisfiable: ScheduleAnyway
@@ -572,7 +572,7 @@ spec:
                   app.kubernetes.io/component: nodes
                   app.kubernetes.io/instance: berth
                   app.kubernetes.io/name: berth
-                  berth/revision: r6bb8e30d73
+                  berth/revision: rd33543457c
               topologyKey: topology.kubernetes.io/zone
             weight: 100
           - podAffinityTerm:
@@ -581,7 +581,7 @@ spec:
                   app.kubernetes.io/component: nodes
                   app.kubernetes.io/instance: berth
                   app.kubernetes.io/name: berth
-                  berth/revision: r6bb8e30d73
+                  berth/revision: rd33543457c
               topologyKey: kubernetes.io/hostname
             weight: 100
       tolerations:
@@ -646,7 +646,7 @@ spec:
               value: "60s"
             # Half of the grace period, so that a late drain raises its alert before the pod is killed.
             - name: BERTH_CLUSTER__DRAIN_DEADLINE
-              value: "300s"
+              value: "10800s"
             - name: BERTH_ARCHIVE__URL
               value: "s3://backups/berth"
             - name: BERTH_ARCHIVE__RESTORE
@@ -1006,7 +1006,7 @@ spec:
             description: "{{ $labels.pod }} still holds copies that the shards need. Kubernetes kills it when its grace period ends, and shards may then lose their quorum."
             findings: drain-blocked
             runbook: >-
-              Act within nodes.terminationGracePeriodSeconds of the pod's deletion, 10 minutes by default, and do not delete the pod with --force. If the nodes
+              Act within nodes.terminationGracePeriodSeconds of the pod's deletion, 6 hours by default, and do not delete the pod with --force. If the nodes
               were scaled down, by hand or by an autoscaler, scale them back to at least cluster.replicas; if a new pod is pending, give it room. The drain then
               finishes by itself. `helm test --logs` shows what it waits for. If it is too late, see BerthShardsWithoutOwner.
         - alert: BerthClusterReplacedEmpty

@@ -522,7 +522,7 @@ spec:
     type: RollingUpdate
     rollingUpdate: {maxSurge: 1, maxUnavailable: 0}
   # Above the time in which one node hands everything over.
-  progressDeadlineSeconds: 1200
+  progressDeadlineSeconds: 22200
   template:
     metadata:
       labels:
@@ -535,7 +535,7 @@ spec:
     spec:
       enableServiceLinks: false
       automountServiceAccountToken: false
-      terminationGracePeriodSeconds: 600
+      terminationGracePeriodSeconds: 21600
       securityContext:
         fsGroup: 65532
         fsGroupChangePolicy: OnRootMismatch
@@ -652,7 +652,7 @@ spec:
               value: "60s"
             # Half of the grace period, so that a late drain raises its alert before the pod is killed.
             - name: BERTH_CLUSTER__DRAIN_DEADLINE
-              value: "300s"
+              value: "10800s"
             - name: BERTH_ARCHIVE__URL
               value: "s3://backups/berth"
             - name: BERTH_ARCHIVE__RESTORE
@@ -1012,7 +1012,7 @@ spec:
             description: "{{ $labels.pod }} still holds copies that the shards need. Kubernetes kills it when its grace period ends, and shards may then lose their quorum."
             findings: drain-blocked
             runbook: >-
-              Act within nodes.terminationGracePeriodSeconds of the pod's deletion, 10 minutes by default, and do not delete the pod with --force. If the nodes
+              Act within nodes.terminationGracePeriodSeconds of the pod's deletion, 6 hours by default, and do not delete the pod with --force. If the nodes
               were scaled down, by hand or by an autoscaler, scale them back to at least cluster.replicas; if a new pod is pending, give it room. The drain then
               finishes by itself. `helm test --logs` shows what it waits for. If it is too late, see BerthShardsWithoutOwner.
         - alert: BerthClusterReplacedEmpty

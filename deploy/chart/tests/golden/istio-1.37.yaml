@@ -485,7 +485,7 @@ spec:
     type: RollingUpdate
     rollingUpdate: {maxSurge: 1, maxUnavailable: 0}
   # Above the time in which one node hands everything over.
-  progressDeadlineSeconds: 1200
+  progressDeadlineSeconds: 22200
   template:
     metadata:
       labels:
@@ -497,7 +497,7 @@ spec:
     spec:
       enableServiceLinks: false
       automountServiceAccountToken: false
-      terminationGracePeriodSeconds: 600
+      terminationGracePeriodSeconds: 21600
       securityContext:
         fsGroup: 65532
         fsGroupChangePolicy: OnRootMismatch
@@ -610,7 +610,7 @@ spec:
               value: "60s"
             # Half of the grace period, so that a late drain raises its alert before the pod is killed.
             - name: BERTH_CLUSTER__DRAIN_DEADLINE
-              value: "300s"
+              value: "10800s"
             - name: BERTH_CLUSTER__ROUND_TRIP
               value: "80ms"
             - name: BERTH_CLUSTER__PREFERRED_REGIONS

@@ -394,7 +394,7 @@ metadata:
     app.kubernetes.io/version: 0.7.0-dev
     helm.sh/chart: berth-0.7.0-dev
   annotations:
-    checksum/pods: d3cc2569dd9e896d50423b08bea781e66246b555641cc77b2ff669ed74a0519b
+    checksum/pods: 3f0c4d9389c2177c7d31f3a956477c128e1ae8693b15a301a53a40981935406a
 spec:
   replicas: 3
   selector:
@@ -426,7 +426,7 @@ spec:
     spec:
       enableServiceLinks: false
       automountServiceAccountToken: false
-      terminationGracePeriodSeconds: 600
+      terminationGracePeriodSeconds: 21600
       securityContext:
         fsGroup: 65532
         fsGroupChangePolicy: OnRootMismatch
@@ -527,6 +527,9 @@ spec:
               value: "5min"
             - name: BERTH_CLUSTER__LEAVE_ON_SIGTERM
               value: "false"
+            # A node that a quorum needs stays for the whole grace period.
+            - name: BERTH_CLUSTER__DRAIN_DEADLINE
+              value: "21600s"
             
           ports:
             - {name: peer, containerPort: 7400}

@@ -7,6 +7,7 @@ mod client;
 mod deployment;
 mod load;
 mod quorum;
+mod removal;
 mod show;
 #[cfg(test)]
 mod tests;
@@ -102,6 +103,10 @@ impl Seen {
 
     /// The exit code of `--check`.
     fn verdict(&self) -> ExitCode {
+        if self.is_served() && removal::refusal(self).is_some() {
+            return ExitCode::from(check::FAULTY);
+        }
+
         let needs_only_owners = std::env::var_os(ONLY_OWNERS).is_some_and(|value| value == "true");
         match check::exit_code(&self.findings()) {
             check::FAULTY if needs_only_owners => ExitCode::SUCCESS,
@@ -167,6 +172,7 @@ fn json(seen: &Seen) -> serde_json::Result<String> {
 fn frame(seen: &Seen, arguments: &Arguments, style: Style) -> String {
     let mut text = show(seen, style);
     text += &quorum::remedy(seen, &arguments.address, &Pasted::of_this_process(&arguments.access));
+    text.extend(removal::refusal(seen));
     for node in &seen.killed {
         text.extend([node, " is killed. To bring it back: berth node start ", node, "\n"]);
     }

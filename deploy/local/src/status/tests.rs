@@ -69,6 +69,21 @@ fn settled() -> Seen {
     }
 }
 
+#[test]
+fn only_whole_shards_allow_a_removal() {
+    let incomplete = |change: fn(&mut Seen)| {
+        let mut seen = settled();
+        change(&mut seen);
+        removal::incomplete_shard(&seen)
+    };
+    assert_eq!(incomplete(|_| {}), None);
+    assert_eq!(incomplete(|seen| seen.shards.shards[1].group.replicas.truncate(2)).as_deref(), Some("shard 1"));
+    assert_eq!(incomplete(|seen| seen.shards.shards[2].group.joint = true).as_deref(), Some("shard 2"));
+    assert!(incomplete(|seen| seen.cluster.members[2].answered = false).is_some());
+    assert!(incomplete(|seen| seen.cluster.members[2].state = Some(NodeState::Leaving)).is_some());
+    assert!(incomplete(|seen| seen.cluster.members.truncate(2)).is_some(), "gossip has forgotten a voter");
+}
+
 fn moving(step: &str, target: u64, matched_index: u64) -> MoveView {
     let since = Some("2025-12-31T23:59:52.900Z".to_owned());
     MoveView { step: step.to_owned(), target: NodeId(target), since, matched_index, last_index: 90 }
