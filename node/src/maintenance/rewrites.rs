@@ -28,14 +28,19 @@ pub(crate) type Ticket = Arc<AtomicU64>;
 /// Gives the ticket back when it is dropped.
 struct Turn(Ticket);
 
-pub(crate) fn turns(node: NodeId, ticket: Ticket, members: watch::Receiver<Members>, seams: Seams) -> RewriteTurns {
+pub(crate) fn turns(
+    node: NodeId,
+    ticket: Ticket,
+    members: watch::Receiver<Arc<Members>>,
+    seams: Seams,
+) -> RewriteTurns {
     Arc::new(move || {
         let (ticket, members, seams) = (ticket.clone(), members.clone(), seams.clone());
         Box::pin(async move { Box::new(wait_for_turn(node, ticket, &members, &seams).await) as Box<dyn Send> })
     })
 }
 
-async fn wait_for_turn(node: NodeId, ticket: Ticket, members: &watch::Receiver<Members>, seams: &Seams) -> Turn {
+async fn wait_for_turn(node: NodeId, ticket: Ticket, members: &watch::Receiver<Arc<Members>>, seams: &Seams) -> Turn {
     let others = || tickets_of_others(node, &members.borrow());
     let number = others().iter().map(|(number, _)| *number).max().unwrap_or(0).saturating_add(1);
     ticket.store(number, Ordering::Relaxed);
