@@ -526,7 +526,7 @@ spec:
         app.kubernetes.io/name: berth
         app.kubernetes.io/instance: berth
         app.kubernetes.io/component: nodes
-        berth/revision: rd33543457c
+        berth/revision: rf288cb7735
         example.com/cost: shop
       annotations:
         example.com/team: shop
@@ -550,7 +550,7 @@ spec:
               app.kubernetes.io/component: nodes
               app.kubernetes.io/instance: berth
               app.kubernetes.io/name: berth
-              berth/revision: rd33543457c
+              berth/revision: rf288cb7735
           maxSkew: 1
           topologyKey: topology.kubernetes.io/zone
           whenUnsatisfiable: ScheduleAnyway
@@ -559,7 +559,7 @@ spec:
               app.kubernetes.io/component: nodes
               app.kubernetes.io/instance: berth
               app.kubernetes.io/name: berth
-              berth/revision: rd33543457c
+              berth/revision: rf288cb7735
           maxSkew: 1
           topologyKey: kubernetes.io/hostname
           whenUnsatisfiable: ScheduleAnyway
@@ -572,7 +572,7 @@ spec:
                   app.kubernetes.io/component: nodes
                   app.kubernetes.io/instance: berth
                   app.kubernetes.io/name: berth
-                  berth/revision: rd33543457c
+                  berth/revision: rf288cb7735
               topologyKey: topology.kubernetes.io/zone
             weight: 100
           - podAffinityTerm:
@@ -581,7 +581,7 @@ spec:
                   app.kubernetes.io/component: nodes
                   app.kubernetes.io/instance: berth
                   app.kubernetes.io/name: berth
-                  berth/revision: rd33543457c
+                  berth/revision: rf288cb7735
               topologyKey: kubernetes.io/hostname
             weight: 100
       tolerations:
@@ -628,6 +628,9 @@ spec:
               value: "$(POD_IP):7400"
             - name: BERTH_DATA_DIR
               value: /data/node
+            # The size at which the pod is evicted, which its file system does not show.
+            - name: BERTH_STORE__DISK_LIMIT
+              value: "21474836480B"
             - name: BERTH_CLUSTER__SEEDS
               value: berth-nodes.$(POD_NAMESPACE).svc:7400
             - name: BERTH_CLUSTER__EXPECT
@@ -1089,7 +1092,9 @@ spec:
               See `kubectl get pods` and the events of the pods of nodes. A pending pod lacks room; a crashing one says why in its last log line. The cluster
               works on as long as each shard has a majority of its copies, so replace what is missing before another node goes.
         - alert: BerthCopiesMissing
-          expr: sum(berth_node_hosted_shards{namespace="default", service="berth-nodes"}) < 3 * max(berth_node_cluster_shards{namespace="default", service="berth-nodes"})
+          expr: |
+            sum(berth_node_hosted_shards{namespace="default", service="berth-nodes"}) < 3 * max(berth_node_cluster_shards{namespace="default", service="berth-nodes"})
+              unless on () berth_gateway_findings{namespace="default", service="berth-admin", code="restoring"} > 0
           for: 15m
           labels: {namespace: "default", release: "berth", severity: warning}
           annotations:

@@ -634,6 +634,9 @@ spec:
               value: "$(POD_IP):7400"
             - name: BERTH_DATA_DIR
               value: /data/node
+            # The size at which the pod is evicted, which its file system does not show.
+            - name: BERTH_STORE__DISK_LIMIT
+              value: "21474836480B"
             - name: BERTH_CLUSTER__SEEDS
               value: berth-nodes.$(POD_NAMESPACE).svc:7400
             - name: BERTH_CLUSTER__EXPECT
@@ -1095,7 +1098,9 @@ spec:
               See `kubectl get pods` and the events of the pods of nodes. A pending pod lacks room; a crashing one says why in its last log line. The cluster
               works on as long as each shard has a majority of its copies, so replace what is missing before another node goes.
         - alert: BerthCopiesMissing
-          expr: sum(berth_node_hosted_shards{namespace="default", service="berth-nodes"}) < 3 * max(berth_node_cluster_shards{namespace="default", service="berth-nodes"})
+          expr: |
+            sum(berth_node_hosted_shards{namespace="default", service="berth-nodes"}) < 3 * max(berth_node_cluster_shards{namespace="default", service="berth-nodes"})
+              unless on () berth_gateway_findings{namespace="default", service="berth-admin", code="restoring"} > 0
           for: 15m
           labels: {namespace: "default", release: "berth", severity: warning}
           annotations:
