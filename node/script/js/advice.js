@@ -60,6 +60,7 @@ export function adviseTime(what, at, now, culprit) {
 export function adviseSchedule(ignored) {
   // `map` passes a number.
   if (ignored === undefined || typeof ignored === "number") return;
-  const text = 'cron ignores its second argument; put a time zone into the schedule, as in "CRON_TZ=Europe/Berlin 0 6 * * *"';
+  const text =
+    'cron ignores its second argument; put a time zone into the schedule, as in "CRON_TZ=Europe/Berlin 0 6 * * *"';
   warn(parse(native.placeIn(new Error().stack ?? "")), text);
 }
