@@ -155,8 +155,13 @@ fn observe_progress(metrics: &Metrics) -> Arc<Mutex<Vec<Progress>>> {
                     let Progress { work, node, target, unit, .. } = progress;
                     let shard = progress.shard.map(|shard| shard.to_string()).unwrap_or_default();
                     let [node, target] = [node, target].map(|name| name.as_deref().unwrap_or_default());
-                    let labels =
-                        [("work", &**work), ("node", node), ("shard", &shard), ("target", target), ("unit", unit)];
+                    let labels = [
+                        ("work", work.as_str()),
+                        ("node", node),
+                        ("shard", shard.as_str()),
+                        ("target", target),
+                        ("unit", unit.as_str()),
+                    ];
                     report(&labels, value as f64);
                 }
             }),

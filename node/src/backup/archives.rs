@@ -15,7 +15,7 @@ use crate::metrics::Metrics;
 #[derive(Debug, Default)]
 pub(crate) struct Archives {
     pub(crate) written: Option<Location>,
-    pub(super) restored: Option<Location>,
+    pub(crate) restored: Option<Location>,
     /// When the node started, unless it was a founding member by then.
     pub(crate) started: Option<BootInstant>,
 }

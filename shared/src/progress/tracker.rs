@@ -103,7 +103,7 @@ mod tests {
 
     #[test]
     fn stalled_work_has_no_estimate() {
-        let resting = |seconds| after([0, 10].into_iter().chain(std::iter::repeat_n(20, seconds + 1)));
+        let resting = |seconds: usize| after([0, 10].into_iter().chain(std::iter::repeat_n(20, seconds + 1)));
         assert!(resting(14).seconds_left > resting(0).seconds_left && !resting(14).is_stalled());
         assert_eq!((resting(15).seconds_left, resting(15).stalled_seconds), (None, Some(15)));
         assert!(!after(std::iter::repeat_n(20, 20).chain([21])).is_stalled());

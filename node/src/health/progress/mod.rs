@@ -58,7 +58,7 @@ impl Sources {
     /// Runs until dropped.
     pub(crate) async fn track(self) {
         let indexes = Indexes::new(&self.standing.links.shard_table, &self.store, &self.definitions, &self.seams);
-        let (mut trackers, mut replicas) = (BTreeMap::<Subject, Tracker>::new(), Default::default());
+        let (mut trackers, mut replicas) = (BTreeMap::<Subject, Tracker>::new(), <(Countdown, Countdown)>::default());
         let look = async {
             loop {
                 let (mut counts, now) = (self.board.restores.counts(), self.seams.clock.now());
