@@ -4,9 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use berth_node_entity::testing::Scenario;
-use berth_node_entity::{Context, Decision, Due, Entity, Registry, Timestamp};
-use berth_node_shard::messaging::agenda::Rows;
+use berth_node_entity::{Call, Context, Decision, Due, Entity, Registry, Timestamp};
+use berth_node_shard::messaging::agenda::{Rows, calls_of};
 use berth_node_shard::reads::reader::Error;
+use berth_node_storage::record::AgendaChange;
 use berth_shared::key::EntityKey;
 use berth_shared::problem::Code;
 use futures_util::future::join;
@@ -38,6 +39,8 @@ enum Command {
     },
     HoldInWrongUnit,
     Remind,
+    /// Makes a call without an answering command.
+    Notify,
     /// Replies whether the guest exists.
     Look,
 }
@@ -51,6 +54,7 @@ enum Event {
 
 impl<const PLACE: usize> Entity for Lease<PLACE> {
     const KIND: &'static str = KINDS[PLACE];
+    const ENDPOINTS: &'static [&'static str] = &["desk"];
     type State = State;
     type Command = Command;
     type Event = Event;
@@ -68,6 +72,7 @@ impl<const PLACE: usize> Entity for Lease<PLACE> {
             Command::HoldInWrongUnit => Event::Held { until: Timestamp::from_micros(context.now.as_micros() / 1000) },
             Command::Remind if context.key.id() == "deaf" => return Ok(Decision::no_change().reply(false)),
             Command::Remind => Event::Reminded,
+            Command::Notify => return Ok(Decision::event(Event::Reminded).reply(true).call(Call::get("desk", ""))),
             Command::Look => return Ok(Decision::no_change().reply(context.read::<Lease<2>>("a/ann").is_some())),
         };
         Ok(Decision::event(event).reply(state.until.is_some()))
@@ -181,6 +186,27 @@ async fn relatives_see_the_expiry() {
     assert!(matches!(orphan, Answered::Refused { code: Code::NotFound, .. }), "{orphan:?}");
     let (read, ()) = join(stage.read("room.guest", "c/ann"), pass(&stage, SECOND)).await;
     assert!(matches!(read, Err(Error::Deleted)), "{read:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn timers_delete_after_the_last_call() {
+    let stage = stage().await;
+    stage.run_background(Arc::new(Nowhere));
+    hold(&stage, "room", "a", 2).await;
+    hold(&stage, "room.guest", "a/ann", 600).await;
+    stage.run(Ask::new("room.guest", "a/ann", "notify", "{}")).await;
+    let (room, guest) = (EntityKey::new("room", "a").unwrap(), EntityKey::new("room.guest", "a/ann").unwrap());
+    let is_deleted = || stage.shard.machine().entities.peek(&room).unwrap().deleted;
+
+    pass(&stage, SECOND * 70).await;
+    let (read, ()) = join(stage.read("room", "a"), pass(&stage, SECOND)).await;
+    assert!(read.is_ok() && !is_deleted(), "{read:?}");
+
+    // The call ends without an event.
+    let key = stage.shard.machine().agenda.calls.under(&calls_of(&guest)).next().unwrap().clone();
+    let _done = stage.internal().change(vec![AgendaChange { key, row: None }], 0);
+    pass(&stage, SECOND * 60).await;
+    assert!(is_deleted());
 }
 
 #[tokio::test(start_paused = true)]
